@@ -60,19 +60,8 @@ def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
         parts = unpacked(command, PARTS_MAX)
     except ValueError as error:
         raise BadCommand("bad_request", f"the command is not msgpack: {error}") from None
-    return _split(parts)
-
-
-def decode_committed(command: bytes) -> tuple[int, int, int, str, list[Any]]:
-    """As `decode`, and faster: the primary checked the command before it entered the log."""
-    session, seq, done, op, *args = msgpack.unpackb(command)
-    return session, seq, done, op, args
-
-
-def _split(parts: Any) -> tuple[int, int, int, str, list[Any]]:
-    if type(parts) is list and (shape := [*map(type, parts)])[3:4] == [str] and _SHAPES.get(parts[3]) == shape:
-        session, seq, done, op, *args = parts
-        return session, seq, done, op, args
+    if type(parts) is list and len(parts) > 3 and type(parts[3]) is str and _SHAPES.get(parts[3]) == [*map(type, parts)]:
+        return parts[0], parts[1], parts[2], parts[3], parts[4:]
     match parts:
         # A bool counts as a number in front of the operation: older logs may hold such commands.
         case [int(session), int(seq), int(done), str(op), *args] if op in OPS:
@@ -81,6 +70,12 @@ def _split(parts: Any) -> tuple[int, int, int, str, list[Any]]:
             expected = ", ".join(kind.__name__ for kind in OPS[op]) or "no arguments"
             raise BadCommand("bad_request", f"{op} takes {expected}")
     raise BadCommand("bad_request", f"a command is [session, seq, done, op, args…], op one of {', '.join(OPS)}")
+
+
+def decode_committed(command: bytes) -> tuple[int, int, int, str, list[Any]]:
+    """As `decode`, and faster: the primary checked the command before it entered the log."""
+    parts = msgpack.unpackb(command)
+    return parts[0], parts[1], parts[2], parts[3], parts[4:]
 
 
 def check_key(key: bytes) -> None:

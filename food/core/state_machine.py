@@ -279,44 +279,42 @@ class State:
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
         revision, old = self.revision + 1, self.rows.get(key)
+        old_hash, _, created, version, old_lease = old.numbers if old else (0, 0, revision, 0, 0)
         if self.log_version < 2:
             row = Row.of(key, value, revision)
-        elif old:
-            _, _, created, version, _ = old.numbers
-            row = Row.of(key, value, revision, created, (version or 1) + 1, lease)
         else:
-            row = Row.of(key, value, revision, revision, 1, lease)
-        self._replace(key, old, row)
+            row = Row.of(key, value, revision, created, (version or 1) + 1 if old else 1, lease)
+        self._note_change(key, old, row)
+        self.rows[key] = row
+        self.hash ^= old_hash ^ row.hash
+        if old:
+            self.bytes += len(row) - len(old)
+        else:
+            self.bytes += len(key) + len(value)
+            self.keys.add(key)
+        if old_lease:
+            self.leases[old_lease].keys.discard(key)
         if lease:
             self.leases[lease].keys.add(key)
         return revision
 
     def delete(self, key: bytes) -> None:
-        self._replace(key, self.rows[key], None)
+        old = self.rows[key]
+        self._note_change(key, old, None)
+        del self.rows[key]
+        self.hash ^= old.hash
+        self.bytes -= len(key) + old.size
+        self.keys.remove(key)
+        if old.lease:
+            self.leases[old.lease].keys.discard(key)
 
-    def _replace(self, key: bytes, old: Row | None, row: Row | None) -> None:
+    def _note_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
+        """Tells views, the store and watches. It comes before the change, because views keep the row as it is."""
         for view in self.views:
             view.keep(key)
-        if old and row:
-            self.rows[key] = row
-            self.hash ^= old.hash ^ row.hash
-            self.bytes += len(row) - len(old)
-        elif row:
-            self.rows[key] = row
-            self.keys.add(key)
-            self.hash ^= row.hash
-            self.bytes += len(key) + row.size
-        else:
-            assert old, "only what is there is deleted"
-            del self.rows[key]
-            self.keys.remove(key)
-            self.hash ^= old.hash
-            self.bytes -= len(key) + old.size
-        if old and self.leases and old.lease:
-            self.leases[old.lease].keys.discard(key)
-        self.work += 1 + (len(row or old or b"") >> 10)
         self._changed_rows[key] = row
         self.recent.add(self.revision + 1, key, row, old)
+        self.work += 1 + (len(row or old or b"") >> 10)
         self._has_written = True
 
     def _finish(self) -> int:

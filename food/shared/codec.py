@@ -60,7 +60,7 @@ def _unpack(frame: bytes, limit_bytes: int, options: Mapping[str, Any]) -> Any:
     if len(frame) > limit_bytes:
         raise BadFrame(f"frame of {len(frame)} bytes, the limit is {limit_bytes}")
     try:
-        return unpackb(frame, **options)
+        return unpackb(frame, options)
     except BadFrame:
         raise
     except (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException) as error:

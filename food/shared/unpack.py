@@ -10,7 +10,7 @@ Error texts name types, never values: a value that is nested a thousand times ca
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import cache
 from typing import Any, TypeGuard
 
@@ -26,7 +26,7 @@ leaks = msgpack.version < (1, 2, 4)
 _leaked_bytes = 0  # by this process, approximately; decides how bytes are decoded, never what comes out
 
 
-def unpackb(data: bytes, **options: Any) -> Any:
+def unpackb(data: bytes, options: Mapping[str, Any]) -> Any:
     """As msgpack.unpackb, without the leak. Raises what msgpack raises, mostly ValueError."""
     if not leaks:
         return msgpack.unpackb(data, **options)
@@ -46,7 +46,7 @@ def unpackb(data: bytes, **options: Any) -> Any:
 def unpacked(data: bytes, items_max: int) -> Any:
     """The one value in `data`. Its arrays and maps have at most `items_max` items. Raises ValueError."""
     try:
-        return unpackb(data, **_limits(items_max))
+        return unpackb(data, _limits(items_max))
     except _REFUSALS as error:
         raise _refusal(error) from None
 

@@ -125,7 +125,7 @@ def pack(value: Any) -> bytes:
 def parts(data: bytes) -> list[bytes]:
     """Splits an input into several frames or files. Only this file uses that form, a list of byte strings."""
     try:
-        found = unpackb(data)
+        found = unpackb(data, {})
     except Exception:  # the fuzzer has changed it into something else
         return []
     return [part for part in found if type(part) is bytes] if isinstance(found, list) else []

@@ -92,7 +92,7 @@ def _bytes_changed(rng: random.Random, data: bytes, other: bytes) -> bytes:
 def _values_changed(rng: random.Random, data: bytes, other: bytes) -> bytes:
     """Changes values in msgpack, also in msgpack inside of byte strings."""
     try:
-        value = unpackb(data, strict_map_key=False)
+        value = unpackb(data, {"strict_map_key": False})
         packed: bytes = msgpack.packb(_changed(rng, value, other))
     except Exception:  # it was no msgpack, or the new value cannot be packed
         return _bytes_changed(rng, data, other)
@@ -133,7 +133,7 @@ def _changed(rng: random.Random, value: Any, other: bytes) -> Any:
             return value + rng.choice(("\n", "\0", "ä", "\ud800", "x" * 3_000))
         case 7:
             with contextlib.suppress(Exception):
-                return unpackb(other, strict_map_key=False)
+                return unpackb(other, {"strict_map_key": False})
     return DIGITS
 
 
