@@ -19,6 +19,7 @@ Requires: systemd
 Requires: util-linux
 Recommends: python3-hpack
 Recommends: python3-prometheus_client
+Recommends: python3-uvloop
 
 %description
 Pacemaker runs food as a promotable clone with an instance on each node. Every

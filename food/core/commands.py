@@ -60,7 +60,12 @@ def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
         parts = unpacked(command, PARTS_MAX)
     except ValueError as error:
         raise BadCommand("bad_request", f"the command is not msgpack: {error}") from None
-    if type(parts) is list and len(parts) > 3 and type(parts[3]) is str and _SHAPES.get(parts[3]) == [*map(type, parts)]:
+    if (
+        type(parts) is list
+        and len(parts) > 3
+        and type(parts[3]) is str
+        and _SHAPES.get(parts[3]) == [*map(type, parts)]
+    ):
         return parts[0], parts[1], parts[2], parts[3], parts[4:]
     match parts:
         # A bool counts as a number in front of the operation: older logs may hold such commands.

@@ -28,10 +28,11 @@ def main() -> int:
     if find_spec("hpack") is None:
         print("etcd_port needs the module hpack: install python3-hpack", file=sys.stderr)
         return EXIT_INSTALLED
-    from food.gateway.serve import serve
+    from food.gateway.serve import new_event_loop, serve
 
     try:
-        asyncio.run(serve(args))
+        with asyncio.Runner(loop_factory=new_event_loop) as runner:
+            runner.run(serve(args))
     except* Exception as errors:
         error: BaseException = errors
         while isinstance(error, BaseExceptionGroup):

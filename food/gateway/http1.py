@@ -26,7 +26,8 @@ from food.gateway.identity import VERSION
 from food.gateway.messages import BadMessage, Message, from_json, to_json
 
 HEAD_BYTES_MAX = 64 * 1024
-HEADS_KEPT = 100  # read: clients repeat them
+HEADS_KEPT = 100  # clients repeat their heads, so the latest ones are not parsed again
+LENGTH_DIGITS_MAX = 20  # `int` raises an error for thousands of them
 MESSAGES_MAX = 1_000  # in one body
 PACKED_KEYS_MAX = 1_000  # at a time
 BODY_BYTES_MAX = 6 * 1024 * 1024  # base64 makes four bytes of three
@@ -125,7 +126,7 @@ class Http1:
 
     def _parse(self) -> tuple[Head, bytes] | None:
         """The next request, if all of it is there. Raises BadHttp."""
-        end = self._buffer.find(b"\r\n\r\n")
+        end = self._buffer.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX)
         if end < 0:
             if len(self._buffer) > HEAD_BYTES_MAX:
                 raise BadHttp(431)
@@ -135,7 +136,7 @@ class Http1:
         if found is None:
             if head.asks and not self._continued:
                 self._continued = True
-                self._transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+                self._write(b"HTTP/1.1 100 Continue\r\n\r\n")
             return None
         self._continued = False
         body, end = found
@@ -191,7 +192,7 @@ class Http1:
             async with aclosing(method.streaming(_each(messages))) as responses:
                 async for response in responses:
                     if not begun:
-                        self._transport.write(_head(200, JSON, "Transfer-Encoding: chunked", keep))
+                        self._write(_head(200, JSON, "Transfer-Encoding: chunked", keep))
                         begun = True
                     self._write_chunk({"result": to_json(method.response, response)})
                     await self._room.wait()
@@ -200,20 +201,24 @@ class Http1:
                 return self._refuse(error, keep)
             codes = {"grpc_code": error.code, "http_code": STATUS.get(error.code, 500)}  # Patroni reads both
             self._write_chunk({"error": _error(error) | codes})
-        self._transport.write(b"0\r\n\r\n")
+        self._write(b"0\r\n\r\n")
         return None if keep else self._transport.close()
 
     def _write_chunk(self, found: Message) -> None:
         line = _packed(found) + b"\n"
-        self._transport.write(b"%x\r\n%b\r\n" % (len(line), line))
+        self._write(b"%x\r\n%b\r\n" % (len(line), line))
 
     def _refuse(self, error: EtcdError, keep: bool) -> None:
         self._respond(STATUS.get(error.code, 500), JSON, _packed(_error(error)), keep)
 
     def _respond(self, status: int, kind: str, body: bytes, keep: bool) -> None:
-        self._transport.write(_head(status, kind, f"Content-Length: {len(body)}", keep) + body)
+        self._write(_head(status, kind, f"Content-Length: {len(body)}", keep) + body)
         if not keep:
             self._transport.close()
+
+    def _write(self, data: bytes) -> None:
+        if not self._transport.is_closing():  # the client may have left, and `lost` is called a moment later
+            self._transport.write(data)
 
 
 @lru_cache(HEADS_KEPT)
@@ -239,7 +244,7 @@ def _read_head(text: bytes) -> Head:
 
 def _counted(buffer: bytearray, start: int, length: str) -> tuple[bytes, int] | None:
     """The body, and where it ends; None if not all of it is there. Raises BadHttp."""
-    if not length.isascii() or not length.isdigit():
+    if not length.isascii() or not length.isdigit() or len(length) > LENGTH_DIGITS_MAX:
         raise BadHttp(400)
     end = start + int(length)
     if end - start > BODY_BYTES_MAX:

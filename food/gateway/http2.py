@@ -335,7 +335,7 @@ class Http2:
         # Nearly every response fits. Then it is one write, and only other calls are a reason to wait with that.
         self._window -= len(message)
         del self._streams[stream.id]
-        write = self._write if self._streams else self._transport.write
+        write = self._write if self._streams else self._write_now
         write(b"".join([frame(kind, flags, stream.id, payload) for kind, flags, payload in parts]))
 
     async def _stream(self, stream: Stream) -> None:
@@ -410,8 +410,12 @@ class Http2:
 
     def _flush(self) -> None:
         if self._written:
-            self._transport.write(b"".join(self._written))
+            self._write_now(b"".join(self._written))
             self._written.clear()
+
+    def _write_now(self, data: bytes) -> None:
+        if not self._transport.is_closing():  # the client may have left, and `lost` is called a moment later
+            self._transport.write(data)
 
     def _send_blocked(self) -> None:
         blocked = [stream for stream in self._streams.values() if stream.blocked]

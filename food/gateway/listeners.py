@@ -13,6 +13,7 @@ import ssl
 import sys
 from collections.abc import Callable
 from functools import partial
+from typing import cast
 
 from food.gateway.api import Api, Services
 from food.gateway.http1 import Http1
@@ -39,11 +40,10 @@ class Connection(asyncio.Protocol):
         self._protocol: Http1 | Http2 | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's have its methods, but do not derive from it
         self._api.connections += 1
         if self._api.connections > CONNECTIONS_MAX:
-            transport.abort()
+            self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
         if self._protocol is None:

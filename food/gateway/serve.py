@@ -20,6 +20,15 @@ STDERR = 2
 GC_THRESHOLD = 10_000
 
 
+def new_event_loop() -> asyncio.AbstractEventLoop:
+    """Returns uvloop's if that is installed: it answers more calls, and needs less memory for a connection with TLS."""
+    try:
+        import uvloop
+    except ImportError:
+        return asyncio.new_event_loop()
+    return uvloop.new_event_loop()
+
+
 async def serve(args: argparse.Namespace) -> None:
     """Runs until one of its tasks fails. Then the process ends, so that clients go on at another node."""
     allow_open_files()

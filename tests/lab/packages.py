@@ -23,7 +23,14 @@ LAB = (
     "resource-agents",
     "util-linux",
 )
-FOOD = ("python3-hpack", "python3-msgpack", "python3-prometheus-client", "python3-sortedcontainers", "python3-zmq")
+FOOD = (
+    "python3-hpack",
+    "python3-msgpack",
+    "python3-prometheus-client",
+    "python3-sortedcontainers",
+    "python3-uvloop",
+    "python3-zmq",
+)
 TESTS = (
     "crmsh",
     "curl",

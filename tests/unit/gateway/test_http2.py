@@ -41,6 +41,9 @@ class Wire:
     def write(self, data: bytes) -> None:
         self.sent += data
 
+    def is_closing(self) -> bool:
+        return self.closed
+
     def close(self) -> None:
         self.closed = True
 

@@ -31,8 +31,18 @@ from food.gateway.http2 import PREFACE
 from food.gateway.identity import Identity
 from food.gateway.listeners import LOOPBACK, Listeners
 from food.gateway.messages import Message
+from food.gateway.serve import new_event_loop
 from food.gateway.unfinished import Unfinished
 from food.gateway.watches import Watches
+
+
+@pytest.fixture(params=["uvloop", "asyncio"], autouse=True)
+def either_event_loop(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each has sockets and TLS of its own making."""
+    if request.param == "asyncio":
+        monkeypatch.setitem(sys.modules, "uvloop", None)
+    with contextlib.closing(new_event_loop()) as loop:
+        assert type(loop).__module__.startswith(request.param)
 
 
 def free_port() -> int:
@@ -60,7 +70,8 @@ def visit(client: Callable[[int], Any], **options: str) -> Any:
             servers.close()
             await asyncio.sleep(0.05)  # until the clients' goodbyes have been read
 
-    return asyncio.run(run())
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        return runner.run(run())
 
 
 def ask(connection: http.client.HTTPConnection, path: str, body: str | None = None) -> tuple[int, Any]:
@@ -166,8 +177,11 @@ CHUNKED = b"POST /v3/kv/put HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
         (CHUNKED + b"ffffffff\r\n", b"413"),
         (CHUNKED + b"1\r\n \r\n" * 2_100, b"413"),
         (b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 20_000, b"431"),
+        (b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 11_000 + b"\r\n", b"431"),
+        (b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: " + b"1" * 5_000 + b"\r\n\r\n", b"400"),
         (b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n", b"100"),
     ],
+    ids=lambda given: given[:60].decode(),
 )
 def test_every_request_has_an_answer(request_: bytes, status: bytes) -> None:
     def client(port: int) -> None:
