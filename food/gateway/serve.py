@@ -7,6 +7,7 @@ import asyncio
 import gc
 import os
 import resource
+from contextlib import suppress
 
 from food.gateway.api import Services
 from food.gateway.daemons import Daemons
@@ -38,6 +39,7 @@ async def serve(args: argparse.Namespace) -> None:
         daemons = Daemons(args.daemons.split(","))
         listeners, identity = Listeners(args), Identity(daemons)
         await identity.known()
+        keep_threads_from_preempting()
         services = Services(daemons, identity)
         tasks.create_task(identity.run())
         tasks.create_task(services.watches.run())
@@ -49,6 +51,15 @@ def allow_open_files() -> None:
     """Every connection takes one, and the usual limit of 1024 is too low."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+
+
+def keep_threads_from_preempting() -> None:
+    """Each request wakes a thread of ZeroMQ's. If no processor is idle, it would interrupt the event loop to send this
+    one request. With SCHED_BATCH it waits for its turn, and then sends all that there are."""
+    with suppress(OSError):  # this costs only speed
+        for thread in map(int, os.listdir("/proc/self/task")):
+            if thread != os.getpid():
+                os.sched_setscheduler(thread, os.SCHED_BATCH, os.sched_param(0))
 
 
 class ParentGone(Exception):
