@@ -184,8 +184,9 @@ class State:
         self.sessions[number] = session  # the most recently used one is the last
         session.used = index
         self._changed_records.add(number)
-        for old in [old for old in session.results if old <= done]:
-            del session.results[old]
+        for old in [*session.results]:
+            if old <= done:
+                del session.results[old]
         if seq <= session.seq:
             text = f"the result of seq {seq} is no longer kept: outcome unknown"
             return session.results.get(seq) or Result("unknown", {"text": text})

@@ -36,9 +36,8 @@ from food.shared.codec import BadFrame
 from food.shared.keys import DaemonKeys
 from food.shared.logger import Logger
 
-SLEEP_MS_MAX = 20
 BEAT_EVERY = 16  # requests or answers of clients; each may take a millisecond
-TICK_MS = 5  # how often the core is told the time while the loop does not sleep
+TICK_MS = 20  # how often the core is told the time
 MIB = 1024 * 1024
 SPACE_CHECK_MS, SPACE_CHECK_BYTES = 200, MIB  # free space is measured after this time, or this much of writing
 
@@ -118,9 +117,10 @@ class Daemon:
         """Runs until SIGTERM."""
         transport, replica, agent_requests = self._transport, self.replica, self._agent_requests
         signal.signal(signal.SIGTERM, self._stop)
-        next_tick_ms, urgent = 0, (transport.agent, self._pipe.fileno())
+        now_ms = next_tick_ms = 0
+        urgent = (transport.agent, self._pipe.fileno())
         while not self._stopping:
-            ready = transport.wait(SLEEP_MS_MAX / 1000)
+            ready = transport.wait((next_tick_ms - now_ms) / 1000)
             now_ms = self._clock.read()
             self._client_requests.begin_turn()
             self._receive(ready, now_ms)

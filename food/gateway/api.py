@@ -47,14 +47,14 @@ class Method:
     streaming: Streaming | None = None
 
 
-async def converted(convert: Callable[[Message], bytes], response: Message) -> bytes:
+async def converted(convert: Callable[[Schema, Message], bytes], schema: Schema, response: Message) -> bytes:
     """Converts a large answer in a thread: if the loop stood still, the guardian would kill the process."""
     keys = len(response.get("kvs", ()))
     for found in response.get("responses", ()):
         keys += len(found.get("response_range", {}).get("kvs", ()))
     if keys < LARGE_KEYS:
-        return convert(response)
-    return await asyncio.to_thread(convert, response)
+        return convert(schema, response)
+    return await asyncio.to_thread(convert, schema, response)
 
 
 class Services:

@@ -23,7 +23,7 @@ from food.gateway.errors import (
     unexpected,
 )
 from food.gateway.identity import VERSION
-from food.gateway.messages import BadMessage, Message, from_json, to_json
+from food.gateway.messages import BadMessage, Message, Schema, from_json, to_json
 
 HEAD_BYTES_MAX = 64 * 1024
 HEADS_KEPT = 100  # clients repeat their heads, so the latest ones are not parsed again
@@ -157,8 +157,7 @@ class Http1:
             if method.streaming:
                 return await self._stream(method, messages, head.keep)
             assert method.unary
-            response = await method.unary(messages[0])
-            answer = await converted(lambda message: _packed(to_json(method.response, message)), response)
+            answer = await converted(_encode, method.response, await method.unary(messages[0]))
         except BadMessage as error:
             return self._refuse(EtcdError(INVALID_ARGUMENT, str(error)), head.keep)
         except EtcdError as error:
@@ -285,6 +284,10 @@ def _head(status: int, kind: str, length: str, keep: bool) -> bytes:
     close = "" if keep else "Connection: close\r\n"
     text = f"HTTP/1.1 {status} {REASONS[status]}\r\nContent-Type: {kind}\r\n{length}\r\n{close}\r\n"
     return text.encode()
+
+
+def _encode(schema: Schema, message: Message) -> bytes:
+    return _packed(to_json(schema, message))
 
 
 def _packed(found: Message) -> bytes:

@@ -316,7 +316,7 @@ class Http2:
             sent = stream.requests[0] if stream.requests else b""
             self._release(stream)  # from here on it may be executed, so nobody may refuse it
             request = decode(method.request, sent)
-            message = await converted(partial(encode, method.response), await method.unary(request))
+            message = await converted(encode, method.response, await method.unary(request))
         except EtcdError as error:
             self._refuse(stream, error)
         except BadMessage as error:

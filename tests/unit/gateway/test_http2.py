@@ -18,7 +18,7 @@ from food.gateway.api import Api, Method, converted
 from food.gateway.errors import NO_KEY, EtcdError
 from food.gateway.http2 import Http2, frame
 from food.gateway.kv import LARGE_KEYS
-from food.gateway.messages import SCHEMAS, Message, encode
+from food.gateway.messages import SCHEMAS, Message, Schema, encode
 from food.gateway.unfinished import Unfinished
 
 PUT, EVENTS = SCHEMAS["PutRequest"], SCHEMAS["WatchResponse"]
@@ -182,12 +182,12 @@ async def test_the_loop_goes_on_while_a_large_answer_is_converted() -> None:
 
 @running
 async def test_a_large_range_in_a_transaction_is_converted_in_a_thread() -> None:
-    def thread(response: Message) -> bytes:
+    def thread(*_: object) -> bytes:
         return threading.current_thread().name.encode()
 
     for keys, in_another in ((1, False), (LARGE_KEYS, True)):
         response = {"responses": [{"response_put": {}}, {"response_range": {"kvs": [{}] * keys}}]}
-        assert (await converted(thread, response) != thread({})) == in_another
+        assert (await converted(thread, Schema(""), response) != thread()) == in_another
 
 
 @running
