@@ -16,7 +16,7 @@ from food.core.snapshot import ITEM_BYTES, Source
 
 RANGE_BYTES_MAX = 256 * 1024
 PACE_BYTES_PER_MS = 8 * 1024  # to all readers together; every item counts ITEM_BYTES besides its own bytes
-PACE_BURST_BYTES = 512 * 1024
+PACE_BURST_BYTES = 2 * 1024 * 1024  # more than clients write between two ticks, or a reader would never catch up
 READER_PATIENCE_MS = 1_000  # a reader that is silent for this long loses its turn to another
 SOURCE_IDLE_MS = 10_000  # this long after the last request, the snapshot is closed and the reader's log let go
 
