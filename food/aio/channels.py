@@ -50,7 +50,7 @@ class Channels:
         self._idle = self._requesters[:]
         self._outcomes: dict[Requester, asyncio.Future[Outcome]] = {}  # of the requests under way
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._due: list[Requester] = []  # those that have something to send in the next `_turn`
+        self._due: list[Requester] = []  # those that have something to send in the next `_exchange`
         self._ticking = False  # whether `_tick` is going to be called
         self._closed = False
 
@@ -140,33 +140,36 @@ class Channels:
                 self._end(requester, outcome)
         self._sockets.send_probes(now)
         self._due = [*self._outcomes]
-        self._turn()
+        self._exchange()
         self._loop.call_later(ROUND_MS / 1000, self._tick)
 
     def _send_soon(self, requester: Requester) -> None:
         """Together with the others of this turn of the event loop: then ZeroMQ's thread is woken less often."""
         assert self._loop
         if not self._due:
-            self._loop.call_soon(self._turn)
+            self._loop.call_soon(self._exchange)
         self._due.append(requester)
 
-    def _turn(self) -> None:
+    def _exchange(self) -> None:
         """Sends, then receives: sending may use up the signal that something has arrived."""
+        if self._sockets.closed:
+            return
         due, self._due, now = self._due, [], time.monotonic()
-        for requester in due if not self._sockets.closed else ():
+        for requester in due:
             self._sockets.send_due(requester, now)
         self._receive()
 
     def _receive(self) -> None:
-        for endpoint, frame in () if self._sockets.closed else self._sockets.receive(self._sockets.poller.poll(0)):
+        if self._sockets.closed:
+            return
+        for endpoint, frame in self._sockets.receive(self._sockets.poller.poll(0)):
             if reply := read_reply(frame):
                 self._take(endpoint, reply)
 
     def _take(self, endpoint: str, reply: Reply) -> None:
         number, now = reply.attempt >> REQUESTER_SHIFT, time.monotonic()
-        requester = self._requesters[
-            number if number < len(self._requesters) else 0
-        ]  # any one understands a node's status
+        # An answer that belongs to no requester is a node's status, which any of them understands.
+        requester = self._requesters[number if number < len(self._requesters) else 0]
         outcome = requester.take(endpoint, reply, now)
         if outcome:
             self._end(requester, outcome)

@@ -31,15 +31,20 @@ class Change(NamedTuple):
 
 
 # A change in the window is a plain tuple: every write makes one, and it is made in half the time.
-Fields = tuple[int, bytes, Row | None, Row | None]
+PlainChange = tuple[int, bytes, Row | None, Row | None]
 REVISION = itemgetter(0)
-GONE: Fields = (0, b"", None, None)  # takes a dropped change's place in the list, so that its rows leave the memory
+GONE: PlainChange = (
+    0,
+    b"",
+    None,
+    None,
+)  # takes a dropped change's place in the list, so that its rows leave the memory
 
 
 class RecentChanges:
     def __init__(self, revision: int):
         self.since = revision  # every change after this revision is here
-        self._changes: list[Fields] = []
+        self._changes: list[PlainChange] = []
         self._dropped = 0  # so many at the beginning of the list count no more
         self._bytes = 0
         # By key: (revision, the row before). Made for the first read at an older revision.

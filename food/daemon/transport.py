@@ -96,8 +96,8 @@ class Transport:
         self.endpoint = f"{_bracketed(self._links[0])}:{port + 2}"  # where clients reach this node
         self._own_addresses = [*self._links] if address.startswith("127.") else [*self._links, "127.0.0.1"]
         self._client_addresses: set[str] = set()  # further ones, for clients only
-        self._peer_links: dict[str, str] = {}  # by node: its address on each link, separated by commas
-        self._peer_addresses: dict[str, str] = {}  # by node: the address in use
+        self._peer_links: dict[str, list[str]] = {}  # by node: its address on each link
+        self._address_in_use: dict[str, str] = {}  # by node
         self._reconnected_ms = 0
         # Before any bind: while no authenticator is there, ZeroMQ would admit everybody.
         self.authenticator = Authenticator(self._context)
@@ -150,7 +150,8 @@ class Transport:
 
         Raises CannotListen. Returns errors as `set_client_addresses` does.
         """
-        peers, client_addresses = dict(self._peer_links), sorted(self._client_addresses)
+        peers = {node: ",".join(links) for node, links in self._peer_links.items()}
+        client_addresses = sorted(self._client_addresses)
         self.set_peers({})
         for socket in (self.published, self.peers, self.clients, *self.authenticator.listeners):
             self._unwatch(socket)
@@ -235,36 +236,38 @@ class Transport:
 
         By node: its IP address, or several, separated by commas.
         """
-        for node in [node for node, known in self._peer_links.items() if addresses.get(node) != known]:
-            for address in self._peer_links.pop(node).split(","):
+        wanted = {node: links.split(",") for node, links in addresses.items()}
+        for node in [node for node, links in self._peer_links.items() if wanted.get(node) != links]:
+            for address in self._peer_links.pop(node):
                 self._disconnect(node, address)
             self._use(node, None)
-        for node, known in addresses.items():
+        for node, links in wanted.items():
             if node not in self._peer_links:
-                self._peer_links[node] = known
-                for address in known.split(","):
+                self._peer_links[node] = links
+                for address in links:
                     self._connect(node, address)
-                self._use(node, known.split(",")[0])
+                self._use(node, links[0])
 
     def _use(self, node: str, address: str | None) -> None:
         """From now on this node is reached at this address. None: not at all."""
-        former = self._peer_addresses.pop(node, None)
+        former = self._address_in_use.pop(node, None)
         # A new node may have the address of a member that it replaces, and both share one subscription.
-        if former and former not in self._peer_addresses.values():
+        if former and former not in self._address_in_use.values():
             self._unsubscribe(former)
         if address:
-            self._peer_addresses[node] = address
+            self._address_in_use[node] = address
             self._subscribe(address)
         self._unchecked.add(self.published)
 
     def _connect(self, node: str, address: str) -> None:
         dealer = self._socket(zmq.DEALER, PEER_QUEUE_MAX, PEER_FRAME_BYTES_MAX)
         dealer.setsockopt(zmq.IMMEDIATE, 1)  # queue nothing while the node is not connected
-        first, *others = self._peer_links[node].split(",")
+        first, *others = self._peer_links[node]
         if others:
             notice_dead_connections(dealer, DEAD_LINK_MS)
         if address != first:
             dealer.setsockopt(zmq.RECONNECT_IVL, SPARE_RECONNECT_MS)
+            dealer.setsockopt(zmq.RECONNECT_IVL_MAX, SPARE_RECONNECT_MS)
         if self._node_keys:
             encrypt_connection(dealer, self._node_keys)
         self._dealers[node, address] = dealer, Events(self._context, dealer, FAILED_PROTOCOL | FAILED_AUTH)
@@ -297,14 +300,26 @@ class Transport:
                 self._disconnect(node, address)
                 self._connect(node, address)
         failed = {endpoint for _, _, endpoint in self._subscription_events.take()}
-        for address in self._peer_addresses.values():
+        for address in self._address_in_use.values():
             if f"tcp://{_bracketed(address)}:{self._port}" in failed:
                 self._unsubscribe(address)
                 self._subscribe(address)
 
     def client_endpoint(self, node: str) -> str | None:
-        """Where clients reach `node`, if its address is known."""
-        return f"{_bracketed(self._peer_addresses[node])}:{self._port + 2}" if node in self._peer_addresses else None
+        """Where clients reach `node`, if its address is known.
+
+        That is the first link that works, whichever one is in use: a later one is often a cable between the nodes.
+        """
+        if node not in self._peer_links:
+            return None
+        return f"{_bracketed(self._working_link(node) or self._peer_links[node][0])}:{self._port + 2}"
+
+    def _working_link(self, node: str) -> str | None:
+        """The first of the node's addresses whose connection would take a message."""
+        for address in self._peer_links[node]:
+            if int(self._dealers[node, address][0].getsockopt(_EVENTS)) & _WRITABLE:
+                return address
+        return None
 
     # --- Receiving ---
 
@@ -357,18 +372,18 @@ class Transport:
         _send(self._publisher, [frame])
 
     def send(self, node: str, frame: bytes) -> str | None:
-        """If the connection is lost and another link works, that one is used from now on. Returns its address then.
+        """If the connection does not take the frame, it is lost. If another link works then, returns its address.
 
-        It stays in use until it fails, too: going back would only lose messages again.
+        That one is used from now on, until it fails, too: going back would only lose messages again.
         """
-        address = self._peer_addresses.get(node)
+        address = self._address_in_use.get(node)
         if address is None or _send(self._dealers[node, address][0], [frame]):
             return None
-        for other in self._peer_links[node].split(","):
-            if other != address and int(self._dealers[node, other][0].getsockopt(_EVENTS)) & _WRITABLE:
-                self._use(node, other)
-                return other
-        return None
+        other = self._working_link(node)
+        if other in (None, address):
+            return None
+        self._use(node, other)
+        return other
 
     def close(self) -> None:
         """Gives the last messages to other nodes a moment to leave."""

@@ -52,7 +52,7 @@ class Head(NamedTuple):
     keep: bool  # the connection is used again
     chunked: bool
     length: str  # of the body, unless it is chunked
-    asks: bool  # whether to send the body
+    expects_continue: bool  # the client sends the body only once it is told to
 
 
 class BadHttp(Exception):
@@ -134,7 +134,7 @@ class Http1:
         head = _read_head(bytes(self._buffer[:end]))
         found = _dechunked(self._buffer, end + 4) if head.chunked else _counted(self._buffer, end + 4, head.length)
         if found is None:
-            if head.asks and not self._continued:
+            if head.expects_continue and not self._continued:
                 self._continued = True
                 self._write(b"HTTP/1.1 100 Continue\r\n\r\n")
             return None
@@ -237,7 +237,7 @@ def _read_head(text: bytes) -> Head:
         keep=headers.get("connection", "").lower() != "close" and words[2] != "HTTP/1.0",
         chunked="transfer-encoding" in headers,
         length=headers.get("content-length", "0"),
-        asks=headers.get("expect", "").lower() == "100-continue",
+        expects_continue=headers.get("expect", "").lower() == "100-continue",
     )
 
 

@@ -332,7 +332,7 @@ class Http2:
             for part in parts:
                 self._send(stream, *part)
             return
-        # Nearly every response fits. Then it is one write, and only other calls are a reason to wait with that.
+        # Nearly every response fits. It leaves at once, unless the responses to other calls may join it in one write.
         self._window -= len(message)
         del self._streams[stream.id]
         write = self._write if self._streams else self._write_now

@@ -164,11 +164,11 @@ class NodeList(Keeper):
         }
         if self._own_address:
             found[own] = self._own_address
-        self.moved, mine = "", self.addresses.get(own)
-        new, old = {*found.get(own, "").split(",")}, {*(mine or "").split(",")}
-        if mine and own in found and not new <= old:  # all daemons listen where they did when they started
+        self.moved = ""
+        listed, listening = ({*known[own].split(",")} if own in known else set() for known in (found, self.addresses))
+        if listening and listed - listening:  # all daemons listen where they did when they started
             found |= {node: address for node, address in self.addresses.items() if node in found}
-            how = "restart food on one node after the other" if new & old else "disable and enable the clone"
+            how = "restart food on one node after the other" if listed & listening else "disable and enable the clone"
             self.moved = f"Corosync has other addresses now: {how}, so that food uses them"
         before, self.refusal = self.refusal, refusal(own, found)
         if not self.refusal:

@@ -264,8 +264,9 @@ def test_a_node_is_reached_over_the_link_that_works(run_dir: Path) -> None:
                 one.send("b", b"to you")
                 two.publish(b"to all")
                 time.sleep(0.01)
-            address = (one.client_endpoint("b") or "").partition(":")[0]
-            assert address in links
+            while one.client_endpoint("b") != f"{links.partition(',')[0]}:{PORT + 2}":
+                assert time.monotonic() < deadline, "clients are not sent to the first link that works"
+                authenticate(one, two)
             assert one.send("b", b"again") is None
             two.close()
             while one.published.poll(0):
