@@ -350,9 +350,8 @@ class Scale:
         for number in range(PAIRS):
             p99 = {}
             for still in (False, True) if number % 2 else (True, False):
-                watcher = self._watch(1)
-                time.sleep(WARM_S)
-                if still:
+                watcher = self._watch(1) if still else None
+                if watcher:
                     watcher.send_signal(signal.SIGSTOP)
                 writers = Writers(self.cluster, self.options.clients, puts(1 << 40, 1_000, 100), self.options.rate)
                 time.sleep(WARM_S)
@@ -360,12 +359,14 @@ class Scale:
                 time.sleep(STOPPED_S)
                 ended = time.monotonic()
                 writers.end()
-                watcher.send_signal(signal.SIGCONT)
                 p99[still] = percentile_ms(writers.sorted_s(began, ended), 0.99)
-                say(f"{'stopped' if still else 'awake  '}  {writers.figures(began, ended)}   {self._end(watcher)}")
+                say(f"{'stopped   ' if still else 'no watcher'}  {writers.figures(began, ended)}")
+                if watcher:
+                    watcher.send_signal(signal.SIGCONT)
+                    say(self._end(watcher))
             ratios.append(p99[True] / p99[False])
         say(
-            f"p99 of writes while a watcher stands still for {STOPPED_S:.0f} s, compared with one that reads: median"
+            f"p99 of writes while a watcher stands still for {STOPPED_S:.0f} s, compared with no watcher: median"
             f" {statistics.median(ratios):.2f} times ({min(ratios):.2f} to {max(ratios):.2f}, {PAIRS} pairs)"
         )
         say(f"memory: {memory(self.cluster)}")
