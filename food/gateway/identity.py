@@ -9,11 +9,13 @@ from typing import Any
 
 from food.client.status import MemberStatus, NodeStatus, parse
 from food.gateway.daemons import Daemons
-from food.gateway.errors import STOPPED, refuse
+from food.gateway.errors import STOPPED, UNIMPLEMENTED, refuse
 from food.gateway.messages import Message
 
 ASK_EVERY_S, RETRY_S = 1.0, 0.1
 NO_SPACE = 1  # AlarmType
+ACTIVATE = 1  # AlarmAction
+NO_ALARM_BY_HAND = UNIMPLEMENTED, "food: only a full disk raises an alarm; to stop all writes, disable the clone"
 SERVING, NOT_SERVING = 1, 2  # gRPC's health service
 VERSION = "3.5.16"  # of etcd, whose behaviour this gateway has
 
@@ -109,5 +111,6 @@ class Identity:
 
     async def alarms(self, request: Message) -> Message:
         """There is one for a full disk. It cannot be disarmed: it ends when there is space again."""
+        refuse(request["action"] == ACTIVATE, NO_ALARM_BY_HAND)
         alarm = {"memberID": number_of(self.node), "alarm": NO_SPACE}
         return {"header": self.header(), "alarms": [alarm] if self.status.no_space else []}

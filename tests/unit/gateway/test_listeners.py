@@ -111,6 +111,8 @@ def test_a_refusal_names_what_food_has_instead() -> None:
         ):
             status, answer = ask(connection, f"/v3/{path}", "{}")
             assert status == 501 and instead in answer["message"]
+        status, answer = ask(connection, "/v3/maintenance/alarm", '{"action": "ACTIVATE", "alarm": "NOSPACE"}')
+        assert status == 501 and "full disk" in answer["message"]
         connection.close()
 
     visit(client)
