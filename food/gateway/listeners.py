@@ -26,6 +26,8 @@ LOOPBACK = "127.0.0.1"
 CONNECTIONS_MAX = 20_000
 BACKLOG = 1_000
 HANDSHAKE_S = 8.0
+HANDSHAKES_MAX = 1_000  # under way. Any stranger can begin one, and it takes 50 KiB, or 300 without uvloop
+ACCEPT_PAUSE_S = 0.002  # while there is no room for connections; so even in a flood each handshake has 2 s
 LOAD_EVERY_S = 30.0  # the certificates, which may have been renewed
 TROUBLE = "trouble: "  # a line on standard error that begins so is shown in food-state: guardian/gateway_process.py
 
@@ -77,19 +79,20 @@ class Listeners:
         self._addresses = addresses if any(map(is_loopback, addresses)) else [LOOPBACK, *addresses]
         self._plaintext: bool = args.plaintext
         self._files: tuple[str, str, str] = args.cert, args.key, args.ca
-        self._tls: ssl.SSLContext | None = None  # the listeners', which knows the newest one
-        self._newest_tls: ssl.SSLContext | None = None
+        self._tls: ssl.SSLContext | None = None  # from the newest files that could be used
         self._fault = ""  # of the certificates, when they were loaded last
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[asyncio.Server] = []  # without TLS
+        self._acceptors: list[asyncio.Task[None]] = []  # with TLS
+        self._handshakes: dict[socket.socket, asyncio.Task[None]] = {}  # the oldest one first
 
     async def open(self, services: Services) -> None:
         """Raises OSError."""
         local, remote = Api(services, self._local_url(services.identity)), Api(services, self._remote_url)
         for address in dict.fromkeys(self._addresses):
             if self._plaintext:
-                await self._listen(address, remote, None)
+                await self._listen(address, remote)
             elif is_loopback(address):
-                await self._listen(address, local, None)
+                await self._listen(address, local)
         await self._load_certificates(remote)
 
     async def renew_certificates(self, services: Services) -> None:
@@ -103,7 +106,7 @@ class Listeners:
         if self._plaintext or not self._files[0]:
             return
         try:
-            self._newest_tls = context(*self._files)
+            self._tls = context(*self._files)
         except OSError as error:
             # They may be replaced just now, one after the other. So a fault is told once it is found again.
             if not self._tls or self._fault == str(error):
@@ -111,17 +114,32 @@ class Listeners:
             self._fault = str(error)
             return
         self._fault = ""
-        if not self._tls:
-            self._tls = self._newest_tls
-            self._tls.sni_callback = self._use_newest
+        if not self._acceptors:
             for address in dict.fromkeys(self._addresses):
                 if not is_loopback(address):
-                    await self._listen(address, remote, self._tls)
+                    self._acceptors.append(asyncio.create_task(self._accept_tls(bound(address, self._port), remote)))
 
-    def _use_newest(self, connection: ssl.SSLObject, *_: object) -> None:
-        """OpenSSL calls this at the beginning of each handshake."""
-        assert self._newest_tls
-        connection.context = self._newest_tls
+    async def _accept_tls(self, listener: socket.socket, api: Api) -> None:
+        """The servers of asyncio would begin any number of handshakes. Here the oldest one gives way to a new one."""
+        with listener:
+            while True:
+                try:
+                    client, _ = await asyncio.get_running_loop().sock_accept(listener)
+                except OSError:  # for example, this process has no file descriptor left
+                    await asyncio.sleep(ACCEPT_PAUSE_S)
+                    continue
+                self._handshakes[client] = asyncio.create_task(self._shake_hands(client, api))
+                crowded = len(self._handshakes) > HANDSHAKES_MAX
+                if crowded:
+                    self._handshakes.pop(next(iter(self._handshakes))).cancel()
+                await asyncio.sleep(ACCEPT_PAUSE_S if crowded else 0)
+
+    async def _shake_hands(self, client: socket.socket, api: Api) -> None:
+        with contextlib.suppress(OSError):  # the client has no valid certificate, is silent, or has left
+            await asyncio.get_running_loop().connect_accepted_socket(
+                partial(Connection, api), client, ssl=self._tls, ssl_handshake_timeout=HANDSHAKE_S
+            )
+        self._handshakes.pop(client, None)
 
     def _remote_url(self, node: str, address: str) -> str:
         return f"{'http' if self._plaintext else 'https'}://{address}:{self._port}" if address else ""
@@ -130,17 +148,15 @@ class Listeners:
         """Clients on loopback may lack the certificate that other nodes ask for, so they are told this node only."""
         return lambda node, _: f"http://{LOOPBACK}:{self._port}" if node == identity.node else ""
 
-    async def _listen(self, address: str, api: Api, tls: ssl.SSLContext | None) -> None:
-        listener = bound(address, self._port)
-        handshake_s = HANDSHAKE_S if tls else None
-        server = await asyncio.get_running_loop().create_server(
-            partial(Connection, api), sock=listener, ssl=tls, backlog=BACKLOG, ssl_handshake_timeout=handshake_s
-        )
-        self._servers.append(server)
+    async def _listen(self, address: str, api: Api) -> None:
+        loop, listener = asyncio.get_running_loop(), bound(address, self._port)
+        self._servers.append(await loop.create_server(partial(Connection, api), sock=listener, backlog=BACKLOG))
 
     def close(self) -> None:
         for server in self._servers:
             server.close()
+        for task in (*self._acceptors, *self._handshakes.values()):
+            task.cancel()
 
 
 def bound(address: str, port: int) -> socket.socket:
@@ -157,8 +173,10 @@ def bound(address: str, port: int) -> socket.socket:
         listener.setsockopt(*((socket.IPPROTO_IPV6, IPV6_FREEBIND) if six else (socket.IPPROTO_IP, IP_FREEBIND)), 1)
         try:
             listener.bind((address, port))
+            listener.listen(BACKLOG)
         except OSError as error:
             raise OSError(f"cannot listen on {address} port {port}: {error.strerror}") from None
+        listener.setblocking(False)
         stack.pop_all()
     return listener
 

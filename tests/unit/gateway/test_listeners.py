@@ -296,6 +296,28 @@ def test_elsewhere_clients_need_a_certificate(
         assert answer[1]["members"][0]["clientURLs"][0].startswith("https://")
 
 
+def test_silent_strangers_give_way_to_clients(certificates: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listeners, "is_loopback", lambda address: False)
+    monkeypatch.setattr(listeners, "HANDSHAKES_MAX", 3)
+    monkeypatch.setattr(listeners, "HANDSHAKE_S", 600.0)
+    context = ssl.create_default_context(cafile=str(certificates / "ca.pem"))
+    context.load_cert_chain(certificates / "client.pem", certificates / "client.key")
+
+    def client(port: int) -> None:
+        with contextlib.ExitStack() as stack:
+            before, after = (
+                stack.enter_context(contextlib.closing(http.client.HTTPSConnection(LOOPBACK, port, context=context)))
+                for _ in range(2)
+            )
+            assert ask(before, "/version")[0] == 200
+            strangers = [stack.enter_context(socket.create_connection((LOOPBACK, port), timeout=5)) for _ in range(10)]
+            assert [stranger.recv(1) for stranger in strangers[:-3]] == [b""] * 7, "all but the newest are closed"
+            assert ask(before, "/version")[0] == ask(after, "/version")[0] == 200
+
+    paths = {"cert": str(certificates / "node.pem"), "key": str(certificates / "node.key")}
+    visit(client, ca=str(certificates / "ca.pem"), **paths)
+
+
 def test_a_renewed_certificate_is_used(certificates: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listeners, "is_loopback", lambda address: False)
     monkeypatch.setattr(listeners, "LOAD_EVERY_S", 0.02)
