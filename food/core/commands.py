@@ -60,6 +60,7 @@ def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
         parts = unpacked(command, PARTS_MAX)
     except ValueError as error:
         raise BadCommand("bad_request", f"the command is not msgpack: {error}") from None
+    # Nearly every command is well formed, and this finds that out faster than the `match` below.
     if (
         type(parts) is list
         and len(parts) > 3

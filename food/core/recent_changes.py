@@ -33,12 +33,8 @@ class Change(NamedTuple):
 # A change in the window is a plain tuple: every write makes one, and it is made in half the time.
 PlainChange = tuple[int, bytes, Row | None, Row | None]
 REVISION = itemgetter(0)
-GONE: PlainChange = (
-    0,
-    b"",
-    None,
-    None,
-)  # takes a dropped change's place in the list, so that its rows leave the memory
+# This takes a dropped change's place in the list, so that its rows leave the memory.
+GONE: PlainChange = (0, b"", None, None)
 
 
 class RecentChanges:

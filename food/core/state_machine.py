@@ -284,7 +284,8 @@ class State:
         if self.log_version < 2:
             row = Row.of(key, value, revision)
         else:
-            row = Row.of(key, value, revision, created, (version or 1) + 1 if old else 1, lease)
+            version = (version or 1) + 1 if old else 1  # a row from before log version 2 has 0, which counts as 1
+            row = Row.of(key, value, revision, created, version, lease)
         self._note_change(key, old, row)
         self.rows[key] = row
         self.hash ^= old_hash ^ row.hash

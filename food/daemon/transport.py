@@ -372,7 +372,7 @@ class Transport:
         _send(self._publisher, [frame])
 
     def send(self, node: str, frame: bytes) -> str | None:
-        """If the connection does not take the frame, it is lost. If another link works then, returns its address.
+        """Drops the frame if the connection does not take it. If another link works then, returns its address.
 
         That one is used from now on, until it fails, too: going back would only lose messages again.
         """

@@ -26,8 +26,9 @@ LOOPBACK = "127.0.0.1"
 CONNECTIONS_MAX = 20_000
 BACKLOG = 1_000
 HANDSHAKE_S = 8.0
-HANDSHAKES_MAX = 1_000  # under way. Any stranger can begin one, and it takes 50 KiB, or 300 without uvloop
-ACCEPT_PAUSE_S = 0.002  # while there is no room for connections; so even in a flood each handshake has 2 s
+# Any stranger can begin a handshake, which takes 50 KiB, or 300 without uvloop. When there are too many, the gateway
+# pauses after each new connection, so that even in a flood a client has about 2 s for its handshake.
+HANDSHAKES_MAX, ACCEPT_PAUSE_S = 1_000, 0.002
 LOAD_EVERY_S = 30.0  # the certificates, which may have been renewed
 TROUBLE = "trouble: "  # a line on standard error that begins so is shown in food-state: guardian/gateway_process.py
 
@@ -42,7 +43,7 @@ class Connection(asyncio.Protocol):
         self._protocol: Http1 | Http2 | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's have its methods, but do not derive from it
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transports do not derive from this class
         self._api.connections += 1
         if self._api.connections > CONNECTIONS_MAX:
             self._transport.abort()
@@ -135,6 +136,7 @@ class Listeners:
                 await asyncio.sleep(ACCEPT_PAUSE_S if crowded else 0)
 
     async def _shake_hands(self, client: socket.socket, api: Api) -> None:
+        assert self._tls, "without a context, the client would be served without a certificate"
         with contextlib.suppress(OSError):  # the client has no valid certificate, is silent, or has left
             await asyncio.get_running_loop().connect_accepted_socket(
                 partial(Connection, api), client, ssl=self._tls, ssl_handshake_timeout=HANDSHAKE_S

@@ -22,7 +22,7 @@ GC_THRESHOLD = 10_000
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Returns uvloop's if that is installed: it answers more calls, and needs less memory for a connection with TLS."""
+    """Uses uvloop if it is installed: it is faster, and needs less memory for a connection with TLS."""
     try:
         import uvloop
     except ImportError:
@@ -56,7 +56,7 @@ def allow_open_files() -> None:
 def keep_threads_from_preempting() -> None:
     """Each request wakes a thread of ZeroMQ's. If no processor is idle, it would interrupt the event loop to send this
     one request. With SCHED_BATCH it waits for its turn, and then sends all that there are."""
-    with suppress(OSError):  # this costs only speed
+    with suppress(OSError):  # if the kernel refuses, the gateway is only slower
         for thread in map(int, os.listdir("/proc/self/task")):
             if thread != os.getpid():
                 os.sched_setscheduler(thread, os.SCHED_BATCH, os.sched_param(0))

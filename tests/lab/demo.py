@@ -335,7 +335,7 @@ def table(report: dict[str, Any]) -> str:
     lines = ["", f"{'event':<12}{'role moved':<14}{'write gap':>12}{'promoted':>12}{'Pacemaker alone':>18}   notes"]
     for event in report["events"]:
         floor = "-" if event["pacemaker_ms"] is None else f"{event['pacemaker_ms']} ms"
-        moved = f"{event['from']} -> {event['to']}"
+        moved = "no" if event["name"] == "backup_off" else f"{event['from']} -> {event['to']}"
         gap = f"{event['write_gap_ms']} ms"
         promoted = "-" if event["promoted_ms"] is None else f"{event['promoted_ms']} ms"
         lines.append(

@@ -55,7 +55,7 @@ KINDS = {
 }
 
 
-@pytest.mark.processor_time(SEEDS * 3 // 2)  # in each process; a world takes up to 0.8 s
+@pytest.mark.processor_time(SEEDS * 3 // 2)  # seconds in each process
 def test_every_seed_holds() -> None:
     with ProcessPoolExecutor(os.cpu_count(), get_context("spawn"), stop_at_limit) as pool:
         outcomes: list[Outcome] = list(pool.map(counted, range(SEEDS), chunksize=20))
