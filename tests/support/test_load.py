@@ -307,6 +307,7 @@ def in_trouble(cluster: StandIn, path: Path) -> dict[str, Any]:
 
     def during(load: Load) -> None:
         trouble(cluster)(load)
+        eventually("the last fault", lambda: not cluster.faults, 60)
         end_after(load, path, 300)
 
     return run(cluster, path, 120.0, during)
@@ -319,7 +320,8 @@ def test_a_correct_cluster_passes(tmp_path: Path) -> None:
     assert report["reads"] > 100
     assert report["problems"] == []
     assert report["unknown"] == 0
-    assert not cluster.state.sessions, "all are closed"
+    # A client cannot close a session if the answer that named it was lost. Nobody has written in such a session.
+    assert not any(session.seq for session in cluster.state.sessions.values()), "all that were used are closed"
 
 
 def test_unknown_writes_are_settled(tmp_path: Path) -> None:
