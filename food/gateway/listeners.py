@@ -74,7 +74,8 @@ class Connection(asyncio.Protocol):
 class Listeners:
     """Without usable certificates only programs on this node are served, until there are some."""
 
-    def __init__(self, args: argparse.Namespace):
+    def __init__(self, args: argparse.Namespace, tasks: asyncio.TaskGroup):
+        self._tasks = tasks  # if a task that accepts connections fails, the gateway ends and is started again
         self._port: int = args.port
         addresses = [address for address in args.addresses.split(",") if address]
         self._addresses = addresses if any(map(is_loopback, addresses)) else [LOOPBACK, *addresses]
@@ -118,7 +119,8 @@ class Listeners:
         if not self._acceptors:
             for address in dict.fromkeys(self._addresses):
                 if not is_loopback(address):
-                    self._acceptors.append(asyncio.create_task(self._accept_tls(bound(address, self._port), remote)))
+                    listener = bound(address, self._port)
+                    self._acceptors.append(self._tasks.create_task(self._accept_tls(listener, remote)))
 
     async def _accept_tls(self, listener: socket.socket, api: Api) -> None:
         """The servers of asyncio would begin any number of handshakes. Here the oldest one gives way to a new one."""

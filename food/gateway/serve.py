@@ -37,7 +37,7 @@ async def serve(args: argparse.Namespace) -> None:
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(live_with_parent(os.getppid(), args.beats))
         daemons = Daemons(args.daemons.split(","))
-        listeners, identity = Listeners(args), Identity(daemons)
+        listeners, identity = Listeners(args, tasks), Identity(daemons)
         await identity.known()
         keep_threads_from_preempting()
         services = Services(daemons, identity)

@@ -60,15 +60,16 @@ def visit(client: Callable[[int], Any], **options: str) -> Any:
         daemons = StateDaemons().as_daemons()
         identity = Identity(daemons)
         await identity.known()
-        servers, services = Listeners(argparse.Namespace(**given)), Services(daemons, identity)
-        await servers.open(services)
-        renewal = asyncio.create_task(servers.renew_certificates(services))
-        try:
-            return await asyncio.to_thread(client, port)
-        finally:
-            renewal.cancel()
-            servers.close()
-            await asyncio.sleep(0.05)  # until the clients' goodbyes have been read
+        async with asyncio.TaskGroup() as tasks:
+            servers, services = Listeners(argparse.Namespace(**given), tasks), Services(daemons, identity)
+            await servers.open(services)
+            renewal = tasks.create_task(servers.renew_certificates(services))
+            try:
+                return await asyncio.to_thread(client, port)
+            finally:
+                renewal.cancel()
+                servers.close()
+                await asyncio.sleep(0.05)  # until the clients' goodbyes have been read
 
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(run())
@@ -418,3 +419,17 @@ def test_without_a_certificate_nobody_elsewhere_is_heard(monkeypatch: pytest.Mon
             socket.create_connection((LOOPBACK, port), timeout=5)
 
     visit(client)
+
+
+def test_the_gateway_does_not_go_on_without_its_port_for_tls(
+    certificates: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail(self: Listeners, listener: socket.socket, *_: object) -> None:
+        listener.close()
+        raise MemoryError
+
+    monkeypatch.setattr(listeners, "is_loopback", lambda address: False)
+    monkeypatch.setattr(Listeners, "_accept_tls", fail)
+    paths = {"cert": str(certificates / "node.pem"), "key": str(certificates / "node.key")}
+    with pytest.RaisesGroup(MemoryError):
+        visit(lambda port: None, ca=str(certificates / "ca.pem"), **paths)
