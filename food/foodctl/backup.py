@@ -7,7 +7,6 @@ last the checksum of all lines before.
 from __future__ import annotations
 
 import base64
-import errno
 import json
 import os
 import time
@@ -71,7 +70,7 @@ def save(client: Client, path: str, tell: Tell, stale: bool = False) -> About:
     `stale`: without a primary, what the only node that answers has.
     """
     if os.path.lexists(path):
-        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path)
+        raise FileExistsError(f"{path} exists already, and a backup replaces nothing: choose another name")
     part = f"{path}.part-{os.getpid()}"  # stays only if this process is killed
     with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         try:

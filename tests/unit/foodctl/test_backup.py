@@ -173,7 +173,7 @@ def test_a_backup_gets_its_name_once_it_is_whole(cluster: StandIn, tmp_path: Pat
         cluster.faults.extend(["ok", "refused"])
         backup.save(client, str(file), lambda text: named.append(file.exists()))
         assert named == [False]
-        with pytest.raises(FileExistsError):
+        with pytest.raises(FileExistsError, match="choose another name"):
             backup.save(client, str(file), print)
         cluster.faults.extend(["refused"] * backup.TRIES_MAX)
         with pytest.raises(Refused):
