@@ -109,7 +109,7 @@ def test_a_majority_is_lost_for_good(tmp_path: Path) -> None:
         cluster.wait(lambda: lab.run(left, ["foodctl", "status"], check=False).returncode == UNAVAILABLE, "food's end")
         cluster.operator("pcs", "quorum", "expected-votes", "1", node=left)
         cluster.wait_state(left, "no answer from")
-        cluster.operator("foodctl", "backup", "--stale", "/root/food", node=left)
+        cluster.operator("foodctl", "backup", "--stale", "/run/food.backup", node=left)
         cluster.operator("foodctl", "member", "survive", "--yes", node=left)
         cluster.wait_state(left, "primary")
         assert cluster.operator("foodctl", "get", "before", node=left) == "1"

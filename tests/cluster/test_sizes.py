@@ -68,7 +68,7 @@ def fewer_than_nodes(lab: Lab, figures: Any) -> Cluster:
     without = [node for node in lab.nodes if node not in cluster.hosts]
 
     def named() -> bool:
-        words = f"awaiting {', '.join(without)}; with fewer: foodctl member found"
+        words = f"waiting for {', '.join(without)}; to start with fewer: foodctl member found"
         states = cluster.states()
         return len(states) == INSTANCES and all(words in state for state in states.values())
 

@@ -45,5 +45,5 @@ def test_whatever_happens_nothing_is_lost(cluster_of_its_own: Cluster, figures: 
     if not report.clean:
         soak.keep(cluster_of_its_own.directory)
     figures(f"soak, seed {seed}: failovers", report.failovers, "")
-    figures("soak: took", round(report.took_s), "s", "180")
+    figures("soak: took", round(report.took_s), "s")
     assert report.clean, f"history and logs: {cluster_of_its_own.directory}"

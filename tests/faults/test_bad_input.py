@@ -36,7 +36,7 @@ from food.client.client import Client
 from food.client.errors import FoodError, NoSpace, OutcomeUnknown
 from food.core.durable import FLUSH_MS
 from food.daemon.store import Store
-from food.guardian import locks
+from food.guardian import locks, preflight
 from food.guardian.__main__ import main as guardian
 from food.guardian.parameters import RELOADABLE
 
@@ -790,6 +790,8 @@ def as_another_user(arguments: list[str]) -> tuple[int, str]:
         if os.geteuid() == 0:
             os.setgid(65534)
             os.setuid(65534)
+            # If the checkout is in root's home directory, this user cannot find the modules that are installed there.
+            pytest.MonkeyPatch().setattr(preflight, "NEEDED_MODULES", ())
         code = guardian(arguments)
         sys.stderr.flush()
         os._exit(code)
