@@ -138,6 +138,7 @@ def test_an_older_food_does_not_start_on_such_a_store() -> None:
 
 
 def test_what_is_no_version_is_refused() -> None:
+    assert unpack_version(b"9" * 9) == 999_999_999
     for data in (b"", b"-1", b"two", b"1" * 10):
         with pytest.raises(ValueError, match="not a version of the log"):
             unpack_version(data)
