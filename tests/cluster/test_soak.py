@@ -32,6 +32,7 @@ def cluster_of_its_own(tmp_path: Path) -> Iterator[Cluster]:
         yield found
 
 
+@pytest.mark.timeout(max(900, 45 * FAILOVERS))
 def test_whatever_happens_nothing_is_lost(cluster_of_its_own: Cluster, figures: Any) -> None:
     seed = int(os.environ.get("FOOD_SEED") or random.randrange(1 << 32))
     print(f"FOOD_SEED={seed}")
@@ -45,5 +46,5 @@ def test_whatever_happens_nothing_is_lost(cluster_of_its_own: Cluster, figures: 
     if not report.clean:
         soak.keep(cluster_of_its_own.directory)
     figures(f"soak, seed {seed}: failovers", report.failovers, "")
-    figures("soak: took", round(report.took_s), "s")
+    figures("soak: took", round(report.took_s), "s", "180")
     assert report.clean, f"history and logs: {cluster_of_its_own.directory}"

@@ -306,6 +306,8 @@ def in_trouble(cluster: StandIn, path: Path) -> dict[str, Any]:
     """The verdict on some hundred writes during which all kinds of trouble come three times."""
 
     def during(load: Load) -> None:
+        # No fault may hit the opening of a session: a client that never learns its number cannot close it.
+        eventually("every writer has written", lambda: all(writer.turn > 1 for writer in load.writers), 60)
         trouble(cluster)(load)
         eventually("the last fault", lambda: not cluster.faults, 60)
         end_after(load, path, 300)
@@ -320,8 +322,7 @@ def test_a_correct_cluster_passes(tmp_path: Path) -> None:
     assert report["reads"] > 100
     assert report["problems"] == []
     assert report["unknown"] == 0
-    # A client cannot close a session if the answer that named it was lost. Nobody has written in such a session.
-    assert not any(session.seq for session in cluster.state.sessions.values()), "all that were used are closed"
+    assert not cluster.state.sessions, "all are closed"
 
 
 def test_unknown_writes_are_settled(tmp_path: Path) -> None:

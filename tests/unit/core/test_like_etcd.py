@@ -337,7 +337,7 @@ class Both:
 
 
 @pytest.mark.parametrize("seed", range(SLICES))
-@pytest.mark.processor_time(2_400 if LONG else 60)
+@pytest.mark.processor_time(900 if LONG else 60)
 def test_every_answer_event_and_older_state_is_as_with_etcd(seed: int) -> None:
     both = Both(seed)
     for _ in range(OPERATIONS // SLICES):
