@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cluster.nemesis.faults import Faults, named
 from cluster.nemesis.soak import Soak, text
 from cluster.operations import Cluster
 from lab import Lab
@@ -24,7 +25,7 @@ FAILOVERS = int(os.environ.get("FOOD_FAILOVERS") or (50 if LONG else 4))
 
 @pytest.fixture
 def cluster_of_its_own(tmp_path: Path) -> Iterator[Cluster]:
-    """So that this test, which takes minutes, can run beside the others."""
+    """So that the soak, which takes minutes, can run beside the others."""
     with Lab("soak-tests", 3, install=True) as lab:
         found = Cluster(lab)
         found.directory = tmp_path
@@ -48,3 +49,18 @@ def test_whatever_happens_nothing_is_lost(cluster_of_its_own: Cluster, figures: 
     figures(f"soak, seed {seed}: failovers", report.failovers, "")
     figures("soak: took", round(report.took_s), "s", "180")
     assert report.clean, f"history and logs: {cluster_of_its_own.directory}"
+
+
+def test_a_fault_ends_while_another_node_boots(cluster_of_its_own: Cluster) -> None:
+    """n1 does not know yet that n2 is on standby. So `pcs node unstandby` would succeed there, and change nothing."""
+    lab = cluster_of_its_own.lab
+    lab.kill("n1")
+    lab.wait_fenced("n1")
+    standby = Faults(cluster_of_its_own).standby("n2", random.Random())
+    next(standby)
+    assert named(lab.crm_mon("n2"), standby="true") == ["n2"]
+    lab.start("n1")
+    lab.wait(lambda: lab.pids_of("n1", "^pacemakerd"), what="Pacemaker on n1")
+    next(standby, None)
+    lab.wait_online()
+    assert "n2" in named(lab.crm_mon("n2"), standby="false")

@@ -22,6 +22,7 @@ from lab import LabError, packages
 
 MOVE_S_MAX = 40.0  # pcs may wait in vain while other faults last
 COMMAND_S = 60.0
+JOINS_S = 10.0
 AGENT_WITHIN_S = 8.0  # after the beginning of a move: its last action has begun by then
 AGENT_RUNS_MS = 60.0
 PACEMAKER_ENDS_S = 60.0
@@ -366,11 +367,27 @@ class Faults:
         return [other for other in self.lab.nodes if other != node]
 
     def _command(self, *argv: str, node: str | None = None) -> None:
-        """Runs a command on a node where Pacemaker runs. In maintenance mode it may be stopped somewhere for long."""
-        on = [node] if node else sorted(self.cluster.on(), key=lambda name: not self.lab.pids_of(name, "^pacemakerd"))
-        if not on:
-            raise LabError(f"every node is off: nowhere to run {' '.join(argv)}")
-        self.lab.run(on[0], argv, timeout_s=COMMAND_S)
+        self.lab.run(node or self._joined_node(), argv, timeout_s=COMMAND_S)
+
+    def _joined_node(self) -> str:
+        """A node on which Pacemaker runs and has joined the cluster; one with quorum, if there is any.
+
+        A node that has just booted still has its old configuration. A command succeeds there, but its change is lost.
+        """
+        deadline = time.monotonic() + JOINS_S
+        while (on := self.cluster.on()) and time.monotonic() < deadline:
+            without_quorum = []
+            for node in on:
+                view = self.lab.crm_mon(node)
+                dc = coordinator(view)
+                if dc is not None and node in named(view, online="true", pending="false"):
+                    if dc.get("with_quorum") == "true":
+                        return node
+                    without_quorum.append(node)
+            if without_quorum:
+                return without_quorum[0]
+            time.sleep(0.1)
+        raise LabError("no node has joined the cluster, so none can run a command")
 
     def _pay(self, order: Order) -> None:
         self._command(*order.argv, node=order.node)
