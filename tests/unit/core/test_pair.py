@@ -56,7 +56,7 @@ def test_a_backup_is_promoted_and_waits_for_the_proof() -> None:
     stage.run(1_000, "n2")
     assert replica(stage, "n2").desired_score.score == 100, "Pacemaker needs somebody to promote"
     stage.promote("n2", "n2", ms=10_000)
-    stage.run(3_000, "n2")
+    stage.run(4_000, "n2")
     assert stage.role("n2") == "candidate"
     stage.show_end("n2", "n1")
     stage.run(200, "n2")
@@ -65,6 +65,21 @@ def test_a_backup_is_promoted_and_waits_for_the_proof() -> None:
     stage.run(100, "n2")
     answer = stage.read_answer(read)
     assert answer and answer.value[0] == b"old"
+
+
+def test_a_promotion_fails_with_its_reason_while_fencing_is_disabled() -> None:
+    """Pacemaker orders it before the backup's score is gone. No proof can come, so the deadline is not awaited."""
+    stage = paired()
+    stage.node("n1").crash()
+    stage.run(1_000, "n2")
+    stage.promote("n2", "n2", ms=10_000)
+    assert stage.role("n2") == "candidate"
+    look = Look("n1", Process("n1.1", 1), False, False, False, False, "", fencing_disabled=True)
+    replica(stage, "n2").pair.on_look(look, stage.node("n2").now)
+    stage.run(4_000, "n2")
+    assert stage.role("n2") == "backup"
+    assert replica(stage, "n2").failure == "isolated: no answer from n1 (asking); fencing is disabled"
+    assert members(stage, "n2") == (["n1", "n2"], ())
 
 
 def test_the_returned_node_is_a_member_again_by_itself() -> None:
