@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 from support.daemons import Cluster, Node, client, level, recovered
 from support.load_process import Load, judge
+from support.marks import only_long
 from support.paths import ROOT, SUPPORT
 from support.waiting import wait
 
@@ -34,7 +35,11 @@ FLUSH_S = 1.5  # by then the state's tables hold what was written before, not on
 @pytest.fixture(scope="module")
 def older(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The older version's source tree."""
-    commit = getattr(request, "param", NOVEMBER)
+    return source_tree(getattr(request, "param", NOVEMBER), tmp_path_factory.mktemp("older"))
+
+
+def source_tree(commit: str, tree: Path) -> Path:
+    """Unpacks the food of that commit into the directory `tree`."""
     argv = ["git", "-c", f"safe.directory={ROOT}", "archive", commit, "food", ":(glob)tests/**/small_limits.py"]
     done = subprocess.run(argv, cwd=ROOT, capture_output=True, check=False)
     if done.returncode:
@@ -42,7 +47,6 @@ def older(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
             f"this test needs commit {commit[:7]} from the repository's history, and git does not find it:"
             f" {done.stderr.decode().strip()}. Clone the repository with its whole history (git fetch --unshallow)."
         )
-    tree = tmp_path_factory.mktemp("older")
     subprocess.run(["tar", "-x", "-C", tree], input=done.stdout, check=True)
     return tree
 
@@ -132,6 +136,37 @@ def test_two_nodes_are_upgraded_after_one_of_them_went_on_alone(older: Path) -> 
                 node.start()
             cluster.promote("n1")
             level(cluster)
+            found = writer.get(b"alone")
+            assert found and found.value == b"x"
+
+
+@only_long
+@versions(DECEMBER)
+def test_a_food_that_knows_no_node_that_is_away_refuses_the_store_and_leaves_it(older: Path, tmp_path: Path) -> None:
+    """It could not read the member list, and would take the only disk with what was written alone for damaged."""
+    cluster = Cluster(2, PORT)
+    n1, n2 = cluster
+    install(n2, older)  # so the log's version does not rise, which would raise the store's format, too
+    with cluster:
+        cluster.promote("n1")
+        level(cluster)
+        time.sleep(WRITES_S)  # each has to learn that the other one knows their member list
+        n2.kill(signal.SIGTERM)
+        with client(cluster) as writer:
+            writer.put(b"alone", b"x")
+            n1.kill(signal.SIGTERM)
+            install(n1, source_tree(NOVEMBER, tmp_path))
+            n1.start()
+            wait(lambda: n1.exiting, 15, "no reason was given")
+            assert n1.exiting and "has format 4" in n1.exiting and "install the food that wrote it" in n1.exiting
+            n1.kill()
+            assert not list(n1.data_dir.glob("set-aside-*"))
+            members = recovered(n1).log.members
+            assert members and members.away == ("n2",)
+            install(n1, ROOT)
+            for node in cluster:
+                node.start()
+            cluster.promote("n1")
             found = writer.get(b"alone")
             assert found and found.value == b"x"
 
