@@ -11,6 +11,7 @@ import time
 import pytest
 from support.daemons import Cluster, Node, ask, level, report
 from support.load_process import Load, judge
+from support.marks import only_long
 from support.waiting import wait
 
 from food.core.membership import ANSWERING_MS
@@ -167,6 +168,33 @@ def test_the_survivor_of_two_goes_on_alone(capsys: pytest.CaptureFixture[str]) -
         assert capsys.readouterr().out == "member list 3: n2; n2 is alone: what is written is on one disk only\n"
         foodctl(cluster, "remove", "n1")
         assert capsys.readouterr().out == "n1 is no member\n"
+
+
+@only_long
+def test_a_lost_disk_of_two_is_replaced_under_load(capsys: pytest.CaptureFixture[str]) -> None:
+    """The command gives no silent store up. A new store is a member when it ends, by the command or by itself."""
+    with Cluster(2, PORT) as cluster:
+        n1, n2 = cluster
+        cluster.promote("n2")
+        with Load(cluster, 60) as load:
+            wait(lambda: n1.score == 100, 10, "n1 is not in sync")
+            wait(lambda: not _looks_in(n2, 1.5), 10, "n2 has not seen that n1 runs")
+            n1.kill(signal.SIGSTOP)
+            wait(lambda: "writes wait: n1 is silent" in why(n2), 10, "n2 does not miss n1")
+            time.sleep(ANSWERING_MS / 1000)
+            assert main(["--endpoints", n2.endpoint, "--timeout", "2", "member", "replace", "n1"]) == 3
+            assert "n1 shows no new store: food must run there" in capsys.readouterr().err
+            assert members(n2) == ["n1", "n2"]
+            n1.kill(signal.SIGCONT)
+            old = wiped(n1)
+            foodctl(cluster, "replace", "n1")
+            voting = {row["node"]: row["store"] for row in report(n2)["members"] if row["voting"]}
+            assert voting.keys() == {"n1", "n2"} and voting["n1"] == report(n1)["self"]["store"] != old
+            wait(lambda: n1.score == 100, 10, "n1 is not in sync with its new disk")
+            wait(lambda: not _looks_in(n1, 1.5), 10, "n1 has not seen that n2 runs")
+            n2.kill()  # from now on only the new disk has what was acknowledged
+            cluster.promote("n1")
+            judge(load.end(), 100)
 
 
 def _looks_in(node: Node, seconds: float) -> int:
