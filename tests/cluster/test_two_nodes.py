@@ -19,9 +19,9 @@ from cluster import recipes
 from cluster.nemesis import plan
 from cluster.nemesis.faults import PACEMAKER_START, Faults, named
 from cluster.nemesis.soak import Soak, text
-from cluster.operations import AGENT, CLONE, RESOURCE, Cluster, Load, assert_clean, now
+from cluster.operations import AGENT, CLONE, FOOD_LOG, RESOURCE, Cluster, Load, assert_clean, now
 from cluster.outside import started_outside
-from lab.demo import broken_fencing
+from lab.demo import FENCE_DEVICE, broken_fencing
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
@@ -29,6 +29,9 @@ pytestmark = pytest.mark.cluster
 ROUNDS = 3
 ALONE_FOR_S = 1.0
 WAITS_S = 4.0  # many looks at Pacemaker fit into it
+LEADS = "role: candidate -> primary"  # in food's log
+HISTORY_CAME_FIRST = "nothing went wrong, but the machine was too slow: the fencing history was not empty any more"
+NO_SUCH_OBJECT = 105  # an exit code of Pacemaker's tools
 IN_FLIGHT_S = 0.5  # what was on both disks already is acknowledged within this time
 
 
@@ -53,6 +56,11 @@ def victim_and_survivor(cluster: Cluster, role: str) -> tuple[str, str]:
     """The node with this role, and the other one."""
     victim = cluster.primary() if role == "primary" else cluster.backups()[0]
     return victim, other(cluster, victim)
+
+
+def times_logged(cluster: Cluster, node: str, words: str) -> int:
+    """How often food's log on this node has these words. The node may be off."""
+    return cluster.lab.path(node, FOOD_LOG).read_text().count(words)
 
 
 def wait_served(cluster: Cluster, load: Load) -> None:
@@ -119,6 +127,23 @@ def test_a_node_goes_in_order_or_its_daemon_dies(
 
 
 @only_long
+def test_the_primary_is_alone_until_the_backups_killed_daemon_is_back(loaded: tuple[Cluster, Load]) -> None:
+    """The clone is not managed meanwhile, or Pacemaker might restart the daemon before the primary has missed it."""
+    cluster, load = loaded
+    backup, primary = victim_and_survivor(cluster, "backup")
+    kept = primary, cluster.daemon(primary)
+    cluster.operator("pcs", "resource", "unmanage", CLONE)
+    try:
+        cluster.operator("kill", "-KILL", str(cluster.daemon(backup)), node=backup)
+        cluster.wait_state(primary, f"ALONE ({backup} stopped): on one disk only")
+        wait_served(cluster, load)
+    finally:
+        cluster.operator("pcs", "resource", "manage", CLONE)
+    cluster.settle()
+    assert (cluster.primary(), cluster.daemon(primary)) == kept, "the return disturbed the primary"
+
+
+@only_long
 def test_the_backups_node_is_restarted_in_maintenance_mode(loaded: tuple[Cluster, Load]) -> None:
     """Pacemaker neither fences it nor starts anything there. But it looks for food on the node, and finds none."""
     cluster, load = loaded
@@ -156,13 +181,18 @@ def test_fencing_fails_and_is_confirmed_by_hand(loaded: tuple[Cluster, Load], ro
 @pytest.mark.parametrize("role", ["primary", "backup"])
 def test_fencing_is_disabled(loaded: tuple[Cluster, Load], role: str) -> None:
     cluster, load = loaded
+    cluster.repair()  # no failure of an earlier test is shown any more
     victim, left = victim_and_survivor(cluster, role)
+
+    def says_why() -> bool:
+        """If Pacemaker promotes a backup before its score is gone, the promote fails, and food starts again."""
+        exit_reasons = cluster.reasons() if role == "primary" else []
+        return any("fencing is disabled" in said for said in (cluster.states().get(left, ""), *exit_reasons))
+
     cluster.operator("pcs", "property", "set", "stonith-enabled=false")
     try:
         cluster.lab.kill(victim)
-        # If Pacemaker promotes a backup before its score is gone, food fails, starts again and shows the second text.
-        texts = "fencing is disabled", f"no answer from {victim}, which may have written alone"
-        cluster.wait(lambda: any(text in cluster.states().get(left, "") for text in texts), f"the reason on {left}")
+        cluster.wait(says_why, f"'fencing is disabled' in the state of {left} or in an exit reason")
         assert_writes_wait(cluster, load)
         cluster.lab.start(victim)
         cluster.lab.wait_online()
@@ -207,12 +237,11 @@ def test_only_foods_links_are_cut(loaded: tuple[Cluster, Load]) -> None:
 
 @contextlib.contextmanager
 def pacemaker_stopped(cluster: Cluster, node: str) -> Iterator[None]:
-    """In maintenance mode, in which food goes on without it; and food's links are cut."""
+    """In maintenance mode, in which food goes on without it. Links that are cut meanwhile are healed at the end."""
     cluster.operator("pcs", "property", "set", "maintenance-mode=true")
     try:
         cluster.lab.signal(node, "^pacemakerd", "TERM")
         cluster.wait(lambda: not cluster.lab.pids_of(node, "^pacemakerd"), f"the end of {node}'s Pacemaker")
-        cluster.lab.cut(node, links="food")
         yield
     finally:
         cluster.lab.heal()
@@ -221,6 +250,27 @@ def pacemaker_stopped(cluster: Cluster, node: str) -> Iterator[None]:
         cluster.wait(lambda: len(named(cluster.lab.crm_mon(node), **online)) == 2, f"{node}'s Pacemaker")
         cluster.operator("pcs", "property", "set", "maintenance-mode=")
         cluster.lab.wait_online()  # not before: if the fence device ran there, maintenance mode kept it stopped
+        cluster.wait(lambda: names_a_process(cluster, node), f"the attribute that names {node}'s food")
+
+
+@contextlib.contextmanager
+def suspended(cluster: Cluster, node: str, pid: int) -> Iterator[None]:
+    cluster.operator("kill", "-STOP", str(pid), node=node)
+    try:
+        yield
+    finally:
+        cluster.operator("kill", "-CONT", str(pid), node=node)
+
+
+def store_attribute(node: str) -> list[str]:
+    return ["crm_attribute", "--name", f"{RESOURCE}-store", "--node", node, "--lifetime", "reboot"]
+
+
+def names_a_process(cluster: Cluster, node: str) -> bool:
+    """Whether the other node's Pacemaker shows which process of food runs on this one."""
+    done = cluster.lab.run(other(cluster, node), [*store_attribute(node), "--query"], check=False)
+    assert done.returncode in (0, NO_SUCH_OBJECT), done.stderr
+    return ", start " in done.stdout
 
 
 def power_cycle(cluster: Cluster, node: str) -> None:
@@ -241,43 +291,105 @@ def test_pacemaker_is_stopped_under_a_running_food(loaded: tuple[Cluster, Load],
     if fenced_before:
         power_cycle(cluster, backup)
     with pacemaker_stopped(cluster, backup):
+        cluster.lab.cut(backup, links="food")
         assert_writes_wait(cluster, load)
     wait_served(cluster, load)
 
 
+def boot_beside_a_primary_that_was_fenced(cluster: Cluster) -> tuple[str, str]:
+    """Returns the node that has booted and the primary, as soon as Pacemaker begins to start food on the former.
+
+    Its fencing history is empty until the primary's controller sends it, five seconds after the node has joined.
+    """
+    booted, primary = victim_and_survivor(cluster, "primary")
+    power_cycle(cluster, primary)
+    assert knows_of_fencing(cluster, booted, primary)
+    cluster.lab.kill(booted)
+    cluster.wait_alone(primary)
+    cluster.lab.wait_fenced(booted)
+    mark = cluster.mark()
+    cluster.lab.start(booted)
+    cluster.wait(lambda: cluster.actions(mark, "start"), f"the order to start food on {booted}")
+    return booted, primary
+
+
+def knows_of_fencing(cluster: Cluster, node: str, fenced: str) -> bool:
+    history = cluster.lab.run(node, ["stonith_admin", f"--history={fenced}", "--verbose", "--output-as=xml"])
+    return 'status="success"' in history.stdout
+
+
 @only_long
 def test_a_node_that_has_just_booted_learns_of_an_old_fencing(loaded: tuple[Cluster, Load]) -> None:
-    """So late that it could seem to have ended the primary, which still runs. Pacemaker even orders a promote."""
+    """So late that it could seem to have ended the primary, which still runs. Pacemaker even orders a promote.
+
+    The primary's controller is suspended until the node is in sync, so that it has seen the primary's process first.
+    """
     cluster, load = loaded
-    booted, primary = cluster.primary(), cluster.backups()[0]
-    power_cycle(cluster, primary)
-    power_cycle(cluster, booted)
+    booted, primary = boot_beside_a_primary_that_was_fenced(cluster)
+    with suspended(cluster, primary, cluster.lab.pid_of(primary, "pacemaker-controld")):
+        cluster.wait_state(booted, "in sync")
+        too_early = knows_of_fencing(cluster, booted, primary)
+    cluster.wait(lambda: knows_of_fencing(cluster, booted, primary), f"the old fencing in the history of {booted}")
+    cluster.settle()
     with pacemaker_stopped(cluster, primary):
+        cluster.lab.cut(primary, links="food")
         mark = cluster.mark()
         cluster.operator("pcs", "property", "set", "maintenance-mode=false", node=booted)
         cluster.wait(lambda: cluster.actions(mark, "promote"), f"the order to promote {booted}")
         assert_writes_wait(cluster, load)
     wait_served(cluster, load)
+    if too_early:
+        pytest.skip(HISTORY_CAME_FIRST)
+
+
+@only_long
+def test_pacemaker_is_stopped_on_the_primary_just_after_the_other_node_has_booted(loaded: tuple[Cluster, Load]) -> None:
+    """So soon that the fencing history there is still empty. Food's links are cut once that node is a member again."""
+    cluster, load = loaded
+    booted, primary = boot_beside_a_primary_that_was_fenced(cluster)
+    with pacemaker_stopped(cluster, primary):
+        too_early = knows_of_fencing(cluster, booted, primary)
+        cluster.wait(lambda: "in sync" in cluster.status(booted).get("self", {}).get("why", ""), f"{booted} in sync")
+        cluster.lab.cut(primary, links="food")
+        cluster.operator("pcs", "property", "set", "maintenance-mode=false", node=booted)
+        assert_writes_wait(cluster, load)
+    wait_served(cluster, load)
+    if too_early:
+        pytest.skip(HISTORY_CAME_FIRST)
 
 
 @only_long
 def test_food_was_started_by_hand(loaded: tuple[Cluster, Load]) -> None:
     """Pacemaker's last operation there is a stop, and no attribute names the process: still it lives."""
     cluster, load = loaded
-    backup = cluster.backups()[0]
-    cluster.operator("pcs", "resource", "unmanage", CLONE)
-    env = {"OCF_RESOURCE_INSTANCE": RESOURCE, "OCF_ROOT": "/usr/lib/ocf"}
+    backup, primary = victim_and_survivor(cluster, "backup")
+
+    def stopped() -> bool:
+        last = f"//node_state[@uname='{backup}']//lrm_rsc_op[@id='{RESOURCE}_last_0']"
+        query = ["cibadmin", "--query", "--xpath", f"{last}[@operation='stop'][@rc-code='0']"]
+        return cluster.lab.run(primary, query, check=False).returncode == 0
+
+    cluster.operator("pcs", "node", "standby", backup)
     try:
-        cluster.lab.run(backup, [AGENT, "stop"], env=env)
-        cluster.lab.run(backup, [AGENT, "start"], env=env)
-        cluster.wait_state(backup, "in sync")  # until then the primary is rightly alone
-        attribute = ["--name", f"{RESOURCE}-store", "--node", backup, "--lifetime", "reboot", "--delete"]
-        cluster.lab.run(backup, ["crm_attribute", *attribute])
+        cluster.wait(stopped, f"the stop on {backup}")
+        cluster.wait_alone(primary)
+        cluster.operator("pcs", "resource", "unmanage", CLONE)
+        cluster.lab.run(backup, [AGENT, "start"], env={"OCF_RESOURCE_INSTANCE": RESOURCE, "OCF_ROOT": "/usr/lib/ocf"})
+        cluster.wait_state(primary, "2 of 2 in sync")  # until then it is rightly alone
+        cluster.wait_state(backup, "in sync")
         cluster.lab.cut(backup, links="food")
-        assert_writes_wait(cluster, load)
+        cluster.wait_state(backup, f"{primary} is silent")
+        with suspended(cluster, backup, cluster.guardian(backup)):  # it would write the attribute again
+            cluster.lab.run(backup, [*store_attribute(backup), "--delete"])
+            cluster.wait(lambda: not names_a_process(cluster, backup), "the end of the attribute")
+            assert_writes_wait(cluster, load, f"writes wait: {backup} is silent, not known to be down")
+            assert stopped() and not names_a_process(cluster, backup)
+            assert cluster.status(backup), "food does not live any more"
     finally:
         cluster.lab.heal()
+        cluster.operator("pcs", "node", "unstandby", backup)
         cluster.operator("pcs", "resource", "manage", CLONE)
+    cluster.wait(lambda: names_a_process(cluster, backup), "the return of the attribute")
     wait_served(cluster, load)
 
 
@@ -363,6 +475,88 @@ def test_the_stale_one_returns_first(loaded: tuple[Cluster, Load]) -> None:
 
 
 @only_long
+def test_both_are_shut_down_and_the_former_primary_returns_first(loaded: tuple[Cluster, Load]) -> None:
+    """It went first, so it lacks what the other one wrote alone. It waits and says for whom."""
+    cluster, load = loaded
+    first, last = victim_and_survivor(cluster, "primary")
+    cluster.lab.shut_down(first)
+    cluster.wait_alone(last)
+    wait_served(cluster, load)
+    cluster.lab.shut_down(last)
+    Faults(cluster).start_without_quorum(first)
+    why = f"no answer from {last}, which may have written alone"
+    cluster.wait_state(first, why)
+    assert_writes_wait(cluster, load, why)
+
+
+@only_long
+def test_both_are_shot_in_a_partition(loaded: tuple[Cluster, Load]) -> None:
+    """Neither one wrote alone. But the one that returns first cannot know that, so it waits for the other one."""
+    cluster, load = loaded
+    primary, backup = victim_and_survivor(cluster, "primary")
+    for node in cluster.hosts:  # Neither one wins the race. The mount ends with the node's power.
+        cluster.lab.run(node, ["mount", "--bind", "/dev/null", FENCE_DEVICE])
+    cluster.lab.cut(primary)
+    for node, lost in ((primary, backup), (backup, primary)):
+        cluster.wait(partial(holds_for_unclean, cluster, node, lost), f"the loss of {lost} on {node}")
+    assert_writes_wait(cluster, load)
+    cluster.lab.kill(primary, backup)
+    cluster.lab.heal()
+    Faults(cluster).start_without_quorum(primary)
+    why = f"no answer from {backup}, which may have written alone"
+    cluster.wait_state(primary, why)
+    assert_writes_wait(cluster, load, why)
+
+
+def holds_for_unclean(cluster: Cluster, node: str, lost: str) -> bool:
+    """Whether Pacemaker on `node` wants to fence the other one."""
+    return lost in named(cluster.lab.crm_mon(node), unclean="true")
+
+
+@only_long
+@pytest.mark.parametrize(
+    ("delay_s", "cut"), [(0, False), (1.5, False), (5, False), (5, True)], ids=["0 s", "1.5 s", "5 s", "5 s, links cut"]
+)
+def test_the_survivor_dies_just_after_the_other_food_began(
+    loaded: tuple[Cluster, Load], delay_s: float, cut: bool
+) -> None:
+    """The returning node goes on with every write if it was taken in by then. Else it waits and says for whom.
+
+    Five seconds usually suffice for that, but not with food's links cut.
+    """
+    cluster, load = loaded
+    returning, survivor = victim_and_survivor(cluster, "backup")
+    cluster.lab.kill(returning)
+    cluster.wait_alone(survivor)
+    cluster.lab.wait_fenced(returning)
+    wait_served(cluster, load)
+    up, member = "food daemon: up: ", f"{returning} is a member again"
+    starts, returns = times_logged(cluster, returning, up), times_logged(cluster, survivor, member)
+    if cut:
+        cluster.lab.cut(survivor, links="food")
+    cluster.lab.start(returning)
+    cluster.wait(lambda: times_logged(cluster, returning, up) > starts, f"food on {returning}")
+    time.sleep(delay_s)
+    cluster.lab.kill(survivor)
+    died, _ = now()
+    taken_in = times_logged(cluster, survivor, member) > returns
+    assert not (cut and taken_in)
+    cluster.lab.wait_fenced(survivor)
+    time.sleep(WAITS_S)  # until then the state may be one of before the death
+    alone, waits = f"ALONE ({survivor} fenced)", f"no answer from {survivor}, which may have written alone"
+    # A member that had not seen the survivor's process in Pacemaker yet cannot prove its end.
+    outcomes = [alone, waits, f"writes wait: {survivor} is silent"] if taken_in else [waits]
+    cluster.wait(lambda: any(one in cluster.states().get(returning, "") for one in outcomes), f"one of {outcomes}")
+    state = cluster.states()[returning]
+    cluster.say(f"{returning} was {'' if taken_in else 'not '}taken in: {state}")
+    if alone in state:
+        wait_served(cluster, load)  # the load's verdict tells whether it has every write
+    else:
+        assert_writes_wait(cluster, load, survivor)
+        assert not load.acknowledged(since=died + IN_FLIGHT_S)
+
+
+@only_long
 @pytest.mark.parametrize("what", ["daemon", "pacemaker", "power", "disk"])
 def test_the_one_that_is_alone_fails(loaded: tuple[Cluster, Load], what: str) -> None:
     cluster, load = loaded
@@ -392,7 +586,9 @@ def test_the_one_that_is_alone_fails(loaded: tuple[Cluster, Load], what: str) ->
 
 
 def remove(cluster: Cluster, node: str, away: str) -> str:
+    """What a removal says that must not succeed."""
     done = cluster.lab.run(node, ["foodctl", "--timeout", "3", "member", "remove", away], check=False)
+    assert done.returncode, done.stdout
     return done.stdout + done.stderr
 
 
@@ -405,6 +601,9 @@ def test_a_member_is_removed_while_it_is_cut_off(loaded: tuple[Cluster, Load]) -
     cluster.lab.cut(primary, links="food")
     text = remove(cluster, primary, backup)
     cluster.say(text)
+    # On a slow machine the primary misses the other one before the command arrives, and refuses it.
+    texts = "still may, or never will; run the same command again", f"{backup} is silent, not known to be down"
+    assert any(one in text for one in texts), text
     assert_writes_wait(cluster, load)
     cluster.lab.kill(primary)
     cluster.lab.heal()
@@ -431,6 +630,7 @@ def test_the_other_disk_is_lost_for_good(two_nodes: Cluster, back: bool) -> None
     cluster.operator("foodctl", "put", "alone", "1")
     cluster.lab.kill(survivor)
     shutil.rmtree(cluster.lab.path(survivor, f"/var/lib/food/{RESOURCE}"))
+    led = [times_logged(cluster, node, LEADS) for node in cluster.hosts]
     faults.start_without_quorum(left)
     cluster.wait_state(left, "which may have written alone")
     if back:
@@ -439,10 +639,13 @@ def test_the_other_disk_is_lost_for_good(two_nodes: Cluster, back: bool) -> None
         cluster.wait(lambda: cluster.states().get(survivor), f"food on {survivor}")
         time.sleep(WAITS_S)
         cluster.show()
+    assert [times_logged(cluster, node, LEADS) for node in cluster.hosts] == led, "a node led without the command"
+    assert cluster.lab.run(left, ["foodctl", "--timeout", "2", "put", "early", "1"], check=False).returncode == 3
     refused = cluster.lab.run(left, ["foodctl", "member", "survive"], check=False)
     assert refused.returncode and "--yes" in refused.stderr
     cluster.operator("foodctl", "member", "survive", "--yes", node=left)
     cluster.wait_state(left, "primary")
+    assert sum(times_logged(cluster, node, LEADS) for node in cluster.hosts) > sum(led)
     assert cluster.operator("foodctl", "get", "before", node=left) == "1"
     assert cluster.lab.run(left, ["foodctl", "get", "alone"], check=False).returncode
     assert cluster.status(left)["revision"] >= revision + 10**9
