@@ -626,15 +626,15 @@ class Replica:
         durable, primary = self.durable, self.primary
         environment = durable.environment
         leads = primary is not None and not primary.draining
-        # An uncommitted member list may rule here only: with the former one others may lead.
-        list_committed = durable.log.members_index <= durable.commit
+        # An uncommitted member list may rule here only. With the former one others may lead, unless that was of two.
+        needs_all = not durable.members_pending and quorum.majority(durable.voters) == len(durable.voters)
         peers = {} if leads else self.peers.recent(now_ms, environment.isolation_ms)
         return Situation(
             role=self.role,
             lost_role=(self.failure or "superseded") if self.deposed else "",
             leads=leads,
             isolated=primary is not None and leads and self._isolated(primary, now_ms),
-            indispensable=list_committed and quorum.majority(durable.voters) == len(durable.voters),
+            indispensable=needs_all or durable.store in durable.needed_besides,
             reaches_majority=durable.is_quorum({durable.store, *peers}),
             silent=silent.member.node if (silent := self.pair.silent(now_ms)) else "",
             fencing=self.pair.fencing,

@@ -371,6 +371,17 @@ def test_a_removal_under_way_is_committed_once_that_member_has_ended() -> None:
     assert members(stage, "n1") == (["n1"], ())
 
 
+@pytest.mark.parametrize(("op", "store"), [("remove", "n2.1"), ("add", "n3.1")])
+def test_the_primary_keeps_its_score_while_a_change_waits_for_the_other_member(op: str, store: str) -> None:
+    """Else Pacemaker promotes the other one, which cannot lead, and fences nobody until that promote has failed."""
+    stage = two_and_a_learner()
+    stage.command("n1", op, store)
+    stage.drop()
+    stage.run(3_000, "n1")
+    assert replica(stage, "n1").durable.members_pending
+    assert replica(stage, "n1").desired_score == (1000, "writes wait: n2 is silent, not known to be down", False)
+
+
 def test_a_node_that_was_away_returns_as_the_third() -> None:
     stage = two_and_a_learner()
     stage.node("n2").crash()
