@@ -284,7 +284,7 @@ class Replica:
             answer = Result("refused", {"text": text})
         elif with_data:
             answer = Result("refused", {"text": f"not lost, but running with data: {', '.join(with_data)}"})
-        elif members.members == (durable.member,) and not self.pair.waits_for(now_ms - ABSENT_MS):
+        elif durable.is_quorum({durable.store}) and not self.pair.waits_for(now_ms - ABSENT_MS):
             answer = Result("refused", {"text": f"{durable.member.node} needs no other member to go on"})
         else:
             given_up = self.pair.survive(members)

@@ -689,6 +689,24 @@ def test_a_primary_gives_the_other_disk_up_while_its_writes_wait() -> None:
     assert stage.role("n1") == "primary"
     assert members(stage, "n1") == (["n1"], ("n2",))
     assert b"waits" in stage.values("n1")
+    found = replica(stage, "n1").durable.log.members
+    assert found and found.cluster not in found.replaces, "this very process had founded the former cluster"
+    assert replica(stage, "n1").durable.state.revision > 10**9
+
+
+def test_a_primary_gives_the_other_disk_up_while_its_removal_waits() -> None:
+    """The newest list names nobody else, but it cannot be committed without the other one."""
+    stage = paired()
+    stage.node("n2").crash()
+    stage.command("n1", "remove", "n2.1")
+    stage.run(3_000, "n1")
+    replica(stage, "n1").survive("command", stage.node("n1").now)
+    stage.run(500, "n1")
+    answer = stage.result("command")
+    assert answer and answer.value == ["n2"]
+    stage.propose("n1", b"later")
+    stage.run(100, "n1")
+    assert stage.answer_to(b"later") == 0
 
 
 def test_a_new_disk_does_not_keep_the_old_one_from_being_given_up() -> None:
