@@ -53,6 +53,7 @@ class NodeStatus:
     version: str | None  # of food; None: of a time before nodes told it
     store: str
     member_list: int  # the number of the member list; 0: the cluster is not founded
+    member_list_pending: bool  # that list is not committed yet, and may never be
     why: str | None  # the reason for the node's promotion score
     no_space: str | None
     keys: str | None
@@ -88,6 +89,7 @@ def parse(answer: Any) -> NodeStatus:
         version=_text(own.get("version")),
         store=_text(own.get("store")) or "",
         member_list=_whole(own.get("member_list")) or 0,
+        member_list_pending=own.get("member_list_pending") is True,
         why=_text(own.get("why")),
         no_space=_text(own.get("no_space")),
         keys=_text(own.get("keys")),

@@ -116,6 +116,7 @@ def report(replica: Replica, transport: Transport, now_ms: int) -> dict[str, Any
             "state_hash": f"{durable.state.hash:016x}",
             "votes": not replica.divergence.reason,
             "member_list": members.number if members else 0,
+            "member_list_pending": durable.members_pending,
             "keys": keys_text(transport.keys),
             "refused": dict(transport.authenticator.lately),
         },

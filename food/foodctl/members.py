@@ -34,6 +34,8 @@ class View(NamedTuple):
     learners: dict[str, MemberStatus]  # by node: a store that answers, but does not vote
     away: dict[str, MemberStatus]  # by node: no member at present, but one by itself once it returns
     nodes: tuple[str, ...] = ()  # all, whether they answer or not: Corosync's, and members that have left its list
+    pending: bool = False  # the list is not committed yet
+    silent: tuple[str, ...] = ()  # nodes whose store has stopped answering
 
     @classmethod
     def of(cls, node: NodeStatus) -> View:
@@ -44,6 +46,8 @@ class View(NamedTuple):
             {member.node: member for member in stores if member.answers and not member.voting},
             {member.node: member for member in node.members if member.away},
             tuple(dict.fromkeys(member.node for member in node.members)),
+            node.member_list_pending,
+            tuple(member.node for member in stores if not member.answers),
         )
 
 
@@ -69,6 +73,8 @@ class Done(NamedTuple):
 
 def next_step(op: str, node: str, view: View) -> Do | Wait | Done:
     """What to do next for the operator's command `op` (add, remove, replace). Raises Refused."""
+    if view.pending:  # it may still be undone, so nothing that it shows is done
+        return Wait(_not_committed(view))
     member, learner = view.voting.get(node), view.learners.get(node)
     if op == "remove":
         if member := member or view.away.get(node):
@@ -93,6 +99,16 @@ def next_step(op: str, node: str, view: View) -> Do | Wait | Done:
     return Do("remove", node, member.store)
 
 
+def _not_committed(view: View) -> str:
+    text = f"member list {view.number} is not committed yet"
+    if not view.silent:
+        return text
+    return (
+        f"{text}: no answer from {', '.join(map(printable, view.silent))}; if one of two members is off for certain,"
+        " pcs stonith confirm NODE; if its disk is lost for good and there is no fencing, foodctl member survive"
+    )
+
+
 def change(client: Client, op: str, node: str, force: bool, wait_s: float, tell: Tell) -> Members | Done:
     """Takes all steps of `op`, and waits between them where necessary. Raises FoodError."""
     deadline, sure_at = time.monotonic() + wait_s, time.monotonic() + SURE_S
@@ -101,6 +117,7 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, tell:
         primary = client.status().primary
         view = View.of(primary) if primary else View(0, {}, {}, {})
         step = next_step(op, node, view) if primary else Wait("nobody is primary: see crm_mon -A1")
+        begun = begun or view.pending  # an earlier run of the same command may have appended it
         if isinstance(step, Done):
             if op != "replace" or time.monotonic() >= sure_at:
                 return step

@@ -604,7 +604,10 @@ def test_a_member_is_removed_while_it_is_cut_off(loaded: tuple[Cluster, Load]) -
     # On a slow machine the primary misses the other one before the command arrives, and refuses it.
     texts = "still may, or never will; run the same command again", f"{backup} is silent, not known to be down"
     assert any(one in text for one in texts), text
-    assert_writes_wait(cluster, load)
+    assert_writes_wait(cluster, load, f"writes wait: {backup} is silent")
+    again = remove(cluster, primary, backup)
+    assert all(words in again for words in (backup, "pcs stonith confirm", "foodctl member survive")), again
+    assert cluster.primary() == primary
     cluster.lab.kill(primary)
     cluster.lab.heal()
     cluster.wait_alone(backup)
