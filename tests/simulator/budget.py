@@ -5,7 +5,8 @@ list that was appended after it and may still rule. Other disks may be lost, dam
 counts as gone until no list names it: its node comes back with a new store, as a learner, and an operator replaces
 the member. Food's own limits apply as well:
 - At least one node in Corosync's list has a log. Otherwise the nodes could not be told from a first start.
-- A disk is rolled back only if every other node remembers it as newer, and if it was not the only member of its list.
+- A disk is rolled back only if every other node remembers it as newer. A copy whose list has one member comes back only
+  while the other node stays up (`Simulation._restore`): if that one is down, nobody can tell that the copy is old.
 - Members are not changed between the moment in which a disk is lost and the moment in which its node stops answering.
 
 **Everything else** has no budget. Any number of nodes may crash, pause, be cut off or run out of space; clocks may
@@ -57,7 +58,7 @@ class Budget:
         others = [other.disk.remembers.get(store, (0, ""))[0] for other in self._world.nodes if other is not node]
         if image is None or image.starts >= starts or not others or min(others) < starts:
             return False
-        # The only member of a list asks nobody before it leads, so nobody could tell it.
+        # The only member of a list leads once the other nodes are down, and then nobody could tell it.
         alone = image.members is not None and len(image.members.members) == 1
         return self._world.watch.members is not None and not alone and self.may_lose(node)
 

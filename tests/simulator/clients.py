@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 KEYS = [b"a", b"ab", b"b", b"c", b"d"]
 RETRY_MS = 250  # until a session is asked for again
+QUIET_STEP_MS = 200
 UNKNOWN_MAX = 8  # answers "outcome unknown" to one write: then its result is no longer kept
 
 
@@ -272,12 +273,14 @@ class Clients:
         self.world = world
         self.reads = 0
         self.history = History(world)
+        self._quiet = world.profile.quiet > 0 and world.rng.random() < world.profile.quiet
         self.all = [self._new(number) for number in range(count)]
         for client in self.all:
             world.after(world.rng.randrange(client.habits.step_ms), client.step)
 
     def _new(self, number: int) -> Client:
-        return Client(self, number, self.world.rng.choice(HABITS))
+        habits = self.world.rng.choice(HABITS)
+        return Client(self, number, habits._replace(step_ms=QUIET_STEP_MS) if self._quiet else habits)
 
     def answered(self, node: Node, request: object, result: Result) -> None:
         """An answer leaves `node`. It is checked here, whether or not it arrives."""

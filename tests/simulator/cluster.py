@@ -6,6 +6,7 @@ their order, and a fencing history, which lags apart from it, is empty after a s
 
 from __future__ import annotations
 
+from collections import Counter
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -17,7 +18,9 @@ if TYPE_CHECKING:
 
 LATE_MS = 400  # mostly; a fact takes this long at most until it is written, and until an observer has it
 VERY_LATE_MS = 2_500
-TOOL_MS = 60
+LONG_AGO = "000000"  # every node was fenced once before its world began
+TOOL_MS = 30  # a look runs two tools, one after the other
+SLOW_TOOL_MS = 6_000  # at most; a look that takes so long is given up
 
 
 class Picture:
@@ -28,7 +31,7 @@ class Picture:
         self.stopped = self.off = self.ended = False
         self.absent = True
         self.facts: list[tuple[int, str, Process | None]] = []  # (when they arrive, what, whose), in order
-        self.fencings: list[tuple[int, str]] = []  # (when they arrive, when they happened)
+        self.fencings = [(0, LONG_AGO)]  # (when they arrive, when they happened)
 
     def add(self, now_ms: int, delay_ms: int, what: str, process: Process | None = None) -> None:
         earlier_ms = self.facts[-1][0] if self.facts else 0
@@ -61,6 +64,7 @@ class Cluster:
         self._pictures: dict[tuple[str, str], Picture] = {}  # by observer and node
         self.answers = True  # False: whoever uses this class answers the looks itself
         self._fencings = 0
+        self._looks: Counter[str] = Counter()  # by observer: the number of its newest look, which replaces the former
         self._running: dict[str, Process] = {}  # by node: whose end has not been told yet
 
     def _others(self, name: str) -> list[Picture]:
@@ -91,8 +95,11 @@ class Cluster:
         if self._world.chaos and self._rng.random() < 0.1:
             self._world.after(self._rng.randrange(2_000), self._maintain, name, process)
 
-    def _maintain(self, name: str, process: Process) -> None:
+    def stop_pacemaker(self, name: str) -> None:
         """Pacemaker is stopped there for a while, in maintenance mode."""
+        self._maintain(name, self._running[name])
+
+    def _maintain(self, name: str, process: Process) -> None:
         if self._running.get(name) != process:
             return
         self._world.count("Pacemaker stopped in maintenance")
@@ -141,18 +148,26 @@ class Cluster:
             self.look(observer, name)
 
     def look(self, observer: Node, name: str) -> None:
-        """Reads now, and answers a little later. Now and then a tool fails."""
+        """Reads the fencing history now, the node's state a little later, and answers later still."""
+        self._looks[observer.name] += 1
         picture = self._pictures.setdefault((observer.name, name), Picture())
-        picture.update(self._world.now)
-        fenced = picture.fenced(self._world.now)
-        found: Look | None = Look(
-            name, picture.process, picture.ended, picture.stopped, picture.off, picture.absent, fenced
-        )
-        if self._world.chaos and self._rng.random() < 0.1:
-            found = None
-        self._world.after(TOOL_MS, self._answer, observer, observer.incarnation, found)
+        this_look = observer.incarnation, self._looks[observer.name]
 
-    def _answer(self, observer: Node, incarnation: int, found: Look | None) -> None:
-        if observer.incarnation == incarnation and observer.up:
-            observer.running.pair.on_look(found, observer.now)
-            observer.poke()
+        def read_state(fenced: str) -> None:
+            picture.update(self._world.now)
+            found = Look(name, picture.process, picture.ended, picture.stopped, picture.off, picture.absent, fenced)
+            fails = self._world.chaos and self._rng.random() < 0.1
+            self._world.after(self._tool_ms(), answer, None if fails else found)
+
+        def answer(found: Look | None) -> None:
+            if this_look == (observer.incarnation, self._looks[observer.name]):
+                observer.running.pair.on_look(found, observer.now)
+                observer.poke()
+
+        self._world.after(self._tool_ms(), read_state, picture.fenced(self._world.now))
+
+    def _tool_ms(self) -> int:
+        if self._world.chaos and self._rng.random() < 0.05:
+            self._world.count("slow tool")
+            return int(SLOW_TOOL_MS * self._rng.random() ** 3)
+        return TOOL_MS

@@ -942,6 +942,33 @@ def changed_answers(pair: Pair, **fields: Any) -> Iterator[None]:
         pair._peers.known = known
 
 
+@defect(Replica, "__init__")
+def paired_under_an_uncommitted_list(original: Any, self: Replica, own: Durable, now_ms: int) -> None:
+    """The other one may take that list back, and write alone."""
+    original(self, own, now_ms)
+    view: Any = TakesListsForCommitted(own)
+    self.pair = HastyPair(view, self.peers)
+
+
+class HastyPair(Pair):
+    def tick(self) -> None:
+        with changed_answers(self, commit=self._durable.log.last.index):
+            super().tick()
+
+
+class TakesListsForCommitted:
+    """A view of a Durable in which a list of two that follows a list of one is committed at once."""
+
+    def __init__(self, durable: Durable) -> None:
+        self._durable = durable
+
+    def __getattr__(self, name: str) -> Any:
+        committed, newest = self._durable.committed_members, self._durable.log.members
+        if committed and newest and (len(committed.members), len(newest.members)) == (1, 2):
+            return {"committed_members": newest, "members_pending": False}.get(name, getattr(self._durable, name))
+        return getattr(self._durable, name)
+
+
 @defect(Peers, "_note_start")
 def a_later_process_is_not_noticed(original: Any, self: Peers, sender: Member, incarnation: str) -> None:
     """The proven end of a former process serves for its successor."""
@@ -979,9 +1006,43 @@ def a_node_that_left_counts_as_fenced(original: Any, self: Pair, look: Look | No
 
 
 @defect(Pair, "on_look")
+def a_newer_fencing_is_proof_enough(original: Any, self: Pair, look: Look | None, now_ms: int) -> None:
+    """A node that has just booted learns of old fencings late, so they seem to be new."""
+    original(self, look._replace(off=True) if look else None, now_ms)
+
+
+@defect(Pair, "on_look")
 def the_end_of_another_node_counts(original: Any, self: Pair, look: Look | None, now_ms: int) -> None:
     """Which node was looked at does not matter."""
     original(self, look._replace(node=next(iter(self._shown))) if look and self._shown else look, now_ms)
+
+
+@defect(Durable, "take_ready")
+def alone_in_memory_only(original: Any, self: Durable, now_ms: int) -> Ready:
+    """The list of one is taken for saved, but does not reach the disk."""
+    ready: Ready = original(self, now_ms)
+    if ready.save and self.members_pending and len(self.voters) == 1 and self.log.members and self.log.members.away:
+        ready.save.entries = [entry for entry in ready.save.entries if entry.index < self.log.members_index]
+    return ready
+
+
+@defect(Primary, "go_on_with")
+def alone_without_a_new_list(original: Any, self: Primary, alone: MemberList) -> None:
+    """The primary counts its own disk for both."""
+    for store in self._durable.voters:
+        self._matched[store] = self._saved
+    self.maybe_commit()
+
+
+@defect(Replica, "_become_candidate")
+def alone_in_the_former_primarys_epoch(original: Any, self: Replica, now_ms: int) -> None:
+    """A backup goes on alone without an epoch of its own."""
+    alone = self.pair.list_without_other(now_ms)
+    if alone is None:
+        original(self, now_ms)
+        return
+    self.backup, self.primary = None, Primary(self.durable, self.durable.promise, now_ms)
+    self.primary.begin(alone)
 
 
 @defect(Pair, "waits_for")

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from simulator.clock import SPEEDS
 from simulator.network import FAIR
 from simulator.node import CRASH_POINTS, Node
+from simulator.sequences import Sequences
 
 if TYPE_CHECKING:
     from simulator.world import Simulation
@@ -29,6 +30,9 @@ class Faults:
         for node in world.nodes:
             node.clock.change(0, speed=rng.choice(SPEEDS), leap_ms=rng.randrange(1_000_000))
         world.after(rng.choice((0, 700)), self.step)
+        if world.profile.sequences and rng.random() < world.profile.sequences:
+            self.max_ms *= 4  # or hardly any sequence would get to its end
+            Sequences(world).begin()
 
     def step(self) -> None:
         if not self.world.chaos:

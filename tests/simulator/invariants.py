@@ -16,6 +16,7 @@ from food.core.messages import (
     NO_EPOCH,
     START,
     Ack,
+    Answer,
     Append,
     Entry,
     Epoch,
@@ -117,6 +118,8 @@ class Invariants:
         self._written: dict[Position, Written] = {}  # every entry that was ever in any log
         self._leaders: dict[Epoch, Led] = {}
         self._sealed_by: dict[str, Epoch] = {}  # by store: the greatest epoch that it said it promised
+        # Who may be paired with whom: (the store that answered, its list's number, the process that had asked).
+        self._answered: set[tuple[str, int, str]] = set()
         self._checked: dict[str, int] = {}  # by node: up to here its committed entries were compared
         self._promise: dict[str, Epoch] = {}
         self.flipped: set[str] = set()  # stores whose state was made wrong on purpose
@@ -231,6 +234,8 @@ class Invariants:
             must(message.matched <= disk.last.index, rules.ACK_DURABLE, message.matched)
             if held:
                 must(self._in_log_of(message.epoch, held), rules.ACK_MATCHED, message.matched)
+        elif isinstance(message, Answer):
+            self._answered.add((disk.member.store, message.list_number, message.incarnation))
 
     # --- Rules ---
 
@@ -276,7 +281,8 @@ class Invariants:
         self._former[new] = old
         a, b = set(old.stores), set(new.stores)
         if a == b and {*new.away} < {*old.away}:
-            return  # an operator removed a node that is away
+            self._world.count("removed while away")
+            return
         must(len(a ^ b) == 1, rules.ONE_STORE, entry.index)
         (member,) = set(old.members) ^ set(new.members)
         if {*new.away} - {*old.away}:
@@ -305,7 +311,14 @@ class Invariants:
         assert paired is not None
         other = self._world.node(left.node)
         lives = other.up and other.disk.member == left and other.disk.starts == paired.answer.starts
-        must(not lives, rules.ALONE_AFTER_THE_END, index)
+        must(not lives and not self._may_be_paired(left, node, old), rules.ALONE_AFTER_THE_END, index)
+
+    def _may_be_paired(self, member: Member, node: Node, members: MemberList) -> bool:
+        """Whether a process of `member` runs that `node` has answered under this list, whatever `node` remembers."""
+        other = self._world.node(member.node)
+        if not other.up or other.disk.member != member:
+            return False
+        return (node.disk.member.store, members.number, other.running.durable.incarnation) in self._answered
 
     def _ruling(self, position: Position) -> tuple[int, MemberList | None]:
         """The list that rules where `position` is the last entry, and its index."""
@@ -469,7 +482,10 @@ class Invariants:
             return
         for member in old.members:
             other = self._world.node(member.node)
-            ended = not other.up or other.disk.member != member or node.running.durable.excused is not None
+            excused = node.running.durable.excused == (old.number, member.store)
+            ended = (
+                not other.up or other.disk.member != member or (excused and not self._may_be_paired(member, node, old))
+            )
             must(member.store in held or member.store in self.gone or ended, rules.BOTH_OLD, entry.index)
 
     def _majority_holds(self, members: MemberList, held: set[str]) -> bool:

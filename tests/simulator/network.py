@@ -9,6 +9,8 @@ from __future__ import annotations
 from random import Random
 from typing import NamedTuple
 
+from food.core.messages import Member, Message
+
 
 class Weather(NamedTuple):
     """How bad the links are while faults last: the chances for each message."""
@@ -30,12 +32,20 @@ class Queue:
         self.room, self.until_ms = room, until_ms
 
 
+class Held(NamedTuple):
+    """A message that was held back on its way."""
+
+    target: str
+    item: tuple[Member, Message]
+
+
 class Network:
     def __init__(self, rng: Random) -> None:
         self._rng = rng
         self.weather = FAIR
         self.cuts: dict[tuple[str, str], None] = {}  # (from, to); a dict, because its order is fixed
         self.queues: dict[tuple[str, str], Queue] = {}
+        self.held: dict[tuple[str, type], list[Held]] = {}  # by sender and kind of message
         self.lost = self.doubled = self.slowed = self.dropped = 0
 
     def delays(self, source: str, target: str) -> list[int]:
@@ -70,6 +80,14 @@ class Network:
     def fill(self, source: str, target: str, room: int, until_ms: int) -> None:
         """The subscriber does not read until `until_ms`. Its queue has room for so many messages."""
         self.queues[source, target] = Queue(room, until_ms)
+
+    def hold(self, source: str, kind: type) -> None:
+        """From now on, no message of this kind from that node arrives."""
+        self.held[source, kind] = []
+
+    def release(self, source: str, kind: type) -> list[Held]:
+        """Ends `hold`. Returns what was held back, which is lost unless the caller delivers it."""
+        return self.held.pop((source, kind))
 
     def _delay(self, weather: Weather) -> int:
         chance = self._rng.random()

@@ -44,7 +44,7 @@ class Operators:
     # --- Changes of members ---
 
     def change(self) -> None:
-        """Adds or removes any member, according to the list of any node."""
+        """Adds or removes any member, or removes a node that is away, according to the list of any node."""
         world, rng = self.world, self.world.rng
         views = [node.running.durable.log.members for node in world.nodes if node.replica]
         lists = [members for members in views if members]
@@ -55,7 +55,8 @@ class Operators:
         if rng.random() < 0.5:
             change = Change(current.number, "add", rng.choice(here), rng.random() < 0.2)
         else:
-            change = Change(current.number, "remove", rng.choice(current.members), rng.random() < 0.2)
+            away = [member for member in here if member.node in current.away]
+            change = Change(current.number, "remove", rng.choice((*current.members, *away)), rng.random() < 0.2)
         self.send(change, rng.randrange(10))
         if rng.random() < 0.3:
             self.send(change, rng.randrange(DELAY_MS))

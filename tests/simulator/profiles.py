@@ -21,6 +21,8 @@ class Profile(NamedTuple):
     power: float = 0.0  # share of faults that switch a node off, for long enough to be fenced
     lists: float = 0.0  # changes of members, and of Corosync's nodes
     fewer: float = 0.0  # chance that the first start is made with fewer nodes
+    sequences: float = 0.0  # share of worlds in which faults also come in an order: tests/simulator/sequences.py
+    quiet: float = 0.0  # share of worlds whose clients ask seldom: logs are often level, and a world takes less time
     weathers: tuple[Weather, ...] = (
         FAIR,
         Weather(loss=0.02, double=0.02, slow=0.05),
@@ -53,6 +55,8 @@ PAIR = Profile(
     wipes=0.05,
     power=0.4,
     lists=0.1,
+    sequences=0.5,
+    quiet=0.75,
 )
 
 # The following are used only with --steer, to show a defect that other worlds rarely meet.

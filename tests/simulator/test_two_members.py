@@ -22,7 +22,11 @@ from simulator.profiles import PAIR
 from simulator.stage import founded, paired
 from simulator.world import counted
 
-WORLDS = 1_000
+WORLDS = 1_400  # a quarter of them have a third node, which comes and goes as a member
+RARE = (
+    *("death after a command beside a cut link", "death at the return", "death after taking back"),
+    *("restart half heard", "restored from the time alone", "removed while away", "slow tool"),
+)
 
 
 def test_no_world_of_two_members_breaks_a_rule() -> None:
@@ -32,6 +36,7 @@ def test_no_world_of_two_members_breaks_a_rule() -> None:
             assert outcome.broken is None, f"simulate --trace --seeds 1 --steer pair --from {outcome.seed}"
             faults.update(outcome.faults)
     assert faults["went alone"] > WORLDS // 5 and faults["returned"] > WORLDS // 10, faults
+    assert [kind for kind in RARE if not faults[kind]] == []
 
 
 def a_former_answer_of_a_process_that_restarted() -> None:

@@ -22,7 +22,7 @@ from simulator.faults import Faults
 from simulator.invariants import Invariants, Violation
 from simulator.limits import ROOMY, SMALL, Limits, bounded, sessions
 from simulator.manager import Manager
-from simulator.network import FAIR, Network
+from simulator.network import FAIR, Held, Network
 from simulator.node import TICK_MS, Node
 from simulator.operators import Operators
 from simulator.profiles import Profile, profile
@@ -37,6 +37,7 @@ MEND_WITHIN_TICKS = 160  # members are changed one at a time, which takes second
 PAIR_WITHIN_TICKS = 80
 LATE_COMMAND_MS = 500  # by then the last of the operators' commands has arrived
 MEND_MS = 100
+RESTORED = 0.1  # share of survivors whose disk is later restored from a copy
 OLD_LOGS = 50  # of a hundred worlds have a log of version 1, and no applications: tests/simulator/applications.py
 FRAMED = 0.05  # share of worlds whose messages are encoded and decoded as on the wire, which is slow
 
@@ -120,6 +121,9 @@ class Simulation:
 
     def carry(self, source: Node, target: str, message: Message, published: bool = False) -> None:
         receiver, network = self._by_name[target], self.network
+        if network.held and (held := network.held.get((source.name, type(message)))) is not None:
+            held.append(Held(target, (source.disk.member, message)))
+            return
         if published and network.queues:
             delays = network.published(source.name, target, self.now)
         else:
@@ -202,8 +206,7 @@ class Simulation:
         self._serve()
         self._return()
         self._must_within(CONVERGE_WITHIN_TICKS, self._level, "backups do not catch up")
-        self._mending()
-        self._must_within(MEND_WITHIN_TICKS, lambda: self.mended, "not every node is a member")
+        self._mend("not every node is a member")
         if self.versions:
             left = self.applications.left_leases()
             self._must_within(
@@ -218,32 +221,49 @@ class Simulation:
     def _survive(self) -> None:
         """Two nodes: one dies and is fenced, the other one serves alone; then it returns, and counts again."""
         self._until(self.now + LATE_COMMAND_MS, lambda: False)
-        self._mending()
-        self._must_within(MEND_WITHIN_TICKS, lambda: self.mended, "not every node is a member")
+        self._mend("not every node is a member")
         dead, survivor = self.rng.sample(self.nodes, 2)
-
-        def ready() -> bool:
-            return survivor.running.pair.take_over_possible()
-
-        self._must_within(PAIR_WITHIN_TICKS, ready, "the two are not paired")
-        self.note("", f"{dead.name} dies for the survivor's test")
         if self.rng.random() < 0.3:  # its disk is lost, and food is back at once with an empty one
+            self._await_pairing(survivor, dead)
             dead.wipe()
             self.after(self.rng.randrange(600), dead.start)
             self._serve()
         else:
-            self.down[dead.name] = None
-            dead.crash()
-            self._must_within(SERVE_WITHIN_TICKS, lambda: _is_alone(survivor), "the survivor does not go on alone")
-            self._serve()
+            self._leave_alone(survivor, dead)
+            survivor.image = survivor.disk.copy()
             survivor.crash()  # it restarts with its list of one, and leads again
             survivor.start()
             self._serve()
             self.down = {}
             dead.start()
-        self.mended = False
-        self._mending()
-        self._must_within(MEND_WITHIN_TICKS, lambda: self.mended, "the returned node is no member")
+            if self.rng.random() < RESTORED:
+                self._mend("the returned node is no member")
+                self._restore(survivor, dead)
+        self._mend("the returned node is no member")
+
+    def _restore(self, node: Node, other: Node) -> None:
+        """A node dies, and comes back with a copy of its disk from when it was alone. It is cut off, and promoted."""
+        self._leave_alone(other, node)
+        self.count("restored from the time alone")
+        node.roll_back()
+        self.network.isolate(node.name, self.names, True, True)
+        self.down = {}
+        node.start()
+        self.manager.promote(node, 1_000)
+        self._until(self.now + 1_000, lambda: False)
+        self.network.cuts = {}
+        self._serve()
+
+    def _await_pairing(self, survivor: Node, dead: Node) -> None:
+        self._must_within(PAIR_WITHIN_TICKS, survivor.running.pair.take_over_possible, "the two are not paired")
+        self.note("", f"{dead.name} dies for the survivor's test")
+
+    def _leave_alone(self, survivor: Node, dead: Node) -> None:
+        self._await_pairing(survivor, dead)
+        self.down[dead.name] = None
+        dead.crash()
+        self._must_within(SERVE_WITHIN_TICKS, lambda: _is_alone(survivor), "the survivor does not go on alone")
+        self._serve()
 
     def _serve(self) -> None:
         """Every client must complete a write and a read."""
@@ -259,6 +279,11 @@ class Simulation:
     def _must_within(self, ticks: int, done: Callable[[], bool], otherwise: str) -> None:
         if not self._until(self.now + ticks * TICK_MS, done):
             raise Violation(f"liveness: {otherwise} within {ticks} ticks: {self._why()}")
+
+    def _mend(self, otherwise: str) -> None:
+        """An operator makes every node's store a member."""
+        self._mending()
+        self._must_within(MEND_WITHIN_TICKS, lambda: self.mended, otherwise)
 
     def _mending(self) -> None:
         self.mended = self.operators.mend()
@@ -292,7 +317,7 @@ class Simulation:
         self.cluster.settle()
         donor.RANGE_BYTES_MAX = 2_000  # a backup must be able to catch up with the clients
         network = self.network
-        network.cuts, network.queues, network.weather = {}, {}, FAIR
+        network.cuts, network.queues, network.held, network.weather = {}, {}, {}, FAIR
         if self.versions:
             self.versions.finish()
         self.corosync = self.names

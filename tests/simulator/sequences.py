@@ -1,0 +1,173 @@
+"""Faults that endanger two members only if they come in a certain order, and close together.
+
+Chance alone hardly ever puts them so. Each sequence here waits for the moment that matters and leaves the rest to
+chance: which node, how long, which messages. The other faults and the cluster manager's mistakes go on meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator
+from typing import TYPE_CHECKING
+
+from food.core.membership import Change
+from food.core.messages import Ack, Answer, Ask, MemberList
+from simulator.node import Node
+
+if TYPE_CHECKING:
+    from simulator.world import Simulation
+
+Steps = Iterator[int]  # yields how many milliseconds to wait
+POLL_MS = 10
+PATIENCE_MS = 2_500  # another fault may have come in between, and then the awaited moment never comes
+OFF_MS = 3_000  # long enough for the other member to go on alone
+
+
+class Sequences:
+    def __init__(self, world: Simulation) -> None:
+        self._world, self._rng = world, world.rng
+
+    def begin(self) -> None:
+        self._go_on(self._one_after_another())
+
+    def _go_on(self, steps: Steps) -> None:
+        if self._world.chaos:
+            self._world.after(next(steps), self._go_on, steps)
+
+    def _one_after_another(self) -> Steps:
+        world, rng = self._world, self._rng
+        sequences = (
+            self._command_beside_a_cut_link,
+            self._restart_that_is_half_heard,
+            self._pacemaker_stops_beside_a_cut_link,
+            self._survivor_dies_at_the_return,
+            self._returned_node_is_not_heard,
+        )
+        while True:
+            yield rng.randrange(50, 300)
+            members = world.watch.members
+            if members is None:
+                continue
+            if len(members.members) > 2:  # the node that is removed stays, as a learner
+                world.operators.send(Change(members.number, "remove", rng.choice(members.members), False), 0)
+            elif two := self._paired(members):
+                yield from rng.choice(sequences)(*two)
+
+    def _paired(self, members: MemberList) -> tuple[Node, Node] | None:
+        """The primary and its backup, if each of them could go on without the other one."""
+        nodes = [self._world.node(member.node) for member in members.members]
+        if len(nodes) != 2 or not all(node.up and node.running.pair.take_over_possible() for node in nodes):
+            return None
+        backup, primary = sorted(nodes, key=lambda node: node.running.role == "primary")
+        return (primary, backup) if primary.running.role == "primary" else None
+
+    # --- The sequences ---
+
+    def _command_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
+        """The backup does not hear that it is removed, or that a learner is added. Then one of the two dies."""
+        world, rng = self._world, self._rng
+        members = primary.running.durable.log.members
+        assert members is not None
+        changes = [Change(members.number, "remove", backup.disk.member, False)]
+        changes += [
+            Change(members.number, "add", n.disk.member, False) for n in world.nodes if n not in (primary, backup)
+        ]
+        world.network.isolate(backup.name, world.names, True, rng.random() < 0.7)
+        world.operators.send(rng.choice(changes), rng.randrange(300))
+        yield rng.randrange(1_000)
+        world.count("death after a command beside a cut link")
+        self._switch_off(rng.choice((primary, primary, backup)), rng.randrange(OFF_MS))
+        yield rng.randrange(OFF_MS)
+        world.faults.heal(backup.name)
+
+    def _restart_that_is_half_heard(self, primary: Node, backup: Node) -> Steps:
+        """The new process's questions arrive, its answers do not, and the former one's questions come behind them."""
+        network, rng = self._world.network, self._rng
+        node = rng.choice((primary, backup))
+        network.hold(node.name, Ask)
+        yield rng.randrange(500)
+        late = network.release(node.name, Ask)
+        network.hold(node.name, Answer)
+        self._world.count("restart half heard")
+        rng.choice((node.stop, node.crash))()
+        self._world.after(rng.randrange(300), node.start)
+        for held in late:
+            self._world.after(rng.randrange(1_500), self._world.node(held.target).take, held.item)
+        yield rng.randrange(OFF_MS)
+        network.release(node.name, Answer)
+
+    def _pacemaker_stops_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
+        """A node seems to be gone in every way, but food runs there."""
+        world, rng = self._world, self._rng
+        node = rng.choice((primary, backup))
+        world.cluster.stop_pacemaker(node.name)
+        world.network.isolate(node.name, world.names, True, True)
+        yield rng.randrange(500, 2_000)
+        world.faults.heal(node.name)
+
+    def _survivor_dies_at_the_return(self, primary: Node, backup: Node) -> Steps:
+        """The node that returns lacks what was written alone. It may hear nothing but answers to its former process."""
+        world, network, rng = self._world, self._world.network, self._rng
+        away, survivor = rng.sample((primary, backup), 2)
+        network.hold(survivor.name, Answer)
+        yield rng.randrange(400)
+        late = network.release(survivor.name, Answer)
+        if not (yield from self._leave_alone(survivor, away)):
+            return
+        hears = rng.choice(("everything", "answers", "old answers"))
+        if hears == "answers":
+            network.fill(survivor.name, away.name, 0, world.now + OFF_MS)
+        elif hears == "old answers":
+            network.isolate(away.name, world.names, True, True)
+        away.start()
+        for held in late:
+            world.after(rng.randrange(200), world.node(held.target).take, held.item)
+        yield rng.randrange(1_000)
+        world.count("death at the return")
+        self._switch_off(survivor, OFF_MS)
+        world.faults.heal(away.name)
+        yield OFF_MS
+
+    def _returned_node_is_not_heard(self, primary: Node, backup: Node) -> Steps:
+        """The survivor takes the other node in, gets no acknowledgement, and takes that back. Then it dies."""
+        world, network, rng = self._world, self._world.network, self._rng
+        away, survivor = rng.sample((primary, backup), 2)
+        if not (yield from self._leave_alone(survivor, away)):
+            return
+        away.start()
+        if not (yield from self._until(lambda: _voters(survivor) == 2, poll_ms=1)):
+            return
+        yield rng.choice((0, 0, 100))  # by then the list is committed, and must not be taken back any more
+        network.hold(away.name, Ack)
+        yield rng.randrange(700)
+        network.isolate(away.name, world.names, True, True)
+        network.release(away.name, Ack)
+        if (yield from self._until(lambda: _voters(survivor) == 1)):
+            yield rng.randrange(200)
+            world.count("death after taking back")
+            self._switch_off(survivor, OFF_MS)
+        world.faults.heal(away.name)
+        yield OFF_MS
+
+    # --- Their parts ---
+
+    def _leave_alone(self, survivor: Node, away: Node) -> Generator[int, None, bool]:
+        """Switches a node off. Returns whether the other one has gone on alone, and has had time to write."""
+        self._switch_off(away, PATIENCE_MS + 200)
+        alone = yield from self._until(lambda: _voters(survivor) == 1)
+        yield self._rng.randrange(200)
+        return alone
+
+    def _switch_off(self, node: Node, off_ms: int) -> None:
+        node.crash()
+        self._world.after(off_ms, node.start)
+
+    def _until(self, reached: Callable[[], bool], poll_ms: int = POLL_MS) -> Generator[int, None, bool]:
+        for _ in range(PATIENCE_MS // poll_ms):
+            if reached():
+                return True
+            yield poll_ms
+        return False
+
+
+def _voters(node: Node) -> int:
+    return len(node.running.durable.voters) if node.up else 0
