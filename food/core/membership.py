@@ -47,8 +47,10 @@ def next_list(
     assert current is not None, "a primary's log was founded"
     if durable.log.members_index > durable.commit:
         return Result("busy", {"text": "the former change of members is not committed yet: try again"})
+    present = {durable.store, *(member.store for member in answering)}
     if change.op == "remove" and change.member.node in current.away and change.number == current.number:
-        return current.successor(current.members, change.member.node)  # it does not become a member again by itself
+        new = current.successor(current.members, change.member.node)  # it does not become a member again by itself
+        return _missing_of_two(current, present) or new
     if (change.member in current.members) == (change.op == "add"):
         return Result(0, current)  # done already: the first answer was lost, or another operator did it
     if change.number != current.number:
@@ -61,7 +63,6 @@ def next_list(
     if isinstance(members, Result):
         return members
     new = current.successor(members, change.member.node)
-    present = {durable.store, *(member.store for member in answering)}
     return _missing_of_two(current, present) or _why_not_committable(change, new, present, behind) or new
 
 

@@ -213,11 +213,13 @@ class Pair:
     def survive(self, members: MemberList) -> tuple[str, ...]:
         """The next promotion uses a list with this member only, in a cluster with a new name. Returns who is away."""
         durable = self._durable
-        committed = durable.committed_members or members  # it may still name a member whose removal is under way
+        # With the list's number, because this very process may have named the former cluster, too.
+        name = f"{durable.store}-{durable.incarnation}-{members.number + 1}"
+        committed = durable.committed_members or members  # it still names a member whose removal is under way
         given_up = {member.node for member in (*members.members, *committed.members)} | {*members.away}
         self.survivors_list = MemberList(
             members.number + 1,
-            f"{durable.store}-{durable.incarnation}-{members.number + 1}",  # this process may have founded the former
+            name,
             (durable.member,),
             tuple(sorted(given_up - {durable.member.node})),
             (members.cluster, *members.replaces),

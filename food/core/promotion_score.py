@@ -118,7 +118,9 @@ def _isolated_score(now: Situation, members: MemberList) -> DesiredScore:
     if now.silent:
         return DesiredScore(None, _waiting_for_proof(now))
     silent = _silent_members(now, members)
-    if len(members.members) == 2 and silent:
+    if not silent:  # the store that is missing is one that this list removes
+        return DesiredScore(None, f"isolated: member list {members.number} waits for the member that it removes")
+    if len(members.members) == 2:
         return DesiredScore(None, NO_ANSWER_OF_TWO.format(silent[0]))
     return DesiredScore(None, f"isolated: no answer from {', '.join(silent)}")
 

@@ -626,7 +626,7 @@ class Replica:
         durable, primary = self.durable, self.primary
         environment = durable.environment
         leads = primary is not None and not primary.draining
-        # An uncommitted member list may rule here only. With the former one others may lead, unless that was of two.
+        # An uncommitted list may rule here only, and others may lead with the former one: see `needed_besides`.
         needs_all = not durable.members_pending and quorum.majority(durable.voters) == len(durable.voters)
         peers = {} if leads else self.peers.recent(now_ms, environment.isolation_ms)
         return Situation(

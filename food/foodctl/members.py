@@ -35,7 +35,7 @@ class View(NamedTuple):
     away: dict[str, MemberStatus]  # by node: no member at present, but one by itself once it returns
     nodes: tuple[str, ...] = ()  # all, whether they answer or not: Corosync's, and members that have left its list
     pending: bool = False  # the list is not committed yet
-    silent: tuple[str, ...] = ()  # nodes whose store has stopped answering
+    silent: tuple[str, ...] = ()  # nodes whose store does not answer
 
     @classmethod
     def of(cls, node: NodeStatus) -> View:
@@ -73,7 +73,7 @@ class Done(NamedTuple):
 
 def next_step(op: str, node: str, view: View) -> Do | Wait | Done:
     """What to do next for the operator's command `op` (add, remove, replace). Raises Refused."""
-    if view.pending:  # it may still be undone, so nothing that it shows is done
+    if view.pending:  # it may still be undone
         return Wait(_not_committed(view))
     member, learner = view.voting.get(node), view.learners.get(node)
     if op == "remove":
@@ -101,11 +101,14 @@ def next_step(op: str, node: str, view: View) -> Do | Wait | Done:
 
 def _not_committed(view: View) -> str:
     text = f"member list {view.number} is not committed yet"
-    if not view.silent:
+    silent = ", ".join(map(printable, view.silent))
+    if not silent:
         return text
+    if len(view.voting.keys() - view.silent) > 1:
+        return f"{text}: no answer from {silent}"
     return (
-        f"{text}: no answer from {', '.join(map(printable, view.silent))}; if one of two members is off for certain,"
-        " pcs stonith confirm NODE; if its disk is lost for good and there is no fencing, foodctl member survive"
+        f"{text}: no answer from {silent}; make sure it is off, then pcs stonith confirm {silent};"
+        " if its disk is lost for good and there is no fencing, foodctl member survive"
     )
 
 

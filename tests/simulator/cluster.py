@@ -20,7 +20,7 @@ LATE_MS = 400  # mostly; a fact takes this long at most until it is written, and
 VERY_LATE_MS = 2_500
 LONG_AGO = "000000"  # every node was fenced once before its world began
 TOOL_MS = 30  # a look runs two tools, one after the other
-SLOW_TOOL_MS = 6_000  # at most; a look that takes so long is given up
+SLOW_TOOL_MS = 6_000  # at most, which is longer than the core waits for a look
 
 
 class Picture:
@@ -96,10 +96,10 @@ class Cluster:
             self._world.after(self._rng.randrange(2_000), self._maintain, name, process)
 
     def stop_pacemaker(self, name: str) -> None:
-        """Pacemaker is stopped there for a while, in maintenance mode."""
         self._maintain(name, self._running[name])
 
     def _maintain(self, name: str, process: Process) -> None:
+        """Pacemaker is stopped there for a while, in maintenance mode."""
         if self._running.get(name) != process:
             return
         self._world.count("Pacemaker stopped in maintenance")

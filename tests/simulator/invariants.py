@@ -482,11 +482,10 @@ class Invariants:
             return
         for member in old.members:
             other = self._world.node(member.node)
+            ended = not other.up or other.disk.member != member or member.store in self.gone
             excused = node.running.durable.excused == (old.number, member.store)
-            ended = (
-                not other.up or other.disk.member != member or (excused and not self._may_be_paired(member, node, old))
-            )
-            must(member.store in held or member.store in self.gone or ended, rules.BOTH_OLD, entry.index)
+            rightly_excused = excused and not self._may_be_paired(member, node, old)
+            must(member.store in held or ended or rightly_excused, rules.BOTH_OLD, entry.index)
 
     def _majority_holds(self, members: MemberList, held: set[str]) -> bool:
         there = [store for store in members.stores if store in held or store in self.gone]

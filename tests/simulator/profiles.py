@@ -22,7 +22,7 @@ class Profile(NamedTuple):
     lists: float = 0.0  # changes of members, and of Corosync's nodes
     fewer: float = 0.0  # chance that the first start is made with fewer nodes
     sequences: float = 0.0  # share of worlds in which faults also come in an order: tests/simulator/sequences.py
-    quiet: float = 0.0  # share of worlds whose clients ask seldom: logs are often level, and a world takes less time
+    quiet: float = 0.0  # share of worlds whose clients ask seldom: logs are often equal, and a world takes less time
     weathers: tuple[Weather, ...] = (
         FAIR,
         Weather(loss=0.02, double=0.02, slow=0.05),

@@ -1,7 +1,7 @@
 """Faults that endanger two members only if they come in a certain order, and close together.
 
-Chance alone hardly ever puts them so. Each sequence here waits for the moment that matters and leaves the rest to
-chance: which node, how long, which messages. The other faults and the cluster manager's mistakes go on meanwhile.
+Chance alone hardly ever produces that order. Each sequence here waits for the moment that matters and leaves the rest
+to chance: which node, how long, which messages. The other faults and the cluster manager's mistakes go on meanwhile.
 """
 
 from __future__ import annotations
@@ -111,10 +111,10 @@ class Sequences:
         network.hold(survivor.name, Answer)
         yield rng.randrange(400)
         late = network.release(survivor.name, Answer)
-        if not (yield from self._leave_alone(survivor, away)):
+        if not (yield from self._outlive(survivor, away)):
             return
         hears = rng.choice(("everything", "answers", "old answers"))
-        if hears == "answers":
+        if hears == "answers":  # what the survivor publishes is dropped
             network.fill(survivor.name, away.name, 0, world.now + OFF_MS)
         elif hears == "old answers":
             network.isolate(away.name, world.names, True, True)
@@ -131,12 +131,12 @@ class Sequences:
         """The survivor takes the other node in, gets no acknowledgement, and takes that back. Then it dies."""
         world, network, rng = self._world, self._world.network, self._rng
         away, survivor = rng.sample((primary, backup), 2)
-        if not (yield from self._leave_alone(survivor, away)):
+        if not (yield from self._outlive(survivor, away)):
             return
         away.start()
         if not (yield from self._until(lambda: _voters(survivor) == 2, poll_ms=1)):
             return
-        yield rng.choice((0, 0, 100))  # by then the list is committed, and must not be taken back any more
+        yield rng.choice((0, 0, 100))  # after 100 ms the list is committed, and must not be taken back any more
         network.hold(away.name, Ack)
         yield rng.randrange(700)
         network.isolate(away.name, world.names, True, True)
@@ -150,7 +150,7 @@ class Sequences:
 
     # --- Their parts ---
 
-    def _leave_alone(self, survivor: Node, away: Node) -> Generator[int, None, bool]:
+    def _outlive(self, survivor: Node, away: Node) -> Generator[int, None, bool]:
         """Switches a node off. Returns whether the other one has gone on alone, and has had time to write."""
         self._switch_off(away, PATIENCE_MS + 200)
         alone = yield from self._until(lambda: _voters(survivor) == 1)

@@ -84,7 +84,9 @@ SHOWN: dict[str, Shown] = {
     "paired_under_different_lists": Shown(93, "pair", "Violation: leader completeness: what was committed is i"),
     "paired_under_an_uncommitted_list": Shown(68, "pair", "Violation: a member that returned is left out again onl"),
     "a_later_process_is_not_noticed": Shown(4, "pair", "Violation: one of two goes on alone only after the end "),
-    "a_late_question_counts_as_the_latest": Shown(89, "pair", "Violation: one of two goes on alone only after the end "),
+    "a_late_question_counts_as_the_latest": Shown(
+        89, "pair", "Violation: one of two goes on alone only after the end "
+    ),
     "answers_to_a_former_process_count": Shown(51, "pair", "Violation: no two epochs that are led share a number"),
     "an_end_without_a_beginning": Shown(3, "pair", "Violation: one of two goes on alone only after the end "),
     "a_node_that_left_counts_as_fenced": Shown(3, "pair", "Violation: one of two goes on alone only after the end "),

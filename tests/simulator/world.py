@@ -229,7 +229,7 @@ class Simulation:
             self.after(self.rng.randrange(600), dead.start)
             self._serve()
         else:
-            self._leave_alone(survivor, dead)
+            self._outlive(survivor, dead)
             survivor.image = survivor.disk.copy()
             survivor.crash()  # it restarts with its list of one, and leads again
             survivor.start()
@@ -243,7 +243,7 @@ class Simulation:
 
     def _restore(self, node: Node, other: Node) -> None:
         """A node dies, and comes back with a copy of its disk from when it was alone. It is cut off, and promoted."""
-        self._leave_alone(other, node)
+        self._outlive(other, node)
         self.count("restored from the time alone")
         node.roll_back()
         self.network.isolate(node.name, self.names, True, True)
@@ -258,7 +258,7 @@ class Simulation:
         self._must_within(PAIR_WITHIN_TICKS, survivor.running.pair.take_over_possible, "the two are not paired")
         self.note("", f"{dead.name} dies for the survivor's test")
 
-    def _leave_alone(self, survivor: Node, dead: Node) -> None:
+    def _outlive(self, survivor: Node, dead: Node) -> None:
         self._await_pairing(survivor, dead)
         self.down[dead.name] = None
         dead.crash()

@@ -382,6 +382,32 @@ def test_the_primary_keeps_its_score_while_a_change_waits_for_the_other_member(o
     assert replica(stage, "n1").desired_score == (1000, "writes wait: n2 is silent, not known to be down", False)
 
 
+def test_a_primary_that_restarts_says_that_a_removal_waits() -> None:
+    stage = paired()
+    stage.node("n2").crash()
+    stage.command("n1", "remove", "n2.1")
+    stage.restart("n1")
+    stage.show_end("n1", "n2")
+    stage.run(1_000, "n1")
+    assert replica(stage, "n1").desired_score.why == "isolated: member list 2 waits for the member that it removes"
+
+
+def test_a_node_that_is_away_is_not_removed_while_one_of_two_is_silent() -> None:
+    """That list could never be committed, and would keep the other one from going on alone."""
+    stage = two_and_a_learner()
+    stage.node("n2").crash()
+    stage.run(1_000, "n1", "n3")
+    stage.show_end("n1", "n2")
+    stage.run(500, "n1", "n3")
+    stage.command("n1", "add", "n3.1")
+    stage.run(500, "n1", "n3")
+    stage.node("n3").crash()
+    stage.run(2_000, "n1")
+    result = stage.result(stage.command("n1", "remove", "n2.1"))
+    assert result and result.status == "refused" and result.value["silent"] == "n3"
+    assert members(stage, "n1") == (["n1", "n3"], ("n2",))
+
+
 def test_a_node_that_was_away_returns_as_the_third() -> None:
     stage = two_and_a_learner()
     stage.node("n2").crash()
