@@ -28,7 +28,6 @@ class FailureReport(Keeper):
         self._tries = Retry("reporting the failure", outbox)
         self._daemon_died = False
         self._withdrawn = False  # what a running tool reports does not matter any more
-        self._reported = False
         self._repeats = 0
         self._in_history = False  # Pacemaker remembers actions of this instance
 
@@ -52,7 +51,7 @@ class FailureReport(Keeper):
 
     def cancel(self, why: str) -> None:
         """The reason for the report is gone."""
-        self.at = None
+        self.at, self._in_history = None, False
         self._answer(why)
 
     def withdraw(self) -> None:
@@ -70,14 +69,14 @@ class FailureReport(Keeper):
     # Jobs
 
     def jobs(self, now: float) -> Iterator[Job]:
-        """Before a repeated report, look whether Pacemaker remembers any action of this instance.
+        """Before each report, look whether Pacemaker remembers any action of this instance.
 
-        After `pcs resource cleanup` it does not, until it has probed the node again. A failure that is reported in
-        between gets the call number 999999999. So it stays newer than every later start, and Pacemaker recovers the
-        instance again and again. The first report skips this check: it is urgent, and a cleanup just then is unlikely.
+        After its own restart or `pcs resource cleanup` it does not, until it has probed the node again. A failure that
+        is reported in between gets the call number 999999999. So it stays newer than every later start, and Pacemaker
+        recovers the instance again and again.
         """
         if self.at is not None and now >= max(self.at, self._tries.at):
-            yield Job("get_history") if self._reported and not self._in_history else Job("fail", why=self._why)
+            yield Job("fail", why=self._why) if self._in_history else Job("get_history")
 
     def started(self, job: Job, now: float) -> None:
         if job.kind == "get_history":
@@ -97,24 +96,28 @@ class FailureReport(Keeper):
     # Answers
 
     def history_read(self, job: Job, answer: Answer, now: float) -> None:
+        if self.at is None:
+            return
         if not answer.worked:
-            self._tries.failed(now, answer.error)
-        elif answer.value and self.at is not None:
+            self._failed(answer, now)
+        elif answer.value:
             self.at, self._in_history = now, True
 
     def reported(self, job: Job, answer: Answer, now: float) -> None:
         if self._withdrawn:
             return
         if not answer.worked:
-            self._tries.failed(now, answer.error)
-            self.at = now
-            if self._tries.failures >= ORDER_TRIES:
-                self._answer(answer.error)
+            self._failed(answer, now)
             return
         self._outbox.log("notice", f"failure reported to Pacemaker: {job.why}")
         self._tries.worked()
         self._answer(None)
-        self._reported = True
         if self._daemon_died:
             self.at = now + min(REPEAT_FIRST_S * 2 ** min(self._repeats, 10), REPEAT_S_MAX)
             self._repeats += 1
+
+    def _failed(self, answer: Answer, now: float) -> None:
+        self._tries.failed(now, answer.error)
+        self.at = now
+        if self._tries.failures >= ORDER_TRIES:
+            self._answer(answer.error)

@@ -116,8 +116,8 @@ def fail(instance: Instance) -> Argv:
 
 
 def get_history(instance: Instance) -> Argv:
-    """What Pacemaker remembers of the resource's actions on this node."""
-    history = f"{_node_state(instance.node)}//lrm_resource[@id='{instance.resource}']"
+    """What Pacemaker remembers of the resource's actions on this node. What it knew before the node joined is void."""
+    history = f"{_node_state(instance.node)}[@join='member']//lrm_resource[@id='{instance.resource}']"
     return ["cibadmin", "--query", "--xpath", history]
 
 

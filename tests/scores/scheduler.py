@@ -50,6 +50,8 @@ class Scheduler:
             case ["crm_attribute", "--promotion=food", "-N", node, "-l", "reboot", "-G", "-q"]:
                 score = self.score(node)
                 return (NO_SUCH, "") if score is None else (0, f"{score}\n")
+            case ["cibadmin", "--query", "--xpath", path] if path.endswith("//lrm_resource[@id='food']"):
+                return (NO_SUCH if self.root.find(f".{path}") is None else 0), ""
             case ["crm_resource", "--fail", "--resource", "food", "--node", node]:
                 self.result(node, "asyncmon", 0, 1)
             case _:

@@ -40,13 +40,8 @@ def run(reconciler: Reconciler, now: float, found: dict[str, Any] | None = None,
     done: list[str] = []
     while (job := reconciler.next_job(now)) is not None:
         done.append(repr(job)[4:-1])
-        end(
-            reconciler,
-            job,
-            now,
-            (found or {}).get(job.kind + job.name, reconciler.score.desired),
-            fails=job.kind == fails,
-        )
+        usual = True if job.kind == "get_history" else reconciler.score.desired
+        end(reconciler, job, now, (found or {}).get(job.kind + job.name, usual), fails=job.kind == fails)
         assert len(done) < 50
     return [name for name in done if name != "list_nodes"]
 
@@ -61,6 +56,16 @@ def end(reconciler: Reconciler, job: Job, now: float, found: Any = "", *, fails:
         reconciler.done(job, EXIT_NO_SUCH if "get" in job.kind else 0, "", "", now)
     else:
         reconciler.done(job, 0, f"{found}\n", "", now)
+
+
+def begin_report(reconciler: Reconciler, now: float) -> Job:
+    """The job that reports a failure. It follows the question whether Pacemaker remembers the instance."""
+    job = reconciler.next_job(now)
+    assert job is not None and job.kind == "get_history"
+    end(reconciler, job, now)
+    job = reconciler.next_job(now)
+    assert job is not None and job.kind == "fail"
+    return job
 
 
 def answers(reconciler: Reconciler) -> list[tuple[int, str | None]]:
@@ -190,7 +195,7 @@ def test_a_dead_primary_whose_role_does_not_move_is_reported() -> None:
 def test_a_dead_backup_is_reported_at_once_and_again_with_growing_pauses() -> None:
     reconciler = up()
     reconciler.daemon_died("exit status 1", 5.0)
-    assert run(reconciler, 5.0) == ["delete_score the daemon is gone", "fail exit status 1"]
+    assert run(reconciler, 5.0) == ["delete_score the daemon is gone", "get_history", "fail exit status 1"]
     times = []
     for tick in range(3000):
         now = 6.0 + tick
@@ -222,6 +227,15 @@ def test_nothing_is_reported_again_while_pacemaker_has_forgotten_the_node() -> N
     reconciler.stop(third + 2)
     end(reconciler, job, third + 2)
     assert "fail" not in " ".join(run(reconciler, third + 2)), "a stop came meanwhile"
+
+
+def test_a_failure_is_not_reported_to_a_pacemaker_that_has_not_probed_the_node_yet() -> None:
+    """Pacemaker was not running when the daemon died, and has just started."""
+    reconciler = up()
+    reconciler.daemon_died("exit status 1", 5.0)
+    assert "fail exit status 1" not in run(reconciler, 5.0, fails="get_history")
+    assert "fail exit status 1" not in run(reconciler, 7.0, {"get_history": False})
+    assert "fail exit status 1" in run(reconciler, 9.0)
 
 
 def test_a_stop_cancels_the_report() -> None:
@@ -315,7 +329,7 @@ def test_the_daemons_will_is_written_as_soon_as_it_has_died() -> None:
 
 
 def test_a_hanging_attrd_does_not_delay_the_report_of_a_dead_primary() -> None:
-    """Until then, the agent's monitor conceals the death. Each tool hangs until it is killed after 3 s."""
+    """Until then, the agent's monitor conceals the death. Each tool of attrd hangs until it is killed after 3 s."""
     reconciler = up("primary", 1000)
     reconciler.order_attributes(5, {}, {"food-store": "a, start 3, ended"})
     reconciler.daemon_died("killed", 10.0)
@@ -328,7 +342,10 @@ def test_a_hanging_attrd_does_not_delay_the_report_of_a_dead_primary() -> None:
             if begun.kind == "fail":
                 assert now < 10.5 + ROLE_MOVE_LIMIT_S
                 return
-            running.append((now + 3, begun))
+            if begun.kind == "get_history":
+                end(reconciler, begun, now)
+            else:
+                running.append((now + 3, begun))
     raise AssertionError("never reported")
 
 
@@ -423,8 +440,7 @@ def test_a_report_does_not_outlive_its_cause() -> None:
     reconciler.order_score(6, 100, "in sync", False, 2.1)
     assert "fail" not in " ".join(run(reconciler, 30.0))
     reconciler.order_report(7, "another node is primary", 31.0)
-    job = reconciler.next_job(31.0)
-    assert job is not None and job.kind == "fail"
+    job = begin_report(reconciler, 31.0)
     reconciler.stop(31.1)
     assert reconciler.is_obsolete(job), "nobody fails what is being stopped"
     reconciler.dropped(job)
@@ -486,9 +502,7 @@ def test_a_tool_killed_for_something_more_pressing_is_run_again() -> None:
     job = reconciler.next_job(5.0)
     assert job is not None and job.kind == "delete_score"
     end(reconciler, job, 5.0)
-    job = reconciler.next_job(5.0)
-    assert job is not None and job.kind == "fail"
-    reconciler.dropped(job)
+    reconciler.dropped(begin_report(reconciler, 5.0))
     assert "fail exit status 1" in run(reconciler, 5.1)
 
 
