@@ -10,14 +10,14 @@ import os
 import random
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
 import pytest
 from cluster import recipes
 from cluster.nemesis import plan
-from cluster.nemesis.faults import PACEMAKER_START, Faults, named
+from cluster.nemesis.faults import PACEMAKER_START, Faults, coordinator, named
 from cluster.nemesis.soak import Soak, text
 from cluster.operations import AGENT, CLONE, FOOD_LOG, RESOURCE, Cluster, Load, assert_clean, now
 from cluster.outside import started_outside
@@ -30,7 +30,6 @@ ROUNDS = 3
 ALONE_FOR_S = 1.0
 WAITS_S = 4.0  # many looks at Pacemaker fit into it
 LEADS = "role: candidate -> primary"  # in food's log
-HISTORY_CAME_FIRST = "nothing went wrong, but the machine was too slow: the fencing history was not empty any more"
 NO_SUCH_OBJECT = 105  # an exit code of Pacemaker's tools
 IN_FLIGHT_S = 0.5  # what was on both disks already is acknowledged within this time
 
@@ -318,17 +317,15 @@ def knows_of_fencing(cluster: Cluster, node: str, fenced: str) -> bool:
     return 'status="success"' in history.stdout
 
 
-@only_long
-def test_a_node_that_has_just_booted_learns_of_an_old_fencing(loaded: tuple[Cluster, Load]) -> None:
+def an_old_fencing_arrives_late(cluster: Cluster, load: Load) -> bool:
     """So late that it could seem to have ended the primary, which still runs. Pacemaker even orders a promote.
 
     The primary's controller is suspended until the node is in sync, so that it has seen the primary's process first.
     """
-    cluster, load = loaded
     booted, primary = boot_beside_a_primary_that_was_fenced(cluster)
     with suspended(cluster, primary, cluster.lab.pid_of(primary, "pacemaker-controld")):
         cluster.wait_state(booted, "in sync")
-        too_early = knows_of_fencing(cluster, booted, primary)
+        in_time = not knows_of_fencing(cluster, booted, primary)
     cluster.wait(lambda: knows_of_fencing(cluster, booted, primary), f"the old fencing in the history of {booted}")
     cluster.settle()
     with pacemaker_stopped(cluster, primary):
@@ -337,25 +334,33 @@ def test_a_node_that_has_just_booted_learns_of_an_old_fencing(loaded: tuple[Clus
         cluster.operator("pcs", "property", "set", "maintenance-mode=false", node=booted)
         cluster.wait(lambda: cluster.actions(mark, "promote"), f"the order to promote {booted}")
         assert_writes_wait(cluster, load)
-    wait_served(cluster, load)
-    if too_early:
-        pytest.skip(HISTORY_CAME_FIRST)
+    return in_time
 
 
-@only_long
-def test_pacemaker_is_stopped_on_the_primary_just_after_the_other_node_has_booted(loaded: tuple[Cluster, Load]) -> None:
-    """So soon that the fencing history there is still empty. Food's links are cut once that node is a member again."""
-    cluster, load = loaded
+def pacemaker_stops_on_the_primary(cluster: Cluster, load: Load) -> bool:
+    """So soon that the other node's fencing history is still empty. Food's links are cut once that one is a member."""
     booted, primary = boot_beside_a_primary_that_was_fenced(cluster)
     with pacemaker_stopped(cluster, primary):
-        too_early = knows_of_fencing(cluster, booted, primary)
+        in_time = not knows_of_fencing(cluster, booted, primary)
         cluster.wait(lambda: "in sync" in cluster.status(booted).get("self", {}).get("why", ""), f"{booted} in sync")
         cluster.lab.cut(primary, links="food")
         cluster.operator("pcs", "property", "set", "maintenance-mode=false", node=booted)
         assert_writes_wait(cluster, load)
-    wait_served(cluster, load)
-    if too_early:
-        pytest.skip(HISTORY_CAME_FIRST)
+    return in_time
+
+
+@only_long
+@pytest.mark.parametrize("schedule", [an_old_fencing_arrives_late, pacemaker_stops_on_the_primary])
+def test_a_node_has_just_booted(loaded: tuple[Cluster, Load], schedule: Callable[[Cluster, Load], bool]) -> None:
+    """A schedule returns whether it came before the fencing history. On a slow machine it may need another try."""
+    cluster, load = loaded
+    for _ in range(ROUNDS):
+        in_time = schedule(cluster, load)
+        wait_served(cluster, load)
+        if in_time:
+            return
+        cluster.settle()
+    pytest.fail("the fencing history always arrived first")
 
 
 @only_long
@@ -594,10 +599,18 @@ def remove(cluster: Cluster, node: str, away: str) -> str:
 
 @only_long
 def test_a_member_is_removed_while_it_is_cut_off(loaded: tuple[Cluster, Load]) -> None:
-    """The removal waits for it. When the primary then dies, the other one goes on with every acknowledged write."""
+    """The removal waits for it. When the primary then dies, the other one goes on with every acknowledged write.
+
+    The backup is Pacemaker's coordinator, which would fence nobody while a promote on its own node is under way.
+    """
     cluster, load = loaded
-    primary = cluster.primary()
-    backup = other(cluster, primary)
+    dc = coordinator(cluster.lab.crm_mon(cluster.primary()))
+    assert dc is not None
+    if cluster.primary() == dc.get("name"):
+        cluster.operator("pcs", "resource", "move", CLONE, "--promoted")
+        cluster.settle()
+    backup, primary = victim_and_survivor(cluster, "backup")
+    assert backup == dc.get("name")
     cluster.lab.cut(primary, links="food")
     text = remove(cluster, primary, backup)
     cluster.say(text)
