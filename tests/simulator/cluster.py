@@ -6,7 +6,7 @@ their order, and a fencing history, which lags apart from it, is empty after a s
 
 from __future__ import annotations
 
-from collections import Counter
+from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -64,7 +64,8 @@ class Cluster:
         self._pictures: dict[tuple[str, str], Picture] = {}  # by observer and node
         self.answers = True  # False: whoever uses this class answers the looks itself
         self._fencings = 0
-        self._looks: Counter[str] = Counter()  # by observer: the number of its newest look, which replaces the former
+        # By observer: how to answer its look that is under way. A newer look replaces it.
+        self._looking: dict[str, Callable[[Look | None], None]] = {}
         self._running: dict[str, Process] = {}  # by node: whose end has not been told yet
 
     def _others(self, name: str) -> list[Picture]:
@@ -137,7 +138,9 @@ class Cluster:
                 picture.fencings.append((now_ms + self._delay_ms(), f"{self._fencings:06}"))
 
     def settle(self) -> None:
-        """Pacemaker runs everywhere again, and knows what it started."""
+        """Pacemaker runs everywhere again, and knows what it started. Tools that still hang fail."""
+        for answer in list(self._looking.values()):
+            answer(None)
         for name, process in self._running.items():
             self._name(name, process)
 
@@ -149,9 +152,8 @@ class Cluster:
 
     def look(self, observer: Node, name: str) -> None:
         """Reads the fencing history now, the node's state a little later, and answers later still."""
-        self._looks[observer.name] += 1
         picture = self._pictures.setdefault((observer.name, name), Picture())
-        this_look = observer.incarnation, self._looks[observer.name]
+        incarnation = observer.incarnation
 
         def read_state(fenced: str) -> None:
             picture.update(self._world.now)
@@ -160,10 +162,12 @@ class Cluster:
             self._world.after(self._tool_ms(), answer, None if fails else found)
 
         def answer(found: Look | None) -> None:
-            if this_look == (observer.incarnation, self._looks[observer.name]):
+            if self._looking.get(observer.name) is answer and observer.incarnation == incarnation:
+                del self._looking[observer.name]
                 observer.running.pair.on_look(found, observer.now)
                 observer.poke()
 
+        self._looking[observer.name] = answer
         self._world.after(self._tool_ms(), read_state, picture.fenced(self._world.now))
 
     def _tool_ms(self) -> int:
