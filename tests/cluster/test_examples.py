@@ -80,5 +80,12 @@ def test_the_callers_see_no_error(settled: Cluster) -> None:
             for program in running:
                 program.kill()
                 program.wait()
+
+    def leads() -> bool:
+        return "cron/leader" in settled.operator("foodctl", "list", "cron/")
+
+    # The end of its lease takes a revision. During the next test's load, that would look like a duplicated write.
+    assert leads()
+    settled.wait(lambda: not leads(), "the end of the killed program's lease")
     found = numbers()
     assert found == list(range(found[0], found[0] + len(found))), "a change is missing, doubled or out of order"
