@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from cluster import wiretap
 from cluster.figures import Figures
-from cluster.operations import RESOURCE, Cluster, assert_clean, now
+from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, now
 from lab import packages
 from support.marks import only_long
 
@@ -26,8 +26,17 @@ def keys_of(cluster: Cluster) -> set[str]:
     return {str(cluster.status(node).get("self", {}).get("keys")) for node in cluster.lab.nodes}
 
 
+def start_afresh(cluster: Cluster) -> None:
+    """Where an earlier test's failure was cleaned up, Pacemaker sometimes restarts food instead of reloading it."""
+    cluster.operator("pcs", "resource", "disable", CLONE, "--wait")
+    cluster.operator("crm_resource", "--refresh", "--resource", RESOURCE)
+    cluster.operator("pcs", "resource", "enable", CLONE, "--wait")
+    cluster.settle()
+
+
 def test_keys_change_under_load_without_a_change_of_role(settled: Cluster, figures: Figures) -> None:
     lab = settled.lab
+    start_afresh(settled)
     for node in lab.nodes:
         lab.run(node, ["sh", "-c", MAKE])
     before = settled.primary(), settled.epoch("n1"), [settled.daemon(node) for node in lab.nodes]
