@@ -180,7 +180,8 @@ def test_fencing_fails_and_is_confirmed_by_hand(loaded: tuple[Cluster, Load], ro
 @pytest.mark.parametrize("role", ["primary", "backup"])
 def test_fencing_is_disabled(loaded: tuple[Cluster, Load], role: str) -> None:
     cluster, load = loaded
-    cluster.repair()  # no failure of an earlier test is shown any more
+    cluster.operator("crm_resource", "--cleanup")  # no failure of an earlier test is shown, nor of its fence device
+    cluster.repair()
     victim, left = victim_and_survivor(cluster, role)
 
     def says_why() -> bool:
