@@ -104,7 +104,7 @@ def _not_committed(view: View) -> str:
     silent = ", ".join(map(printable, view.silent))
     if not silent:
         return text
-    if len(view.voting.keys() - view.silent) > 1:
+    if len(view.silent) > 1 or len(view.voting.keys() - view.silent) > 1:  # the remedies are for one of two nodes
         return f"{text}: no answer from {silent}"
     return (
         f"{text}: no answer from {silent}; make sure it is off, then pcs stonith confirm {silent};"

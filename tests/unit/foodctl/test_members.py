@@ -184,6 +184,11 @@ def test_a_list_that_is_not_committed_is_not_done() -> None:
     assert change(Scripted([pending, committed], []), "remove", "n3", False, 5, print) == Done("n3 is no member")
 
 
+def test_the_remedies_for_two_nodes_are_not_offered_if_several_are_silent() -> None:
+    silent = view(row("n1", "s1"), row("n2", "s2", answers=False), GONE)._replace(pending=True)
+    assert next_step("remove", "n4", silent) == Wait("member list 4 is not committed yet: no answer from n2, n3")
+
+
 def test_a_refusal_is_reported_at_once() -> None:
     client = Scripted([look(VOTER)], [Refused("n3 is the primary: move the role first")])
     with pytest.raises(Refused, match="move the role"):
