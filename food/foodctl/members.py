@@ -106,6 +106,8 @@ def _not_committed(view: View) -> str:
         return text
     if len(view.silent) > 1 or len(view.voting.keys() - view.silent) > 1:  # the remedies are for one of two nodes
         return f"{text}: no answer from {silent}"
+    if view.silent[0] in view.voting:  # the new list has no majority without it, and fencing does not change that
+        return f"{text}: no answer from {silent}; start it; if its disk is lost for good, foodctl member survive"
     return (
         f"{text}: no answer from {silent}; make sure it is off, then pcs stonith confirm {silent};"
         " if its disk is lost for good and there is no fencing, foodctl member survive"

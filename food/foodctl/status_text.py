@@ -63,8 +63,9 @@ def describe_members(node: NodeStatus, view: View, has_primary: bool) -> str:
     if not view.number:
         return f"No member list: nothing is founded yet, as {_name(node.node)} knows it."
     source = "" if has_primary else f", as {_name(node.node)} knows it; nobody is primary"
+    pending = " (not committed yet)" if has_primary and view.pending else ""  # only a primary knows for certain
     rows = [_voter_row(member) for member in in_order(view)]
-    title = f"Member list {view.number}{source}: {meaning(list(view.voting))}."
+    title = f"Member list {view.number}{pending}{source}: {meaning(list(view.voting))}."
     return f"{title}\n\n{table(['NODE', 'STORE', 'VOTES', 'LAG', 'STATE'], rows)}"
 
 

@@ -189,6 +189,12 @@ def test_the_remedies_for_two_nodes_are_not_offered_if_several_are_silent() -> N
     assert next_step("remove", "n4", silent) == Wait("member list 4 is not committed yet: no answer from n2, n3")
 
 
+def test_fencing_is_not_offered_if_the_new_list_needs_the_silent_node() -> None:
+    added = view(row("n1", "s1"), row("n2", "s2", answers=False))._replace(pending=True)
+    remedy = "start it; if its disk is lost for good, foodctl member survive"
+    assert next_step("add", "n2", added) == Wait(f"member list 4 is not committed yet: no answer from n2; {remedy}")
+
+
 def test_a_refusal_is_reported_at_once() -> None:
     client = Scripted([look(VOTER)], [Refused("n3 is the primary: move the role first")])
     with pytest.raises(Refused, match="move the role"):
@@ -370,6 +376,14 @@ def test_list_without_a_primary_a_founding_or_an_answer(
     status(Status(None, {A: None}))
     assert main(["--endpoints", A, "member", "list"]) == 3
     assert "no node answered: a:1" in capsys.readouterr().err
+
+
+def test_list_says_that_it_is_not_committed(
+    status: Callable[[Status], None], capsys: pytest.CaptureFixture[str]
+) -> None:
+    status(Status(A, {A: {"self": {"member_list": 5, "member_list_pending": True}, "members": [row("n1", "s1")]}}))
+    assert main(["--endpoints", A, "member", "list"]) == 0
+    assert "Member list 5 (not committed yet): " in capsys.readouterr().out
 
 
 def test_progress_is_printed_when_it_changes(capsys: pytest.CaptureFixture[str]) -> None:
