@@ -100,7 +100,8 @@ class GuardianOrders:
             self._summary, self._summary_since_ms = text, now_ms
         quiet = now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS and not acting
         durable = self._replica.durable
-        will = {f"{self._name}-store": store_text(durable, "ended")} if len(durable.voters) == 2 else {}
+        one_of_two = len(durable.voters) == 2 or durable.needed_besides  # the latter until the next list is committed
+        will = {f"{self._name}-store": store_text(durable, "ended")} if one_of_two else {}
         if will != self._will:  # at once: the other one of two may wait for the proof that this process has ended
             self._will = will
             self._pipe.order(attributes={}, will=will)

@@ -502,11 +502,12 @@ def test_the_guardian_looks_at_the_node_that_the_core_names(node: Node, monkeypa
     assert seen == [first, first._replace(process=None), None]
 
 
-def test_one_of_two_members_leaves_a_will(primary: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The other one then need not wait until Pacemaker has found out and stopped the rest."""
+@pytest.mark.parametrize("stores", ["voters", "needed_besides"], ids=["a list of two", "a change of it is under way"])
+def test_one_of_two_members_leaves_a_will(primary: Node, monkeypatch: pytest.MonkeyPatch, stores: str) -> None:
+    """The other one needs it to be promoted: Pacemaker stops the rest of this one only after that promote."""
     primary.wait_ms(ATTRIBUTE_QUIET_MS + 100)
     assert primary.orders("will") == [{}]
-    monkeypatch.setattr(Durable, "voters", ("a", "b"))
+    monkeypatch.setattr(Durable, stores, ("a", "b"))
     primary.turn(2)
     assert primary.orders("will")[-1] == {"food-store": "a, start 1, ended"}
 
