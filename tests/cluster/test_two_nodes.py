@@ -9,29 +9,36 @@ import contextlib
 import os
 import random
 import shutil
+import sqlite3
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 from typing import Any
 
+import msgpack
 import pytest
-from cluster import recipes
+from cluster import on_node, recipes
 from cluster.nemesis import plan
 from cluster.nemesis.faults import PACEMAKER_START, Faults, coordinator, named
 from cluster.nemesis.soak import Soak, text
-from cluster.operations import AGENT, CLONE, FOOD_LOG, RESOURCE, Cluster, Load, assert_clean, now
+from cluster.operations import AGENT, CLONE, RESOURCE, Cluster, Load, assert_clean, now
 from cluster.outside import started_outside
+from cluster.pairs import IN_FLIGHT_S, LEADS, WAITS_S, assert_writes_wait, right_after, times_logged, wait_served
+from lab import packages
 from lab.demo import FENCE_DEVICE, broken_fencing
 from support.marks import only_long
+
+from food.core.commands import VALUE_BYTES_MAX
+from food.core.durable import KEEP_BYTES
 
 pytestmark = pytest.mark.cluster
 
 ROUNDS = 3
+DATA = f"/var/lib/food/{RESOURCE}"
+BY_HAND = {"OCF_RESOURCE_INSTANCE": RESOURCE, "OCF_ROOT": "/usr/lib/ocf"}  # the environment of the agent
 ALONE_FOR_S = 1.0
-WAITS_S = 4.0  # many looks at Pacemaker fit into it
-LEADS = "role: candidate -> primary"  # in food's log
 NO_SUCH_OBJECT = 105  # an exit code of Pacemaker's tools
-IN_FLIGHT_S = 0.5  # what was on both disks already is acknowledged within this time
 
 
 @pytest.fixture
@@ -55,25 +62,6 @@ def victim_and_survivor(cluster: Cluster, role: str) -> tuple[str, str]:
     """The node with this role, and the other one."""
     victim = cluster.primary() if role == "primary" else cluster.backups()[0]
     return victim, other(cluster, victim)
-
-
-def times_logged(cluster: Cluster, node: str, words: str) -> int:
-    """How often food's log on this node has these words. The node may be off."""
-    return cluster.lab.path(node, FOOD_LOG).read_text().count(words)
-
-
-def wait_served(cluster: Cluster, load: Load) -> None:
-    since, _ = now()
-    cluster.wait(lambda: load.acknowledged(since), "an acknowledged write")
-
-
-def assert_writes_wait(cluster: Cluster, load: Load, why: str = "") -> None:
-    """Nothing is acknowledged, and the primary's state says why."""
-    since = now()[0] + IN_FLIGHT_S
-    time.sleep(WAITS_S)
-    assert not load.acknowledged(since), "acknowledged by one node although the other one may go on, too"
-    if why:
-        assert why in " ".join(cluster.states().values())
 
 
 # --- One node dies ---
@@ -157,6 +145,114 @@ def test_the_backups_node_is_restarted_in_maintenance_mode(loaded: tuple[Cluster
         wait_served(cluster, load)
     finally:
         cluster.operator("pcs", "property", "set", "maintenance-mode=")
+
+
+# --- The proof of the other one's end comes late, or never ---
+
+
+@contextlib.contextmanager
+def without_proof(cluster: Cluster, node: str) -> Iterator[None]:
+    """Food on this node cannot read the fencing history, so every look at Pacemaker fails."""
+    tool = "/usr/sbin/stonith_admin"
+    cluster.lab.run(node, ["mount", "--bind", "/bin/false", tool])
+    try:
+        yield
+    finally:
+        cluster.lab.run(node, ["umount", "--lazy", tool])
+
+
+@only_long
+def test_the_proof_comes_seconds_after_the_promote_order(loaded: tuple[Cluster, Load]) -> None:
+    """The promote waits for it, and does not fail."""
+    cluster, load = loaded
+    primary, backup = victim_and_survivor(cluster, "primary")
+    pid, mark = cluster.daemon(backup), cluster.mark()
+    with without_proof(cluster, backup):
+        cluster.lab.kill(primary)
+        cluster.wait(lambda: cluster.actions(mark, "promote"), "the promote order")
+        assert_writes_wait(cluster, load)
+    cluster.wait_alone(backup)
+    wait_served(cluster, load)
+    assert (len(cluster.actions(mark, "promote")), cluster.daemon(backup)) == (1, pid)
+
+
+def compacted_up_to(cluster: Cluster, node: str, scratch: Path) -> int:
+    """The last entry that the node's log has dropped. The daemon locks its database, so this reads a copy."""
+    for name in ("food.db", "food.db-wal"):
+        shutil.copy(cluster.lab.path(node, f"{DATA}/{name}"), scratch)
+    with contextlib.closing(sqlite3.connect(scratch / "food.db")) as database:
+        (packed,) = database.execute("SELECT value FROM meta WHERE name = 'base'").fetchone()
+    (_, index), _ = msgpack.unpackb(packed)
+    return int(index)
+
+
+@only_long
+def test_the_log_is_compacted_past_the_backups_last_answer(two_nodes: Cluster, tmp_path: Path) -> None:
+    """Writes that wait for the proof push every committed entry out of the log. The primary still goes on alone."""
+    cluster = two_nodes
+    cluster.settle()
+    backup, primary = victim_and_survivor(cluster, "backup")
+    with cluster.load("--shared") as load, contextlib.ExitStack() as afterwards:
+        afterwards.callback(cluster.repair)
+        with without_proof(cluster, primary):
+            with right_after(cluster, primary, "flood", str(KEEP_BYTES // VALUE_BYTES_MAX + 1)):
+                cluster.lab.kill(backup)
+            commit = cluster.status(primary)["commit"]
+            cluster.wait(lambda: compacted_up_to(cluster, primary, tmp_path) == commit, "the compaction")
+        cluster.wait_alone(primary)
+        wait_served(cluster, load)
+        cluster.operator("foodctl", "del", "flood")
+    assert_clean(load)
+    cluster.assert_converged()
+
+
+@only_long
+def test_the_backup_is_back_at_once_with_an_empty_store(loaded: tuple[Cluster, Load]) -> None:
+    """A node runs one food at a time, so the new store is proof enough. It becomes a member, and is then needed."""
+    cluster, load = loaded
+    backup, primary = victim_and_survivor(cluster, "backup")
+    pid, store = cluster.daemon(backup), cluster.status(backup)["self"]["store"]
+    with without_proof(cluster, primary):
+        cluster.operator("sh", "-c", f"kill -STOP {pid}; rm -r {DATA}; kill -KILL {pid}", node=backup)
+        cluster.wait_restarted(backup, pid)
+        wait_served(cluster, load)
+    cluster.settle()
+    assert cluster.status(backup)["self"]["store"] != store
+    cluster.lab.cut(backup, links="food")
+    assert_writes_wait(cluster, load, f"writes wait: {backup} is silent, not known to be down")
+
+
+@only_long
+def test_a_question_of_the_former_primary_arrives_late(loaded: tuple[Cluster, Load]) -> None:
+    """The backup has proof of the primary's end, and then a question of the next process there, but no answer yet.
+
+    A late question of the former process must not make it forget the next one, and go on alone.
+    """
+    cluster, load = loaded
+    primary, backup = victim_and_survivor(cluster, "primary")
+    former, led = cluster.status(primary), times_logged(cluster, backup, LEADS)
+    port = cluster.client_port - 1  # for messages between nodes
+    deaf = f"table inet deaf {{ chain input {{ type filter hook input priority 0; tcp dport {port} drop; }}; }}"
+    cluster.operator("pcs", "resource", "unmanage", CLONE)
+    cluster.lab.run(primary, ["nft", deaf])
+    try:
+        cluster.operator("kill", "-KILL", str(cluster.daemon(primary)), node=primary)
+        cluster.wait_state(backup, f"in sync; {primary} is silent")
+        time.sleep(WAITS_S)
+        for action in ("stop", "start"):
+            cluster.lab.run(primary, [AGENT, action], env=BY_HAND)
+        why = f"no answer from {primary}, which may have written alone"
+        cluster.wait_state(backup, why)
+        cluster.lab.cut(primary, links="food")
+        sender = former["cluster"], primary, former["self"]["store"], str(former["self"]["starts"])
+        endpoint = f"{cluster.lab.address(backup)}:{port}"
+        cluster.lab.run(backup, [packages.PYTHON, on_node.__file__, "ask", endpoint, RESOURCE, *sender])
+        assert_writes_wait(cluster, load, why)
+    finally:
+        cluster.lab.run(primary, ["nft", "delete table inet deaf"])
+        cluster.operator("pcs", "resource", "manage", CLONE)
+    assert_writes_wait(cluster, load, why)
+    assert times_logged(cluster, backup, LEADS) == led
 
 
 # --- Fencing does not work ---
@@ -380,7 +476,7 @@ def test_food_was_started_by_hand(loaded: tuple[Cluster, Load]) -> None:
         cluster.wait(stopped, f"the stop on {backup}")
         cluster.wait_alone(primary)
         cluster.operator("pcs", "resource", "unmanage", CLONE)
-        cluster.lab.run(backup, [AGENT, "start"], env={"OCF_RESOURCE_INSTANCE": RESOURCE, "OCF_ROOT": "/usr/lib/ocf"})
+        cluster.lab.run(backup, [AGENT, "start"], env=BY_HAND)
         cluster.wait_state(primary, "2 of 2 in sync")  # until then it is rightly alone
         cluster.wait_state(backup, "in sync")
         cluster.lab.cut(backup, links="food")
@@ -584,7 +680,7 @@ def test_the_one_that_is_alone_fails(loaded: tuple[Cluster, Load], what: str) ->
         faults.start_without_quorum(survivor)
         cluster.wait_alone(survivor)
     else:  # The other one's new disk is taken in without a command.
-        shutil.rmtree(cluster.lab.path(away, f"/var/lib/food/{RESOURCE}"))
+        shutil.rmtree(cluster.lab.path(away, DATA))
     wait_served(cluster, load)
 
 
@@ -646,7 +742,7 @@ def test_the_other_disk_is_lost_for_good(two_nodes: Cluster, back: bool) -> None
     cluster.wait_alone(survivor)
     cluster.operator("foodctl", "put", "alone", "1")
     cluster.lab.kill(survivor)
-    shutil.rmtree(cluster.lab.path(survivor, f"/var/lib/food/{RESOURCE}"))
+    shutil.rmtree(cluster.lab.path(survivor, DATA))
     led = [times_logged(cluster, node, LEADS) for node in cluster.hosts]
     faults.start_without_quorum(left)
     cluster.wait_state(left, "which may have written alone")

@@ -1,0 +1,71 @@
+"""What tests do on a node, and foodctl cannot. They run this file there as a program: `on_node.py COMMAND WORD…`."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import zmq
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))  # for food
+
+from food.client.client import Client
+from food.client.errors import OutcomeUnknown
+from food.client.retry import VALUE_BYTES_MAX
+from food.core.messages import Ask, Member, incarnation
+from food.daemon import wire
+from food.shared.curve import encrypt_connection, public_of
+from food.shared.keys import ClientKeys, derive, read_secret
+
+GIVES_UP_S = 1.0
+FLOOD_S = 10.0
+SEND_MS = 10_000
+
+
+def wait_for_the_test() -> None:
+    print("ready", flush=True)
+    sys.stdin.readline()
+
+
+def change(number: str, op: str, node: str, store: str) -> None:
+    """Asks for a change of members, which is expected to wait.
+
+    The primary refuses a change 1.5 s after a link was cut, and foodctl may need longer than that to start.
+    """
+    with Client(timeout_s=GIVES_UP_S) as client:
+        client.status()
+        wait_for_the_test()
+        try:
+            client.change_members(int(number), op, node, store)
+        except OutcomeUnknown:
+            return
+    sys.exit("the change did not wait")
+
+
+def flood(count: str) -> None:
+    """So many clients write the largest value at once. The writes are expected to wait."""
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor(int(count)) as threads:
+        clients = [stack.enter_context(Client(timeout_s=FLOOD_S)) for _ in range(int(count))]
+        for client in clients:
+            client.put("flood", "")  # opens its session, which is a write itself
+        wait_for_the_test()
+        writes = [threads.submit(client.put, "flood", bytes(VALUE_BYTES_MAX)) for client in clients]
+        assert all(isinstance(write.exception(), OutcomeUnknown) for write in writes)
+
+
+def ask(endpoint: str, resource: str, cluster: str, node: str, store: str, start: str) -> None:
+    """Sends the question of another node's process to a daemon. TCP could deliver one late, but not on command."""
+    secret, source = read_secret(None)
+    key = derive(secret, resource, source).node
+    with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
+        dealer.setsockopt(zmq.IMMEDIATE, 1)  # so that the send fails if no connection is accepted
+        dealer.setsockopt(zmq.SNDTIMEO, SEND_MS)
+        encrypt_connection(dealer, ClientKeys(public_of(key), key))
+        dealer.connect(f"tcp://{endpoint}")
+        dealer.send(wire.encode(cluster, Member(node, store), Ask(incarnation(int(start), "late"), 1)))
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]](*sys.argv[2:])
