@@ -27,6 +27,7 @@ FOOD_LOG = f"/var/log/food/{RESOURCE}.log"
 FIRST_ACKS, FIRST_ACKS_S = 50, 60.0
 BEFORE_S = 1.2  # the search for an event's write gap begins 1 s before the event
 WAIT_S = 60.0
+LOAD_S_MAX = 7 * 24 * 3600  # the test ends its load, and a soak may take many hours
 LOAD_END_S = 240.0
 LOG_LINES_SHOWN = 40
 REPORTED = "Simulated failure"
@@ -132,7 +133,8 @@ class Cluster(Operator):
         addresses = [at] if at else [self.lab.address(node) for node in nodes or self.hosts]
         endpoints = ",".join(f"{address}:{self.client_port}" for address in addresses)
         argv = [packages.PYTHON, str(load.__file__), "--endpoints", endpoints, "--name", name, "--out", str(path)]
-        argv += ["--seconds", "3600", "--writers", str(writers), "--readers", str(readers), "--rate", str(rate), *more]
+        argv += ["--seconds", str(LOAD_S_MAX), "--writers", str(writers), "--readers", str(readers)]
+        argv += ["--rate", str(rate), *more]
         path.touch()
         with path.with_suffix(".log").open("w") as log:
             process = self.lab.popen(host, argv, env=self.client_env(self.directory), stdout=log, stderr=log)
