@@ -277,6 +277,8 @@ class Guardian:
             self.last_good.keep(self.parameters, now)
             self.start_check.begin_if_due(self.arguments, self.parameters, self.sent_keys, now)
         if self.reconciler.must_kill(now):
+            if self.reconciler.phase == "up" and self.reconciler.role == "primary" and self.reconciler.adopted:
+                self.files.write_moving()  # now, because a disk that hangs may delay its death
             self.daemon.signal(signal.SIGKILL)
         if self.reconciler.awaits_role_move() and self.files.has("demoted"):
             self.log("info", "Pacemaker has demoted the dead daemon")

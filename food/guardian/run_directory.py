@@ -1,7 +1,7 @@
 """The files in the run directory, with which guardian and agent inform each other and the next guardian.
 
 reason      why the daemon died, or why it does not come up
-moving      a primary's daemon died, and its role has time to move
+moving      a primary's daemon died or was killed, and its role has time to move
 demoted     written by the agent: Pacemaker has demoted the dead daemon
 adopting    written by the agent's start action, with `external`: the ticket of a resource that wants the daemon
 adopted     the same file, renamed when the resource got the daemon

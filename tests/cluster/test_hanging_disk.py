@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster.operations import Cluster, assert_clean, now
+from cluster.operations import AGENT, RESOURCE, Cluster, assert_clean, now
 from lab import Lab, layout
 from support.marks import only_long
 
@@ -18,6 +18,8 @@ pytestmark = pytest.mark.cluster
 
 DATA = "/var/lib/food"
 LOOP_MAJOR = 7  # the kernel's number for loop devices
+MONITOR = {"OCF_RESOURCE_INSTANCE": RESOURCE, "OCF_ROOT": "/usr/lib/ocf", "OCF_RESKEY_CRM_meta_interval": "10000"}
+OK, PROMOTED = 0, 8  # the agent's exit codes
 
 
 @pytest.fixture(params=[2, 3])
@@ -64,8 +66,12 @@ def test_the_role_moves_away_from_a_disk_that_hangs(on_a_disk_of_its_own: Cluste
     if cluster.primary() != node:
         cluster.operator("pcs", "resource", "move", cluster.clone, node, "--promoted")
         cluster.settle()
+    cluster.operator("pcs", "property", "set", "batch-limit=1")  # one action at a time, as on a busy machine
     with cluster.load() as load, frozen(cluster, node) as at:
+        # Pacemaker demotes only after a monitor that is under way, and recovers first if that one fails.
+        assert cluster.lab.run(node, [AGENT, "monitor"], env=MONITOR, check=False).returncode in (OK, PROMOTED)
         cluster.wait_primary_not(node)
+        assert not cluster.failures(), "the role moved only after Pacemaker had waited for the daemon in vain"
         cluster.wait(lambda: load.acknowledged(since=now()[0] - 1.0), "writes by the others")
     cluster.settle()
     figures("the primary's disk hangs: write gap", load.gap_ms(at), bar="watchdog 1500 + 1000")
