@@ -64,6 +64,11 @@ def victim_and_survivor(cluster: Cluster, role: str) -> tuple[str, str]:
     return victim, other(cluster, victim)
 
 
+def maintenance_mode(cluster: Cluster, value: str, node: str | None = None) -> None:
+    """Not with pcs: some tests have only seconds for this, and pcs needs that long to start on a busy machine."""
+    cluster.operator("crm_attribute", "--type=crm_config", "--name=maintenance-mode", f"--update={value}", node=node)
+
+
 # --- One node dies ---
 
 
@@ -135,7 +140,7 @@ def test_the_backups_node_is_restarted_in_maintenance_mode(loaded: tuple[Cluster
     """Pacemaker neither fences it nor starts anything there. But it looks for food on the node, and finds none."""
     cluster, load = loaded
     backup, primary = victim_and_survivor(cluster, "backup")
-    cluster.operator("pcs", "property", "set", "maintenance-mode=true")
+    maintenance_mode(cluster, "true")
     try:
         cluster.lab.kill(backup)
         assert_writes_wait(cluster, load)
@@ -144,7 +149,7 @@ def test_the_backups_node_is_restarted_in_maintenance_mode(loaded: tuple[Cluster
         cluster.wait_alone(primary)
         wait_served(cluster, load)
     finally:
-        cluster.operator("pcs", "property", "set", "maintenance-mode=")
+        maintenance_mode(cluster, "false")
 
 
 # --- The proof of the other one's end comes late, or never ---
@@ -334,7 +339,7 @@ def test_only_foods_links_are_cut(loaded: tuple[Cluster, Load]) -> None:
 @contextlib.contextmanager
 def pacemaker_stopped(cluster: Cluster, node: str) -> Iterator[None]:
     """In maintenance mode, in which food goes on without it. Links that are cut meanwhile are healed at the end."""
-    cluster.operator("pcs", "property", "set", "maintenance-mode=true")
+    maintenance_mode(cluster, "true")
     try:
         cluster.lab.signal(node, "^pacemakerd", "TERM")
         cluster.wait(lambda: not cluster.lab.pids_of(node, "^pacemakerd"), f"the end of {node}'s Pacemaker")
@@ -344,7 +349,7 @@ def pacemaker_stopped(cluster: Cluster, node: str) -> Iterator[None]:
         cluster.lab.run(node, ["sh", "-c", PACEMAKER_START])
         online = {"online": "true", "pending": "false"}
         cluster.wait(lambda: len(named(cluster.lab.crm_mon(node), **online)) == 2, f"{node}'s Pacemaker")
-        cluster.operator("pcs", "property", "set", "maintenance-mode=")
+        maintenance_mode(cluster, "false")
         cluster.lab.wait_online()  # not before: if the fence device ran there, maintenance mode kept it stopped
         cluster.wait(lambda: names_a_process(cluster, node), f"the attribute that names {node}'s food")
 
@@ -428,7 +433,7 @@ def an_old_fencing_arrives_late(cluster: Cluster, load: Load) -> bool:
     with pacemaker_stopped(cluster, primary):
         cluster.lab.cut(primary, links="food")
         mark = cluster.mark()
-        cluster.operator("pcs", "property", "set", "maintenance-mode=false", node=booted)
+        maintenance_mode(cluster, "false", booted)
         cluster.wait(lambda: cluster.actions(mark, "promote"), f"the order to promote {booted}")
         assert_writes_wait(cluster, load)
     return in_time
@@ -441,7 +446,7 @@ def pacemaker_stops_on_the_primary(cluster: Cluster, load: Load) -> bool:
         in_time = not knows_of_fencing(cluster, booted, primary)
         cluster.wait(lambda: "in sync" in cluster.status(booted).get("self", {}).get("why", ""), f"{booted} in sync")
         cluster.lab.cut(primary, links="food")
-        cluster.operator("pcs", "property", "set", "maintenance-mode=false", node=booted)
+        maintenance_mode(cluster, "false", booted)
         assert_writes_wait(cluster, load)
     return in_time
 
