@@ -100,7 +100,8 @@ class GuardianOrders:
             self._summary, self._summary_since_ms = text, now_ms
         quiet = now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS and not acting
         durable = self._replica.durable
-        one_of_two = len(durable.voters) == 2 or durable.needed_besides  # the latter until the next list is committed
+        # A list of two still counts while the list that follows it is not committed.
+        one_of_two = len(durable.voters) == 2 or durable.needed_besides
         will = {f"{self._name}-store": store_text(durable, "ended")} if one_of_two else {}
         if will != self._will:  # at once: the other one of two may wait for the proof that this process has ended
             self._will = will

@@ -45,7 +45,7 @@ def change(number: str, op: str, node: str, store: str) -> None:
 
 
 def flood(count: str) -> None:
-    """So many clients write the largest value at once. The writes are expected to wait."""
+    """`count` clients each write a value of the largest size, all at once. The writes are expected to wait."""
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(int(count)) as threads:
         clients = [stack.enter_context(Client(timeout_s=FLOOD_S)) for _ in range(int(count))]
         for client in clients:

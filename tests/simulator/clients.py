@@ -117,7 +117,6 @@ class Client:
         self.revisions: dict[bytes, int] = {}
         self.target = self.world.names[0]
         self.done = self.has_read = 0
-        self.misled_ms = 0  # how long its writes have waited for a dead node although a primary was there
         self._former: set[int] = set()  # former sessions
         self._opened_ms = -RETRY_MS
         self._written = 0
@@ -166,8 +165,6 @@ class Client:
         late = [seq for seq, write in self.waiting.items() if now - write.sent_ms >= habits.retry_ms]
         if late and not self.world.chaos:
             self._find()  # another node, as this one may stay down; during the faults a client may stay with it
-            if self._primaries() and not self.world.node(self.target).replica:
-                self.misled_ms += habits.retry_ms
         for seq in late:
             self._write(seq, self.waiting[seq])
 
@@ -222,11 +219,9 @@ class Client:
 
     def _find(self) -> None:
         """A guess at the primary: mostly a node that believes itself one."""
-        rng, primaries = self.world.rng, self._primaries()
+        rng = self.world.rng
+        primaries = [n.name for n in self.world.nodes if n.replica and n.replica.primary]
         self.target = rng.choice(primaries) if primaries and rng.random() < 0.8 else rng.choice(self.world.names)
-
-    def _primaries(self) -> list[str]:
-        return [node.name for node in self.world.nodes if node.replica and node.replica.primary]
 
     def answered(self, request: Operation, result: Result) -> None:
         if result.status in ("not_primary", "busy"):

@@ -266,19 +266,14 @@ class Simulation:
         self._serve()
 
     def _serve(self) -> None:
-        """Every client must complete a write and a read. The time that it loses by guessing wrong does not count."""
-        began_ms, ticks = self.now, SERVE_WITHIN_TICKS + self._hold_ms() // TICK_MS
-        before = {client: (client.done, client.has_read, client.misled_ms) for client in self.clients.all}
-
-        def lost_ms() -> list[int]:
-            """Of each client that is not served yet."""
-            return [c.misled_ms - ms for c, (done, read, ms) in before.items() if c.done == done or c.has_read == read]
+        """Every client must complete a write and a read."""
+        began_ms, clients = self.now, self.clients.all
+        before = [(client.done, client.has_read) for client in clients]
 
         def served() -> bool:
-            return not lost_ms()
+            return all(c.done > done and c.has_read > read for c, (done, read) in zip(clients, before, strict=True))
 
-        if not self._until(began_ms + ticks * TICK_MS, served) and not self._until(self.now + min(lost_ms()), served):
-            raise Violation(f"liveness: not every client is served within {ticks} ticks: {self._why()}")
+        self._must_within(SERVE_WITHIN_TICKS + self._hold_ms() // TICK_MS, served, "not every client is served")
         self.served_ticks = (self.now - began_ms) // TICK_MS
 
     def _must_within(self, ticks: int, done: Callable[[], bool], otherwise: str) -> None:

@@ -90,7 +90,7 @@ def test_other_tasks_go_on_while_nobody_answers(cluster: StandIn) -> None:
                 await asyncio.sleep(0.01)
                 turns += 1
             assert turns >= 3
-            with pytest.raises(Unavailable, match=r"no primary answered within [\d.]+ s"):
+            with pytest.raises(Unavailable, match=r"no primary answered within 0\.5 s"):
                 await waiting
 
     asyncio.run(main())

@@ -418,7 +418,7 @@ def test_a_write_never_sent_is_unavailable_not_unknown(cluster: StandIn, client:
     client.put(b"k", b"v")
     cluster.primary = None
     client.timeout_s = 0.3
-    with pytest.raises(Unavailable, match=r"put k: no primary answered within [\d.]+ s.*n1 is backup") as caught:
+    with pytest.raises(Unavailable, match=r"put k: no primary answered within 0\.3 s.*n1 is backup") as caught:
         client.put(b"k", b"w")
     assert not caught.value.executed
     cluster.primary = 0

@@ -246,7 +246,7 @@ def test_status_names_the_versions_if_they_differ() -> None:
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [
-        (["--endpoints", NOBODY, "--timeout", "0.2", "put", "k", "v"], 3, "put k: no primary answered within "),
+        (["--endpoints", NOBODY, "--timeout", "0.2", "put", "k", "v"], 3, "put k: no primary answered within 0.2 s"),
         (["--endpoints", "n1", "get", "k"], 2, "host:port is expected"),
         (["--endpoints", ",", "get", "k"], 2, "no endpoint given"),
         (["put", "", "v"], 6, "key '' has 0 bytes: 1 to 1024"),
