@@ -278,7 +278,7 @@ class Guardian:
             self.start_check.begin_if_due(self.arguments, self.parameters, self.sent_keys, now)
         if self.reconciler.must_kill(now):
             if self.reconciler.phase == "up" and self.reconciler.role == "primary" and self.reconciler.adopted:
-                self.files.write_moving()  # now, because a disk that hangs may delay its death
+                self.files.write_moving(now)  # before its death, which a disk that hangs may delay
             self.daemon.signal(signal.SIGKILL)
         if self.reconciler.awaits_role_move() and self.files.has("demoted"):
             self.log("info", "Pacemaker has demoted the dead daemon")
@@ -336,7 +336,7 @@ class Guardian:
         """Has Pacemaker promote another node and restart the dead daemon."""
         self.reconciler.daemon_died(text, now)
         if self.reconciler.awaits_role_move():
-            self.files.write_moving()  # before the reason, because that is what a monitor waits for
+            self.files.write_moving(now)  # before the reason, because that is what a monitor waits for
         if self.reconciler.reason:
             self.files.write_reason(self.reconciler.reason)
         if not self.stop_asked:

@@ -1,7 +1,7 @@
 """The files in the run directory, with which guardian and agent inform each other and the next guardian.
 
 reason      why the daemon died, or why it does not come up
-moving      a primary's daemon died or was killed, and its role has time to move
+moving      a primary's daemon died or was killed, and its role has time to move; it says when, by the monotonic clock
 demoted     written by the agent: Pacemaker has demoted the dead daemon
 adopting    written by the agent's start action, with `external`: the ticket of a resource that wants the daemon
 adopted     the same file, renamed when the resource got the daemon
@@ -54,10 +54,10 @@ class RunDirectory:
         with contextlib.suppress(OSError):
             self._replace("reason", text.encode(errors="replace")[:REASON_BYTES_MAX])
 
-    def write_moving(self) -> None:
+    def write_moving(self, now: float) -> None:
         """While this file is there, a monitor does not report the dead primary: that would delay the move."""
         with contextlib.suppress(OSError):
-            os.close(os.open(self.file("moving"), WRITE, 0o644))
+            self._replace("moving", b"%.3f" % now)
 
     @property
     def failures(self) -> int:

@@ -23,7 +23,7 @@ def test_a_named_pipe_in_the_place_of_a_file_holds_nobody_up(tmp_path: Path) -> 
     before = signal.signal(signal.SIGALRM, waited)
     signal.alarm(2)
     try:
-        RunDirectory(str(tmp_path)).write_moving()
+        RunDirectory(str(tmp_path)).write_moving(0)
     finally:
         signal.alarm(0)
         signal.signal(signal.SIGALRM, before)
