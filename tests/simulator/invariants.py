@@ -108,6 +108,7 @@ class Invariants:
         self._world = world
         self.ledger: list[Entry] = []  # every committed entry, by index - 1
         self._committed_in: list[Epoch] = []  # for each of them, the epoch whose primary committed it
+        self._known_counted: set[Position] = set()  # entries whose counting was checked
         self.model = Model(*world.sessions)
         self.members: MemberList | None = None  # the newest committed list
         self.members_index = 0  # of its entry
@@ -169,6 +170,7 @@ class Invariants:
         must(disk.promise == durable.promise, rules.PROMISE_DURABLE)
         must(disk.last == durable.log.last, rules.DISK_IS_MEMORY)
         self._progress(node)
+        self._counted_ahead(node)
         must(durable.state.applied <= durable.commit <= durable.log.last.index, rules.APPLIED_COMMIT)
         if backup := replica.backup:
             must(durable.commit <= backup.matched, rules.COMMIT_MATCHED, durable.commit)
@@ -453,9 +455,19 @@ class Invariants:
         needed = len(members.stores) if primary.barrier == 1 else majority(members.stores)
         must(len({*promised, epoch.candidate}) >= needed, rules.SEALED_BY_MAJORITY)
 
+    def _counted_ahead(self, node: Node) -> None:
+        """Checks what a primary has counted and had no time to apply: until it does, another list may rule."""
+        durable = node.running.durable
+        if primary := node.running.primary:
+            for index in range(len(self.ledger) + 1, durable.commit_target + 1):
+                self._counted(node, primary, durable.log.entry(index))
+
     def _counted(self, node: Node, primary: Primary, entry: Entry) -> None:
         """A primary commits an entry: a majority of disks holds it, and one of its own epoch is committed with it."""
         durable, position = node.running.durable, Position(entry.epoch, entry.index)
+        if position in self._known_counted:
+            return
+        self._known_counted.add(position)
         must(durable.log.position(durable.commit_target).epoch == primary.epoch, rules.OWN_EPOCH_COUNTED, entry.index)
         held = {
             other.disk.member.store
