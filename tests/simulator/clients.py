@@ -218,10 +218,15 @@ class Client:
         target.take(Frame(request, packed, request.key if request.read else None, kind=request.kind))
 
     def _find(self) -> None:
-        """A guess at the primary: mostly a node that believes itself one."""
-        rng = self.world.rng
-        primaries = [n.name for n in self.world.nodes if n.replica and n.replica.primary]
-        self.target = rng.choice(primaries) if primaries and rng.random() < 0.8 else rng.choice(self.world.names)
+        """A guess at the primary: mostly a node that believes itself one.
+
+        After the faults a client turns away from a dead node, as a real one does when its connection is refused.
+        """
+        world, rng = self.world, self.world.rng
+        primaries = [n.name for n in world.nodes if n.replica and n.replica.primary]
+        self.target = rng.choice(primaries) if primaries and rng.random() < 0.8 else rng.choice(world.names)
+        if primaries and not world.chaos and not world.node(self.target).up:
+            self.target = primaries[0]
 
     def answered(self, request: Operation, result: Result) -> None:
         if result.status in ("not_primary", "busy"):

@@ -94,7 +94,7 @@ SHOWN: dict[str, Shown] = {
     "alone_in_memory_only": Shown(0, "pair", "Violation: the saved commit index is in the saved log"),
     "alone_without_a_new_list": Shown(0, "pair", "Violation: what is committed is on the disks of W membe"),
     "alone_in_the_former_primarys_epoch": Shown(34, "pair", "AssertionError: "),
-    "a_list_of_one_leads_at_once": Shown(66, "pair", "Violation: a primary that was replaced confirms no rene"),
+    "a_list_of_one_leads_at_once": Shown(6, None, "Violation: log matching: one position, one entry"),
     "the_former_two_are_not_asked": Shown(12, "pair", "Violation: until it is committed, a list that follows a"),
     "taken_back_at_any_time": Shown(162, "pair", "Violation: one of two goes on alone only after the end "),
 }
