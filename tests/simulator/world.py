@@ -255,7 +255,10 @@ class Simulation:
         self._serve()
 
     def _await_pairing(self, survivor: Node, dead: Node) -> None:
-        self._must_within(PAIR_WITHIN_TICKS, survivor.running.pair.take_over_possible, "the two are not paired")
+        def paired() -> bool:  # a stop that the last fault ordered may have ended after the faults
+            return survivor.up and survivor.running.pair.take_over_possible()
+
+        self._must_within(PAIR_WITHIN_TICKS, paired, "the two are not paired")
         self.note("", f"{dead.name} dies for the survivor's test")
 
     def _outlive(self, survivor: Node, dead: Node) -> None:
