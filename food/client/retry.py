@@ -421,9 +421,9 @@ class Requester:
             text = f"{self.request}: no answer from {self.call.endpoint}"
         else:
             why = f" ({self.call.why})" if self.call.why else ""
-            waited_s = now - self.started
+            limit_s = self.deadline - self.started
             nodes = self.finder.describe(now)
-            text = f"{self.request or 'close'}: no primary answered within {waited_s:.1f} s{why}: {nodes}"
+            text = f"{self.request or 'close'}: no primary answered within {limit_s:.1f} s{why}: {nodes}"
         if self._phase in ("write", "members") and self.call.uncertain:
             return self._end(Outcome(None, OutcomeUnknown(f"{text}. It took effect once, still may, or never will")))
         return self._end(Outcome(None, Unavailable(text)))
