@@ -59,17 +59,19 @@ def frozen(cluster: Cluster, node: str) -> Iterator[float]:
 
 
 @only_long
-def test_the_role_moves_away_from_a_disk_that_hangs(on_a_disk_of_its_own: Cluster, figures: Any) -> None:
+@pytest.mark.parametrize("busy", [False, True], ids=["idle", "busy"])
+def test_the_role_moves_away_from_a_disk_that_hangs(on_a_disk_of_its_own: Cluster, busy: bool, figures: Any) -> None:
     cluster = on_a_disk_of_its_own
     node = cluster.hosts[0]
     cluster.settle()
     if cluster.primary() != node:
         cluster.operator("pcs", "resource", "move", cluster.clone, node, "--promoted")
         cluster.settle()
-    cluster.operator("pcs", "property", "set", "batch-limit=1")  # one action at a time, as on a busy machine
+    if busy:  # on a busy machine Pacemaker runs one action at a time
+        cluster.operator("pcs", "property", "set", "batch-limit=1")
     with cluster.load() as load, frozen(cluster, node) as at:
-        # Pacemaker demotes only after a monitor that is under way, and recovers first if that one fails.
-        assert cluster.lab.run(node, [AGENT, "monitor"], env=MONITOR, check=False).returncode in (OK, PROMOTED)
+        if busy:  # Pacemaker demotes only after a monitor that is under way, and recovers first if that one fails
+            assert cluster.lab.run(node, [AGENT, "monitor"], env=MONITOR, check=False).returncode in (OK, PROMOTED)
         cluster.wait_primary_not(node)
         assert not cluster.failures(), "the role moved only after Pacemaker had waited for the daemon in vain"
         cluster.wait(lambda: load.acknowledged(since=now()[0] - 1.0), "writes by the others")
