@@ -28,6 +28,7 @@ from support.load import (
 from support.standin import StandIn
 from support.waiting import eventually
 
+from food.core.commands import LOG_VERSION
 from food.core.rows import Row
 
 
@@ -264,6 +265,7 @@ def run(
         read_counters=None,
     )
     vars(options).update(more)
+    cluster.state.log_version = LOG_VERSION  # or else it would refuse the contenders' transactions
     with open(path, "w", encoding="utf-8") as out:
         load = Load(options, out)
         thread = threading.Thread(target=during, args=(load,)) if during else None
@@ -307,7 +309,8 @@ def in_trouble(cluster: StandIn, path: Path) -> dict[str, Any]:
 
     def during(load: Load) -> None:
         # No fault may hit the opening of a session: a client that never learns its number cannot close it.
-        eventually("every writer has written", lambda: all(writer.turn > 1 for writer in load.writers), 60)
+        sessions = [actor.client.requester.session for actor in load.changing]
+        eventually("a session for everybody who writes", lambda: all(session.id for session in sessions), 60)
         trouble(cluster)(load)
         eventually("the last fault", lambda: not cluster.faults, 60)
         end_after(load, path, 300)
