@@ -61,6 +61,8 @@ def two_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 @pytest.fixture
 def settled(cluster: Cluster) -> Iterator[Cluster]:
     """The cluster with one primary, all others in sync, and Pacemaker idle. After the test it must be so again."""
+    if not all(map(cluster.lab.on, cluster.lab.nodes)):  # one failed test must not make all later ones fail
+        cluster.repair()
     cluster.settle()
     yield cluster
     cluster.repair()

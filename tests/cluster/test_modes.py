@@ -45,6 +45,7 @@ def managed(settled: Cluster) -> Iterator[Cluster]:
     node = settled.on()[0]
     for argv in (
         ["pcs", "property", "set", "maintenance-mode="],
+        ["pcs", "property", "set", "cluster-delay="],  # apart, because pcs refuses to remove what is not set
         ["pcs", "resource", "manage", CLONE],
         ["pcs", "resource", "clear", CLONE],
         ["pcs", "resource", "meta", RESOURCE, "migration-threshold=", "failure-timeout="],
@@ -212,6 +213,9 @@ def test_pacemakerd_is_killed_and_started_again(managed: Cluster) -> None:
 @only_long
 def test_all_of_pacemaker_is_killed(managed: Cluster, figures: Any) -> None:
     """The other nodes fence it. Until then, its primary runs without a cluster manager."""
+    # Now and then Pacemaker first sends the dead one an action, and waits for its timeout and cluster-delay (60 s).
+    managed.operator("pcs", "property", "set", "cluster-delay=10s")
+    managed.settle()
     old = managed.primary()
     with managed.load() as load:
         at, _ = now()
