@@ -75,6 +75,7 @@ class Pair:
         self._absent_ms: dict[str, int] = {}  # by node: when a look found no food there
         # By store: the process that could be taken in again, and since when.
         self._returned: dict[str, tuple[Process, int]] = {}
+        self._looked_ms: dict[str, int] = {}  # by node: when the last look at it began
         self._next_look_ms = 0
         self._looks_since_ms: int | None = None  # when the present series of looks began
         self.fencing = ""  # "disabled" or "failed": then the other one's end may never be proven
@@ -270,25 +271,30 @@ class Pair:
         elif now_ms >= self._next_look_ms:
             if self._looks_since_ms is None:
                 self._looks_since_ms = now_ms
-            self._next_look_ms = now_ms + LOOK_TIMEOUT_MS
+            self._looked_ms[node], self._next_look_ms = now_ms, now_ms + LOOK_TIMEOUT_MS
             return node
         return None
 
     def _unknown_node(self, now_ms: int) -> str | None:
-        peer = self.other()
+        """Of the nodes that this member needs to know about, the one that it looked at longest ago."""
+        peer, nodes = self.other(), self._unanswered()
         if peer and not self.how_ended(peer) and (not self._is_shown(peer) or self.silent(now_ms)):
-            return peer.member.node
-        if returning := self._returning(now_ms):
+            nodes.append(peer.member.node)
+        elif returning := self._returning(now_ms):
             return returning.member.node
+        return min(nodes, key=lambda node: self._looked_ms.get(node, -1), default=None)
+
+    def _unanswered(self) -> list[str]:
+        """The nodes that have not answered a process which started with a list of one (`waits_for`)."""
         members, own = self._durable.log.members, self._durable.member
-        if members and members.members == (own,) and members.number == self._list_at_start:
-            answered = {peer.member.node for peer in self._peers.known.values()}
-            silent = [node for node in self._durable.nodes if node not in {own.node, *answered, *self._peers.given_up}]
-            return min(silent, key=lambda node: self._absent_ms.get(node, -1), default=None)  # the longest ago
-        return None
+        if members is None or members.members != (own,) or members.number != self._list_at_start:
+            return []
+        answered = {peer.member.node for peer in self._peers.known.values()}
+        return [node for node in self._durable.nodes if node not in {own.node, *answered, *self._peers.given_up}]
 
     def _look_every_ms(self, now_ms: int) -> int:
-        other = self.other()
+        # A member whose list of one is not committed yet is paired, and waits for the other nodes all the same.
+        other = None if self._unanswered() else self.other()
         nobody_waits = not self.silent(now_ms) if other else self._returning(now_ms) is not None
         if nobody_waits:
             return LOOK_CALM_MS

@@ -581,6 +581,30 @@ def test_a_returned_node_does_not_delay_the_looks_that_a_promotion_waits_for() -
     assert seen == {"n3", "n4", "n5"}
 
 
+@pytest.mark.parametrize("after_ms", [0, 1_000], ids=["answers", "silent"])
+def test_the_member_that_is_being_removed_does_not_delay_those_looks_either(after_ms: int) -> None:
+    """The primary restarts before its list of one is committed, so it is paired and must ask all nodes as well."""
+    stage = founded(4)
+    stage.cluster.answers = False
+    for name in ("n4", "n3"):
+        stage.command("n1", "remove", f"{name}.1")
+        stage.run(500)
+        stage.node(name).crash()
+    stage.command("n1", "remove", "n2.1")
+    stage.drop()
+    stage.restart("n1")
+    stage.run(500, "n1", "n2")
+    stage.show("n1", "n2")
+    pair, began, seen = replica(stage, "n1").pair, stage.node("n1").now + after_ms, set[str]()
+    assert pair.other() and members(stage, "n1") == (["n1"], ())
+    pair.look_soon(began)
+    for now in range(began, began + 300, 10):
+        if node := pair.node_to_look_at(now):
+            seen.add(node)
+            pair.on_look(None, now)
+    assert seen >= {"n3", "n4"}
+
+
 @pytest.mark.parametrize(
     ("failed", "disabled", "remedy"),
     [("", True, "fencing is disabled: start n2"), ("002", False, "pcs stonith confirm n2"), ("", False, "to be down")],
