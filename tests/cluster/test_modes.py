@@ -213,7 +213,8 @@ def test_pacemakerd_is_killed_and_started_again(managed: Cluster) -> None:
 @only_long
 def test_all_of_pacemaker_is_killed(managed: Cluster, figures: Any) -> None:
     """The other nodes fence it. Until then, its primary runs without a cluster manager."""
-    # Now and then Pacemaker first sends the dead one an action, and waits for its timeout and cluster-delay (60 s).
+    # Now and then the others send that node an action before they fence it. They then wait for the action's timeout
+    # and for cluster-delay, which is 60 s by default.
     managed.operator("pcs", "property", "set", "cluster-delay=10s")
     managed.settle()
     old = managed.primary()

@@ -456,7 +456,7 @@ class Invariants:
         must(len({*promised, epoch.candidate}) >= needed, rules.SEALED_BY_MAJORITY)
 
     def _counted_ahead(self, node: Node) -> None:
-        """Checks what a primary has counted and had no time to apply: until it does, another list may rule."""
+        """Checks entries that a primary has counted but not applied: by the time it does, another list may rule."""
         durable = node.running.durable
         if primary := node.running.primary:
             for index in range(len(self.ledger) + 1, durable.commit_target + 1):

@@ -255,7 +255,7 @@ class Simulation:
         self._serve()
 
     def _await_pairing(self, survivor: Node, dead: Node) -> None:
-        def paired() -> bool:  # a stop that the last fault ordered may have ended after the faults
+        def paired() -> bool:  # the survivor may still be down, if the very last fault has stopped it
             return survivor.up and survivor.running.pair.take_over_possible()
 
         self._must_within(PAIR_WITHIN_TICKS, paired, "the two are not paired")
