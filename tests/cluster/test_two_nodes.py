@@ -426,7 +426,8 @@ def an_old_fencing_arrives_late(cluster: Cluster, load: Load) -> bool:
     """
     booted, primary = boot_beside_a_primary_that_was_fenced(cluster)
     with suspended(cluster, primary, cluster.lab.pid_of(primary, "pacemaker-controld")):
-        cluster.wait_state(booted, "in sync")
+        # On the primary, crm_mon may hang while the controller is suspended.
+        cluster.wait(lambda: "in sync" in cluster.states(asked=booted).get(booted, ""), f"{booted} in sync")
         in_time = not knows_of_fencing(cluster, booted, primary)
     cluster.wait(lambda: knows_of_fencing(cluster, booted, primary), f"the old fencing in the history of {booted}")
     cluster.settle()
