@@ -110,7 +110,7 @@ class Operator:
         return "S_IDLE" in self.lab.run(dc, ["crmadmin", "--status", dc], check=False).stdout
 
     def states(self, asked: str | None = None) -> dict[str, str]:
-        """The state that each node reports as a node attribute. Empty while Pacemaker does not answer."""
+        """Each node's state attribute, as the node `asked` shows it. Empty while Pacemaker does not answer."""
         return self._states(self.lab.crm_mon(asked or self.on()[0]))
 
     def _states(self, tree: ElementTree.Element | None) -> dict[str, str]:
