@@ -70,9 +70,10 @@ def test_a_backup_under_load_has_every_key_as_it_was_at_its_revision(cluster: Cl
     assert about.revision < history[-1][0], "writes went on"
 
 
-def test_a_backup_and_a_node_that_catches_up_do_not_disturb_each_other() -> None:
+def test_a_backup_and_a_node_that_catches_up_do_not_disturb_each_other(tmp_path: Path) -> None:
     """The limits are so small that the node needs a snapshot."""
-    with Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")]) as cluster:
+    logged = {"FOOD_LOG_DIRECTORY": str(tmp_path)}
+    with Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")], environment=logged) as cluster:
         cluster.promote("n1")
         with client(cluster) as writer, client(cluster) as reader:
             writer.put(b"first", b"x")
@@ -91,8 +92,9 @@ def test_a_backup_and_a_node_that_catches_up_do_not_disturb_each_other() -> None
             found.extend(snapshot.items)
         assert len(found) == snapshot.keys == 2_001
         assert {item.value for item in found} == {b"x", b"old" * 30}
-        cluster["n3"].kill()
-        assert recovered(cluster["n3"]).log.base.index > before, "it was sent entries, not a snapshot"
+        cluster["n3"].kill(signal.SIGTERM)  # it may still be saving what its status shows
+        assert recovered(cluster["n3"]).log.base.index > before, "the snapshot is not on its disk"
+    assert "installed a snapshot" in (tmp_path / "food.log").read_text(), "it was sent entries, not a snapshot"
 
 
 def test_a_lost_cluster_is_restored_and_no_revision_is_seen_twice(

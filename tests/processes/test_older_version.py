@@ -191,9 +191,10 @@ def test_once_the_last_member_was_updated_no_node_goes_back(older: Path) -> None
 
 
 @pytest.mark.parametrize("reader", ["newer", "older"])
-def test_each_version_sends_the_other_a_snapshot(older: Path, reader: str) -> None:
+def test_each_version_sends_the_other_a_snapshot(older: Path, reader: str, tmp_path: Path) -> None:
     """The limits of both are so small that a backup that missed a thousand writes needs one."""
-    cluster = Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")])
+    logged = {"FOOD_LOG_DIRECTORY": str(tmp_path)}
+    cluster = Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")], environment=logged)
     n3 = cluster["n3"]
     for node in cluster:
         if (node is n3) == (reader == "older"):
@@ -210,8 +211,9 @@ def test_each_version_sends_the_other_a_snapshot(older: Path, reader: str) -> No
                 writer.put(b"key %d" % number, b"x" * 100)
         n3.start()
         level(cluster)
-        n3.kill()
-        assert recovered(n3).log.base.index > before, "it was sent entries, not a snapshot"
+        n3.kill(signal.SIGTERM)  # it may still be saving what its status shows
+        assert recovered(n3).log.base.index > before, "the snapshot is not on its disk"
+    assert "installed a snapshot" in (tmp_path / "food.log").read_text(), "it was sent entries, not a snapshot"
 
 
 def test_todays_client_lists_keys_of_an_older_primary_whole_or_says_that_it_cannot(
