@@ -72,8 +72,8 @@ def test_a_backup_under_load_has_every_key_as_it_was_at_its_revision(cluster: Cl
 
 def test_a_backup_and_a_node_that_catches_up_do_not_disturb_each_other(tmp_path: Path) -> None:
     """The limits are so small that the node needs a snapshot."""
-    logged = {"FOOD_LOG_DIRECTORY": str(tmp_path)}
-    with Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")], environment=logged) as cluster:
+    environment = {"FOOD_LOG_DIRECTORY": str(tmp_path)}
+    with Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")], environment=environment) as cluster:
         cluster.promote("n1")
         with client(cluster) as writer, client(cluster) as reader:
             writer.put(b"first", b"x")
@@ -92,7 +92,7 @@ def test_a_backup_and_a_node_that_catches_up_do_not_disturb_each_other(tmp_path:
             found.extend(snapshot.items)
         assert len(found) == snapshot.keys == 2_001
         assert {item.value for item in found} == {b"x", b"old" * 30}
-        cluster["n3"].kill(signal.SIGTERM)  # it may still be saving what its status shows
+        cluster["n3"].kill(signal.SIGTERM)  # SIGKILL could come between its status answer and its save
         assert recovered(cluster["n3"]).log.base.index > before, "the snapshot is not on its disk"
     assert "installed a snapshot" in (tmp_path / "food.log").read_text(), "it was sent entries, not a snapshot"
 

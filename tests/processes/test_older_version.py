@@ -193,8 +193,8 @@ def test_once_the_last_member_was_updated_no_node_goes_back(older: Path) -> None
 @pytest.mark.parametrize("reader", ["newer", "older"])
 def test_each_version_sends_the_other_a_snapshot(older: Path, reader: str, tmp_path: Path) -> None:
     """The limits of both are so small that a backup that missed a thousand writes needs one."""
-    logged = {"FOOD_LOG_DIRECTORY": str(tmp_path)}
-    cluster = Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")], environment=logged)
+    environment = {"FOOD_LOG_DIRECTORY": str(tmp_path)}
+    cluster = Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")], environment=environment)
     n3 = cluster["n3"]
     for node in cluster:
         if (node is n3) == (reader == "older"):
@@ -211,7 +211,7 @@ def test_each_version_sends_the_other_a_snapshot(older: Path, reader: str, tmp_p
                 writer.put(b"key %d" % number, b"x" * 100)
         n3.start()
         level(cluster)
-        n3.kill(signal.SIGTERM)  # it may still be saving what its status shows
+        n3.kill(signal.SIGTERM)  # SIGKILL could come between its status answer and its save
         assert recovered(n3).log.base.index > before, "the snapshot is not on its disk"
     assert "installed a snapshot" in (tmp_path / "food.log").read_text(), "it was sent entries, not a snapshot"
 
