@@ -16,6 +16,7 @@ from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
 
 WAIT_S = 300.0  # for a new disk to catch up, unless --timeout says otherwise
+REMIND_FIRST_S, REMIND_S = 5.0, 30.0  # a command that waits says for how much longer: first, and then again
 LOOK_S = 1.0  # between two looks at the status
 # A store counts as answering for 1.5 s after its last answer. So if a disk was replaced just now, the primary may still
 # say that nothing is to be done. After this time it is right.
@@ -114,14 +115,31 @@ def _not_committed(view: View) -> str:
     )
 
 
+def _no_primary(status: Status) -> str:
+    """Why there is no primary, which alone can change the members, and what brings one back."""
+    node = status.best_informed
+    if node is None:
+        return f"no node answers: {', '.join(status.answers)}; food must run there: see crm_mon -A1"
+    text, name = "nobody is primary, and only a primary can change the members", printable(node.node or "?")
+    voters = [member for member in node.stores if member.voting]
+    silent = [printable(member.node) for member in voters if not member.answers]
+    if len(voters) <= 2 or 2 * len(silent) < len(voters):  # one of two may go on alone, and says what it needs for that
+        return f"{text}; {name}: {printable(node.why or '?')}; see crm_mon -A1"
+    return (
+        f"{text}: a majority of the {len(voters)} members must answer, and {', '.join(silent)} do not."
+        " Start food on those that still exist; if their disks are lost for good, foodctl member survive"
+    )
+
+
 def change(client: Client, op: str, node: str, force: bool, wait_s: float, tell: Tell) -> Members | Done:
     """Takes all steps of `op`, and waits between them where necessary. Raises FoodError."""
-    deadline, sure_at = time.monotonic() + wait_s, time.monotonic() + SURE_S
+    waiting, sure_at = Waiting(wait_s, tell), time.monotonic() + SURE_S
     begun = False  # whether the list has changed, or may have
     while True:
-        primary = client.status().primary
+        status = client.status()
+        primary = status.primary
         view = View.of(primary) if primary else View(0, {}, {}, {})
-        step = next_step(op, node, view) if primary else Wait("nobody is primary: see crm_mon -A1")
+        step = next_step(op, node, view) if primary else Wait(_no_primary(status))
         begun = begun or view.pending  # an earlier run of the same command may have appended it
         if isinstance(step, Done):
             if op != "replace" or time.monotonic() >= sure_at:
@@ -135,7 +153,7 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, tell:
                 begun = begun or error.executed
                 step = Wait(str(error))
             except Silent as error:
-                if step.op != "add" or time.monotonic() >= deadline:
+                if step.op != "add" or waiting.over:
                     raise
                 step = Wait(f"{printable(error.node)} does not answer")  # it may be starting at this moment
             else:
@@ -144,7 +162,7 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, tell:
                 tell(f"the former store of {node} is no member any more (list {done.number})")
                 begun = True
                 continue
-        _wait(step.why, deadline, tell, begun)
+        waiting.wait(step.why, begun)
 
 
 # --- The first start ---
@@ -155,7 +173,7 @@ def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: floa
 
     `sure` confirms that Corosync's other nodes never had data of this cluster. Raises FoodError.
     """
-    deadline = time.monotonic() + wait_s
+    waiting = Waiting(wait_s, tell)
     status = client.status()
     if not status.nodes:
         raise Unavailable(f"no node answered: {', '.join(status.answers)}")
@@ -176,7 +194,7 @@ def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: floa
         if view := _founded(status):
             return view
         reasons = [f"{printable(node.node or '?')}: {printable(node.why or '?')}" for node in status.nodes.values()]
-        _wait("; ".join(reasons) or "no node answers", deadline, tell, True)
+        waiting.wait("; ".join(reasons) or "no node answers", True)
 
 
 # --- When the other disks are lost for good ---
@@ -184,7 +202,7 @@ def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: floa
 
 def survive(client: Client, sure: bool, wait_s: float, tell: Tell) -> View:
     """The only node that has data goes on without the others, as a new cluster. Raises FoodError."""
-    deadline = time.monotonic() + wait_s
+    waiting = Waiting(wait_s, tell)
     with_data = {endpoint: node for endpoint, node in client.status().nodes.items() if node.member_list}
     names = ", ".join(sorted(printable(node.node or "?") for node in with_data.values()))
     if len(with_data) != 1:
@@ -198,7 +216,7 @@ def survive(client: Client, sure: bool, wait_s: float, tell: Tell) -> View:
         if primary := client.status().primary:
             return View.of(primary)
         remedy = "pcs quorum unblock with two nodes, otherwise pcs quorum expected-votes 1"
-        _wait(f"nobody is primary yet: see crm_mon -A1; without quorum: {remedy}", deadline, tell, True)
+        waiting.wait(f"nobody is primary yet: see crm_mon -A1; without quorum: {remedy}", True)
 
 
 def _tell_nodes(client: Client, nodes: Sequence[str], endpoints: dict[str, str], tell: Tell) -> None:
@@ -236,12 +254,28 @@ def _members(status: Status) -> Iterator[MemberStatus]:
         yield from node.members
 
 
-def _wait(why: str, deadline: float, tell: Tell, begun: bool = False) -> None:
-    """`begun`: something has changed already, or may have. Unavailable would deny that."""
-    if time.monotonic() >= deadline:
-        raise (OutcomeUnknown if begun else Unavailable)(f"{why}; run the same command again to go on")
-    tell(why)
-    time.sleep(LOOK_S)
+class Waiting:
+    """The time that one command may wait. Tells the operator for what, and now and then for how much longer."""
+
+    def __init__(self, wait_s: float, tell: Tell):
+        self._deadline, self._remind_at = time.monotonic() + wait_s, time.monotonic() + REMIND_FIRST_S
+        self._tell = tell
+
+    @property
+    def over(self) -> bool:
+        return time.monotonic() >= self._deadline
+
+    def wait(self, why: str, begun: bool) -> None:
+        """`begun`: something has changed already, or may have. Unavailable would deny that."""
+        if self.over:
+            raise (OutcomeUnknown if begun else Unavailable)(f"{why}; run the same command again to go on")
+        now = time.monotonic()
+        if now >= self._remind_at:
+            self._remind_at = now + REMIND_S
+            left_s = self._deadline - now
+            self._tell(f"waiting for up to {left_s:.0f} s more; Ctrl-C is safe, and the command can be run again")
+        self._tell(why)
+        time.sleep(LOOK_S)
 
 
 def meaning(members: Sequence[str]) -> str:

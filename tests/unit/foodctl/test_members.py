@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -207,10 +208,42 @@ def test_nothing_to_do_is_done() -> None:
     )
 
 
-def test_waiting_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    client = Scripted([Status(None, {A: None})], [])
-    with pytest.raises(Unavailable, match="nobody is primary: see crm_mon -A1; run the same command again to go on"):
-        change(client, "add", "n3", False, 0, print)
+def without_primary(*rows: dict[str, Any]) -> Status:
+    return Status(None, {A: {"node": "n2", "self": {"member_list": 4, "why": "its reason"}, "members": list(rows)}})
+
+
+NO_PRIMARY = "nobody is primary, and only a primary can change the members"
+
+
+@pytest.mark.parametrize(
+    ("status", "why"),
+    [
+        (Status(None, {A: None}), "no node answers: a:1; food must run there: see crm_mon -A1"),
+        (without_primary(row("n1", "s1"), row("n2", "s2"), GONE), f"{NO_PRIMARY}; n2: its reason; see crm_mon -A1"),
+        (without_primary(row("n2", "s2"), GONE), f"{NO_PRIMARY}; n2: its reason; see crm_mon -A1"),
+        (
+            without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE),
+            f"{NO_PRIMARY}: a majority of the 3 members must answer, and n1, n3 do not."
+            " Start food on those that still exist; if their disks are lost for good, foodctl member survive",
+        ),
+    ],
+)
+def test_waiting_ends_and_says_what_is_missing(status: Status, why: str) -> None:
+    with pytest.raises(Unavailable) as raised:
+        change(Scripted([status], []), "remove", "n3", False, 0, print)
+    assert str(raised.value) == f"{why}; run the same command again to go on"
+
+
+def test_a_long_wait_says_now_and_then_how_much_longer(monkeypatch: pytest.MonkeyPatch) -> None:
+    slept: list[float] = []
+    monkeypatch.setattr(members, "time", SimpleNamespace(monotonic=lambda: float(len(slept)), sleep=slept.append))
+    told: list[str] = []
+    with pytest.raises(Unavailable):
+        change(Scripted([without_primary(GONE)], []), "remove", "n3", False, 70, told.append)
+    assert told[0].startswith(NO_PRIMARY)
+    assert [line for line in told if line != told[0]] == [
+        f"waiting for up to {left} s more; Ctrl-C is safe, and the command can be run again" for left in (65, 35, 5)
+    ]
 
 
 # --- Founding ---
