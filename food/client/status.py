@@ -7,7 +7,7 @@ None, or empty where that is the natural value, so the rest of the client and fo
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, NamedTuple
 
@@ -32,6 +32,8 @@ class MemberStatus:
     state: str = ""
     away: bool = False  # no member at present, but it becomes one by itself when it returns
     received: Mapping[str, Any] = field(default_factory=dict)  # all fields as they came, for JSON output
+    renamed_to: str | None = None  # `node` is its name in the member list, and this is what the node is called now
+    advice: str = ""  # only in `NodeStatus.stores`: how to bring a renamed node's new name into the member list
 
     @property
     def in_sync(self) -> bool:
@@ -65,6 +67,18 @@ class NodeStatus:
     reads: tuple[int, float] | None
     failures: int | None  # how often food has failed on this node since the machine's start
     members: tuple[MemberStatus, ...]
+
+    @property
+    def stores(self) -> list[MemberStatus]:
+        """`members` with one row for each store, under its node's present name. A renamed node has two rows there."""
+        rows = {(member.node, member.store): member for member in self.members}
+        for listed in self.members:
+            if listed.renamed_to and (present := rows.get((listed.renamed_to, listed.store))):
+                rows.pop((listed.node, listed.store), None)
+                advice = present.state.removeprefix(f"{listed.state}; ")
+                merged = replace(listed, node=present.node, endpoint=present.endpoint, renamed_to=None, advice=advice)
+                rows[present.node, present.store] = merged
+        return list(rows.values())
 
     @property
     def reaches_primary(self) -> bool:
@@ -151,6 +165,7 @@ def _member(row: dict[Any, Any]) -> MemberStatus:
         state=_text(row.get("state")) or "",
         away=row.get("away") is True,
         received=row,
+        renamed_to=_text(row.get("renamed_to")),
     )
 
 

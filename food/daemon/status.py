@@ -42,14 +42,29 @@ def _state(replica: Replica, now_ms: int) -> str:
         else:
             in_sync = len(primary.in_sync(now_ms - replica.environment.isolation_ms))
             text = "; ".join([f"{replica.role}, epoch {epoch}, {in_sync} of {len(voters)} in sync", *away])
-        return "; ".join([text, *(_describe_departed(node) for node in departed_members(replica))])
+        departed = (_describe_departed(node) for node in departed_members(replica))
+        renamed = (_describe_renamed(replica, former, node) for former, node in renamed_members(replica).items())
+        return "; ".join([text, *departed, *renamed])
     return f"{replica.role}, epoch {epoch}, {score.why}"
 
 
 def departed_members(replica: Replica) -> list[str]:
     """Nodes that left Corosync's list. They still vote until an operator removes them."""
+    renamed = renamed_members(replica)
+    return [member.node for member in _unlisted(replica) if member.node not in renamed]
+
+
+def renamed_members(replica: Replica) -> dict[str, str]:
+    """The present name of each member whose node was renamed, by its name in the member list. Its store still votes."""
+    present = {store: peer.member.node for store, peer in replica.peers.known.items()}
+    present[replica.durable.store] = replica.durable.member.node
+    return {m.node: present[m.store] for m in _unlisted(replica) if present.get(m.store) in replica.durable.nodes}
+
+
+def _unlisted(replica: Replica) -> list[Member]:
+    """Members whose names are not in Corosync's list."""
     members = replica.durable.log.members
-    return [m.node for m in members.members if m.node not in replica.durable.nodes] if members else []
+    return [member for member in members.members if member.node not in replica.durable.nodes] if members else []
 
 
 def away_nodes(replica: Replica) -> tuple[str, ...]:
@@ -73,6 +88,11 @@ def _describe_away(replica: Replica, now_ms: int) -> list[str]:
 
 def _describe_departed(node: str) -> str:
     return f"{node} left Corosync, still counts: foodctl member remove {node}"
+
+
+def _describe_renamed(replica: Replica, former: str, node: str) -> str:
+    first = "move the role away, " if replica.primary and node == replica.durable.member.node else ""
+    return f"{node} is listed as {former}: {first}foodctl member remove {former}, then foodctl member add {node}"
 
 
 def store_text(durable: Durable, condition: str = "") -> str:
@@ -161,7 +181,12 @@ def _member(replica: Replica, transport: Transport, member: Member, now_ms: int)
     else:
         row |= dict.fromkeys(("role", "epoch", "last", "lag", "score", "since_s"))
         row["state"] = "never answered this process"
-    if voting and member.node in departed_members(replica):
+    renamed = renamed_members(replica)
+    former = next((old for old, new in renamed.items() if new == member.node), None)
+    row["renamed_to"] = renamed.get(member.node) if voting else None
+    if former and not voting:  # the store has a second row, under the name by which it votes
+        row["state"] = f"{row['state']}; {_describe_renamed(replica, former, member.node)}"
+    elif voting and member.node in departed_members(replica):
         row["state"] = f"{row['state']}; {_describe_departed(member.node)}"
     elif row["away"] and member.node not in durable.nodes:
         row["state"] = f"away, left Corosync: foodctl member remove {member.node}"
@@ -197,14 +222,14 @@ def _other_node(replica: Replica, peer: Peer, now_ms: int) -> dict[str, Any]:
     state = _with_snapshot(state, replica.donor.sent_keys(peer.member.store))
     if differs := _differs(replica, peer.member):
         state = f"the state differs at entry {differs['entry']}: {differs['there']}, here {differs['here']}"
-    if age_ms > replica.environment.isolation_ms:
-        state = f"no answer for {age_ms // 1000} s"
+    on_disk = {"epoch": answer.promise.number, "last": answer.last.index, "lag": lag}
+    if age_ms > replica.environment.isolation_ms:  # its process may have ended, and its role and score with it
+        state = ", ".join(filter(None, [f"no answer for {age_ms // 1000} s", replica.pair.how_ended(peer)]))
+        return {"answers": False, "role": None, **on_disk, "state": state, "score": None, "since_s": None}
     return {
-        "answers": age_ms <= replica.environment.isolation_ms,
+        "answers": True,
         "role": answer.role,
-        "epoch": answer.promise.number,
-        "last": answer.last.index,
-        "lag": lag,
+        **on_disk,
         "state": state,
         "score": answer.score,
         "since_s": answer.role_age_ms // 1000,

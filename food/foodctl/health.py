@@ -56,7 +56,7 @@ def judge(status: Status) -> Health:
     primary = status.primary
     if primary is None:
         return _without_primary(status)
-    voters = [member for member in primary.members if member.voting]
+    voters = [member for member in primary.stores if member.voting]
     late = [member for member in voters if not member.in_sync]
     away = [member for member in primary.members if member.away]
     full = [node for node in status.nodes.values() if node.no_space]
@@ -70,6 +70,7 @@ def judge(status: Status) -> Health:
         text += ", ALONE: on one disk only"
     text = "; ".join([text, *(f"{_name(member.node)}: {printable(member.state)}" for member in late + away)])
     text = "; ".join([text, *(f"{_name(node.node)}: {printable(node.no_space)}" for node in full)])
+    text = "; ".join([text, *(printable(member.advice) for member in voters if member.advice)])
     if primary.no_space:
         return Health(CRITICAL, text, figures)
     return Health(WARNING if late or away or full else OK, text, figures)

@@ -33,6 +33,7 @@ def describe(status: Status) -> str:
         head = ["NODE", "ROLE", "EPOCH", "POSITION", "LAG", "SCORE", "SINCE", "STATE"]
         parts.append(table(head, [_member_row(member) for member in members]))
     parts.append("\n".join(_unanswered(status)))
+    parts.append("\n".join(f"{printable(member.advice)}." for member in members if member.advice))
     parts += [printable(node.no_space, NO_SPACE_CHARS_MAX) for node in status.nodes.values() if node.no_space]
     parts.append("\n".join(_warnings(status.nodes.values())))
     parts.append(_versions(status.nodes.values()))
@@ -96,10 +97,16 @@ def _headline(status: Status) -> str:
 def members_of(status: Status) -> list[MemberStatus]:
     """One row for each store. A node whose disk was replaced has two: the store that votes, and the one in use now."""
     best = status.best_informed
-    rows = {(member.node, member.store): member for member in best.members} if best else {}
+    rows = {(member.node, member.store): member for member in best.stores} if best else {}
+    for key, row in rows.items():
+        if row.received.get("answers") is False:  # an older food repeats what a silent node said last
+            rows[key] = replace(row, role=None, score=None, since_s=None)
     for node in status.nodes.values():  # every node knows best how far it is itself
         key = (node.node or "?", node.store)
         row = rows.get(key, MemberStatus(*key))
+        own = next((member for member in node.members if (member.node, member.store) == key), None)
+        if own and not row.answers:
+            row = replace(row, score=own.score, since_s=own.since_s)
         rows[key] = replace(
             row,
             role=node.role or row.role,

@@ -52,7 +52,7 @@ class Identity:
             return
         if status.cluster != self.cluster and self.cluster:
             raise ClusterChanged(f"cluster {self.cluster} has become {status.cluster}")
-        self.cluster, self.node, self._members = status.cluster, status.node or "", status.members
+        self.cluster, self.node, self._members = status.cluster, status.node or "", status.stores
         self.epoch = max(self.epoch, status.epoch or 0)
         self.revision = max(self.revision, status.revision or 0)
         self._fixed = {"cluster_id": number_of(self.cluster), "member_id": number_of(self.node)}

@@ -131,9 +131,10 @@ def test_the_report_names_every_member_learner_and_silent_node(replica: Replica,
     assert [row["voting"] for row in rows.values()] == [True, True, True, False, False]
     assert len({frozenset(row) for row in rows.values()}) == 1  # every row has the same fields
     assert rows["n1"]["role"] == "backup" and rows["n1"]["last"] == 2 and rows["n1"]["since_s"] == 3
-    assert rows["n2"]["role"] == "primary" and rows["n2"]["state"] == "no answer for 2 s"
+    assert rows["n2"]["last"] == 2 and rows["n2"]["state"] == "no answer for 2 s"
+    assert rows["n2"]["role"] is None and rows["n2"]["score"] is None, "a silent node is listed with its last words"
     assert rows["n3"]["state"] == "never answered this process" and rows["n3"]["last"] is None
-    assert rows["n4"]["lag"] == 1 and rows["n4"]["since_s"] == 61
+    assert rows["n4"]["lag"] == 1 and report(replica, transport, 700)["members"][3]["since_s"] == 61
     assert found["primary"] == {"node": "n2", "endpoint": f"127.0.3.2:{PORT + 2}"}
     assert (found["commit"], found["last"], found["applied"], found["cluster"]) == (2, 2, 2, "cluster")
     assert found["self"]["starts"] == 4 and found["self"]["member_list"] == 1

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from food.client.status import Status
-from food.foodctl.health import CRITICAL, OK, UNKNOWN, WARNING, judge
+from food.foodctl.health import CRITICAL, OK, UNKNOWN, WARNING, judge, summary
+from food.foodctl.status_text import describe
 
 A, B = "a:1", "b:1"
 
@@ -48,3 +49,13 @@ LEARNER = member("n3", voting=False, state="learner, in sync")
 )
 def test_each_status_has_its_level(status: Status, level: int, text: str) -> None:
     assert judge(status)[:2] == (level, text)
+
+
+def test_a_silent_node_is_not_listed_with_its_last_words() -> None:
+    """An older daemon still reports them."""
+    fenced = member("n1", answers=False, role="primary", score=1000, since_s=50, last=7, state="no answer for 9 s")
+    status = Status(
+        None, {A: {"node": "n2", "role": "backup", "members": [fenced, member("n2")], "self": {"store": "n2"}}}
+    )
+    assert [row["role"] for row in summary(status)["members"]] == [None, "backup"]
+    assert "n1 ? ? 7 0 none ? no answer for 9 s" in " ".join(describe(status).split())

@@ -1,0 +1,68 @@
+"""Two real daemons whose nodes were renamed: what foodctl shows, and whether the commands that it names work."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+from support.daemons import Cluster, client, level
+from support.waiting import wait
+
+from food.foodctl.command_line import main
+
+PORT = 19_870
+NEW = {"n1": "N1.Example.org", "n2": "N2.Example.org"}
+
+
+def rename(cluster: Cluster) -> None:
+    for node in cluster:
+        node.kill()
+        node.name = NEW[node.name]
+    cluster.addresses = {node.name: node.address for node in cluster}
+    cluster.nodes = {node.name: node for node in cluster}
+    for node in cluster:
+        node.start()
+
+
+def test_renamed_nodes_count_once_and_the_commands_shown_tidy_up(capsys: pytest.CaptureFixture[str]) -> None:
+    def foodctl(*words: str) -> str:
+        main(["--endpoints", ",".join(cluster.endpoints), "--timeout", "30", *words])
+        return capsys.readouterr().out
+
+    def follow(former: str) -> None:
+        """Types the commands that `check` names for this node."""
+        advice = next(part for part in foodctl("check").partition(" | ")[0].split("; ") if f"as {former}:" in part)
+        for command in re.findall(r"foodctl (member \w+ [\w.]+)", advice):
+            assert foodctl(*command.split()).startswith("member list ")
+
+    first, second = NEW.values()
+    with Cluster(2, PORT) as cluster:
+        cluster.promote("n1", 60)
+        level(cluster)
+        rename(cluster)
+        cluster.promote(first, 60)
+        advice = [
+            f"{first} is listed as n1: move the role away, foodctl member remove n1, then foodctl member add {first}",
+            f"{second} is listed as n2: foodctl member remove n2, then foodctl member add {second}",
+        ]
+        line = "; ".join([f"FOOD OK - {first} is primary, 2 of 2 in sync", *advice])
+        wait(lambda: foodctl("check").startswith(f"{line} | members=2 in_sync=2 "), 30, "check does not say so")
+        assert cluster[first].request("status")["status"].endswith("; ".join(["2 of 2 in sync", *advice]))
+        rows = json.loads(foodctl("--output", "json", "status"))["members"]
+        assert [(row["node"], row["role"], row["votes"], row["in_sync"]) for row in rows] == [
+            (first, "primary", True, True),
+            (second, "backup", True, True),
+        ]
+        shown = foodctl("status")
+        assert len(shown.split("\n\n")[1].splitlines()) == 3 and all(f"\n{text}.\n" in shown for text in advice), shown
+
+        follow("n2")
+        cluster[first].request("demote")
+        cluster.promote(second, 60)
+        wait(lambda: "is listed as n1: foodctl" in foodctl("check"), 30, "the former primary is not named")
+        follow("n1")
+        tidy = f"FOOD OK - {second} is primary, 2 of 2 in sync | "
+        wait(lambda: foodctl("check").startswith(tidy), 30, "something is left over")
+        with client(cluster) as food:
+            food.put("lamp", "on")
