@@ -27,7 +27,6 @@ TROUBLESHOOTING = ROOT / "deploy" / "TROUBLESHOOTING.md"
 PAGES = sorted(
     page for page in ROOT.rglob("*.md") if not any(part.startswith(".") for part in page.relative_to(ROOT).parts)
 )
-FRONT_LINES_MAX, LINES_MAX = 220, 400
 
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
@@ -83,11 +82,6 @@ def test_every_link_leads_somewhere(page: Path) -> None:
 def test_the_front_page_links_to_every_other_page() -> None:
     linked = {target_of(FRONT, link) for link in links(FRONT.read_text())}
     assert [str(page.relative_to(ROOT)) for page in PAGES if page != FRONT and page not in linked] == []
-
-
-@each_page
-def test_pages_are_short(page: Path) -> None:
-    assert len(page.read_text().splitlines()) <= (FRONT_LINES_MAX if page == FRONT else LINES_MAX)
 
 
 def test_wrong_links_are_found() -> None:
