@@ -18,3 +18,4 @@ class Environment(NamedTuple):
     no_space: str = ""  # why commands that need room are refused
     log_version: int = 1  # the newest version of the log that this food can apply: food/core/commands.py
     sweep_due: bool = False  # the store holds many outdated rows, which the next flush removes
+    unreported: str = ""  # why Pacemaker lacks this node's score or attributes

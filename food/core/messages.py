@@ -99,8 +99,16 @@ class Ask(NamedTuple):
     round: int
 
 
+class Verdict(IntEnum):
+    """What the node that answers believes of the process that asked (food/core/pair.py)."""
+
+    RUNS = 0
+    ENDED = 1  # it holds a proof of its end
+    LEFT_BEHIND = 2  # and has acted upon it
+
+
 class Answer(NamedTuple):
-    """What a node says of itself when asked."""
+    """What a node says of itself when asked. An older food sends no field that has a default."""
 
     incarnation: str  # of the process that asked
     round: int
@@ -116,6 +124,9 @@ class Answer(NamedTuple):
     starts: int  # of its store; 0 until the process that asks has said what it remembers of that store
     own_incarnation: str  # of the process that answers
     remembers: tuple[int, str] | None  # starts and incarnation that it last knew of the store that asks
+    verdict: int = Verdict.RUNS
+    alone: bool = False  # its list has no other member, and names the node that asks as away
+    obstacle: str = ""  # why it could not go on if another member's node were lost now
 
 
 class Digest(NamedTuple):

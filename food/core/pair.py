@@ -6,61 +6,40 @@ Each of these rules prevents a loss of writes (PROTOCOL.md, "Two members"):
 
 - **Paired**: the other member's latest process has told this very process that it committed the same list of two. From
   then on the other one knows of this process, and cannot go on alone before this process has ended.
-- **Ended**: Pacemaker showed that process running, and later showed its end (`Look`). Or its guardian wrote that there,
-  or the process said so itself, as its last message. Or another store answers from that node, which runs one food at a
-  time.
+- **Ended**: Pacemaker showed that process running, and later showed its end (food/core/proof.py). Or its guardian wrote
+  that there, or the process said so itself, as its last message. Or another store answers from that node, which runs
+  one food at a time.
 - **Alone**: a member that is paired with a process that has ended goes on with a member list of its own, which names
   the other node as `away`. When that node returns, it is not paired with anybody until it is a member again.
+- **Taken for ended**: a process that may have been reported as fenced is not paired until the other one has answered
+  again. If that one has gone on without it, it is told so, and has to restart.
 
 A process that starts with a list of one first asks whether there is a newer list (`waits_for`).
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from food.core.durable import Durable
-from food.core.messages import START, Answer, Ended, Member, MemberList, start_number
+from food.core.messages import START, Answer, Ask, Ended, Member, MemberList, Verdict, start_number
 from food.core.peers import Peer, Peers
+from food.core.proof import Look, Process, Proofs
 
 SILENT_MS = 600  # the other member counts as silent after this time, which is two questions without an answer
 # How often to look at what Pacemaker shows of the other node:
 LOOK_MS = 150  # while the other member is silent, because a failover waits for the result
-LOOK_CALM_MS = 1_000  # while it answers, until Pacemaker has shown its process
-LOOK_LATER_MS = 5_000  # once it has been silent for LONG_SILENT_MS
+LOOK_CALM_MS = (
+    1_000  # while it answers but something is amiss, or was within LONG_SILENT_MS; or it is silent for longer
+)
+LOOK_LATER_MS = 5_000  # while all is well: its answers can erase only the evidence that was seen
 LONG_SILENT_MS = 60_000
 LOOK_TIMEOUT_MS = 5_000  # a look without a result by then is lost, and the next one is due
 ABSENT_MS = 12_000  # how long the promotion score relies on a look that found no food on a node
 SHOWN_WITHIN_MS = 10_000  # a returned process that Pacemaker does not show by then is taken in all the same
+WARN_MS = 3_600_000  # for so long the node's state tells of a false proof
 
 
-class Process(NamedTuple):
-    """One process of a store: the store's id, and the number of its start."""
-
-    store: str
-    start: int
-
-
-class Shown(NamedTuple):
-    """A process that Pacemaker showed running."""
-
-    node: str
-    process: Process
-    fencing_before: str  # when fencing that node had last succeeded or failed by then
-
-
-class Look(NamedTuple):
-    """What Pacemaker shows of another node, read at one moment together with its fencing history."""
-
-    node: str
-    process: Process | None  # the process that the node's attributes name
-    ended: bool  # that process has ended: its guardian, the parent, says so
-    stopped: bool  # Pacemaker has stopped food there, or has looked for it since and found none
-    off: bool  # the node has left the cluster, and its operations were erased: only fencing does that for good
-    absent: bool  # food does not run there: `stopped` or `off`, or Pacemaker has looked and found none
-    fenced: str  # when it was last fenced successfully, in a form that sorts by time; "" for never
-    fencing_failed: str = ""  # when fencing it failed last, in the same form
-    fencing_disabled: bool = False
+class TakenForEnded(Exception):
+    """The other one of two members has gone on without this process, which therefore must end. The store stays."""
 
 
 class Pair:
@@ -69,16 +48,20 @@ class Pair:
         self._peers = peers
         self._list_at_start = durable.log.members.number if durable.log.members else 0
         self._paired: tuple[int, Process] | None = None  # the number of the list of two, and the other one's process
-        self._shown: dict[str, Shown] = {}  # by node: the last process that Pacemaker showed running
-        # Processes that have ended, each with its node: a copy of a store may run elsewhere under the same number.
-        self._ended: dict[tuple[str, Process], str] = {}  # how: "stopped" or "fenced"
+        self._doubted_round = 0  # only the answer to a later question pairs
+        self._proofs = Proofs()
+        self._left_behind: dict[str, Process] = {}  # by node: the last process whose proven end this one acted upon
+        self._false_proof: tuple[str, Process, str, int] | None = None  # the last one: node, process, how, and when
+        self._last_looks: dict[str, Look] = {}  # by node, since the last look that failed
         self._absent_ms: dict[str, int] = {}  # by node: when a look found no food there
         # By store: the process that could be taken in again, and since when.
         self._returned: dict[str, tuple[Process, int]] = {}
         self._looked_ms: dict[str, int] = {}  # by node: when the last look at it began
-        self._next_look_ms = 0
-        self._looks_since_ms: int | None = None  # when the present series of looks began
-        self.fencing = ""  # "disabled" or "failed": then the other one's end may never be proven
+        self._look_ended_ms: int | None = None  # None: the next one is due at once
+        self._look_awaited_ms = 0  # until then the result of the last one may still come
+        self._looks_since_ms: int | None = None  # when the present series of looks began that somebody waits for
+        self._silent_ms: int | None = None  # when the other member was last silent
+        self.doubt = ""  # why this process gave its pairing up
         self.survivors_list: MemberList | None = None  # an operator's command `survive`: lead with this list
 
     # --- Paired ---
@@ -88,8 +71,8 @@ class Pair:
         members, peer = self._durable.committed_members, self._other_member()
         if members is None or peer is None or peer.answer.list_number != members.number:
             return
-        if peer.answer.commit >= self._durable.log.index_of(members):
-            self._paired = members.number, _process(peer)
+        if peer.answer.round > self._doubted_round and peer.answer.commit >= self._durable.log.index_of(members):
+            self._paired, self.doubt = (members.number, _process(peer)), ""
 
     def other(self) -> Peer | None:
         """The other member, if this process is paired with it. Without that, this one never goes on alone."""
@@ -118,6 +101,8 @@ class Pair:
         If that process died before, its end could not be proven, and nobody could write any more.
         """
         peer = self._peers.known[member.store]
+        if self._is_left_behind(member.node):
+            return False
         process, since_ms = self._returned.get(member.store, (None, now_ms))
         if process != _process(peer):
             since_ms = now_ms
@@ -136,32 +121,28 @@ class Pair:
 
     def on_look(self, look: Look | None, now_ms: int) -> None:
         """None: one of Pacemaker's tools failed, so nothing was seen."""
-        self._next_look_ms = now_ms + self._look_every_ms(now_ms)
+        self._look_ended_ms, self._look_awaited_ms = now_ms, 0
         if look is None:
+            self._last_looks.clear()
             return
-        shown = self._shown.get(look.node)
-        failed = shown is not None and look.fencing_failed > max(look.fenced, shown.fencing_before)
-        self.fencing = "disabled" if look.fencing_disabled else "failed" if failed else ""
-        if look.process and look.ended:
-            self._ended[look.node, look.process] = "stopped"
+        self._last_looks[look.node] = look
+        self._proofs.on_look(look, self._peers.round)
+        if look.ended if look.process else look.absent:
             self._absent_ms[look.node] = now_ms
-            return
-        if look.process:
+        elif look.process:
             self._absent_ms.pop(look.node, None)
-            if (shown is None or shown.process != look.process) and not look.stopped:  # after a stop, by hand
-                # Noted once: a later look may already hold the fencing that ends this process.
-                self._shown[look.node] = Shown(look.node, look.process, max(look.fenced, look.fencing_failed))
-            return
-        if look.absent:
-            self._absent_ms[look.node] = now_ms
-        if shown and look.stopped:
-            self._ended[shown.node, shown.process] = "stopped"
-        elif shown and look.off and look.fenced > shown.fencing_before:
-            self._ended[shown.node, shown.process] = "fenced"
 
     def on_ended(self, sender: Member, ended: Ended) -> None:
         """The other process says so itself, before Pacemaker does."""
-        self._ended[sender.node, Process(sender.store, start_number(ended.incarnation))] = "stopped"
+        self._proofs.prove(sender.node, _named(sender, ended.incarnation), "stopped", self._peers.round)
+
+    def _refute(self, sender: Member, answer: Answer, now_ms: int) -> None:
+        """The sender ran after the question was asked. A list that was made without it is never undone."""
+        process = _named(sender, answer.own_incarnation)
+        how = self._proofs.on_answer(sender.node, process, answer.round)
+        if how and (self._false_proof or ())[:3] != (sender.node, process, how):
+            self._false_proof = sender.node, process, how, now_ms
+            self._durable.log_line(f"FALSE PROOF: {self.warning(now_ms)}")
 
     def on_ask(self, sender: Member) -> None:
         """Food runs on the sender's node."""
@@ -169,14 +150,31 @@ class Pair:
 
     def how_ended(self, peer: Peer) -> str:
         """How the peer's process has ended: "fenced", "stopped" or "replaced"; "" if that is not proven."""
-        replaced = self._peers.replaced.get(peer.member.store)
-        if replaced and _process(replaced) == _process(peer):
+        return self._how_ended(peer.member.node, _process(peer))
+
+    def _how_ended(self, node: str, process: Process) -> str:
+        replaced = self._peers.replaced.get(process.store)
+        if replaced and _process(replaced) == process:
             return "replaced"
-        return self._ended.get((peer.member.node, _process(peer)), "")
+        return self._proofs.how_ended(node, process)
 
     def _is_shown(self, peer: Peer) -> bool:
-        shown = self._shown.get(peer.member.node)
-        return shown is not None and shown.process == _process(peer)
+        return self._proofs.is_shown(peer.member.node, _process(peer))
+
+    @property
+    def fencing(self) -> str:
+        """Why the other member's end may never be proven: fencing is "disabled", has "failed", is "unproven" although
+        Pacemaker believes in it, or will not come because Pacemaker has "left" that node. Else ""."""
+        peer = self._other_member()
+        if peer is None or self.how_ended(peer) or (look := self._last_looks.get(peer.member.node)) is None:
+            return ""
+        if look.fencing_disabled:
+            return "disabled"
+        if self._proofs.has_fencing_failed(_process(peer), look):
+            return "failed"
+        if not self._is_shown(peer):
+            return ""
+        return "unproven" if look.off else "left" if look.left else ""
 
     def take_over_possible(self) -> bool:
         """Whether the end of the other process could be proven: without that, a promote would only fail."""
@@ -184,6 +182,97 @@ class Pair:
         if peer is None:
             return False
         return bool(self.how_ended(peer)) or (self._is_shown(peer) and self.fencing != "disabled")
+
+    # --- Taken for ended ---
+
+    def on_pause(self, paused_s: float) -> None:
+        """This node stood still for so long that the other one may have fenced it, with an agent that left it alive."""
+        self._doubt(f"this node stood still for {paused_s:.1f} s")
+
+    def _doubt(self, why: str) -> None:
+        if self.other():
+            self.doubt = why
+            self._durable.log_line(f"{why}: it does not go on alone before the other member has answered again")
+        self._paired, self._doubted_round = None, self._peers.round
+
+    def verdict_on(self, sender: Member, ask: Ask) -> Verdict:
+        """Every answer tells the process that asks whether it is taken for ended."""
+        process = _named(sender, ask.incarnation)
+        if self._left_behind.get(sender.node) == process:
+            return Verdict.LEFT_BEHIND
+        return Verdict.ENDED if self._how_ended(sender.node, process) else Verdict.RUNS
+
+    def _hear_verdict(self, sender: Member, answer: Answer) -> None:
+        if answer.verdict != Verdict.RUNS:
+            self._doubt(f"{sender.node} was told that food has ended here")
+        if answer.verdict == Verdict.LEFT_BEHIND and not self.forked():
+            raise TakenForEnded(
+                f"{sender.node} has gone on alone, because this node was reported as fenced or stopped while food ran:"
+                " check the fence device, and never suspend a node"
+            )
+
+    def last_words_go_to(self) -> list[str]:
+        """Who may be told that this process ends. One that it left behind could go on without what was written."""
+        return [node for node in self._durable.peers() if not self._is_left_behind(node)]
+
+    def _is_left_behind(self, node: str) -> bool:
+        """Whether the process that answered last from there is one that this one went on without."""
+        peers = (peer for peer in self._peers.known.values() if peer.member.node == node)
+        return any(_process(peer) == self._left_behind.get(node) for peer in peers)
+
+    def is_alone_without(self, node: str) -> bool:
+        members = self._durable.log.members
+        return members is not None and members.members == (self._durable.member,) and node in members.away
+
+    def may_follow(self, sender: Member) -> bool:
+        """Not a node that this one went on without, unless it has a newer list: both may have written alone."""
+        members = self._durable.log.members
+        if members is None or not self.is_alone_without(sender.node):
+            return True
+        return self._peers.known[sender.store].answer.list_number > members.number
+
+    def forked(self) -> str:
+        """Says so if each of the two has gone on without the other. Only an operator can choose between the stores."""
+        members = self._durable.log.members
+        for peer in self._peers.known.values():
+            node, answer = peer.member.node, peer.answer
+            if members and answer.alone and answer.list_number == members.number and self.is_alone_without(node):
+                return f"split brain: this node and {node} have both written alone: move one data directory away"
+        return ""
+
+    def warning(self, now_ms: int) -> str:
+        """Tells operators of a false proof, and what to do."""
+        if self._false_proof is None:
+            return ""
+        node, process, how, at_ms = self._false_proof
+        text = f"{node} was reported as {how} while its food ran"
+        remedy = "check the fence device, and never suspend a node" if how == "fenced" else "see the log there"
+        if self._is_left_behind(node) and self._left_behind[node] == process:
+            return f"{text}: restart the cluster on {node}, {remedy}"
+        return f"{text}: {remedy}" if now_ms - at_ms < WARN_MS else ""
+
+    def obstacle(self) -> str:
+        """Why this one of two members could not go on if the other one's node were lost now; "" if it could."""
+        members, own = self._durable.committed_members, self._durable.member
+        if members is None or len(members.members) != 2 or own not in members.members:
+            return ""
+        (node,) = (member.node for member in members.members if member != own)
+        peer, look = self.other(), self._last_looks.get(node)
+        if peer is None:
+            return f"{own.node} is not paired with {node} yet" + (f": {self.doubt}" if self.doubt else "")
+        if look is None:
+            return f"{own.node} gets no answer from Pacemaker about {node}: see the log on {own.node}"
+        if look.fencing_disabled:
+            return "fencing is disabled: pcs property set stonith-enabled=true"
+        if not self._is_shown(peer):
+            return f"Pacemaker does not show food on {node}, so {own.node} could not prove its end: see the log there"
+        if look.left:
+            return f"Pacemaker does not run on {node}, so nobody would fence it: pcs cluster start {node}"
+        if look.maintenance:
+            return "the cluster is in maintenance mode, so Pacemaker would fence and promote nobody"
+        if look.ban:
+            return f"a constraint keeps the role from {own.node}: pcs constraint delete {look.ban}"
+        return ""
 
     # --- Alone ---
 
@@ -200,6 +289,11 @@ class Pair:
         away = tuple(sorted({*members.away, gone.node}))
         return members._replace(number=members.number + 1, members=(self._durable.member,), away=away)
 
+    def leave_behind(self) -> None:
+        """Call this before acting on the proof of the other one's end."""
+        if (peer := self.other()) and self.how_ended(peer):
+            self._left_behind[peer.member.node] = _process(peer)
+
     def excuse_other(self, now_ms: int) -> bool:
         """Lets an operator's change that is under way go on without the other member, if that one has ended.
 
@@ -208,6 +302,7 @@ class Pair:
         gone, members = self._gone(now_ms), self._durable.committed_members
         if gone is None or members is None or not self._durable.members_pending:
             return False
+        self.leave_behind()
         excused, self._durable.excused = self._durable.excused, (members.number, gone.store)
         return self._durable.excused != excused
 
@@ -227,8 +322,12 @@ class Pair:
         )
         return self.survivors_list.away
 
-    def on_answer(self, answer: Answer) -> None:
-        """A member that has data is not lost: an operator's command to go on without it does not hold any more."""
+    def on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
+        """Raises TakenForEnded."""
+        if answer.incarnation == self._durable.incarnation:
+            self._refute(sender, answer, now_ms)
+            self._hear_verdict(sender, answer)
+        # A member that has data is not lost: an operator's command to go on without it does not hold any more.
         if self.survivors_list and answer.last != START:
             self.survivors_list = None
             self._durable.log_line("the command to go on without the others is void: another node has data")
@@ -261,24 +360,28 @@ class Pair:
 
     def look_soon(self, now_ms: int) -> None:
         """A promote waits for the next look."""
-        self._next_look_ms, self._looks_since_ms = now_ms, None
+        self._look_ended_ms, self._look_awaited_ms, self._looks_since_ms = None, now_ms, None
 
     def node_to_look_at(self, now_ms: int) -> str | None:
         """Which node the shell is to look at now. It answers with `on_look`."""
         node = self._unknown_node(now_ms)
-        if node is None:
+        if node is None or not self._somebody_waits(now_ms):
             self._looks_since_ms = None
-        elif now_ms >= self._next_look_ms:
-            if self._looks_since_ms is None:
-                self._looks_since_ms = now_ms
-            self._looked_ms[node], self._next_look_ms = now_ms, now_ms + LOOK_TIMEOUT_MS
-            return node
-        return None
+        elif self._looks_since_ms is None:
+            self._looks_since_ms = now_ms
+        if self.silent(now_ms):
+            self._silent_ms = now_ms
+        if node is None or now_ms < self._look_awaited_ms:
+            return None
+        if self._look_ended_ms is not None and now_ms - self._look_ended_ms < self._look_every_ms(now_ms):
+            return None
+        self._looked_ms[node], self._look_awaited_ms = now_ms, now_ms + LOOK_TIMEOUT_MS
+        return node
 
     def _unknown_node(self, now_ms: int) -> str | None:
         """Of the nodes that this member needs to know about, the one that it looked at longest ago."""
         peer, nodes = self.other(), self._unanswered()
-        if peer and not self.how_ended(peer) and (not self._is_shown(peer) or self.silent(now_ms)):
+        if peer and not self.how_ended(peer):
             nodes.append(peer.member.node)
         elif returning := self._returning(now_ms):
             return returning.member.node
@@ -292,19 +395,26 @@ class Pair:
         answered = {peer.member.node for peer in self._peers.known.values()}
         return [node for node in self._durable.nodes if node not in {own.node, *answered, *self._peers.given_up}]
 
-    def _look_every_ms(self, now_ms: int) -> int:
+    def _somebody_waits(self, now_ms: int) -> bool:
         # A member whose list of one is not committed yet is paired, and waits for the other nodes all the same.
-        other = None if self._unanswered() else self.other()
-        nobody_waits = not self.silent(now_ms) if other else self._returning(now_ms) is not None
-        if nobody_waits:
-            return LOOK_CALM_MS
-        in_turn = 1 if other else max(1, len(self._durable.nodes) - 1)  # a list of one looks at every silent node
-        since_ms = now_ms if self._looks_since_ms is None else self._looks_since_ms
-        if now_ms - since_ms < LONG_SILENT_MS:
-            return LOOK_MS // in_turn
-        return min(LOOK_LATER_MS, ABSENT_MS // 2 // in_turn)
+        return bool(self._unanswered() or self.silent(now_ms))
+
+    def _look_every_ms(self, now_ms: int) -> int:
+        if not self._somebody_waits(now_ms):
+            # A fence agent that has only woken a suspended machine reports after that machine has answered again.
+            was_silent = self._silent_ms is not None and now_ms - self._silent_ms < LONG_SILENT_MS
+            return LOOK_CALM_MS if was_silent or not self.other() or self.obstacle() else LOOK_LATER_MS
+        long = self._looks_since_ms is not None and now_ms - self._looks_since_ms >= LONG_SILENT_MS
+        if not self._unanswered():
+            return LOOK_CALM_MS if long else LOOK_MS  # an operator may confirm the fencing at any time
+        in_turn = max(1, len(self._durable.nodes) - 1)  # a list of one looks at every silent node
+        return min(LOOK_LATER_MS, ABSENT_MS // 2 // in_turn) if long else LOOK_MS // in_turn
+
+
+def _named(sender: Member, incarnation: str) -> Process:
+    """0 as the start number for a peer whose version does not know these rules: nobody can be paired with it."""
+    return Process(sender.store, start_number(incarnation))
 
 
 def _process(peer: Peer) -> Process:
-    """0 as the start number for a peer whose version does not know these rules: nobody can be paired with it."""
-    return Process(peer.member.store, start_number(peer.answer.own_incarnation))
+    return _named(peer.member, peer.answer.own_incarnation)

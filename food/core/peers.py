@@ -33,6 +33,7 @@ class Peers:
         self.known: dict[str, Peer] = {}  # by store: who has answered this process
         self.latest_starts: dict[str, int] = {}  # by store: the latest process that asked or answered, by its number
         self.replaced: dict[str, Peer] = {}  # by store: the last answer of one whose node has another store now
+        self._replaced_round: dict[str, int] = {}  # by store: the last question before that became known
         self.log_versions: dict[str, int] = {}  # by store: the newest version of the log that it can apply
         self.not_voting: set[str] = set()  # stores that say of themselves that they do not vote
         self._foreign_ms: dict[str, int] = {}  # by node: when it last showed a store of another cluster
@@ -66,6 +67,9 @@ class Peers:
         """Returns why this store must not be used any more, or None."""
         if answer.incarnation != self._durable.incarnation:
             return None
+        if answer.round > self._replaced_round.get(sender.store, answer.round):  # it runs after all: PROTOCOL.md, T8
+            del self.replaced[sender.store], self._replaced_round[sender.store]
+            self._durable.log_line(f"FALSE PROOF: {sender.node} answers with a store that seemed to be replaced")
         if (asked_ms := self._asked_ms.get(answer.round)) is not None:
             self._note_answer(sender, answer, asked_ms)
         # Also in an answer to an older question, because a candidate counts that.
@@ -82,7 +86,7 @@ class Peers:
         for store in [s for s, peer in self.known.items() if peer.member.node == sender.node and s != sender.store]:
             former = self.known.pop(store)  # the node's disk was replaced: it has one store at a time
             if former.asked_ms < asked_ms:  # else this answer is the late one, and the other store is the present one
-                self.replaced[store] = former
+                self.replaced[store], self._replaced_round[store] = former, self.round
             self.not_voting.discard(store)
         self._durable.remember(sender.store, answer.starts, answer.own_incarnation)
 

@@ -46,7 +46,7 @@ class Situation(NamedTuple):
     indispensable: bool  # no majority is possible without it
     reaches_majority: bool  # enough members answer to elect a primary
     silent: str  # the other one of two members, if it has stopped answering
-    fencing: str  # "disabled" or "failed", if the end of that one may never be proven
+    fencing: str  # why the end of that one may never be proven: `Pair.fencing`
     take_over_possible: bool  # this one of two may go on alone once the other one's end is proven
     survives: bool  # an operator gave all others up
     waits_for: str  # why a member whose list names no other must not lead yet
@@ -59,6 +59,7 @@ class Situation(NamedTuple):
     founding_nodes: tuple[str, ...]
     peers: Mapping[str, Peer]  # by store: those that answered recently, if this node does not lead
     environment: Environment
+    doubt: str = ""  # why this one of two members gave its pairing up
 
 
 def promotion_score(now: Situation) -> DesiredScore | None:
@@ -68,7 +69,9 @@ def promotion_score(now: Situation) -> DesiredScore | None:
     if now.leads and not now.isolated:
         return DesiredScore(SCORE_PRIMARY, "primary")
     if now.leads and now.indispensable:  # giving the score up helps nobody: no other node could lead
-        return DesiredScore(SCORE_PRIMARY, _waiting_for_proof(now) if now.silent else ISOLATED)
+        return DesiredScore(
+            SCORE_PRIMARY, _waiting_for_proof(now) if now.silent else _waiting_in_doubt(now) or ISOLATED
+        )
     if now.leads:  # the others may have a majority without it
         return DesiredScore(None, ISOLATED, if_replaceable=True)
     if now.role == "candidate":  # it keeps the score that it was promoted for
@@ -113,7 +116,7 @@ def _isolated_score(now: Situation, members: MemberList) -> DesiredScore:
     """One of two members keeps its score when the other one dies: it holds every acknowledged write, and Pacemaker has
     to find somebody to promote."""
     if now.take_over_possible:
-        waiting = _waiting_for_proof(now) if now.fencing == "failed" else f"{now.silent} is silent"
+        waiting = _waiting_for_proof(now) if now.fencing else f"{now.silent} is silent"
         return DesiredScore(SCORE_IN_SYNC, f"in sync; {waiting}")
     if now.silent:
         return DesiredScore(None, _waiting_for_proof(now))
@@ -121,7 +124,7 @@ def _isolated_score(now: Situation, members: MemberList) -> DesiredScore:
     if not silent:  # the store that is missing is one that this list removes
         return DesiredScore(None, f"isolated: member list {members.number} waits for the member that it removes")
     if len(members.members) == 2:
-        return DesiredScore(None, NO_ANSWER_OF_TWO.format(silent[0]))
+        return DesiredScore(None, _waiting_in_doubt(now) or NO_ANSWER_OF_TWO.format(silent[0]))
     return DesiredScore(None, f"isolated: no answer from {', '.join(silent)}")
 
 
@@ -133,8 +136,17 @@ def _waiting_for_proof(now: Situation) -> str:
     remedy = {
         "disabled": f"; fencing is disabled: start {now.silent}",
         "failed": f"; its fencing failed: make sure it is off, then pcs stonith confirm {now.silent}",
+        "unproven": f"; its fencing proves nothing: make sure it is off, then pcs stonith confirm {now.silent}",
+        "left": f"; Pacemaker does not run there, and will not fence it: pcs stonith fence {now.silent}",
     }
     return f"writes wait: {now.silent} is silent, not known to be down{remedy.get(now.fencing, '')}"
+
+
+def _waiting_in_doubt(now: Situation) -> str:
+    if not now.doubt or now.members is None:
+        return ""
+    other = ", ".join(member.node for member in now.members.members if member != now.member)
+    return f"writes wait: {now.doubt}, and {other} may have written alone: start {other}"
 
 
 def _leads_with_newer_list(peer: Peer, members: MemberList) -> bool:

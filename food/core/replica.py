@@ -130,6 +130,10 @@ class Replica:
     def desired_score(self) -> DesiredScore:
         return self._score.shown
 
+    def obstacle(self, now_ms: int) -> str:
+        """Why this node could not go on if another member's node were lost now; "" if it knows of no reason."""
+        return self.environment.unreported or self.pair.obstacle()
+
     # --- Orders of Pacemaker: promote ---
 
     def promote(self, now_ms: int, deadline_ms: int, time_ms: int = 0) -> None:
@@ -172,6 +176,8 @@ class Replica:
         self.candidate = None
         promotion = pack_promotion(self.former.describe(candidate.epoch.number, candidate.began_ms, now_ms))
         self.primary = Primary(self.durable, candidate.epoch, now_ms)
+        if candidate.first_list:
+            self.pair.leave_behind()
         self.primary.begin(candidate.first_list, promotion)
         self._raise_log_version(self.primary)
         self.pair.on_lead()
@@ -371,6 +377,9 @@ class Replica:
                 starts=durable.starts if introduce else 0,
                 own_incarnation=durable.incarnation if introduce else "",
                 remembers=durable.remembers.get(sender.store),
+                verdict=int(self.pair.verdict_on(sender, ask)),
+                alone=self.pair.is_alone_without(sender.node),
+                obstacle=self.obstacle(now_ms),
             ),
         )
         durable.send(sender.node, self.divergence.digest())
@@ -380,7 +389,9 @@ class Replica:
     def _on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
         if unusable := self.peers.on_answer(sender, answer):
             raise StoreUnusable(unusable)
-        self.pair.on_answer(answer)
+        self.pair.on_answer(sender, answer, now_ms)
+        if answer.alone and (forked := self.pair.forked()):
+            self._step_down(forked)
         if self.candidate and sender.store not in self.peers.not_voting:
             self.candidate.on_answer(sender, answer, now_ms)
 
@@ -477,7 +488,7 @@ class Replica:
     def _backup_of(self, sender: Member, epoch: Epoch, now_ms: int) -> Backup | None:
         """The Backup of this epoch, made if it is new. None if the sender was refused or ignored."""
         durable = self.durable
-        if epoch.candidate != sender.store or not self._may_vote_for(sender):
+        if epoch.candidate != sender.store or not self._may_vote_for(sender) or not self.pair.may_follow(sender):
             return None
         if epoch != durable.promise:
             if epoch.number <= durable.promise.number:
@@ -563,6 +574,7 @@ class Replica:
         if alone := self.pair.list_without_other(now_ms):
             without = ", ".join(alone.away)
             durable.log_line(f"member list {alone.number}: going on ALONE without {without}: on one disk only")
+            self.pair.leave_behind()
             primary.go_on_with(alone)
         elif returning := self._returning(primary, now_ms):
             members = durable.log.members
@@ -650,14 +662,15 @@ class Replica:
             founding_nodes=durable.founding_nodes,
             peers=peers,
             environment=environment,
+            doubt=self.pair.doubt,
         )
 
     def _foreign(self, now_ms: int) -> str | None:
-        """Why this store must not lead here, if it belongs to another node or cluster."""
+        """Why this store must not lead here, if it belongs to another node or cluster, or has forked."""
         node, another_cluster = self.durable.copy_of, self.peers.outnumbered(now_ms, self.environment.isolation_ms)
         if node and not another_cluster:
             return f"this is the store of {node}: bring it back there, or move it away if {node} has it, too"
-        return another_cluster
+        return another_cluster or self.pair.forked() or None
 
     def _in_sync(self, peers: Mapping[str, Peer], now_ms: int) -> bool:
         """Whether this backup has what the primary has; without one, what the best log among those that answer has.

@@ -21,6 +21,7 @@ import msgpack
 import zmq
 
 from food.core.durable import LogTooNew
+from food.core.pair import TakenForEnded
 from food.core.replica import StoreUnusable
 from food.daemon import hugepages
 from food.daemon.daemon import Daemon
@@ -101,7 +102,7 @@ def serve(pipe: GuardianPipe) -> str | None:
         return None
     except (StoreUnusable, StoreCorrupt) as error:
         return daemon.retire(str(error)) if daemon else str(error)
-    except (StoreBroken, CannotListen, LogTooNew) as error:
+    except (StoreBroken, CannotListen, LogTooNew, TakenForEnded) as error:
         return str(error)
     except AssertionError as error:
         return f"a broken invariant, please report it: {error or 'no text'} ({_place(error)})"

@@ -140,7 +140,7 @@ class Daemon:
             self._feed_watchdog()
             self._check_space(now_ms)
             self._dropped.log(self._logger.warning, transport.authenticator.refused, now_ms)
-        for node in replica.durable.peers():  # the last message: one of two members may now go on alone
+        for node in replica.pair.last_words_go_to():  # the last message: one of two members may now go on alone
             self.send(node, Ended(replica.durable.incarnation))
 
     def _receive(self, ready: set[Any], now_ms: int) -> None:
@@ -216,6 +216,8 @@ class Daemon:
                 self._orders.complaints = packet["complaints"]
             if "failures" in packet:
                 self._client_requests.failures = packet["failures"]
+            if "paused_s" in packet:
+                self.replica.pair.on_pause(packet["paused_s"])
             if "look" in packet:
                 self._orders.on_look(packet["look"], now_ms)
             if "adopted" in packet:

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from food.core.pair import Look, Process
 from food.core.promotion_score import DesiredScore
+from food.core.proof import Look, Process
 from food.core.replica import Replica
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.status import store_text, summary
@@ -83,7 +83,8 @@ class GuardianOrders:
         if found is None:
             pair.on_look(None, now_ms)
             return
-        look = Look(**found)
+        fields: dict[str, Any] = {name: tuple(value) if type(value) is list else value for name, value in found.items()}
+        look = Look(**fields)
         pair.on_look(look._replace(process=Process(*look.process) if look.process else None), now_ms)
 
     def _order_score(self, score: DesiredScore) -> None:
@@ -95,7 +96,8 @@ class GuardianOrders:
         self._log("info", f"promotion score {'none' if score.score is None else score.score}: {score.why}")
 
     def _order_attributes(self, now_ms: int, acting: bool) -> None:
-        text = "; ".join(filter(None, [summary(self._replica, now_ms), self.trouble, *self.complaints]))
+        warning = self._replica.pair.warning(now_ms)
+        text = "; ".join(filter(None, [summary(self._replica, now_ms), warning, self.trouble, *self.complaints]))
         if text != self._summary:
             self._summary, self._summary_since_ms = text, now_ms
         quiet = now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS and not acting

@@ -177,11 +177,15 @@ def _range(fields: list[Any]) -> Range:
     return Range(*_append(fields))
 
 
-def _decoder(message: Callable[..., Message], *parts: Callable[[Any], Any]) -> Callable[[list[Any]], Message]:
+def _decoder(
+    message: Callable[..., Message], *parts: Callable[[Any], Any], later: Sequence[Callable[[Any], Any]] = ()
+) -> Callable[[list[Any]], Message]:
+    """`later` are the fields at the end, which an older food does not send."""
+
     def decode_fields(fields: list[Any]) -> Message:
         if len(fields) < len(parts):
             raise ValueError(f"{len(fields)} fields, {len(parts)} are needed")
-        return message(*(part(field) for part, field in zip(parts, fields, strict=False)))
+        return message(*(part(field) for part, field in zip((*parts, *later), fields, strict=False)))
 
     return decode_fields
 
@@ -208,6 +212,7 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
             _int,
             _text,
             _incarnation,
+            later=(_int, _bool, _text),
         ),
     ),
     (3, Seal, _decoder(Seal, _epoch)),

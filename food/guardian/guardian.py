@@ -22,6 +22,7 @@ from food.guardian.gateway_process import GatewayProcess
 from food.guardian.last_good import LastGood, shortened
 from food.guardian.pacemaker import Instance
 from food.guardian.parameters import RELOADABLE
+from food.guardian.pauses import Pauses, read_clocks
 from food.guardian.preflight import (
     EXIT_GENERIC,
     EXIT_INSTALLED,
@@ -97,6 +98,7 @@ class Guardian:
         timeout_ms = os.environ.get("OCF_RESKEY_CRM_meta_timeout", "")  # noqa: SIM112  # the name is Pacemaker's
         if timeout_ms.isdecimal():
             self.reconciler.watchdog.allow_start(int(timeout_ms) / 1000)
+        self.pauses = Pauses(read_clocks())
         self.tools = ToolRunner(self.reconciler, self.poller)
         self.daemon = DaemonProcess(self.poller, self.log)
         self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log)
@@ -225,7 +227,8 @@ class Guardian:
         now = time.monotonic()
         self.act(now)
         while not self.reconciler.stopped(now):
-            timeout_ms = max(0, min(self.reconciler.wake_at(now), self.tools.wake_at()) - now) * 1000 + 1
+            awake_at = now + self.reconciler.looks.token_s / 2  # a sleep must not look like a pause
+            timeout_ms = max(0, min(self.reconciler.wake_at(now), self.tools.wake_at(), awake_at) - now) * 1000 + 1
             self.poller.poll(timeout_ms)
             late_s = time.monotonic() - now - timeout_ms / 1000
             now = time.monotonic()
@@ -305,6 +308,9 @@ class Guardian:
         outbox = self.reconciler.outbox
         for order, error in outbox.answers:
             self.daemon.send({"done": order, "error": error})
+        # Before any look: what that proves may be newer than writes which the other node has made during the pause.
+        if (paused_s := self.pauses.since_last(read_clocks())) > self.reconciler.looks.token_s and self.sent_addresses:
+            self.daemon.send({"paused_s": paused_s})
         for look in outbox.looks:
             self.daemon.send({"look": look})
         for level, text in outbox.lines:

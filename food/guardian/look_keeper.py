@@ -1,4 +1,4 @@
-"""Looks at another node in Pacemaker: one of two members has to know whether food has ended there (food/core/pair.py).
+"""Looks at another node in Pacemaker: one of two members has to know whether food has ended there (food/core/proof.py).
 
 Pure: see keeper.py.
 """
@@ -6,11 +6,14 @@ Pure: see keeper.py.
 from collections.abc import Iterator
 
 from food.guardian.keeper import Answer, Job, Keeper, Outbox, Retry
-from food.guardian.pacemaker import Fencing, Instance, NodeState
+from food.guardian.node_state import Fencing, History, Membership, NodeState
+from food.guardian.pacemaker import Instance
+
+TOKEN_S = 1.0  # until Corosync has named its own; a third of its default
 
 
 class LookKeeper(Keeper):
-    """A look asks for the fencing history first, and then for the node's state.
+    """A look asks for the fencing history first, and then for the node's state and Corosync's membership.
 
     In the other order, the node could be fenced in between. The state would still show its process running, and the
     history already the fencing that ended it, which would then seem to be older than the process.
@@ -21,49 +24,66 @@ class LookKeeper(Keeper):
         self._instance = instance
         self._external = external
         self._node = ""  # to look at; empty if nobody has asked
-        self._fencing: Fencing | None = None  # of that node, once it is known
+        # What the look has found so far:
+        self._fencing: Fencing | None = None
+        self._state: NodeState | None = None
+        self._membership: Membership | None = None
+        self._begun: list[Job] = []  # for this look. What a tool of an earlier one found may be older than the history
+        self.token_s = TOKEN_S  # Corosync's token timeout: a shorter pause of this node makes nobody fence it
         self._started_outside: set[str] = set()  # nodes whose food was started outside Pacemaker, as they last showed
         self._tries = Retry("looking at another node in Pacemaker", outbox)
 
     def order(self, number: int, node: str) -> None:
         """Answered at once. The result follows in `Outbox.looks`."""
-        self._node, self._fencing = node, None
+        self._node, self._fencing, self._state, self._membership, self._begun = node, None, None, None, []
         self._outbox.answer(number)
 
     def forget(self) -> None:
         self._node = ""
 
     def jobs(self, now: float) -> Iterator[Job]:
+        begun = {job.kind for job in self._begun}
+        kinds = ("get_node_state", "get_membership") if self._fencing else ("get_fencing",)
         if self._node:
-            yield Job("get_node_state" if self._fencing else "get_fencing", self._node)
+            yield from (Job(kind, self._node) for kind in kinds if kind not in begun)
+
+    def started(self, job: Job, now: float) -> None:
+        if job.kind in ("get_fencing", "get_node_state", "get_membership"):
+            self._begun.append(job)
+
+    def dropped(self, job: Job) -> None:
+        self._begun = [other for other in self._begun if other is not job]
 
     # Answers
 
-    def fencing_read(self, job: Job, answer: Answer, now: float) -> None:
-        if job.name != self._node:
+    def take(self, job: Job, answer: Answer, now: float) -> None:
+        if not self._node or job not in self._begun:
             return  # the daemon has ordered another look since
-        if isinstance(answer.value, dict):
-            self._fencing = answer.value.get(job.name) or Fencing([])
+        found = answer.value
+        if isinstance(found, History):
+            try:
+                self._fencing = found.of(self._node)
+            except ValueError as error:
+                self._failed(f"stonith_admin: {error}", now)
+        elif isinstance(found, NodeState):
+            self._state = found
+        elif isinstance(found, Membership):
+            self._membership = found
+            self.token_s = (found.token_ms() or 0) / 1000 or self.token_s
         else:
-            self._failed(answer, now)
+            self._failed(answer.error, now)
+        if self._fencing and self._state and self._membership:
+            self._tries.worked()
+            self._outbox.looks.append(self._describe(self._state, self._membership, self._fencing))
+            self._node = ""
 
-    def node_state_read(self, job: Job, answer: Answer, now: float) -> None:
-        if job.name != self._node or self._fencing is None:
-            return
-        if not isinstance(answer.value, NodeState):
-            self._failed(answer, now)
-            return
-        self._tries.worked()
-        self._outbox.looks.append(self._describe(answer.value, self._fencing))
-        self._node = ""
-
-    def _failed(self, answer: Answer, now: float) -> None:
-        self._tries.failed(now, answer.error)
+    def _failed(self, error: str, now: float) -> None:
+        self._tries.failed(now, error)
         self._outbox.looks.append(None)
         self._node = ""
 
-    def _describe(self, state: NodeState, fencing: Fencing) -> dict[str, object]:
-        """The fields of `Look` in food/core/pair.py."""
+    def _describe(self, state: NodeState, membership: Membership, fencing: Fencing) -> dict[str, object]:
+        """The fields of `Look` in food/core/proof.py."""
         resource, node = self._instance.resource, self._node
         shown = state.attributes.get(f"{resource}-store", "")
         process, condition = read_process(shown)
@@ -85,6 +105,12 @@ class LookKeeper(Keeper):
             "fenced": fencing.succeeded,
             "fencing_failed": fencing.failed,
             "fencing_disabled": state.fencing_disabled,
+            "operation": state.operation(resource),
+            "lost": membership.has_lost(state),
+            "joins": membership.joins(state),
+            "left": state.left,
+            "maintenance": state.maintenance,
+            "ban": state.ban,
         }
 
 

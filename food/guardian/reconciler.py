@@ -8,7 +8,7 @@ What food desires of Pacemaker and Corosync is kept by five keepers (see keeper.
 
 from collections.abc import Callable, Iterator
 
-from food.guardian import corosync, pacemaker
+from food.guardian import corosync, node_state, pacemaker
 from food.guardian.attribute_keeper import AttributeKeeper
 from food.guardian.corosync import NodeList
 from food.guardian.failure_report import FailureReport
@@ -26,8 +26,8 @@ LOOK_FOR_DEMOTE_S = 0.05
 SLEEP_S_MAX = 1.0
 
 SETS, DELETES, ASKS = "sets", "deletes", "asks"
-# Kinds of jobs that run at the same time as any other job, and so delay none. A failover may wait for the last two.
-RUN_BESIDE = ("resolve", "get_fencing", "get_node_state")
+# Kinds of jobs that run at the same time as any other job, and so delay none. A failover may wait for the last three.
+RUN_BESIDE = ("resolve", "get_fencing", "get_node_state", "get_membership")
 
 
 class Kind:
@@ -92,8 +92,9 @@ class Reconciler:
             "get_attribute": Kind(ASKS, pacemaker.get_attribute, pacemaker.read_attribute, attributes.checked),
             "fail": Kind(SETS, pacemaker.fail, pacemaker.read_change, report.reported),
             "get_history": Kind(ASKS, pacemaker.get_history, pacemaker.read_history, report.history_read),
-            "get_fencing": Kind(ASKS, pacemaker.get_fencing, pacemaker.read_fencing, looks.fencing_read),
-            "get_node_state": Kind(ASKS, pacemaker.get_node_state, pacemaker.read_node_state, looks.node_state_read),
+            "get_fencing": Kind(ASKS, node_state.get_fencing, node_state.read_fencing, looks.take),
+            "get_node_state": Kind(ASKS, node_state.get_node_state, node_state.read_node_state, looks.take),
+            "get_membership": Kind(ASKS, node_state.get_membership, node_state.read_membership, looks.take),
             "list_nodes": Kind(ASKS, corosync.list_nodes, corosync.read_nodes, nodes.listed),
             "resolve": Kind(ASKS, corosync.resolve, corosync.read_resolved, nodes.resolved),
         }

@@ -60,6 +60,7 @@ def install(node: Node, tree: Path) -> None:
     """From its next start on, the node runs the daemon of that source tree."""
     node.program = ["-P", "-m", "food.daemon"]  # -P: the current directory's food is today's
     node.environment = {"PYTHONPATH": str(tree)}
+    node.released = not (tree / "food" / "core" / "proof.py").exists()
 
 
 def replace(node: Node, tree: Path) -> None:

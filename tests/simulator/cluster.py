@@ -1,16 +1,18 @@
 """What Pacemaker shows each node of the others: which process runs there, how it ended, and when it was fenced.
 
-It is always true, and always late. Each observer has its own copy of the cluster's state, which receives the facts in
-their order, and a fencing history, which lags apart from it, is empty after a start and then learns old events.
+It is always late. Each observer has its own copy of the cluster's state, which receives the facts in their order, and a
+fencing history, which lags apart from it, is empty after a start and then learns old events. Corosync's membership is
+never late. And it is not always true: an operator may push an old status section, and a fence agent may lie.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from food.core.pair import Look, Process
+from food.core.proof import Look, Process
+from simulator.lies import Lie
 
 if TYPE_CHECKING:
     from simulator.node import Node
@@ -18,43 +20,53 @@ if TYPE_CHECKING:
 
 LATE_MS = 400  # mostly; a fact takes this long at most until it is written, and until an observer has it
 VERY_LATE_MS = 2_500
-LONG_AGO = "000000"  # every node was fenced once before its world began
+LONG_AGO = 0  # every node was fenced once before its world began
 TOOL_MS = 30  # a look runs two tools, one after the other
 SLOW_TOOL_MS = 6_000  # at most, which is longer than the core waits for a look
+
+
+class Status(NamedTuple):
+    """A node's part of the status section."""
+
+    process: Process | None = None
+    ended: bool = False
+    stopped: bool = True
+    off: bool = False
+    left: bool = False
+    operation: tuple[int, int] | None = (0, 1)
+
+    def after(self, what: str, process: Process | None, operation: tuple[int, int]) -> Status:
+        if what == "ended":  # its guardian says so, beside the name of the process
+            return self._replace(ended=True)
+        if what == "left":  # Pacemaker was stopped in maintenance mode, and food lives
+            return Status(stopped=False, left=True, operation=self.operation)
+        if what == "fenced":
+            return Status(stopped=False, off=True, left=True, operation=None)
+        # After "started by hand", the last operation that Pacemaker knows of is still a stop.
+        return Status(process, stopped=what != "runs", operation=operation)
 
 
 class Picture:
     """One observer's copy of one node's state."""
 
     def __init__(self) -> None:
-        self.process: Process | None = None
-        self.stopped = self.off = self.ended = False
-        self.absent = True
-        self.facts: list[tuple[int, str, Process | None]] = []  # (when they arrive, what, whose), in order
-        self.fencings = [(0, LONG_AGO)]  # (when they arrive, when they happened)
+        self.statuses = [Status()]  # all that it has had: a saved file may hold any of them
+        self.pushed = 0, Status()  # until when an old one is shown instead
+        self.facts: list[tuple[int, str, Process | None, tuple[int, int]]] = []  # in order, with when they arrive
+        self.fencings = [(0, LONG_AGO)]  # (when they arrive, which)
 
-    def add(self, now_ms: int, delay_ms: int, what: str, process: Process | None = None) -> None:
+    def add(self, arrives_ms: int, what: str, process: Process | None, operation: tuple[int, int]) -> None:
         earlier_ms = self.facts[-1][0] if self.facts else 0
-        self.facts.append((max(now_ms + delay_ms, earlier_ms), what, process))
+        self.facts.append((max(arrives_ms, earlier_ms), what, process, operation))
 
-    def update(self, now_ms: int) -> None:
+    def status(self, now_ms: int) -> Status:
         while self.facts and self.facts[0][0] <= now_ms:
-            _, what, process = self.facts.pop(0)
-            self.ended = what == "ended"
-            if self.ended:  # its guardian says so, beside the name of the process
-                continue
-            if what == "runs":
-                self.process, self.stopped, self.off = process, False, False
-                self.absent = False
-            elif what == "started by hand":  # the last operation that Pacemaker knows of is still a stop
-                self.process, self.stopped, self.off = process, True, False
-                self.absent = False
-            else:  # "left": Pacemaker was stopped in maintenance mode, and food lives
-                self.process, self.stopped, self.off = None, what == "stopped", what == "fenced"
-                self.absent = what != "left"
+            self.statuses.append(self.statuses[-1].after(*self.facts.pop(0)[1:]))
+        until_ms, old = self.pushed
+        return old if now_ms < until_ms else self.statuses[-1]
 
-    def fenced(self, now_ms: int) -> str:
-        return max((when for arrives_ms, when in self.fencings if arrives_ms <= now_ms), default="")
+    def fenced(self, now_ms: int) -> tuple[int, ...]:
+        return tuple(which for arrives_ms, which in self.fencings if arrives_ms <= now_ms)
 
 
 class Cluster:
@@ -67,9 +79,23 @@ class Cluster:
         # By observer: how to answer its look that is under way. A newer look replaces it.
         self._looking: dict[str, Callable[[Look | None], None]] = {}
         self._running: dict[str, Process] = {}  # by node: whose end has not been told yet
+        self._calls: dict[str, int] = {}  # by node: the number of its last operation since it booted
+        self._lost: set[str] = set()  # nodes that are not in Corosync
+        self._joins: dict[str, int] = {}
+        self._was_lost: set[tuple[str, Process]] = set()  # processes whose node Corosync has lost while they ran
+        self.lies: list[Lie] = []
+
+    def _picture(self, observer: str, name: str) -> Picture:
+        return self._pictures.setdefault((observer, name), Picture())
 
     def _others(self, name: str) -> list[Picture]:
-        return [self._pictures.setdefault((other, name), Picture()) for other in self._world.names if other != name]
+        return [self._picture(other, name) for other in self._world.names if other != name]
+
+    def _tell(self, name: str, what: str, process: Process | None = None) -> None:
+        now_ms = self._world.now
+        self._calls[name] = self._calls.get(name, 0) + 1
+        for picture in self._others(name):
+            picture.add(now_ms + self._delay_ms(), what, process, (now_ms, self._calls[name]))
 
     def _delay_ms(self) -> int:
         late = self._world.chaos and self._rng.random() < 0.1
@@ -79,20 +105,38 @@ class Cluster:
 
     def on_start(self, node: Node) -> None:
         self.on_end(node.name, stopped=True)  # Pacemaker stops what is dead before it starts it again
+        self.join(node.name)
         process = Process(node.disk.member.store, node.disk.starts)
         self._running[node.name] = process
         self._world.after(self._delay_ms(), self._name, node.name, process)
         for other in self._world.names:  # its fencing history is empty, and learns the old events again
-            picture = self._pictures.setdefault((node.name, other), Picture())
-            picture.fencings = [(self._world.now + self._delay_ms(), when) for _, when in picture.fencings]
+            picture = self._picture(node.name, other)
+            picture.fencings = [(self._world.now + self._delay_ms(), which) for _, which in picture.fencings]
+            picture.pushed = 0, Status()
+
+    def lose(self, name: str) -> None:
+        """Corosync loses a node."""
+        self._lost.add(name)
+        if name in self._running:
+            self._was_lost.add((name, self._running[name]))
+
+    def join(self, name: str) -> None:
+        if name in self._lost:
+            self._lost.remove(name)
+            self._joins[name] = self._joins.get(name, 0) + 1
+
+    def start_pacemaker(self, name: str) -> None:
+        """It finds food running."""
+        if name in self._running:
+            self._name(name, self._running[name])
 
     def _name(self, name: str, process: Process) -> None:
         """The guardian has written the process's name into an attribute of its node."""
-        if self._running.get(name) != process or not self._world.node(name).up:
+        if self._running.get(name) != process or not self._world.node(name).up or self._world.node(name).frozen:
             return
         what = "started by hand" if self._world.chaos and self._rng.random() < 0.05 else "runs"
-        for picture in self._others(name):
-            picture.add(self._world.now, self._delay_ms(), what, process)
+        self.join(name)
+        self._tell(name, what, process)
         if self._world.chaos and self._rng.random() < 0.1:
             self._world.after(self._rng.randrange(2_000), self._maintain, name, process)
 
@@ -101,11 +145,12 @@ class Cluster:
 
     def _maintain(self, name: str, process: Process) -> None:
         """Pacemaker is stopped there for a while, in maintenance mode."""
-        if self._running.get(name) != process:
+        if self._running.get(name) != process or self._world.node(name).frozen or not self._world.chaos:
             return
         self._world.count("Pacemaker stopped in maintenance")
-        for picture in self._others(name):
-            picture.add(self._world.now, self._delay_ms(), "left")
+        self._tell(name, "left")
+        if self._rng.random() < 0.5:
+            self.lose(name)
         self._world.after(self._rng.randrange(1_500), self._name, name, process)
 
     def on_crash(self, name: str) -> None:
@@ -116,8 +161,7 @@ class Cluster:
     def _end(self, name: str, process: Process) -> None:
         if self._running.get(name) == process:
             if self._rng.random() < 0.3:
-                for picture in self._others(name):
-                    picture.add(self._world.now, self._delay_ms(), "ended")
+                self._tell(name, "ended")
                 self._world.after(self._delay_ms(), self._confirm, name, process)
             else:
                 self._confirm(name, process)
@@ -129,13 +173,42 @@ class Cluster:
     def on_end(self, name: str, stopped: bool) -> None:
         if self._running.pop(name, None) is None:
             return
-        now_ms = self._world.now
-        if not stopped:
-            self._fencings += 1
+        if stopped:
+            self._tell(name, "stopped")
+            return
+        self.lose(name)
+        self._calls[name] = 0
+        if self._rng.random() < 0.3:
+            self._world.count("in Corosync before its fencing is reported")
+            self.join(name)
+        self._report_fencing(name)
+
+    def _report_fencing(self, name: str) -> int:
+        self._fencings += 1
+        self._tell(name, "fenced")
         for picture in self._others(name):
-            picture.add(now_ms, self._delay_ms(), "stopped" if stopped else "fenced")
-            if not stopped:
-                picture.fencings.append((now_ms + self._delay_ms(), f"{self._fencings:06}"))
+            picture.fencings.append((self._world.now + self._delay_ms(), self._fencings))
+        return self._fencings
+
+    def lie(self, node: Node) -> Lie:
+        """The node is reported as fenced, and its process lives."""
+        self.lies.append(Lie(node, self._report_fencing(node.name)))
+        return self.lies[-1]
+
+    def push_old_status(self, name: str, for_ms: int) -> None:
+        """An operator pushes a file that was saved earlier. After a moment, Pacemaker repairs the status."""
+        now_ms = self._world.now
+        for picture in self._others(name):
+            # Beyond any rule otherwise: an old fencing that looks new, its old status, and a node out of Corosync.
+            in_corosync = (name, self._running.get(name)) not in self._was_lost
+            picture.status(now_ms)
+            old = self._rng.choice([status for status in picture.statuses if in_corosync or not status.off])
+            picture.pushed = now_ms + for_ms, old
+
+    def misleads(self, observer: Node, victim: Node) -> bool:
+        """Whether the observer must take a living process for ended: no answer has refuted the report."""
+        lies = [lie for lie in self.lies if lie.is_about(victim) and lie.misleads(observer)]
+        return bool(lies) and (victim.name, self._running[victim.name]) in self._was_lost
 
     def settle(self) -> None:
         """Pacemaker runs everywhere again, and knows what it started. Tools that still hang fail."""
@@ -152,23 +225,28 @@ class Cluster:
 
     def look(self, observer: Node, name: str) -> None:
         """Reads the fencing history now, the node's state a little later, and answers later still."""
-        picture = self._pictures.setdefault((observer.name, name), Picture())
-        incarnation = observer.incarnation
+        picture, incarnation, now_ms = self._picture(observer.name, name), observer.incarnation, self._world.now
 
-        def read_state(fenced: str) -> None:
-            picture.update(self._world.now)
-            found = Look(name, picture.process, picture.ended, picture.stopped, picture.off, picture.absent, fenced)
+        def read_state(fenced: tuple[int, ...]) -> None:
+            status, lost = picture.status(self._world.now), name in self._lost
+            absent = status.process is None and (status.stopped or status.off)
+            found = Look(name, status.process, status.ended, status.stopped, status.off, absent, fenced)
+            found = found._replace(operation=status.operation, left=status.left)
+            found = found._replace(lost=lost, joins=self._joins.get(name, 0))
             fails = self._world.chaos and self._rng.random() < 0.1
             self._world.after(self._tool_ms(), answer, None if fails else found)
 
         def answer(found: Look | None) -> None:
             if self._looking.get(observer.name) is answer and observer.incarnation == incarnation:
                 del self._looking[observer.name]
+                found = None if observer.frozen or observer.unaware else found  # the guardian tells of a pause first
+                for lie in self.lies if found else ():
+                    lie.on_look(observer, found)
                 observer.running.pair.on_look(found, observer.now)
                 observer.poke()
 
         self._looking[observer.name] = answer
-        self._world.after(self._tool_ms(), read_state, picture.fenced(self._world.now))
+        self._world.after(self._tool_ms(), read_state, picture.fenced(now_ms))
 
     def _tool_ms(self) -> int:
         if self._world.chaos and self._rng.random() < 0.05:

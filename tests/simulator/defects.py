@@ -38,10 +38,11 @@ from food.core.messages import (
     Range,
     Sealed,
 )
-from food.core.pair import Look, Pair, Process
+from food.core.pair import Pair
 from food.core.peers import Peer, Peers
 from food.core.primary import Primary, Read
 from food.core.promotion_score import SCORE_IN_SYNC, DesiredScore
+from food.core.proof import Look, Process
 from food.core.ready import Ready, Save
 from food.core.recent_changes import RecentChanges
 from food.core.replica import Replica, StoreUnusable
@@ -993,28 +994,31 @@ def an_end_without_a_beginning(original: Any, self: Pair, look: Look | None, now
     if look and (look.stopped or look.off):
         for peer in self._peers.known.values():
             if peer.member.node == look.node:
-                self._ended[look.node, Process(peer.member.store, peer.answer.starts)] = "fenced"
+                self._proofs.prove(
+                    look.node, Process(peer.member.store, peer.answer.starts), "fenced", self._peers.round
+                )
 
 
 @defect(Pair, "on_look")
 def a_node_that_left_counts_as_fenced(original: Any, self: Pair, look: Look | None, now_ms: int) -> None:
     """Pacemaker may have been stopped there in maintenance mode, with food alive."""
     original(self, look, now_ms)
-    shown = self._shown.get(look.node) if look else None
-    if look and shown and look.process is None and not look.absent:
-        self._ended[shown.node, shown.process] = "fenced"
+    peer = self.other()
+    if look and peer and self._is_shown(peer) and look.process is None and not look.absent:
+        self._proofs.prove(look.node, Process(peer.member.store, peer.answer.starts), "fenced", self._peers.round)
 
 
 @defect(Pair, "on_look")
 def a_newer_fencing_is_proof_enough(original: Any, self: Pair, look: Look | None, now_ms: int) -> None:
     """A node that has just booted learns of old fencings late, so they seem to be new."""
-    original(self, look._replace(off=True) if look else None, now_ms)
+    original(self, look._replace(off=True, lost=True) if look else None, now_ms)
 
 
 @defect(Pair, "on_look")
 def the_end_of_another_node_counts(original: Any, self: Pair, look: Look | None, now_ms: int) -> None:
     """Which node was looked at does not matter."""
-    original(self, look._replace(node=next(iter(self._shown))) if look and self._shown else look, now_ms)
+    peer = self.other()
+    original(self, look._replace(node=peer.member.node) if look and peer else look, now_ms)
 
 
 @defect(Durable, "take_ready")

@@ -35,6 +35,7 @@ from food.core.ready import Save
 from food.core.state_machine import Result, State
 from simulator import rules
 from simulator.disk import drafted
+from simulator.lies import BeyondAnyRule
 from simulator.model import ABSENT, Model, Version, fingerprint
 from simulator.rules import Rule
 
@@ -313,7 +314,19 @@ class Invariants:
         assert paired is not None
         other = self._world.node(left.node)
         lives = other.up and other.disk.member == left and other.disk.starts == paired.answer.starts
-        must(not lives and not self._may_be_paired(left, node, old), rules.ALONE_AFTER_THE_END, index)
+        self._goes_on_without(node, other, lives or self._may_be_paired(left, node, old), index)
+
+    def _goes_on_without(self, node: Node, other: Node, lives: bool, index: int) -> None:
+        """Only a false report that nothing has refuted excuses going on without a process that lives."""
+        cluster = self._world.cluster
+        if left_behind := [lie for lie in cluster.lies if lie.is_about(node) and lie.acted_on]:
+            must(all(lie.victim_cannot_know for lie in left_behind), rules.LEFT_BEHIND, index)
+            raise BeyondAnyRule
+        if lives:
+            must(cluster.misleads(node, other), rules.ALONE_AFTER_THE_END, index)
+            self._world.count("went on without a living process")
+            for lie in cluster.lies:
+                lie.acted_on |= lie.is_about(other)
 
     def _may_be_paired(self, member: Member, node: Node, members: MemberList) -> bool:
         """Whether a process of `member` runs that `node` has answered under this list, whatever `node` remembers."""

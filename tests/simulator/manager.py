@@ -27,14 +27,14 @@ class Manager:
     # --- Orders ---
 
     def promote(self, node: Node, budget_ms: int) -> None:
-        if node.replica:
+        if node.replica and not node.frozen:
             node.promoted = True
             self.world.note(node.name, "order promote")
             node.replica.promote(node.now, node.now + budget_ms)
             node.poke()
 
     def demote(self, node: Node) -> None:
-        if node.replica:
+        if node.replica and not node.frozen:
             self.world.note(node.name, "order demote")
             node.replica.demote(node.now, DRAIN_MS)
             node.poke()
@@ -51,7 +51,7 @@ class Manager:
 
     def sane(self, budget_ms: int) -> None:
         """Promotes the node with the best score. Nodes that failed or lost their score are demoted first."""
-        up = [node for node in self.world.nodes if node.replica]
+        up = [node for node in self.world.nodes if node.replica and not node.frozen]
         seen = {node.name: self._score_of(node) for node in up}
         scored = [node for node in up if seen[node.name].score is not None]
         for node in up:

@@ -8,7 +8,8 @@ from food.core.commands import LOG_VERSION
 from food.core.durable import Durable, LogTooNew
 from food.core.environment import Environment
 from food.core.membership import Change
-from food.core.messages import Ended, Member, Message
+from food.core.messages import Answer, Ended, Member, Message
+from food.core.pair import TakenForEnded
 from food.core.ready import Save
 from food.core.replica import Replica, StoreUnusable
 from food.core.state_machine import Result
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 ISOLATION_MS = 1_000
 TICK_MS = 50
+NEVER = 1 << 60  # a round of questions
 NO_SPACE = "no space (simulated)"
 # The process dies before one of these steps. "saved" is after the save, before anything leaves.
 CRASH_POINTS = ("publish", "save", "saved", "send", "answer")
@@ -56,6 +58,8 @@ class Node:
         self.image: Disk | None = None  # an earlier state of the disk, for a rollback
         self.armed: str | None = None  # crash when a turn next gets to this point
         self.paused_until_ms = 0
+        self.frozen = False  # its machine is suspended
+        self.unaware = False  # it runs again, and its guardian has not yet told it of that
         self.unreadable_until_ms = 0  # until then every start fails with a read error
         self.short_until_ms = 0  # until then the disk is almost full
         self.clock = Clock()
@@ -103,8 +107,8 @@ class Node:
 
     def stop(self) -> None:
         """The process ends in order, and says so."""
-        if self.replica:
-            for name in self.replica.durable.peers():
+        if self.replica and not self.frozen:
+            for name in self.replica.pair.last_words_go_to():
                 self.world.carry(self, name, Ended(self.replica.durable.incarnation))
         self.crash()
 
@@ -114,7 +118,26 @@ class Node:
             self.world.cluster.on_crash(self.name)
             self.replica, self.inbox, self.armed, self.stopped_ms = None, [], None, self.world.now
             self.incarnation += 1
-            self.paused_until_ms = 0
+            self.paused_until_ms, self.frozen, self.unaware = 0, False, False
+
+    def thaw(self, paused_s: float) -> None:
+        """`paused_s` is what its clocks show of the time that it was frozen: 0 if they stood still, too."""
+        if self.frozen:
+            self.frozen, self.unaware, self._due = False, bool(paused_s), False
+            self._wake()
+            if paused_s:
+                for lie in self.world.cluster.lies:
+                    if lie.is_about(self):
+                        lie.warned_from = NEVER
+                self.world.after(self.world.rng.randrange(2 * TICK_MS), self._hear_of_pause, self.incarnation, paused_s)
+
+    def _hear_of_pause(self, incarnation: int, paused_s: float) -> None:
+        if incarnation == self.incarnation:
+            self.unaware = False
+            for lie in self.world.cluster.lies:
+                if lie.is_about(self):
+                    lie.warned_from = self.running.peers.round
+            self.running.pair.on_pause(paused_s)
 
     def forget_changes(self) -> None:
         """Drops changes of members that have arrived and were not handled yet."""
@@ -175,7 +198,7 @@ class Node:
             self.world.after(delay, self._turn, self.incarnation)
 
     def _turn(self, incarnation: int) -> None:
-        if incarnation != self.incarnation:
+        if incarnation != self.incarnation or self.frozen:
             return
         now = self.world.now
         if self.paused_until_ms > now:
@@ -193,8 +216,11 @@ class Node:
             for item in inbox:
                 if isinstance(item, Frame):
                     self._request(replica, item, now)
-                else:
-                    replica.step(item[0], item[1], now)
+                    continue
+                if self.world.cluster.lies and isinstance(item[1], Answer):
+                    for lie in self.world.cluster.lies:
+                        lie.on_answer(self, item[0], item[1])
+                replica.step(item[0], item[1], now)
             if self.world.now >= self._tick_due_ms:
                 self._tick_due_ms = self.world.now + TICK_MS
                 self.change_environment(no_space=NO_SPACE if self.world.now < self.short_until_ms else "")
@@ -207,6 +233,11 @@ class Node:
             self.world.count("rollback recognised")
             self.wipe()
             self.start()
+            return
+        except TakenForEnded:
+            self.world.count("told that it was left behind")
+            self.crash()
+            self.world.after(self.world.mostly_short(1_000), self.start)
             return
         except LogTooNew:  # its food is older than the log: it is updated, and its store is as it was
             self.world.count("log too new")

@@ -86,6 +86,7 @@ LIST_ALONE = Rule(
     "M4; Raft D 4.1 and its erratum",
 )
 ALONE_AFTER_THE_END = Rule("one of two goes on alone only after the end of the process it was paired with", "T1, T2")
+LEFT_BEHIND = Rule("a process that was wrongly left behind does not go on alone, if it can know", "T9, T10")
 TAKEN_BACK = Rule(
     "a member that returned is left out again only while the list that it returned with is not committed", "T7"
 )

@@ -41,6 +41,10 @@ class Sequences:
             self._pacemaker_stops_beside_a_cut_link,
             self._survivor_dies_at_the_return,
             self._returned_node_is_not_heard,
+            self._frozen_and_reported_as_fenced,
+            self._frozen_and_reported_as_fenced,
+            self._old_status_beside_a_cut_link,
+            self._fence_agent_lies,
         )
         while True:
             yield rng.randrange(50, 300)
@@ -148,7 +152,76 @@ class Sequences:
         world.faults.heal(away.name)
         yield OFF_MS
 
+    def _frozen_and_reported_as_fenced(self, primary: Node, backup: Node) -> Steps:
+        """A machine is suspended, its fence agent takes that for off, and it is resumed. The other one may be gone."""
+        world, rng = self._world, self._rng
+        victim, survivor = rng.sample((primary, backup), 2)
+        world.count("frozen and reported as fenced")
+        victim.frozen, began_ms = True, world.now
+        world.cluster.lose(victim.name)
+        if rng.random() < 0.7:  # else its sockets keep what arrives
+            world.network.isolate(victim.name, world.names, True, True)
+        yield rng.randrange(700)
+        if not victim.frozen:
+            return
+        world.cluster.lie(victim)
+        if rng.random() < 0.7:
+            yield from self._until(lambda: _voters(survivor) == 1)
+        yield rng.randrange(500)
+        world.faults.heal(victim.name)
+        fate = rng.choice(("lives", "lives", "dies", "is stopped", "dies soon"))
+        if fate == "is stopped":
+            survivor.stop()
+        if fate in ("dies", "is stopped"):
+            self._switch_off(survivor, OFF_MS)
+            yield rng.randrange(300)
+        if fate == "dies soon":  # the victim hears its answers, and gets none of its writes
+            world.network.fill(survivor.name, victim.name, 0, world.now + 1_000)
+        victim.thaw((world.now - began_ms) / 1000 if rng.random() < 0.7 else 0)
+        world.cluster.join(victim.name)
+        if fate == "dies soon":
+            yield rng.randrange(600)
+            self._switch_off(survivor, OFF_MS)
+        elif fate == "lives":
+            yield from self._partition_later(victim)
+        yield rng.randrange(OFF_MS)
+        world.cluster.start_pacemaker(victim.name)
+
+    def _old_status_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
+        """While writes wait, an operator pushes a configuration together with the status that was saved with it."""
+        world, rng = self._world, self._rng
+        node = rng.choice((primary, backup))
+        world.network.isolate(node.name, world.names, True, True)
+        for _ in range(4):
+            yield rng.randrange(200, 600)
+            world.count("old status pushed")
+            world.cluster.push_old_status(node.name, rng.randrange(300))
+        world.faults.heal(node.name)
+
+    def _fence_agent_lies(self, primary: Node, backup: Node) -> Steps:
+        """A node's Pacemaker is killed, and its fence agent only reports success. Corosync and food live."""
+        world, rng = self._world, self._rng
+        victim = rng.choice((primary, backup))
+        world.count("reported as fenced while in Corosync")
+        world.cluster.lie(victim)
+        world.network.isolate(victim.name, world.names, True, True)
+        yield rng.randrange(700, 1_500)
+        world.faults.heal(victim.name)
+        yield from self._partition_later(victim)
+        world.cluster.start_pacemaker(victim.name)
+
     # --- Their parts ---
+
+    def _partition_later(self, node: Node) -> Steps:
+        """After the node has answered again, it loses all its links. Nobody fences it: Pacemaker believes it off."""
+        world = self._world
+        yield self._rng.randrange(1_500)
+        world.count("partition after a false report")
+        world.cluster.lose(node.name)
+        world.network.isolate(node.name, world.names, True, True)
+        yield self._rng.randrange(700, 1_500)
+        world.faults.heal(node.name)
+        world.cluster.join(node.name)
 
     def _outlive(self, survivor: Node, away: Node) -> Generator[int, None, bool]:
         """Switches a node off. Returns whether the other one has gone on alone, and has had time to write."""

@@ -13,7 +13,7 @@ import msgpack
 
 from food.core.membership import Change
 from food.core.messages import Answer, Ask, Digest, Member, MemberList, Message
-from food.core.pair import Look, Process
+from food.core.proof import Look, Process
 from food.core.rows import Row
 from food.core.state_machine import Result
 from simulator.clients import Operation
@@ -295,14 +295,19 @@ class Stage:
         """Pacemaker shows the observer which process runs on a node."""
         node, seen = self.node(observer), self.node(name)
         process = Process(seen.disk.member.store, seen.disk.starts)
-        node.running.pair.on_look(Look(name, process, False, False, False, False, ""), node.now)
+        node.running.pair.on_look(self.look(name)._replace(process=process), node.now)
 
     def show_end(self, observer: str, name: str, how: str = "fenced") -> None:
         """Pacemaker shows the observer that food has ended on a node."""
         self.fencings += 1
         node = self.node(observer)
-        look = Look(name, None, False, how == "stopped", how == "fenced", True, f"{self.fencings:03}")
-        node.running.pair.on_look(look, node.now)
+        look = self.look(name)._replace(stopped=how == "stopped", off=how == "fenced", lost=how == "fenced")
+        node.running.pair.on_look(look._replace(absent=True), node.now)
+
+    def look(self, name: str) -> Look:
+        """A look that shows nothing but the past: each end so far has left a fencing and an operation."""
+        fenced = tuple(range(self.fencings))
+        return Look(name, None, False, False, False, False, fenced, operation=(1, self.fencings), joins=1)
 
     def power_off(self, name: str, observer: str, how: str = "fenced") -> None:
         """A node loses its power, and Pacemaker confirms its end to the other one."""

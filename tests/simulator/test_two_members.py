@@ -16,7 +16,7 @@ import pytest
 from support.processor_time import stop_at_limit
 
 from food.core.messages import Answer, Ask
-from food.core.pair import Look
+from food.core.proof import Look
 from simulator.defects import DEFECTS
 from simulator.profiles import PAIR
 from simulator.stage import founded, paired
@@ -37,6 +37,10 @@ def test_no_world_of_two_members_breaks_a_rule() -> None:
             faults.update(outcome.faults)
     assert faults["went alone"] > WORLDS // 5 and faults["returned"] > WORLDS // 10, faults
     assert [kind for kind in RARE if not faults[kind]] == []
+
+
+def stopped(node: str, operation: tuple[int, int] = (2, 1)) -> Look:
+    return Look(node, None, False, True, False, True, operation=operation)
 
 
 def a_former_answer_of_a_process_that_restarted() -> None:
@@ -125,7 +129,7 @@ def pacemaker_stopped_in_maintenance_mode() -> None:
     """T2: the node left the cluster, and food goes on there."""
     stage = paired()
     for _ in range(20):
-        stage.node("n2").running.pair.on_look(Look("n1", None, False, False, False, False, ""), stage.node("n2").now)
+        stage.node("n2").running.pair.on_look(Look("n1", None, False, False, False, False), stage.node("n2").now)
         stage.run(50, "n2")
     stage.promote("n2", "n2")
     stage.run(500, "n2")
@@ -134,7 +138,7 @@ def pacemaker_stopped_in_maintenance_mode() -> None:
 def another_node_was_stopped() -> None:
     """T2: Corosync knows a third node, which is no member. A look at that one says nothing of n2."""
     stage = paired()
-    stage.node("n1").running.pair.on_look(Look("n3", None, False, True, False, True, ""), stage.now)
+    stage.node("n1").running.pair.on_look(stopped("n3"), stage.now)
     stage.run(3_000, "n1")
 
 
@@ -171,7 +175,7 @@ def an_older_stop_is_shown_late() -> None:
     stage.promote("n1")
     stage.run(1_000)
     for _ in range(20):
-        stage.node("n2").running.pair.on_look(Look("n1", None, False, True, False, True, ""), stage.node("n2").now)
+        stage.node("n2").running.pair.on_look(stopped("n1"), stage.node("n2").now)
         stage.run(50, "n2")
     stage.promote("n2", "n2")
     stage.run(500, "n2")

@@ -20,6 +20,7 @@ from simulator.clients import Clients, Seen
 from simulator.cluster import Cluster
 from simulator.faults import Faults
 from simulator.invariants import Invariants, Violation
+from simulator.lies import BeyondAnyRule
 from simulator.limits import ROOMY, SMALL, Limits, bounded, sessions
 from simulator.manager import Manager
 from simulator.network import FAIR, Held, Network
@@ -153,6 +154,8 @@ class Simulation:
         with bounded(self._limits):
             try:
                 self._run()
+            except BeyondAnyRule:
+                self.count("beyond any rule")
             except Exception as error:
                 broken = f"{type(error).__name__}: {error}"
                 index = error.index if isinstance(error, Violation) else None
@@ -317,6 +320,8 @@ class Simulation:
         """The faults stop, except for those that may stay (tests/simulator/budget.py). All other nodes run."""
         self.note("", "calm")
         self.chaos = False
+        for node in self.nodes:
+            node.thaw(1.0)
         self.cluster.settle()
         donor.RANGE_BYTES_MAX = 2_000  # a backup must be able to catch up with the clients
         network = self.network

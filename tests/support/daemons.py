@@ -46,6 +46,7 @@ class Node:
         self.data_dir.mkdir(parents=True)
         self.program: Sequence[str] | None = None  # instead of the cluster's, from its next start on
         self.environment: dict[str, str] = {}
+        self.released = False  # it runs a released food, whose guardian told less of another node
         self.process: subprocess.Popen[bytes] | None = None
         self.orders: list[dict[str, Any]] = []
         self.score: int | None = None
@@ -104,7 +105,8 @@ class Node:
                         self.store_shown = packet["attributes"].get("food-store", self.store_shown)
                     pipe.send(json.dumps({"done": packet["order"], "error": None}).encode())
                     if "look" in packet:
-                        pipe.send(json.dumps({"look": self.cluster[packet["look"]].shown()}).encode())
+                        newer = {} if self.released else {"fenced": [], "operation": [1, 1]}
+                        pipe.send(json.dumps({"look": self.cluster[packet["look"]].shown() | newer}).encode())
                 if "reload" in packet:  # a real guardian checks them first
                     for name, value in packet["reload"].items():
                         if value is not None:

@@ -66,6 +66,7 @@ CORE_ORDER = (
     "membership",
     "donor",
     "peers",
+    "proof",
     "pair",
     "former_primary",
     "promotion_score",

@@ -12,13 +12,13 @@ from food.core.messages import Ack, Answer, Ended, Member
 from food.core.pair import (
     ABSENT_MS,
     LONG_SILENT_MS,
+    LOOK_CALM_MS,
     LOOK_LATER_MS,
     LOOK_MS,
     LOOK_TIMEOUT_MS,
     SHOWN_WITHIN_MS,
-    Look,
-    Process,
 )
+from food.core.proof import Look, Process
 from food.core.replica import Replica
 
 
@@ -74,7 +74,7 @@ def test_a_promotion_fails_with_its_reason_while_fencing_is_disabled() -> None:
     stage.run(1_000, "n2")
     stage.promote("n2", "n2", ms=10_000)
     assert stage.role("n2") == "candidate"
-    look = Look("n1", Process("n1.1", 1), False, False, False, False, "", fencing_disabled=True)
+    look = Look("n1", Process("n1.1", 1), False, False, False, False, fencing_disabled=True)
     replica(stage, "n2").pair.on_look(look, stage.node("n2").now)
     stage.run(4_000, "n2")
     assert stage.role("n2") == "backup"
@@ -222,13 +222,14 @@ def test_an_older_fencing_proves_nothing() -> None:
     stage.run(500)
     pair, now = replica(stage, "n1").pair, stage.node("n1").now
     process = Process("n2.1", 1)
-    pair.on_look(Look("n2", process, False, False, False, False, "5"), now)
+    pair.on_look(Look("n2", process, False, False, False, False, (5,), operation=(1, 1)), now)
     stage.run(1_000, "n1")
-    pair.on_look(Look("n2", None, False, False, True, True, "5"), now)
-    pair.on_look(Look("n2", None, False, False, False, False, "6"), now)  # Pacemaker was stopped there, and food lives
+    pair.on_look(Look("n2", None, False, False, True, True, (5,), lost=True), now)
+    # Pacemaker was stopped there, and food lives.
+    pair.on_look(Look("n2", None, False, False, False, False, (5, 6), lost=True), now)
     peer = pair.other()
     assert peer and pair.how_ended(peer) == ""
-    pair.on_look(Look("n2", None, False, False, True, True, "6"), now)
+    pair.on_look(Look("n2", None, False, False, True, True, (5, 6), lost=True), now)
     assert pair.how_ended(peer) == "fenced"
 
 
@@ -237,7 +238,7 @@ def test_a_guardian_says_that_its_daemon_has_ended() -> None:
     stage.node("n2").crash()
     stage.run(1_000, "n1")
     process = Process("n2.1", 1)
-    replica(stage, "n1").pair.on_look(Look("n2", process, True, False, False, False, ""), stage.node("n1").now)
+    replica(stage, "n1").pair.on_look(Look("n2", process, True, False, False, False), stage.node("n1").now)
     stage.run(100, "n1")
     assert members(stage, "n1") == (["n1"], ("n2",))
 
@@ -264,7 +265,7 @@ def test_food_that_was_started_by_hand_is_not_shown() -> None:
     stage = founded(2)
     stage.run(500)
     pair, now = replica(stage, "n1").pair, stage.node("n1").now
-    pair.on_look(Look("n2", Process("n2.1", 1), False, True, False, False, ""), now)
+    pair.on_look(Look("n2", Process("n2.1", 1), False, True, False, False, operation=(1, 1)), now)
     assert not pair.take_over_possible()
 
 
@@ -523,8 +524,12 @@ def replica_waits(stage: Stage) -> str:
 def test_looks_are_frequent_while_the_other_one_is_silent_and_rare_after_long() -> None:
     stage = paired()
     pair = replica(stage, "n1").pair
-    now = stage.node("n1").now
-    assert pair.node_to_look_at(now) is None, "both are healthy"
+    stage.cluster.answers = False
+    stage.show("n1", "n2")
+    stage.run(LOOK_LATER_MS - 50)
+    assert pair.node_to_look_at(stage.now) is None, "both are healthy"
+    stage.run(50)
+    assert pair.node_to_look_at(stage.now) == "n2"
     stage.node("n2").crash()
     stage.run(1_000, "n1")
     now = stage.node("n1").now
@@ -535,8 +540,8 @@ def test_looks_are_frequent_while_the_other_one_is_silent_and_rare_after_long() 
     assert pair.node_to_look_at(now + LOOK_MS + LOOK_TIMEOUT_MS) == "n2"
     later = now + LOOK_MS + LONG_SILENT_MS + 1
     pair.on_look(None, later)
-    assert pair.node_to_look_at(later + LOOK_LATER_MS - 1) is None
-    assert pair.node_to_look_at(later + LOOK_LATER_MS) == "n2"
+    assert pair.node_to_look_at(later + LOOK_CALM_MS - 1) is None
+    assert pair.node_to_look_at(later + LOOK_CALM_MS) == "n2"
 
 
 def test_a_list_of_one_looks_at_each_of_many_silent_nodes_in_time() -> None:
@@ -551,7 +556,7 @@ def test_a_list_of_one_looks_at_each_of_many_silent_nodes_in_time() -> None:
     pair, began = replica(stage, "n1").pair, stage.now
     for now in range(began, began + 2 * LONG_SILENT_MS, 50):
         if node := pair.node_to_look_at(now):
-            pair.on_look(Look(node, None, False, False, False, True, ""), now)
+            pair.on_look(Look(node, None, False, False, False, True), now)
         if now >= began + 1_000:
             assert pair.waits_for(now - ABSENT_MS) == ""
 
@@ -577,7 +582,7 @@ def test_a_returned_node_does_not_delay_the_looks_that_a_promotion_waits_for() -
     for now in range(began, began + 1_000, 10):
         if node := pair.node_to_look_at(now):
             seen.add(node)
-            pair.on_look(Look(node, None, False, False, False, True, ""), now)
+            pair.on_look(Look(node, None, False, False, False, True), now)
     assert seen == {"n3", "n4", "n5"}
 
 
@@ -613,7 +618,7 @@ def test_a_primary_says_why_its_writes_wait(failed: str, disabled: bool, remedy:
     stage = paired()
     stage.node("n2").crash()
     stage.run(1_500, "n1")
-    look = Look("n2", Process("n2.1", 1), False, False, False, False, "001", failed, disabled)
+    look = Look("n2", Process("n2.1", 1), False, False, False, False, (), failed, disabled)
     replica(stage, "n1").pair.on_look(look, stage.now)
     stage.run(100, "n1")
     assert remedy in replica(stage, "n1").desired_score.why

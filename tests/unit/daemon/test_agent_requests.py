@@ -493,12 +493,12 @@ def test_the_guardian_looks_at_the_node_that_the_core_names(node: Node, monkeypa
     monkeypatch.setattr(pair, "on_look", lambda look, now_ms: seen.append(look))
     node.turn(3)
     assert node.orders("look") == ["n2"]
-    found = {"node": "n2", "stopped": False, "off": False, "absent": False, "fenced": ""}
+    found = {"node": "n2", "stopped": False, "off": False, "absent": False, "fenced": [7], "operation": [1, 2]}
     found |= {"ended": False, "fencing_failed": "", "fencing_disabled": True}
     for process in (["b", 3], None):
         node.guardian_orders.on_look(found | {"process": process}, node.now_ms)
     node.guardian_orders.on_look(None, node.now_ms)
-    first = Look("n2", Process("b", 3), False, False, False, False, "", "", True)
+    first = Look("n2", Process("b", 3), False, False, False, False, (7,), "", True, (1, 2))
     assert seen == [first, first._replace(process=None), None]
 
 

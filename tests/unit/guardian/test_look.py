@@ -12,12 +12,22 @@ from typing import Any
 import pytest
 
 from food.guardian.keeper import Job
-from food.guardian.pacemaker import EXIT_NO_SUCH, Instance, get_fencing, get_node_state, read_fencing
+from food.guardian.node_state import get_node_state, read_fencing
+from food.guardian.pacemaker import EXIT_NO_SUCH, Instance
 from food.guardian.reconciler import Reconciler
 
 CIB = Path(__file__).parent / "cib"
 STORE = "3505fa0806c04f0d987c2a53b83ace5a"
 RUNS = {"process": [STORE, 1], "ended": False, "stopped": False, "off": False, "absent": False}
+COROSYNC = """runtime.members.1.join_count (u32) = 1
+runtime.members.1.status (str) = joined
+runtime.members.2.config_version (u64) = 0
+runtime.members.2.ip (str) = r(0) ip(10.0.0.2)
+runtime.members.2.join_count (u32) = 3
+runtime.members.2.status (str) = joined
+runtime.config.totem.token (u32) = 3650
+runtime.config.totem.token_retransmit (u32) = 869
+"""
 UNKNOWN = {"process": None, "stopped": False, "off": False, "absent": False}
 
 
@@ -31,22 +41,24 @@ def printed(name: str) -> str:
     return (CIB / f"{name}.xml").read_text()
 
 
-def look(reconciler: Reconciler, state: str, history: str = printed("history"), status: int = 0) -> Any:
-    """What the daemon is told after one look. `state` and `history` are the tools' output."""
+def look(reconciler: Reconciler, state: str, history: str = printed("history"), status: int = 0, corosync="") -> Any:
+    """What the daemon is told after one look. `state`, `history` and `corosync` are the tools' output."""
     reconciler.order_look(1, "n2")
-    for kind, code, output in (("get_fencing", 0, history), ("get_node_state", status, state)):
-        job = next_look(reconciler)
-        assert job.kind == kind
-        reconciler.done(job, code, output, "tool: broken", 1.0)
+    reconciler.done(next_look(reconciler, "get_fencing"), 0, history, "", 1.0)
+    if not reconciler.outbox.looks:
+        jobs = next_look(reconciler, "get_node_state"), next_look(reconciler, "get_membership")
+        reconciler.done(jobs[0], status, state, "tool: broken", 1.0)
+        reconciler.done(jobs[1], 0, corosync, "", 1.0)
     (found,) = reconciler.outbox.looks
     reconciler.outbox.clear()
     assert found is None or found["node"] == "n2"
     return found
 
 
-def next_look(reconciler: Reconciler) -> Job:
+def next_look(reconciler: Reconciler, kind: str = "") -> Job:
     while job := reconciler.next_job(1.0):
-        if job.kind in ("get_fencing", "get_node_state"):
+        if job.kind in ("get_fencing", "get_node_state", "get_membership"):
+            assert kind in ("", job.kind)
             return job
     raise AssertionError("no look is due")
 
@@ -57,7 +69,7 @@ def next_look(reconciler: Reconciler) -> Job:
         "running": RUNS,
         "unclean": UNKNOWN,  # the node has lost its power, but nobody knows yet
         "fenced": UNKNOWN | {"off": True, "absent": True},
-        "returning": UNKNOWN,  # the node is up again, and Pacemaker has not joined
+        "returning": UNKNOWN | {"off": True, "absent": True},  # Corosync is up again, and Pacemaker has not joined
         "joined": UNKNOWN,  # Pacemaker knows of no operation at all, whatever runs there
         "probing": UNKNOWN,
         "probed": UNKNOWN | {"stopped": True, "absent": True},  # what ran there before has ended
@@ -97,25 +109,74 @@ def test_a_node_that_leaves_in_order_runs_what_it_ran_before() -> None:
     assert not look(new(), with_food)["absent"]
 
 
-def test_the_newest_success_counts_in_utc() -> None:
-    """Local times would not sort where daylight saving time ends, nor between nodes in different time zones."""
-    for history in ("history", "history-berlin"):
-        assert look(new(), printed("running"), printed(history))["fenced"] == "2026-12-17 09:55:31.000000"
-    assert look(new(), printed("running"), printed("history-3.0"))["fenced"] == "2026-12-17 09:52:33.674652"
-    assert look(new(), printed("running"), printed("history-none-3.0"))["fenced"] == ""
+def fenced(history: str) -> list[int]:
+    return look(new(), printed("running"), history)["fenced"]
+
+
+def test_a_fencing_is_the_same_one_in_every_time_zone() -> None:
+    """Else all would look new when daylight saving time ends."""
+    assert len(set(fenced(printed("history")))) == 4
+    assert fenced(printed("history-berlin")) == fenced(printed("history"))
+    assert fenced(printed("history-3.0"))
+    assert fenced(printed("history-none-3.0")) == []
+
+
+def test_two_fencings_within_a_second_are_two() -> None:
+    events = printed("history").replace("09:53:37Z", "09:55:31Z")
+    assert len(fenced(events)) == 4 and len(set(fenced(events))) == 3
 
 
 def test_only_what_ends_a_node_is_a_fencing() -> None:
     events = printed("history")
-    assert look(new(), printed("running"), events.replace('"reboot"', '"on"').replace('"off"', '"on"'))["fenced"] == ""
-    assert look(new(), printed("running"), events.replace('target="n2"', 'target="n3"'))["fenced"] == ""
+    assert fenced(events.replace('"reboot"', '"on"').replace('"off"', '"on"')) == []
+    assert fenced(events.replace('target="n2"', 'target="n3"')) == []
+
+
+def test_a_name_counts_in_any_case_of_its_ascii_letters() -> None:
+    assert fenced(printed("history").replace('target="n2"', 'target="N2"')) == fenced(printed("history"))
+    _, history = read_fencing(0, printed("history").replace('target="n2"', 'target="Ärger"'))
+    assert history.of("ÄRGER").succeeded and not history.of("ärger").succeeded
+
+
+def test_an_odd_event_of_another_node_spoils_no_look() -> None:
+    odd = '<fence_event action="off" target="n3" status="success" completed="yesterday"/></list>'
+    assert fenced(printed("history").replace("</list>", odd)) == fenced(printed("history"))
+
+
+def test_a_look_says_whether_corosync_has_lost_the_node() -> None:
+    back = printed("fenced").replace('in_ccm="false"', 'in_ccm="true"')
+    found = look(new(), back, corosync=COROSYNC)
+    assert (found["off"], found["absent"], found["lost"], found["joins"]) == (True, True, False, 3)
+    assert not look(new(), printed("fenced"), corosync=COROSYNC)["lost"], "the CIB may be an old one that was pushed"
+    assert look(new(), back, corosync=COROSYNC.replace("joined", "left"))["lost"]
+    unseen = look(new(), printed("fenced"))
+    assert (unseen["lost"], unseen["joins"]) == (True, None)
+
+
+def test_a_look_learns_corosyncs_token_timeout() -> None:
+    reconciler = new()
+    look(reconciler, printed("running"), corosync=COROSYNC)
+    look(reconciler, printed("running"))
+    assert reconciler.looks.token_s == 3.65
+
+
+def test_a_look_names_the_last_operation() -> None:
+    assert look(new(), printed("running"))["operation"] == [1797500947, 11]
+    assert look(new(), printed("joined"))["operation"] is None
+
+
+def test_a_look_names_what_keeps_this_node_from_taking_over() -> None:
+    found = look(new(), printed("running"))
+    assert (found["maintenance"], found["ban"], found["left"]) == (False, "", False)
+    more = '<nvpair name="maintenance-mode" value="true"/><rsc_location id="cli-ban" role="Promoted"/></xpath-query>'
+    found = look(new(), printed("pacemaker-stopped").replace("</xpath-query>", more))
+    assert (found["maintenance"], found["ban"], found["left"]) == (True, "cli-ban", True)
 
 
 def test_a_look_says_why_fencing_may_never_succeed() -> None:
-    found = look(new(), printed("unclean"))
-    assert str(found["fencing_failed"]) < str(found["fenced"])
+    assert look(new(), printed("unclean"))["fencing_failed"] == ""
     failed = look(new(), printed("unclean"), printed("history-failed"))
-    assert str(failed["fencing_failed"]) > str(failed["fenced"]) == "2026-12-17 09:53:37.000000"
+    assert failed["fencing_failed"] > "2026-12-17 09:53:37.000000"
     assert not failed["fencing_disabled"]
     assert look(new(), printed("fencing-disabled"))["fencing_disabled"]
     newer = printed("fencing-disabled").replace('name="stonith-enabled"', 'name="fencing-enabled"')
@@ -153,7 +214,7 @@ def test_a_tool_that_fails_is_no_look() -> None:
     assert look(reconciler, printed("running")[:-20]) is None, "cut short"
     assert read_fencing(0, "") == (False, None)
     assert read_fencing(1, printed("history")) == (False, None)
-    assert read_fencing(0, printed("history").replace("2026-12-17", "yesterday")) == (False, None)
+    assert look(reconciler, printed("running"), printed("history").replace("2026-12-17", "yesterday")) is None
     reconciler.order_look(1, "n2")
     reconciler.done(next_look(reconciler), 1, "", "stonith_admin: broken", 1.0)
     assert reconciler.outbox.looks == [None]
@@ -191,6 +252,20 @@ def test_a_new_order_replaces_one_that_hangs() -> None:
     assert next_look(reconciler).name == "n3"
 
 
+def test_a_state_that_is_older_than_the_history_is_not_used() -> None:
+    reconciler = new()
+    reconciler.order_look(1, "n2")
+    reconciler.done(next_look(reconciler), 0, printed("history"), "", 1.0)
+    late = next_look(reconciler, "get_node_state")
+    reconciler.order_look(2, "n2")
+    reconciler.done(next_look(reconciler), 0, printed("history"), "", 1.0)
+    reconciler.done(next_look(reconciler, "get_membership"), 0, "", "", 1.0)
+    reconciler.done(late, 0, printed("running"), "", 2.0)
+    assert reconciler.outbox.looks == []
+    reconciler.done(next_look(reconciler, "get_node_state"), 0, printed("fenced"), "", 2.0)
+    assert reconciler.outbox.looks[0]["off"]
+
+
 def test_nobody_looks_during_a_stop() -> None:
     reconciler = new()
     reconciler.order_look(1, "n2")
@@ -202,7 +277,6 @@ def test_nobody_looks_during_a_stop() -> None:
 
 def test_a_nodes_name_is_quoted() -> None:
     instance = Instance("food", "n1")
-    assert "//node_state[@uname='n2'] |" in get_node_state(instance, "n2")[-1]
+    assert "/node_state[@uname='n2'] |" in get_node_state(instance, "n2")[-1]
     odd = get_node_state(instance, "n'2\"")[-1]
-    assert odd.startswith("""//node_state[@uname=concat('n', "'", '2"')] |""")
-    assert "--history=-n" in get_fencing(instance, "-n")
+    assert odd.startswith("""/cib/status/node_state[@uname=concat('n', "'", '2"')] |""")

@@ -1,0 +1,162 @@
+"""Whether another node's process has ended: the evidence, and when it is void (PROTOCOL.md, T2 and T8).
+
+Pacemaker's word alone is no proof. Fence agents report a suspended machine as off, and an operator can push a status
+section of yesterday. So only what is new counts: new since Pacemaker showed the process running, and new since the
+process last answered.
+
+Invariant: no proof of a process's end rests on anything that was seen before a question which that process answered.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+PROCESSES_MAX = 16  # that are remembered. To forget one can only cost a proof
+UNANSWERED_MAX = 16  # differing looks since a process last answered; older ones count as answered
+FENCINGS_MAX = 10_000  # remembered of one node; Pacemaker's own history has 500
+
+
+class Process(NamedTuple):
+    """One process of a store: the store's id, and the number of its start."""
+
+    store: str
+    start: int
+
+
+class Look(NamedTuple):
+    """What Pacemaker and Corosync show of another node. The fencing history was read first."""
+
+    node: str
+    process: Process | None  # the process that the node's attributes name
+    ended: bool  # that process has ended: its guardian, the parent, says so
+    stopped: bool  # Pacemaker has stopped food there, or has looked for it since and found none
+    off: bool  # Pacemaker does not run there, and the node's operations were erased, as after a fencing
+    absent: bool  # food does not run there: `stopped` or `off`, or Pacemaker has looked and found none
+    fenced: tuple[int, ...] = ()  # a checksum of each successful fencing of the node: they have no ids
+    fencing_failed: str = ""  # when the last attempt to fence it failed; "" if it succeeded, or there was none
+    fencing_disabled: bool = False
+    operation: tuple[int, int] | None = None  # food's last one there: when it ended by that node's clock, and its call
+    lost: bool = False  # the node is not in Corosync's membership
+    joins: int | None = None  # how often it has joined that membership; None if that is unknown
+    left: bool = False  # Pacemaker was stopped there in order, so nobody will fence the node
+    maintenance: bool = False  # the cluster is in maintenance mode
+    ban: str = ""  # the id of a constraint that keeps the role from the node that looks
+
+
+class Past(NamedTuple):
+    """What has happened to a node while its process still ran. It proves nothing."""
+
+    fenced: Counter[int]
+    operation: tuple[int, int]
+    joins: int | None
+
+    @classmethod
+    def of(cls, look: Look) -> Past:
+        return cls(Counter(look.fenced), look.operation or (0, 0), look.joins)
+
+    def including(self, later: Past) -> Past:
+        """It only grows: a history that was cleaned up, and a status section that jumped back, may return."""
+        joins = self.joins if later.joins is None else later.joins
+        return Past(self.fenced | later.fenced, max(self.operation, later.operation), joins)
+
+    def has_later_operation(self, look: Look) -> bool:
+        """Calls alone do not tell: their numbers begin anew with Pacemaker."""
+        return look.operation is not None and look.operation > self.operation
+
+    def has_new_fencing(self, look: Look) -> bool:
+        """Times do not tell: they are of whichever node did the fencing, and may have whole seconds only."""
+        return bool(Counter(look.fenced) - self.fenced)
+
+    def was_lost_since(self, look: Look) -> bool:
+        """A node that never left Corosync was not switched off. One that boots fast is back before any look."""
+        return look.lost or (None not in (look.joins, self.joins) and look.joins != self.joins)
+
+
+@dataclass
+class Record:
+    """What is known of one process."""
+
+    past: Past | None = None  # None until Pacemaker has shown the process running
+    fencing_failed: str = ""  # as it was then
+    unanswered: list[tuple[int, Past]] = field(default_factory=list)  # seen since, each after which round of questions
+    ended: str = ""  # "stopped" or "fenced", if that is proven
+    ended_round: int = 0  # the last round of questions before that proof
+
+
+class Proofs:
+    """`round_` is always the number of the last question that this process has asked (food/core/peers.py)."""
+
+    def __init__(self) -> None:
+        # With the node, because a copy of a store may run elsewhere under the same number. The oldest comes first.
+        self._records: dict[tuple[str, Process], Record] = {}
+
+    def is_shown(self, node: str, process: Process) -> bool:
+        return self._known(node, process).past is not None
+
+    def how_ended(self, node: str, process: Process) -> str:
+        return self._known(node, process).ended
+
+    def has_fencing_failed(self, process: Process, look: Look) -> bool:
+        """Whether the last attempt to fence the node has failed, and was made after this process was shown."""
+        record = self._known(look.node, process)
+        return record.past is not None and look.fencing_failed not in ("", record.fencing_failed)
+
+    def on_look(self, look: Look, round_: int) -> None:
+        if look.process and look.ended:
+            self.prove(look.node, look.process, "stopped", round_)
+        elif look.process and look.operation and not look.stopped:  # after a stop, somebody started it by hand
+            record = self._record(look.node, look.process)
+            if record.past is None:  # once: a later look may already hold the fencing that ends this process
+                record.past, record.fencing_failed = Past.of(look), look.fencing_failed
+        for (node, process), record in list(self._records.items()):
+            if node == look.node and record.past is not None:
+                if how := _how_ended(record.past, look):
+                    self.prove(node, process, how, round_)
+                self._note(record, Past.of(look), round_)
+
+    def prove(self, node: str, process: Process, how: str, round_: int) -> None:
+        record = self._record(node, process)
+        if not record.ended:
+            record.ended, record.ended_round = how, round_
+
+    def on_answer(self, node: str, process: Process, answered_round: int) -> str:
+        """Erases all evidence that is older than the question. Returns a proof that was false, or ""."""
+        record = self._known(node, process)
+        while record.unanswered and record.unanswered[0][0] < answered_round:
+            _erase_oldest(record)
+        if record.ended_round >= answered_round:
+            return ""
+        false_proof, record.ended = record.ended, ""
+        return false_proof
+
+    def _note(self, record: Record, seen: Past, round_: int) -> None:
+        if not record.unanswered or record.unanswered[-1][1] != seen:
+            record.unanswered.append((round_, seen))
+        if len(record.unanswered) > UNANSWERED_MAX:
+            _erase_oldest(record)
+
+    def _known(self, node: str, process: Process) -> Record:
+        return self._records.get((node, process)) or Record()
+
+    def _record(self, node: str, process: Process) -> Record:
+        record = self._records.setdefault((node, process), Record())
+        if len(self._records) > PROCESSES_MAX:
+            del self._records[next(iter(self._records))]
+        return record
+
+
+def _how_ended(past: Past, look: Look) -> str:
+    if look.process:
+        return ""
+    if look.stopped and past.has_later_operation(look):
+        return "stopped"
+    # Never the history alone: a fencer that restarts learns old events from the others, and they look new.
+    return "fenced" if look.off and past.has_new_fencing(look) and past.was_lost_since(look) else ""
+
+
+def _erase_oldest(record: Record) -> None:
+    _, seen = record.unanswered.pop(0)
+    past = record.past.including(seen) if record.past else None
+    record.past = past if past and len(past.fenced) <= FENCINGS_MAX else None  # then it has to be shown again

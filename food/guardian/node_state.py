@@ -1,0 +1,240 @@
+"""The three tools of a look at another node (look_keeper.py): their command lines, and what their answers mean.
+
+Pure: builds lists of arguments and reads text; the tool runner runs them.
+"""
+
+from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, quoted
+
+FENCING_ENABLED = "fencing-enabled", "stonith-enabled"  # a cluster option's names; the newer one counts if both are set
+MAINTENANCE = "maintenance-mode"
+OCF_NOT_INSTALLED, OCF_NOT_RUNNING = "5", "7"  # an agent's exit status, as the CIB shows it
+EVENTS_MAX = 1_000  # of one node, so that a look fits into a packet. Pacemaker keeps 500 of all nodes together
+TOKEN_KEY = "runtime.config.totem.token"
+
+Elements = list[tuple[str, dict[str, str]]]
+
+
+# The fencing history
+
+
+class Fencing:
+    """What is known of a node's fencing."""
+
+    __slots__ = ("failed", "succeeded")
+
+    def __init__(self, events: list[dict[str, str]]) -> None:
+        """Raises ValueError if a time cannot be read."""
+        from zlib import crc32
+
+        timed = sorted(((_utc(event["completed"]), event) for event in events), key=lambda pair: pair[0])
+        successes = [(time, event) for time, event in timed if event.get("status") == "success"][-EVENTS_MAX:]
+        self.succeeded = [
+            crc32(repr([time, *map(event.get, ("action", "origin", "client"))]).encode()) for time, event in successes
+        ]
+        # When the last attempt failed; empty if it succeeded, or if there was none.
+        self.failed = timed[-1][0] if timed and (not successes or timed[-1][0] > successes[-1][0]) else ""
+
+
+class History:
+    """All attempts to end what runs on a node, which only `off` and `reboot` do."""
+
+    __slots__ = ("_events",)
+
+    def __init__(self, elements: Elements) -> None:
+        self._events = [
+            fields
+            for tag, fields in elements
+            if tag == "fence_event" and fields.get("action") in ("off", "reboot") and "completed" in fields
+        ]
+
+    def of(self, node: str) -> Fencing:
+        """Raises ValueError, but not for another node's events.
+
+        The history has each name as somebody typed it, and Pacemaker ignores the case of ASCII letters.
+        """
+        name = node.encode().lower()
+        return Fencing([event for event in self._events if event.get("target", "").encode().lower() == name])
+
+
+def get_fencing(instance: Instance, node: str) -> Argv:
+    """Of all nodes, because the fencer would compare the name exactly. `--verbose`, because without it Pacemaker 2.1.5
+    merges repeated events and shows the oldest time."""
+    return ["stonith_admin", "--history=*", "--verbose", "--output-as=xml"]
+
+
+def read_fencing(status: int, output: str) -> tuple[bool, History | None]:
+    # Not only for the first event: by then, an update of the distribution may have removed the modules.
+    import datetime  # noqa: F401
+    import zlib  # noqa: F401
+
+    try:
+        return (True, History(_elements(output))) if status == EXIT_OK else (False, None)
+    except ValueError:
+        return False, None
+
+
+def _utc(text: str) -> str:
+    """From 2026-12-17 10:52:33.674652 +01:00, or without a fraction. Local times jump with daylight saving time."""
+    from datetime import UTC, datetime
+
+    time = datetime.fromisoformat(text.replace(" +", "+").replace(" -", "-"))
+    return time.astimezone(UTC).strftime("%Y-%m-%d %H:%M:%S.%f")
+
+
+# The CIB
+
+
+class NodeState:
+    """What the CIB holds of a node, and the settings that keep the node that asks from taking over."""
+
+    __slots__ = ("_operations", "attributes", "ban", "id", "left", "lost", "off", "online")
+
+    def __init__(self, elements: Elements) -> None:
+        self.attributes: dict[str, str] = {}
+        self.ban = ""
+        self._operations: dict[str, dict[str, str]] = {}
+        state: dict[str, str] = {}
+        has_history = False
+        for tag, fields in elements:
+            if tag == "node_state":
+                state = fields
+            elif tag == "nvpair":
+                self.attributes[fields.get("name", "")] = fields.get("value", "")
+            elif tag == "lrm":
+                has_history = True
+            elif tag == "lrm_rsc_op":
+                self._operations[fields.get("id", "")] = fields
+            elif tag == "rsc_location" and fields.get("role") not in ("Unpromoted", "Slave"):
+                self.ban = fields.get("id", "")
+        self.id = state.get("id", "")  # Corosync's
+        # Since Pacemaker 2.1.7 `in_ccm` and `crmd` are times, and 0 while the node is away.
+        self.lost = state.get("in_ccm") in ("false", "0")
+        offline = state.get("crmd") in ("offline", "0")
+        # Stopped in order, or fenced. After a stop, what Pacemaker last knew of food there still holds.
+        self.left = state.get("expected") == "down" and offline
+        # Only fencing erases the history. The node's Corosync may be back by the time that the fencing is reported.
+        self.off = state.get("expected") == "down" and (offline or self.lost) and not has_history
+        self.online = not self.lost and state.get("join") == "member" and not offline
+
+    @property
+    def fencing_disabled(self) -> bool:
+        enabled = next((self.attributes[name] for name in FENCING_ENABLED if name in self.attributes), "")
+        return enabled.lower() in ("false", "off", "no", "n", "0")
+
+    @property
+    def maintenance(self) -> bool:
+        return self.attributes.get(MAINTENANCE, "").lower() in ("true", "on", "yes", "y", "1")
+
+    def operation(self, resource: str) -> list[int] | None:
+        """When the resource's last operation ended, and its call. Both are that node's own, and rise together."""
+        found = self._operations.get(f"{resource}_last_0", {})
+        try:
+            return [int(found["last-rc-change"]), int(found["call-id"])]
+        except (KeyError, ValueError):
+            return None
+
+    def has_stopped(self, resource: str) -> bool:
+        """Whether Pacemaker knows that what ran there has ended.
+
+        The last thing that it did with the resource was to stop it; or to look for it after the node had returned, and
+        to find none. In maintenance mode it neither fences a node nor starts anything there.
+        """
+        return self._last(resource) == ("stop", "0", "0") or self._probed(resource) == OCF_NOT_RUNNING
+
+    def finds_none(self, resource: str) -> bool:
+        """Whether Pacemaker has looked for the resource there and found none, or has no reason to look for it.
+
+        A node that has just joined has no operations at all yet, whatever runs there.
+        """
+        if self._probed(resource) in (OCF_NOT_RUNNING, OCF_NOT_INSTALLED):
+            return True
+        return self.online and not self._last(resource)[0] and bool(self._operations)
+
+    def _probed(self, resource: str) -> str:
+        """What a probe found there: an agent's exit status; empty if something else came later, or the node is lost."""
+        operation, code, _ = self._last(resource)
+        return code if operation == "monitor" and (self.online or self.left) else ""
+
+    def _last(self, resource: str) -> tuple[str, str, str]:
+        """Operation, exit status of the agent, and whether the operation itself worked. Recurring monitors have other
+        ids."""
+        found = self._operations.get(f"{resource}_last_0", {})
+        return found.get("operation", ""), found.get("rc-code", ""), found.get("op-status", "")
+
+
+def get_node_state(instance: Instance, node: str) -> Argv:
+    """Single elements, all of the same moment: a node's whole state has more than a kilobyte for each resource."""
+    state, resource = f"/cib/status/node_state[@uname={quoted(node)}]", instance.resource
+    options = " or ".join(f"@name='{name}'" for name in (*FENCING_ENABLED, MAINTENANCE))
+    around = f"/cib/configuration/resources//*[descendant-or-self::primitive/@id={quoted(resource)}]/@id"
+    paths = (
+        state,
+        f"{state}/transient_attributes/*/nvpair[@name={quoted(f'{resource}-store')}]",
+        f"{state}/lrm",
+        f"{state}/lrm/*/*/lrm_rsc_op[@id={quoted(f'{resource}_last_0')}]",
+        f"({state}/lrm/*/*/lrm_rsc_op)[1]",  # whether there is any
+        f"/cib/configuration/crm_config/cluster_property_set/nvpair[{options}]",
+        f"/cib/configuration/constraints/rsc_location[@node={quoted(instance.node)}][@score='-INFINITY'][@rsc={around}]",
+    )
+    return ["cibadmin", "--query", "--no-children", "--xpath", " | ".join(paths)]
+
+
+def read_node_state(status: int, output: str) -> tuple[bool, NodeState | None]:
+    if status == EXIT_NO_SUCH:
+        return True, NodeState([])
+    try:
+        return (True, NodeState(_elements(output))) if status == EXIT_OK else (False, None)
+    except ValueError:
+        return False, None
+
+
+# Corosync
+
+
+class Membership:
+    """What Corosync knows. Unlike the CIB's copy of it, nobody can replace it by an older one."""
+
+    __slots__ = ("_values",)
+
+    def __init__(self, values: dict[str, str]) -> None:
+        self._values = values
+
+    def has_lost(self, state: NodeState) -> bool:
+        """Corosync has no entry for a node that it has not seen since its start."""
+        status = self._values.get(f"runtime.members.{state.id}.status")
+        return state.lost if status is None else status == "left"
+
+    def joins(self, state: NodeState) -> int | None:
+        return self._number(f"runtime.members.{state.id}.join_count")
+
+    def token_ms(self) -> int | None:
+        """For how long a node must be silent until Corosync gives it up."""
+        return self._number(TOKEN_KEY)
+
+    def _number(self, key: str) -> int | None:
+        value = self._values.get(key, "")
+        return int(value) if value.isdecimal() else None
+
+
+def get_membership(instance: Instance, node: str) -> Argv:
+    return ["corosync-cmapctl", "runtime.members.", TOKEN_KEY]
+
+
+def read_membership(status: int, output: str) -> tuple[bool, Membership]:
+    """Reads lines such as `runtime.members.2.join_count (u32) = 1`. A look can do without them."""
+    lines = [line.split() for line in output.splitlines()] if status == EXIT_OK else []
+    return True, Membership({words[0]: words[3] for words in lines if len(words) == 4})
+
+
+def _elements(text: str) -> Elements:
+    """Every element's name and attributes, in order. Raises ValueError if the text is no XML, or was cut short."""
+    from xml.parsers import expat  # only few clusters need it, and food should start quickly
+
+    found: Elements = []
+    parser = expat.ParserCreate()
+    parser.StartElementHandler = lambda tag, fields: found.append((tag, fields))
+    try:
+        parser.Parse(text, True)
+    except expat.ExpatError as error:
+        raise ValueError(str(error)) from None
+    return found

@@ -1,0 +1,61 @@
+"""Fencings that were reported although the process lives, and what each member can know of them.
+
+This is the truth that the rules are checked against. It reads nothing of food's own evidence: only which looks and
+answers have reached a node.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from food.core.messages import Answer, Member
+from food.core.proof import Look
+
+if TYPE_CHECKING:
+    from simulator.node import Node
+
+
+class BeyondAnyRule(Exception):
+    """What follows loses writes, and no node could have known. deploy/TWO_NODES.md names it; the world ends here."""
+
+
+class Lie:
+    def __init__(self, victim: Node, fencing: int) -> None:
+        self.victim, self._incarnation = victim, victim.incarnation
+        self._fencing = fencing
+        self._seen: dict[tuple[str, int], int] = {}  # by observer's process: its last question before it saw the report
+        self._refuted: set[tuple[str, int]] = set()  # observers to which the victim has answered a later one
+        self.acted_on = False  # the other member has gone on without the victim
+        self.warned_from: int | None = None  # the victim's last question before it learned that it had stood still
+        self._reassured = False  # since then the other member has answered it, and did not know of the report yet
+        self._told = False  # an answer has reached it that says that the other member has gone on
+
+    def is_about(self, node: Node) -> bool:
+        return node is self.victim and node.incarnation == self._incarnation
+
+    def on_look(self, observer: Node, look: Look) -> None:
+        if look.node == self.victim.name and self._fencing in look.fenced:
+            self._seen.setdefault((observer.name, observer.incarnation), observer.running.peers.round)
+
+    def on_answer(self, receiver: Node, sender: Member, answer: Answer) -> None:
+        own = receiver.running.durable
+        if answer.incarnation != own.incarnation:
+            return
+        if self.is_about(receiver):
+            if self.acted_on and answer.alone:
+                self._told = True
+            elif self.warned_from is not None and answer.round > self.warned_from:
+                self._reassured = True
+        elif sender == self.victim.disk.member and answer.own_incarnation:
+            key = receiver.name, receiver.incarnation
+            if answer.round > self._seen.get(key, answer.round):
+                self._refuted.add(key)
+
+    def misleads(self, observer: Node) -> bool:
+        key = observer.name, observer.incarnation
+        return key in self._seen and key not in self._refuted
+
+    @property
+    def victim_cannot_know(self) -> bool:
+        """Its clocks stood still with it; or it was cut off again before the other member had seen the report."""
+        return not self._told and (self.warned_from is None or self._reassured)
