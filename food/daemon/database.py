@@ -7,6 +7,7 @@ has one of its own, in the column `sum`.
 from __future__ import annotations
 
 import contextlib
+import os
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
@@ -14,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from food.daemon import sqlite_wal
-from food.daemon.store_errors import StoreBroken, StoreCorrupt, describe
+from food.daemon.store_errors import StoreBroken, StoreCorrupt, describe, is_damage
 
 FILES = ("food.db", "food.db-wal", "food.db-shm", "food.db-journal")
 READ_BYTES = 1024 * 1024  # read from a file between two heartbeats
@@ -34,6 +35,7 @@ class Database:
         self.feed_watchdog: Callable[[], None] = lambda: None  # called during long work, for the watchdog
         self._wal_path = path.with_name("food.db-wal")
         self._connection: sqlite3.Connection | None = None
+        self._opened: dict[Path, os.stat_result] = {}  # the files that SQLite writes to
 
     # --- Opening ---
 
@@ -44,6 +46,10 @@ class Database:
         self._check_wal()
         self._connection = sqlite3.connect(self.path, isolation_level=None, timeout=1)
         self._configure()
+
+    def open_in_memory(self) -> None:
+        """An empty database without any file."""
+        self._connection = sqlite3.connect(":memory:", isolation_level=None)
 
     def _check_header(self) -> None:
         """SQLite treats a database with a later "write version" as read-only, without an error that says so."""
@@ -121,6 +127,21 @@ class Database:
 
     # --- Failures ---
 
+    def note_files(self) -> None:
+        """To be called after the first commit, for `check_files`. Raises OSError."""
+        self._opened = {path: path.stat() for path in (self.path, self._wal_path)}
+
+    def check_files(self) -> None:
+        """Raises StoreBroken if a file was moved, deleted or replaced, and OSError.
+
+        SQLite would go on writing to it, and the next start would find none of these writes.
+        """
+        for path, opened in self._opened.items():
+            with contextlib.suppress(FileNotFoundError):
+                if os.path.samestat(opened, path.stat()):
+                    continue
+            raise StoreBroken(f"{path} was moved, deleted or replaced while food ran: stop food before you move it")
+
     def read_through(self) -> None:
         """Reads every file of the store, and raises StoreBroken if that fails.
 
@@ -149,9 +170,10 @@ class Database:
             if self._connection and self._connection.in_transaction:
                 self.execute("ROLLBACK")
             found = self.execute("PRAGMA integrity_check(1)").fetchone()[0]
+            damaged = is_damage(self.path, found)
         except (StoreBroken, sqlite3.Error) as further:
             return StoreBroken(f"{text}; {further}")
-        return StoreBroken(text) if found == "ok" else StoreCorrupt(f"{text}: {found}")
+        return StoreCorrupt(f"{text}: {found}") if damaged else StoreBroken(text)
 
 
 def checksum(key: int | str, data: bytes) -> bytes:

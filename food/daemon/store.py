@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sqlite3
+import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
@@ -24,10 +25,11 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from food.core.commands import LOG_VERSION
 from food.core.durable import Recovered
 from food.core.history import Promotion
 from food.core.log import Log, pack_members, unpack_members
-from food.core.messages import MEMBERS, NO_EPOCH, START, VERSION, Entry, Epoch, Member, MemberList, Position
+from food.core.messages import MEMBERS, NO_EPOCH, START, VERSION, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.ready import Save
 from food.core.rows import Numbers
 from food.core.snapshot import Snapshot
@@ -35,8 +37,9 @@ from food.core.state_machine import Changes, State
 from food.daemon.database import FILES, Database, checksum, verify
 from food.daemon.segments import Segments
 from food.daemon.staging import SEGMENTS, SESSIONS, Staging
-from food.daemon.store_errors import StoreBroken, StoreCorrupt, classify, describe
+from food.daemon.store_errors import StoreBroken, StoreCorrupt, classify, describe, is_damage
 from food.daemon.wire import pack_runs, unpack_runs
+from food.shared.hashing import hash_refusal
 
 FORMAT = 3
 # Format 1 has no commit index in the log's rows; 1 and 2 have a table with a row for each key instead of segments.
@@ -63,6 +66,8 @@ SCHEMA = (
 )
 KIND = itemgetter(Entry._fields.index("kind"))
 PROMOTIONS = "promotions"  # in `meta`: the last ones, for operators
+SET_ASIDE = "set-aside-"  # how the directories of quarantined stores begin
+WAS_EMPTY = "was-empty"  # a file in such a directory
 SEEN = "seen "  # prefix in `meta`: (starts, incarnation) that this node remembers of another store, by the store's id
 
 
@@ -87,6 +92,8 @@ class Store:
 
     def __init__(self, directory: Path, node: str, feed_watchdog: Callable[[], None] = lambda: None):
         """`feed_watchdog` is called now and then during a long save. Raises StoreBroken, StoreCorrupt."""
+        if refusal := hash_refusal():
+            raise StoreBroken(refusal)
         self.path = directory / "food.db"
         self.written_bytes = 0  # of log entries, by this process
         self.saves = Timed()
@@ -118,6 +125,7 @@ class Store:
             self._db.execute("COMMIT")
             # SQLite syncs the directory for a new write-ahead log, but ignores a failure.
             _sync_directory(self.path.parent)
+            self._db.note_files()
             return recovered
         except Exception as error:
             self._db.close()
@@ -143,13 +151,16 @@ class Store:
         return recovered
 
     def _create(self) -> None:
+        self._create_tables()
+        with contextlib.suppress(PermissionError):
+            _sync_directory(self.path.parent.parent)
+
+    def _create_tables(self) -> None:
         for table in SCHEMA:
             self._db.execute(f"CREATE TABLE {table}")
         first = {"format": FORMAT, "store": uuid.uuid4().hex, "starts": 0, "promise": NO_EPOCH, "commit": 0}
         for name, value in (first | {"base": [START, None], "state": [0, 0, "0"]}).items():
             self._put(name, value)
-        with contextlib.suppress(PermissionError):
-            _sync_directory(self.path.parent.parent)
 
     def _convert(self) -> None:
         """Moves the keys of an older format into segments."""
@@ -177,7 +188,7 @@ class Store:
         bytes is wrong. Segments need no such check, because the state's hash covers them."""
         for table in ("meta", "log", "sessions"):
             found = self._db.execute(f"PRAGMA quick_check({table})").fetchone()[0]
-            if found != "ok":
+            if is_damage(self.path, found):
                 raise ValueError(f"table {table}: {found}")
 
     def _recover_log(self) -> tuple[Log, int]:
@@ -340,9 +351,10 @@ class Store:
 
         SQLite keeps the database's unused pages and writes to them again, so they count as free. But they do not help
         the write-ahead log, which grows outside: so they count for no more than the file system's own free space.
-        Raises StoreBroken.
+        Raises StoreBroken, also if the store's files are no longer in the data directory.
         """
         try:
+            self._db.check_files()
             found = os.statvfs(self.path.parent)
             unused_pages = self._db.execute("PRAGMA freelist_count").fetchone()[0]
             unused = unused_pages * self._db.execute("PRAGMA page_size").fetchone()[0]
@@ -360,14 +372,58 @@ class Store:
         self._db.close()
 
 
-def quarantine(directory: Path, why: str, stamp: str) -> Path:
+class _Sample(Store):
+    """A small store in memory, which no disk can have damaged. If that cannot be read, the fault is the machine's."""
+
+    def __init__(self) -> None:
+        self.path, self._format = Path("sample"), FORMAT
+        self.written_bytes = self._flushed_bytes = 0
+        self._db = Database(self.path)
+        self._segments, self._staging = Segments(self._db), Staging(self._db)
+
+    def write_and_read(self) -> None:
+        epoch, state = Epoch(1, "sample"), State()
+        members = MemberList(1, "sample", (Member("sample", "sample"),))
+        entries = [Entry(1, epoch, Kind.MEMBERS, pack_members(members))]
+        state.raise_log_version(1, LOG_VERSION)
+        commands: list[list[Any]] = [["open"], ["grant", 1, 60_000], ["put", b"key", b"value"]]
+        for index, command in enumerate(commands, 2):
+            entries.append(Entry(index, epoch, Kind.COMMAND, msgpack.packb([0, 0, 0, *command])))
+            state.apply(index, entries[-1].data)
+        self._db.open_in_memory()
+        with contextlib.closing(self):
+            self._create_tables()
+            self._write(Save(entries=entries, promise=epoch, changes=state.take_changes(), commit=state.applied))
+            found = self._load("sample")
+        assert (found.log.members, found.state.rows, found.state.hash) == (members, state.rows, state.hash), "misread"
+
+
+def _require_sound_machine(directory: Path) -> None:
+    """Raises StoreBroken if this machine would find fault with any store. Its libraries fail with the same exceptions
+    as damaged data does, and they fail on all nodes alike."""
+    untouched = f"the store in {directory} was left as it is"
+    if refusal := hash_refusal():
+        raise StoreBroken(f"{refusal}; {untouched}")
+    try:
+        _Sample().write_and_read()
+    except MemoryError as error:
+        raise classify(directory, error) from error
+    except Exception as error:
+        raise StoreBroken(
+            f"{sys.executable} cannot read back a sample store ({type(error).__name__}: {error}): reinstall Python,"
+            f" SQLite, msgpack and sortedcontainers; {untouched}"
+        ) from error
+
+
+def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) -> Path:
     """Moves a store that must not vote any more out of the way, for an operator to look at. Returns where it is now.
 
-    The next start creates an empty store with a new id, which is a learner until the member list names it. Raises
-    StoreBroken.
+    The next start creates an empty store with a new id, which is a learner until the member list names it.
+    `empty`: the store is known to hold no log. Raises StoreBroken.
     """
+    _require_sound_machine(directory)
     try:
-        target = next(place for n in range(100) if not (place := directory / f"set-aside-{stamp}-{n}").exists())
+        target = next(place for n in range(100) if not (place := directory / f"{SET_ASIDE}{stamp}-{n}").exists())
         target.mkdir(mode=0o700)
         # The database goes first, and each move is synced. A database left behind without its write-ahead log would
         # open as an older version of this store, and vote; a new database must not find the old one's journals.
@@ -376,9 +432,17 @@ def quarantine(directory: Path, why: str, stamp: str) -> Path:
                 os.rename(directory / name, target / name)
                 _sync_directory(directory)
         (target / "why").write_text(why + "\n")
+        if empty:
+            (target / WAS_EMPTY).touch()
     except (OSError, StopIteration) as error:
         raise StoreBroken(f"{why}; and it cannot be set aside: {describe(directory, error)}") from error
     return target
+
+
+def last_set_aside(directory: Path) -> Path | None:
+    """The newest of the stores that were set aside, of those that may hold data."""
+    places = (place for place in directory.glob(f"{SET_ASIDE}*") if not os.path.exists(place / WAS_EMPTY))
+    return max(places, default=None)
 
 
 def _log_rows(entries: list[Entry]) -> Iterator[list[Entry]]:

@@ -9,9 +9,13 @@ PACKAGES = {"zmq": ("python3-zmq", "pyzmq"), "msgpack": ("python3-msgpack", "msg
 def main() -> int:
     try:
         from food.foodctl.command_line import main as run
-    except ModuleNotFoundError as error:
-        if error.name not in PACKAGES:
-            raise
+    except MemoryError:
+        print("foodctl: out of memory: free some, and try again", file=sys.stderr)
+        return EXIT_UNAVAILABLE
+    except ImportError as error:
+        if error.name not in PACKAGES or not isinstance(error, ModuleNotFoundError):
+            print(f"foodctl: {sys.executable} is incomplete: {error}: reinstall what that names", file=sys.stderr)
+            return EXIT_UNAVAILABLE
         package, project = PACKAGES[error.name]
         print(
             f"foodctl: {sys.executable} has no module {error.name}: install the package {package} "

@@ -21,6 +21,7 @@ from food.client.errors import CompareFailed, FoodError, OutcomeUnknown, Refused
 from food.client.keys import Export
 from food.client.retry import Outcome, Request
 from food.foodctl.client_pool import ClientPool, PooledClient
+from food.shared.hashing import hash_refusal
 
 KIND = "food backup 1"
 FIRST_LINE_BYTES_MAX = 1_000
@@ -61,6 +62,12 @@ def _data(row: dict[str, str], name: str) -> bytes:
     return row[name].encode() if name in row else base64.b64decode(row[f"{name}_base64"])
 
 
+def _require_hash() -> None:
+    """Raises Unavailable, which says nothing about the file."""
+    if refusal := hash_refusal():
+        raise Unavailable(refusal)
+
+
 # --- Backup ---
 
 
@@ -69,6 +76,7 @@ def save(client: Client, path: str, tell: Tell, stale: bool = False) -> About:
 
     `stale`: without a primary, what the only node that answers has.
     """
+    _require_hash()
     if os.path.lexists(path):
         raise FileExistsError(f"{path} exists already, and a backup replaces nothing: choose another name")
     part = f"{path}.part-{os.getpid()}"  # stays only if this process is killed
@@ -154,7 +162,15 @@ def _last_line(checksum: str) -> bytes:
 
 
 def check(file: IO[bytes]) -> About:
-    """Reads the whole file. Raises BadBackup if a byte is wrong or missing."""
+    """Reads the whole file. Raises BadBackup if a byte is wrong or missing, Unavailable if this machine cannot tell."""
+    _require_hash()
+    try:
+        return _check(file)
+    except MemoryError:
+        raise Unavailable(f"out of memory: {file.name} was not checked: free memory, and try again") from None
+
+
+def _check(file: IO[bytes]) -> About:
     line = file.readline(FIRST_LINE_BYTES_MAX)
     about = _about(file.name, line)
     checksum, lines = blake2b(digest_size=16), 0
