@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 import xml.etree.ElementTree as ElementTree
 
 from food.client.endpoints import default_endpoints, listens, split_endpoints
 from food.client.errors import Unavailable
 from food.client.key_file import client_file
 from food.foodctl.messages import tell
+from food.shared.addresses import is_numeric_address
 from food.shared.curve import client_keys
+from food.shared.ip_version import chosen
 from food.shared.keys import INSECURE, KeyMissing, KeyUnusable, derive, read_secret
 
 COROSYNC_CONF = "/etc/corosync/corosync.conf"
@@ -96,9 +99,21 @@ def read_config(path: str) -> dict[str, str]:
 def read_addresses(path: str) -> list[str]:
     """The address of each node's first link. The numbers of the links may begin above 0."""
     with open(path, encoding="utf-8") as file:
-        found = re.findall(r"^\s*ring(\d)_addr:\s*(\S+)", file.read(), re.M)
+        text = file.read()
+    found = re.findall(r"^\s*ring(\d)_addr:\s*(\S+)", text, re.M)
+    only_ipv6 = bool(re.search(r"^\s*ip_version:\s*ipv6\s*$", text, re.M))
     first = min((link for link, _ in found), default="")
-    return [address for link, address in found if link == first]
+    return [for_clients(address, only_ipv6) for link, address in found if link == first]
+
+
+def for_clients(host: str, only_ipv6: bool) -> str:
+    """A client looks a host name up for IPv4 only. So a name at which food has no such address becomes a number."""
+    try:
+        answers = [] if is_numeric_address(host) else socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except OSError:
+        return host  # the client says so
+    address = chosen((str(answer[4][0]) for answer in answers), "ipv6" if only_ipv6 else "ipv4-6")
+    return address if ":" in address else host
 
 
 def in_memory(text: str) -> str:
