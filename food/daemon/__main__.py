@@ -26,8 +26,9 @@ from food.core.replica import StoreUnusable
 from food.daemon import hugepages
 from food.daemon.daemon import Daemon
 from food.daemon.guardian_pipe import GuardianGone, GuardianPipe
-from food.daemon.store_errors import StoreBroken, StoreCorrupt
+from food.daemon.store_errors import NO_MEMORY, StoreBroken, StoreCorrupt
 from food.daemon.transport import CannotListen
+from food.shared.hashing import hash_refusal
 
 VERSIONS_MIN = {"pyzmq": (24, 0, 1), "msgpack": (1, 0, 3)}  # Debian 12's: food was not tried with older ones
 FILES_MAX = 524_288  # systemd's own limit; connections that say nothing take one each for HANDSHAKE_MS
@@ -52,7 +53,7 @@ def main() -> int:
     raise_file_limit()
     pipe = GuardianPipe(arguments.guardian_fd)
     try:
-        outdated = outdated_package()
+        outdated = outdated_package() or hash_refusal()
         reason = outdated or serve(pipe)
         if reason is not None:
             pipe.send_exit_reason(reason)
@@ -104,6 +105,10 @@ def serve(pipe: GuardianPipe) -> str | None:
         return daemon.retire(str(error)) if daemon else str(error)
     except (StoreBroken, CannotListen, LogTooNew, TakenForEnded) as error:
         return str(error)
+    except MemoryError:
+        return NO_MEMORY
+    except ImportError as error:
+        return f"{sys.executable} is incomplete: {error}: reinstall what that names"
     except AssertionError as error:
         return f"a broken invariant, please report it: {error or 'no text'} ({_place(error)})"
     except GuardianGone:
