@@ -45,6 +45,19 @@ groups:
           summary: "{{ $labels.instance }} goes on alone: new writes are on one disk only."
           remedy: Bring the other node back. It joins by itself, and copies what it lacks.
 
+      - alert: FoodNoFailover
+        # The reasons are looked up and are no labels of the alert, or each new one would start the waiting time again.
+        expr: food_failover_ready == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            food serves, but the loss of one node could stop it.
+            {{- range printf "food_failover_blocked{instance=%q} == 1" $labels.instance | query | sortByLabel "lost" }}
+            Losing {{ .Labels.lost }} would stop writes: {{ .Labels.why }}.
+            {{- end }}
+          remedy: "Remove the cause that is named. `foodctl status` shows it too, and `foodctl doctor` checks the cluster's configuration."
+
       - alert: FoodMembersMissing
         expr: food_members_in_sync < food_members and on (instance) food_primary == 1
         for: 5m

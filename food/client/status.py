@@ -67,6 +67,14 @@ class NodeStatus:
     reads: tuple[int, float] | None
     failures: int | None  # how often food has failed on this node since the machine's start
     members: tuple[MemberStatus, ...]
+    # By member's node: why its loss would stop writes, or "". Only a primary tells, and not that of a single member.
+    failover: Mapping[str, str] = field(default_factory=dict)
+    unpromoted: str | None = None  # it is ready, but Pacemaker promotes nobody: why, and what to do
+
+    @property
+    def failover_ready(self) -> bool | None:
+        """Whether writes would go on after the loss of any one node, as far as food sees. None: it does not tell."""
+        return not any(self.failover.values()) if self.failover else None
 
     @property
     def stores(self) -> list[MemberStatus]:
@@ -115,6 +123,8 @@ def parse(answer: Any) -> NodeStatus:
         reads=_timed(fields.get("reads")),
         failures=_whole(fields.get("failures")),
         members=tuple(map(_member, filter(_names_a_node, _list(rows)))),
+        failover=_texts(fields.get("failover")),
+        unpromoted=_text(own.get("unpromoted")),
     )
 
 
@@ -171,6 +181,10 @@ def _member(row: dict[Any, Any]) -> MemberStatus:
 
 def _map(value: Any) -> dict[Any, Any]:
     return value if isinstance(value, dict) else {}
+
+
+def _texts(value: Any) -> dict[str, str]:
+    return {name: text for name, text in _map(value).items() if isinstance(name, str) and isinstance(text, str)}
 
 
 def _list(value: Any) -> list[Any]:

@@ -19,3 +19,6 @@ class Environment(NamedTuple):
     log_version: int = 1  # the newest version of the log that this food can apply: food/core/commands.py
     sweep_due: bool = False  # the store holds many outdated rows, which the next flush removes
     unreported: str = ""  # why Pacemaker lacks this node's score or attributes
+    # For operators only, from food/daemon/surveys.py:
+    barred: str = ""  # why Pacemaker would not promote this backup
+    unpromoted: str = ""  # that Pacemaker promotes nobody although this node is ready, and what to do

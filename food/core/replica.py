@@ -132,7 +132,14 @@ class Replica:
 
     def obstacle(self, now_ms: int) -> str:
         """Why this node could not go on if another member's node were lost now; "" if it knows of no reason."""
-        return self.environment.unreported or self.pair.obstacle()
+        environment, node = self.environment, self.durable.member.node
+        if environment.ineligible_reason:
+            return f"{node} is {environment.ineligible_reason}"
+        if why := environment.unreported or self.pair.obstacle() or environment.barred:
+            return why
+        if environment.no_space and not self.primary:  # a primary is no worse off for the loss of a backup
+            return f"{node} has no space, and would take only deletes: make room there"
+        return ""
 
     # --- Orders of Pacemaker: promote ---
 

@@ -220,6 +220,8 @@ class Daemon:
                 self.replica.pair.on_pause(packet["paused_s"])
             if "look" in packet:
                 self._orders.on_look(packet["look"], now_ms)
+            if "survey" in packet:
+                self._orders.on_survey(packet["survey"])
             if "adopted" in packet:
                 self._agent_requests.on_adopted(packet["adopted"])
             if "keys" in packet:

@@ -2,7 +2,7 @@
 
 Pacemaker is told its promotion score, the node attributes that operators read, and a failure if the promoted role stays
 with a node that lost it. An order is sent when something has changed. One of two members also asks what Pacemaker shows
-of the other one (food/core/pair.py).
+of the other one (food/core/pair.py), and a backup whether Pacemaker would promote it (surveys.py).
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from food.core.proof import Look, Process
 from food.core.replica import Replica
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.status import store_text, summary
+from food.daemon.surveys import Survey, Surveys
 
 ATTRIBUTE_QUIET_MS = 1_500  # an attribute that changes during a transition makes Pacemaker compute a new one
 ROLE_MOVE_MS = 3_000  # within this time Pacemaker must have moved the role away from a node without a score
@@ -51,6 +52,7 @@ class GuardianOrders:
         self._attributes = ("", "")  # summary and keys, as ordered last
         self._will = dict[str, str]()  # what the guardian writes once this daemon has died
         self._deposed_ms: int | None = None  # since when the role is here without a right to it
+        self._surveys = Surveys(replica, now_ms)
 
     def begin(self, name: str) -> None:
         """The node belongs to this resource now. Everything is ordered again, because a release deleted it."""
@@ -70,6 +72,7 @@ class GuardianOrders:
         if self._replica.role != self.role:
             self.role = self._replica.role
             self._pipe.send(role=self.role)
+        self._order_survey(now_ms)
         if self.enabled:
             self._order_score(self._replica.desired_score)
             self._order_attributes(now_ms, acting)
@@ -86,6 +89,19 @@ class GuardianOrders:
         fields: dict[str, Any] = {name: tuple(value) if type(value) is list else value for name, value in found.items()}
         look = Look(**fields)
         pair.on_look(look._replace(process=Process(*look.process) if look.process else None), now_ms)
+
+    def on_survey(self, found: dict[str, Any] | None) -> None:
+        """The guardian's answer to an order for a survey. None: Pacemaker's tool failed."""
+        self._surveys.take(Survey(**found) if found else None)
+
+    def _order_survey(self, now_ms: int) -> None:
+        surveys, environment = self._surveys, self._replica.environment
+        if surveys.due(now_ms) and self.enabled:
+            self._pipe.order(survey=True)
+        if (surveys.barred, surveys.unpromoted) != (environment.barred, environment.unpromoted):
+            self._replica.environment = environment._replace(barred=surveys.barred, unpromoted=surveys.unpromoted)
+            if surveys.unpromoted not in ("", environment.unpromoted):
+                self._log("warning", surveys.unpromoted)
 
     def _order_score(self, score: DesiredScore) -> None:
         last = self._score

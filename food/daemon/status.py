@@ -14,6 +14,7 @@ from food.core.messages import Member
 from food.core.peers import Peer
 from food.core.promotion_score import ISOLATED
 from food.core.replica import Replica
+from food.daemon.failover import obstacles
 from food.daemon.transport import Transport
 from food.shared.keys import DaemonKeys
 
@@ -45,7 +46,12 @@ def _state(replica: Replica, now_ms: int) -> str:
         departed = (_describe_departed(node) for node in departed_members(replica))
         renamed = (_describe_renamed(replica, former, node) for former, node in renamed_members(replica).items())
         return "; ".join([text, *departed, *renamed])
-    return f"{replica.role}, epoch {epoch}, {score.why}"
+    return f"{replica.role}, epoch {epoch}, {_why(replica)}"
+
+
+def _why(replica: Replica) -> str:
+    """The reason for this node's score, and why it is not promoted if it should be."""
+    return "; ".join(filter(None, [replica.desired_score.why, replica.environment.unpromoted]))
 
 
 def departed_members(replica: Replica) -> list[str]:
@@ -126,12 +132,14 @@ def report(replica: Replica, transport: Transport, now_ms: int) -> dict[str, Any
         "keys": len(durable.state.rows),
         "sessions": len(durable.state.sessions),
         "members": [_member(replica, transport, member, now_ms) for member in _nodes(replica)],
+        "failover": obstacles(replica, now_ms),
         "self": {
             "version": __version__,
             "store": durable.store,
             "starts": durable.starts,
             "score": replica.desired_score.score,
-            "why": replica.desired_score.why,
+            "why": _why(replica),
+            "unpromoted": replica.environment.unpromoted or None,
             "no_space": replica.environment.no_space or None,
             "state_hash": f"{durable.state.hash:016x}",
             "votes": not replica.divergence.reason,

@@ -11,11 +11,13 @@ from food.client.client import Client
 from food.client.errors import FoodError, Unavailable
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
-from food.foodctl.status_text import members_of
+from food.foodctl.status_text import failover_obstacles, members_of
 
 OK, WARNING, CRITICAL, UNKNOWN = range(4)  # the exit codes that Nagios and its successors expect
 WORDS = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
 READ_KEY = b"foodctl check"  # which need not exist
+# In the order of the line. A new one goes to the end, because some monitoring systems store them by position.
+FIGURES = ("members", "in_sync", "lag", "read_s", "failover_ready")
 
 
 class Health(NamedTuple):
@@ -26,7 +28,8 @@ class Health(NamedTuple):
     def line(self) -> str:
         """One line as monitoring systems want it: the text, and after a | the figures."""
         text = f"FOOD {WORDS[self.level]} - {self.text.replace('|', '/')}"
-        figures = " ".join(f"{name}={value}" for name, value in self.figures.items())
+        names = sorted(self.figures, key=FIGURES.index)
+        figures = " ".join(f"{name}={self.figures[name]}" for name in names)
         return f"{text} | {figures}" if figures else text
 
 
@@ -71,9 +74,13 @@ def judge(status: Status) -> Health:
     text = "; ".join([text, *(f"{_name(member.node)}: {printable(member.state)}" for member in late + away)])
     text = "; ".join([text, *(f"{_name(node.node)}: {printable(node.no_space)}" for node in full)])
     text = "; ".join([text, *(printable(member.advice) for member in voters if member.advice)])
+    obstacles = failover_obstacles(primary)
+    text = "; ".join([text, *obstacles])
+    if primary.failover_ready is not None:
+        figures["failover_ready"] = int(primary.failover_ready)
     if primary.no_space:
         return Health(CRITICAL, text, figures)
-    return Health(WARNING if late or away or full else OK, text, figures)
+    return Health(WARNING if late or away or full or obstacles else OK, text, figures)
 
 
 def _without_primary(status: Status) -> Health:
@@ -93,6 +100,15 @@ def summary(status: Status) -> dict[str, Any]:
         "healthy": health.level == OK,
         "text": health.text,
         "members": [_fields(member, primary) for member in members_of(status)],
+        "failover": _failover(primary),
+    }
+
+
+def _failover(primary: NodeStatus | None) -> dict[str, Any]:
+    found = primary.failover.items() if primary else ()
+    return {
+        "ready": primary.failover_ready if primary else None,
+        "obstacles": [{"lost": node, "why": why} for node, why in found if why],
     }
 
 

@@ -16,6 +16,7 @@ from food.foodctl.members import View, meaning
 NAME_CHARS_MAX = 60
 STATE_CHARS_MAX = 200  # a member's state may name a remedy
 NO_SPACE_CHARS_MAX = 300
+OBSTACLE_CHARS_MAX = 1_000  # the reasons of several nodes, each with its remedy
 REFUSALS_SHOWN_MAX = 40
 SINCE_S_MAX = 10**12
 
@@ -32,6 +33,7 @@ def describe(status: Status) -> str:
     if members := members_of(status):
         head = ["NODE", "ROLE", "EPOCH", "POSITION", "LAG", "SCORE", "SINCE", "STATE"]
         parts.append(table(head, [_member_row(member) for member in members]))
+    parts.append(_failover(status.primary))
     parts.append("\n".join(_unanswered(status)))
     parts.append("\n".join(f"{printable(member.advice)}." for member in members if member.advice))
     parts += [printable(node.no_space, NO_SPACE_CHARS_MAX) for node in status.nodes.values() if node.no_space]
@@ -87,6 +89,8 @@ def _headline(status: Status) -> str:
         if rivals:
             text += f"; {', '.join(rivals)} still claims the role, of an older epoch: it cannot acknowledge anything"
         return f"{text}. Revision {_number(leader.revision)}."
+    if ready := [f"{_name(node.node)} is {printable(node.unpromoted)}." for node in nodes if node.unpromoted]:
+        return "\n".join(["Nobody is primary: nothing can be written.", *ready])
     if nodes and len(nodes) < len(status.answers):
         return "No primary among those that answered; another node may be it. See crm_mon -A1."
     if nodes:
@@ -114,6 +118,22 @@ def members_of(status: Status) -> list[MemberStatus]:
             last=row.last if node.last is None else node.last,
         )
     return [rows[key] for key in sorted(rows)]
+
+
+def failover_obstacles(primary: NodeStatus) -> list[str]:
+    """One sentence for each reason why the loss of a node would stop writes."""
+    nodes: dict[str, list[str]] = {}
+    for node, why in primary.failover.items():
+        if why:
+            nodes.setdefault(printable(why, OBSTACLE_CHARS_MAX), []).append(_name(node))
+    return [f"losing {' or '.join(names)} would stop writes: {why}" for why, names in nodes.items()]
+
+
+def _failover(primary: NodeStatus | None) -> str:
+    if primary is None or primary.failover_ready is None:
+        return ""
+    lines = failover_obstacles(primary) or ["ready; food sees nothing that would stop writes if one node were lost"]
+    return "\n".join(f"Failover: {line}." for line in lines)
 
 
 def _unanswered(status: Status) -> list[str]:

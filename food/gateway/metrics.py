@@ -66,6 +66,17 @@ class Metrics:
                 refused.add_metric([str(reason)], count)
         yield refused
         yield from counters(self._identity.status)
+        yield from failover_obstacles(self._identity.status)
+
+
+def failover_obstacles(status: NodeStatus) -> Iterator[Metric]:
+    """Only the primary knows them."""
+    if status.failover:
+        text = "Whether writes would stop if the node `lost` were lost now, and why"
+        blocked = GaugeMetricFamily("food_failover_blocked", text, labels=["lost", "why"])
+        for node, why in status.failover.items():
+            blocked.add_metric([node, why], bool(why))
+        yield blocked
 
 
 def counters(status: NodeStatus) -> Iterator[Metric]:
@@ -99,6 +110,7 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
         "members_in_sync": ("Those of them that are in sync", sum(member.in_sync for member in voting) or None),
         "members_differing": ("Nodes whose state differs from this node's", len(status.differing)),
         "alone": ("Whether one of two nodes goes on alone, on one disk", bool(away) and len(voting) == 1),
+        "failover_ready": ("Whether writes would go on after the loss of any one node", status.failover_ready),
         "lag_entries": ("How many log entries this node lacks", own.lag if own else None),
         "no_space": ("Whether the disk is nearly full, so that only deletes are taken", status.no_space is not None),
         "role_seconds": ("For how long this node has had its role", own.since_s if own else None),

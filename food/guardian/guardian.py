@@ -313,6 +313,8 @@ class Guardian:
             self.daemon.send({"paused_s": paused_s})
         for look in outbox.looks:
             self.daemon.send({"look": look})
+        for survey in self.reconciler.surveys.take_results():
+            self.daemon.send({"survey": survey})
         for level, text in outbox.lines:
             self.log(level, text)
         if outbox.reason and self.reconciler.daemon_lives:
@@ -441,6 +443,8 @@ class Guardian:
             self.order_attributes(order, message["attributes"], message.get("will") or {})
         elif "look" in message:
             self.reconciler.order_look(order, plain(str(message["look"])))
+        elif "survey" in message:
+            self.reconciler.order_survey(order)
         elif "fail" in message:
             reason = str(message["fail"])
             self.files.write_reason(reason)

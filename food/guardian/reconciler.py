@@ -2,13 +2,13 @@
 
 Pure: events and the time go in; jobs, answers and log lines come out. It knows no processes and no files.
 
-What food desires of Pacemaker and Corosync is kept by five keepers (see keeper.py). To add another one, create it in
+What food desires of Pacemaker and Corosync is kept by six keepers (see keeper.py). To add another one, create it in
 `__init__`, add its kinds of jobs to the table in `_all_kinds`, and give it a place in `_due_jobs`.
 """
 
 from collections.abc import Callable, Iterator
 
-from food.guardian import corosync, node_state, pacemaker
+from food.guardian import corosync, node_state, pacemaker, survey_keeper
 from food.guardian.attribute_keeper import AttributeKeeper
 from food.guardian.corosync import NodeList
 from food.guardian.failure_report import FailureReport
@@ -16,6 +16,7 @@ from food.guardian.keeper import RETRY_S_MAX, Answer, Job, Outbox
 from food.guardian.look_keeper import LookKeeper
 from food.guardian.pacemaker import Argv, Instance
 from food.guardian.score_keeper import ScoreKeeper
+from food.guardian.survey_keeper import SurveyKeeper
 from food.guardian.watchdog import Watchdog
 
 WITHDRAW_LIMIT_S = 2.0  # how long a stop or a release waits for Pacemaker's tools
@@ -27,7 +28,7 @@ SLEEP_S_MAX = 1.0
 
 SETS, DELETES, ASKS = "sets", "deletes", "asks"
 # Kinds of jobs that run at the same time as any other job, and so delay none. A failover may wait for the last three.
-RUN_BESIDE = ("resolve", "get_fencing", "get_node_state", "get_membership")
+RUN_BESIDE = ("resolve", "get_overview", "get_fencing", "get_node_state", "get_membership")
 
 
 class Kind:
@@ -76,7 +77,8 @@ class Reconciler:
         self.score = ScoreKeeper(self.outbox, instance, self.nodes, self.attributes)
         self.report = FailureReport(self.outbox)
         self.looks = LookKeeper(self.outbox, instance, external=external)
-        self._keepers = (self.nodes, self.attributes, self.score, self.report, self.looks)
+        self.surveys = SurveyKeeper(self.outbox, instance)
+        self._keepers = (self.nodes, self.attributes, self.score, self.report, self.looks, self.surveys)
         self._kinds = self._all_kinds()
 
     def _all_kinds(self) -> dict[str, Kind]:
@@ -95,6 +97,7 @@ class Reconciler:
             "get_fencing": Kind(ASKS, node_state.get_fencing, node_state.read_fencing, looks.take),
             "get_node_state": Kind(ASKS, node_state.get_node_state, node_state.read_node_state, looks.take),
             "get_membership": Kind(ASKS, node_state.get_membership, node_state.read_membership, looks.take),
+            "get_overview": Kind(ASKS, survey_keeper.get_overview, survey_keeper.read_overview, self.surveys.take),
             "list_nodes": Kind(ASKS, corosync.list_nodes, corosync.read_nodes, nodes.listed),
             "resolve": Kind(ASKS, corosync.resolve, corosync.read_resolved, nodes.resolved),
         }
@@ -134,6 +137,10 @@ class Reconciler:
     def order_look(self, order: int, node: str) -> None:
         if self._accepts(order):
             self.looks.order(order, node)
+
+    def order_survey(self, order: int) -> None:
+        if self._accepts(order):
+            self.surveys.order(order)
 
     def order_release(self, order: int, now: float) -> None:
         """Answered when score and attributes are gone, or when that took too long."""
@@ -208,6 +215,7 @@ class Reconciler:
         self._withdrawn_at = now
         if self.adopted:
             self.looks.forget()
+            self.surveys.forget()
             self.report.withdraw()
             self.score.withdraw()
             self.attributes.withdraw()
@@ -298,6 +306,7 @@ class Reconciler:
         if self.daemon_lives:
             yield from self.nodes.lookups(now)
             yield from self.looks.jobs(now)
+            yield from self.surveys.jobs(now)
         yield from self.score.writes(now)
         urgent = [self.attributes.urgent_writes(now), self.report.jobs(now)]
         if self.role == "primary":  # its report is due late: if the will is not written by then, attrd hangs

@@ -36,6 +36,7 @@ HEALTHY = {
     "food_members_in_sync": "3x40",
     "food_members_differing": "0x40",
     "food_alone": "0x40",
+    "food_failover_ready": "1x40",
     "food_no_space": "0x40",
     "food_epoch": "7x40",
     "food_failures_total": "2x40",
@@ -48,6 +49,7 @@ CAUSES = {
     "FoodNodeDown": {"food_up": "0x40"},
     "FoodFailed": {"food_failures_total": "2x20 3x20"},
     "FoodOnOneDisk": {"food_alone": "1x40"},
+    "FoodNoFailover": {"food_failover_ready": "0x40"},
     "FoodMembersMissing": {"food_members_in_sync": "2x40"},
     "FoodStateDiffers": {"food_members_differing": "1x40"},
     "FoodNoSpace": {"food_no_space": "1x40"},
@@ -93,13 +95,13 @@ def test_each_alert_fires_for_its_cause_alone(tmp_path: Path) -> None:
 
 
 @contextmanager
-def started() -> Iterator[dict[str, Gateway]]:
+def started() -> Iterator[tuple[Cluster, dict[str, Gateway]]]:
     with Cluster(3, PORT) as cluster:
         cluster.promote("n1", 60)
         cluster["n1"].request("demote", timeout_ms=10_000)
         cluster.promote("n2", 60)  # so that there is a failover to tell of
         with gateways(cluster) as doors:
-            yield doors
+            yield cluster, doors
 
 
 @contextmanager
@@ -132,8 +134,14 @@ def scraped() -> set[str]:
         return set()
 
 
+def no_failover() -> list[str]:
+    """The summary of each alert FoodNoFailover. It has one while it waits for its time to fire, too."""
+    alerts = ask("alerts")["alerts"]
+    return [alert["annotations"]["summary"] for alert in alerts if alert["labels"]["alertname"] == "FoodNoFailover"]
+
+
 def test_prometheus_reads_every_metric_and_the_dashboard_finds_them(tmp_path: Path) -> None:
-    with started() as doors:
+    with started() as (cluster, doors):
         wait(lambda: doors["n2"].call("kv/put", key=b"a", value=b"1").get("header"), 30, "no write")
         wait(lambda: "food_promotion_unserved_seconds" in doors["n1"].get("/metrics")[1], 30, "no history")
         wait(
@@ -150,6 +158,14 @@ def test_prometheus_reads_every_metric_and_the_dashboard_finds_them(tmp_path: Pa
                     )
             alerts = ask("alerts")["alerts"]
             assert [alert for alert in alerts if alert["state"] == "firing"] == []
+
+            wait(lambda: not no_failover(), 60, "a healthy cluster is said to survive no failover")
+            cluster["n3"].kill()
+            why = "would stop writes: no majority would be left: n3 does not answer."
+            summary = f"food serves, but the loss of one node could stop it. Losing n1 {why} Losing n2 {why}"
+            wait(lambda: no_failover() == [summary], 60, "the alert does not say why")
+            cluster["n3"].start()
+            wait(lambda: not no_failover(), 60, "the alert does not end")
 
 
 def test_a_node_counts_its_failures_and_what_clients_ask(tmp_path: Path) -> None:

@@ -46,7 +46,11 @@ def test_renamed_nodes_count_once_and_the_commands_shown_tidy_up(capsys: pytest.
             f"{first} is listed as n1: move the role away, foodctl member remove n1, then foodctl member add {first}",
             f"{second} is listed as n2: foodctl member remove n2, then foodctl member add {second}",
         ]
-        line = "; ".join([f"FOOD OK - {first} is primary, 2 of 2 in sync", *advice])
+        obstacles = [
+            f"losing {first} would stop writes: {second} cannot go on alone while it is listed as n2",
+            f"losing {second} would stop writes: {first} cannot go on alone while it is listed as n1",
+        ]
+        line = "; ".join([f"FOOD WARNING - {first} is primary, 2 of 2 in sync", *advice, *obstacles])
         wait(lambda: foodctl("check").startswith(f"{line} | members=2 in_sync=2 "), 30, "check does not say so")
         assert cluster[first].request("status")["status"].endswith("; ".join(["2 of 2 in sync", *advice]))
         rows = json.loads(foodctl("--output", "json", "status"))["members"]

@@ -59,3 +59,55 @@ def test_a_silent_node_is_not_listed_with_its_last_words() -> None:
     )
     assert [row["role"] for row in summary(status)["members"]] == [None, "backup"]
     assert "n1 ? ? 7 0 none ? no answer for 9 s" in " ".join(describe(status).split())
+
+
+# --- Would a failover work? ---
+
+
+def telling(failover: Any) -> Status:
+    return Status(A, {A: {"node": "n1", "role": "primary", "members": [ITSELF, member("n2")], "failover": failover}})
+
+
+@pytest.mark.parametrize(
+    ("failover", "sentences"),
+    [
+        ({"n1": "a ban", "n2": ""}, ["losing n1 would stop writes: a ban"]),
+        ({"n1": "no fencing", "n2": "no fencing"}, ["losing n1 or n2 would stop writes: no fencing"]),
+        ({"n1": "one", "n2": "two"}, ["losing n1 would stop writes: one", "losing n2 would stop writes: two"]),
+    ],
+)
+def test_an_obstacle_is_a_warning_that_says_why(failover: dict[str, str], sentences: list[str]) -> None:
+    status = telling(failover)
+    text = "; ".join(["n1 is primary, 2 of 2 in sync", *sentences])
+    assert judge(status).line() == f"FOOD WARNING - {text} | members=2 in_sync=2 lag=0 failover_ready=0"
+    assert describe(status).endswith("\n".join(f"Failover: {sentence}." for sentence in sentences))
+    found = summary(status)
+    assert found["healthy"] is False and found["failover"]["ready"] is False
+    assert found["failover"]["obstacles"] == [{"lost": node, "why": why} for node, why in failover.items() if why]
+
+
+def test_without_an_obstacle_all_is_well() -> None:
+    status = telling({"n1": "", "n2": ""})
+    assert judge(status).line().startswith("FOOD OK - n1 is primary, 2 of 2 in sync | ")
+    assert judge(status).figures["failover_ready"] == 1 and "Failover: ready" in describe(status)
+    assert summary(status)["failover"] == {"ready": True, "obstacles": []}
+
+
+@pytest.mark.parametrize("failover", [None, "what?", {"n1": 7, 3: "x"}])
+def test_an_older_or_odd_daemon_is_not_taken_for_ready_or_blocked(failover: Any) -> None:
+    status = telling(failover)
+    assert judge(status).line() == "FOOD OK - n1 is primary, 2 of 2 in sync | members=2 in_sync=2 lag=0"
+    assert "Failover" not in describe(status) and summary(status)["failover"] == {"ready": None, "obstacles": []}
+
+
+def test_an_obstacle_cannot_break_the_line() -> None:
+    line = judge(telling({"n1": "a\nb | c=1 \x1b[2J"})).line()
+    assert line.isprintable() and line.count("|") == 1
+
+
+def test_status_says_first_that_pacemaker_promotes_nobody() -> None:
+    """Also if a node does not answer, and might be the primary for all that foodctl knows."""
+    why = "ready, but Pacemaker promotes nobody: see pcs constraint"
+    status = Status(None, {A: {"node": "n2", "self": {"why": f"in sync; {why}", "unpromoted": why}}, B: None})
+    assert describe(status).startswith(f"Nobody is primary: nothing can be written.\nn2 is {why}.\n\n")
+    assert judge(status)[:2] == (CRITICAL, f"nobody is primary; n2: in sync; {why}")

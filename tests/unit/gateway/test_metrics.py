@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from simulator.stage import paired
 from support.state_daemons import StateDaemons
 
 from food.client.status import parse
@@ -47,13 +48,13 @@ def one_of_two(members: MemberList) -> Replica:
     return Replica(Durable(recovered, "x", Environment(("n1", "n2"), 1_500)), 0)
 
 
-def page(replica: Replica, transport: Transport) -> dict[str, float]:
+def page(replica: Replica, transport: Transport, now_ms: int = 0) -> dict[str, float]:
     """The values on the page, by name and labels."""
 
     async def read() -> bytes:
         daemons = StateDaemons().as_daemons()
         identity = Identity(daemons)
-        identity.status = parse(unpack(pack(report(replica, transport, 0)), 1 << 20))
+        identity.status = parse(unpack(pack(report(replica, transport, now_ms)), 1 << 20))
         return await Metrics(daemons, identity).page()
 
     lines = asyncio.run(read()).decode().splitlines()
@@ -70,6 +71,26 @@ def test_a_healthy_node_gives_no_alarm(transport: Transport) -> None:
 def test_one_of_two_nodes_that_goes_on_alone(transport: Transport) -> None:
     found = page(one_of_two(ALONE), transport)
     assert (found["food_alone"], found["food_members"]) == (1, 1)
+
+
+def test_only_the_primary_says_whether_a_failover_would_work(transport: Transport) -> None:
+    def failover(name: str) -> dict[str, float]:
+        found = page(stage.node(name).running, transport, stage.node(name).now)
+        return {name: value for name, value in found.items() if name.startswith("food_failover")}
+
+    stage = paired()
+    stage.run(500)
+    assert failover("n2") == {}
+    assert failover("n1") == {
+        "food_failover_ready": 1,
+        'food_failover_blocked{lost="n1",why=""}': 0,
+        'food_failover_blocked{lost="n2",why=""}': 0,
+    }
+    stage.power_off("n2", "n1")
+    assert failover("n1") == {
+        "food_failover_ready": 0,
+        'food_failover_blocked{lost="n1",why="only n1 has the newest writes, until n2 is a member again"}': 1,
+    }
 
 
 def test_a_disk_that_is_nearly_full(transport: Transport) -> None:

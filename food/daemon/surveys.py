@@ -1,0 +1,106 @@
+"""Finds out whether Pacemaker would promote this backup, and why it promotes nobody if that is so. Both for operators.
+
+The daemon alone cannot tell a constraint from a slow failover, or from a fencing that takes its time. So a backup that
+has a score has the guardian ask Pacemaker now and then (food/guardian/survey_keeper.py), and more often while it could
+lead and nobody does.
+
+Pure: the time is passed in, and the core is only read.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from food.core.membership import ANSWERING_MS
+from food.core.replica import Replica
+
+SURVEY_CALM_MS = 10_000  # between two surveys
+SURVEY_MS = 2_000  # while the role is vacant, and before the first survey then: an ordinary failover costs none
+LONG_VACANT_MS = 60_000  # after this, SURVEY_CALM_MS holds again
+NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
+
+
+class Survey(NamedTuple):
+    """What Pacemaker shows at one moment."""
+
+    clone: str  # the promotable clone that has an instance of food on this node; "" if there is none
+    managed: bool  # neither that instance nor the promoted one is unmanaged or in maintenance
+    busy: bool  # an action or a fencing is awaited, a node joins, or the nodes have no coordinator yet
+    quorum: bool
+    promoted: bool  # an instance counts as promoted, on any node
+    ban: str  # the id of a constraint that forbids the role on this node
+
+
+class Surveys:
+    def __init__(self, replica: Replica, now_ms: int):
+        self.barred = ""  # why Pacemaker would not promote this node if the primary were lost
+        self.unpromoted = ""  # that Pacemaker promotes nobody although this node is ready, and what to do
+        self._replica = replica
+        self._asked_ms = now_ms
+        self._vacant_ms: int | None = None  # since when this node has been ready, and nobody has led
+        self._found = ""  # what `unpromoted` would be by the last survey alone
+
+    def due(self, now_ms: int) -> bool:
+        """Call this at every tick. If it returns True, order a survey, and pass its result to `take`."""
+        replica = self._replica
+        if not _eligible(replica) or not _could_lead(replica, now_ms) or _somebody_leads(replica, now_ms):
+            self.unpromoted, self._found, self._vacant_ms = "", "", None
+        elif self._vacant_ms is None:
+            self._vacant_ms = self._asked_ms = now_ms
+        if not _eligible(replica):
+            self.barred, self._asked_ms = "", now_ms
+        urgent = self._vacant_ms is not None and now_ms - self._vacant_ms < LONG_VACANT_MS
+        if now_ms - self._asked_ms < (SURVEY_MS if urgent else SURVEY_CALM_MS):
+            return False
+        self._asked_ms = now_ms
+        return True
+
+    def take(self, survey: Survey | None) -> None:
+        """None: Pacemaker's tool failed, so what it said before may no longer be true."""
+        node = self._replica.durable.member.node
+        self.barred = _why_barred(survey, node) if survey else ""
+        if self._vacant_ms is not None:
+            found = _why_unpromoted(survey, node) if survey else ""
+            if found == self._found:  # twice in a row: between two steps of a failover Pacemaker looks idle, too
+                self.unpromoted = found
+            self._found = found
+
+
+def _eligible(replica: Replica) -> bool:
+    """Whether Pacemaker knows this node as a backup with a score."""
+    backup = replica.role == "backup" and not replica.promoted
+    return backup and replica.desired_score.score is not None and not replica.environment.unreported
+
+
+def _could_lead(replica: Replica, now_ms: int) -> bool:
+    """A score says so, but for one of two members, which keeps its score while it waits for the other one's end."""
+    silent = replica.pair.silent(now_ms)
+    return silent is None or bool(replica.pair.how_ended(silent)) or replica.pair.survivors_list is not None
+
+
+def _somebody_leads(replica: Replica, now_ms: int) -> bool:
+    if replica.backup and now_ms - replica.backup.received_ms <= ANSWERING_MS:
+        return True
+    return any(peer.answer.role != "backup" for peer in replica.peers.recent(now_ms, ANSWERING_MS).values())
+
+
+def _why_barred(survey: Survey, node: str) -> str:
+    if not survey.clone:  # the agent says what is wrong with such a resource
+        return ""
+    if not survey.managed:
+        return f"{survey.clone} is unmanaged or in maintenance, see pcs status"
+    if not survey.ban:
+        return ""
+    left_by_move = survey.ban.startswith("cli-")
+    remedy = f"pcs resource clear {survey.clone}" if left_by_move else f"pcs constraint delete {survey.ban}"
+    return f"{survey.ban} bans {node}, see pcs constraint; to lift it: {remedy}"
+
+
+def _why_unpromoted(survey: Survey, node: str) -> str:
+    """Pacemaker neither fences for an unmanaged clone nor notices that its promoted instance has died."""
+    if not survey.clone or (survey.managed and (survey.busy or survey.promoted)):
+        return ""
+    if survey.managed and not survey.quorum:
+        return f"{NOBODY_PROMOTED}: it has no quorum, see pcs quorum status"
+    why = _why_barred(survey, node) or f"see pcs constraint, and the target-role of {survey.clone}"
+    return f"{NOBODY_PROMOTED}: {why}"

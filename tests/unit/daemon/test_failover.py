@@ -1,0 +1,136 @@
+"""Would a failover work right now? What the primary of a simulated cluster answers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from simulator.stage import Stage, founded, paired
+
+from food.core.membership import IN_SYNC_ENTRIES
+from food.daemon.failover import obstacles
+
+NO_MAJORITY = "no majority would be left"
+
+
+def blocked(stage: Stage, name: str = "n1") -> dict[str, str]:
+    """The nodes whose loss would stop writes."""
+    found = obstacles(stage.node(name).running, stage.node(name).now)
+    assert found
+    return {node: why for node, why in found.items() if why}
+
+
+def change(stage: Stage, name: str, **environment: Any) -> None:
+    node = stage.node(name)
+    node.change_environment(**environment)
+    node.short_until_ms = stage.now + 60_000 if environment.get("no_space") else 0  # the node measures its space itself
+    stage.run(500)
+
+
+@pytest.mark.parametrize("size", [2, 3, 4, 5])
+def test_a_healthy_cluster_survives_the_loss_of_any_node(size: int) -> None:
+    stage = paired() if size == 2 else founded(size)
+    stage.run(2_000)
+    assert obstacles(stage.node("n1").running, stage.node("n1").now) == dict.fromkeys(stage.names, "")
+
+
+def test_only_the_primary_of_several_members_tells() -> None:
+    for stage, name in ((founded(3), "n2"), (founded(1), "n1")):
+        assert obstacles(stage.node(name).running, stage.node(name).now) is None
+
+
+def test_a_silent_member_of_three_makes_both_others_indispensable() -> None:
+    stage = founded(3)
+    stage.node("n3").crash()
+    stage.run(2_000)
+    assert blocked(stage) == dict.fromkeys(("n1", "n2"), f"{NO_MAJORITY}: n3 does not answer")
+    change(stage, "n1", nodes=("n1", "n2"))
+    assert blocked(stage)["n1"] == f"{NO_MAJORITY}: n3 left Corosync, and counts until you run foodctl member remove n3"
+
+
+def test_five_members_can_spare_one_more() -> None:
+    stage = founded(5)
+    stage.node("n5").crash()
+    stage.run(2_000)
+    assert blocked(stage) == {}
+    stage.node("n4").crash()
+    stage.run(2_000)
+    assert blocked(stage) == dict.fromkeys(("n1", "n2", "n3"), f"{NO_MAJORITY}: n4 does not answer; n5 does not answer")
+
+
+def test_a_new_disk_does_not_count_until_it_is_a_member() -> None:
+    stage = founded(3)
+    stage.node("n3").wipe()
+    stage.start("n3")
+    stage.run(2_000)
+    why = f"{NO_MAJORITY}: n3 has a new store, which votes once you run foodctl member replace n3"
+    assert blocked(stage) == {"n1": why, "n2": why}
+
+
+def test_a_member_whose_state_differs_does_not_count() -> None:
+    stage = paired()
+    stage.flip("n2")
+    stage.run(3_000)
+    assert blocked(stage)["n1"] == "n2 does not vote, because its state differs: see its food-state"
+
+
+def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    stage = founded(3)
+    replica = stage.node("n1").running
+    monkeypatch.setattr(replica.primary, "behind", lambda store: IN_SYNC_ENTRIES + 1)
+    assert blocked(stage) == {}, "under load, every backup lacks some batches"
+    peer = replica.peers.known["n3.1"]
+    replica.peers.known["n3.1"] = peer._replace(answer=peer.answer._replace(matched=False))
+    assert blocked(stage) == dict.fromkeys(("n1", "n2"), f"{NO_MAJORITY}: n3 is still catching up")
+
+
+@pytest.mark.parametrize(
+    ("cause", "why"),
+    [
+        ({"ineligible_reason": "not adopted by Pacemaker"}, "{0} is not adopted by Pacemaker"),
+        ({"no_space": "no space: 3 MiB are left"}, "{0} has no space, and would take only deletes: make room there"),
+        ({"barred": "it is banned"}, "it is banned"),
+        ({"unreported": "its orders fail"}, "its orders fail"),
+    ],
+)
+def test_one_backup_that_could_lead_is_enough(cause: dict[str, str], why: str) -> None:
+    stage = founded(3)
+    change(stage, "n2", **cause)
+    assert blocked(stage) == {}
+    change(stage, "n3", **cause)
+    assert blocked(stage) == {"n1": "; ".join(dict.fromkeys([why.format("n2"), why.format("n3")]))}
+    change(stage, "n3", **dict.fromkeys(cause, ""))
+    assert blocked(stage) == {}
+
+
+def test_an_older_food_tells_only_by_its_score() -> None:
+    stage = paired()
+    peers = stage.node("n1").running.peers.known
+    peers["n2.1"] = peers["n2.1"]._replace(answer=peers["n2.1"].answer._replace(score=None, obstacle=""))
+    assert blocked(stage) == {"n1": "n2 has no promotion score: see its food-state"}
+
+
+def test_each_of_two_must_be_able_to_prove_the_others_end() -> None:
+    stage = founded(2)
+    stage.run(1_500)
+    assert blocked(stage).keys() == {"n1", "n2"}
+    stage.show("n1", "n2")
+    assert blocked(stage).keys() == {"n1"}
+    stage.show("n2", "n1")
+    stage.run(500)
+    assert blocked(stage) == {}
+
+
+def test_a_primary_without_space_is_no_reason_to_fear_the_backups_loss() -> None:
+    stage = paired()
+    change(stage, "n1", no_space="no space: 3 MiB are left")
+    assert blocked(stage) == {}
+
+
+def test_a_node_that_is_alone_is_indispensable_until_the_other_one_is_back() -> None:
+    stage = paired()
+    stage.power_off("n2", "n1")
+    assert blocked(stage) == {"n1": "only n1 has the newest writes, until n2 is a member again"}
+    stage.power_on("n2", "n1")
+    stage.run(2_000)
+    assert blocked(stage) == {}

@@ -1,0 +1,120 @@
+"""When a backup asks Pacemaker whether it would be promoted, and what it tells operators then."""
+
+from __future__ import annotations
+
+import pytest
+from simulator.stage import Stage, founded, paired
+
+from food.daemon.surveys import LONG_VACANT_MS, NOBODY_PROMOTED, SURVEY_CALM_MS, SURVEY_MS, Survey, Surveys
+
+IDLE = Survey(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban="")
+BANNED = IDLE._replace(ban="cli-ban-food-clone-on-n2")
+BAN_TEXT = "cli-ban-food-clone-on-n2 bans n2, see pcs constraint; to lift it: pcs resource clear food-clone"
+UNMANAGED_TEXT = "food-clone is unmanaged or in maintenance, see pcs status"
+A_WHILE_MS = 8_000
+
+
+class Watched:
+    """n2 on a stage, with a Pacemaker that answers as the test says."""
+
+    def __init__(self, stage: Stage):
+        self.stage, self.node = stage, stage.node("n2")
+        self.surveys = Surveys(self.node.running, self.node.now)
+        self.said: set[str] = set()
+
+    def run(self, ms: int, *answers: Survey | None) -> int:
+        """The answers are given in turn. Returns how many surveys were ordered."""
+        count = 0
+        for _ in range(ms // 250):
+            self.stage.run(250)
+            if self.surveys.due(self.node.now):
+                self.surveys.take(answers[count % len(answers)])
+                count += 1
+            self.said.add(self.surveys.unpromoted)
+        return count
+
+
+def without_primary() -> Watched:
+    watched = Watched(founded(3))
+    watched.stage.node("n1").crash()
+    return watched
+
+
+@pytest.mark.parametrize(
+    ("survey", "why"),
+    [
+        (IDLE, "see pcs constraint, and the target-role of food-clone"),
+        (BANNED, BAN_TEXT),
+        (IDLE._replace(ban="mine"), "mine bans n2, see pcs constraint; to lift it: pcs constraint delete mine"),
+        (IDLE._replace(quorum=False), "it has no quorum, see pcs quorum status"),
+        (IDLE._replace(managed=False, promoted=True, busy=True), UNMANAGED_TEXT),
+    ],
+)
+def test_a_ready_node_says_why_nobody_is_promoted_until_somebody_is(survey: Survey, why: str) -> None:
+    watched = without_primary()
+    watched.run(A_WHILE_MS, survey)
+    assert watched.surveys.unpromoted == f"{NOBODY_PROMOTED}: {why}"
+    watched.stage.promote("n3")
+    watched.run(500, survey)
+    assert watched.surveys.unpromoted == ""
+
+
+@pytest.mark.parametrize(
+    "answers",
+    [
+        [BANNED._replace(busy=True)],  # a fencing is awaited
+        [BANNED._replace(promoted=True)],  # the primary is only cut off, or its demote takes long
+        [IDLE, IDLE._replace(busy=True)],  # a slow failover
+        [IDLE._replace(clone="")],
+        [None],
+    ],
+)
+def test_nothing_is_said_while_pacemaker_may_still_act(answers: list[Survey | None]) -> None:
+    watched = without_primary()
+    assert watched.run(3 * A_WHILE_MS, *answers) > 3
+    assert watched.said == {""}
+
+
+def test_an_ordinary_failover_costs_no_survey() -> None:
+    watched = without_primary()
+    count = watched.run(SURVEY_MS, IDLE)
+    watched.stage.promote("n2")
+    assert count + watched.run(2 * SURVEY_CALM_MS, IDLE) == 0
+
+
+def test_a_node_without_a_majority_is_not_ready() -> None:
+    watched = without_primary()
+    watched.stage.node("n3").crash()
+    assert watched.run(2 * A_WHILE_MS, BANNED) == 0 and watched.said == {""}
+
+
+def test_one_of_two_is_ready_only_once_the_others_end_is_proven() -> None:
+    watched = Watched(paired())
+    watched.stage.node("n1").crash()
+    watched.run(3 * SURVEY_CALM_MS, BANNED)
+    assert watched.node.running.desired_score.score and watched.said == {""}
+    watched.stage.show_end("n2", "n1")
+    watched.run(A_WHILE_MS, BANNED)
+    assert watched.surveys.unpromoted == f"{NOBODY_PROMOTED}: {BAN_TEXT}"
+
+
+def test_the_text_does_not_flap_and_the_surveys_become_rare() -> None:
+    """Other resources are started and stopped meanwhile."""
+    watched = without_primary()
+    watched.run(A_WHILE_MS, BANNED)
+    watched.said.clear()
+    watched.run(LONG_VACANT_MS, BANNED, BANNED._replace(busy=True))
+    assert watched.run(2 * SURVEY_CALM_MS, BANNED) == 2
+    assert watched.said == {f"{NOBODY_PROMOTED}: {BAN_TEXT}"}
+
+
+@pytest.mark.parametrize(("survey", "why"), [(BANNED, BAN_TEXT), (IDLE._replace(managed=False), UNMANAGED_TEXT)])
+@pytest.mark.parametrize("later", [IDLE, None])
+def test_a_backup_knows_beforehand_that_it_would_not_be_promoted(
+    survey: Survey, why: str, later: Survey | None
+) -> None:
+    watched = Watched(founded(3))
+    assert watched.run(SURVEY_CALM_MS, survey._replace(promoted=True)) == 1
+    assert watched.surveys.barred == why and watched.said == {""}
+    watched.run(SURVEY_CALM_MS, later)
+    assert watched.surveys.barred == ""
