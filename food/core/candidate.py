@@ -9,7 +9,7 @@ Ends with `won` or `failed`. It appends nothing: the barrier is the new primary'
 
 from __future__ import annotations
 
-from food.core.durable import Durable
+from food.core.durable import HAD_STORE, Durable
 from food.core.fetcher import Fetcher
 from food.core.messages import (
     START,
@@ -118,7 +118,7 @@ class Candidate:
         """This member's own promise is durable, and counts."""
         if self.epoch:
             durable = self._durable
-            self._sealed[durable.store] = Sealed(self.epoch, durable.log.last, 0, durable.founding_nodes)
+            self._sealed[durable.store] = Sealed(self.epoch, durable.log.last, 0, durable.founding_offer)
             self._count(now_ms)
 
     def on_sealed(self, sender: Member, sealed: Sealed, now_ms: int) -> None:
@@ -173,6 +173,9 @@ class Candidate:
         sealed = {self._members[store]: answer for store, answer in self._sealed.items()}
         if any(answer.last != START for answer in sealed.values()):
             return
+        if former := next((m.node for m, answer in sorted(sealed.items()) if answer.nodes == HAD_STORE), None):
+            self.failed = f"{former} had a store: not founding an empty cluster; see its food-state"
+            return
         nodes = durable.founding_nodes
         different = next((m.node for m, answer in sorted(sealed.items()) if answer.nodes != nodes), None)
         if different:
@@ -180,6 +183,7 @@ class Candidate:
             return
         if sorted(member.node for member in sealed) != list(nodes):
             return
+        assert not durable.refuses_founding, "a node that had a store founds a cluster only by command"
         self.first_list = MemberList(1, f"{durable.store}-{durable.incarnation}", tuple(sorted(sealed)))
         self.won = True
 

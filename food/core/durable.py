@@ -49,6 +49,9 @@ HASHES_KEPT_MAX = 64
 WORK_MAX = 20_000
 BEAT_EVERY_ENTRIES = 4  # one large transaction takes up to 0.12 s, and many may be committed together
 LOST_REVISIONS = 10**9  # more than were ever given out by a store that an operator gave up: no client sees one twice
+# In place of the founding nodes, from a node that takes part in no founding. It equals no list of nodes, so an older
+# food does not found either, and shows these words.
+HAD_STORE = ("none: it had a store, see its food-state",)
 
 
 class LogTooNew(Exception):
@@ -79,6 +82,7 @@ class Durable:
         self.environment = environment
         self.feed_watchdog: Callable[[], None] = lambda: None  # for long work: it is no hang
         self.founders: tuple[str, ...] | None = None  # named by an operator, for this process only: `founding_nodes`
+        self.founds_by_command = False  # an operator has asked this process for a founding
         self.starts = recovered.starts
         self.promise = recovered.promise
         self.log = recovered.log
@@ -191,6 +195,16 @@ class Durable:
     def founding_nodes(self) -> tuple[str, ...]:
         """The nodes that must found the cluster together: Corosync's, unless an operator named fewer."""
         return self.founders if self.founders and {*self.founders} <= {*self.nodes} else self.nodes
+
+    @property
+    def refuses_founding(self) -> bool:
+        """A node that had a store knows that this is no first start. It founds a cluster only by command."""
+        return bool(self.environment.way_back) and not self.founds_by_command
+
+    @property
+    def founding_offer(self) -> tuple[str, ...]:
+        """The founding nodes, as this node tells them to others."""
+        return HAD_STORE if self.refuses_founding else self.founding_nodes
 
     @property
     def memory_for_reader_used(self) -> float:

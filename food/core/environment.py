@@ -22,3 +22,4 @@ class Environment(NamedTuple):
     # For operators only, from food/daemon/surveys.py:
     barred: str = ""  # why Pacemaker would not promote this backup
     unpromoted: str = ""  # that Pacemaker promotes nobody although this node is ready, and what to do
+    way_back: str = ""  # the commands that bring back a store that this node had; empty if it never had one

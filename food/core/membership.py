@@ -139,7 +139,7 @@ def name_founders(names: Iterable[str], durable: Durable) -> Result:
     """An operator names the nodes that are to found the cluster, on each of them. Holds until this process ends.
 
     This is safe because it only says whom the founding must ask. It still needs every named node to be empty, and to
-    have been given the same names.
+    have been given the same names. It is also the consent without which a node that had a store founds nothing.
     """
     node, nodes = durable.member.node, durable.nodes
     named = tuple(sorted(set(names)))
@@ -151,5 +151,6 @@ def name_founders(names: Iterable[str], durable: Durable) -> Result:
     if node not in named:
         return _refuse(f"{node} is not among those that are to found the cluster")
     durable.founders = None if named == nodes else named
+    durable.founds_by_command = True
     durable.log_line(f"first start: by command, {', '.join(named)} found the cluster")
     return Result(0, list(named))

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from food.core.durable import HAD_STORE
 from food.core.environment import Environment
 from food.core.membership import admission_command
 from food.core.messages import START, Member, MemberList
@@ -20,6 +21,7 @@ SCORE_ELIGIBLE = 10
 
 ISOLATED = "isolated: no majority answers over food's links"
 NO_ANSWER_OF_TWO = "isolated: no answer from {0}, which may have written alone"
+NO_DATA = "no node has data"  # how the reason begins that names the ways out
 SETTLE_MS = 3_000  # a node that could be a candidate shows a score this long after its start or change of role
 HOLD_MS = 1_000  # a better score must be deserved for this long; doubles with every loss, so that nothing flaps
 HOLD_MS_MAX = 60_000
@@ -60,6 +62,7 @@ class Situation(NamedTuple):
     peers: Mapping[str, Peer]  # by store: those that answered recently, if this node does not lead
     environment: Environment
     doubt: str = ""  # why this one of two members gave its pairing up
+    refuses_founding: bool = False  # this node had a store, and no operator has asked for a founding
 
 
 def promotion_score(now: Situation) -> DesiredScore | None:
@@ -170,6 +173,10 @@ def _founding_score(now: Situation) -> DesiredScore:
     if founded:
         return DesiredScore(None, f"empty: waiting for the log from {founded}")
     missing = sorted(set(nodes) - {now.member.node} - {peer.member.node for peer in peers})
+    if now.refuses_founding:
+        return DesiredScore(None, _after_loss(now, missing))
+    if former := next((peer.member.node for peer in peers if peer.answer.nodes == HAD_STORE), None):
+        return DesiredScore(None, f"empty, and {former} had a store: not founding; see its food-state")
     if missing:
         waiting = f"waiting for {', '.join(missing)}"
         if nodes == now.environment.nodes:
@@ -181,6 +188,18 @@ def _founding_score(now: Situation) -> DesiredScore:
         list_ = ", ".join(other.answer.nodes)
         return DesiredScore(None, f"first start: {other.member.node} has another node list ({list_})")
     return DesiredScore(SCORE_ELIGIBLE, "ready for the first start")
+
+
+def _after_loss(now: Situation, missing: list[str]) -> str:
+    """A founding is suggested only once every node has said that it is empty: a silent one may hold all data."""
+    if missing:
+        return f"empty, but had a store: waiting for {', '.join(missing)}, which may have the data"
+    return (
+        f"{NO_DATA}, but {now.member.node} had a store: not founding."
+        f" To bring the data back from /OLD: {now.environment.way_back}."
+        f" To begin empty: `foodctl member found {' '.join(now.founding_nodes)} --yes`."
+        " To restore a backup: begin empty, then `foodctl restore FILE`"
+    )
 
 
 class Hysteresis:

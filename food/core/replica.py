@@ -376,7 +376,7 @@ class Replica:
                 last=durable.log.last,
                 commit=durable.commit,
                 list_number=durable.log.members.number if durable.log.members else 0,
-                nodes=durable.founding_nodes,
+                nodes=durable.founding_offer,
                 role=self.role,
                 score=self.desired_score.score,
                 matched=self.primary is not None or (self.backup is not None and not self.backup.behind),
@@ -440,7 +440,7 @@ class Replica:
             self._promise(sender, epoch)
             durable.log_line(f"epoch {epoch.number}: promised to {sender.node}")
         number = durable.log.members.number if durable.log.members else 0
-        return durable.send(sender.node, Sealed(epoch, durable.log.last, number, durable.founding_nodes))
+        return durable.send(sender.node, Sealed(epoch, durable.log.last, number, durable.founding_offer))
 
     def _promise(self, sender: Member, epoch: Epoch) -> None:
         self._step_down(f"superseded by {sender.node} in epoch {epoch.number}")
@@ -667,6 +667,7 @@ class Replica:
             member=durable.member,
             members=durable.log.members,
             founding_nodes=durable.founding_nodes,
+            refuses_founding=durable.refuses_founding,
             peers=peers,
             environment=environment,
             doubt=self.pair.doubt,

@@ -108,6 +108,8 @@ class ClientRequests:
         found = report(self._replica, self._transport, now_ms)
         timed = {"saves": self._saves, "writes": self._answered["w"], "reads": self._answered["r"]}
         found |= {name: [each.number, each.seconds] for name, each in timed.items()}
+        if self._replica.durable.log.members is None:
+            found["had_store"] = bool(self._replica.environment.way_back)
         self.answer(request, Result(0, found | {"failures": self.failures}))
 
     def _give_keys(self, request: ClientRequest, body: Any, now_ms: int) -> None:

@@ -171,7 +171,8 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, tell:
 def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: float, tell: Tell) -> View:
     """Founds the cluster with these nodes: tells each of them, and waits until Pacemaker promotes one.
 
-    `sure` confirms that Corosync's other nodes never had data of this cluster. Raises FoodError.
+    `sure` confirms that Corosync's other nodes never had data of this cluster, and that a store which a named node had
+    is given up. Raises FoodError.
     """
     waiting = Waiting(wait_s, tell)
     status = client.status()
@@ -188,6 +189,12 @@ def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: floa
     without = ", ".join(sorted(_known_nodes(status) - {*nodes}))
     if without and not sure:
         raise Refused(f"founds an empty cluster without {without}: say --yes if none of them ever had data of it")
+    answers = filter(None, status.answers.values())
+    if not sure and (emptied := sorted(printable(one.get("node")) for one in answers if one.get("had_store"))):
+        raise Refused(
+            f"founds an empty cluster although {', '.join(emptied)} had data: bring that back as food-state says,"
+            " or say --yes to give it up"
+        )
     _tell_nodes(client, nodes, endpoints, tell)
     while True:
         status = client.status()
