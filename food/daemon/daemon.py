@@ -214,6 +214,8 @@ class Daemon:
                     self._logger.error(error)
             if "complaints" in packet:
                 self._orders.complaints = packet["complaints"]
+            if "unreported" in packet:
+                self.replica.environment = self.replica.environment._replace(unreported=packet["unreported"])
             if "failures" in packet:
                 self._client_requests.failures = packet["failures"]
             if "paused_s" in packet:

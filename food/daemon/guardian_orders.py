@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from food.core import quorum
+from food.core.messages import MemberList
 from food.core.promotion_score import DesiredScore
 from food.core.proof import Look, Process
 from food.core.replica import Replica
@@ -46,6 +48,7 @@ class GuardianOrders:
         self._pipe = pipe
         self._name = name
         self._log = log
+        self._members: MemberList | None = None  # as the guardian knows them
         self._score: DesiredScore | None = None  # as ordered last
         self._score_order = 0
         self._summary, self._summary_since_ms = "", now_ms
@@ -69,6 +72,7 @@ class GuardianOrders:
 
     def order_changes(self, now_ms: int, acting: bool) -> None:
         """`acting`: whether Pacemaker waits for a promote, a demote, an adopt or a release."""
+        self._tell_members()
         if self._replica.role != self.role:
             self.role = self._replica.role
             self._pipe.send(role=self.role)
@@ -102,6 +106,18 @@ class GuardianOrders:
             self._replica.environment = environment._replace(barred=surveys.barred, unpromoted=surveys.unpromoted)
             if surveys.unpromoted not in ("", environment.unpromoted):
                 self._log("warning", surveys.unpromoted)
+
+    def _tell_members(self) -> None:
+        """The guardian must know who could go on if this daemon stood still (food/guardian/stall_keeper.py)."""
+        durable = self._replica.durable
+        members = durable.log.members
+        if members is None or members is self._members:
+            return
+        self._members = members
+        others = [member.node for member in members.members if member.store != durable.store]
+        one_of_two = len(members.members) == 2 and len(others) == 1
+        needed = 1 if one_of_two else quorum.majority(members.stores)
+        self._pipe.send(voters=others, needed=needed, away=list(members.away))
 
     def _order_score(self, score: DesiredScore) -> None:
         last = self._score

@@ -29,9 +29,11 @@ class AttributeKeeper(Keeper):
         self._urgent: dict[str, str] = {}  # the part of `_desired` that somebody waits for
         self._believed: dict[str, object] = {}
         self._tries = Retry("writing node attributes", outbox)
+        self._unnoted: set[str] = set()  # not in the run directory, and so not set yet: no stop would know them
+        self._noting = Retry("noting the node attributes", outbox)
         self._check_at = 0.0
         self._to_check: list[str] = []
-        self._quiet_until = 0.0
+        self.quiet_until = 0.0
         self._waiting_since: float | None = None  # since when there has been something to write
 
     # Orders
@@ -47,6 +49,27 @@ class AttributeKeeper(Keeper):
         self._desired.update(attributes)
         self.will = will
         self._outbox.answer(number)
+
+    @property
+    def names(self) -> list[str]:
+        """Those that may get set. The guardian notes them in the run directory before that."""
+        return [*{name: text for name, text in (self._desired | self.will).items() if text is not None}]
+
+    def noted(self) -> None:
+        self._unnoted = set()
+        self._noting.worked()
+
+    def not_noted(self, names: Iterable[str], error: str, now: float) -> None:
+        self._unnoted = {*names}
+        self._noting.failed(now, error)
+
+    def must_note_again(self, now: float) -> bool:
+        return bool(self._unnoted) and now >= self._noting.at
+
+    @property
+    def trouble(self) -> str:
+        """Why Pacemaker lacks attributes that are desired; empty unless that has failed several times."""
+        return self._noting.trouble or self._tries.trouble
 
     def daemon_died(self) -> None:
         """Writes the will at once: the other one of two members may wait for this proof that the daemon has ended."""
@@ -66,10 +89,12 @@ class AttributeKeeper(Keeper):
         self._believed.clear()
         self._to_check.clear()
         self.will = {}
+        self._unnoted = set()
+        self._noting.reset()
 
     def wait(self, now: float) -> None:
         """Delays writes and checks, because the role may be moving."""
-        self._quiet_until = now + QUIET_S
+        self.quiet_until = now + QUIET_S
 
     def check(self, now: float) -> None:
         self._check_at = now
@@ -85,7 +110,7 @@ class AttributeKeeper(Keeper):
                 continue
             if value is None or believed is LOST:
                 yield Job("delete_attribute", name)
-            else:
+            elif name not in self._unnoted or name in self._urgent:  # a failover must not wait for room in /run
                 yield Job("set_attribute", name, value)
 
     def urgent_writes(self, now: float) -> Iterator[Job]:
@@ -104,14 +129,15 @@ class AttributeKeeper(Keeper):
                 yield from pending
             return
         self._waiting_since = None
+        self._tries.reset()  # what failed is not desired any more
         if not self._to_check and now >= self._check_at:
             self._check_at = now + CHECK_S
             self._to_check = [name for name, value in self._desired.items() if value is not None]
-        if self._to_check and now >= self._quiet_until:
+        if self._to_check and now >= self.quiet_until:
             yield Job("get_attribute", self._to_check[0])
 
     def _write_at(self, waiting_since: float) -> float:
-        return min(self._quiet_until, waiting_since + WAIT_S_MAX)
+        return min(self.quiet_until, waiting_since + WAIT_S_MAX)
 
     def dropped(self, job: Job) -> None:
         if job.kind == "set_attribute":
@@ -119,6 +145,7 @@ class AttributeKeeper(Keeper):
 
     def wake_times(self) -> Iterator[float]:
         yield self._tries.at
+        yield self._noting.at
         if self._waiting_since is not None:
             yield self._write_at(self._waiting_since)
 
@@ -127,6 +154,8 @@ class AttributeKeeper(Keeper):
     def written(self, job: Job, answer: Answer, now: float) -> None:
         if not answer.worked:
             self._believed[job.name] = UNKNOWN
+            if job.name in self._desired:  # to the end of the line: one that always fails must not hold up the others
+                self._desired[job.name] = self._desired.pop(job.name)
             self._tries.failed(now, answer.error)
             return
         self._tries.worked()

@@ -9,6 +9,7 @@ import signal
 import socket
 from collections.abc import Callable, Iterator, Sequence
 
+from food.guardian import locks
 from food.guardian.processes import SIGNALS, Owner, environment, set_oom_score
 
 PR_SET_PDEATHSIG = 1
@@ -23,8 +24,7 @@ def start_daemon(argv: Sequence[str], owner: Owner, pipe: int, lock: int, stderr
     """Runs the daemon and returns its pid."""
 
     def prepare() -> None:
-        os.ftruncate(lock, 0)
-        os.pwrite(lock, b"%d\n" % os.getpid(), 0)
+        locks.sign(lock, os.getpid())
         os.set_inheritable(pipe, True)
         os.set_inheritable(lock, True)
         set_oom_score(0)  # it holds the memory, so it is the one to be killed if there is too little

@@ -57,6 +57,7 @@ from food.shared.keys import INSECURE
 from food.shared.logger import Logger, plain
 
 OVERSLEPT_S = 0.2
+TEXT_CHARS_MAX = 200  # of a tool's error, which the daemon passes on to the other nodes
 UNIT_START_S = 600.0  # TimeoutStartSec in deploy/food@.service
 DAEMON_ENDS_PAUSE_S = 0.005  # between two looks whether the daemon of a killed guardian has ended
 
@@ -78,6 +79,8 @@ class Guardian:
         self.sent_keys: dict[str, str] | None = None
         self.sent_addresses: dict[str, str] = {}
         self.sent_complaints: list[str] | None = None  # None until the daemon was greeted
+        self.sent_unreported = ""
+        self.daemon_lock: os.stat_result | None = None  # the file that the daemon holds, until it is found missing
         self.stop_asked = False
         self.journal: Logger | None = None
         self.files = RunDirectory(str(self.parameters["run_dir"]))
@@ -185,9 +188,11 @@ class Guardian:
         self.files.forget_last_daemon()
         held = "another food daemon still runs: {}; stop the resource first"
         lock = take_lock(self.files.file(locks.DAEMON_LOCK), held)
+        self.daemon_lock = os.fstat(lock)
         self.daemon.start(self.daemon_command(), self.owner, lock, foreground=self.foreground)
-        if not self.external:
-            self.files.write_attributes()
+        if not self.external and not self.files.attributes:  # with names, the file is there already
+            with refused_as(self.files.path):
+                self.files.write_attributes()
         self.log("info", f"started the daemon as process {self.daemon.pid}, user {self.owner.name}")
 
     def daemon_command(self) -> list[str]:
@@ -240,14 +245,17 @@ class Guardian:
             self.act(now)
 
     def end_if_unseen(self, now: float) -> None:
-        """Without the lock file, the agent takes food for stopped, but cannot start another: the store is in use."""
-        try:
-            seen = os.path.samestat(os.stat(self.files.file(locks.GUARDIAN_LOCK)), os.fstat(self.lock))
-        except FileNotFoundError:
-            seen = False
-        if not seen and not self.stop_asked:
+        """Without a lock file, the agent takes food for stopped, but cannot start another: the store is in use."""
+        if self.stop_asked:
+            return
+        if not self.files.is_same(locks.GUARDIAN_LOCK, os.fstat(self.lock)):
             self.log("error", f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}: ending, to be started again")
             self.stop(now)
+            self.files.write_reason(f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}")
+        elif self.daemon.pid and self.daemon_lock and not self.files.is_same(locks.DAEMON_LOCK, self.daemon_lock):
+            self.daemon_lock = None
+            self.reconciler.daemon_exits(f"somebody removed {self.files.file(locks.DAEMON_LOCK)}")
+            self.daemon.signal(signal.SIGKILL)  # at once: to the agent it is dead, so a demote would not reach it
 
     def read(self, now: float) -> None:
         """Takes everything that has come in. The daemon's packets come first, so that the watchdog knows all beats."""
@@ -276,6 +284,9 @@ class Guardian:
         self.send_addresses()
         self.gateway.keep(self.gateway_command(), now)
         self.send_complaints()
+        if self.reconciler.attributes.must_note_again(now):
+            self.note_attributes(now)
+        self.send_unreported()
         if self.reconciler.phase == "up":
             self.last_good.keep(self.parameters, now)
             self.start_check.begin_if_due(self.arguments, self.parameters, self.sent_keys, now)
@@ -301,6 +312,7 @@ class Guardian:
         while not self.tools.is_full() and (job := self.reconciler.next_job(now)):
             if job.kind == "fail":
                 self.files.remove("moving")  # from now on a monitor may report the failure, too
+                self.files.write_reported(job.why)
             self.tools.start(job, now)
 
     def flush(self) -> None:
@@ -419,6 +431,11 @@ class Guardian:
             self.reconciler.watchdog.beat(now)
             if self.external:
                 tell_systemd_ready()
+        if "voters" in message:
+            voters, away = ([str(node) for node in message[name]] for name in ("voters", "away"))
+            if not isinstance(message["needed"], int):
+                raise ValueError("needed is not a number")
+            self.reconciler.members_changed(voters, message["needed"], away)
         if "role" in message:
             self.reconciler.role_changed(str(message["role"]), now)
         if "exiting" in message:
@@ -441,6 +458,7 @@ class Guardian:
             self.reconciler.order_score(order, score, why, bool(message.get("if_replaceable")), now)
         elif "attributes" in message:
             self.order_attributes(order, message["attributes"], message.get("will") or {})
+            self.note_attributes(now)
         elif "look" in message:
             self.reconciler.order_look(order, plain(str(message["look"])))
         elif "survey" in message:
@@ -464,13 +482,18 @@ class Guardian:
         names = texts | last_texts
         if not all(name.startswith(prefixes(self.identity, self.instance.resource)) for name in names):
             raise ValueError("an attribute's name begins with the resource's")
+        self.reconciler.order_attributes(order, texts, last_texts)
+
+    def note_attributes(self, now: float) -> None:
+        """Before they are set: the stop that follows a killed guardian deletes only what is noted."""
+        attributes = self.reconciler.attributes
         try:
-            if self.reconciler.attributes.has_room(names):
-                self.files.keep_attributes(names)
-        except OSError as error:  # a stop deletes only what is noted there
-            self.reconciler.outbox.answer(order, f"{error.filename or 'attributes'}: {error.strerror}")
+            self.files.keep_attributes(attributes.names)
+        except OSError as error:
+            missing = {*attributes.names} - {*self.files.attributes}
+            attributes.not_noted(missing, f"{self.files.file('attributes')}: {error.strerror}", now)
         else:
-            self.reconciler.order_attributes(order, texts, last_texts)
+            attributes.noted()
 
     def adopt(self, order: int, parameters: object) -> None:
         if not isinstance(parameters, dict):
@@ -508,6 +531,12 @@ class Guardian:
         if self.sent_complaints is not None and (complaints := self.complaints()) != self.sent_complaints:
             self.sent_complaints = complaints
             self.daemon.send({"complaints": complaints})
+
+    def send_unreported(self) -> None:
+        """food-state cannot show this, so the daemon tells it to `foodctl`."""
+        if self.sent_addresses and (text := self.reconciler.unreported()[:TEXT_CHARS_MAX]) != self.sent_unreported:
+            self.sent_unreported = text
+            self.daemon.send({"unreported": text})
 
     def complaints(self) -> list[str]:
         """Wrong parameters, the gateway's trouble, and a node list of Corosync's that a start would refuse."""

@@ -1,8 +1,9 @@
 """What the reconciler's keepers have in common.
 
-A keeper looks after one thing: the promotion score, the node attributes, the report of a failure, Corosync's node list,
-or the look at another node. It compares what food desires with what it believes to be true, and names the jobs that
-close the difference. So a new order, a tool that failed and a value that Pacemaker lost are all the same case.
+A keeper looks after one thing: the promotion score, its floor, the node attributes, the report of a failure, Corosync's
+node list, the look at another node, or a daemon that stands still. It compares what food desires with what it believes
+to be true, and names the jobs that close the difference. So a new order, a tool that failed and a value that Pacemaker
+lost are all the same case.
 
 Pure: the time is passed in, and nothing here runs a tool or writes a log.
 """
@@ -76,15 +77,22 @@ class Outbox:
 class Retry:
     """When something that failed may be tried again. Logs the first failure and the success after it, not every try."""
 
-    __slots__ = ("_outbox", "_what", "at", "failures")
+    __slots__ = ("_error", "_outbox", "_what", "at", "failures")
 
     def __init__(self, what: str, outbox: Outbox) -> None:
         self._what = what
         self._outbox = outbox
         self.at = 0.0
         self.failures = 0
+        self._error = ""
+
+    @property
+    def trouble(self) -> str:
+        """What keeps failing, and why. Empty at first, because a single failure is nothing unusual."""
+        return f"{self._what} fails: {self._error}" if self.failures >= ORDER_TRIES else ""
 
     def failed(self, now: float, error: str) -> None:
+        self._error = error
         self.at = now + min(RETRY_FIRST_S * 2 ** min(self.failures, 10), RETRY_S_MAX)
         self.failures += 1
         if self.failures == 1:

@@ -20,6 +20,7 @@ TOOLS_LOCK = "tools.lock"
 # To see whether a lock is held, a process takes it shared for a moment. So try again before you believe it is held.
 TAKE_PATIENCE_S = 0.2
 TAKE_PAUSE_S = 0.01
+TEXT_BYTES_MAX = 32
 SHARED_DESCRIPTOR_MIN = 10  # above the descriptors that a tool gets
 
 
@@ -38,7 +39,8 @@ def take(path: str) -> int:
     """
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o644)
     if _lock(descriptor, fcntl.LOCK_EX, TAKE_PATIENCE_S):
-        os.ftruncate(descriptor, 0)  # the last holder's pid may belong to another process by now
+        if os.fstat(descriptor).st_size:
+            _overwrite(descriptor, b"\n")  # the last holder's pid may belong to another process by now
         return descriptor
     pid = _read_pid(descriptor)
     os.close(descriptor)
@@ -81,8 +83,13 @@ def wait_until_free(path: str, limit_s: float) -> bool:
 
 def sign(descriptor: int, pid: int, note: str = "") -> None:
     """Writes who holds the lock."""
-    os.ftruncate(descriptor, 0)
-    os.pwrite(descriptor, f"{pid} {note}".rstrip().encode() + b"\n", 0)
+    _overwrite(descriptor, f"{pid} {note}".rstrip().encode() + b"\n")
+
+
+def _overwrite(descriptor: int, text: bytes) -> None:
+    """The file is never emptied: it would lose its block, and a full /run has no other."""
+    os.pwrite(descriptor, text.ljust(min(os.fstat(descriptor).st_size, TEXT_BYTES_MAX)), 0)
+    os.ftruncate(descriptor, len(text))
 
 
 def holder(path: str) -> int | None:
@@ -103,5 +110,5 @@ def holder(path: str) -> int | None:
 
 def _read_pid(descriptor: int) -> int:
     with contextlib.suppress(ValueError, IndexError):
-        return int(os.pread(descriptor, 32, 0).split()[0])
+        return int(os.pread(descriptor, TEXT_BYTES_MAX, 0).split()[0])
     return 0

@@ -31,8 +31,8 @@ def read_deletion(status: int, output: str) -> tuple[bool, None]:
     return status in (EXIT_OK, EXIT_NO_SUCH), None
 
 
-# The promotion score. Its lifetime is always `reboot`. crm_master's default is `forever`, and a score that outlives a
-# reboot promotes a node that knows nothing.
+# The promotion score. Its lifetime is `reboot`. crm_master's default is `forever`, and a score that outlives a
+# reboot promotes a node that knows nothing. Only the floor is permanent, and it promotes nobody (floor_keeper.py).
 
 
 def set_score(instance: Instance, score: int) -> Argv:
@@ -58,6 +58,18 @@ def get_score(instance: Instance, node: str = "") -> Argv:
         "-G",
         "-q",
     ]
+
+
+def set_floor(instance: Instance, node: str) -> Argv:
+    return [*_floor_tool(instance, node), "--update=-INFINITY"]
+
+
+def get_floor(instance: Instance, node: str) -> Argv:
+    return [*_floor_tool(instance, node), "-G", "-q"]
+
+
+def _floor_tool(instance: Instance, node: str) -> Argv:
+    return ["crm_attribute", f"--promotion={instance.resource}", "-N", node, "-l", "forever"]
 
 
 def _score_tool(instance: Instance) -> Argv:

@@ -1,6 +1,7 @@
 """What must be in order before the guardian starts anything. Each fault is refused with its remedy."""
 
 import contextlib
+import errno
 import os
 import pwd
 import select
@@ -136,7 +137,8 @@ def refused_as(path: str) -> Iterator[None]:
         yield
     except OSError as error:
         why = "it is no directory: move it away" if isinstance(error, FileExistsError) else error.strerror
-        raise Refused(EXIT_PERMISSION, f"directory {path} cannot be made ready: {why}") from None
+        remedy = "; make room there" if error.errno == errno.ENOSPC else ""
+        raise Refused(EXIT_PERMISSION, f"directory {path} cannot be made ready: {why}{remedy}") from None
 
 
 def prepare_log(resource: str, owner: Owner) -> None:
@@ -181,4 +183,5 @@ def share_lock(path: str) -> int:
 
 
 def _cannot_lock(path: str, error: OSError) -> Refused:
-    return Refused(EXIT_GENERIC, f"{path} cannot be locked: {error.strerror}; remove it")
+    remedy = "make room there" if error.errno == errno.ENOSPC else "remove it"
+    return Refused(EXIT_GENERIC, f"{path} cannot be locked: {error.strerror}; {remedy}")

@@ -2,7 +2,7 @@
 
 Pure: events and the time go in; jobs, answers and log lines come out. It knows no processes and no files.
 
-What food desires of Pacemaker and Corosync is kept by six keepers (see keeper.py). To add another one, create it in
+What food desires of Pacemaker and Corosync is kept by keepers (see keeper.py). To add another one, create it in
 `__init__`, add its kinds of jobs to the table in `_all_kinds`, and give it a place in `_due_jobs`.
 """
 
@@ -12,10 +12,12 @@ from food.guardian import corosync, node_state, pacemaker, survey_keeper
 from food.guardian.attribute_keeper import AttributeKeeper
 from food.guardian.corosync import NodeList
 from food.guardian.failure_report import FailureReport
+from food.guardian.floor_keeper import FloorKeeper
 from food.guardian.keeper import RETRY_S_MAX, Answer, Job, Outbox
 from food.guardian.look_keeper import LookKeeper
 from food.guardian.pacemaker import Argv, Instance
 from food.guardian.score_keeper import ScoreKeeper
+from food.guardian.stall_keeper import StallKeeper
 from food.guardian.survey_keeper import SurveyKeeper
 from food.guardian.watchdog import Watchdog
 
@@ -27,8 +29,17 @@ LOOK_FOR_DEMOTE_S = 0.05
 SLEEP_S_MAX = 1.0
 
 SETS, DELETES, ASKS = "sets", "deletes", "asks"
-# Kinds of jobs that run at the same time as any other job, and so delay none. A failover may wait for the last three.
-RUN_BESIDE = ("resolve", "get_overview", "get_fencing", "get_node_state", "get_membership")
+# Kinds of jobs that run at the same time as any other job, and so delay none. A failover may wait for the last four.
+RUN_BESIDE = (
+    "resolve",
+    "get_overview",
+    "get_floor",
+    "set_floor",
+    "get_mark",
+    "get_fencing",
+    "get_node_state",
+    "get_membership",
+)
 
 
 class Kind:
@@ -78,7 +89,19 @@ class Reconciler:
         self.report = FailureReport(self.outbox)
         self.looks = LookKeeper(self.outbox, instance, external=external)
         self.surveys = SurveyKeeper(self.outbox, instance)
-        self._keepers = (self.nodes, self.attributes, self.score, self.report, self.looks, self.surveys)
+        self.floor = FloorKeeper(self.outbox, instance, self.nodes, self.attributes)
+        self.stalls = StallKeeper(self.outbox, instance, self.nodes, self.score, self.watchdog)
+        self._keepers = (
+            self.nodes,
+            self.attributes,
+            self.score,
+            self.report,
+            self.looks,
+            self.surveys,
+            self.floor,
+            self.stalls,
+        )
+        self._other_members: list[str] = []  # their nodes, also of those that are away
         self._kinds = self._all_kinds()
 
     def _all_kinds(self) -> dict[str, Kind]:
@@ -89,6 +112,9 @@ class Reconciler:
             "delete_score": Kind(DELETES, pacemaker.delete_score, pacemaker.read_deletion, score.written),
             "get_score": Kind(ASKS, pacemaker.get_score, pacemaker.read_score, score.checked),
             "get_other_score": Kind(ASKS, pacemaker.get_score, pacemaker.read_score, score.other_checked),
+            "get_mark": Kind(ASKS, pacemaker.get_score, pacemaker.read_score, self.stalls.checked),
+            "set_floor": Kind(SETS, pacemaker.set_floor, pacemaker.read_change, self.floor.written),
+            "get_floor": Kind(ASKS, pacemaker.get_floor, pacemaker.read_score, self.floor.checked),
             "set_attribute": Kind(SETS, pacemaker.set_attribute, pacemaker.read_change, attributes.written),
             "delete_attribute": Kind(DELETES, pacemaker.delete_attribute, pacemaker.read_deletion, attributes.written),
             "get_attribute": Kind(ASKS, pacemaker.get_attribute, pacemaker.read_attribute, attributes.checked),
@@ -109,6 +135,13 @@ class Reconciler:
         self.attributes.wait(now)
         if role != "starting" and self.phase == "starting":
             self.phase = "up"
+        self.floor.look_after(self._other_members if role == "primary" else [])
+
+    def members_changed(self, voters: list[str], needed: int, away: list[str]) -> None:
+        """The other members' nodes, and how many of the voters can go on without this one."""
+        self.stalls.members_changed(voters, needed)
+        self._other_members = [*voters, *away]
+        self.floor.look_after(self._other_members if self.role == "primary" else [])
 
     def daemon_exits(self, why: str) -> None:
         self._last_words = why
@@ -165,12 +198,17 @@ class Reconciler:
             return True
         return False
 
+    def unreported(self) -> str:
+        """Why Pacemaker lacks this node's score or attributes; empty unless that lasts."""
+        return self.score.trouble or self.attributes.trouble
+
     # Adoption, release and stop
 
     def adopt(self) -> None:
         """A resource takes the daemon over. What is desired of Pacemaker follows from the daemon's next orders."""
         self.adopted = True
         self.score.forget()
+        self.floor.forget()
 
     def release_ended(self, now: float) -> bool:
         """Whether a release has just ended well, so that the resource's name is not needed any more."""
@@ -224,8 +262,12 @@ class Reconciler:
 
     def must_kill(self, now: float) -> bool:
         """Whether the daemon must be killed now. True only once."""
-        if not self.daemon_lives or self._killed:
+        lives = self.daemon_lives and not self._killed
+        watched = lives and self.phase == "up" and self.adopted  # else Pacemaker can tell nothing of the other nodes
+        self.stalls.watch(watched and self.watchdog.stalled(now), now)
+        if not lives:
             return False
+        self.watchdog.patient = watched and not self.stalls.replaceable(now)
         if self.nodes.refusal and not self.nodes.addresses:
             self._last_words = self.nodes.refusal
         else:
@@ -282,12 +324,11 @@ class Reconciler:
         """The most pressing job that may run now. The caller must run it, and then call `done` or `dropped`.
 
         One tool runs at a time, with three exceptions: while food withdraws from Pacemaker, for the score of a daemon
-        that died, and for the kinds in RUN_BESIDE.
+        that died or stands still, and for the kinds in RUN_BESIDE.
         """
         busy = any(job.kind not in RUN_BESIDE for job in self._running)
         for job in self._due_jobs(now):
-            dead = job.kind == "delete_score" and not self.daemon_lives
-            if busy and not self.withdrawing and not dead and job.kind not in RUN_BESIDE:
+            if busy and not self.withdrawing and not self._overtakes(job) and job.kind not in RUN_BESIDE:
                 return None
             if any(job.kind == other.kind and job.name == other.name for other in self._running):
                 continue
@@ -296,6 +337,11 @@ class Reconciler:
                 keeper.started(job, now)
             return job
         return None
+
+    def _overtakes(self, job: Job) -> bool:
+        if job.kind == "set_score":  # never beside a deletion: nobody could tell which one came last
+            return self.stalls.stalled and not any(other.kind == "delete_score" for other in self._running)
+        return job.kind == "delete_score" and not self.daemon_lives
 
     def _due_jobs(self, now: float) -> Iterator[Job]:
         """The most pressing first."""
@@ -307,6 +353,8 @@ class Reconciler:
             yield from self.nodes.lookups(now)
             yield from self.looks.jobs(now)
             yield from self.surveys.jobs(now)
+        if self.daemon_lives and not self._killed:
+            yield from self.stalls.jobs(now)
         yield from self.score.writes(now)
         urgent = [self.attributes.urgent_writes(now), self.report.jobs(now)]
         if self.role == "primary":  # its report is due late: if the will is not written by then, attrd hangs
@@ -317,6 +365,8 @@ class Reconciler:
             yield from self.nodes.jobs(now)
         yield from self.score.jobs(now)
         yield from self.attributes.jobs(now)
+        if self.phase == "up" and self.adopted and not self._killed:
+            yield from self.floor.jobs(now)
 
     def command(self, job: Job) -> Argv:
         return self._kinds[job.kind].command(self._instance, *job.arguments())
@@ -354,7 +404,7 @@ class Reconciler:
         for keeper in self._keepers:
             times += keeper.wake_times()
         if self.daemon_lives:
-            times.append(self.watchdog.deadline())
+            times += [self.watchdog.deadline(), self.watchdog.stalls_at()]
         if self.withdrawing:
             times.append(self._withdrawn_at + WITHDRAW_LIMIT_S)
         if self._leave_at is not None:

@@ -2,6 +2,7 @@
 
 reason      why the daemon died, or why it does not come up
 moving      a primary's daemon died or was killed, and its role has time to move; it says when, by the monotonic clock
+reported    the reason of a failure that food reported itself, until a monitor has carried it to Pacemaker
 demoted     written by the agent: Pacemaker has demoted the dead daemon
 adopting    written by the agent's start action, with `external`: the ticket of a resource that wants the daemon
 adopted     the same file, renamed when the resource got the daemon
@@ -12,6 +13,7 @@ The directory belongs to the daemon's user, and root writes here. So nothing her
 """
 
 import contextlib
+import errno
 import os
 from collections.abc import Iterable
 
@@ -39,6 +41,13 @@ class RunDirectory:
     def has(self, name: str) -> bool:
         return os.path.exists(self.file(name))
 
+    def is_same(self, name: str, opened: os.stat_result) -> bool:
+        """Whether this name still leads to a file that was opened by it."""
+        try:
+            return os.path.samestat(os.stat(self.file(name)), opened)
+        except FileNotFoundError:
+            return False
+
     def remove(self, name: str) -> None:
         with contextlib.suppress(OSError):
             os.unlink(self.file(name))
@@ -56,8 +65,16 @@ class RunDirectory:
 
     def write_moving(self, now: float) -> None:
         """While this file is there, a monitor does not report the dead primary: that would delay the move."""
-        with contextlib.suppress(OSError):
+        try:
             self._replace("moving", b"%.3f" % now)
+        except OSError:
+            with contextlib.suppress(OSError):
+                self._replace("moving", b"")  # a full /run still takes an empty file
+
+    def write_reported(self, text: str) -> None:
+        """`crm_resource --fail` takes no reason. See `reported_reason` in the agent."""
+        with contextlib.suppress(OSError):
+            self._replace("reported", text.encode(errors="replace")[:REASON_BYTES_MAX])
 
     @property
     def failures(self) -> int:
@@ -133,7 +150,8 @@ class RunDirectory:
             os.unlink(temporary)
         descriptor = os.open(temporary, WRITE | os.O_EXCL, 0o644)
         try:
-            os.write(descriptor, data)
+            if os.write(descriptor, data) < len(data):
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         finally:
             os.close(descriptor)
         os.rename(temporary, self.file(name))

@@ -17,6 +17,11 @@ CIB_LAG_S = 5.0  # on a busy cluster the CIB may show an older score than attrd 
 ASK_OTHERS_S = 0.5
 
 
+def is_marked(score: object) -> bool:
+    """The daemon's scores are multiples of ten. While it stands still, its score is lower by one (stall_keeper.py)."""
+    return isinstance(score, int) and score > 0 and score % 10 == 9
+
+
 class ScoreKeeper(Keeper):
     """`desired` and `believed` are a number, None for no score (Pacemaker does not promote this node), or UNKNOWN."""
 
@@ -30,7 +35,9 @@ class ScoreKeeper(Keeper):
         self._why = ""
         self._order: int | None = None  # the daemon's order that is not answered yet
         self._tries = Retry("writing the promotion score", outbox)
+        self._unmarked: int | None = None  # the daemon's own score, while `desired` is the marked one
         self._written_at = 0.0
+        self._check_began_at = 0.0
         self._check_at = 0.0
         self._mismatches = 0  # checks in a row that found another score than the one written
         # An isolated primary gives its score up only when another node shows one, and so can take over.
@@ -62,6 +69,18 @@ class ScoreKeeper(Keeper):
         self._why = why
         self._outbox.answer(number)
 
+    def mark(self, stalled: bool) -> None:
+        """The mark moves no role, and the other guardians can see it."""
+        if stalled and isinstance(self.desired, int) and is_marked(self.desired - 1):
+            self._unmarked, self.desired, self._mismatches = self.desired, self.desired - 1, 0
+        elif not stalled and self._unmarked is not None:
+            self._unmarked, self.desired, self._mismatches = None, self._unmarked, 0
+
+    @property
+    def trouble(self) -> str:
+        """Why Pacemaker lacks the score that is desired; empty unless that has failed several times."""
+        return "" if self._settled() else self._tries.trouble
+
     def withdraw(self) -> None:
         self._desire(None, self._why)
 
@@ -74,9 +93,10 @@ class ScoreKeeper(Keeper):
     def forget(self) -> None:
         """No resource has the daemon: nothing is desired of Pacemaker until the next order."""
         self.desired = self.believed = UNKNOWN
+        self._unmarked = None
 
     def _desire(self, score: int | None, why: str) -> None:
-        self._gives_up = False
+        self._gives_up, self._unmarked = False, None
         self.desired, self._why = score, why
         self._tries.reset()
         self._mismatches = 0  # the CIB may still show the score before this one, which is no loss
@@ -107,6 +127,10 @@ class ScoreKeeper(Keeper):
                 yield Job("get_other_score", self._to_ask[0])
         if self.desired is not UNKNOWN and self._settled() and now >= self._check_at:
             yield Job("get_score")
+
+    def started(self, job: Job, now: float) -> None:
+        if job.kind == "get_score":
+            self._check_began_at = now
 
     def dropped(self, job: Job) -> None:
         if job.kind == "set_score":
@@ -144,7 +168,7 @@ class ScoreKeeper(Keeper):
         if self.desired is UNKNOWN:
             return  # the daemon was released in the meantime
         self._check_at = now + (CHECK_NO_SCORE_S if self.desired is None else CHECK_S)
-        if not answer.worked or not self._settled():
+        if not answer.worked or not self._settled() or self._check_began_at < self._written_at:  # a mark overtook it
             return
         if answer.value == self.desired:
             self._mismatches = 0

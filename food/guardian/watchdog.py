@@ -9,6 +9,9 @@ Pure: the time is passed in.
 START_LIMIT_S = 50.0
 START_MARGIN_S = 10.0
 STOP_LIMIT_S = 3.0
+# A daemon without which no other node could go on may stand still for about as long as its recovery would take. That is
+# less than a monitor's timeout.
+PATIENCE_S = 10.0
 
 
 class Watchdog:
@@ -18,6 +21,8 @@ class Watchdog:
         self._started_at = now
         self._last_beat: float | None = None  # the daemon's loop sends one every 50 ms
         self._overslept = False  # since the last beat
+        self._stalled = False  # since the last beat
+        self.patient = False  # a kill would let no other node go on (stall_keeper.py)
         self._stopped_at: float | None = None
 
     def allow_start(self, timeout_s: float) -> None:
@@ -25,7 +30,7 @@ class Watchdog:
         self.start_limit_s = max(START_LIMIT_S, timeout_s - START_MARGIN_S)
 
     def beat(self, now: float) -> None:
-        self._last_beat, self._overslept = now, False
+        self._last_beat, self._overslept, self._stalled = now, False, False
 
     def overslept(self, seconds: float, now: float) -> None:
         """The guardian itself did not run, because the machine was paused, say. That is not the daemon's fault.
@@ -38,6 +43,18 @@ class Watchdog:
 
     def stop(self, now: float) -> None:
         self._stopped_at = now
+
+    def stalled(self, now: float) -> bool:
+        """Whether the daemon stands still. True from half of the limit on, so before any guardian kills its daemon."""
+        self._stalled = self._stalled or now >= self.stalls_at()
+        return self._stalled
+
+    def stalls_at(self) -> float:
+        return self.limit_at() - self.limit_ms / 2000
+
+    def limit_at(self) -> float:
+        """When the daemon will have stood still for `watchdog_ms`."""
+        return float("inf") if self._last_beat is None else self._last_beat + self.limit_ms / 1000
 
     def reason_to_kill(self, now: float, waits_for: str) -> str:
         """Empty if there is none. `waits_for` says what the daemon needs before it can come up."""
@@ -54,4 +71,4 @@ class Watchdog:
             return self._stopped_at + STOP_LIMIT_S
         if self._last_beat is None:
             return self._started_at + self.start_limit_s
-        return self._last_beat + self.limit_ms / 1000
+        return max(self.limit_at(), self._last_beat + PATIENCE_S) if self.patient else self.limit_at()

@@ -124,6 +124,7 @@ def test_monitor_of_a_killed_daemon_says_why(node: AgentNode) -> None:
 def test_a_monitor_does_not_fail_a_dead_primary_whose_role_is_being_moved(node: AgentNode) -> None:
     """After a failed monitor, Pacemaker would restart it first and promote another node only then."""
     assert node("start", OCF_RESKEY_watchdog_ms="1000") == 0
+    node.say(node.tools.n2_could_go_on())
     node.take_role("primary")
     node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
     recurring = {"OCF_RESKEY_CRM_meta_interval": "10000"}
@@ -189,7 +190,7 @@ def test_a_start_whose_daemon_stands_still_starts_another(node: AgentNode) -> No
     """After a start that failed, Pacemaker would start no food on this node until an operator's cleanup."""
     node.run_dir.mkdir(parents=True)
     node.replies(monitor=None)
-    node.say({"role": "backup"})
+    node.say(node.tools.n2_could_go_on(), {"role": "backup"})
 
     def stop_the_first() -> None:
         eventually("a request", lambda: (node.run_dir / "control.sock").exists() and node.asked("monitor"), 10)

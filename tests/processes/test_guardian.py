@@ -54,6 +54,7 @@ class Guarded:
     def up(self, role: str = "backup", score: int | None = 100, *more: str) -> Guarded:
         self.start(*more)
         eventually("hello", self.heard)
+        self.say(self.tools.n2_could_go_on())
         self.say({"role": role}, {"order": 1, "score": score, "why": "test", "if_replaceable": False})
         eventually("score", lambda: self.tools.score == (None if score is None else str(score)))
         eventually("order answered", lambda: {"done": 1, "error": None} in self.heard())
@@ -222,6 +223,41 @@ def test_a_suspended_daemon_is_killed_and_the_reason_says_why(guarded: Guarded) 
     os.kill(guarded.daemon_pid, signal.SIGSTOP)
     eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"), 1.5)
     assert "loop stood still" in guarded.reason
+
+
+def test_a_suspended_daemon_is_spared_while_the_other_one_stands_still_too(guarded: Guarded) -> None:
+    guarded.up("primary", 1000, "--watchdog-ms", "500")
+    (guarded.tools.directory / "score.n2").write_text("99\n")
+    pid = guarded.daemon_pid
+    os.kill(pid, signal.SIGSTOP)
+    eventually("a second of questions", lambda: len(guarded.tools.calls("-N n2 -l reboot -G")) > 5)
+    assert guarded.tools.score == "999"
+    os.kill(pid, signal.SIGCONT)
+    eventually("the score without its mark", lambda: guarded.tools.score == "1000")
+    assert guarded.daemon_pid == pid and not guarded.tools.calls("--fail")
+
+
+def test_the_floor_is_written_and_outlasts_a_stop(guarded: Guarded) -> None:
+    guarded.up("primary", 1000)
+    floors = [guarded.tools.directory / name for name in ("floor", "floor.n2")]
+    eventually("the floors", lambda: all(path.exists() and path.read_text() == "-INFINITY\n" for path in floors))
+    assert guarded.tools.score == "1000"
+    assert guarded.stop() == 0
+    assert all(path.exists() for path in floors)
+
+
+def test_attributes_that_cannot_be_noted_are_set_once_they_can(guarded: Guarded) -> None:
+    guarded.up()
+    obstacle = guarded.run_dir / "attributes.new"
+    obstacle.mkdir()
+    guarded.say({"order": 2, "attributes": {"food-state": "in sync"}})
+    (told,) = eventually("why not", lambda: [p["unreported"] for p in guarded.heard() if "unreported" in p])
+    assert told.startswith(f"noting the node attributes fails: {guarded.run_dir}/attributes: ")
+    assert not guarded.tools.calls("attrd_updater")
+    obstacle.rmdir()
+    eventually("the attribute", lambda: guarded.tools.calls("attrd_updater", "food-state", "-U"), 15)
+    eventually("the daemon is told", lambda: {"unreported": ""} in guarded.heard())
+    assert (guarded.run_dir / "attributes").read_text() == "food-state"
 
 
 def test_a_hanging_tool_holds_nothing_up(guarded: Guarded) -> None:

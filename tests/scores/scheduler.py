@@ -50,6 +50,11 @@ class Scheduler:
             case ["crm_attribute", "--promotion=food", "-N", node, "-l", "reboot", "-G", "-q"]:
                 score = self.score(node)
                 return (NO_SUCH, "") if score is None else (0, f"{score}\n")
+            case ["crm_attribute", "--promotion=food", "-N", node, "-l", "forever", "-G", "-q"]:
+                pair = self._node(node).find(f"instance_attributes/nvpair[@name='{SCORE}']")
+                return (NO_SUCH, "") if pair is None else (0, f"{pair.get('value')}\n")
+            case ["crm_attribute", "--promotion=food", "-N", node, "-l", "forever", "--update=-INFINITY"]:
+                self._set_permanent(node, SCORE, "-INFINITY")
             case ["cibadmin", "--query", "--xpath", path] if path.endswith("//lrm_resource[@id='food']"):
                 return (NO_SUCH if self.root.find(f".{path}") is None else 0), ""
             case ["crm_resource", "--fail", "--resource", "food", "--node", node]:
@@ -99,12 +104,23 @@ class Scheduler:
         self.injected += ["--node-up", node]
 
     def standby(self, node: str, on: bool = True) -> None:
-        element = next(found for found in self.root.iter("node") if found.get("uname") == node)
-        for found in element.findall("instance_attributes"):
+        self._set_permanent(node, "standby", "on" if on else None)
+
+    def forget_floors(self) -> None:
+        """As a configuration does that is pushed without them."""
+        for node in self.nodes:
+            self._set_permanent(node, SCORE, None)
+
+    def _node(self, node: str) -> ET.Element:
+        return next(found for found in self.root.iter("node") if found.get("uname") == node)
+
+    def _set_permanent(self, node: str, name: str, value: str | None) -> None:
+        element, identity = self._node(node), f"nodes-{node}-{name}"
+        for found in element.findall(f"instance_attributes[@id='{identity}']"):
             element.remove(found)
-        if on:
-            attributes = ET.SubElement(element, "instance_attributes", id=f"nodes-{node}")
-            ET.SubElement(attributes, "nvpair", id=f"nodes-{node}-standby", name="standby", value="on")
+        if value is not None:
+            attributes = ET.SubElement(element, "instance_attributes", id=identity)
+            ET.SubElement(attributes, "nvpair", id=f"{identity}-value", name=name, value=value)
 
     def property(self, name: str, value: str) -> None:
         properties = next(self.root.iter("cluster_property_set"))

@@ -20,6 +20,7 @@ from food.core import promotion_score, quorum, replica
 from food.core.promotion_score import SCORE_IN_SYNC, DesiredScore
 from food.core.replica import Replica
 from food.guardian import pacemaker
+from food.guardian.floor_keeper import FloorKeeper
 from food.guardian.keeper import Job
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
@@ -140,6 +141,14 @@ def forget_preferences(world: World) -> None:
     world.scheduler.forget_preferences()
 
 
+def forget_floors(world: World) -> None:
+    world.scheduler.forget_floors()
+
+
+def a_minute_passes(world: World) -> None:
+    world.run(60_000)
+
+
 def maintenance(on: bool) -> Event:
     return lambda world: world.scheduler.property("maintenance-mode", "true" if on else "false")
 
@@ -211,10 +220,32 @@ SCENES: dict[str, Scene] = {
         "n1 1000, n2 100, n3 -",
     ),
     "deposed: the score goes at once": Scene(3, ((superseded, ("demote n1, promote n3",)),), N3),
-    "deposed, and the role is pinned there: reported": Scene(
+    "deposed, and preferred: the role leaves until the node may lead again": Scene(
         3,
-        ((prefer("n1", "INFINITY"), NOTHING), (superseded, ("demote n1, stop n1, start n1, promote n1",))),
+        ((prefer("n1", "INFINITY"), NOTHING), (superseded, ("demote n1, promote n3", "demote n3, promote n1"))),
         N1,
+    ),
+    "deposed, and the role is pinned there because the floor is gone: reported": Scene(
+        3,
+        (
+            (prefer("n1", "INFINITY"), NOTHING),
+            (forget_floors, NOTHING),
+            (superseded, ("demote n1, stop n1, start n1, promote n1",)),
+        ),
+        N1,
+    ),
+    "a preferred learner is not promoted": Scene(
+        3, ((new_disk("n3"), ("stop n3, start n3",)), (prefer("n3", "INFINITY"), NOTHING)), "n1 1000, n2 100, n3 -"
+    ),
+    "floors that a pushed configuration dropped come back": Scene(
+        3,
+        (
+            (new_disk("n3"), ("stop n3, start n3",)),
+            (forget_floors, NOTHING),
+            (a_minute_passes, NOTHING),
+            (prefer("n3", "INFINITY"), NOTHING),
+        ),
+        "n1 1000, n2 100, n3 -",
     ),
     "monitor 9 of a primary": Scene(
         3, ((monitored("n1", 10_000, 9), ("demote n1, stop n1, start n1, promote n1",)),), N1
@@ -284,6 +315,23 @@ SCENES: dict[str, Scene] = {
     "two: the primary's node loses its power": Scene(
         2, ((power_off("n1"), ("fence n1, promote n2",)), (power_on("n1"), ("start n1",))), "n1 100, n2 1000"
     ),
+    "two: the preferred node loses its power, and gets the role back once it is a member": Scene(
+        2,
+        (
+            (prefer("n1", "INFINITY"), NOTHING),
+            (power_off("n1"), ("fence n1, promote n2",)),
+            (power_on("n1"), ("start n1", "demote n2, promote n1")),
+        ),
+        "n1 1000, n2 100",
+    ),
+    "two: the preferred primary's daemon dies": Scene(
+        2,
+        (
+            (prefer("n1", "INFINITY"), NOTHING),
+            (kill("n1"), ("demote n1, promote n2", "stop n1, start n1", "demote n2, promote n1")),
+        ),
+        "n1 1000, n2 100",
+    ),
     "two: a backup's daemon dies": Scene(2, ((kill("n2"), ("stop n2, start n2",)),), "n1 1000, n2 100"),
     "two: the primary's daemon dies": Scene(
         2, ((kill("n1"), ("demote n1, promote n2", "stop n1, start n1")),), "n1 100, n2 1000"
@@ -310,8 +358,9 @@ def test_what_pacemaker_does(name: str, tmp_path: Path) -> None:
     play(SCENES[name], tmp_path)
 
 
-def test_preferring_a_node_without_a_score_moves_the_role_to_and_fro(tmp_path: Path) -> None:
-    """The handbook warns of it: a positive preference puts a node without a score above the healthy primary."""
+@patch.object(FloorKeeper, "jobs", lambda self, now: ())
+def test_without_its_floor_a_preferred_node_without_a_score_moves_the_role_to_and_fro(tmp_path: Path) -> None:
+    """A positive preference puts such a node above the healthy primary."""
     world = World(3, tmp_path)
     new_disk("n3")(world)
     assert world.settle() == ["stop n3, start n3"]
@@ -321,6 +370,14 @@ def test_preferring_a_node_without_a_score_moves_the_role_to_and_fro(tmp_path: P
     with pytest.raises(AssertionError, match="does not come to rest"):
         world.settle()
     assert world.transitions[1:3] == ["demote n1, promote n3", "demote n3, stop n3, start n3, promote n1"]
+
+
+def test_the_mark_of_a_daemon_that_stands_still_moves_no_role(tmp_path: Path) -> None:
+    world = World(3, tmp_path)
+    for scores in ((999, 100, 100), (999, 99, 99), (1000, 9, 99)):
+        for node, score in zip(world.stage.names, scores, strict=True):
+            world.scheduler.set_score(node, score)
+        assert world.scheduler.plan() == ((), ("n1",))
 
 
 # --- Defects: each patches the shipped code from outside, and the scene named notices ---
@@ -336,6 +393,12 @@ def score_0_instead_of_deleted() -> Iterator[None]:
         return pacemaker.set_score(instance, 0)
 
     with patch.object(pacemaker, "delete_score", zero):
+        yield
+
+
+@contextmanager
+def no_floor() -> Iterator[None]:
+    with patch.object(FloorKeeper, "jobs", lambda self, now: ()):
         yield
 
 
@@ -456,6 +519,7 @@ _settle = World.settle
 
 DEFECTS: tuple[tuple[Defect, str], ...] = (
     (score_0_instead_of_deleted, "a learner is not chosen"),
+    (no_floor, "two: the preferred node loses its power, and gets the role back once it is a member"),
     (failure_injected_first, "the primary's daemon dies"),
     (stop_does_not_cancel_a_failure, "dies as its node goes on standby"),
     (stop_leaves_its_score, "the primary's node on standby"),

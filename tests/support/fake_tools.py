@@ -3,6 +3,8 @@
 These files are in its directory:
 calls           one line for each call
 score           the promotion score of node n1; score.NODE is another node's
+floor           its permanent promotion score; floor.NODE is another node's
+cib             what cibadmin prints
 attribute.NAME  a node attribute of n1; attribute.NAME.NODE is another node's
 hang.TOOL       makes that tool hang; slow.TOOL makes it take 1.2 s; fail.TOOL makes it fail with the file's text
 """
@@ -18,23 +20,25 @@ echo "$tool $*" >>calls
 [ ! -e "hang.$tool" ] || exec sleep 60
 [ ! -e "slow.$tool" ] || sleep 1.2
 if [ -e "fail.$tool" ]; then cat "fail.$tool" >&2; exit 1; fi
-action= name= node= value=
+action= name= node= value= file=score
 while [ $# -gt 0 ]; do
     case $1 in
         -v | -U) action=set value=$2; shift ;;
+        --update=*) action=set value=${1#*=} ;;
         -D) action=delete ;;
         -G) action=get ;;
         -N) node=$2; shift ;;
         -n) name=$2; shift ;;
-        -r | -l) shift ;;
+        -l) [ "$2" != forever ] || file=floor; shift ;;
+        -r) shift ;;
     esac
     shift
 done
 case $tool in
     corosync-cmapctl) cat nodelist; exit 0 ;;
-    crm_resource | getent | cibadmin | stonith_admin) exit 0 ;;
+    cibadmin) [ ! -e cib ] || cat cib; exit 0 ;;
+    crm_resource | getent | stonith_admin) exit 0 ;;
 esac
-file=score
 [ -z "$name" ] || file=attribute.$name
 [ "$node" = n1 ] || file=$file.$node
 case $action in
@@ -82,6 +86,11 @@ class FakeTools:
 
     def environment(self) -> dict[str, str]:
         return {"FAKE_TOOLS": str(self.directory), "PATH": f"{self.bin}:/usr/sbin:/usr/bin:/sbin:/bin"}
+
+    def n2_could_go_on(self) -> dict[str, object]:
+        """Gives n2 a score. Returns the packet with which a daemon says that n2 is the other one of two members."""
+        (self.directory / "score.n2").write_text("100\n")
+        return {"voters": ["n2"], "needed": 1, "away": []}
 
     def calls(self, *words: str) -> list[str]:
         """The calls so far that contain all these words."""

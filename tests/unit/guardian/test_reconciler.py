@@ -25,6 +25,7 @@ def up(role: str = "backup", score: int | None = 100) -> Reconciler:
     """A daemon that is up at time 1 with its score in place."""
     reconciler = new()
     reconciler.watchdog.beat(1.0)
+    reconciler.members_changed(["n2", "n3"], 2, [])
     reconciler.role_changed(role, 1.0)
     reconciler.order_score(1, score, "in sync", False, 1.0)
     run(reconciler, 1.0)
@@ -43,7 +44,13 @@ def run(reconciler: Reconciler, now: float, found: dict[str, Any] | None = None,
         usual = True if job.kind == "get_history" else reconciler.score.desired
         end(reconciler, job, now, (found or {}).get(job.kind + job.name, usual), fails=job.kind == fails)
         assert len(done) < 50
-    return [name for name in done if name != "list_nodes"]
+    return [name for name in done if name != "list_nodes" and "_floor" not in name]
+
+
+def others_run(reconciler: Reconciler, now: float) -> None:
+    """The daemon stands still, and the guardian finds that the other nodes could go on without it."""
+    assert not reconciler.must_kill(now)
+    assert "get_mark n3" in run(reconciler, now, {"get_markn2": 100, "get_markn3": 100})
 
 
 def end(reconciler: Reconciler, job: Job, now: float, found: Any = "", *, fails: bool = False) -> None:
@@ -277,6 +284,7 @@ def test_a_killed_daemon_that_does_not_end_loses_its_score_and_its_will_is_writt
     """With a dead disk, it hangs in the kernel for as long as the disk is away. The other one of two members waits."""
     reconciler = up("primary", 1000)
     reconciler.order_attributes(5, {"food-store": "a, start 3"}, {"food-store": "a, start 3, ended"})
+    others_run(reconciler, 2.4)
     assert reconciler.must_kill(2.6)
     reconciler.order_attributes(6, {"food-store": "a, start 3"}, {})
     reconciler.order_score(7, 1000, "primary", False, 2.6)
@@ -289,6 +297,7 @@ def test_a_paused_machine_is_not_the_daemons_fault() -> None:
     reconciler.watchdog.overslept(60.0, 62.4)
     assert not reconciler.must_kill(63.8)
     reconciler.watchdog.overslept(1.0, 64.8)
+    others_run(reconciler, 64.8)
     assert not reconciler.must_kill(64.8)
     assert reconciler.must_kill(64.9), "on a busy machine, it gets no more than the time that the guardian missed"
 

@@ -1,0 +1,95 @@
+"""Several guardians' reconcilers around one CIB, with simulated time. Nothing runs."""
+
+from __future__ import annotations
+
+from food.guardian.keeper import Job
+from food.guardian.pacemaker import EXIT_NO_SUCH, Instance
+from food.guardian.reconciler import Reconciler
+
+STEP_S = 0.01
+
+
+class Guardians:
+    """n1 is the primary. The first `voters` nodes are members; the others run food, too, but have no score."""
+
+    def __init__(self, nodes: int, voters: int = 0, watchdog_ms: int = 1500) -> None:
+        self.now = 0.0
+        self.names = [f"n{number}" for number in range(1, nodes + 1)]
+        self.tool_s = 0.03  # how long a tool takes
+        self.lag_s = 0.02  # until the CIB shows a score
+        self.failing: set[str] = set()  # kinds of jobs, or "KIND NAME"
+        self.hanging: set[str] = set()  # kinds of jobs
+        self.scores: dict[str, int | None] = {}
+        self.floors: dict[str, str] = {}
+        self.attributes: dict[tuple[str, str], str] = {}
+        self.jobs: list[tuple[float, str, str]] = []  # when, on which node, which
+        self.killed: dict[str, float] = {}
+        self._stalls: dict[str, float] = {}  # by node: until when its daemon stands still
+        self._tools: list[tuple[float, str, Job]] = []
+        self._writes: list[tuple[float, str, int | None]] = []
+        self.of = {name: Reconciler(0.0, watchdog_ms, Instance("food", name)) for name in self.names}
+        members = self.names[: voters or nodes]
+        for name, reconciler in self.of.items():
+            others = [member for member in members if member != name]
+            needed = 1 if len(members) == 2 and name in members else len(members) // 2 + 1
+            reconciler.members_changed(others, needed, [])
+            reconciler.role_changed("primary" if name == "n1" else "backup", 0.0)
+            reconciler.order_score(1, 1000 if name == "n1" else 100 if name in members else None, "", False, 0.0)
+
+    def stall(self, seconds: float, *names: str) -> None:
+        self._stalls |= dict.fromkeys(names, self.now + seconds)
+
+    def run(self, seconds: float) -> Guardians:
+        for _ in range(round(seconds / STEP_S)):
+            self.now += STEP_S
+            while self._writes and self._writes[0][0] <= self.now:
+                _, name, self.scores[name] = self._writes.pop(0)
+            for tool in [tool for tool in self._tools if tool[0] <= self.now]:
+                self._tools.remove(tool)
+                self._end(*tool[1:])
+            for name, reconciler in self.of.items():
+                self._turn(name, reconciler)
+        return self
+
+    def logged(self, name: str, words: str) -> int:
+        return sum(words in text for _, text in self.of[name].outbox.lines)
+
+    def ran(self, kind: str) -> list[tuple[float, str, str]]:
+        return [job for job in self.jobs if job[2].startswith(kind)]
+
+    def _turn(self, name: str, reconciler: Reconciler) -> None:
+        if name not in self.killed and self.now >= self._stalls.get(name, 0.0):
+            reconciler.watchdog.beat(self.now)
+        if reconciler.must_kill(self.now):
+            self.killed[name] = self.now
+        while job := reconciler.next_job(self.now):
+            self.jobs.append((self.now, name, repr(job)[4:-1]))
+            self._tools.append((self.now + (3.0 if job.kind in self.hanging else self.tool_s), name, job))
+
+    def _end(self, name: str, job: Job) -> None:
+        if {job.kind, f"{job.kind} {job.name}"} & (self.failing | self.hanging):
+            self.of[name].done(job, 1, "", "tool: broken", self.now)
+            return
+        found = self._carry_out(name, job)
+        self.of[name].done(job, EXIT_NO_SUCH if found is None else 0, f"{found}\n", "", self.now)
+
+    def _carry_out(self, name: str, job: Job) -> object:
+        match job.kind:
+            case "list_nodes":
+                line = "nodelist.node.{0}.name (str) = {1}\nnodelist.node.{0}.ring0_addr (str) = 10.0.0.{0}\n"
+                return "".join(line.format(number, node) for number, node in enumerate(self.names, 1))
+            case "get_score" | "get_mark" | "get_other_score":
+                return self.scores.get(job.name or name)
+            case "get_floor":
+                return self.floors.get(job.name)
+            case "get_attribute":
+                return self.attributes.get((name, job.name))
+            case "set_score" | "delete_score":
+                self._writes.append((self.now + self.lag_s, name, None if job.value is None else int(job.value)))
+            case "set_floor":
+                self.floors[job.name] = "-INFINITY"
+            case "set_attribute":
+                self.attributes[name, job.name] = str(job.value)
+            case "delete_attribute":
+                self.attributes.pop((name, job.name), None)
+        return ""
