@@ -45,6 +45,11 @@ class Request(NamedTuple):
     timeout_ms: int
     reply: Reply
 
+    @property
+    def ordered(self) -> str:
+        """By whom, for the log."""
+        return "ordered by hand, not by the cluster" if self.fields.get("by_hand") else "ordered by the cluster"
+
 
 class AgentRequests:
     def __init__(
@@ -114,12 +119,12 @@ class AgentRequests:
         if not self.adopted:
             answer(request.reply, OCF_NOT_RUNNING, NOT_ADOPTED)
             return
-        self._log("notice", "promote ordered by the cluster")
+        self._log("notice", f"promote {request.ordered}")
         self.replica.promote(now_ms, now_ms + int(request.timeout_ms * PROMOTE_SHARE), time.time_ns() // 1_000_000)
         self._pending.append(Promote(request, now_ms))
 
     def _demote(self, request: Request, now_ms: int) -> None:
-        self._log("notice", "demote ordered by the cluster")
+        self._log("notice", f"demote {request.ordered}")
         self._step_down(request, now_ms)
         self._pending.append(Demote(request, now_ms))
 
@@ -141,7 +146,7 @@ class AgentRequests:
         if not self._external:
             self._refuse_handover(request)
             return
-        self._log("notice", "release ordered by the cluster")
+        self._log("notice", f"release {request.ordered}")
         self.orders.enabled = False  # the guardian deletes what Pacemaker has: nothing may be written after that
         self._step_down(request, now_ms)
         self._pending.append(Release(request, now_ms))

@@ -1,0 +1,114 @@
+"""The agent run by hand, and what it says of a daemon that is gone. Agent and guardian are real."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+
+import pytest
+from support.agent_node import AgentNode
+from support.real_node import RealNode
+from support.waiting import eventually
+
+from food.guardian import locks
+
+BY_HAND = {"OCF_RESKEY_CRM_meta_on_node": ""}
+RECURRING = {"OCF_RESKEY_CRM_meta_interval": "11000"}
+
+
+@pytest.fixture
+def node(tmp_path):
+    found = AgentNode(tmp_path)
+    yield found
+    found.close()
+
+
+@pytest.fixture
+def real(tmp_path):
+    found = RealNode(tmp_path)
+    yield found
+    found.close()
+
+
+def test_a_start_by_hand_leaves_a_primary_alone_and_the_log_says_who_ordered_what(real):
+    real.up()
+    assert real("start", **BY_HAND) == 0 and "left as it is" in real.errors
+    assert real("monitor") == 8 and "demote ordered" not in real.log
+    assert real("demote", **BY_HAND) == 0
+    assert "promote ordered by the cluster" in real.log and "demote ordered by hand, not by the cluster" in real.log
+
+
+def test_a_start_by_hand_does_not_restart_a_daemon_that_is_slow_to_answer(node):
+    assert node("start") == 0
+    pid = node.pid(locks.DAEMON_LOCK)
+    node.replies(monitor=None)
+    assert node("start", OCF_RESKEY_CRM_meta_timeout="2000", **BY_HAND) == 1
+    assert "runs here already" in node.reason and node.pid(locks.DAEMON_LOCK) == pid
+
+
+def test_a_stop_by_hand_is_not_taken_for_a_kill(node):
+    assert node("start") == 0 and node("stop", **BY_HAND) == 0
+    assert node("monitor", **RECURRING) == 7 and "stopped, but not by the cluster" in node.reason
+    assert node("monitor") == 7 and not node.reason, "for a probe that is no failure"
+    shutil.rmtree(node.run_dir)
+    assert node("monitor", **RECURRING) == 7 and node.reason.endswith(f"somebody removed {node.run_dir}")
+
+
+@pytest.mark.parametrize("lock", [locks.DAEMON_LOCK, locks.GUARDIAN_LOCK])
+def test_a_lock_file_that_was_removed_is_named(node, lock):
+    assert node("start") == 0
+    node.take_role("backup")
+    pid = node.pid(locks.DAEMON_LOCK)
+    (node.run_dir / lock).unlink()
+    eventually("the daemon's end", lambda: not os.path.exists(f"/proc/{pid}") and (node.run_dir / "reason").exists())
+    assert node("monitor", **RECURRING) == 7 and node.reason.endswith(f"somebody removed {node.run_dir / lock}")
+
+
+@pytest.mark.parametrize(("shown", "role", "status"), [(True, 0, 190), (True, 8, 191), (False, 0, 0)])
+def test_one_monitor_carries_the_reason_of_a_reported_failure_if_pacemaker_still_shows_it(node, shown, role, status):
+    assert node("start") == 0
+    node.take_role("backup")
+    node.kill(locks.DAEMON_LOCK)
+    eventually("the report", lambda: node.tools.calls("crm_resource --fail"))
+    assert node("stop") == 0 and node("start") == 0
+    if shown:
+        (node.tools.directory / "cib").write_text('<lrm_rsc_op exit-reason="Simulated failure"/>')
+    node.replies(monitor={"v": 1, "rc": role})
+    assert node("monitor") == role and node("monitor", **RECURRING, **BY_HAND) == role, "nobody would see it"
+    assert node("monitor", **RECURRING) == status
+    assert node.reason == ("restarted after a failure: killed by signal 9 (SIGKILL)" if shown else "")
+    assert node("monitor", **RECURRING) == role
+
+
+@pytest.fixture
+def on_a_small_run(real):
+    run = real.run_dir.parent
+    run.mkdir()
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=64k", "run", run], check=False).returncode:
+        pytest.skip("needs root")
+    yield real
+    subprocess.run(["umount", "--lazy", run], check=True)
+
+
+def fill(node):
+    with pytest.raises(OSError, match="No space"), (node.run_dir.parent / "filler").open("ab", 0) as filler:
+        while True:
+            filler.write(bytes(4096))
+
+
+def test_a_full_run_directory(on_a_small_run):
+    node = on_a_small_run
+    fill(node)
+    assert node("start") == 4 and node.reason.endswith("No space left on device; make room there")
+    (node.run_dir.parent / "filler").unlink()
+    assert node("start") == 0 and node("stop") == 0
+    fill(node)
+    node.up()  # the lock files have kept their blocks
+    eventually("the log says it", lambda: "noting the node attributes failed" in node.log)
+    node.kill(locks.DAEMON_LOCK)
+    eventually("the role may move", (node.run_dir / "moving").exists)
+    assert node("demote") == 0
+    eventually("a failed monitor", lambda: node("monitor", **RECURRING) == 7, 10)
+    assert "is full, so the reason is only in food's log" in node.reason
+    assert node("stop") == 0 and node.tools.score is None
