@@ -49,7 +49,10 @@ COMMANDS = (
 
 def collect() -> Iterator[tuple[str, str]]:
     """Yields titles and texts."""
+    from food.foodctl.doctor.command import report  # a dozen modules, which other commands need not load
+
     yield "versions", versions()
+    yield "foodctl doctor", report()
     for command in COMMANDS:
         yield command, output_of(command)
     for path in [COROSYNC_CONF, *configuration_files(), *sorted(glob.glob(FOOD_LOGS)), PACEMAKER_LOG]:

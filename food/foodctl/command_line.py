@@ -57,9 +57,10 @@ EXAMPLES = {
 EXIT_CODES = """\
 exit codes:
   0   done
-  1   get: no such key; status: nobody is primary; lock --wait: somebody else has it
+  1   get: no such key; status: nobody is primary; lock --wait: somebody else has it;
+      doctor: a finding endangers data or failover
   2   wrong usage
-  3   no primary answered in time; nothing was changed
+  3   no primary answered in time; nothing was changed. doctor: the configuration cannot be read
   4   outcome unknown: the write took effect once, still may, or never will
   5   put --if-revision: the key is at another revision; txn: a condition does not hold
   6   refused (too large, no space, malformed), or an answer that was not understood
@@ -159,6 +160,12 @@ def parser() -> argparse.ArgumentParser:
         "One line for monitoring systems, with the exit codes of Nagios: 0 ok; 1 a member is missing or catching up; "
         "2 nobody serves, or the primary's disk is nearly full; 3 unknown.",
     )
+    command(
+        "doctor",
+        _do_doctor,
+        "Checks the cluster's configuration, and prints one line for each finding, with the command that mends it. "
+        "Ends with 1 if one endangers data or failover. Run it as root on a node; it changes nothing.",
+    )
     _member_parsers(
         command("member", commands.do_member_list, "Shows and changes the member list: whose disks count for writes.")
     )
@@ -178,6 +185,12 @@ def parser() -> argparse.ArgumentParser:
     measure.add_argument("--value-bytes", type=_count, default=100, help="(default: %(default)s)")
     measure.add_argument("--reads", action="store_true", help="linearizable reads instead of writes")
     return top
+
+
+def _do_doctor(options: argparse.Namespace) -> int:
+    from food.foodctl.doctor.command import do_doctor  # a dozen modules, which other commands need not load
+
+    return do_doctor(options)
 
 
 def _example(command: str) -> str:

@@ -154,7 +154,7 @@ def test_every_command_prints_json(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     known = {name for name, command in MANUAL["commands"](parser()) if not MANUAL["below"](command)}
-    assert ASKED.keys() == known
+    assert ASKED.keys() == known - {"doctor"}  # which needs Pacemaker: tests/cluster/doctor.py reads its JSON
     monkeypatch.setattr(commands, "own_socket", lambda _: str(cluster["n1"].run_dir / "client.sock"))
     given = {"file": tmp_path / "backup"}
     for name, words in ASKED.items():

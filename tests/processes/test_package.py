@@ -67,7 +67,7 @@ def test_no_path_of_a_checkouts_installation_is_left_in_programs(unpacked: Path)
 
 def test_links_between_the_packaged_pages_lead_somewhere(unpacked: Path) -> None:
     pages = [*(unpacked / DOCUMENTS[1:]).rglob("*.md")]
-    assert len(pages) == 4
+    assert len(pages) == len([*(ROOT / "deploy").glob("*.md")]) + 2  # and those for clients
     for page in pages:
         for link in re.findall(r"\]\(([^()\s#]+)", page.read_text()):
             assert link.startswith("http") or (page.parent / link).exists(), f"{page}: {link}"

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from food.foodctl import collect
+from food.foodctl.doctor import command
 
 PACEMAKER_LOG = """\
 n1 pacemaker-controld [50] (tengine_stonith_notify) notice: Peer n2 was terminated (reboot) by n1: OK
@@ -33,6 +34,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         monkeypatch.setattr(collect, name, str(tmp_path / name))
     (tmp_path / "kv.toml").write_text('port=10002\nkey_file="/etc/kv-key"\npassword = "SECRET"\n')
     monkeypatch.setattr(collect, "COMMANDS", ())
+    monkeypatch.setattr(command, "report", lambda: "no findings")
     return tmp_path
 
 

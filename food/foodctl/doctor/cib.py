@@ -1,0 +1,149 @@
+"""Pacemaker's CIB, as far as the doctor needs it: options, nodes, and resources with what they inherit."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from xml.etree.ElementTree import Element
+
+INFINITY = 1_000_000
+PROMOTED = ("Promoted", "Master")
+# Pacemaker 3.0.2 has new names for these options. If both are set, the new one holds.
+NEW_NAMES = {
+    "stonith-enabled": "fencing-enabled",
+    "stonith-action": "fencing-action",
+    "stonith-watchdog-timeout": "fencing-watchdog-timeout",
+}
+UNITS_S = {"": 1.0, "s": 1.0, "sec": 1.0, "ms": 0.001, "msec": 0.001, "m": 60.0, "min": 60.0, "h": 3600.0, "hr": 3600.0}
+
+
+def is_true(value: str | None) -> bool:
+    return (value or "").lower() in ("true", "yes", "y", "on", "1")
+
+
+def is_false(value: str | None) -> bool:
+    return (value or "").lower() in ("false", "no", "n", "off", "0")
+
+
+def score(text: str | None) -> int:
+    """What is no score counts as 0, as in Pacemaker."""
+    found = re.fullmatch(r"([+-]?)(INFINITY|\d{1,18})", (text or "").strip())
+    if not found:
+        return 0
+    size = INFINITY if found[2] == "INFINITY" else min(int(found[2]), INFINITY)
+    return -size if found[1] == "-" else size
+
+
+def seconds(text: str | None) -> float:
+    """Reads 5, 5s, 500ms or PT5S. Anything else counts as 0."""
+    found = re.fullmatch(r"(?:pt)?(-?\d+(?:\.\d+)?) *([a-z]*)", (text or "").strip().lower())
+    return float(found[1]) * UNITS_S.get(found[2], 0.0) if found else 0.0
+
+
+@dataclass(frozen=True, repr=False)  # the parameters may have passwords
+class Resource:
+    """A primitive."""
+
+    family: tuple[str, ...]  # its id, and then those of the group and the clone around it
+    standard: str
+    provider: str
+    agent: str
+    parameters: dict[str, str]
+    meta: dict[str, tuple[str, str]]  # each value with the id of the resource that sets it; "" for rsc_defaults
+    operations: list[dict[str, str]]
+    clone: str  # "" if it is in none
+    promotable: bool
+
+    @property
+    def id(self) -> str:
+        return self.family[0]
+
+    @property
+    def top(self) -> str:
+        """What constraints should name."""
+        return self.family[-1]
+
+    def option(self, name: str) -> str:
+        return self.meta.get(name, ("", ""))[0]
+
+
+class Cib:
+    def __init__(self, root: Element) -> None:
+        self._root = root
+        self._by_id = {element.get("id"): element for element in root.iterfind("configuration//*[@id]")}
+        sets = root.findall("configuration/crm_config/cluster_property_set")
+        self._options = self._pairs(sets, first="cib-bootstrap-options")
+        self.resources = list(self._resources(root.iterfind("configuration/resources/*"), []))
+        self.constraints = root.findall("configuration/constraints/*")
+        self.levels = root.findall("configuration/fencing-topology/fencing-level")
+        nodes = root.findall("configuration/nodes/node")
+        self.names = {node.get("id", ""): node.get("uname", "") for node in nodes}  # by node id
+        # Node attributes, by the node's name.
+        self.permanent = {node.get("uname", ""): self._pairs(node.findall("instance_attributes")) for node in nodes}
+        self.transient = {
+            state.get("uname", ""): self._pairs(state.findall("transient_attributes/instance_attributes"))
+            for state in root.iterfind("status/node_state")
+        }
+
+    def option_name(self, name: str) -> str:
+        """The name under which a cluster option is set."""
+        return NEW_NAMES[name] if NEW_NAMES.get(name) in self._options else name
+
+    def option(self, name: str) -> str:
+        return self._options.get(self.option_name(name), "")
+
+    def remote_nodes(self) -> dict[str, str]:
+        """The value of #kind for each remote and guest node. Pacemaker keeps resources off bundles by itself."""
+        found = {one.id: "remote" for one in self.resources if (one.provider, one.agent) == ("pacemaker", "remote")}
+        return found | {one.option("remote-node"): "container" for one in self.resources if one.option("remote-node")}
+
+    def named(self, name: str) -> set[str]:
+        """The resources that an id in a constraint stands for: it may be that of a tag or of a template."""
+        tagged = self._by_id.get(name, Element("none")).iterfind("obj_ref")
+        derived = (
+            one for one in self._root.iterfind("configuration/resources//primitive") if one.get("template") == name
+        )
+        return {name, *(one.get("id", "") for one in (*tagged, *derived))}
+
+    def resolved(self, element: Element) -> Element:
+        return self._by_id.get(element.get("id-ref"), element)
+
+    def _pairs(self, sets: Iterable[Element], first: str = "") -> dict[str, str]:
+        """Of several values, the one in the set with the highest score holds. Sets with a rule are left out."""
+        found: dict[str, str] = {}
+        for one in sorted(map(self.resolved, sets), key=lambda one: (one.get("id") != first, -score(one.get("score")))):
+            for pair in one.iterfind("nvpair") if one.find("rule") is None else ():
+                source = self.resolved(pair)
+                if source.get("value"):
+                    found.setdefault(pair.get("name") or source.get("name", ""), source.get("value", ""))
+        return found
+
+    def _resources(self, elements: Iterable[Element], around: list[Element]) -> Iterator[Resource]:
+        for element in elements:
+            if element.tag == "primitive":
+                yield self._primitive(element, around)
+            elif element.tag in ("group", "clone", "master"):
+                yield from self._resources(element, [element, *around])
+
+    def _primitive(self, element: Element, around: list[Element]) -> Resource:
+        template = self._by_id.get(element.get("template"))
+        own = [element] if template is None else [element, template]
+        defaults = self._pairs(self._root.findall("configuration/rsc_defaults/meta_attributes"))
+        meta = {name: (value, "") for name, value in defaults.items()}
+        for source in reversed([*own, *around]):
+            owner = (element if source is template else source).get("id", "")
+            meta |= {name: (value, owner) for name, value in self._pairs(source.findall("meta_attributes")).items()}
+        clone = next((one for one in around if one.tag != "group"), Element("none"))
+        return Resource(
+            family=tuple(one.get("id", "") for one in (element, *around)),
+            standard=own[-1].get("class", ""),
+            provider=own[-1].get("provider", ""),
+            agent=own[-1].get("type", ""),
+            parameters=self._pairs(found for source in own for found in source.iterfind("instance_attributes")),
+            meta=meta,
+            operations=[op.attrib for source in own for op in source.iterfind("operations/op")],
+            clone=clone.get("id", ""),
+            promotable=clone.tag == "master"
+            or is_true(self._pairs(clone.findall("meta_attributes")).get("promotable")),
+        )

@@ -1,0 +1,41 @@
+"""The command `foodctl doctor`, and its part of `foodctl collect`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+
+from food.client.errors import Unavailable
+from food.client.text import printable
+from food.foodctl.doctor.finding import DANGER, Finding
+from food.foodctl.doctor.judging import judge
+from food.foodctl.doctor.reading import read
+
+ENDANGERED = 1
+LINE_CHARS_MAX = 4_000
+
+
+def do_doctor(options: argparse.Namespace) -> int:
+    if options.endpoints or options.key_file:
+        raise ValueError(
+            "doctor examines the cluster of this machine: run it on a node, without --endpoints and --key-file"
+        )
+    findings = judge(read(options.id, options.timeout))
+    safe = all(finding.level != DANGER for finding in findings)
+    if options.output == "json":
+        print(json.dumps({"safe": safe, "findings": [finding._asdict() for finding in findings]}))
+    else:
+        print(as_text(findings), end="")
+    return 0 if safe else ENDANGERED
+
+
+def as_text(findings: list[Finding]) -> str:
+    return "".join(f"{printable(finding.line(), LINE_CHARS_MAX)}\n" for finding in findings)
+
+
+def report() -> str:
+    """For a bug report, about all of food's resources."""
+    try:
+        return as_text(judge(read(None))) or "no findings"
+    except Unavailable as error:
+        return str(error)

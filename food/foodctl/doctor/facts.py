@@ -1,0 +1,64 @@
+"""All that the doctor judges."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from food.foodctl.doctor.cib import Cib, Resource
+
+
+class Certificates(NamedTuple):
+    """A PEM file on this node."""
+
+    parameter: str  # the one that names the file
+    path: str
+    ends: Sequence[float]  # when each of its certificates expires, in seconds since 1970
+    error: str = ""  # why there is none
+
+
+class Food(NamedTuple):
+    """One of food's resources, and what its daemons say."""
+
+    resource: Resource
+    versions: Mapping[str, str]  # of the nodes that answer
+    members: Sequence[str] = ()  # also one of two that is away; empty if nobody has told
+    primary: str = ""
+    certificates: Sequence[Certificates] = ()
+
+
+@dataclass(frozen=True)
+class Facts:
+    cib: Cib
+    corosync: Mapping[str, str]  # the keys below quorum. and nodelist.
+    foods: Sequence[Food]
+    now: float
+    version: str  # of the food that is installed here
+    device_votes: bool = False  # whether a quorum device gives this node its vote
+    # By node: which devices this node's fencer would use against it. Only the fencer knows for those without a list.
+    fencer: Mapping[str, frozenset[str]] = field(default_factory=dict)
+
+    @property
+    def nodes(self) -> list[str]:
+        """Corosync's, since the CIB keeps nodes that were removed."""
+        places = {key.split(".")[2] for key in self.corosync if key.startswith("nodelist.node.")}
+        return [self._name(place) for place in sorted(places, key=int)]
+
+    @property
+    def local(self) -> str:
+        return self._name(self.corosync.get("nodelist.local_node_pos", ""))
+
+    @property
+    def has_quorum_device(self) -> bool:
+        return "quorum.device.model" in self.corosync
+
+    def _name(self, place: str) -> str:
+        number, name, address = (
+            self.corosync.get(f"nodelist.node.{place}.{key}", "") for key in ("nodeid", "name", "ring0_addr")
+        )
+        return name or self.cib.names.get(number) or address
+
+
+def resources_of_food(cib: Cib) -> list[Resource]:
+    return [one for one in cib.resources if (one.provider, one.agent) == ("food", "food")]

@@ -1,0 +1,41 @@
+"""What a fence agent's report of success says about the node, according to the agents' sources and metadata."""
+
+from __future__ import annotations
+
+from food.foodctl.doctor.cib import Resource, is_true
+
+
+def _agents(names: str) -> frozenset[str]:
+    return frozenset(f"fence_{name}" for name in names.split())
+
+
+# They cut the node off from storage or a network.
+FABRIC = _agents("aws_vpc_net brocade cisco_mds ifmib mpath sanbox2 scsi")
+# They do nothing to the node, or succeed also if they cannot reach it. Those without a prefix are cluster-glue's.
+UNSURE = _agents("compute crosslink dummy evacuate heuristics_ping rcd_serial") | {"null", "ssh", "external/ssh"}
+KDUMP = "fence_kdump"  # succeeds only if the node's kernel has crashed
+WATCHDOG = "fence_watchdog"
+SBD = frozenset({"fence_sbd", "external/sbd"})  # with a shared disk
+CYCLE_BY_DEFAULT = _agents("gce")  # so is fence_sbd, but it waits until the node must have reset itself
+VIRTUAL = _agents(
+    "aliyun aws azure_arm docker ecloud gce hetzner_cloud ibm_powervs ibm_vpc kubevirt ldom lpar nutanix_ahv openstack "
+    "ovm pve rhevm skalar vbox virsh virt vmware vmware_rest vmware_soap vmware_vcloud xenapi xvm zvm zvmip"
+) | {"external/ec2", "external/libvirt", "external/vcenter", "external/vmware", "external/xen0"}
+
+
+def action_of(device: Resource, ordered: str) -> str:
+    """What the agent is asked to do when Pacemaker orders `off` or `reboot`."""
+    return device.parameters.get(f"pcmk_{ordered}_action", ordered).lower()
+
+
+def leaves_running(device: Resource, ordered: str) -> bool:
+    """Whether the node may still run after a success."""
+    by_network = any(is_true(device.parameters.get(name)) for name in ("network_fencing", "network-fencing"))
+    other_action = action_of(device, ordered) not in ("off", "reboot")
+    return device.agent in FABRIC | UNSURE or by_network or other_action
+
+
+def cycles(device: Resource, ordered: str) -> bool:
+    """Whether it orders a reset, and does not check that the node has been off."""
+    method = device.parameters.get("method", "cycle" if device.agent in CYCLE_BY_DEFAULT else "onoff")
+    return method.lower() == "cycle" and action_of(device, ordered) == "reboot" and device.agent not in SBD

@@ -1,0 +1,227 @@
+"""Findings about fencing: can every node be fenced, and has its food ended when Pacemaker says so?
+
+With three members or more, a majority protects the writes, whatever a fence agent reports. Of two, one goes on alone
+on the strength of that report.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+from xml.etree.ElementTree import Element
+
+from food.foodctl.doctor import fence_agents
+from food.foodctl.doctor.cib import Cib, Resource, is_false, is_true, seconds
+from food.foodctl.doctor.facts import Facts
+from food.foodctl.doctor.finding import DANGER, NOTE, Finding, in_turn, pcs
+from food.foodctl.doctor.locations import LEFT_BY_A_MOVE, locations, matches, may_run
+
+LOSS = "so acknowledged writes can be lost"
+HARMLESS = "which is safe for food unless it has exactly two members"
+
+
+class Way(NamedTuple):
+    """Devices that fence a node together: a level of its topology or, if it has none, a single device."""
+
+    number: str
+    ids: list[str]
+    by_name: bool  # a level that is for this node only
+
+
+def devices(cib: Cib) -> list[Resource]:
+    return [one for one in cib.resources if one.standard == "stonith"]
+
+
+def has_host_list(device: Resource) -> bool:
+    listed = "pcmk_host_list" in device.parameters or "pcmk_host_map" in device.parameters
+    return device.parameters.get("pcmk_host_check", "static-list" if listed else "") == "static-list"
+
+
+def has_sbd_disk(cib: Cib) -> bool:
+    return any(device.agent in fence_agents.SBD for device in devices(cib))
+
+
+def trusts_watchdog(cib: Cib) -> bool:
+    """Whether Pacemaker takes a lost node for fenced after some time. A negative time lets it choose how long."""
+    return seconds(cib.option("stonith-watchdog-timeout")) != 0
+
+
+def has_sbd(cib: Cib) -> bool:
+    return is_true(cib.option("have-watchdog")) or trusts_watchdog(cib) or has_sbd_disk(cib)
+
+
+def usable(facts: Facts, node: str) -> list[list[Resource]]:
+    """The devices of each way in which another node can fence this one."""
+    able = _able(facts, node)
+    return [[able[name] for name in way.ids] for way in _ways(facts, node) if able.keys() >= {*way.ids}]
+
+
+def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
+    if is_false(facts.cib.option("stonith-enabled")):
+        harm = (
+            "if one of the two nodes dies, writes wait" if pair else "a node that cannot stop food blocks the failover"
+        )
+        command = pcs("property", "set", f"{facts.cib.option_name('stonith-enabled')}=true")
+        yield Finding(
+            DANGER, "fencing-off", f"fencing is off: {harm}", "Once every node has a device, turn it on", command
+        )
+    in_use: dict[str, Resource] = {}
+    for node in facts.nodes if len(facts.nodes) > 1 else ():
+        ways = usable(facts, node)
+        in_use |= {device.id: device for way in ways for device in way}
+        if all(waits_for_a_crash(way) for way in ways) and not _by_watchdog(facts, node):
+            yield _missing(facts, node)
+        yield from _left_running(facts, node, pair)
+    for device in in_use.values():
+        yield from _unchecked(device, _ordered(facts), pair)
+    if virtual := [device for device in in_use.values() if device.agent in fence_agents.VIRTUAL]:
+        harm = "a suspended machine can count as fenced" if pair else "a reverted disk lacks writes that it confirmed"
+        never = "suspend, save or revert one of the two nodes" if pair else "revert a node to a snapshot"
+        text = f"the nodes are virtual machines ({_listed(virtual)}): {harm}, {LOSS}"
+        yield Finding(NOTE, "virtual-machines", text, f"Never {never}")
+
+
+# --- Which devices fence a node ---
+
+
+def _ordered(facts: Facts) -> str:
+    return "off" if facts.cib.option("stonith-action") in ("off", "poweroff") else "reboot"
+
+
+def _is_for(facts: Facts, device: Resource, node: str) -> bool:
+    if has_host_list(device):
+        mapped = (
+            re.split("[:=]", entry)[0] for entry in re.split(r"[;\s]+", device.parameters.get("pcmk_host_map", ""))
+        )
+        names = [*re.split(r"[,;\s]+", device.parameters.get("pcmk_host_list", "")), *mapped]
+        return node.lower() in map(str.lower, names)
+    known_here = node in facts.fencer and _is_enabled(device) and may_run(facts, device, facts.local)
+    return not known_here or device.id in facts.fencer[node]
+
+
+def _is_enabled(device: Resource) -> bool:
+    return device.option("target-role").lower() != "stopped"
+
+
+def _others_may_use(facts: Facts, device: Resource, node: str) -> bool:
+    return any(may_run(facts, device, other) for other in facts.nodes if other != node)
+
+
+def _able(facts: Facts, node: str) -> dict[str, Resource]:
+    found = (one for one in devices(facts.cib) if one.agent != fence_agents.WATCHDOG and _is_for(facts, one, node))
+    return {one.id: one for one in found if _is_enabled(one) and _others_may_use(facts, one, node)}
+
+
+def _by_watchdog(facts: Facts, node: str) -> bool:
+    """A device with this agent limits the watchdog to its nodes."""
+    limits = [one for one in devices(facts.cib) if one.agent == fence_agents.WATCHDOG]
+    allowed = (_is_enabled(one) and (not has_host_list(one) or _is_for(facts, one, node)) for one in limits)
+    return trusts_watchdog(facts.cib) and all(allowed)
+
+
+def _ways(facts: Facts, node: str) -> list[Way]:
+    """Levels that name the node hold instead of those for a pattern or an attribute."""
+    named = [level for level in facts.cib.levels if level.get("target", "").lower() == node.lower()]
+    levels = named or [level for level in facts.cib.levels if _selects(facts, level, node)]
+    if levels:
+        return sorted(Way(one.get("index", ""), one.get("devices", "").split(","), bool(named)) for one in levels)
+    single = sorted(_able(facts, node).values(), key=lambda device: device.agent != fence_agents.KDUMP)
+    return [Way(str(index), [device.id], False) for index, device in enumerate(single, 1)]
+
+
+def _selects(facts: Facts, level: Element, node: str) -> bool:
+    if pattern := level.get("target-pattern"):
+        return matches(pattern, node)
+    value = facts.cib.permanent.get(node, {}).get(level.get("target-attribute", ""))
+    return value is not None and value == level.get("target-value")
+
+
+def waits_for_a_crash(way: list[Resource]) -> bool:
+    return any(device.agent == fence_agents.KDUMP for device in way)
+
+
+# --- Findings ---
+
+
+def _listed(found: list[Resource]) -> str:
+    return ", ".join(f"{device.id}: {device.agent}" for device in found)
+
+
+def _new_device(node: str) -> str:
+    return pcs("stonith", "create", "NAME", "AGENT", f"pcmk_host_list={node}", "OPTIONS")
+
+
+def _missing(facts: Facts, node: str) -> Finding:
+    def finding(why: str, remedy: str, command: str) -> Finding:
+        return Finding(DANGER, "no-fence-device", f"{why}, so there is no failover if {node} dies", remedy, command)
+
+    for device in devices(facts.cib):
+        if device.agent == fence_agents.KDUMP or not _is_for(facts, device, node):
+            continue
+        if not _is_enabled(device):
+            return finding(
+                f"the fence device {device.id} is disabled", "Enable it", pcs("stonith", "enable", device.id)
+            )
+        if not _others_may_use(facts, device, node):
+            others = [other for other in facts.nodes if other != node]
+            bans = [one for other in others for one in locations(facts, device, other) if one.score < 0]
+            bans.sort(key=lambda one: not one.id.startswith(LEFT_BY_A_MOVE))
+            allow = ("delete", bans[0].id) if bans else ("location", device.top, "prefers", f"{others[0]}=0")
+            why = f"no other node may use the fence device {device.id} against {node}"
+            return finding(why, "Allow it", pcs("constraint", *allow))
+    for device in _able(facts, node).values():
+        if device.agent != fence_agents.KDUMP:  # so the node has levels
+            ways = _ways(facts, node)
+            index = next((str(index) for index in range(1, 10) if all(way.number != str(index) for way in ways)), "9")
+            why = f"no fencing level of {node} has only devices that can turn it off"
+            return finding(why, "Add one", pcs("stonith", "level", "add", index, node, device.id))
+    return finding(
+        f"no fence device can turn {node} off", "Add one (`pcs stonith list` shows the agents)", _new_device(node)
+    )
+
+
+def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
+    """The first way that succeeds ends the fencing. So each way needs a device that ends food."""
+    able, ordered, ways = _able(facts, node), _ordered(facts), _ways(facts, node)
+    working = {way.number: [able[name] for name in way.ids] for way in ways if able.keys() >= {*way.ids}}
+    weak = {
+        index: way for index, way in working.items() if all(fence_agents.leaves_running(one, ordered) for one in way)
+    }
+    if not weak:
+        return
+    text = f"{node} can count as fenced while it still runs ({_listed([one for way in weak.values() for one in way])})"
+    if not pair:
+        yield Finding(NOTE, "node-left-running", f"{text}, {HARMLESS}", "Before you go down to two, add power fencing")
+        return
+    strong = next((way for index, way in working.items() if index not in weak and not waits_for_a_crash(way)), None)
+    if strong is None:
+        remedy, command = "Add a device that turns it off, then run the doctor again", _new_device(node)
+    else:
+        added = [device.id for device in strong if not fence_agents.leaves_running(device, ordered)]
+        remedy, command = f"Let {', '.join(added)} turn it off as well", _with_devices(node, ways, [*weak], added)
+    yield Finding(DANGER, "node-left-running", f"{text}, {LOSS}", remedy, command)
+
+
+def _with_devices(node: str, ways: list[Way], indexes: list[str], added: list[str]) -> str:
+    """Adds devices to these ways. The weak devices stay, because other resources may need them for shared storage."""
+    commands = []
+    for way in ways:
+        if way.by_name and way.number in indexes:
+            commands.append(pcs("stonith", "level", "delete", way.number, "target", node))
+        if not way.by_name or way.number in indexes:
+            more = added if way.number in indexes else []
+            commands.append(pcs("stonith", "level", "add", way.number, node, *way.ids, *more))
+    return in_turn(*commands)
+
+
+def _unchecked(device: Resource, ordered: str, pair: bool) -> Iterator[Finding]:
+    level, harm = (DANGER, LOSS) if pair else (NOTE, HARMLESS)
+    if fence_agents.cycles(device, ordered) and not fence_agents.leaves_running(device, ordered):
+        text = f"the fence device {device.id} uses method=cycle and does not check that the node has gone off, {harm}"
+        yield Finding(level, "method-cycle", text, "Change it", pcs("stonith", "update", device.id, "method=onoff"))
+    if is_true(device.parameters.get("missing_as_off")):
+        text = f"the fence device {device.id} reports success for a machine that it cannot find, {harm}"
+        yield Finding(
+            level, "missing-as-off", text, "Change it", pcs("stonith", "update", device.id, "missing_as_off=")
+        )

@@ -1,0 +1,147 @@
+"""Findings about what keeps Pacemaker from putting food, and its promoted role, where food's scores say."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+from xml.etree.ElementTree import Element
+
+from food.foodctl.doctor.cib import INFINITY, PROMOTED, Resource, score
+from food.foodctl.doctor.facts import Facts, Food
+from food.foodctl.doctor.finding import DANGER, WARNING, Finding, pcs
+from food.foodctl.doctor.locations import LEFT_BY_A_MOVE, Location, hosts, locations, may_run
+
+# food's promotion scores, to which Pacemaker adds those of the constraints.
+PRIMARY, IN_SYNC, BEHIND = 1000, 100, 10
+
+
+class Colocation(NamedTuple):
+    id: str
+    follower: str
+    leader: str
+    with_promoted: bool  # the follower goes with the leader's promoted role
+    score: int
+
+
+def examine(facts: Facts, food: Food) -> Iterator[Finding]:
+    resource = food.resource
+    for one in (resource, *_followers(facts, resource)):
+        yield from _left_by_moves(facts, one, resource)
+    nodes = sorted({*hosts(facts, resource), *food.members} & {*facts.nodes})
+    found = [one for node in nodes for one in locations(facts, resource, node) if not one.id.startswith(LEFT_BY_A_MOVE)]
+    yield from _preferences(resource, nodes, found)
+    yield from _bans(facts, resource, nodes, found)
+    yield from _colocated(facts, resource)
+    yield from _remote_nodes(facts, resource)
+
+
+def _by_constraint(found: Iterable[Location]) -> Iterator[tuple[Location, str]]:
+    """Each constraint once, with the names of its nodes."""
+    for _, same in itertools.groupby(sorted(found), key=lambda one: one.id):
+        group = list(same)
+        yield group[0], ", ".join(dict.fromkeys(one.node for one in group))
+
+
+def _left_by_moves(facts: Facts, moved: Resource, food: Resource) -> Iterator[Finding]:
+    found = (one for node in facts.nodes for one in locations(facts, moved, node) if one.id.startswith(LEFT_BY_A_MOVE))
+    for one, nodes in _by_constraint(found):
+        what = f"the promoted role of {one.resource}" if one.promoted else one.resource
+        what += "" if moved is food else f", which goes with the primary of {food.id},"
+        if one.score < 0:
+            text = f"a move or ban has left the constraint {one.id}, so {what} cannot fail over to {nodes}"
+        else:
+            text = (
+                f"a move has left the constraint {one.id}, so {what} goes back to {nodes} even if that is not in sync"
+            )
+        yield Finding(DANGER, "left-by-move", text, "Remove it", pcs("resource", "clear", one.resource or moved.top))
+
+
+def _preferences(resource: Resource, nodes: list[str], found: list[Location]) -> Iterator[Finding]:
+    """Equal scores for all nodes prefer none: a cluster with symmetric-cluster=false needs them."""
+    totals = {node: sum(max(one.score, 0) for one in found if one.node == node) for node in nodes}
+    least = min(totals.values(), default=0)
+    for one, names in _by_constraint(one for one in found if one.score > 0 and totals[one.node] > least):
+        strong = totals[one.node] - least >= PRIMARY - IN_SYNC
+        harm = "take the role from a healthy primary" if strong else "promote a node that is not in sync"
+        yield Finding(
+            DANGER if strong else WARNING,
+            "preference",
+            f"the constraint {one.id} prefers {names} for {resource.top}, so Pacemaker may {harm}",
+            "To prefer a node, give the others a score of -5 for the promoted role. Remove this one",
+            pcs("constraint", "delete", one.id),
+        )
+
+
+def _bans(facts: Facts, resource: Resource, nodes: list[str], found: list[Location]) -> Iterator[Finding]:
+    """`nodes` are members or are meant to run food, so that it is no fault to keep food off the others."""
+    stopped = {node for node in nodes if not may_run(facts, resource, node, after_clear=True)}
+    bans = [one for one in found if (one.score <= -BEHIND if one.promoted else one.score < 0 and one.node in stopped)]
+    left = {*nodes} - {one.node for one in bans}
+    for one, names in _by_constraint(bans):
+        if one.promoted:
+            text = f"the constraint {one.id} can keep Pacemaker from promoting {resource.top} on {names}"
+        else:
+            text = f"the constraint {one.id} keeps {resource.top} off {names}, whose store is a member"
+        level = WARNING if one.promoted and len(left) > 1 else DANGER
+        yield Finding(level, "ban", text, "Remove it", pcs("constraint", "delete", one.id))
+
+
+def _colocated(facts: Facts, resource: Resource) -> Iterator[Finding]:
+    """food may follow a clone that runs everywhere, such as that of its file system."""
+    cloned = {name for one in facts.cib.resources if one.clone for name in one.family}
+    for one in _colocations(facts):
+        everywhere = one.leader in cloned and not one.with_promoted and one.score > 0
+        if one.follower in resource.family and one.leader not in resource.family and not everywhere:
+            yield Finding(
+                DANGER if abs(one.score) >= PRIMARY - IN_SYNC else WARNING,
+                "colocation",
+                f"the constraint {one.id} lets the place of {one.leader} decide about {resource.top}, "
+                "so Pacemaker may demote a healthy primary or promote nobody",
+                f"Colocate {one.leader} with food's promoted role instead, and remove this one",
+                pcs("constraint", "delete", one.id),
+            )
+
+
+def _followers(facts: Facts, food: Resource) -> list[Resource]:
+    """Those that must be where the primary is. Pacemaker counts their preferences when it chooses the primary."""
+    tied = (one for one in _colocations(facts) if one.with_promoted and one.score == INFINITY)
+    names = {one.follower for one in tied if one.leader in food.family}
+    return [one for one in facts.cib.resources if one is not food and names.intersection(one.family)]
+
+
+def _colocations(facts: Facts) -> Iterator[Colocation]:
+    for constraint in facts.cib.constraints:
+        weight = score(constraint.get("score"))
+        if constraint.tag == "rsc_colocation" and weight:
+            for follower, leader, role in _pairs(constraint):
+                for names in itertools.product(sorted(facts.cib.named(follower)), sorted(facts.cib.named(leader))):
+                    yield Colocation(constraint.get("id", ""), *names, role in PROMOTED, weight)
+
+
+def _pairs(constraint: Element) -> Iterator[tuple[str, str, str | None]]:
+    """Follower, leader, and the leader's role. Within a set each follows the one before it; a set follows the next."""
+    sets = [
+        (one, [ref.get("id", "") for ref in one.iterfind("resource_ref")])
+        for one in constraint.iterfind("resource_set")
+    ]
+    if not sets:
+        yield constraint.get("rsc", ""), constraint.get("with-rsc", ""), constraint.get("with-rsc-role")
+    for one, names in sets:
+        if one.get("sequential") != "false":
+            yield from ((follower, leader, one.get("role")) for leader, follower in itertools.pairwise(names))
+    for (_, followers), (one, leaders) in itertools.pairwise(sets):
+        yield from ((follower, leader, one.get("role")) for follower in followers for leader in leaders)
+
+
+def _remote_nodes(facts: Facts, resource: Resource) -> Iterator[Finding]:
+    if allowed := sorted(node for node in facts.cib.remote_nodes() if may_run(facts, resource, node, after_clear=True)):
+        # pcs 0.11 takes the rule only as several words. pcs 0.12 takes that too, with a warning.
+        rule = ("resource-discovery=never", "score=-INFINITY", "#kind", "ne", "cluster")
+        yield Finding(
+            DANGER,
+            "remote-nodes",
+            f"Pacemaker may start {resource.top} on {', '.join(allowed)}, but food cannot run on remote or guest nodes",
+            "Keep it off them",
+            pcs("constraint", "location", resource.top, "rule", *rule),
+        )

@@ -1,0 +1,108 @@
+"""Findings about who goes on when nodes lose sight of each other: quorum, and the fence race of two nodes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from food.foodctl.doctor import fencing
+from food.foodctl.doctor.cib import Resource, is_false, score, seconds
+from food.foodctl.doctor.facts import Facts
+from food.foodctl.doctor.finding import DANGER, WARNING, Finding, in_turn, pcs
+
+PRIORITY_DELAY = "priority-fencing-delay"
+DELAYS = ("pcmk_delay_base", "pcmk_delay_max", "delay")  # the last one is the agents' own
+
+
+def examine(facts: Facts) -> Iterator[Finding]:
+    two = len(facts.nodes) == 2
+    if facts.cib.option("no-quorum-policy") == "ignore" and len(facts.nodes) > 1:
+        text = "no-quorum-policy is ignore, so a node that is cut off or boots alone fences the healthy ones"
+        yield Finding(DANGER, "quorum-ignored", text, "Unset it", pcs("property", "set", "no-quorum-policy="))
+    if facts.has_quorum_device:
+        if not facts.device_votes:
+            harm = "there is no failover" if two else "the cluster survives the loss of fewer nodes"
+            yield Finding(
+                DANGER if two else WARNING,
+                "quorum-device-silent",
+                f"the quorum device gives {facts.local} no vote, so {harm}",
+                "Check that corosync-qnetd runs on its host and can be reached, and run on every node",
+                "systemctl enable --now corosync-qdevice",
+            )
+    elif two and fencing.has_sbd(facts.cib) and not fencing.has_sbd_disk(facts.cib):
+        yield Finding(
+            DANGER,
+            "watchdog-only",
+            "sbd has only a watchdog, so when one of the two nodes dies, the other one may reset itself",
+            "Give sbd a shared disk, or add a quorum device on a third machine",
+            pcs("quorum", "device", "add", "model", "net", "host=HOST", "algorithm=ffsplit"),
+        )
+    elif two:
+        yield from _two_node(facts)
+        if not is_false(facts.cib.option("stonith-enabled")):
+            yield from _race(facts)
+        if fencing.trusts_watchdog(facts.cib):
+            name = facts.cib.option_name("stonith-watchdog-timeout")
+            text = f"with {name}, a node that is cut off counts as fenced although sbd's disk keeps it running"
+            command = pcs("property", "set", f"{name}=")
+            yield Finding(DANGER, "watchdog-trusted", f"{text}, {fencing.LOSS}", "Unset it", command)
+
+
+def _two_node(facts: Facts) -> Iterator[Finding]:
+    def update(*options: str) -> str:
+        """Whenever pcs changes these options, it also writes two_node if that fits."""
+        stop, start = (pcs("cluster", verb, "--all") for verb in ("stop", "start"))
+        return in_turn(stop, pcs("quorum", "update", *options), start)
+
+    remedy = "Change corosync.conf, which needs a stop of the whole cluster"
+    if facts.corosync.get("quorum.auto_tie_breaker") == "1":
+        text = "with auto_tie_breaker, only one of the two nodes can go on alone"
+        yield Finding(DANGER, "no-two-node", text, remedy, update("auto_tie_breaker=0", "wait_for_all=1"))
+    elif facts.corosync.get("quorum.two_node") != "1":
+        text = "Corosync has neither two_node nor a quorum device, so one node alone has no quorum"
+        yield Finding(DANGER, "no-two-node", text, remedy, update("wait_for_all=1"))
+    elif facts.corosync.get("quorum.wait_for_all") == "0":
+        text = "wait_for_all is 0, so a node that boots without seeing the other one has quorum and fences it"
+        yield Finding(DANGER, "no-wait-for-all", text, remedy, update("wait_for_all=1"))
+
+
+def _race(facts: Facts) -> Iterator[Finding]:
+    """Both nodes keep their quorum when they are cut apart. One must wait before it fences the other."""
+    ways = [fencing.usable(facts, node) for node in facts.nodes]
+    if not all(ways) or not facts.foods:
+        return
+    # Of the first way that does more than wait for a crash, if there is one.
+    first = [next((way for way in found if not fencing.waits_for_a_crash(way)), found[0]) for found in ways]
+    one, other = (_delay_s(way, node) for way, node in zip(first, facts.nodes, strict=True))
+    lead_s = max(one[1] - other[0], other[1] - one[0])  # by how much the devices' own delays can favour a node
+    priority_s = seconds(facts.cib.option(PRIORITY_DELAY))
+    has_priority = any(score(resource.option("priority")) > 0 for resource in facts.cib.resources)
+    if priority_s and has_priority:
+        if 2 * lead_s > priority_s:  # the margin that Pacemaker's manual asks for
+            delayed = {
+                device.id: [name for name in DELAYS if name in device.parameters] for way in first for device in way
+            }
+            unset = (
+                pcs("stonith", "update", device, *map("{}=".format, names))
+                for device, names in delayed.items()
+                if names
+            )
+            text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
+            yield Finding(WARNING, "competing-delays", text, "Remove them", in_turn(*unset))
+    elif not lead_s:
+        commands = [] if priority_s else [pcs("property", "set", f"{PRIORITY_DELAY}=5s")]
+        commands += [] if has_priority else [pcs("resource", "meta", facts.foods[0].resource.id, "priority=1")]
+        text = "neither node waits before it fences the other, so a broken link can turn both off"
+        yield Finding(DANGER, "no-fencing-delay", text, "Let the primary win", in_turn(*commands))
+
+
+def _delay_s(way: list[Resource], node: str) -> tuple[float, float]:
+    """The least and the most that these devices wait before they fence the node."""
+    least = most = 0.0
+    for device in way:
+        base, limit, own = (device.parameters.get(name, "") for name in DELAYS)
+        by_node = dict(re.findall(r"([^:;\s]+):([^;\s]+)", base.lower()))  # n1:0s;n2:5s
+        base_s = seconds(by_node.get(node.lower(), base))
+        least += seconds(own) + min(base_s, seconds(limit) or base_s)
+        most += seconds(own) + (seconds(limit) or base_s)
+    return least, most

@@ -1,0 +1,132 @@
+"""Gathers the facts from Pacemaker, Corosync, food's daemons and this node's files. Changes nothing."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import re
+import shlex
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from xml.etree import ElementTree
+
+from food import __version__
+from food.client.client import Client
+from food.client.errors import FoodError, Unavailable
+from food.foodctl.doctor import certificates, fencing
+from food.foodctl.doctor.cib import Cib, Resource, is_true
+from food.foodctl.doctor.facts import Certificates, Facts, Food, resources_of_food
+from food.foodctl.endpoints import read_config, whom_to_ask
+
+TOOL_S = 20.0
+DAEMONS_S = 3.0
+PEM_BYTES_MAX = 4_000_000
+UNIT_OPTIONS = "/etc/default/food@{}"
+SBIN = "/usr/sbin:/sbin"  # which cron does not search
+
+
+def read(resource: str | None, timeout_s: float | None = None) -> Facts:
+    """About all of food's resources, or the one named. Raises Unavailable, and ValueError for an unknown name."""
+    if os.geteuid() != 0:
+        raise Unavailable("only root can read the cluster's configuration: run `sudo foodctl doctor` on a node")
+    try:
+        cib = Cib(ElementTree.fromstring(run("cibadmin", "--query")))
+        corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist."))
+    except (Unavailable, ElementTree.ParseError) as error:
+        raise Unavailable(
+            f"the cluster's configuration cannot be read ({error}). Run this on a node where Pacemaker runs, or start "
+            "it here: pcs cluster start"
+        ) from None
+    known = resources_of_food(cib)
+    chosen = [one for one in known if resource is None or resource in one.family]
+    if resource is not None and not chosen:
+        raise ValueError(
+            f"{resource} is no resource of food; the cluster has {', '.join(one.id for one in known) or 'none'}"
+        )
+    facts = Facts(cib, corosync, [ask_daemons(one, timeout_s or DAEMONS_S) for one in chosen], time.time(), __version__)
+    votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
+    return dataclasses.replace(facts, device_votes=votes, fencer=dict(ask_fencer(facts)))
+
+
+def run(*argv: str, accepted: tuple[int, ...] = (0,)) -> str:
+    """Raises Unavailable. Its text never has the tool's output, which may have passwords."""
+    env = {**os.environ, "PATH": f"{os.environ.get('PATH', os.defpath)}:{SBIN}", "LC_ALL": "C"}
+    try:
+        done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=TOOL_S, env=env, check=False)
+    except subprocess.TimeoutExpired:
+        raise Unavailable(f"{argv[0]}: no answer within {TOOL_S:g} s") from None
+    except OSError as error:
+        raise Unavailable(f"{argv[0]}: {error.strerror}") from None
+    if done.returncode not in accepted:
+        said = done.stderr.decode(errors="replace").strip().partition("\n")[0].removeprefix(f"{argv[0]}: ")
+        raise Unavailable(f"{argv[0]}: {said or f'exit code {done.returncode}'}")
+    return done.stdout.decode(errors="replace")
+
+
+def parse_keys(output: str) -> dict[str, str]:
+    """Reads lines such as `quorum.two_node (u8) = 1`."""
+    return dict(re.findall(r"^(\S+) \(\w+\) = (.*)$", output, re.M))
+
+
+def device_votes(output: str) -> bool:
+    """corosync-quorumtool lists the device as the node 0, with the votes that it gives at present."""
+    return re.search(r"^\s*(?:0x)?0+\s+[1-9]\d*\s+Qdevice", output, re.M) is not None
+
+
+def ask_fencer(facts: Facts) -> Iterator[tuple[str, frozenset[str]]]:
+    """The fencer has the devices list their machines. It does not tell which ones can fence its own node."""
+    if all(map(fencing.has_host_list, fencing.devices(facts.cib))):
+        return
+    for node in facts.nodes:
+        if node != facts.local:
+            try:
+                answer = ElementTree.fromstring(run("stonith_admin", f"--list={node}", "--output-as=xml"))
+            except (Unavailable, ElementTree.ParseError):
+                return  # then the devices are given the benefit of the doubt
+            yield node, frozenset(item.text or "" for item in answer.iter("item"))
+
+
+def ask_daemons(resource: Resource, timeout_s: float) -> Food:
+    food = Food(resource, {}, certificates=list(read_certificates(resource)))
+    try:
+        endpoints, key_file = whom_to_ask(None, resource.id, None)
+        with Client(endpoints, timeout_s=timeout_s, node_id=resource.id, key_file=key_file) as client:
+            status = client.status(everybody=True)
+    except (FoodError, OSError, ValueError):
+        return food
+    best = status.best_informed
+    return food._replace(
+        versions={one.node: one.version or "an older one" for one in status.nodes.values() if one.node},
+        members=sorted({one.node for one in best.members if one.voting or one.away}) if best else (),
+        primary=(status.primary.node or "") if status.primary else "",
+    )
+
+
+def parameters_of(resource: Resource) -> dict[str, str]:
+    """Also those that come from `args`, from the unit's options and from the configuration file."""
+    found, words = dict(resource.parameters), resource.parameters.get("args", "")
+    with suppress(OSError, ValueError):  # food-state tells of these faults
+        if is_true(found.get("external")):
+            with open(UNIT_OPTIONS.format(resource.id), encoding="utf-8") as file:
+                lines = re.findall(r"^\s*FOOD_OPTIONS=(.*)$", file.read().replace("\\\n", ""), re.M)
+            words = " ".join(shlex.split(lines[-1])) if lines else ""
+        found |= {name.replace("-", "_"): value for name, value in re.findall(r"--([\w-]+)[=\s]+([^\s-]\S*)", words)}
+        if "config" in found:
+            found = read_config(found["config"]) | found
+    return found
+
+
+def read_certificates(resource: Resource) -> Iterator[Certificates]:
+    parameters = parameters_of(resource)
+    for name in ("etcd_cert", "etcd_ca") if "etcd_port" in parameters else ():
+        if path := parameters.get(name):
+            try:
+                with open(path, "rb") as file:
+                    found = Certificates(name, path, certificates.ends(file.read(PEM_BYTES_MAX)))
+            except OSError as error:
+                found = Certificates(name, path, (), error.strerror or str(error))
+            except ValueError as error:
+                found = Certificates(name, path, (), str(error))
+            yield found
