@@ -101,6 +101,8 @@ def serve(pipe: socket.socket, run_dir: Path, welcome: str) -> str:
             reason = packet.get("exiting") or reason
             if "order" in packet:
                 pipe.send(json.dumps({"done": packet["order"], "error": None}).encode())
+            if not promoted and (state := packet.get("attributes", {}).get(f"{NAME}-state")):
+                print(f"food dev: {state}", flush=True)  # what it waits for
             if packet.get("score") is not None and not promoted:
                 agent.send(pack({"v": 1, "action": "promote", "timeout_ms": PROMOTE_MS}))
                 promoted = True  # until the answer says otherwise
@@ -125,6 +127,7 @@ def _hello(data_dir: Path, run_dir: Path) -> dict[str, Any]:
         "data_dir": str(data_dir),
         "isolation_ms": ISOLATION_MS,
         "log_level": "info",
+        "dev": True,
     }
     keys = derive(os.urandom(64), NAME, "food dev").packet()
     return {"settings": settings, "node": NAME, "nodes": {NAME: ADDRESS}, "keys": keys, "complaints": []}

@@ -25,6 +25,7 @@ from food.daemon.agent_requests import AgentRequests
 from food.daemon.client_requests import ClientRequest, ClientRequests
 from food.daemon.clock import Clock, monotonic_ms
 from food.daemon.dropped_frames import DroppedFrames
+from food.daemon.former_store import FormerStore
 from food.daemon.guardian_orders import GuardianOrders
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.status import keys_text
@@ -58,6 +59,7 @@ class Daemon:
         self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
         self._data_dir = Path(self._settings["data_dir"])
         self._store = self._open_store()
+        self._former = FormerStore(self._settings, bool(hello.get("had_store")))
         address = self._settings.get("address") or self._addresses[self._node]
         run_dir = Path(self._settings["run_dir"])
         self._transport = Transport(address, self._settings["port"], run_dir, keys=_keys(hello["keys"]))
@@ -70,7 +72,7 @@ class Daemon:
         environment = Environment(
             tuple(sorted(self._addresses)), self._settings["isolation_ms"], log_version=LOG_VERSION
         )
-        durable = Durable(recovered, secrets.token_hex(8), environment)
+        durable = Durable(recovered, secrets.token_hex(8), environment._replace(way_back=self._former.way_back))
         self._members = durable.log.members  # the list that `_addresses` was made for
         self.replica = Replica(durable, now_ms)
         durable.feed_watchdog = self._feed_watchdog  # not while it replays the log: that is part of the start
@@ -98,8 +100,8 @@ class Daemon:
             self._quarantine(str(error))
             return Store(self._data_dir, self._node, self._feed_watchdog)
 
-    def _quarantine(self, why: str) -> None:
-        place = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"))
+    def _quarantine(self, why: str, empty: bool = False) -> None:
+        place = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
         self._logger.error(f"{why}; the store was moved to {place}; this node comes back as an empty learner")
 
     def _feed_watchdog(self) -> None:
@@ -131,6 +133,7 @@ class Daemon:
                 replica.tick(now_ms)
                 transport.reconnect_failed(now_ms)
             turn.finish_turn(replica, self, now_ms)
+            self._former.report(replica, self._pipe, self._logger.error)
             if replica.durable.log.members is not self._members:
                 self._update_addresses()
             if ticking or self._orders.role != replica.role:
@@ -174,7 +177,7 @@ class Daemon:
         """Closes the daemon because its store must not vote any more. Returns the reason for the exit."""
         self.close()
         try:
-            self._quarantine(why)
+            self._quarantine(why, empty=self.replica.durable.log.members is None)
         except StoreBroken as error:
             return str(error)
         return why

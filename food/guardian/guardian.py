@@ -19,6 +19,7 @@ from food.guardian.attribute_keeper import prefixes
 from food.guardian.clearing import clear
 from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
 from food.guardian.gateway_process import GatewayProcess
+from food.guardian.had_store import HadStore
 from food.guardian.last_good import LastGood, shortened
 from food.guardian.pacemaker import Instance
 from food.guardian.parameters import RELOADABLE
@@ -85,6 +86,7 @@ class Guardian:
         self.journal: Logger | None = None
         self.files = RunDirectory(str(self.parameters["run_dir"]))
         self.instance = Instance("" if self.external else self.identity, str(self.parameters["node"] or ""))
+        self.had_store = HadStore(path_of_note(self.identity, self.files.path), self.files.path)
         self.successor = Successor()
         self.begin_anew()
 
@@ -125,6 +127,7 @@ class Guardian:
         own_directory(data_dir, 0o700, self.owner)
         prepare_log(self.identity, self.owner)
         self.journal = Logger(self.identity, "guardian", str(self.parameters["log_level"]), foreground=self.foreground)
+        self.had_store.recall(data_dir)
         if error := note_place(note, data_dir):
             self.log("warning", error)
         self.lock = take_lock(self.files.file(locks.GUARDIAN_LOCK), "food is already running: {}")
@@ -273,6 +276,8 @@ class Guardian:
                 self.log("warning", error)
             elif (refused := self.start_check.ended(pid)) is not None:
                 self.refuse(refused)
+            elif self.had_store.ended(pid, now):
+                continue
             elif pid == self.successor.pid:
                 self.successor.ended()
                 self.log("warning", f"the successor is gone ({describe(status)}): starting another")
@@ -283,6 +288,7 @@ class Guardian:
         """Does what the reconciler decides."""
         self.send_addresses()
         self.gateway.keep(self.gateway_command(), now)
+        self.had_store.keep(now)
         self.send_complaints()
         if self.reconciler.attributes.must_note_again(now):
             self.note_attributes(now)
@@ -440,6 +446,8 @@ class Guardian:
             self.reconciler.role_changed(str(message["role"]), now)
         if "exiting" in message:
             self.reconciler.daemon_exits(str(message["exiting"]))
+        if "had_store" in message:
+            self.had_store.known = True
         if "reload" in message:
             self.reload(dict(message["reload"]))
         if "order" in message:
@@ -523,7 +531,7 @@ class Guardian:
             self.sent_complaints = self.complaints()
             hello = {"settings": self.parameters, "node": self.instance.node, "nodes": addresses}
             told = {"complaints": self.sent_complaints, "failures": self.files.failures}
-            self.daemon.send({"hello": {**hello, **told, "keys": self.sent_keys}})
+            self.daemon.send({"hello": {**hello, **told, "had_store": self.had_store.known, "keys": self.sent_keys}})
         self.sent_addresses = addresses
 
     def send_complaints(self) -> None:
@@ -542,7 +550,7 @@ class Guardian:
         """Wrong parameters, the gateway's trouble, and a node list of Corosync's that a start would refuse."""
         nodes = self.reconciler.nodes
         unfit = nodes.refusal and no_start(nodes.refusal)
-        return [*self.refused, *filter(None, [self.gateway.trouble, unfit, nodes.moved])]
+        return [*self.refused, *filter(None, [self.gateway.trouble, unfit, nodes.moved, self.had_store.trouble])]
 
     def reload(self, changed: dict[str, object]) -> None:
         """Takes over the agent's new values, which come through the daemon.

@@ -26,6 +26,8 @@ def test_all_disks_are_lost_and_a_backup_is_restored(settled: Cluster) -> None:
     for name in lab.nodes:
         shutil.rmtree(lab.path(name, f"/var/lib/food/{RESOURCE}"))
     settled.operator("pcs", "resource", "enable", f"{RESOURCE}-clone")
+    settled.wait_state(node, "foodctl restore FILE")
+    settled.operator("foodctl", "member", "found", *lab.nodes, "--yes", node=node)
     settled.settle()
     assert settled.operator("foodctl", "list", "--count", node=node) == "0\n"
     assert settled.operator("foodctl", "restore", FILE, node=node) == f"{keys} keys written\n"

@@ -1,0 +1,51 @@
+"""Whether this node had a store of a founded cluster, and the commands that bring it back.
+
+The guardian remembers that across starts (food/guardian/had_store.py). A store that was set aside shows it, too, also
+where there is no guardian. The core then founds no cluster by itself (food/core/promotion_score.py).
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from food.core.promotion_score import NO_DATA
+from food.core.replica import Replica
+from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.store import last_set_aside
+
+
+class FormerStore:
+    def __init__(self, settings: Mapping[str, Any], noted: bool):
+        """To be made once the store is open. `noted`: whether the guardian remembers one."""
+        aside = last_set_aside(Path(settings["data_dir"]))
+        self.way_back = way_back(settings, aside) if noted or aside else ""  # for `Environment`
+        self._noted = noted
+        self._logged = False
+
+    def report(self, replica: Replica, pipe: GuardianPipe, log: Callable[[str], None]) -> None:
+        """Has the guardian note a store as soon as it holds a log, and logs the commands once."""
+        if not self._noted and (self.way_back or replica.durable.log.members):
+            self._noted = True
+            pipe.send(had_store=True)
+        if self.way_back and not self._logged and NO_DATA in replica.desired_score.why:
+            self._logged = True
+            log(replica.desired_score.why)
+
+
+def way_back(settings: Mapping[str, Any], aside: Path | None) -> str:
+    """Files are moved, not directories: data_dir may be a mount point, or hold the old store in a subdirectory.
+
+    The new, empty store has to go first: SQLite would apply its write-ahead log to the old database.
+    """
+    name = shlex.quote(settings["id"])
+    move = f"cd {shlex.quote(settings['data_dir'])} && mv food.db* $(mktemp -d empty-XXX) && mv /OLD/food.db* ."
+    if settings.get("dev"):
+        steps = f"end food dev, `{move}`, start it again"
+    elif settings.get("external"):
+        steps = f"on all nodes `systemctl stop food@{name}`, `{move}`, then `systemctl start food@{name}`"
+    else:
+        steps = f"`pcs resource disable {name} --wait`, on each node `{move}`, `pcs resource enable {name}`"
+    return steps + (f" (read {aside}/why first)" if aside else "")

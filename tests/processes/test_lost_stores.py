@@ -1,0 +1,134 @@
+"""Every store is gone: food waits, and the commands that it names work (food/daemon/former_store.py)."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.daemons import Cluster, client, report
+from support.paths import ROOT
+from support.real_node import RealNode
+from support.waiting import eventually, wait
+
+from food import Client
+from food.foodctl.command_line import main as foodctl
+
+PORT = 20_410
+RELEASE = "6071b96"
+WAITS = "no node has data, but n1 had a store: not founding."
+OK, INSTALLED = 0, 5
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[RealNode]:
+    """A primary with a key."""
+    found = RealNode(tmp_path)
+    try:
+        found.up()
+        with found.client() as food:
+            food.put("lamp", "on")
+        eventually("the note", (found.run_dir / "founded").exists)
+        yield found
+    finally:
+        found.close()
+
+
+def commands(text: str) -> list[str]:
+    return re.findall(r"`(.*?)`", text)
+
+
+def restart_and_wait(node: RealNode) -> str:
+    """Returns what food says."""
+    assert node("stop") == OK and node("start") == OK, node.errors
+    wait(lambda: WAITS in node.log, 20, "food does not say that it waits")
+    assert node.tools.score is None
+    return str(node.report()["self"]["why"])
+
+
+@pytest.mark.parametrize("loss", ["mv data old", "mkdir old && mv data/* old"])
+def test_a_store_leaves_under_the_running_daemon_and_is_brought_back(node: RealNode, loss: str) -> None:
+    subprocess.run(loss, shell=True, cwd=node.directory, check=True)
+    wait(lambda: "was moved, deleted or replaced while food ran" in node.log, 20, "the daemon goes on")
+    move = commands(restart_and_wait(node))[1]
+    node.kill("guardian.lock")  # so the empty store leaves its write-ahead log behind
+    assert node("stop") == OK and (node.data_dir / "food.db-wal").exists()
+    subprocess.run(move.replace("/OLD", str(node.directory / "old")), shell=True, check=True)
+    node.up()
+    with node.client() as food:
+        assert food.get("lamp")
+
+
+def test_a_founding_needs_the_command_and_its_yes(node: RealNode, capsys: pytest.CaptureFixture[str]) -> None:
+    assert node("stop") == OK
+    shutil.rmtree(node.data_dir)
+    _, *words, yes = commands(restart_and_wait(node))[3].split()
+    assert node("promote") != OK and "n1 had a store: not founding" in node.reason
+    assert node("stop") == OK and node("start") == OK
+    here = ["--endpoints", str(node.run_dir / "client.sock")]
+    assert foodctl([*here, *words]) == 6
+    assert "n1 had data" in capsys.readouterr().err
+    assert foodctl([*here, "--timeout", "0.5", *words, yes]) in (3, 4), "nobody has promoted it yet"
+    wait(lambda: node.tools.score, 20, "it is not ready")
+    assert node("promote") == OK, node.errors
+    with node.client() as food:
+        assert food.get("lamp") is None
+
+
+def test_a_machine_that_refuses_the_hash_function_keeps_its_store(node: RealNode) -> None:
+    assert node("stop") == OK
+    before = {path.name: path.read_bytes() for path in node.data_dir.iterdir()}
+    daemon = node.directory / "fips.py"
+    lines = ["import hashlib, sys", f"sys.path.insert(0, {str(ROOT)!r})", "hashlib.blake2b = lambda data: None"]
+    daemon.write_text("\n".join([*lines, "from food.daemon.__main__ import main", "sys.exit(main())"]))
+    assert node("start", OCF_RESKEY_daemon=str(daemon)) == INSTALLED
+    assert "refuses BLAKE2b, which food's checksums need: turn FIPS mode off" in node.reason
+    assert {path.name: path.read_bytes() for path in node.data_dir.iterdir()} == before
+
+
+def test_a_released_food_founds_nothing_with_a_node_whose_store_was_set_aside(tmp_path: Path) -> None:
+    archive = ["git", "-c", f"safe.directory={ROOT}", "archive", RELEASE, "food"]
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=subprocess.check_output(archive, cwd=ROOT), check=True)
+    with Cluster(2, PORT, environment={"FOOD_LOG_DIRECTORY": str(tmp_path)}) as cluster:
+        n1, n2 = cluster
+        cluster.promote("n1")
+        for one in cluster:
+            one.kill(signal.SIGTERM)
+        (n1.data_dir / "food.db").write_bytes(b"noise" * 1000)
+        shutil.rmtree(n2.data_dir)
+        n2.data_dir.mkdir()
+        n2.program, n2.environment = ["-P", "-m", "food.daemon"], {"PYTHONPATH": str(tmp_path)}
+        for one in cluster:
+            one.start()
+        wait(lambda: WAITS in report(n1)["self"]["why"], 20, "n1 does not wait")
+        wait(lambda: "it had a store, see its food-state" in report(n2)["self"]["why"], 20, "n2 does not wait")
+        assert (n1.score, n2.score) == (None, None)
+        assert "not founding" in n2.request("promote")["reason"]
+        assert n2.request("demote")["rc"] == OK
+        foodctl(["--endpoints", ",".join(cluster.endpoints), "--timeout", "1", "member", "found", "n1", "n2", "--yes"])
+        cluster.promote("n2", 30)
+        with client(cluster) as food:
+            assert food.put("lamp", "on")
+
+
+def test_food_dev_waits_after_a_damaged_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("FOOD_ENDPOINTS", "FOOD_KEY_FILE"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    (tmp_path / "food.db").write_bytes(b"noise" * 1000)
+    argv = [sys.executable, "-m", "food", "dev", str(tmp_path)]
+    with subprocess.Popen(argv, cwd=ROOT, stdout=subprocess.PIPE, text=True) as dev:
+        try:
+            assert dev.stdout
+            said = dev.stdout.readline()
+            assert "not founding" in said and "/why first" in said and "pcs" not in said
+            assert foodctl(commands(said)[1].split()[1:]) == 0
+            with Client() as food:
+                assert food.put("lamp", "on")
+        finally:
+            dev.terminate()
