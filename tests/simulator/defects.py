@@ -37,12 +37,13 @@ from food.core.messages import (
     Position,
     Range,
     Sealed,
+    Verdict,
 )
 from food.core.pair import Pair
 from food.core.peers import Peer, Peers
 from food.core.primary import Primary, Read
 from food.core.promotion_score import SCORE_IN_SYNC, DesiredScore
-from food.core.proof import Look, Process
+from food.core.proof import Look, Past, Process, Proofs
 from food.core.ready import Ready, Save
 from food.core.recent_changes import RecentChanges
 from food.core.replica import Replica, StoreUnusable
@@ -1071,3 +1072,92 @@ def taken_back_at_any_time(original: Any, self: Replica, primary: Primary, now_m
         members=(self.durable.member,),
         away=tuple(member.node for member in log.members.members if member != self.durable.member),
     )
+
+
+# --- Two members: false reports ---
+
+
+@defect(Proofs, "on_answer")
+def a_false_proof_is_kept(original, self, node, process, answered_round):
+    """Although the process has answered since."""
+    if how := original(self, node, process, answered_round):
+        self.prove(node, process, how, answered_round)
+    return ""
+
+
+@defect(Proofs, "_note")
+def a_refuted_report_proves_again(original, self, record, seen, round_):
+    """An answer voids the proof, but not what it was made of."""
+
+
+@defect(Past, "including")
+def a_cleaned_history_forgets_what_was_refuted(original, self, later):
+    return later
+
+
+@defect(Peers, "on_answer")
+def a_store_that_answers_stays_replaced(original, self, sender, answer):
+    self._replaced_round.clear()
+    return original(self, sender, answer)
+
+
+@defect(Pair, "verdict_on")
+def who_was_left_behind_is_not_told(original, self, sender, ask):
+    return Verdict.RUNS
+
+
+@defect(Pair, "verdict_on")
+def an_unused_proof_is_not_told(original, self, sender, ask):
+    verdict = original(self, sender, ask)
+    return Verdict.RUNS if verdict == Verdict.ENDED else verdict
+
+
+@defect(Pair, "last_words_go_to")
+def last_words_to_who_was_left_behind(original, self):
+    return self._durable.peers()
+
+
+@defect(Pair, "on_pause")
+def a_pause_is_not_noticed(original, self, paused_s):
+    """Of the whole machine."""
+
+
+@defect(Pair, "_doubt")
+def an_answer_from_before_the_pause_pairs_again(original, self, why):
+    original(self, why)
+    self._doubted_round = 0
+
+
+@defect(Past, "has_later_operation")
+def any_stop_counts(original, self, look):
+    return True
+
+
+@defect(Past, "has_later_operation")
+def another_operation_is_enough(original, self, look):
+    return look.operation != self.operation
+
+
+@defect(Past, "has_later_operation")
+def a_greater_call_is_a_later_operation(original, self, look):
+    return look.operation is not None and look.operation[1] > self.operation[1]
+
+
+@defect(Past, "was_lost_since")
+def fenced_although_it_never_left_corosync(original, self, look):
+    return True
+
+
+@defect(Past, "was_lost_since")
+def not_fenced_once_its_corosync_is_back(original, self, look):
+    return look.lost
+
+
+@defect(Past, "has_new_fencing")
+def any_fencing_counts(original, self, look):
+    return bool(look.fenced)
+
+
+@defect(Pair, "may_follow")
+def who_wrote_alone_follows_the_other_one(original, self, sender):
+    return True

@@ -294,6 +294,8 @@ class Invariants:
         barrier = self._leaders[entry.epoch].barrier
         must(node.running.durable.commit >= max(at, barrier), rules.LIST_ALONE, entry.index)
         returns = member in new.members and member.node in old.away
+        for lie in self._world.cluster.lies:  # a member that has restarted knows of no lie, and takes the victim in
+            lie.acted_on &= lie.victim.disk.member not in new.members
         if returns:
             self._world.count("returned" if self._world.chaos else "returned, tested")
         if self.asked is not None and not returns:

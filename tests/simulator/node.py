@@ -129,9 +129,9 @@ class Node:
                 for lie in self.world.cluster.lies:
                     if lie.is_about(self):
                         lie.warned_from = NEVER
-                self.world.after(self.world.rng.randrange(2 * TICK_MS), self._hear_of_pause, self.incarnation, paused_s)
+                self.world.after(self.world.rng.randrange(2 * TICK_MS), self.hear_of_pause, self.incarnation, paused_s)
 
-    def _hear_of_pause(self, incarnation: int, paused_s: float) -> None:
+    def hear_of_pause(self, incarnation: int, paused_s: float) -> None:
         if incarnation == self.incarnation:
             self.unaware = False
             for lie in self.world.cluster.lies:

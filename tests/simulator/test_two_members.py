@@ -11,21 +11,28 @@ from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from multiprocessing import get_context
+from unittest.mock import patch
 
 import pytest
 from support.processor_time import stop_at_limit
 
-from food.core.messages import Answer, Ask
+from food.core.messages import Answer, Ask, Member
 from food.core.proof import Look
+from simulator import invariants
 from simulator.defects import DEFECTS
+from simulator.invariants import Invariants
+from simulator.lies import BeyondAnyRule
 from simulator.profiles import PAIR
-from simulator.stage import founded, paired
+from simulator.stage import Stage, founded, paired
 from simulator.world import counted
 
 WORLDS = 1_400  # a quarter of them have a third node, which comes and goes as a member
 RARE = (
     *("death after a command beside a cut link", "death at the return", "death after taking back"),
     *("restart half heard", "restored from the time alone", "removed while away", "slow tool"),
+    *("frozen and reported as fenced", "went on without a living process", "told that it was left behind"),
+    *("old status pushed", "reported as fenced while in Corosync", "partition after a false report"),
+    "in Corosync before its fencing is reported",
 )
 
 
@@ -191,6 +198,171 @@ def one_of_two_is_removed_while_it_is_cut_off() -> None:
     assert stage.answer_to(b"new") is None
 
 
+# --- False reports. No Lie excuses what follows from them here ---
+
+
+def reported(stage: Stage, observer: str, name: str, *fenced: int) -> None:
+    """Pacemaker and Corosync show a node as fenced."""
+    look = stage.look(name)._replace(off=True, absent=True, lost=True, fenced=fenced)
+    stage.node(observer).running.pair.on_look(look, stage.now)
+
+
+def left_behind() -> Stage:
+    """n2 was frozen and reported as fenced, and n1 has written alone."""
+    stage = paired()
+    stage.promote("n2")
+    stage.run(500)
+    stage.cluster.lose("n2")
+    lie = stage.cluster.lie(stage.node("n2"))
+    stage.run(1_000, "n1")
+    stage.fencings = 2
+    look = stage.look("n2")._replace(off=True, absent=True, lost=True)
+    lie.on_look(stage.node("n1"), look)
+    stage.node("n1").running.pair.on_look(look, stage.now)
+    stage.promote("n1", "n1")
+    stage.propose("n1", b"alone")
+    stage.run(100, "n1")
+    assert stage.answer_to(b"alone") == 0
+    return stage
+
+
+def assert_n2_waits(stage: Stage) -> None:
+    stage.drop()
+    stage.run(1_000, "n2")
+    if stage.node("n2").up:
+        stage.show_end("n2", "n1")
+        stage.promote("n2", "n2")
+        stage.run(500, "n2")
+    assert ("n2.1",) not in [members.stores for members in stage.watch.lists[2]]
+
+
+def a_cut_after_a_refuted_report() -> None:
+    """T8: n2 answers after it was reported as fenced. Later its links are cut, and that report is still shown."""
+    stage = paired()
+    reported(stage, "n1", "n2", 7)
+    stage.run(500)
+    stage.run(1_000, "n1")
+    reported(stage, "n1", "n2", 7)
+    stage.run(500, "n1")
+
+
+def a_refuted_report_returns_into_a_cleaned_history() -> None:
+    """T8: the fencer was restarted, and learns the old event from another node."""
+    stage = paired()
+    for fenced in ((7,), ()):
+        reported(stage, "n1", "n2", *fenced)
+        stage.run(500)
+    reported(stage, "n1", "n2", 7)
+    stage.run(1_500, "n1")
+
+
+def another_store_answers_once_from_that_node() -> None:
+    """T8: somebody has tried food with another data directory on a clone of n2's machine. n2 answers afterwards."""
+    stage = paired()
+    n1 = stage.node("n1")
+    answer = n1.running.peers.known["n2.1"].answer._replace(round=n1.running.peers.ask(stage.now + 1))
+    n1.running.step(Member("n2", "other"), answer._replace(remembers=None), stage.now)
+    stage.run(500)
+    stage.run(1_500, "n1")
+
+
+def resumed_and_answered_before_the_other_one_dies() -> None:
+    """T10: n2's clocks stood still with it. It gets one answer of n1, and nothing of what n1 wrote."""
+    stage = left_behind()
+    stage.tick("n2", ms=300)
+    stage.pass_on("n2", "n1", Ask)
+    stage.pass_on("n1", "n2", Answer)
+    stage.node("n1").crash()
+    assert_n2_waits(stage)
+
+
+def answered_before_the_other_one_acts_on_its_proof() -> None:
+    """T10: n1 holds a false proof when it answers n2. Then it goes on alone, and dies."""
+    stage = paired()
+    stage.run(1_000, "n1")
+    stage.demote("n1")
+    reported(stage, "n1", "n2", 7)
+    stage.drop()
+    stage.tick("n2", ms=300)
+    stage.pass_on("n2", "n1", Ask)
+    stage.pass_on("n1", "n2", Answer)
+    stage.tick("n2")
+    assert stage.node("n2").running.pair.other() is None
+
+
+def resumed_after_the_other_one_has_died() -> None:
+    """T9: n2's clocks ran on."""
+    stage = left_behind()
+    stage.node("n1").crash()
+    stage.node("n2").hear_of_pause(stage.node("n2").incarnation, 5.0)
+    assert_n2_waits(stage)
+
+
+def resumed_after_the_other_one_was_stopped() -> None:
+    """T9: n1's last message waits in n2's socket, and is read before the guardian has told of the pause."""
+    stage = left_behind()
+    stage.drop()
+    stage.node("n1").stop()
+    stage.node("n2").frozen = True
+    stage.node("n2").thaw(5.0)
+    stage.flow()
+    stage.run(1_000, "n2")
+    assert ("n2.1",) not in [members.stores for members in stage.watch.lists[2]]
+
+
+def an_old_stop_is_pushed() -> None:
+    """T2: n2 has booted since, and Pacemaker has begun anew to number its calls there."""
+    stage = paired()
+    stage.run(1_000, "n1")
+    stage.node("n1").running.pair.on_look(stopped("n2", (0, 99)), stage.now)
+    stage.run(500, "n1")
+
+
+def an_old_fencing_is_pushed() -> None:
+    """T2: the status section is of the time when n2 was fenced, and Corosync has lost n2 just now."""
+    stage = paired()
+    stage.power_off("n2", "n1")
+    stage.power_on("n2", "n1")
+    reported(stage, "n1", "n2", *range(stage.fencings))
+    stage.run(1_500, "n1")
+
+
+def test_a_node_that_is_frozen_with_its_clocks_is_beyond_any_rule() -> None:
+    """To n2 this is exactly as if n1 had just died. The pages say so."""
+    stage = left_behind()
+    stage.node("n1").crash()
+    with pytest.raises(BeyondAnyRule):
+        assert_n2_waits(stage)
+
+
+def both_have_written_alone() -> None:
+    """T11: a fence agent has lied to both sides. Each store keeps what it has acknowledged."""
+    with patch.object(invariants, "must", lambda *_: None), patch.object(Invariants, "_goes_alone", lambda *_: None):
+        stage = paired()
+        for name, other in (("n1", "n2"), ("n2", "n1")):
+            stage.run(1_000, name)
+            stage.show_end(name, other)
+            stage.run(100, name)
+            stage.promote(name, name)
+            stage.propose(name, name.encode())
+            stage.run(100, name)
+            assert stage.answer_to(name.encode()) == 0
+        for _ in range(20):  # what n2 publishes arrives first
+            stage.tick()
+            while stage.wire:
+                stage.drop(kind=Answer)
+                for wired in stage.wire[:1]:
+                    stage.deliver(wired)
+        stage.run(2_000)
+        for name in stage.names:
+            stage.promote(name)
+            stage.run(500)
+            replica = stage.node(name).running
+            assert replica.role == "backup" and "split brain" in str(replica.failure)
+            assert replica.desired_score.score is None
+            assert replica.durable.state.rows[b"k"].value == name.encode()
+
+
 SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (
     (node_that_returns_lacks_what_was_written, "alone_without_a_pair"),
     (node_that_returns_lacks_what_was_written, "paired_under_different_lists"),
@@ -203,6 +375,18 @@ SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (
     (another_node_was_stopped, "the_end_of_another_node_counts"),
     (disk_restored_from_the_time_alone, "a_list_of_one_leads_at_once"),
     (links_cut_after_a_return, "taken_back_at_any_time"),
+    (a_cut_after_a_refuted_report, "a_false_proof_is_kept"),
+    (a_cut_after_a_refuted_report, "a_refuted_report_proves_again"),
+    (a_refuted_report_returns_into_a_cleaned_history, "a_cleaned_history_forgets_what_was_refuted"),
+    (another_store_answers_once_from_that_node, "a_store_that_answers_stays_replaced"),
+    (resumed_and_answered_before_the_other_one_dies, "who_was_left_behind_is_not_told"),
+    (answered_before_the_other_one_acts_on_its_proof, "an_unused_proof_is_not_told"),
+    (resumed_after_the_other_one_has_died, "a_pause_is_not_noticed"),
+    (resumed_after_the_other_one_has_died, "an_answer_from_before_the_pause_pairs_again"),
+    (resumed_after_the_other_one_was_stopped, "last_words_to_who_was_left_behind"),
+    (an_old_stop_is_pushed, "a_greater_call_is_a_later_operation"),
+    (an_old_fencing_is_pushed, "any_fencing_counts"),
+    (both_have_written_alone, "who_wrote_alone_follows_the_other_one"),
 )
 
 

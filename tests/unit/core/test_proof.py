@@ -1,0 +1,242 @@
+"""The evidence that another node's process has ended, and what an answer of that process erases."""
+
+import pytest
+from simulator.stage import founded, paired
+from simulator.test_two_members import both_have_written_alone, left_behind, reported
+
+from food.core import proof
+from food.core.messages import Answer, Ask, Member
+from food.core.pair import LONG_SILENT_MS, LOOK_CALM_MS, WARN_MS, TakenForEnded
+from food.core.proof import Look, Process, Proofs
+
+PROCESS = Process("store", 3)
+NOTHING = Look("n2", None, False, False, False, False, (1,), operation=(100, 16), joins=1)
+RUNS = NOTHING._replace(process=PROCESS)
+STOPPED = NOTHING._replace(stopped=True, absent=True, operation=(101, 14))
+FENCED = NOTHING._replace(off=True, absent=True, operation=None, lost=True, fenced=(1, 2))
+
+
+def after(*looks):
+    proofs = Proofs()
+    for look in looks:
+        proofs.on_look(look, 5)
+    return proofs
+
+
+def ended(proofs):
+    return proofs.how_ended("n2", PROCESS)
+
+
+@pytest.mark.parametrize(
+    ("look", "how"),
+    [
+        (STOPPED, "stopped"),
+        (STOPPED._replace(operation=(100, 17)), "stopped"),
+        (STOPPED._replace(operation=(100, 16)), ""),
+        (STOPPED._replace(operation=(99, 20)), ""),
+        (STOPPED._replace(operation=None), ""),
+        (FENCED, "fenced"),
+        (FENCED._replace(fenced=(1, 1)), "fenced"),  # within the same second as the old one
+        (FENCED._replace(fenced=(2,)), "fenced"),  # the history was cleaned up
+        (FENCED._replace(fenced=(1,)), ""),
+        (FENCED._replace(off=False), ""),
+        (FENCED._replace(lost=False), ""),
+        (FENCED._replace(lost=False, joins=2), "fenced"),
+        (FENCED._replace(lost=False, joins=None), ""),
+        (FENCED._replace(process=PROCESS), ""),
+        (FENCED._replace(node="n3"), ""),
+    ],
+)
+def test_only_what_is_new_since_the_showing_proves_an_end(look, how):
+    assert ended(after(RUNS, look)) == how
+
+
+def test_nothing_is_shown_without_an_operation():
+    assert not after(RUNS._replace(operation=None)).is_shown("n2", PROCESS)
+
+
+def test_a_pushed_status_with_a_former_process_costs_no_proof():
+    assert ended(after(RUNS, RUNS._replace(process=Process("store", 2), operation=(50, 1)), FENCED)) == "fenced"
+
+
+@pytest.mark.parametrize("look", [STOPPED, FENCED], ids=["stopped", "fenced"])
+def test_an_answer_erases_what_is_older_than_its_question(look):
+    proofs = after(RUNS, look)
+    how = ended(proofs)
+    assert proofs.on_answer("n2", PROCESS, 5) == "" and ended(proofs) == how, "it may have answered before its end"
+    assert proofs.on_answer("n2", PROCESS, 6) == how
+    proofs.on_look(look, 6)
+    assert ended(proofs) == ""
+    proofs.on_look(FENCED._replace(fenced=(1, 2, 3)), 6)
+    assert ended(proofs) == "fenced", "the operator has confirmed a fencing"
+
+
+def test_what_is_newer_than_the_question_stays():
+    proofs = after(RUNS, FENCED)
+    proofs.on_look(FENCED._replace(fenced=(1, 2, 3)), 7)
+    assert proofs.on_answer("n2", PROCESS, 6) == "fenced"
+    proofs.on_look(FENCED._replace(fenced=(1, 2, 3)), 8)
+    assert ended(proofs) == "fenced"
+
+
+def test_a_join_before_an_answer_is_no_reboot():
+    proofs = after(RUNS, RUNS._replace(joins=2), RUNS._replace(joins=None))
+    proofs.on_answer("n2", PROCESS, 6)
+    proofs.on_look(FENCED._replace(lost=False, joins=2), 6)
+    assert ended(proofs) == ""
+
+
+def test_what_is_remembered_is_bounded_and_forgetting_proves_nothing(monkeypatch):
+    others = [RUNS._replace(process=Process("store", 4 + start)) for start in range(proof.PROCESSES_MAX)]
+    assert ended(after(RUNS, *others, FENCED)) == ""
+    unanswered = [NOTHING._replace(fenced=(number,)) for number in range(2, proof.UNANSWERED_MAX + 4)]
+    assert ended(after(RUNS, *unanswered, FENCED)) == ""
+    monkeypatch.setattr(proof, "FENCINGS_MAX", 1)
+    proofs = after(RUNS, FENCED, FENCED._replace(fenced=(3,)))
+    proofs.on_answer("n2", PROCESS, 6)
+    assert not proofs.is_shown("n2", PROCESS)
+
+
+# --- Between two members ---
+
+
+def pair(stage, name):
+    return stage.node(name).running.pair
+
+
+def why(stage, name):
+    return stage.node(name).running.desired_score.why
+
+
+def test_a_proof_that_was_not_used_restarts_nobody():
+    """Else a backup's false proof would cost a healthy primary."""
+    stage = paired()
+    for fenced in (7, 8):
+        reported(stage, "n2", "n1", fenced)
+        stage.run(1_000)
+    assert stage.role("n1") == "primary" and pair(stage, "n1").other() and not pair(stage, "n1").doubt
+    assert len([line for line in stage.log if "FALSE PROOF" in line]) == 1
+    told = "n1 was reported as fenced while its food ran: check the fence device, and never suspend a node"
+    assert pair(stage, "n2").warning(stage.now) == told
+    assert pair(stage, "n2").warning(stage.now + WARN_MS) == pair(stage, "n1").warning(stage.now) == ""
+
+
+def test_after_an_early_report_the_state_names_the_remedy():
+    """The node answered once more before it died, and Pacemaker will not fence it again."""
+    stage = paired()
+    reported(stage, "n1", "n2", 7)
+    stage.run(500)
+    stage.node("n2").crash()
+    stage.run(2_000, "n1")
+    assert why(stage, "n1").endswith("its fencing proves nothing: make sure it is off, then pcs stonith confirm n2")
+    reported(stage, "n1", "n2", 7, 8)
+    stage.run(100, "n1")
+    assert pair(stage, "n1").is_alone_without("n2")
+
+
+def test_who_was_left_behind_is_not_taken_in_before_it_has_restarted():
+    """An older food does not understand that it is told so."""
+    stage = left_behind()
+    for _ in range(40):
+        stage.tick()
+        while stage.wire:
+            if isinstance(stage.wire[0].message, Answer):
+                stage.wire[0].message = stage.wire[0].message._replace(verdict=0)
+            stage.deliver(stage.wire[0])
+    assert pair(stage, "n1").is_alone_without("n2")
+    assert "restart the cluster on n2" in pair(stage, "n1").warning(stage.now + WARN_MS)
+    assert pair(stage, "n1").last_words_go_to() == []
+    stage.run(500)
+    assert not stage.node("n2").up
+    stage.power_on("n2", "n1")
+    assert stage.node("n1").running.durable.voters == ("n1.1", "n2.1")
+    assert pair(stage, "n1").last_words_go_to() == ["n2"]
+    assert "restart" not in pair(stage, "n1").warning(stage.now)
+
+
+def test_who_was_left_behind_ends_with_the_reason():
+    stage = left_behind()
+    stage.drop()
+    stage.tick("n2", ms=300)
+    stage.pass_on("n2", "n1", Ask)
+    answer = stage.take_off("n1", "n2", Answer)
+    with pytest.raises(TakenForEnded, match="n1 has gone on alone, because this node was reported as fenced"):
+        stage.node("n2").running.step(answer.sender, answer.message, stage.now)
+
+
+def test_both_stop_if_both_have_written_alone():
+    both_have_written_alone()
+
+
+@pytest.mark.parametrize(("name", "other"), [("n1", "n2"), ("n2", "n1")], ids=["primary", "backup"])
+def test_after_a_pause_only_a_later_answer_pairs(name, other):
+    stage = paired()
+    pair(stage, name).on_pause(4.0)
+    stage.run(2_000, name)
+    said = f"writes wait: this node stood still for 4.0 s, and {other} may have written alone: start {other}"
+    assert why(stage, name) == said
+    assert pair(stage, name).obstacle() == f"{name} is not paired with {other} yet: this node stood still for 4.0 s"
+    stage.run(500)
+    assert pair(stage, name).other() and not pair(stage, name).doubt
+
+
+def test_a_pause_means_nothing_to_three_members():
+    stage = founded(3)
+    pair(stage, "n1").on_pause(4.0)
+    assert not pair(stage, "n1").doubt and stage.node("n1").running.obstacle(stage.now) == ""
+
+
+def test_a_store_that_answers_is_not_replaced():
+    stage = paired()
+    n1 = stage.node("n1").running
+    answer = n1.peers.known["n2.1"].answer._replace(round=n1.peers.ask(stage.now + 1), remembers=None)
+    n1.step(Member("n2", "other"), answer, stage.now)
+    assert "n2.1" in n1.peers.replaced
+    stage.run(500)
+    assert "n2.1" not in n1.peers.replaced
+
+
+def test_looks_stay_frequent_for_a_while_after_a_silence():
+    stage = paired()
+    stage.cluster.answers = False
+    stage.run(1_000, "n1")
+    pair(stage, "n1").node_to_look_at(stage.now)
+    for passed_ms, due in ((500, "n2"), (LONG_SILENT_MS, None)):
+        stage.tick(ms=passed_ms)
+        stage.run(500)
+        stage.show("n1", "n2")
+        stage.run(LOOK_CALM_MS)
+        assert pair(stage, "n1").node_to_look_at(stage.now) == due
+
+
+@pytest.mark.parametrize(
+    ("seen", "words"),
+    [
+        ({}, ""),
+        ({"fencing_disabled": True}, "fencing is disabled"),
+        ({"left": True}, "Pacemaker does not run on n2, so nobody would fence it"),
+        ({"maintenance": True}, "the cluster is in maintenance mode"),
+        ({"ban": "cli-ban"}, "a constraint keeps the role from n1: pcs constraint delete cli-ban"),
+        (None, "n1 gets no answer from Pacemaker about n2"),
+    ],
+)
+def test_a_member_tells_the_other_one_why_it_could_not_take_over(seen, words):
+    stage = paired()
+    pair(stage, "n1").on_look(None if seen is None else stage.look("n2")._replace(**seen), stage.now)
+    stage.run(500)
+    told = stage.node("n2").running.peers.known["n1.1"].answer.obstacle
+    assert told.startswith(words) and bool(told) == bool(words)
+
+
+def test_a_process_that_was_never_shown_is_an_obstacle():
+    stage = founded(2)
+    pair(stage, "n1").on_look(stage.look("n2"), stage.now)
+    assert pair(stage, "n1").obstacle().startswith("Pacemaker does not show food on n2")
+    assert pair(stage, "n1").fencing == ""
+
+
+def test_a_node_without_pacemaker_has_to_be_fenced_by_hand():
+    stage = paired()
+    pair(stage, "n1").on_look(stage.look("n2")._replace(left=True), stage.now)
+    stage.run(2_000, "n1")
+    assert why(stage, "n1").endswith("will not fence it: pcs stonith fence n2")
