@@ -206,10 +206,7 @@ class Pair:
         if answer.verdict != Verdict.RUNS:
             self._doubt(f"{sender.node} was told that food has ended here")
         if answer.verdict == Verdict.LEFT_BEHIND and not self.forked():
-            raise TakenForEnded(
-                f"{sender.node} has gone on alone, because this node was reported as fenced or stopped while food ran:"
-                " check the fence device, and never suspend a node"
-            )
+            raise TakenForEnded(f"{sender.node} went on alone while food ran here: check fencing; never suspend a node")
 
     def last_words_go_to(self) -> list[str]:
         """Who may be told that this process ends. One that it left behind could go on without what was written."""

@@ -160,7 +160,7 @@ def test_who_was_left_behind_ends_with_the_reason():
     stage.tick("n2", ms=300)
     stage.pass_on("n2", "n1", Ask)
     answer = stage.take_off("n1", "n2", Answer)
-    with pytest.raises(TakenForEnded, match="n1 has gone on alone, because this node was reported as fenced"):
+    with pytest.raises(TakenForEnded, match="n1 went on alone while food ran here"):
         stage.node("n2").running.step(answer.sender, answer.message, stage.now)
 
 
