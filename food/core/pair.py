@@ -253,11 +253,12 @@ class Pair:
         members, own = self._durable.committed_members, self._durable.member
         if members is None or len(members.members) != 2 or own not in members.members:
             return ""
-        (node,) = (member.node for member in members.members if member != own)
-        peer, look = self.other(), self._last_looks.get(node)
+        peer = self.other()
         if peer is None:
+            (node,) = (member.node for member in members.members if member != own)
             return f"{own.node} is not paired with {node} yet" + (f": {self.doubt}" if self.doubt else "")
-        if look is None:
+        node = peer.member.node  # the list has its former name, if it was renamed
+        if (look := self._last_looks.get(node)) is None:
             return f"{own.node} gets no answer from Pacemaker about {node}: see the log on {own.node}"
         if look.fencing_disabled:
             return "fencing is disabled: pcs property set stonith-enabled=true"
@@ -267,8 +268,6 @@ class Pair:
             return f"Pacemaker does not run on {node}, so nobody would fence it: pcs cluster start {node}"
         if look.maintenance:
             return "the cluster is in maintenance mode, so Pacemaker would fence and promote nobody"
-        if look.ban:
-            return f"a constraint keeps the role from {own.node}: pcs constraint delete {look.ban}"
         return ""
 
     # --- Alone ---

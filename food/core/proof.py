@@ -42,7 +42,6 @@ class Look(NamedTuple):
     joins: int | None = None  # how often it has joined that membership; None if that is unknown
     left: bool = False  # Pacemaker was stopped there in order, so nobody will fence the node
     maintenance: bool = False  # the cluster is in maintenance mode
-    ban: str = ""  # the id of a constraint that keeps the role from the node that looks
 
 
 class Past(NamedTuple):

@@ -110,7 +110,6 @@ class LookKeeper(Keeper):
             "joins": membership.joins(state),
             "left": state.left,
             "maintenance": state.maintenance,
-            "ban": state.ban,
         }
 
 

@@ -85,13 +85,12 @@ def _utc(text: str) -> str:
 
 
 class NodeState:
-    """What the CIB holds of a node, and the settings that keep the node that asks from taking over."""
+    """What the CIB holds of a node, and the cluster's options that decide whether it would be fenced."""
 
-    __slots__ = ("_operations", "attributes", "ban", "id", "left", "lost", "off", "online")
+    __slots__ = ("_operations", "attributes", "id", "left", "lost", "off", "online")
 
     def __init__(self, elements: Elements) -> None:
         self.attributes: dict[str, str] = {}
-        self.ban = ""
         self._operations: dict[str, dict[str, str]] = {}
         state: dict[str, str] = {}
         has_history = False
@@ -104,8 +103,6 @@ class NodeState:
                 has_history = True
             elif tag == "lrm_rsc_op":
                 self._operations[fields.get("id", "")] = fields
-            elif tag == "rsc_location" and fields.get("role") not in ("Unpromoted", "Slave"):
-                self.ban = fields.get("id", "")
         self.id = state.get("id", "")  # Corosync's
         # Since Pacemaker 2.1.7 `in_ccm` and `crmd` are times, and 0 while the node is away.
         self.lost = state.get("in_ccm") in ("false", "0")
@@ -166,7 +163,6 @@ def get_node_state(instance: Instance, node: str) -> Argv:
     """Single elements, all of the same moment: a node's whole state has more than a kilobyte for each resource."""
     state, resource = f"/cib/status/node_state[@uname={quoted(node)}]", instance.resource
     options = " or ".join(f"@name='{name}'" for name in (*FENCING_ENABLED, MAINTENANCE))
-    around = f"/cib/configuration/resources//*[descendant-or-self::primitive/@id={quoted(resource)}]/@id"
     paths = (
         state,
         f"{state}/transient_attributes/*/nvpair[@name={quoted(f'{resource}-store')}]",
@@ -174,7 +170,6 @@ def get_node_state(instance: Instance, node: str) -> Argv:
         f"{state}/lrm/*/*/lrm_rsc_op[@id={quoted(f'{resource}_last_0')}]",
         f"({state}/lrm/*/*/lrm_rsc_op)[1]",  # whether there is any
         f"/cib/configuration/crm_config/cluster_property_set/nvpair[{options}]",
-        f"/cib/configuration/constraints/rsc_location[@node={quoted(instance.node)}][@score='-INFINITY'][@rsc={around}]",
     )
     return ["cibadmin", "--query", "--no-children", "--xpath", " | ".join(paths)]
 

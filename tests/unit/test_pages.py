@@ -24,6 +24,7 @@ ROOT = Path(__file__).resolve().parents[2]
 FRONT = ROOT / "README.md"
 HANDBOOK = ROOT / "deploy" / "README.md"
 TROUBLESHOOTING = ROOT / "deploy" / "TROUBLESHOOTING.md"
+TWO_NODES = ROOT / "deploy" / "TWO_NODES.md"
 PAGES = sorted(
     page for page in ROOT.rglob("*.md") if not any(part.startswith(".") for part in page.relative_to(ROOT).parts)
 )
@@ -343,7 +344,11 @@ def quotes(text: str) -> list[str]:
     return [quote for head in heads for row in table(text, head) for quote in INLINE.findall(row[0])]
 
 
-@pytest.mark.parametrize("page, minimum", [(TROUBLESHOOTING, 120), (HANDBOOK, 12)], ids=["troubleshooting", "handbook"])
+@pytest.mark.parametrize(
+    "page, minimum",
+    [(TROUBLESHOOTING, 120), (HANDBOOK, 12), (TWO_NODES, 8)],
+    ids=["troubleshooting", "handbook", "two nodes"],
+)
 def test_quoted_messages_are_in_the_code(page: Path, minimum: int) -> None:
     found = quotes(page.read_text())
     assert len(found) >= minimum, "are the tables' heads still the same?"

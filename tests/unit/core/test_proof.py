@@ -216,7 +216,6 @@ def test_looks_stay_frequent_for_a_while_after_a_silence():
         ({"fencing_disabled": True}, "fencing is disabled"),
         ({"left": True}, "Pacemaker does not run on n2, so nobody would fence it"),
         ({"maintenance": True}, "the cluster is in maintenance mode"),
-        ({"ban": "cli-ban"}, "a constraint keeps the role from n1: pcs constraint delete cli-ban"),
         (None, "n1 gets no answer from Pacemaker about n2"),
     ],
 )

@@ -167,10 +167,10 @@ def test_a_look_names_the_last_operation() -> None:
 
 def test_a_look_names_what_keeps_this_node_from_taking_over() -> None:
     found = look(new(), printed("running"))
-    assert (found["maintenance"], found["ban"], found["left"]) == (False, "", False)
-    more = '<nvpair name="maintenance-mode" value="true"/><rsc_location id="cli-ban" role="Promoted"/></xpath-query>'
+    assert (found["maintenance"], found["left"]) == (False, False)
+    more = '<nvpair name="maintenance-mode" value="true"/></xpath-query>'
     found = look(new(), printed("pacemaker-stopped").replace("</xpath-query>", more))
-    assert (found["maintenance"], found["ban"], found["left"]) == (True, "cli-ban", True)
+    assert (found["maintenance"], found["left"]) == (True, True)
 
 
 def test_a_look_says_why_fencing_may_never_succeed() -> None:

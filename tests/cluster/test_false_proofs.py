@@ -1,0 +1,358 @@
+"""Two nodes as real installations have them: fence agents that lie or report late, suspended machines, pushed files.
+
+No false report may cost an acknowledged write, and no true one may be missed. Each test has a cluster of its own,
+because most leave Pacemaker with wrong beliefs.
+"""
+
+import os
+import time
+
+import pytest
+from cluster.operations import RESOURCE, Cluster, assert_clean, now
+from cluster.pairs import IN_FLIGHT_S, times_logged, wait_served
+from lab import Lab
+from support.marks import only_long
+
+pytestmark = pytest.mark.cluster
+
+TOKEN_MS = 1_500
+ALONE = "going on ALONE"  # in food's log
+PACEMAKER = "^(pacemakerd|/usr/lib(exec)?/pacemaker/)"
+EVERYTHING = "^(corosync|pacemakerd|/usr/lib(exec)?/pacemaker/|/usr/bin/python3 .*(bin/food|food.daemon))"
+# With /run/fence-answer it ends with that status and touches nothing. While /run/fence-hold is there, it does not end.
+FENCE_AGENT = """#!/bin/sh
+[ $# = 0 ] || exec /run/fence_real "$@"
+given=$(cat)
+case $given in *action=reboot*) ;; *) echo "$given" | /run/fence_real; exit ;; esac
+if [ -e /run/fence-answer ]; then status=$(cat /run/fence-answer); else echo "$given" | /run/fence_real; status=$?; fi
+touch /run/fence-called
+while [ -e /run/fence-hold ]; do sleep 0.02; done
+exit $status
+"""
+HELD_PACEMAKER = '#!/bin/sh\nwhile [ -e /etc/hold ]; do sleep 0.2; done\nexec /usr/sbin/pacemakerd "$@"\n'
+
+each_role = pytest.mark.parametrize("role", ["backup", "primary"])
+
+
+@pytest.fixture
+def bare(tmp_path):
+    """Two nodes whose fence agent can be made to lie, without food."""
+    with Lab(f"proof-{os.getpid()}", 2, token_ms=TOKEN_MS, install=True) as lab:
+        cluster = Cluster(lab)
+        cluster.directory = tmp_path
+        for node in lab.nodes:
+            program(cluster, node, "/run/fence_wrapper", FENCE_AGENT)
+            sh(
+                cluster,
+                node,
+                "cp /usr/sbin/fence_lab /run/fence_real; mount --bind /run/fence_wrapper /usr/sbin/fence_lab",
+            )
+        yield cluster
+
+
+@pytest.fixture
+def pair(bare):
+    bare.create()
+    wait_ready(bare)
+    return bare
+
+
+def sh(cluster, node, script):
+    return cluster.lab.run(node, ["sh", "-c", script], timeout_s=90).stdout
+
+
+def program(cluster, node, path, text):
+    cluster.lab.run(node, ["sh", "-c", f"cat >{path} && chmod 755 {path}"], input=text)
+
+
+def victim_and_survivor(cluster, role):
+    primary, (backup,) = cluster.primary(), cluster.backups()
+    return (primary, backup) if role == "primary" else (backup, primary)
+
+
+def wait_ready(cluster):
+    """Until each could go on without the other."""
+
+    def ready():
+        return cluster.lab.run(cluster.on()[0], ["foodctl", "check"], check=False).returncode == 0
+
+    cluster.wait(ready, "a cluster that could fail over", 120)
+
+
+def wait_says(cluster, node, words):
+    """Asks the node itself: the other one may be frozen, or without Pacemaker."""
+    cluster.wait(lambda: words in cluster.states(node).get(node, ""), f"{words!r} in the state of {node}", 120)
+
+
+def wait_agent_called(cluster, node):
+    cluster.wait(lambda: sh(cluster, node, "ls /run | grep -c fence-called; true") == "1\n", "the fence agent's call")
+
+
+def gone_alone(cluster):
+    return sum(times_logged(cluster, node, ALONE) for node in cluster.hosts)
+
+
+def assert_nothing_acknowledged(load, seconds=4.0):
+    since = now()[0] + IN_FLIGHT_S
+    time.sleep(seconds)
+    assert not load.acknowledged(since)
+
+
+def first_write_ms(cluster, load, since):
+    cluster.wait(lambda: load.acknowledged(since), "an acknowledged write")
+    ends = [write.end for write in load.history().writes if write.outcome == "ack" and write.end >= since]
+    return round((min(ends) - since) * 1000)
+
+
+# --- A machine is suspended, and its fence agent takes it for off ---
+
+
+def freeze(cluster, victim, survivor):
+    sh(cluster, survivor, "echo 0 >/run/fence-answer")
+    cluster.lab.signal(victim, EVERYTHING, "STOP")
+    cluster.lab.cut(victim)
+
+
+def resume(cluster, victim):
+    cluster.lab.heal()
+    cluster.lab.signal(victim, EVERYTHING, "CONT")
+
+
+@pytest.mark.parametrize("role", ["backup", pytest.param("primary", marks=only_long)])
+def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
+    """Its process has to restart. Afterwards nothing of that report lets the other one write alone."""
+    cluster, lab = pair, pair.lab
+    victim, survivor = victim_and_survivor(cluster, role)
+    frozen = cluster.daemon(victim)
+    with cluster.load() as load:
+        freeze(cluster, victim, survivor)
+        wait_says(cluster, survivor, f"ALONE ({victim} fenced)")
+        wait_served(cluster, load)
+        resume(cluster, victim)
+        wait_says(cluster, survivor, f"{victim} was reported as fenced while its food ran: check the fence device")
+        assert times_logged(cluster, victim, f"{survivor} went on alone while food ran here")
+        cluster.wait_restarted(victim, frozen)
+        wait_ready(cluster)
+
+        before = times_logged(cluster, survivor, ALONE)
+        sh(cluster, survivor, "echo 1 >/run/fence-answer")  # it loses its way to the fence device, too
+        lab.cut(survivor)
+        cluster.wait(lambda: not lab.on(survivor), f"the fencing of {survivor}")
+        wait_served(cluster, load)
+        assert times_logged(cluster, survivor, ALONE) == before
+    assert_clean(load)
+
+
+@only_long
+@each_role
+def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
+    """So the report comes when the node runs again. Its Pacemaker hears of it, and ends."""
+    cluster, lab = pair, pair.lab
+    victim, survivor = victim_and_survivor(cluster, role)
+    with cluster.load() as load:
+        sh(cluster, survivor, "touch /run/fence-hold")
+        freeze(cluster, victim, survivor)
+        wait_agent_called(cluster, survivor)
+        resume(cluster, victim)
+        sh(cluster, survivor, "rm /run/fence-hold")
+        wait_says(cluster, survivor, f"{victim} was reported as fenced while its food ran")
+        wait_served(cluster, load)
+        print(cluster.states(survivor))
+
+        lab.cut(victim)
+        time.sleep(3 * TOKEN_MS / 1000)
+        print(cluster.states(survivor))
+        lab.kill(victim)
+        lab.heal()
+        cluster.operator("pcs", "stonith", "confirm", victim, "--force", node=survivor)
+        wait_served(cluster, load)
+    assert_clean(load)
+
+
+@only_long
+@each_role
+def test_a_frozen_node_is_resumed_after_the_other_one_has_died(pair, role):
+    """It fences the other one for real, and still must not go on: it lacks what that one wrote alone."""
+    cluster, lab = pair, pair.lab
+    victim, survivor = victim_and_survivor(cluster, role)
+    with cluster.load() as load:
+        freeze(cluster, victim, survivor)
+        wait_says(cluster, survivor, f"ALONE ({victim} fenced)")
+        wait_served(cluster, load)
+        lab.kill(survivor)
+        resume(cluster, victim)
+        lab.wait_fenced(survivor)
+        wait_says(cluster, victim, f"{survivor} may have written alone: start {survivor}")
+        assert "this node stood still for" in cluster.states(victim)[victim]
+        assert_nothing_acknowledged(load)
+        assert not times_logged(cluster, victim, ALONE)
+        lab.start(survivor)
+        wait_served(cluster, load)
+        cluster.settle()
+    assert_clean(load)
+    cluster.assert_converged()
+
+
+# --- Other false reports ---
+
+
+@only_long
+def test_an_old_status_section_is_pushed_while_the_other_one_is_silent(pair):
+    cluster = pair
+    backup, primary = victim_and_survivor(cluster, "backup")
+    cluster.operator("pcs", "node", "standby", backup, "--wait", node=primary)
+    cluster.operator("pcs", "cluster", "cib", "/run/work.xml", node=primary)
+    cluster.operator("pcs", "node", "unstandby", backup, node=primary)
+    cluster.operator("pcs", "-f", "/run/work.xml", "node", "unstandby", backup, node=primary)
+    assert f'operation_key="{RESOURCE}_stop_0"' in sh(cluster, primary, "cat /run/work.xml")
+    cluster.settle()
+    wait_ready(cluster)
+    before = gone_alone(cluster)
+    with cluster.load() as load:
+        cluster.lab.cut(backup, "food")
+        since = now()[0] + IN_FLIGHT_S
+        for epoch in range(2, 27):
+            sh(cluster, primary, f"""sed -i 's/admin_epoch="[0-9]*"/admin_epoch="{epoch}"/' /run/work.xml""")
+            sh(cluster, primary, "cibadmin --replace --xml-file /run/work.xml")  # what pcs cluster cib-push runs
+            time.sleep(1.0)
+        assert gone_alone(cluster) == before
+        assert not load.acknowledged(since)
+        cluster.lab.heal()
+        wait_served(cluster, load)
+    assert_clean(load)
+
+
+@only_long
+@each_role
+def test_a_fence_agent_lies_while_the_node_stays_in_corosync(pair, role):
+    cluster, lab = pair, pair.lab
+    victim, survivor = victim_and_survivor(cluster, role)
+    with cluster.load() as load:
+        sh(cluster, survivor, "echo 0 >/run/fence-answer")
+        lab.cut(victim, "food")
+        lab.signal(victim, PACEMAKER, "KILL")
+        wait_says(
+            cluster, survivor, f"its fencing proves nothing: make sure it is off, then pcs stonith confirm {victim}"
+        )
+        assert_nothing_acknowledged(load)
+        assert not gone_alone(cluster)
+        lab.kill(victim)
+        cluster.operator("pcs", "stonith", "confirm", victim, "--force", node=survivor)
+        wait_served(cluster, load)
+    assert_clean(load)
+
+
+@only_long
+def test_both_stop_after_a_fence_agent_has_lied_to_both(pair):
+    """No rule prevents this split. But neither store overwrites the other, and the operator can save both."""
+    cluster, lab = pair, pair.lab
+    for node in lab.nodes:
+        sh(cluster, node, "echo 0 >/run/fence-answer")
+    lab.cut("n2")
+    for node in lab.nodes:
+        wait_says(cluster, node, "on one disk only")
+        cluster.operator("foodctl", "put", f"of-{node}", "yes", node=node)
+    lab.heal()
+    for node in lab.nodes:
+        wait_says(cluster, node, "split brain")
+    for node in lab.nodes:
+        assert lab.run(node, ["foodctl", "--timeout", "2", "put", "k", "v"], check=False).returncode
+        cluster.operator("foodctl", "backup", "--stale", "/run/saved", node=node)
+        saved = sh(cluster, node, "cat /run/saved")
+        assert [f"of-{name}" in saved for name in lab.nodes] == [name == node for name in lab.nodes]
+    cluster.operator("pcs", "node", "standby", "n2", "--wait")
+    sh(cluster, "n2", f"mv /var/lib/food/{RESOURCE} /var/lib/food/given-up")
+    cluster.operator("pcs", "node", "unstandby", "n2")
+    cluster.operator("pcs", "resource", "cleanup", RESOURCE)
+    wait_ready(cluster)
+    assert sh(cluster, "n2", "foodctl get of-n1") == "yes\n"
+
+
+# --- True reports ---
+
+
+@only_long
+@each_role
+def test_the_fenced_nodes_corosync_is_back_before_the_report(pair, figures, role):
+    """As with sbd, whose SBD_DELAY_START holds back only Pacemaker."""
+    cluster, lab = pair, pair.lab
+    victim, survivor = victim_and_survivor(cluster, role)
+    program(cluster, victim, "/usr/local/sbin/pacemakerd", HELD_PACEMAKER)
+    sh(cluster, victim, "touch /etc/hold")
+    with cluster.load() as load:
+        sh(cluster, survivor, "touch /run/fence-hold")
+        lab.kill(victim)
+        wait_agent_called(cluster, survivor)
+        lab.start(victim)
+        cluster.wait(lambda: f"{victim} member" in sh(cluster, survivor, "crm_node --list"), f"{victim} in Corosync")
+        assert_nothing_acknowledged(load, 1.0)
+        reported, _ = now()
+        sh(cluster, survivor, "rm /run/fence-hold")
+        gap_ms = first_write_ms(cluster, load, reported)
+        figures(f"two nodes, the {role}'s Corosync is back first: from the report to a write", gap_ms, bar="2000")
+        sh(cluster, victim, "rm /etc/hold")
+        cluster.settle()
+    assert_clean(load)
+
+
+@only_long
+@each_role
+def test_a_fencing_is_confirmed_in_other_capitals(pair, figures, role):
+    cluster = pair
+    victim, survivor = victim_and_survivor(cluster, role)
+    with cluster.load() as load:
+        sh(cluster, survivor, "echo 1 >/run/fence-answer")
+        cluster.lab.kill(victim)
+        wait_says(cluster, survivor, "its fencing failed")
+        reported, _ = now()
+        cluster.operator("stonith_admin", "--confirm", victim.upper(), node=survivor)  # what pcs stonith confirm runs
+        gap_ms = first_write_ms(cluster, load, reported)
+        figures(f"two nodes, the {role} is confirmed in capitals: from the report to a write", gap_ms, bar="2000")
+    assert_clean(load)
+
+
+@only_long
+@each_role
+def test_a_status_section_of_two_mebibytes_for_each_node(bare, figures, role):
+    cluster = bare
+    for node in cluster.hosts:
+        sh(
+            cluster,
+            node,
+            "for n in $(seq 43); do attrd_updater -n pad$n -U $(head -c 50000 /dev/zero | tr '\\0' x); done",
+        )
+    cluster.create()
+    wait_ready(cluster)
+    victim, survivor = victim_and_survivor(cluster, role)
+    assert int(sh(cluster, survivor, f"""cibadmin -Q --xpath "//node_state[@uname='{victim}']" | wc -c""")) > 2 << 20
+    with cluster.load() as load:
+        sh(cluster, survivor, "touch /run/fence-hold")
+        cluster.lab.kill(victim)
+        wait_agent_called(cluster, survivor)
+        reported, _ = now()
+        sh(cluster, survivor, "rm /run/fence-hold")
+        gap_ms = first_write_ms(cluster, load, reported)
+        figures(f"two nodes, 2 MiB of status, the {role} dies: from the report to a write", gap_ms, bar="2000")
+    assert_clean(load)
+
+
+@only_long
+def test_a_node_dies_while_its_food_runs_without_pacemaker(bare):
+    """With external=true. Pacemaker fences no node that has left in order, so food names the command."""
+    cluster, lab = bare, bare.lab
+    for node in lab.nodes:
+        sh(cluster, node, f"setsid food --id {RESOURCE} --external true >/dev/null 2>&1 </dev/null &")
+    cluster.create("external=true")
+    wait_ready(cluster)
+    backup, primary = victim_and_survivor(cluster, "backup")
+    with cluster.load() as load:
+        lab.signal(backup, "^pacemakerd", "TERM")
+        cluster.wait(lambda: not lab.pids_of(backup, "^pacemakerd"), "the end of Pacemaker")
+        warning = f"Pacemaker does not run on {backup}, so nobody would fence it"
+        cluster.wait(lambda: warning in lab.run(primary, ["foodctl", "check"], check=False).stdout, "check's warning")
+        lab.kill(backup)
+        wait_says(cluster, primary, f"will not fence it: pcs stonith fence {backup}")
+        assert_nothing_acknowledged(load)
+        cluster.operator("pcs", "stonith", "fence", backup, node=primary)
+        wait_served(cluster, load)
+    assert_clean(load)
