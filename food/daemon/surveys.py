@@ -15,8 +15,10 @@ from food.core.membership import ANSWERING_MS
 from food.core.replica import Replica
 
 SURVEY_CALM_MS = 10_000  # between two surveys
-SURVEY_MS = 2_000  # while the role is vacant, and before the first survey then: an ordinary failover costs none
-LONG_VACANT_MS = 60_000  # after this, SURVEY_CALM_MS holds again
+# While the role is vacant, and before the first survey then: an ordinary failover costs none. Also while this node is
+# barred, so that the warning ends soon after a move or a short maintenance.
+SURVEY_MS = 2_000
+LONG_MS = 60_000  # after this, SURVEY_CALM_MS holds again
 NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
 
 
@@ -38,6 +40,7 @@ class Surveys:
         self._replica = replica
         self._asked_ms = now_ms
         self._vacant_ms: int | None = None  # since when this node has been ready, and nobody has led
+        self._barred_ms: int | None = None  # since when `barred` has had a text
         self._found = ""  # what `unpromoted` would be by the last survey alone
 
     def due(self, now_ms: int) -> bool:
@@ -49,7 +52,11 @@ class Surveys:
             self._vacant_ms = self._asked_ms = now_ms
         if not _eligible(replica):
             self.barred, self._asked_ms = "", now_ms
-        urgent = self._vacant_ms is not None and now_ms - self._vacant_ms < LONG_VACANT_MS
+        if not self.barred:
+            self._barred_ms = None
+        elif self._barred_ms is None:
+            self._barred_ms = now_ms
+        urgent = any(since is not None and now_ms - since < LONG_MS for since in (self._vacant_ms, self._barred_ms))
         if now_ms - self._asked_ms < (SURVEY_MS if urgent else SURVEY_CALM_MS):
             return False
         self._asked_ms = now_ms

@@ -121,6 +121,23 @@ def test_each_of_two_must_be_able_to_prove_the_others_end() -> None:
     assert blocked(stage) == {}
 
 
+def test_one_of_two_that_was_renamed_really_cannot_go_on_alone() -> None:
+    stage = paired()
+    renamed = stage.node("n2")
+    renamed.crash()
+    renamed.name = stage.names[1] = "N2"
+    renamed.disk.member = renamed.disk.member._replace(node="N2")
+    carry = stage.carry  # n1 goes on asking the former name, which nobody has
+    stage.carry = lambda source, target, *more, **how: target != "n2" and carry(source, target, *more, **how)
+    stage.drop()
+    stage.node("n1").hear_of_nodes()
+    stage.power_on("N2", "n1")
+    assert blocked(stage)["n1"] == "N2 cannot go on alone while it is listed as n2"
+    stage.power_off("n1", "N2")
+    stage.run(3_000)
+    assert renamed.running.desired_score.score is None
+
+
 def test_a_primary_without_space_is_no_reason_to_fear_the_backups_loss() -> None:
     stage = paired()
     change(stage, "n1", no_space="no space: 3 MiB are left")

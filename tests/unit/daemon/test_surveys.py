@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from simulator.stage import Stage, founded, paired
 
-from food.daemon.surveys import LONG_VACANT_MS, NOBODY_PROMOTED, SURVEY_CALM_MS, SURVEY_MS, Survey, Surveys
+from food.daemon.surveys import LONG_MS, NOBODY_PROMOTED, SURVEY_CALM_MS, SURVEY_MS, Survey, Surveys
 
 IDLE = Survey(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban="")
 BANNED = IDLE._replace(ban="cli-ban-food-clone-on-n2")
@@ -103,7 +103,7 @@ def test_the_text_does_not_flap_and_the_surveys_become_rare() -> None:
     watched = without_primary()
     watched.run(A_WHILE_MS, BANNED)
     watched.said.clear()
-    watched.run(LONG_VACANT_MS, BANNED, BANNED._replace(busy=True))
+    watched.run(LONG_MS, BANNED, BANNED._replace(busy=True))
     assert watched.run(2 * SURVEY_CALM_MS, BANNED) == 2
     assert watched.said == {f"{NOBODY_PROMOTED}: {BAN_TEXT}"}
 
@@ -116,5 +116,5 @@ def test_a_backup_knows_beforehand_that_it_would_not_be_promoted(
     watched = Watched(founded(3))
     assert watched.run(SURVEY_CALM_MS, survey._replace(promoted=True)) == 1
     assert watched.surveys.barred == why and watched.said == {""}
-    watched.run(SURVEY_CALM_MS, later)
+    watched.run(SURVEY_MS, later)
     assert watched.surveys.barred == ""
