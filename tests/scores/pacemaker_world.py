@@ -109,6 +109,9 @@ class Instance:
                     self.world.attributes[self.name, job.name] = str(job.value)
                 reconciler.done(job, 0, str(job.value), "", now)  # read from Corosync, or for people only
                 continue
+            if job.kind in ("get_membership", "get_overview"):  # a look can do without; for people only
+                reconciler.done(job, 1, "", "not simulated", now)
+                continue
             if job.kind in ("get_fencing", "get_node_state"):
                 shown = self.world.fencing_history() if job.kind == "get_fencing" else self.world.node_state(job.name)
                 reconciler.done(job, 0, shown, "", now)
