@@ -37,6 +37,7 @@ done
 case $tool in
     corosync-cmapctl) cat nodelist; exit 0 ;;
     cibadmin) [ ! -e cib ] || cat cib; exit 0 ;;
+    crm_mon) echo "<pacemaker-result/>"; exit 0 ;;
     crm_resource | getent | stonith_admin) exit 0 ;;
 esac
 [ -z "$name" ] || file=attribute.$name
@@ -52,6 +53,7 @@ TOOLS = (
     "crm_attribute",
     "attrd_updater",
     "crm_resource",
+    "crm_mon",
     "cibadmin",
     "stonith_admin",
     "corosync-cmapctl",
