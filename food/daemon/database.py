@@ -140,7 +140,7 @@ class Database:
             with contextlib.suppress(FileNotFoundError):
                 if os.path.samestat(opened, path.stat()):
                     continue
-            raise StoreBroken(f"{path} was moved, deleted or replaced while food ran: stop food before you move it")
+            raise StoreBroken(f"{path} was moved, deleted or replaced while food ran: stop it first")
 
     def read_through(self) -> None:
         """Reads every file of the store, and raises StoreBroken if that fails.

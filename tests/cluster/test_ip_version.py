@@ -1,0 +1,76 @@
+"""Ring addresses that are host names with an IPv4 and an IPv6 address: food takes the one that Corosync takes."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+from cluster.operations import FOOD_LOG, Cluster
+from lab import Lab, layout
+from support.marks import only_long
+from support.paths import ROOT
+
+pytestmark = [pytest.mark.cluster, only_long]
+
+RELEASE = "6071b96"  # it takes the resolver's first answer
+WRAPPER = "/usr/local/sbin/corosync"  # comes first in a node's PATH
+
+
+def ipv6_of(node: str) -> str:
+    return f"2001:db8::{layout.number_of(node)}"
+
+
+def boot_with_names(lab: Lab, totem: str, first: str) -> None:
+    """`totem`: more lines for that section. `first`: the family that the resolver names first."""
+    hosts = "".join(f"{ipv6_of(node)} ring-{node}\n{lab.address(node)} ring-{node}\n" for node in lab.nodes)
+    conf = lab.run("n1", ["cat", layout.COROSYNC_CONF]).stdout.replace("totem {\n", f"totem {{\n{totem}")
+    for node in lab.nodes:
+        conf = conf.replace(f"ring0_addr: {lab.address(node)}\n", f"ring0_addr: ring-{node}\n")
+    for node in lab.nodes:
+        files = {
+            layout.COROSYNC_CONF: conf,
+            "/etc/hosts": lab.run(node, ["cat", "/etc/hosts"]).stdout + hosts,
+            "/etc/host.conf": "multi on\n",
+            "/etc/gai.conf": "precedence ::ffff:0:0/96 100\n" if first == "ipv4" else "",
+            WRAPPER: f'#!/bin/sh\nip addr add {ipv6_of(node)}/64 dev eth0 nodad\nexec /usr/sbin/corosync "$@"\n',
+        }
+        for path, text in files.items():
+            lab.run(node, ["tee", path], input=text)
+        lab.run(node, ["chmod", "+x", WRAPPER])
+    lab.shut_down(*lab.nodes)
+    lab.start(*lab.nodes)
+    lab.wait_online()
+
+
+def address_of_corosync(lab: Lab, node: str) -> str:
+    return str(re.findall(r"addr\s*= ([\w.:]+)", lab.run(node, ["corosync-cfgtool", "-s"]).stdout)[0])
+
+
+def addresses_of_food(lab: Lab, node: str) -> list[str]:
+    return str(re.findall(r" keys, on (\S+)", lab.path(node, FOOD_LOG).read_text())[-1]).split(",")
+
+
+@pytest.mark.parametrize(("totem", "first"), [("  ip_version: ipv4\n", "ipv6"), ("", "ipv4")], ids=["ipv4", "default"])
+def test_an_upgrade_moves_food_to_corosyncs_family_and_parts_nobody(totem: str, first: str, tmp_path: Path) -> None:
+    archive = ["git", "-c", f"safe.directory={ROOT}", "archive", RELEASE]
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=subprocess.check_output(archive, cwd=ROOT), check=True)
+    with Lab("ip-version", 2, token_ms=3000, install=True) as lab:
+        boot_with_names(lab, totem, first)
+        cluster = Cluster(lab)
+        for node in lab.nodes:
+            lab.run(node, [str(tmp_path / "deploy/install")], timeout_s=120)
+        cluster.create()
+        for node in lab.nodes:
+            (released,) = addresses_of_food(lab, node)
+            assert released != address_of_corosync(lab, node)
+            cluster.operator("foodctl", "put", f"before {node}", "on")
+            cluster.operator("pcs", "node", "standby", node, "--wait=60")
+            lab.run(node, [str(ROOT / "deploy/install")], timeout_s=120)
+            cluster.operator("pcs", "node", "unstandby", node)
+            cluster.settle()
+            assert addresses_of_food(lab, node) == [address_of_corosync(lab, node), released]
+        for node in lab.nodes:
+            assert cluster.operator("foodctl", "list", "--count", node=node) == "2\n"
+        cluster.assert_converged()
