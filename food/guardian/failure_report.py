@@ -1,5 +1,9 @@
 """The report of a failure: `crm_resource --fail` makes Pacemaker recover an instance at once, not at its next monitor.
 
+It takes no reason: crm_mon shows "Simulated failure". So after the restart the reason is a node attribute, which
+`order_attributes` in guardian.py adds. A degraded monitor could carry it, too, but at the cost of a failover: Pacemaker
+2.1.5 waits in vain when it cancels such a monitor under a new coordinator.
+
 Pure: see keeper.py.
 """
 
@@ -23,7 +27,7 @@ class FailureReport(Keeper):
     def __init__(self, outbox: Outbox) -> None:
         super().__init__(outbox)
         self.at: float | None = None  # when to report, None for nothing to report
-        self._why = ""
+        self.why = ""
         self._orders: list[int] = []  # the daemon's orders that are not answered yet
         self._tries = Retry("reporting the failure", outbox)
         self._daemon_died = False
@@ -58,7 +62,7 @@ class FailureReport(Keeper):
         self.at, self._withdrawn = None, True
 
     def _report(self, why: str, at: float) -> None:
-        self._why, self.at, self._withdrawn = why, at, False
+        self.why, self.at, self._withdrawn = why, at, False
         self._outbox.failures += 1  # here, because a monitor of Pacemaker's may find the failure before it is reported
 
     def _answer(self, error: str | None) -> None:
@@ -76,7 +80,7 @@ class FailureReport(Keeper):
         recovers the instance again and again.
         """
         if self.at is not None and now >= max(self.at, self._tries.at):
-            yield Job("fail", why=self._why) if self._in_history else Job("get_history")
+            yield Job("fail", why=self.why) if self._in_history else Job("get_history")
 
     def started(self, job: Job, now: float) -> None:
         if job.kind == "get_history":

@@ -318,7 +318,6 @@ class Guardian:
         while not self.tools.is_full() and (job := self.reconciler.next_job(now)):
             if job.kind == "fail":
                 self.files.remove("moving")  # from now on a monitor may report the failure, too
-                self.files.write_reported(job.why)
             self.tools.start(job, now)
 
     def flush(self) -> None:
@@ -339,6 +338,7 @@ class Guardian:
             self.files.write_reason(outbox.reason)
         if outbox.failures:
             self.files.add_failures(outbox.failures)
+            self.files.write_last_failure(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {self.reconciler.report.why}")
             self.daemon.send({"failures": self.files.failures})
         outbox.clear()
         self.daemon.flush()
@@ -490,6 +490,8 @@ class Guardian:
         names = texts | last_texts
         if not all(name.startswith(prefixes(self.identity, self.instance.resource)) for name in names):
             raise ValueError("an attribute's name begins with the resource's")
+        if texts and (failure := self.files.last_failure):
+            texts[f"{self.instance.resource}-last-failure"] = plain(failure)
         self.reconciler.order_attributes(order, texts, last_texts)
 
     def note_attributes(self, now: float) -> None:

@@ -2,12 +2,12 @@
 
 reason      why the daemon died, or why it does not come up
 moving      a primary's daemon died or was killed, and its role has time to move; it says when, by the monotonic clock
-reported    the reason of a failure that food reported itself, until a monitor has carried it to Pacemaker
 demoted     written by the agent: Pacemaker has demoted the dead daemon
 adopting    written by the agent's start action, with `external`: the ticket of a resource that wants the daemon
 adopted     the same file, renamed when the resource got the daemon
 attributes  the names of the node attributes that a stop must delete; it exists while there may be anything to clear
 failures    how often food has failed since the machine's start. Pacemaker restarts the guardian after each failure
+failed      when and why it failed last
 
 The directory belongs to the daemon's user, and root writes here. So nothing here follows a symbolic link.
 """
@@ -71,10 +71,17 @@ class RunDirectory:
             with contextlib.suppress(OSError):
                 self._replace("moving", b"")  # a full /run still takes an empty file
 
-    def write_reported(self, text: str) -> None:
-        """`crm_resource --fail` takes no reason. See `reported_reason` in the agent."""
+    @property
+    def last_failure(self) -> str:
+        try:
+            return self._read("failed", REASON_BYTES_MAX)
+        except OSError:
+            return ""
+
+    def write_last_failure(self, text: str) -> None:
+        self.remove("failed")  # if there is no room for this one, the one before must not pass for it
         with contextlib.suppress(OSError):
-            self._replace("reported", text.encode(errors="replace")[:REASON_BYTES_MAX])
+            self._replace("failed", text.encode(errors="replace")[:REASON_BYTES_MAX])
 
     @property
     def failures(self) -> int:

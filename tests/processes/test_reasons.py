@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 
@@ -65,20 +66,18 @@ def test_a_lock_file_that_was_removed_is_named(node, lock):
     assert node("monitor", **RECURRING) == 7 and node.reason.endswith(f"somebody removed {node.run_dir / lock}")
 
 
-@pytest.mark.parametrize(("shown", "role", "status"), [(True, 0, 190), (True, 8, 191), (False, 0, 0)])
-def test_one_monitor_carries_the_reason_of_a_reported_failure_if_pacemaker_still_shows_it(node, shown, role, status):
-    assert node("start") == 0
-    node.take_role("backup")
-    node.kill(locks.DAEMON_LOCK)
-    eventually("the report", lambda: node.tools.calls("crm_resource --fail"))
-    assert node("stop") == 0 and node("start") == 0
-    if shown:
-        (node.tools.directory / "cib").write_text('<lrm_rsc_op exit-reason="Simulated failure"/>')
-    node.replies(monitor={"v": 1, "rc": role})
-    assert node("monitor") == role and node("monitor", **RECURRING, **BY_HAND) == role, "nobody would see it"
-    assert node("monitor", **RECURRING) == status
-    assert node.reason == ("restarted after a failure: killed by signal 9 (SIGKILL)" if shown else "")
-    assert node("monitor", **RECURRING) == role
+def test_after_the_restart_an_attribute_says_when_and_why_food_failed(real):
+    state, failure = (real.tools.directory / f"attribute.food-{name}" for name in ("state", "last-failure"))
+    assert real("start") == 0
+    eventually("the attributes", state.exists, 10)
+    real.kill(locks.DAEMON_LOCK)
+    eventually("the report", lambda: real.tools.calls("crm_resource --fail"))
+    assert not failure.exists(), "it would abort the transition that recovers food"
+    assert real("stop") == 0 and real("start") == 0
+    text = eventually("the reason", lambda: failure.exists() and failure.read_text(), 10)
+    assert re.fullmatch(r"[\d-]{10} [\d:]{8} killed by signal 9 \(SIGKILL\)\n", text)
+    assert real("monitor", **RECURRING) == 0
+    assert real("stop") == 0 and not failure.exists()
 
 
 @pytest.fixture

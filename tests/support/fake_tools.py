@@ -4,7 +4,6 @@ These files are in its directory:
 calls           one line for each call
 score           the promotion score of node n1; score.NODE is another node's
 floor           its permanent promotion score; floor.NODE is another node's
-cib             what cibadmin prints
 attribute.NAME  a node attribute of n1; attribute.NAME.NODE is another node's
 hang.TOOL       makes that tool hang; slow.TOOL makes it take 1.2 s; fail.TOOL makes it fail with the file's text
 """
@@ -36,9 +35,8 @@ while [ $# -gt 0 ]; do
 done
 case $tool in
     corosync-cmapctl) cat nodelist; exit 0 ;;
-    cibadmin) [ ! -e cib ] || cat cib; exit 0 ;;
     crm_mon) echo "<pacemaker-result/>"; exit 0 ;;
-    crm_resource | getent | stonith_admin) exit 0 ;;
+    crm_resource | getent | cibadmin | stonith_admin) exit 0 ;;
 esac
 [ -z "$name" ] || file=attribute.$name
 [ "$node" = n1 ] || file=$file.$node
