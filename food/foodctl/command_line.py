@@ -310,11 +310,13 @@ def _member_parsers(member: argparse.ArgumentParser) -> None:
     first = verb(
         "found",
         commands.do_member_found,
-        "At the very first start: founds the cluster without all of Corosync's nodes.",
+        "Founds an empty cluster: without all of Corosync's nodes, or after every store was lost.",
     )
     first.add_argument("nodes", nargs="+", metavar="node", help="every node that is to be a member, all empty")
     first.add_argument(
-        "--yes", action="store_true", help="confirms that the other nodes never had data of this cluster"
+        "--yes",
+        action="store_true",
+        help="confirms that the other nodes never had data of this cluster, and that lost stores are given up",
     )
     last = verb(
         "survive",
