@@ -100,3 +100,29 @@ def test_another_python(tmp_path: Path) -> None:
         """,
     )
     assert done.stdout.split() == [*done.stdout.split()[:-2], "2", "complete"], done.stdout + done.stderr
+
+
+def test_remove_keeps_the_note_of_a_store_that_may_still_be_there(tmp_path: Path) -> None:
+    """And the user who owns that store. It leaves no enabled unit."""
+    done = in_scratch(
+        tmp_path,
+        f"""
+        {INSTALL}
+        mkdir -p /etc/food /var/lib/elsewhere /etc/systemd/system/multi-user.target.wants
+        ln -s /usr/local/lib/systemd/system/food@.service /etc/systemd/system/multi-user.target.wants/food@a.service
+        touch /var/lib/elsewhere/food.db /etc/food/there.founded /etc/food/gone.founded /etc/food/alone.founded
+        PYTHONPATH={ROOT} python3 -Bc 'from food.guardian.last_good import write
+write("/etc/food/there.place", dict(data_dir="/var/lib/elsewhere", mount="/var/lib"))
+write("/etc/food/unmounted.place", dict(data_dir="/var/lib/disk/a", mount="/var/lib/disk"))
+write("/etc/food/gone.place", dict(data_dir="/var/lib/food/gone", mount="/var/lib"))'
+        {INSTALL} --remove
+        [ -z "$(find /etc/systemd /usr/local/lib/systemd -name 'food*' -o -name pacemaker.service.d)" ]
+        getent passwd food >/dev/null
+        echo /etc/food/*
+        """,
+    )
+    kept = "/etc/food/there.founded /etc/food/there.place /etc/food/unmounted.place"
+    assert done.stdout.endswith(f"\n{kept}\n"), done.stdout + done.stderr
+    assert (
+        "kept the store in /var/lib/elsewhere. If you delete it, also run: rm -f /etc/food/there.place" in done.stdout
+    )

@@ -174,3 +174,46 @@ def test_a_running_food_is_upgraded_but_not_removed_and_purging_keeps_the_data(d
     )
     assert "the resource a still runs here. Disable or delete it first" in said
     assert "kept /var/lib/food, which holds data, and the user food" in said
+
+
+# A systemctl that notes, at each reload, whether food's drop-in for Pacemaker is there.
+NOTES_RELOADS = """
+mkdir -p /run/systemd/system
+cat >/usr/bin/systemctl <<'END'
+#!/bin/sh
+[ "$1" != daemon-reload ] || echo "reload with [$(ls /usr/lib/systemd/system/pacemaker.service.d/food.conf)]" >/run/last
+END
+"""
+
+
+@as_root
+def test_systemd_forgets_a_removed_package_and_purging_leaves_nothing(deb: Path, tmp_path: Path) -> None:
+    in_order(
+        tmp_path,
+        f"""{NOTES_RELOADS}
+        dpkg --install {deb}
+        grep -q food.conf /run/last
+        mkdir -p /etc/food /run/food/a /etc/systemd/system/multi-user.target.wants
+        ln -s /usr/lib/systemd/system/food@.service /etc/systemd/system/multi-user.target.wants/food@a.service
+        echo '{{"data_dir": "/var/lib/food/a", "mount": "/"}}' >/etc/food/a.place
+        dpkg --remove food
+        grep -qF '[]' /run/last
+        dpkg --purge food </dev/null
+        [ -z "$(find /etc /run /var/log /var/lib/food /usr/lib/systemd -name 'food*' 2>/dev/null)" ]
+        """,
+    )
+
+
+@as_root
+def test_the_rpm_tells_systemd_when_it_is_erased(rpm: Path, tmp_path: Path) -> None:
+    """With Debian's rpm, and so without its dependencies."""
+    in_order(
+        tmp_path,
+        f"""{NOTES_RELOADS}
+        rpm --dbpath /run/rpm --install --nodeps {rpm}
+        grep -q food.conf /run/last
+        rpm --dbpath /run/rpm --erase food
+        grep -qF '[]' /run/last
+        [ -z "$(find /etc /var/lib/food /usr/lib/systemd /usr/lib/ocf {RPM_SITE} -name 'food*' 2>/dev/null)" ]
+        """,
+    )
