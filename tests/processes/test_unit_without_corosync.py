@@ -1,0 +1,29 @@
+"""food@.service under a real systemd, on a node whose cluster is not started."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from support.external_node import ExternalNode
+from support.waiting import eventually
+
+from food.guardian import locks
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a systemd of its own")
+def test_the_start_fails_soon_and_food_comes_by_itself_with_corosync(tmp_path: Path) -> None:
+    """A start that has failed no longer holds up the boot."""
+    node = ExternalNode(tmp_path)
+    try:
+        down = node.tools.directory / "fail.corosync-cmapctl"
+        down.write_text("Failed to initialize the cmap API. Error CS_ERR_LIBRARY\n")
+        with pytest.raises(AssertionError, match=r"food@food\.service failed because the control process exited"):
+            node.enable()
+        assert not node.pid(locks.GUARDIAN_LOCK)
+        down.unlink()
+        eventually("the daemon", (node.run_dir / "control.sock").exists, 60.0)
+        node.promoted()
+    finally:
+        node.close()
