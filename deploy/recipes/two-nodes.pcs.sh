@@ -5,9 +5,14 @@
 # time that is little more than your fence device needs to switch a node off. Remove pcmk_delay_base and pcmk_delay_max from
 # your fence devices: Pacemaker adds them to this time, and the primary could lose.
 #
-# corosync.conf needs `two_node: 1`, which `pcs cluster setup` writes for two nodes, and no `wait_for_all: 0`: with that, a
-# node that boots alone has quorum and fences the other. With sbd, set SBD_DELAY_START=yes in /etc/default/sbd. With
-# fence_ipmilan, set method=onoff. Before you go live, try both: pcs stonith fence n1, then n2.
+# Unless you have a quorum device, corosync.conf needs `two_node: 1`, which `pcs cluster setup` writes for two nodes, and no
+# `wait_for_all: 0`: with that, a node that boots alone has quorum and fences the other.
+#
+# With a quorum device (`pcs quorum device add`), there must be no `two_node`, and pcs removes it. The device decides which
+# node goes on, so you can leave out the lines below, and their delay. food still has two members, and needs fencing.
+#
+# With sbd, set SBD_DELAY_START=yes in /etc/default/sbd. With fence_ipmilan, set method=onoff. Before you go live, run
+# `foodctl doctor`, and try both: pcs stonith fence n1, then n2.
 
 pcs property set priority-fencing-delay=5s
 pcs resource meta food priority=1
