@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from xml.etree.ElementTree import Element
 
+from food.foodctl.doctor.finding import pcs
+
 INFINITY = 1_000_000
 PROMOTED = ("Promoted", "Master")
 # Pacemaker 3.0.2 has new names for these options. If both are set, the new one holds.
@@ -74,7 +76,13 @@ class Cib:
         self._by_id = {element.get("id"): element for element in root.iterfind("configuration//*[@id]")}
         sets = root.findall("configuration/crm_config/cluster_property_set")
         self._options = self._pairs(sets, first="cib-bootstrap-options")
+        self._in_later_sets = self._pairs(sets[1:]).keys()
         self.resources = list(self._resources(root.iterfind("configuration/resources/*"), []))
+        self._stands_for = {
+            tag.get("id", ""): [one.get("id", "") for one in tag] for tag in root.iterfind("configuration/tags/tag")
+        }
+        for one in root.iterfind("configuration/resources//primitive[@template]"):
+            self._stands_for.setdefault(one.get("template", ""), []).append(one.get("id", ""))
         self.constraints = root.findall("configuration/constraints/*")
         self.levels = root.findall("configuration/fencing-topology/fencing-level")
         nodes = root.findall("configuration/nodes/node")
@@ -93,6 +101,12 @@ class Cib:
     def option(self, name: str) -> str:
         return self._options.get(self.option_name(name), "")
 
+    def command_to_set(self, name: str, value: str) -> str:
+        """Sets a cluster option, or removes it. pcs changes only the first set of options, and may lack a new name."""
+        if self.option_name(name) == name and name not in self._in_later_sets:
+            return pcs("property", "set", f"{name}={value}")
+        return f"crm_attribute --name {self.option_name(name)} {f'--update {value}' if value else '--delete'}"
+
     def remote_nodes(self) -> dict[str, str]:
         """The value of #kind for each remote and guest node. Pacemaker keeps resources off bundles by itself."""
         found = {one.id: "remote" for one in self.resources if (one.provider, one.agent) == ("pacemaker", "remote")}
@@ -100,11 +114,7 @@ class Cib:
 
     def named(self, name: str) -> set[str]:
         """The resources that an id in a constraint stands for: it may be that of a tag or of a template."""
-        tagged = self._by_id.get(name, Element("none")).iterfind("obj_ref")
-        derived = (
-            one for one in self._root.iterfind("configuration/resources//primitive") if one.get("template") == name
-        )
-        return {name, *(one.get("id", "") for one in (*tagged, *derived))}
+        return {name, *self._stands_for.get(name, ())}
 
     def resolved(self, element: Element) -> Element:
         return self._by_id.get(element.get("id-ref"), element)

@@ -62,7 +62,7 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
         harm = (
             "if one of the two nodes dies, writes wait" if pair else "a node that cannot stop food blocks the failover"
         )
-        command = pcs("property", "set", f"{facts.cib.option_name('stonith-enabled')}=true")
+        command = facts.cib.command_to_set("stonith-enabled", "true")
         yield Finding(
             DANGER, "fencing-off", f"fencing is off: {harm}", "Once every node has a device, turn it on", command
         )

@@ -17,7 +17,7 @@ def examine_cluster(facts: Facts) -> Iterator[Finding]:
     if is_true(facts.cib.option("maintenance-mode")):
         text = "the cluster is in maintenance mode, so Pacemaker neither promotes nor fences"
         yield Finding(
-            DANGER, "maintenance", text, "When the work is done", pcs("property", "set", "maintenance-mode=false")
+            DANGER, "maintenance", text, "When the work is done", facts.cib.command_to_set("maintenance-mode", "false")
         )
     if not facts.foods:
         command = pcs("resource", "create", "food", "ocf:food:food", "promotable")

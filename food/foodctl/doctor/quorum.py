@@ -18,7 +18,7 @@ def examine(facts: Facts) -> Iterator[Finding]:
     two = len(facts.nodes) == 2
     if facts.cib.option("no-quorum-policy") == "ignore" and len(facts.nodes) > 1:
         text = "no-quorum-policy is ignore, so a node that is cut off or boots alone fences the healthy ones"
-        yield Finding(DANGER, "quorum-ignored", text, "Unset it", pcs("property", "set", "no-quorum-policy="))
+        yield Finding(DANGER, "quorum-ignored", text, "Unset it", facts.cib.command_to_set("no-quorum-policy", ""))
     if facts.has_quorum_device:
         if not facts.device_votes:
             harm = "there is no failover" if two else "the cluster survives the loss of fewer nodes"
@@ -44,26 +44,26 @@ def examine(facts: Facts) -> Iterator[Finding]:
         if fencing.trusts_watchdog(facts.cib):
             name = facts.cib.option_name("stonith-watchdog-timeout")
             text = f"with {name}, a node that is cut off counts as fenced although sbd's disk keeps it running"
-            command = pcs("property", "set", f"{name}=")
+            command = facts.cib.command_to_set("stonith-watchdog-timeout", "")
             yield Finding(DANGER, "watchdog-trusted", f"{text}, {fencing.LOSS}", "Unset it", command)
 
 
 def _two_node(facts: Facts) -> Iterator[Finding]:
     def update(*options: str) -> str:
-        """Whenever pcs changes these options, it also writes two_node if that fits."""
+        """Whenever pcs changes these options, it also writes two_node if that fits, which implies wait_for_all."""
         stop, start = (pcs("cluster", verb, "--all") for verb in ("stop", "start"))
         return in_turn(stop, pcs("quorum", "update", *options), start)
 
     remedy = "Change corosync.conf, which needs a stop of the whole cluster"
     if facts.corosync.get("quorum.auto_tie_breaker") == "1":
         text = "with auto_tie_breaker, only one of the two nodes can go on alone"
-        yield Finding(DANGER, "no-two-node", text, remedy, update("auto_tie_breaker=0", "wait_for_all=1"))
+        yield Finding(DANGER, "no-two-node", text, remedy, update("auto_tie_breaker=0", "wait_for_all="))
     elif facts.corosync.get("quorum.two_node") != "1":
         text = "Corosync has neither two_node nor a quorum device, so one node alone has no quorum"
-        yield Finding(DANGER, "no-two-node", text, remedy, update("wait_for_all=1"))
+        yield Finding(DANGER, "no-two-node", text, remedy, update("wait_for_all="))
     elif facts.corosync.get("quorum.wait_for_all") == "0":
         text = "wait_for_all is 0, so a node that boots without seeing the other one has quorum and fences it"
-        yield Finding(DANGER, "no-wait-for-all", text, remedy, update("wait_for_all=1"))
+        yield Finding(DANGER, "no-wait-for-all", text, remedy, update("wait_for_all="))
 
 
 def _race(facts: Facts) -> Iterator[Finding]:
@@ -90,7 +90,7 @@ def _race(facts: Facts) -> Iterator[Finding]:
             text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
             yield Finding(WARNING, "competing-delays", text, "Remove them", in_turn(*unset))
     elif not lead_s:
-        commands = [] if priority_s else [pcs("property", "set", f"{PRIORITY_DELAY}=5s")]
+        commands = [] if priority_s else [facts.cib.command_to_set(PRIORITY_DELAY, "5s")]
         commands += [] if has_priority else [pcs("resource", "meta", facts.foods[0].resource.id, "priority=1")]
         text = "neither node waits before it fences the other, so a broken link can turn both off"
         yield Finding(DANGER, "no-fencing-delay", text, "Let the primary win", in_turn(*commands))
