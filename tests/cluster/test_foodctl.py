@@ -59,6 +59,7 @@ def test_a_bug_report_has_the_logs_and_no_secret(settled: Cluster) -> None:
         print(f"{title}: {len(part)} characters")
     assert "is primary" in report["foodctl status"] and RESOURCE in report["crm_mon -A1f"]
     assert "ocf" in report["cibadmin --query --xpath //clone[primitive/@provider='food']"]
+    assert report["foodctl doctor"] == "no findings"
     assert "role: " in text and "pacemaker" in text
     assert password not in text and "a-secret-key" not in text
     key_file = settled.lab.run(node, ["foodctl", "client-key"]).stdout

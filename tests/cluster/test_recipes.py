@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from cluster import recipes
+from cluster import doctor, recipes
 from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, now
 from support.long import LONG
 
@@ -56,6 +56,7 @@ def test_a_virtual_ip_follows_the_primary(without_vip: Cluster, figures: Any) ->
         assert recipes.undisturbed(cluster) == before, "the recipe disturbed the clone"
     assert_clean(load)
     recipes.assert_sane(cluster)
+    doctor.assert_silent(cluster)
 
     with recipes.only_the_vip(cluster.lab):
         gap = move_gaps(cluster, "the virtual IP alone", figures, recipes.VIP)

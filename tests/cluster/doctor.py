@@ -1,0 +1,26 @@
+"""`foodctl doctor` on a lab's node."""
+
+from __future__ import annotations
+
+import json
+
+from cluster.operations import Cluster
+
+from food.foodctl.doctor.finding import DANGER, Finding
+
+DOCTOR_S = 120.0
+
+
+def findings(cluster: Cluster, *options: str, node: str = "n1") -> list[Finding]:
+    done = cluster.lab.run(node, ["foodctl", "doctor", "--output", "json", *options], check=False, timeout_s=DOCTOR_S)
+    answer = json.loads(done.stdout)
+    found = [Finding(**fields) for fields in answer["findings"]]
+    safe = all(finding.level != DANGER for finding in found)
+    assert (done.returncode, answer["safe"]) == (0 if safe else 1, safe)
+    return found
+
+
+def assert_silent(cluster: Cluster) -> None:
+    for node in cluster.on():
+        done = cluster.lab.run(node, ["foodctl", "doctor"], check=False, timeout_s=DOCTOR_S)
+        assert (done.returncode, done.stdout + done.stderr) == (0, ""), f"{node}: {done.stdout}{done.stderr}"

@@ -1,0 +1,248 @@
+"""`foodctl doctor` in a cluster of two nodes: it is silent on the recipes, and its commands mend what it finds."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cluster import doctor, recipes
+from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, now
+from cluster.pairs import wait_served
+from lab import Lab, layout, packages, seed
+from support.certificates import issue
+from support.marks import only_long
+from support.misconfigurations import CASES
+
+from food.foodctl.doctor.finding import Finding
+
+pytestmark = pytest.mark.cluster
+
+AUTHKEY = "/etc/corosync/authkey"
+VERSION_FILE = "/usr/local/lib/food/food/__init__.py"
+PATIENT_S = 180.0
+
+
+def the_finding(cluster: Cluster, expected: str) -> Finding:
+    found: list[Finding] = []
+
+    def shown() -> bool:
+        found[:] = doctor.findings(cluster)
+        print(*(finding.line() for finding in found), sep="\n")
+        return [f"{finding.level} {finding.name}" for finding in found] == [expected]
+
+    cluster.wait(shown, expected, PATIENT_S)
+    return found[0]
+
+
+def assert_mended(cluster: Cluster) -> None:
+    cluster.settle()
+    doctor.assert_silent(cluster)
+
+
+def test_two_nodes_lack_only_what_their_recipe_sets(two_nodes: Cluster) -> None:
+    two_nodes.settle()
+    finding = the_finding(two_nodes, "danger no-fencing-delay")
+    assert finding.command.split(" && ") == recipes.shell("two-nodes.pcs.sh")
+    try:
+        two_nodes.operator("sh", "-ec", finding.command)
+        doctor.assert_silent(two_nodes)
+    finally:
+        two_nodes.operator("crm_attribute", "--name=priority-fencing-delay", "--delete")
+        two_nodes.operator("crm_resource", "--resource", RESOURCE, "--meta", "--delete-parameter=priority")
+
+
+@pytest.fixture(scope="module")
+def by_recipes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    packages.ensure(("corosync-qdevice", "corosync-qnetd"))
+    with Lab("doctor-tests", 2, token_ms=3000, install=True) as lab:
+        cluster = Cluster(lab)
+        cluster.directory = tmp_path_factory.mktemp("doctor")
+        for line in recipes.shell("food.pcs.sh") + recipes.shell("two-nodes.pcs.sh"):
+            cluster.operator("sh", "-ec", line)
+        assert_mended(cluster)
+        yield cluster
+
+
+# --- Pacemaker's configuration ---
+
+
+@only_long
+@pytest.mark.parametrize("name", [name for name, case in CASES.items() if case.live])
+def test_the_printed_command_mends_the_cluster(by_recipes: Cluster, name: str) -> None:
+    cluster, saved = by_recipes, by_recipes.operator("cibadmin", "--query", "--scope", "configuration")
+    try:
+        cluster.operator("sh", "-ec", CASES[name].typed)
+        command = the_finding(cluster, CASES[name].found).command
+        cluster.operator("sh", "-ec", command.replace("NAME AGENT", "power fence_lab").replace("OPTIONS", ""))
+        assert_mended(cluster)
+    finally:
+        if cluster.operator("cibadmin", "--query", "--scope", "configuration") != saved:
+            cluster.lab.run("n1", ["cibadmin", "--replace", "--scope", "configuration", "--xml-pipe"], input=saved)
+        cluster.settle()
+
+
+@only_long
+def test_the_fencer_is_asked_about_a_device_without_a_host_list(by_recipes: Cluster) -> None:
+    """The map gives n2 a name that the device does not list."""
+    update = ("pcs", "stonith", "update", seed.FENCE_DEVICE)
+    try:
+        by_recipes.operator(*update, "pcmk_host_list=", "pcmk_host_check=dynamic-list")
+        assert_mended(by_recipes)
+        by_recipes.operator(*update, "pcmk_host_map=n2:unknown")
+        assert "n2" in the_finding(by_recipes, "danger no-fence-device").text
+    finally:
+        by_recipes.operator(*update, "pcmk_host_list=n1 n2", "pcmk_host_check=static-list", "pcmk_host_map=")
+
+
+# --- What is installed ---
+
+
+@only_long
+def test_different_keys(by_recipes: Cluster) -> None:
+    cluster, lab = by_recipes, by_recipes.lab
+    right, wrong = cluster.primary(), cluster.backups()[0]
+    lab.run(wrong, ["dd", "if=/dev/urandom", f"of={AUTHKEY}", "bs=256", "count=1"])
+    cluster.operator("pcs", "resource", "restart", CLONE, wrong)
+    finding = the_finding(cluster, "danger keys-differ")
+    copy, restart = finding.command.split(" && ")
+    assert (finding.remedy, copy) == (f"Run on {right}", f"scp -p {AUTHKEY} {wrong}:{AUTHKEY}")
+    lab.run(wrong, ["sh", "-c", f"base64 -d >{AUTHKEY}"], input=lab.run(right, ["base64", AUTHKEY]).stdout)  # no sshd
+    cluster.operator("sh", "-ec", restart)
+    assert_mended(cluster)
+
+
+@only_long
+def test_different_versions(by_recipes: Cluster) -> None:
+    cluster = by_recipes
+    cluster.operator("sed", "-i.installed", 's/^__version__ = .*/__version__ = "0.0.9"/', VERSION_FILE, node="n2")
+    cluster.operator("pcs", "resource", "restart", CLONE, "n2")
+    finding = the_finding(cluster, "warning versions-differ")
+    cluster.operator("mv", f"{VERSION_FILE}.installed", VERSION_FILE, node="n2")
+    cluster.operator("sh", "-ec", finding.command)
+    assert_mended(cluster)
+
+
+@only_long
+def test_a_certificate_near_its_end(by_recipes: Cluster, tmp_path: Path) -> None:
+    cluster = by_recipes
+    issue(tmp_path, "127.0.0.1")  # for two days
+    lasting = ["openssl", "req", "-x509", "-key", "node.key", "-subj", "/CN=node", "-days", "90", "-out", "new.pem"]
+    subprocess.run(lasting, cwd=tmp_path, check=True)
+    for node in cluster.hosts:
+        for name in ("node.pem", "node.key", "new.pem"):
+            cluster.lab.run(node, ["tee", f"/etc/{name}"], input=(tmp_path / name).read_text())
+    update = ("pcs", "resource", "update", RESOURCE)
+    try:
+        files = ("etcd_cert=/etc/node.pem", "etcd_key=/etc/node.key", "etcd_ca=/etc/new.pem")
+        cluster.operator(*update, "etcd_port=2379", *files, "--wait")
+        command = the_finding(cluster, "warning certificate").command
+        for node in cluster.hosts:
+            cluster.operator("sh", "-ec", command.replace("NEW_FILE", "/etc/new.pem"), node=node)
+        assert_mended(cluster)
+    finally:
+        cluster.operator(*update, "etcd_port=", "etcd_cert=", "etcd_key=", "etcd_ca=", "--wait")
+        cluster.settle()
+
+
+# --- Corosync's configuration ---
+
+
+def change_corosync(cluster: Cluster, *command: str) -> None:
+    """Runs a command on both nodes, and boots them again: the lab has no pcsd, by which pcs would do that."""
+    for node in cluster.hosts:
+        cluster.operator(*command, node=node)
+    cluster.lab.shut_down(*cluster.hosts, timeout_s=PATIENT_S)
+    cluster.lab.start(*cluster.hosts)
+    cluster.lab.wait_online(PATIENT_S)
+    cluster.settle()
+
+
+def on_the_file(command: str) -> list[str]:
+    return ["pcs", "--corosync_conf", layout.COROSYNC_CONF, *shlex.split(command)[1:]]
+
+
+@only_long
+@pytest.mark.parametrize(
+    ("edit", "expected"),
+    [
+        ("/two_node/d", "danger no-two-node"),
+        ("s/two_node/auto_tie_breaker/", "danger no-two-node"),
+        (r"/wait_for_all/d; s/two_node: 1/&\nwait_for_all: 0/", "danger no-wait-for-all"),
+    ],
+)
+def test_the_quorum_of_two_nodes(by_recipes: Cluster, edit: str, expected: str) -> None:
+    change_corosync(by_recipes, "sed", "-i", edit, layout.COROSYNC_CONF)
+    stop, update, start = the_finding(by_recipes, expected).command.split(" && ")
+    assert (stop, start) == ("pcs cluster stop --all", "pcs cluster start --all")
+    change_corosync(by_recipes, *on_the_file(update))
+    assert_mended(by_recipes)
+
+
+@contextlib.contextmanager
+def quorum_server(lab: Lab) -> Iterator[None]:
+    """On the client's host, and without TLS, for which pcs would hand out certificates through pcsd."""
+    argv = ["sh", "-c", f"mkdir -p /run/corosync-qnetd; exec corosync-qnetd -f -s off -l {layout.CLIENT_ADDRESS}"]
+    with lab.popen_client(argv, stderr=subprocess.DEVNULL) as server:
+        try:
+            yield
+        finally:
+            server.kill()
+
+
+def start_quorum_device(cluster: Cluster, node: str) -> None:
+    """As its unit does."""
+    cluster.operator("sh", "-c", "mkdir -p /run/corosync-qdevice; corosync-qdevice", node=node)
+
+
+@only_long
+def test_two_nodes_with_a_quorum_device(by_recipes: Cluster, figures: Any) -> None:
+    """Comes last, because the device stays. The doctor's command for sbd without a disk adds it."""
+    cluster, lab = by_recipes, by_recipes.lab
+    has_watchdog = ("crm_attribute", "--name=have-watchdog", "--update=true")  # as Pacemaker sets it if sbd runs
+    cluster.operator(*has_watchdog)
+    command = the_finding(cluster, "danger watchdog-only").command.replace("HOST", layout.CLIENT_ADDRESS)
+    for node in cluster.hosts:  # the lab sets it, pcs does not: with it, the start would wait for the device, too
+        cluster.operator("sed", "-i", "/wait_for_all/d", layout.COROSYNC_CONF, node=node)
+    change_corosync(cluster, *on_the_file(f"{command} tls=off --force"))
+    assert "two_node" not in cluster.operator("cat", layout.COROSYNC_CONF)
+    cluster.operator(*has_watchdog)
+    assert the_finding(cluster, "danger quorum-device-silent").command.endswith(" corosync-qdevice")
+
+    def repair(node: str) -> None:
+        lab.heal()
+        lab.start(node)
+        lab.wait_online(PATIENT_S)
+        start_quorum_device(cluster, node)
+        cluster.settle()
+        cluster.wait(lambda: not doctor.findings(cluster, node=node), "the device's vote", PATIENT_S)
+
+    with cluster.load() as load:
+        with quorum_server(lab):
+            for node in cluster.hosts:
+                start_quorum_device(cluster, node)
+            cluster.wait(lambda: not any(doctor.findings(cluster, node=node) for node in cluster.hosts), "its vote")
+            assert_mended(cluster)
+            cluster.operator("pcs", "property", "set", "priority-fencing-delay=")  # as the recipe says
+            assert_mended(cluster)
+            for role in ("primary", "backup"):
+                victim, (at, _) = cluster.primary() if role == "primary" else cluster.backups()[0], now()
+                lab.kill(victim)
+                lab.wait_fenced(victim, PATIENT_S)
+                cluster.wait_alone(cluster.on()[0])
+                wait_served(cluster, load)
+                repair(victim)
+                figures(f"two nodes and a quorum device, the {role} loses power: write gap", load.gap_ms(at))
+            lab.cut("n2", peers=["n1"])  # both still reach the device, which votes for the lowest node id
+            lab.wait_fenced("n2", PATIENT_S)
+            cluster.wait_alone("n1")
+            wait_served(cluster, load)
+            repair("n2")
+        the_finding(cluster, "danger quorum-device-silent")
+        wait_served(cluster, load)
+    assert_clean(load)
+    cluster.assert_converged()

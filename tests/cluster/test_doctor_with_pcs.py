@@ -1,0 +1,133 @@
+"""pcs makes the configurations that the doctor's quick tests read, and the doctor's commands mend them.
+
+pcs works on a file here, so no fence agent is run for more than its metadata.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+from cluster import recipes
+from lab import layout, packages, seed
+from support.marks import only_long
+from support.misconfigurations import CASES, RECORDED, facts_of, recorded
+from support.paths import AGENT
+from support.scratch import in_scratch
+
+from food.foodctl.doctor import fence_agents
+from food.foodctl.doctor.finding import NOTE, Finding
+from food.foodctl.doctor.judging import judge
+
+pytestmark = [pytest.mark.cluster, only_long]
+
+ROUNDS_MAX = 3
+# pcs wants the agents' metadata. Pacemaker's own tools work on the file that CIB_file names.
+ON_A_FILE = f"""
+install -D {AGENT} /usr/lib/ocf/resource.d/food/food
+install {layout.PACKAGE}/guest/fence_lab /usr/sbin
+export CIB_file=/run/cib.xml
+pcs() {{ command pcs -f $CIB_file "$@"; }}
+"""
+
+
+class Files:
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.after_recipes: dict[int, str] = {}
+
+    def run(self, cib: str, commands: str) -> str:
+        """Returns the CIB after the commands."""
+        path = self.directory / "cib.xml"
+        path.write_text(cib)
+        steps = [f"cp {path} $CIB_file", *filter(None, commands.split("; ")), f"cp $CIB_file {path}"]
+        done = in_scratch(self.directory, ON_A_FILE + " && ".join(steps))
+        assert done.returncode == 0, f"{commands}: {done.stdout}{done.stderr}"
+        return path.read_text()
+
+    def make(self, name: str) -> str:
+        nodes = CASES[name].nodes
+        if nodes not in self.after_recipes:
+            lines = recipes.shell("food.pcs.sh") + (recipes.shell("two-nodes.pcs.sh") if nodes == 2 else [])
+            # Without a feature set, pcs makes patches of an old format, and cannot apply them.
+            empty = seed.cib_xml(layout.Settings("lab", nodes)).replace("<cib ", '<cib crm_feature_set="3.16.1" ')
+            self.after_recipes[nodes] = self.run(empty, " && ".join(lines))
+        return self.run(self.after_recipes[nodes], CASES[name].typed)
+
+
+@pytest.fixture(scope="module")
+def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
+    packages.ensure(("fence-agents",))
+    return Files(tmp_path_factory.mktemp("pcs"))
+
+
+def examined(cib: str, nodes: int) -> list[Finding]:
+    return judge(facts_of(ElementTree.fromstring(cib), nodes))
+
+
+def record(name: str, cib: str) -> None:
+    """One line for each case."""
+    known = {case.get("name"): case for case in (ElementTree.parse(RECORDED).getroot() if RECORDED.exists() else ())}
+    known[name] = ElementTree.Element("case", name=name)
+    ElementTree.SubElement(known[name], "cib").extend(ElementTree.fromstring(cib).findall("configuration"))
+    lines = (
+        re.sub(r">\s+<", "><", ElementTree.tostring(known[one], "unicode").strip()) for one in CASES if one in known
+    )
+    RECORDED.write_text("\n".join(["<cases>", *lines, "</cases>\n"]))
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_the_printed_commands_mend_what_pcs_has_made(files: Files, name: str) -> None:
+    cib, case = files.make(name), CASES[name]
+    found = examined(cib, case.nodes)
+    assert ", ".join(f"{one.level} {one.name}" for one in found) == case.found
+    if os.environ.get("FOOD_RECORD") == "yes":
+        record(name, cib)
+    else:
+        assert found == judge(facts_of(recorded(name), case.nodes))
+    for _ in range(ROUNDS_MAX):
+        # What mends the watchdog changes corosync.conf: see test_doctor.py.
+        left = [one for one in found if one.level != NOTE and one.name != "watchdog-only"]
+        if not left:
+            return
+        cib = files.run(cib, left[0].command.replace("NAME AGENT", "power fence_lab").replace("OPTIONS", ""))
+        found = examined(cib, case.nodes)
+        assert left[0] not in found
+    assert found == []
+
+
+def test_the_rule_keeps_food_off_remote_and_guest_nodes(files: Files) -> None:
+    def started_on(cib: str) -> set[str]:
+        simulate = "crm_simulate --run --xml-file $CIB_file --node-up n1 --node-up n2 --quorum true"
+        files.run(cib, f"{simulate} >{files.directory}/plan")
+        return set(re.findall(r"Start +food:\d +\( *(\w+)", (files.directory / "plan").read_text()))
+
+    cib = files.make("a remote and a guest node")
+    assert started_on(cib) == {"n1", "n2", "r1", "g1"}
+    [finding] = examined(cib, 2)
+    assert started_on(files.run(cib, finding.command)) == {"n1", "n2"}
+    assert f"#   {finding.command}\n" in (recipes.RECIPES / "food.pcs.sh").read_text()
+    [line] = re.findall(r"^#   (location .*)$", (recipes.RECIPES / "food.crm").read_text(), re.M)
+    load = "crm --force configure load update /run/rule"
+    by_crmsh = files.run(cib, f"mkdir /var/log/crmsh; echo '{line}' >/run/rule; {load}")
+    assert started_on(by_crmsh) == {"n1", "n2"} and examined(by_crmsh, 2) == []
+
+
+@pytest.mark.usefixtures("files")
+def test_the_table_of_fence_agents_agrees_with_their_metadata() -> None:
+    """An agent that can turn on and off but not reboot works on a switch or a disk, not on the node."""
+    cycling, fabric = set(), set()
+    for path in Path("/usr/sbin").glob("fence_*"):
+        if path.name not in ("fence_ack_manual", "fence_legacy"):  # which have none
+            metadata = ElementTree.fromstring(subprocess.check_output([path, "-o", "metadata"]))
+            if metadata.find(".//parameter[@name='method']/content[@default='cycle']") is not None:
+                cycling.add(path.name)
+            if {"on", "off", "reboot"} & {action.get("name") for action in metadata.iter("action")} == {"on", "off"}:
+                fabric.add(path.name)
+    known = fence_agents.FABRIC | fence_agents.UNSURE
+    assert cycling - known - fence_agents.SBD == fence_agents.CYCLE_BY_DEFAULT
+    assert {"fence_scsi", "fence_brocade"} <= fabric <= known | {fence_agents.WATCHDOG}

@@ -1,0 +1,296 @@
+"""foodctl doctor: what it finds in configurations that pcs has made, and how it answers."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import os
+import re
+import ssl
+import subprocess
+import time
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+from support.certificates import issue
+from support.misconfigurations import CASES, PASSWORD, VERSION, facts_of, recorded
+from support.paths import ROOT
+
+from food.foodctl.command_line import main
+from food.foodctl.doctor import certificates, command, reading
+from food.foodctl.doctor.cib import seconds
+from food.foodctl.doctor.facts import Certificates, Facts, Food
+from food.foodctl.doctor.judging import judge
+
+TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
+DAY_S = 86_400
+
+
+def names(facts: Facts) -> str:
+    return ", ".join(f"{finding.level} {finding.name}" for finding in judge(facts))
+
+
+def commands(facts: Facts) -> list[str]:
+    return [finding.command for finding in judge(facts)]
+
+
+def case(name: str, **quorum: str) -> Facts:
+    return facts_of(recorded(name), CASES[name].nodes, **quorum)
+
+
+def changed(name: str, old: str, new: str) -> Facts:
+    """For what pcs does not write, but crmsh or an editor may."""
+    text = ElementTree.tostring(recorded(name), "unicode")
+    assert old in text
+    return facts_of(ElementTree.fromstring(text.replace(old, new, 1)), CASES[name].nodes)
+
+
+def with_food(facts: Facts, **fields) -> Facts:
+    return dataclasses.replace(facts, foods=[facts.foods[0]._replace(**fields)])
+
+
+def with_attribute(name: str, attribute: str, **by_node: str) -> Facts:
+    """A transient one."""
+    pair = '<transient_attributes><instance_attributes><nvpair name="{}" value="{}"/></instance_attributes>'
+    states = (
+        f'<node_state uname="{node}">{pair.format(attribute, value)}</transient_attributes></node_state>'
+        for node, value in by_node.items()
+    )
+    return changed(name, "</cib>", f"<status>{''.join(states)}</status></cib>")
+
+
+# --- Pacemaker's configuration ---
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_findings(name: str) -> None:
+    assert names(case(name)) == CASES[name].found
+    assert PASSWORD not in repr(judge(case(name)))
+
+
+def test_the_page_has_a_row_for_every_finding() -> None:
+    source = "".join(path.read_text() for path in Path(command.__file__).parent.glob("*.py"))
+    made = set(re.findall(r'Finding\(\s*[^"]+?,\s*"([a-z-]+)"', source))
+    rows = (ROOT / "deploy" / "DOCTOR.md").read_text().partition("\n## Findings")[2]
+    assert len(made) > 25 and made == set(re.findall(r"^\| `([a-z-]+)` \|", rows, re.M))
+
+
+def test_a_fabric_agent_keeps_its_place_and_gets_a_power_device_beside_it() -> None:
+    assert commands(case("a fabric agent as the second level")) == [
+        "pcs stonith level delete 2 target n1 && pcs stonith level add 2 n1 scsi fencing"
+    ]
+
+
+def test_the_members_decide_whether_food_is_a_pair() -> None:
+    facts = case("a fabric agent, three nodes")
+    assert names(with_food(facts, members=["n1", "n2"])) == "danger node-left-running"
+
+
+def test_a_member_must_not_be_banned() -> None:
+    facts = with_food(case("a fabric agent, food on two of three"), members=["n1", "n2", "n3"])
+    assert names(facts) == "danger ban, note node-left-running"
+
+
+def test_the_fencer_knows_about_a_device_without_a_host_list() -> None:
+    facts = case("sbd with a disk")
+    assert names(dataclasses.replace(facts, fencer={"n2": frozenset({"sbd"})})) == ""
+    assert names(dataclasses.replace(facts, fencer={"n2": frozenset()})) == "danger no-fence-device"
+
+
+@pytest.mark.parametrize(("end", "found"), [("2001-01-01 12:00:00 +01:00", ""), ("2999-01-01 12:00:00Z", "danger")])
+def test_a_ban_with_a_lifetime_counts_until_its_end(end: str, found: str) -> None:
+    ban = (
+        '<constraints><rsc_location id="cli-ban-food-clone-on-n2" rsc="food-clone" role="Master"><rule id="r" '
+        'score="-INFINITY" boolean-op="and"><expression id="e" attribute="#uname" operation="eq" value="n2"/>'
+        f'<date_expression id="d" operation="lt" end="{end}"/></rule></rsc_location></constraints>'
+    )
+    assert names(changed(TWO, "<constraints />", ban)).partition(" ")[0] == found
+
+
+def test_a_device_may_take_its_agent_and_parameters_from_a_template() -> None:
+    device = (
+        '<resources><template id="t" class="stonith" type="fence_ipmilan"><instance_attributes id="a">'
+        '<nvpair id="m" name="method" value="cycle"/></instance_attributes></template><primitive id="p" template="t"/>'
+    )
+    assert commands(changed(TWO, "<resources>", device)) == ["pcs stonith update p method=onoff"]
+
+
+def test_a_constraint_may_name_a_tag() -> None:
+    tagged = (
+        '<constraints><rsc_location id="l" rsc="stores" node="n1" score="INFINITY"/></constraints>'
+        '<tags><tag id="stores"><obj_ref id="food-clone"/></tag></tags>'
+    )
+    assert names(changed(TWO, "<constraints />", tagged)) == "danger preference"
+
+
+def test_a_node_that_corosync_no_longer_has_needs_no_device() -> None:
+    assert names(changed(TWO, "<nodes>", '<nodes><node id="7" uname="gone"/>')) == ""
+
+
+def test_a_failed_start_keeps_food_off_a_node() -> None:
+    failed = with_attribute(THREE, "fail-count-food#start_0", n2="INFINITY", n3="3")
+    assert (names(failed), commands(failed)) == ("danger failed", ["pcs resource cleanup food node=n2"])
+
+
+@pytest.mark.parametrize(("text", "expected"), [("5", 5), ("2min", 120), ("500ms", 0.5), ("PT5S", 5), ("soon", 0)])
+def test_times(text: str, expected: float) -> None:
+    assert seconds(text) == expected
+
+
+# --- Corosync's ---
+
+
+@pytest.mark.parametrize(
+    ("quorum", "found"),
+    [
+        ({"two_node": "0"}, "danger no-two-node"),
+        ({"auto_tie_breaker": "1"}, "danger no-two-node"),
+        ({"wait_for_all": "0"}, "danger no-wait-for-all"),
+        ({"wait_for_all": "1"}, ""),
+        ({"two_node": "0", "device.model": "net"}, "danger quorum-device-silent"),
+    ],
+)
+def test_quorum_of_two_nodes(quorum: dict[str, str], found: str) -> None:
+    assert names(case(TWO, **quorum)) == found
+
+
+@pytest.mark.parametrize("name", ["no delay", "sbd without a disk"])
+def test_a_quorum_device_decides_who_goes_on(name: str) -> None:
+    facts = case(name, **{"two_node": "0", "device.model": "net"})
+    assert names(dataclasses.replace(facts, device_votes=True)) == ""
+
+
+def test_the_vote_of_a_quorum_device_is_read() -> None:
+    table = "    Nodeid      Votes    Qdevice Name\n         1          1    A,V,NMW n1 (local)\n"
+    assert reading.device_votes(f"{table}         0          1            Qdevice\n")
+    assert not reading.device_votes(f"{table}         0          0            Qdevice (votes 1)\n")
+
+
+# --- Versions, keys, certificates ---
+
+
+def test_of_the_nodes_with_another_version_a_backup_is_restarted_first() -> None:
+    facts = with_food(case(THREE), versions={"n1": "0.1.0", "n2": "0.1.0", "n3": VERSION}, primary="n1")
+    assert (names(facts), commands(facts)) == ("warning versions-differ", ["pcs resource restart food-clone n2"])
+    assert names(with_food(facts, versions={})) == "warning no-answer"
+
+
+def test_the_keys_of_the_majority_are_the_right_ones() -> None:
+    odd, usual = "keys 11111111 from /etc/key", "keys 22222222 from /etc/key"
+    [finding] = judge(with_attribute(THREE, "food-keys", n1=odd, n2=usual, n3=usual))
+    assert (finding.level, finding.name, finding.remedy) == ("danger", "keys-differ", "Run on n2")
+    assert finding.command == "scp -p /etc/key n1:/etc/key && pcs resource restart food-clone n1"
+    assert names(with_attribute(TWO, "food-keys", n1=usual, n2=usual)) == ""
+    assert (
+        names(with_attribute(TWO, "food-keys", n1="PLAINTEXT, anyone", n2="PLAINTEXT, anyone")) == "warning plaintext"
+    )
+
+
+@pytest.mark.parametrize(
+    ("parameter", "days", "found"),
+    [
+        ("etcd_cert", [31], ""),
+        ("etcd_cert", [29], "warning certificate"),
+        ("etcd_cert", [-1, 300], "danger certificate"),
+        ("etcd_ca", [-1, 300], ""),
+        ("etcd_ca", [-1], "danger certificate"),
+        ("etcd_ca", [], "warning certificate"),
+    ],
+)
+def test_a_certificate_near_its_end(parameter: str, days: list[int], found: str) -> None:
+    file = Certificates(parameter, "/etc/food/x.pem", [time.time() + day * DAY_S for day in days])
+    assert names(with_food(case(TWO), certificates=[file])) == found
+
+
+def test_certificates_end_when_openssl_says(tmp_path: Path) -> None:
+    """From the year 2050 on, times have another format."""
+    issue(tmp_path, "127.0.0.1")
+    late = ["req", "-x509", "-key", "ca.key", "-subj", "/CN=late", "-days", "20000", "-out", "late.pem"]
+    subprocess.run(["openssl", *late], cwd=tmp_path, check=True)
+    paths, expected = [tmp_path / "node.pem", tmp_path / "late.pem"], []
+    for path in paths:
+        said = subprocess.check_output(["openssl", "x509", "-noout", "-enddate", "-in", path], text=True)
+        expected.append(ssl.cert_time_to_seconds(said.strip().removeprefix("notAfter=")))
+    assert certificates.ends(b"".join(path.read_bytes() for path in paths)) == expected
+    lines = paths[0].read_bytes().splitlines(keepends=True)
+    for damaged in (b"", b"".join([lines[0], lines[-1]]), b"".join([*lines[:3], lines[-1]])):
+        with pytest.raises(ValueError, match=r"none in PEM|damaged"):
+            certificates.ends(damaged)
+
+
+def test_certificates_are_found_wherever_parameters_are_set(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    issue(tmp_path, "127.0.0.1")
+    monkeypatch.setattr(reading, "UNIT_OPTIONS", f"{tmp_path}/food@{{}}")
+    (tmp_path / "food@food").write_text(f'FOOD_OPTIONS="--config {tmp_path}/toml --etcd-ca={tmp_path}/gone"\n')
+    (tmp_path / "toml").write_text(f'etcd_port = 2379\netcd_cert = "{tmp_path}/node.pem"\n')
+    cert, authority = reading.read_certificates(case("external").foods[0].resource)
+    assert (len(cert.ends), authority.error) == (1, "No such file or directory")
+
+
+# --- The command ---
+
+
+class Node:
+    """Stand-ins for cibadmin and corosync-cmapctl."""
+
+    def __init__(self, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+        self.directory, self.capsys = directory, capsys
+
+    def tool(self, name: str, script: str) -> None:
+        (self.directory / name).write_text(f"#!/bin/sh\n{script}\n")
+        (self.directory / name).chmod(0o755)
+
+    def has(self, name: str) -> None:
+        ElementTree.ElementTree(recorded(name)).write(self.directory / "cib.xml")
+        self.tool("cibadmin", f"cat {self.directory}/cib.xml")
+        self.tool("corosync-cmapctl", "\n".join(f"echo '{k} (str) = {v}'" for k, v in case(name).corosync.items()))
+
+    def doctor(self, *words: str) -> tuple[int, str]:
+        return main(["doctor", *words]), "".join(self.capsys.readouterr())
+
+
+@pytest.fixture
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Node:
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(reading, "ask_daemons", lambda resource, _: Food(resource, {"n1": VERSION}))
+    return Node(tmp_path, capsys)
+
+
+def test_only_a_danger_ends_with_1(node: Node) -> None:
+    node.has(TWO)
+    assert node.doctor() == (0, "")
+    assert node.doctor("--output", "json") == (0, '{"safe": true, "findings": []}\n')
+    assert command.report() == "no findings"
+    node.has("external")
+    code, said = node.doctor()
+    assert (code, said.count("\n")) == (0, 1) and said.startswith("WARNING external: ")
+    node.has("method=cycle")
+    code, said = node.doctor()
+    assert code == 1 and re.fullmatch(r"DANGER method-cycle: .*: pcs stonith update ipmi method=onoff\n", said)
+    assert command.report() == said
+    answer = json.loads(node.doctor("--output", "json")[1])
+    assert answer["safe"] is False and [*answer["findings"][0]] == ["level", "name", "text", "remedy", "command"]
+
+
+def test_id_chooses_a_resource_by_any_of_its_names(node: Node) -> None:
+    node.has("a ban in a group, with other names")
+    for name in ("kv", "store"):
+        code, said = node.doctor("--id", name)
+        assert code == 1 and said.endswith(": pcs resource clear store\n")
+    assert node.doctor("--id", "food") == (2, "foodctl: food is no resource of food; the cluster has kv\n")
+
+
+def test_it_says_why_it_cannot_examine(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    node.tool("cibadmin", f"echo {PASSWORD}; echo 'Could not connect to the CIB' >&2; exit 102")
+    code, said = node.doctor()
+    assert code == 3 and "(cibadmin: Could not connect to the CIB)" in said and said.endswith("pcs cluster start\n")
+    assert PASSWORD not in said and command.report() in said
+    monkeypatch.setattr(reading, "TOOL_S", 0.1)
+    node.tool("cibadmin", "exec sleep 60")
+    assert "cibadmin: no answer within 0.1 s" in node.doctor()[1]
+    assert node.doctor("--endpoints", "127.0.0.1:1")[0] == 2
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    answer = json.loads(node.doctor("--output", "json")[1])
+    assert answer["code"] == 3 and "sudo foodctl doctor" in answer["error"]
