@@ -29,12 +29,13 @@ LOOK_FOR_DEMOTE_S = 0.05
 SLEEP_S_MAX = 1.0
 
 SETS, DELETES, ASKS = "sets", "deletes", "asks"
-# Kinds of jobs that run at the same time as any other job, and so delay none. A failover may wait for the last four.
+# Kinds of jobs that run at the same time as any other job, and so delay none. A failover may wait for the last five.
 RUN_BESIDE = (
     "resolve",
     "get_overview",
     "get_floor",
     "set_floor",
+    "get_bans",
     "get_mark",
     "get_fencing",
     "get_node_state",
@@ -113,6 +114,7 @@ class Reconciler:
             "get_score": Kind(ASKS, pacemaker.get_score, pacemaker.read_score, score.checked),
             "get_other_score": Kind(ASKS, pacemaker.get_score, pacemaker.read_score, score.other_checked),
             "get_mark": Kind(ASKS, pacemaker.get_score, pacemaker.read_score, self.stalls.checked),
+            "get_bans": Kind(ASKS, survey_keeper.get_overview, survey_keeper.read_overview, self.stalls.bans_read),
             "set_floor": Kind(SETS, pacemaker.set_floor, pacemaker.read_change, self.floor.written),
             "get_floor": Kind(ASKS, pacemaker.get_floor, pacemaker.read_score, self.floor.checked),
             "set_attribute": Kind(SETS, pacemaker.set_attribute, pacemaker.read_change, attributes.written),
@@ -135,6 +137,7 @@ class Reconciler:
         self.attributes.wait(now)
         if role != "starting" and self.phase == "starting":
             self.phase = "up"
+        self.stalls.leads = role == "primary"
         self.floor.look_after(self._other_members if role == "primary" else [])
 
     def members_changed(self, voters: list[str], needed: int, away: list[str]) -> None:

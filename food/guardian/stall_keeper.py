@@ -3,7 +3,8 @@
 If it would not, the kill turns a stall into an outage. That is so when all nodes wait for the same storage, for
 example. Another node's promotion score alone does not show that it could go on, because a daemon that stands still
 keeps its score. So after half of `watchdog_ms` without a beat, each guardian marks its score, and reads those of the
-other members. The watchdog kills at `watchdog_ms` only if enough of them show a score without a mark.
+other members. The watchdog kills at `watchdog_ms` only if enough of them show a score without a mark. A primary is
+spared, too, if Pacemaker would promote none of them: in maintenance mode, or because of a ban.
 
 An older food never marks its score, and so counts as running. All this decides only when a daemon is killed: no
 acknowledged write depends on it.
@@ -17,6 +18,7 @@ from food.guardian.corosync import NodeList
 from food.guardian.keeper import Answer, Job, Keeper, Outbox
 from food.guardian.pacemaker import Instance
 from food.guardian.score_keeper import ScoreKeeper, is_marked
+from food.guardian.survey_keeper import survey
 from food.guardian.watchdog import PATIENCE_S, Watchdog
 
 ASK_S = 0.2  # between two rounds of questions
@@ -36,6 +38,7 @@ class StallKeeper(Keeper):
         self._watchdog = watchdog
         self._voters: list[str] = []  # the nodes of the other voting members
         self._needed = 1  # how many of them can go on without this one
+        self.leads = False  # the daemon is the primary
         self.stalled = False
         self._begin(0.0)
 
@@ -43,6 +46,7 @@ class StallKeeper(Keeper):
         # The others' marks take as long to reach the CIB as ours, however busy the cluster is. Until ours is there, a
         # score without a mark means nothing.
         self._mark_shown = False
+        self._barred: bool | None = None  # Pacemaker would promote no other member; None until it was asked
         self._asking: Job | None = None
         self._ask_at = self._round_at = now
         self._to_ask: list[str] = []
@@ -77,9 +81,11 @@ class StallKeeper(Keeper):
         """One question at a time."""
         if not self.stalled or self._asking or now < self._ask_at or self._watchdog.limit_ms >= PATIENCE_S * 1000:
             return
-        voters = [node for node in self._nodes.others() if node in self._voters]
-        if len(voters) < self._needed:
+        voters = self._listed_voters()
+        if len(voters) < self._needed or self._barred:
             self._too_few(now)
+        elif self.leads and self._barred is None:
+            yield Job("get_bans")
         elif is_marked(self._score.desired) and not self._mark_shown:
             if self._score.believed == self._score.desired:
                 yield Job("get_mark", self._instance.node)
@@ -88,8 +94,11 @@ class StallKeeper(Keeper):
                 self._to_ask, self._running, self._round_at = voters, 0, now
             yield Job("get_mark", self._to_ask[0])
 
+    def _listed_voters(self) -> list[str]:
+        return [node for node in self._nodes.others() if node in self._voters]
+
     def started(self, job: Job, now: float) -> None:
-        if job.kind == "get_mark":
+        if job.kind in ("get_bans", "get_mark"):
             self._asking = job
 
     def dropped(self, job: Job) -> None:
@@ -101,6 +110,15 @@ class StallKeeper(Keeper):
             yield from (self._ask_at, self._kill_due_at())
 
     # Answers
+
+    def bans_read(self, job: Job, answer: Answer, now: float) -> None:
+        """If the tool fails, the scores alone decide."""
+        if job is not self._asking:
+            return
+        self._asking, self._barred = None, False
+        if isinstance(answer.value, list):
+            found = [survey(answer.value, Instance(self._instance.resource, node)) for node in self._listed_voters()]
+            self._barred = all(node["ban"] or not node["managed"] for node in found)
 
     def checked(self, job: Job, answer: Answer, now: float) -> None:
         """A tool that fails counts as a node that could not go on."""

@@ -20,6 +20,7 @@ class Guardians:
         self.failing: set[str] = set()  # kinds of jobs, or "KIND NAME"
         self.hanging: set[str] = set()  # kinds of jobs
         self.scores: dict[str, int | None] = {}
+        self.overview = "<pacemaker-result/>"  # what crm_mon prints
         self.floors: dict[str, str] = {}
         self.attributes: dict[tuple[str, str], str] = {}
         self.jobs: list[tuple[float, str, str]] = []  # when, on which node, which
@@ -80,6 +81,8 @@ class Guardians:
                 return "".join(line.format(number, node) for number, node in enumerate(self.names, 1))
             case "get_score" | "get_mark" | "get_other_score":
                 return self.scores.get(job.name or name)
+            case "get_bans":
+                return self.overview
             case "get_floor":
                 return self.floors.get(job.name)
             case "get_attribute":

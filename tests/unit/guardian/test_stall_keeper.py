@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from support.guardians import Guardians
 
@@ -93,6 +95,30 @@ def test_a_member_without_a_score_could_not_take_over():
     guardians.of["n2"].order_score(2, None, "isolated", False, guardians.now)
     guardians.stall(4.0, "n1")
     assert not guardians.run(5.0).killed
+
+
+@pytest.mark.parametrize(
+    ("overview", "nodes", "name", "killed"),
+    [
+        ("maintenance", 2, "n1", False),
+        ("maintenance", 3, "n1", False),
+        ("maintenance", 2, "n2", True),  # the primary goes on alone
+        ("promoted", 2, "n1", False),  # n2 is banned
+        ("promoted", 3, "n1", True),
+    ],
+)
+def test_a_primary_is_spared_if_pacemaker_would_promote_nobody(overview, nodes, name, killed):
+    guardians = Guardians(nodes).run(BEGIN_S)
+    guardians.overview = (Path(__file__).parent / "cib" / f"overview-{overview}.xml").read_text()
+    guardians.stall(4.0, name)
+    assert killed_after(guardians.run(5.0)) == ({name: LIMIT_S} if killed else {})
+
+
+def test_without_crm_mon_the_scores_decide():
+    guardians = Guardians(2).run(BEGIN_S)
+    guardians.failing = {"get_bans"}
+    guardians.stall(4.0, "n1")
+    assert killed_after(guardians.run(5.0)) == {"n1": LIMIT_S}
 
 
 def test_an_older_node_never_marks_its_score_and_so_counts_as_running():
