@@ -69,7 +69,8 @@ class RunDirectory:
             self._replace("moving", b"%.3f" % now)
         except OSError:
             with contextlib.suppress(OSError):
-                self._replace("moving", b"")  # a full /run still takes an empty file
+                self._replace("moving", b"")  # a full /run still takes an empty file, and a time for it
+                os.utime(self.file("moving"), (now, now), follow_symlinks=False)
 
     @property
     def last_failure(self) -> str:

@@ -831,14 +831,14 @@ def test_a_monotonic_clock_that_restarts_does_no_harm(node: RealNode, seed: Path
 
 def test_wall_clock_time_decides_nothing() -> None:
     """It can be set back or forward. food only shows it: in logs, backups, `foodctl history` and names of quarantined
-    stores."""
-    found = set()
+    stores. The guardian takes a jump of it for a possible pause, which only makes food more careful."""
+    found, in_doctor = set(), ("certificates.py", "locations.py")
     for path in [*(ROOT / "food").rglob("*.py"), AGENT]:
         for part in ast.walk(ast.parse(path.read_text())):
             if isinstance(part, ast.Attribute) and part.attr in ("time", "time_ns", "strftime", "localtime", "gmtime"):
                 found.add((path.name, ast.unparse(part)))
             names = [alias.name for alias in part.names] if isinstance(part, ast.Import | ast.ImportFrom) else []
-            assert "datetime" not in names or path.name in ("pacemaker.py", "backup.py")
+            assert "datetime" not in names or path.name in ("node_state.py", "backup.py", *in_doctor)
     assert found == {
         ("logger.py", "time.time"),
         ("logger.py", "time.strftime"),
@@ -848,7 +848,12 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("status_text.py", "time.localtime"),
         ("status_text.py", "time.strftime"),
         ("food", "time.strftime"),
-        ("pacemaker.py", "time.astimezone(UTC).strftime"),  # Pacemaker's times, compared with one another
+        ("guardian.py", "time.strftime"),  # in the attribute food-last-failure
+        ("pauses.py", "time.time"),
+        ("reading.py", "time.time"),  # for `foodctl doctor`, as the next two
+        ("installation.py", "time.gmtime"),
+        ("installation.py", "time.strftime"),
+        ("node_state.py", "time.astimezone(UTC).strftime"),  # Pacemaker's times, compared with one another
     }
 
 

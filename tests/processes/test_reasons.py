@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import subprocess
+import time
 
 import pytest
 from support.agent_node import AgentNode
@@ -106,7 +107,8 @@ def test_a_full_run_directory(on_a_small_run):
     node.up()  # the lock files have kept their blocks
     eventually("the log says it", lambda: "noting the node attributes failed" in node.log)
     node.kill(locks.DAEMON_LOCK)
-    eventually("the role may move", (node.run_dir / "moving").exists)
+    moving = node.run_dir / "moving"
+    eventually("the time of its death", lambda: moving.exists() and moving.stat().st_mtime < time.monotonic())
     assert node("demote") == 0
     eventually("a failed monitor", lambda: node("monitor", **RECURRING) == 7, 10)
     assert "is full, so the reason is only in food's log" in node.reason
