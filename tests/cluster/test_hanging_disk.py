@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +12,8 @@ from typing import Any
 
 import pytest
 from cluster.operations import AGENT, RESOURCE, Cluster, assert_clean, now
+from cluster.pairs import times_logged, wait_served
+from cluster.stalls import SPARED, daemon_signaller
 from lab import Lab, layout
 from support.marks import only_long
 
@@ -79,3 +82,20 @@ def test_the_role_moves_away_from_a_disk_that_hangs(on_a_disk_of_its_own: Cluste
     figures("the primary's disk hangs: write gap", load.gap_ms(at), bar="watchdog 1500 + 1000")
     assert_clean(load)
     cluster.assert_converged()
+
+
+@only_long
+def test_a_daemon_whose_disk_hangs_is_spared_if_too_few_others_run(on_a_disk_of_its_own: Cluster) -> None:
+    cluster = on_a_disk_of_its_own
+    node, other = cluster.hosts[:2]
+    cluster.settle()
+    pids = [cluster.daemon(name) for name in cluster.hosts]
+    with cluster.load() as load, daemon_signaller(cluster, other) as send:
+        with frozen(cluster, node):
+            send(signal.SIGSTOP)
+            cluster.wait(lambda: times_logged(cluster, node, SPARED), "the decision not to kill")
+        send(signal.SIGCONT)
+        wait_served(cluster, load)
+        cluster.settle()
+    assert [cluster.daemon(name) for name in cluster.hosts] == pids and not cluster.failures()
+    assert_clean(load)
