@@ -520,6 +520,7 @@ def _packets() -> list[bytes]:
     packets: list[dict[str, Any]] = [
         {"beat": 1},
         {"role": "primary"},
+        {"voters": ["n2"], "needed": 1, "away": ["n3"]},
         {"exiting": "a reason"},
         {"reload": {"degraded": "true", "watchdog_ms": None}},
         {"order": 1, "score": 100, "why": "in sync", "if_replaceable": False},

@@ -17,6 +17,7 @@ from support.paths import AGENT
 from support.waiting import eventually
 
 from food.guardian import locks
+from food.guardian.watchdog import PATIENCE_S
 
 RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
 
@@ -93,8 +94,10 @@ def test_an_adopted_daemon_has_the_resources_reloadable_parameters(node: Externa
     assert node("start", OCF_RESKEY_watchdog_ms="50000") == 0, node.errors
     assert node("reload-agent", **live) == 0 and not node.reason, node.reason
     before = node.pid(locks.DAEMON_LOCK)
+    eventually("a score", lambda: node.tools.score)
     node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
-    eventually("killed", lambda: node.pid(locks.DAEMON_LOCK) != before)
+    eventually("the mark, after half of watchdog_ms", lambda: (node.tools.score or "").endswith("9"))
+    eventually("killed", lambda: node.pid(locks.DAEMON_LOCK) != before, PATIENCE_S + 5)  # there is no other node
     assert node("stop", **live) == 0
     node.up(before)
     assert node("start", **live) == 0 and node("stop", **live) == 0
