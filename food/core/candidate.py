@@ -29,6 +29,11 @@ from food.core.pair import Pair
 
 RESEND_MS = 100
 DONOR_PATIENCE_MS = 700  # without progress: then another donor is tried
+NO_PROOF = {
+    "disabled": "; fencing is disabled",
+    "failed": "; its fencing failed",
+    "unproven": "; its fencing proves nothing",
+}
 
 
 class Candidate:
@@ -260,7 +265,7 @@ class Candidate:
         wanted = {m.node for m in durable.log.members.members} if durable.log.members else set(durable.founding_nodes)
         silent = ", ".join(sorted(wanted - names))
         step = "sealing" if self.epoch else "asking"
-        no_proof = {"disabled": "; fencing is disabled", "failed": "; its fencing failed"}.get(self._pair.fencing, "")
+        no_proof = NO_PROOF.get(self._pair.fencing, "")
         return f"no answer from {silent} ({step}){no_proof}" if silent else f"waiting for a majority ({step})"
 
 

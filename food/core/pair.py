@@ -142,7 +142,7 @@ class Pair:
         how = self._proofs.on_answer(sender.node, process, answer.round)
         if how and (self._false_proof or ())[:3] != (sender.node, process, how):
             self._false_proof = sender.node, process, how, now_ms
-            self._durable.log_line(f"FALSE PROOF: {self.warning(now_ms)}")
+            self._durable.log_line(f"FALSE PROOF: {sender.node} was reported as {how}, and its food still answers")
 
     def on_ask(self, sender: Member) -> None:
         """Food runs on the sender's node."""
@@ -239,7 +239,7 @@ class Pair:
 
     def warning(self, now_ms: int) -> str:
         """Tells operators of a false proof, and what to do."""
-        if self._false_proof is None:
+        if self._false_proof is None or self.forked():
             return ""
         node, process, how, at_ms = self._false_proof
         text = f"{node} was reported as {how} while its food ran"

@@ -495,7 +495,7 @@ class Replica:
     def _backup_of(self, sender: Member, epoch: Epoch, now_ms: int) -> Backup | None:
         """The Backup of this epoch, made if it is new. None if the sender was refused or ignored."""
         durable = self.durable
-        if epoch.candidate != sender.store or not self._may_vote_for(sender) or not self.pair.may_follow(sender):
+        if epoch.candidate != sender.store or not self._may_vote_for(sender):
             return None
         if epoch != durable.promise:
             if epoch.number <= durable.promise.number:
@@ -503,6 +503,8 @@ class Replica:
                 return None
             self._promise(sender, epoch)  # a majority has sealed it, or nobody could publish in it
         if self.backup is None:
+            if not self.pair.may_follow(sender):
+                return None
             self.backup = Backup(durable, sender, epoch, now_ms)
             durable.log_line(f"epoch {epoch.number}: following {sender.node} from {self.backup.matched}")
         assert self.backup.epoch == epoch

@@ -32,7 +32,7 @@ from food.daemon.status import keys_text
 from food.daemon.store import Store, quarantine
 from food.daemon.store_errors import StoreBroken, StoreCorrupt
 from food.daemon.transport import Transport, receive
-from food.daemon.wire import decode, encode
+from food.daemon.wire import LENIENT, decode, encode
 from food.shared.codec import BadFrame
 from food.shared.keys import DaemonKeys
 from food.shared.logger import Logger
@@ -72,7 +72,9 @@ class Daemon:
         environment = Environment(
             tuple(sorted(self._addresses)), self._settings["isolation_ms"], log_version=LOG_VERSION
         )
-        durable = Durable(recovered, secrets.token_hex(8), environment._replace(way_back=self._former.way_back))
+        durable = Durable(
+            recovered, secrets.token_hex(8) + LENIENT, environment._replace(way_back=self._former.way_back)
+        )
         self._members = durable.log.members  # the list that `_addresses` was made for
         self.replica = Replica(durable, now_ms)
         durable.feed_watchdog = self._feed_watchdog  # not while it replays the log: that is part of the start

@@ -3,7 +3,8 @@
 A frame is msgpack [version, cluster, node, store, code, fields…]. The cluster is "" until it is founded. Log entries
 are grouped into runs of one epoch, [[number, candidate], [[kind, data]…]], because neighbours mostly have the same one.
 
-A newer food may add fields at the end of a message. Here they are ignored, so that both versions work together.
+A newer food may add fields at the end of a message. Here they are ignored, so that both versions work together. The
+first release refuses them instead, so an Answer has its later fields only for a process whose name ends with LENIENT.
 """
 
 from __future__ import annotations
@@ -43,6 +44,8 @@ from food.shared.codec import BadFrame, pack, shown, unpack
 from food.shared.unpack import is_whole
 
 WIRE_VERSION = 1
+LENIENT = "+"
+ANSWER_FIELDS_FIRST = Answer._fields.index("verdict")  # those that every version has
 _KINDS = {int(kind): kind for kind in Kind}  # a dict, because `Kind(number)` would double the cost of an entry
 HASH_MAX = 2**64 - 1
 MARKS_MAX = 64  # of a Digest: (index, hash of the state there)
@@ -61,6 +64,8 @@ def encode(cluster: str, sender: Member, message: Message) -> bytes:
     fields: Iterable[Any] = message
     if isinstance(message, Append | Range):
         fields = (message.epoch, message.prev, pack_runs(message.entries), message.commit)
+    elif isinstance(message, Answer) and not message.incarnation.endswith(LENIENT):
+        fields = message[:ANSWER_FIELDS_FIRST]
     return pack([WIRE_VERSION, cluster, sender.node, sender.store, code, *fields])
 
 

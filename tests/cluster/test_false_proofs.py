@@ -118,10 +118,20 @@ def resume(cluster, victim):
     cluster.lab.signal(victim, EVERYTHING, "CONT")
 
 
+def partition_again(cluster, load, misled):
+    """The node that got the false report loses its network, also to the fence device, and is fenced for real."""
+    before = times_logged(cluster, misled, ALONE)
+    sh(cluster, misled, "echo 1 >/run/fence-answer")
+    cluster.lab.cut(misled)
+    cluster.wait(lambda: not cluster.lab.on(misled), f"the fencing of {misled}")
+    wait_served(cluster, load)
+    assert times_logged(cluster, misled, ALONE) == before
+
+
 @pytest.mark.parametrize("role", ["backup", pytest.param("primary", marks=only_long)])
 def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
     """Its process has to restart. Afterwards nothing of that report lets the other one write alone."""
-    cluster, lab = pair, pair.lab
+    cluster = pair
     victim, survivor = victim_and_survivor(cluster, role)
     frozen = cluster.daemon(victim)
     with cluster.load() as load:
@@ -134,20 +144,15 @@ def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
         cluster.wait_restarted(victim, frozen)
         wait_ready(cluster)
 
-        before = times_logged(cluster, survivor, ALONE)
-        sh(cluster, survivor, "echo 1 >/run/fence-answer")  # it loses its way to the fence device, too
-        lab.cut(survivor)
-        cluster.wait(lambda: not lab.on(survivor), f"the fencing of {survivor}")
-        wait_served(cluster, load)
-        assert times_logged(cluster, survivor, ALONE) == before
+        partition_again(cluster, load, survivor)
     assert_clean(load)
 
 
 @only_long
 @each_role
 def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
-    """So the report comes when the node runs again. Its Pacemaker hears of it, and ends."""
-    cluster, lab = pair, pair.lab
+    """So the report comes when the node runs again."""
+    cluster = pair
     victim, survivor = victim_and_survivor(cluster, role)
     with cluster.load() as load:
         sh(cluster, survivor, "touch /run/fence-hold")
@@ -157,15 +162,13 @@ def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
         sh(cluster, survivor, "rm /run/fence-hold")
         wait_says(cluster, survivor, f"{victim} was reported as fenced while its food ran")
         wait_served(cluster, load)
-        print(cluster.states(survivor))
-
-        lab.cut(victim)
-        time.sleep(3 * TOKEN_MS / 1000)
-        print(cluster.states(survivor))
-        lab.kill(victim)
-        lab.heal()
-        cluster.operator("pcs", "stonith", "confirm", victim, "--force", node=survivor)
-        wait_served(cluster, load)
+        if not cluster.lab.pids_of(victim, "^pacemakerd"):  # it ends if it is back in time to hear of its fencing
+            cluster.lab.kill(victim)
+            sh(cluster, survivor, "rm /run/fence-answer")
+            wait_served(cluster, load)
+            cluster.lab.start(victim)
+        wait_ready(cluster)
+        partition_again(cluster, load, survivor)
     assert_clean(load)
 
 
@@ -231,13 +234,18 @@ def test_a_fence_agent_lies_while_the_node_stays_in_corosync(pair, role):
         sh(cluster, survivor, "echo 0 >/run/fence-answer")
         lab.cut(victim, "food")
         lab.signal(victim, PACEMAKER, "KILL")
-        wait_says(
-            cluster, survivor, f"its fencing proves nothing: make sure it is off, then pcs stonith confirm {victim}"
-        )
+        if role == "backup":
+            wait_says(cluster, survivor, f"proves nothing: make sure it is off, then pcs stonith confirm {victim}")
+        else:  # Pacemaker promotes the other one, in vain
+            cluster.wait(lambda: times_logged(cluster, survivor, "(asking); its fencing proves nothing"), "the reason")
         assert_nothing_acknowledged(load)
         assert not gone_alone(cluster)
         lab.kill(victim)
-        cluster.operator("pcs", "stonith", "confirm", victim, "--force", node=survivor)
+        if role == "backup":
+            cluster.operator("pcs", "stonith", "confirm", victim, "--force", node=survivor)
+        else:
+            lab.heal()
+            lab.start(victim)
         wait_served(cluster, load)
     assert_clean(load)
 
@@ -257,15 +265,17 @@ def test_both_stop_after_a_fence_agent_has_lied_to_both(pair):
         wait_says(cluster, node, "split brain")
     for node in lab.nodes:
         assert lab.run(node, ["foodctl", "--timeout", "2", "put", "k", "v"], check=False).returncode
-        cluster.operator("foodctl", "backup", "--stale", "/run/saved", node=node)
-        saved = sh(cluster, node, "cat /run/saved")
-        assert [f"of-{name}" in saved for name in lab.nodes] == [name == node for name in lab.nodes]
+    cluster.operator("pcs", "node", "standby", "n1", "--wait")
+    cluster.wait(
+        lambda: not lab.run("n2", ["foodctl", "backup", "--stale", "/run/saved"], check=False).returncode, "n2's keys"
+    )
+    saved = sh(cluster, "n2", "cat /run/saved")
+    assert "of-n2" in saved and "of-n1" not in saved
     cluster.operator("pcs", "node", "standby", "n2", "--wait")
     sh(cluster, "n2", f"mv /var/lib/food/{RESOURCE} /var/lib/food/given-up")
-    cluster.operator("pcs", "node", "unstandby", "n2")
-    cluster.operator("pcs", "resource", "cleanup", RESOURCE)
+    cluster.operator("pcs", "node", "unstandby", "--all")
     wait_ready(cluster)
-    assert sh(cluster, "n2", "foodctl get of-n1") == "yes\n"
+    assert sh(cluster, "n2", "foodctl get of-n1") == "yes"
 
 
 # --- True reports ---

@@ -14,6 +14,7 @@ from food.core.ready import Save
 from food.core.replica import Replica, StoreUnusable
 from food.core.state_machine import Result
 from food.core.turn import finish_turn
+from food.daemon.wire import LENIENT
 from simulator.clock import Clock
 from simulator.disk import Disk
 from simulator.model import LIST_KEYS
@@ -98,7 +99,7 @@ class Node:
         self.incarnation += 1
         recovered = self.disk.recover()
         environment = Environment(tuple(self.world.corosync), ISOLATION_MS, log_version=self.log_version)
-        self.replica = Replica(Durable(recovered, f"{self.name}/{self.incarnation}", environment), self.now)
+        self.replica = Replica(Durable(recovered, f"{self.name}/{self.incarnation}{LENIENT}", environment), self.now)
         self.world.watch.on_start(self)
         self.world.cluster.on_start(self)
         self._tick_due_ms = self.world.now

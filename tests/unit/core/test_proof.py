@@ -1,8 +1,8 @@
 """The evidence that another node's process has ended, and what an answer of that process erases."""
 
 import pytest
+from simulator.false_reports import both_have_written_alone, left_behind, reported
 from simulator.stage import founded, paired
-from simulator.test_two_members import both_have_written_alone, left_behind, reported
 
 from food.core import proof
 from food.core.messages import Answer, Ask, Member
@@ -162,6 +162,22 @@ def test_who_was_left_behind_ends_with_the_reason():
     answer = stage.take_off("n1", "n2", Answer)
     with pytest.raises(TakenForEnded, match="n1 went on alone while food ran here"):
         stage.node("n2").running.step(answer.sender, answer.message, stage.now)
+
+
+def test_a_resumed_primary_gives_way_to_the_other_one_when_that_returns():
+    """That one has restarted, and knows of no false report. But it refuses the older epoch."""
+    stage = left_behind()
+    stage.node("n1").crash()
+    stage.node("n2").hear_of_pause(stage.node("n2").incarnation, 5.0)
+    stage.run(2_000, "n2")
+    assert stage.role("n2") == "primary"
+    stage.start("n1")
+    stage.run(2_000)
+    assert stage.node("n2").running.deposed and stage.node("n2").running.desired_score.score is None
+    stage.promote("n1")
+    stage.propose("n1", b"later")
+    stage.run(500)
+    assert stage.answer_to(b"later") == 0
 
 
 def test_both_stop_if_both_have_written_alone():

@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 
 from food.core.log import pack_members
 from food.core.messages import (
+    NO_EPOCH,
+    START,
     Ack,
     Answer,
     Append,
@@ -201,3 +203,12 @@ def _decode_or_refuse(sent: bytes) -> None:
         assert len(str(refused)) < 500
         return
     assert encode(envelope.cluster, envelope.sender, envelope.message)  # whatever was decoded can be encoded
+
+
+def test_an_answer_has_its_later_fields_only_for_who_can_read_them():
+    """The first release drops a message with more fields than it knows."""
+    for name, sent in (("2-abc", 14), ("2-abc+", 17)):
+        answer = Answer(name, 1, NO_EPOCH, START, 0, 1, (), "backup", None, True, 0, 1, "1-x+", None, 2, True, "why")
+        frame = encode("", Member("n1", "a"), answer)
+        assert len(msgpack.unpackb(frame)) == 5 + sent
+        assert decode(frame).message == Answer(*answer[:sent])

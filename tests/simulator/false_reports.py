@@ -1,0 +1,61 @@
+"""Schedules with false reports of a node's end, for scripts and unit tests."""
+
+from unittest.mock import patch
+
+from food.core.messages import Answer
+from simulator import invariants
+from simulator.invariants import Invariants
+from simulator.stage import Stage, paired
+
+
+def reported(stage: Stage, observer: str, name: str, *fenced: int) -> None:
+    """Pacemaker and Corosync show a node as fenced."""
+    look = stage.look(name)._replace(off=True, absent=True, lost=True, fenced=fenced)
+    stage.node(observer).running.pair.on_look(look, stage.now)
+
+
+def left_behind() -> Stage:
+    """n2 was frozen and reported as fenced, and n1 has written alone."""
+    stage = paired()
+    stage.promote("n2")
+    stage.run(500)
+    stage.cluster.lose("n2")
+    lie = stage.cluster.lie(stage.node("n2"))
+    stage.run(1_000, "n1")
+    stage.fencings = 2
+    look = stage.look("n2")._replace(off=True, absent=True, lost=True)
+    lie.on_look(stage.node("n1"), look)
+    stage.node("n1").running.pair.on_look(look, stage.now)
+    stage.promote("n1", "n1")
+    stage.propose("n1", b"alone")
+    stage.run(100, "n1")
+    assert stage.answer_to(b"alone") == 0
+    return stage
+
+
+def both_have_written_alone() -> None:
+    """T11: a fence agent has lied to both sides. Each store keeps what it has acknowledged."""
+    with patch.object(invariants, "must", lambda *_: None), patch.object(Invariants, "_goes_alone", lambda *_: None):
+        stage = paired()
+        for name, other in (("n1", "n2"), ("n2", "n1")):
+            stage.run(1_000, name)
+            stage.show_end(name, other)
+            stage.run(100, name)
+            stage.promote(name, name)
+            stage.propose(name, name.encode())
+            stage.run(100, name)
+            assert stage.answer_to(name.encode()) == 0
+        for _ in range(20):  # what n2 publishes arrives first
+            stage.tick()
+            while stage.wire:
+                stage.drop(kind=Answer)
+                for wired in stage.wire[:1]:
+                    stage.deliver(wired)
+        stage.run(2_000)
+        for name in stage.names:
+            stage.promote(name)
+            stage.run(500)
+            replica = stage.node(name).running
+            assert replica.role == "backup" and "split brain" in str(replica.failure)
+            assert replica.desired_score.score is None
+            assert replica.durable.state.rows[b"k"].value == name.encode()
