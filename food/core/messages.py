@@ -124,7 +124,7 @@ class Answer(NamedTuple):
     starts: int  # of its store; 0 until the process that asks has said what it remembers of that store
     own_incarnation: str  # of the process that answers
     remembers: tuple[int, str] | None  # starts and incarnation that it last knew of the store that asks
-    verdict: int = Verdict.RUNS
+    verdict: int = 0  # a Verdict
     alone: bool = False  # its list has no other member, and names the node that asks as away
     obstacle: str = ""  # why it could not go on if another member's node were lost now
 

@@ -25,6 +25,7 @@ FRONT = ROOT / "README.md"
 HANDBOOK = ROOT / "deploy" / "README.md"
 TROUBLESHOOTING = ROOT / "deploy" / "TROUBLESHOOTING.md"
 TWO_NODES = ROOT / "deploy" / "TWO_NODES.md"
+FAILOVER = ROOT / "deploy" / "FAILOVER.md"
 PAGES = sorted(
     page for page in ROOT.rglob("*.md") if not any(part.startswith(".") for part in page.relative_to(ROOT).parts)
 )
@@ -340,14 +341,14 @@ def is_in_the_code(quote: str) -> bool:
 
 
 def quotes(text: str) -> list[str]:
-    heads = ("reason", "line", "a connection was refused because", "`food-state` says")
+    heads = ("reason", "line", "a connection was refused because", "`food-state` says", "the reason says")
     return [quote for head in heads for row in table(text, head) for quote in INLINE.findall(row[0])]
 
 
 @pytest.mark.parametrize(
     "page, minimum",
-    [(TROUBLESHOOTING, 120), (HANDBOOK, 12), (TWO_NODES, 8)],
-    ids=["troubleshooting", "handbook", "two nodes"],
+    [(TROUBLESHOOTING, 120), (HANDBOOK, 12), (TWO_NODES, 8), (FAILOVER, 15)],
+    ids=["troubleshooting", "handbook", "two nodes", "failover"],
 )
 def test_quoted_messages_are_in_the_code(page: Path, minimum: int) -> None:
     found = quotes(page.read_text())

@@ -50,7 +50,7 @@ ENTRIES = (
     Entry(8, E3, Kind.MEMBERS, LIST),
 )
 P4, P8 = Position(E1, 4), Position(E3, 8)
-ANSWER = Answer("nonce", 7, E2, P8, 3, 2, ("n1", "n2"), "backup", 100, True, 12, 4, "own", (3, "former"))
+ANSWER = Answer("nonce+", 7, E2, P8, 3, 2, ("n1", "n2"), "backup", 100, True, 12, 4, "own", (3, "former"))
 MESSAGES: list[Message] = [
     Ask("nonce", 1),
     ANSWER,
