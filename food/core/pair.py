@@ -132,17 +132,23 @@ class Pair:
         elif look.process:
             self._absent_ms.pop(look.node, None)
 
-    def on_ended(self, sender: Member, ended: Ended) -> None:
-        """The other process says so itself, before Pacemaker does."""
-        self._proofs.prove(sender.node, _named(sender, ended.incarnation), "stopped", self._peers.round)
+    def on_ended(self, sender: Member, ended: Ended, now_ms: int) -> None:
+        """The other process says so itself, before Pacemaker does. After a fencing, nobody can say anything."""
+        process = _named(sender, ended.incarnation)
+        if self._proofs.how_ended(sender.node, process) == "fenced":
+            self._note_false_proof(sender.node, process, "fenced", now_ms)
+        self._proofs.prove(sender.node, process, "stopped", self._peers.round)
 
     def _refute(self, sender: Member, answer: Answer, now_ms: int) -> None:
         """The sender ran after the question was asked. A list that was made without it is never undone."""
         process = _named(sender, answer.own_incarnation)
-        how = self._proofs.on_answer(sender.node, process, answer.round)
-        if how and (self._false_proof or ())[:3] != (sender.node, process, how):
-            self._false_proof = sender.node, process, how, now_ms
-            self._durable.log_line(f"FALSE PROOF: {sender.node} was reported as {how}, and its food still answers")
+        if how := self._proofs.on_answer(sender.node, process, answer.round):
+            self._note_false_proof(sender.node, process, how, now_ms)
+
+    def _note_false_proof(self, node: str, process: Process, how: str, now_ms: int) -> None:
+        if (self._false_proof or ())[:3] != (node, process, how):
+            self._false_proof = node, process, how, now_ms
+            self._durable.log_line(f"FALSE PROOF: {node} was reported as {how}, and its food still answers")
 
     def on_ask(self, sender: Member) -> None:
         """Food runs on the sender's node."""

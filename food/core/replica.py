@@ -328,7 +328,7 @@ class Replica:
             case Supports():
                 self.peers.log_versions[sender.store] = message.log_version
             case Ended():
-                self.pair.on_ended(sender, message)
+                self.pair.on_ended(sender, message, now_ms)
             case Seal():
                 self._on_seal(sender, message.epoch)
             case Sealed():

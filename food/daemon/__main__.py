@@ -101,9 +101,14 @@ def serve(pipe: GuardianPipe) -> str | None:
         daemon.run()
         daemon.close()
         return None
+    except TakenForEnded as error:
+        assert daemon is not None
+        daemon.say_last_words()  # the other one may have had no answer yet, and must learn that its proof was false
+        daemon.close()
+        return str(error)
     except (StoreUnusable, StoreCorrupt) as error:
         return daemon.retire(str(error)) if daemon else str(error)
-    except (StoreBroken, CannotListen, LogTooNew, TakenForEnded) as error:
+    except (StoreBroken, CannotListen, LogTooNew) as error:
         return str(error)
     except MemoryError:
         return NO_MEMORY

@@ -145,8 +145,12 @@ class Daemon:
             self._feed_watchdog()
             self._check_space(now_ms)
             self._dropped.log(self._logger.warning, transport.authenticator.refused, now_ms)
-        for node in replica.pair.last_words_go_to():  # the last message: one of two members may now go on alone
-            self.send(node, Ended(replica.durable.incarnation))
+        self.say_last_words()
+
+    def say_last_words(self) -> None:
+        """The last message: one of two members may now go on alone."""
+        for node in self.replica.pair.last_words_go_to():
+            self.send(node, Ended(self.replica.durable.incarnation))
 
     def _receive(self, ready: set[Any], now_ms: int) -> None:
         transport = self._transport

@@ -81,20 +81,28 @@ SHOWN: dict[str, Shown] = {
     "watches_tell_nothing": Shown(50, None, "Violation: liveness: a watch does not tell what has cha"),
     "alone_without_proof": Shown(2, "pair", "Violation: one of two goes on alone only after the end "),
     "alone_without_a_pair": Shown(1, "pair", "Violation: one of two goes on alone only after the end "),
-    "paired_under_different_lists": Shown(93, "pair", "Violation: leader completeness: what was committed is i"),
-    "paired_under_an_uncommitted_list": Shown(68, "pair", "Violation: a member that returned is left out again onl"),
-    "a_later_process_is_not_noticed": Shown(4, "pair", "Violation: one of two goes on alone only after the end "),
+    "paired_under_different_lists": Shown(10, "pair", "Violation: no two epochs that are led share a number"),
+    "paired_under_an_uncommitted_list": Shown(246, "pair", "Violation: one of two goes on alone only after the end "),
+    "a_later_process_is_not_noticed": Shown(9, "pair", "Violation: one of two goes on alone only after the end "),
     "a_late_question_counts_as_the_latest": Shown(
-        89, "pair", "Violation: one of two goes on alone only after the end "
+        246, "pair", "Violation: one of two goes on alone only after the end "
     ),
-    "answers_to_a_former_process_count": Shown(51, "pair", "Violation: no two epochs that are led share a number"),
+    "answers_to_a_former_process_count": Shown(94, "pair", "Violation: one of two goes on alone only after the end "),
     "an_end_without_a_beginning": Shown(3, "pair", "Violation: one of two goes on alone only after the end "),
-    "a_node_that_left_counts_as_fenced": Shown(3, "pair", "Violation: one of two goes on alone only after the end "),
-    "a_newer_fencing_is_proof_enough": Shown(3, "pair", "Violation: one of two goes on alone only after the end "),
+    "a_node_that_left_counts_as_fenced": Shown(53, "pair", "Violation: one of two goes on alone only after the end "),
+    "a_newer_fencing_is_proof_enough": Shown(1, "pair", "Violation: one of two goes on alone only after the end "),
     "alone_in_memory_only": Shown(0, "pair", "Violation: the saved commit index is in the saved log"),
     "alone_without_a_new_list": Shown(0, "pair", "Violation: what is committed is on the disks of W membe"),
-    "alone_in_the_former_primarys_epoch": Shown(34, "pair", "AssertionError: "),
-    "a_list_of_one_leads_at_once": Shown(6, None, "Violation: log matching: one position, one entry"),
-    "the_former_two_are_not_asked": Shown(12, "pair", "Violation: until it is committed, a list that follows a"),
-    "taken_back_at_any_time": Shown(162, "pair", "Violation: one of two goes on alone only after the end "),
+    "alone_in_the_former_primarys_epoch": Shown(48, "pair", "AssertionError: "),
+    "a_list_of_one_leads_at_once": Shown(15, "pair", "Violation: log matching: one position, one entry"),
+    "the_former_two_are_not_asked": Shown(7, "pair", "Violation: until it is committed, a list that follows a"),
+    "taken_back_at_any_time": Shown(82, "pair", "Violation: one of two goes on alone only after the end "),
+    "any_stop_counts": Shown(48, "pair", "Violation: one of two goes on alone only after the end "),
+    "another_operation_is_enough": Shown(48, "pair", "Violation: one of two goes on alone only after the end "),
+    "fenced_although_it_never_left_corosync": Shown(
+        1, "pair", "Violation: one of two goes on alone only after the end "
+    ),
+    "not_fenced_once_its_corosync_is_back": Shown(
+        18, "pair", "Violation: liveness: the survivor does not go on alone "
+    ),
 }

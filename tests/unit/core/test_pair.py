@@ -256,7 +256,7 @@ def test_a_process_that_is_stopped_in_order_says_so_itself() -> None:
 def test_the_end_of_a_copy_does_not_prove_that_of_the_true_process() -> None:
     """n3's machine was a clone of n2's, and its food was the same start of the same store."""
     stage = paired()
-    replica(stage, "n1").pair.on_ended(Member("n3", "n2.1"), Ended("1-copy"))
+    replica(stage, "n1").pair.on_ended(Member("n3", "n2.1"), Ended("1-copy"), stage.now)
     stage.run(1_500, "n1")
     assert members(stage, "n1") == (["n1", "n2"], ())
 

@@ -164,6 +164,15 @@ def test_who_was_left_behind_ends_with_the_reason():
         stage.node("n2").running.step(answer.sender, answer.message, stage.now)
 
 
+def test_last_words_after_a_fencing_show_that_it_was_false():
+    """Who was left behind may end before it has answered any question."""
+    stage = left_behind()
+    stage.drop()
+    stage.node("n2").stop()
+    stage.flow()
+    assert pair(stage, "n1").warning(stage.now).startswith("n2 was reported as fenced while its food ran")
+
+
 def test_a_resumed_primary_gives_way_to_the_other_one_when_that_returns():
     """That one has restarted, and knows of no false report. But it refuses the older epoch."""
     stage = left_behind()
