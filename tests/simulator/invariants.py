@@ -321,14 +321,18 @@ class Invariants:
     def _goes_on_without(self, node: Node, other: Node, lives: bool, index: int) -> None:
         """Only a false report that nothing has refuted excuses going on without a process that lives."""
         cluster = self._world.cluster
-        if left_behind := [lie for lie in cluster.lies if lie.is_about(node) and lie.acted_on]:
-            must(all(lie.victim_cannot_know for lie in left_behind), rules.LEFT_BEHIND, index)
-            raise BeyondAnyRule
+        self._end_if_left_behind(node, index)
         if lives:
             must(cluster.misleads(node, other), rules.ALONE_AFTER_THE_END, index)
             self._world.count("went on without a living process")
             for lie in cluster.lies:
                 lie.acted_on |= lie.is_about(other)
+
+    def _end_if_left_behind(self, node: Node, index: int) -> None:
+        """The node goes on alone. If the other one has done so before, that is wrong, or nobody could know."""
+        if lies := [lie for lie in self._world.cluster.lies if lie.is_about(node) and lie.acted_on]:
+            must(all(lie.victim_cannot_know for lie in lies), rules.LEFT_BEHIND, index)
+            raise BeyondAnyRule
 
     def _may_be_paired(self, member: Member, node: Node, members: MemberList) -> bool:
         """Whether a process of `member` runs that `node` has answered under this list, whatever `node` remembers."""
@@ -374,6 +378,8 @@ class Invariants:
         if known:
             must((known.node, known.incarnation) == (node.name, incarnation), rules.ONE_LEADER)
             return
+        if node.running.durable.voters == (node.disk.member.store,):
+            self._end_if_left_behind(node, primary.barrier)
         must(epoch.candidate == node.disk.member.store, rules.LEADS_OWN_EPOCH)
         must(all(other.number != epoch.number for other in self._leaders), rules.ONE_NUMBER)
         self._sealed(node, primary)

@@ -24,6 +24,7 @@ class Lie:
         self.victim, self._incarnation = victim, victim.incarnation
         self._fencing = fencing
         self._seen: dict[tuple[str, int], int] = {}  # by observer's process: its last question before it saw the report
+        self._events: dict[tuple[str, int], set[int]] = {}  # the fencings that it has seen with the report
         self._refuted: set[tuple[str, int]] = set()  # observers to which the victim has answered a later one
         self.acted_on = False  # the other member has gone on without the victim
         self.warned_from: int | None = None  # the victim's last question before it learned that it had stood still
@@ -34,8 +35,15 @@ class Lie:
         return node is self.victim and node.incarnation == self._incarnation
 
     def on_look(self, observer: Node, look: Look) -> None:
-        if look.node == self.victim.name and self._fencing in look.fenced:
-            self._seen.setdefault((observer.name, observer.incarnation), observer.running.peers.round)
+        """The status may show the report before the history does, and beside an old event that looks new."""
+        key = observer.name, observer.incarnation
+        if look.node != self.victim.name or not (look.off or self._fencing in look.fenced):
+            return
+        events = self._events.setdefault(key, set())
+        if not events.issuperset(look.fenced):
+            events.update(look.fenced)
+            self._seen[key] = observer.running.peers.round
+            self._refuted.discard(key)
 
     def on_answer(self, receiver: Node, sender: Member, answer: Answer) -> None:
         own = receiver.running.durable
