@@ -16,8 +16,12 @@ pytestmark = pytest.mark.cluster
 LONGEST_GAP_MS = 15_000
 RECOVERY_MS = 5_000  # far below the monitor's interval
 PARTS = {  # what crm_mon says then, and the write gap's bar; food may run again before a monitor misses it
-    "daemon": ("killed by signal 9", "as without external"),
-    "guardian": ("its guardian has ended too", "as for its daemon + 300"),
+    "daemon": (("killed by signal 9",), "as without external"),
+    # A monitor comes before, while or after the successor clears up.
+    "guardian": (
+        ("its guardian has ended too", "no reason yet", "has ended: see its journal"),
+        "as for its daemon + 300",
+    ),
 }
 
 
@@ -86,8 +90,8 @@ def test_the_external_primary_is_killed(systemd: Units, settled: Cluster, figure
         settled.settle()
         back = time.monotonic() - at
         assert settled.primary() == new, "the role went back"
-    reason, bar = PARTS[part]
-    settled.assert_died(old, reason, "not adopted by Pacemaker")  # so says the monitor of a food that runs again
+    reasons, bar = PARTS[part]
+    settled.assert_died(old, *reasons, "not adopted by Pacemaker")  # so says the monitor of a food that runs again
     gap = load.gap_ms(at)
     figures(f"external: kill -9 of the primary's {part}: write gap", gap, bar=bar)
     figures(f"external: kill -9 of the primary's {part}: adopted again, in sync", round(back * 1000))
