@@ -82,11 +82,7 @@ SHOWN: dict[str, Shown] = {
     "alone_without_proof": Shown(2, "pair", "Violation: one of two goes on alone only after the end "),
     "alone_without_a_pair": Shown(1, "pair", "Violation: one of two goes on alone only after the end "),
     "paired_under_different_lists": Shown(10, "pair", "Violation: no two epochs that are led share a number"),
-    "paired_under_an_uncommitted_list": Shown(246, "pair", "Violation: one of two goes on alone only after the end "),
     "a_later_process_is_not_noticed": Shown(9, "pair", "Violation: one of two goes on alone only after the end "),
-    "a_late_question_counts_as_the_latest": Shown(
-        246, "pair", "Violation: one of two goes on alone only after the end "
-    ),
     "answers_to_a_former_process_count": Shown(94, "pair", "Violation: one of two goes on alone only after the end "),
     "an_end_without_a_beginning": Shown(3, "pair", "Violation: one of two goes on alone only after the end "),
     "a_node_that_left_counts_as_fenced": Shown(53, "pair", "Violation: one of two goes on alone only after the end "),

@@ -15,7 +15,7 @@ from multiprocessing import get_context
 import pytest
 from support.processor_time import stop_at_limit
 
-from food.core.messages import Answer, Ask, Member
+from food.core.messages import Ack, Answer, Ask, Member
 from food.core.proof import Look
 from simulator.defects import DEFECTS
 from simulator.false_reports import both_have_written_alone, left_behind, reported
@@ -173,6 +173,29 @@ def links_cut_after_a_return() -> None:
     stage.run(3_000, "n1")
 
 
+def the_list_of_the_return_is_taken_back() -> None:
+    """T1: n2 has that list, and n1 never hears so. n1 goes on alone again, and dies."""
+    stage = paired()
+    stage.power_off("n2", "n1")
+    stage.start("n2")
+    stage.show("n1", "n2")
+    stage.show("n2", "n1")
+    for _ in range(14):
+        stage.tick()
+        while stage.wire:
+            if len(stage.node("n1").running.durable.voters) == 2:
+                stage.drop("n2", "n1", Ack)
+            for wired in stage.wire[:1]:
+                stage.deliver(wired)
+    assert stage.node("n2").running.durable.voters == ("n1.1", "n2.1")
+    stage.propose("n1", b"alone")
+    stage.run(1_500, "n1")
+    assert stage.answer_to(b"alone") == 0
+    stage.power_off("n1", "n2")
+    stage.promote("n2", "n2")
+    stage.run(500, "n2")
+
+
 def an_older_stop_is_shown_late() -> None:
     """T2: food was stopped on n1, and a new process has spoken before n2 sees that stop in Pacemaker."""
     stage = founded(2)
@@ -311,6 +334,7 @@ def test_a_node_that_is_frozen_with_its_clocks_is_beyond_any_rule() -> None:
 SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (
     (node_that_returns_lacks_what_was_written, "alone_without_a_pair"),
     (node_that_returns_lacks_what_was_written, "paired_under_different_lists"),
+    (the_list_of_the_return_is_taken_back, "paired_under_an_uncommitted_list"),
     (an_older_stop_is_shown_late, "an_end_without_a_beginning"),
     (one_of_two_is_removed_while_it_is_cut_off, "the_former_two_are_not_asked"),
     (a_former_answer_of_a_process_that_restarted, "a_later_process_is_not_noticed"),
