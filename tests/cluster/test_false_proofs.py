@@ -128,7 +128,8 @@ def partition_again(cluster, load, misled):
     assert times_logged(cluster, misled, ALONE) == before
 
 
-@pytest.mark.parametrize("role", ["backup", pytest.param("primary", marks=only_long)])
+@only_long
+@each_role
 def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
     """Its process has to restart. Afterwards nothing of that report lets the other one write alone."""
     cluster = pair
