@@ -32,6 +32,7 @@ from food.core.messages import (
     incarnation,
 )
 from food.core.ready import Ready, Save
+from food.core.room import LARGE, Room
 from food.core.snapshot import Piece, Snapshot
 from food.core.state_machine import Result, State
 
@@ -75,11 +76,12 @@ class Recovered(NamedTuple):
 
 
 class Durable:
-    def __init__(self, recovered: Recovered, nonce: str, environment: Environment):
+    def __init__(self, recovered: Recovered, nonce: str, environment: Environment, room: Room = LARGE):
         self.member = recovered.member
         self.store = recovered.member.store
         self.incarnation = incarnation(recovered.starts, nonce)
         self.environment = environment
+        self.room = room  # the shell replaces it at a reload
         self.feed_watchdog: Callable[[], None] = lambda: None  # for long work: it is no hang
         self.founders: tuple[str, ...] | None = None  # named by an operator, for this process only: `founding_nodes`
         self.founds_by_command = False  # an operator has asked this process for a founding

@@ -20,7 +20,9 @@ from food.core.environment import Environment
 from food.core.messages import Ended, Message
 from food.core.ready import Save
 from food.core.replica import Replica
+from food.core.room import Room
 from food.core.state_machine import Result
+from food.daemon import memory
 from food.daemon.agent_requests import AgentRequests
 from food.daemon.client_requests import ClientRequest, ClientRequests
 from food.daemon.clock import Clock, monotonic_ms
@@ -58,6 +60,7 @@ class Daemon:
         self._dropped = DroppedFrames()
         self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
         self._data_dir = Path(self._settings["data_dir"])
+        self._limits = memory.limits()
         self._store = self._open_store()
         self._former = FormerStore(self._settings, bool(hello.get("had_store")))
         address = self._settings.get("address") or self._addresses[self._node]
@@ -72,9 +75,8 @@ class Daemon:
         environment = Environment(
             tuple(sorted(self._addresses)), self._settings["isolation_ms"], log_version=LOG_VERSION
         )
-        durable = Durable(
-            recovered, secrets.token_hex(8) + LENIENT, environment._replace(way_back=self._former.way_back)
-        )
+        environment = environment._replace(way_back=self._former.way_back)
+        durable = Durable(recovered, secrets.token_hex(8) + LENIENT, environment, self._room())
         self._members = durable.log.members  # the list that `_addresses` was made for
         self.replica = Replica(durable, now_ms)
         durable.feed_watchdog = self._feed_watchdog  # not while it replays the log: that is part of the start
@@ -97,10 +99,13 @@ class Daemon:
     def _open_store(self) -> Store:
         """If the store cannot be trusted, this node starts again as a learner with an empty one."""
         try:
-            return Store(self._data_dir, self._node, self._feed_watchdog)
+            return Store(self._data_dir, self._node, self._feed_watchdog, self._room())
         except StoreCorrupt as error:
             self._quarantine(str(error))
-            return Store(self._data_dir, self._node, self._feed_watchdog)
+            return Store(self._data_dir, self._node, self._feed_watchdog, self._room())
+
+    def _room(self) -> Room:
+        return Room.of(self._limits.memory, self._settings.get("quota_mib"), self._settings.get("history_mib"))
 
     def _quarantine(self, why: str, empty: bool = False) -> None:
         place = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
@@ -246,6 +251,8 @@ class Daemon:
         """Applies the settings that can change in a running daemon. Returns what went wrong."""
         self._logger.set_level(self._settings["log_level"])
         self.replica.environment = self.replica.environment._replace(isolation_ms=self._settings["isolation_ms"])
+        self._limits = memory.limits()
+        self.replica.durable.room = self._store.room = self._room()
         self._agent_requests.degraded = bool(self._settings.get("degraded"))
         addresses = (self._settings.get("client_addresses") or "").split(",")
         return self._transport.set_client_addresses([address for address in addresses if address])

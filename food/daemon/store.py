@@ -31,6 +31,7 @@ from food.core.history import Promotion
 from food.core.log import Log, pack_members, unpack_members
 from food.core.messages import MEMBERS, NO_EPOCH, START, VERSION, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.ready import Save
+from food.core.room import LARGE, Room
 from food.core.rows import Numbers
 from food.core.snapshot import Snapshot
 from food.core.state_machine import Changes, State
@@ -90,11 +91,14 @@ class Timed:
 class Store:
     """One open store. `recovered` is what it held. A second process cannot open it."""
 
-    def __init__(self, directory: Path, node: str, feed_watchdog: Callable[[], None] = lambda: None):
+    def __init__(
+        self, directory: Path, node: str, feed_watchdog: Callable[[], None] = lambda: None, room: Room = LARGE
+    ):
         """`feed_watchdog` is called now and then during a long save. Raises StoreBroken, StoreCorrupt."""
         if refusal := hash_refusal():
             raise StoreBroken(refusal)
         self.path = directory / "food.db"
+        self.room = room  # the daemon replaces it at a reload
         self.written_bytes = 0  # of log entries, by this process
         self.saves = Timed()
         self._flushed_bytes = 0  # how much of that the state's tables contain

@@ -47,6 +47,7 @@ CORE_MAY_IMPORT = {
 # The core from the bottom up: a file imports only those in front of it.
 CORE_ORDER = (
     "environment",
+    "room",
     "messages",
     "quorum",
     "log",

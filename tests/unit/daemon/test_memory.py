@@ -1,0 +1,62 @@
+"""Finding the daemon's memory limit."""
+
+import resource
+from pathlib import Path
+
+import pytest
+
+from food.core.room import MIB
+from food.daemon import memory
+from food.daemon.memory import UNLIMITED, Limits, Use
+
+MACHINE = int(Path("/proc/meminfo").read_text().split()[1]) * 1024
+
+
+@pytest.fixture
+def limit_with(tmp_path, monkeypatch):
+    monkeypatch.setattr(memory, "PROC", tmp_path)
+
+    def limit_with(cgroup, root, file_system, files):
+        (tmp_path / "cgroup").write_text(cgroup)
+        mounts = f"22 1 8:1 / / rw - ext4 /dev/sda1 rw\n30 22 0:26 {root} {tmp_path}/fs rw shared:4 - {file_system}\n"
+        (tmp_path / "mountinfo").write_text(mounts)
+        for name, content in files.items():
+            (tmp_path / "fs" / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / "fs" / name).write_text(f"{content}\n")
+        return memory.limits().resident
+
+    return limit_with
+
+
+def test_the_least_limit_of_all_enclosing_cgroups_counts(limit_with):
+    files = {"a/b/memory.max": "max", "a/b/memory.high": 300 * MIB, "a/memory.max": 200 * MIB, "c/memory.max": MIB}
+    assert limit_with("0::/a/b\n", "/", "cgroup2 cgroup2 rw", files) == 200 * MIB
+    assert limit_with("0::/a/b\n", "/", "cgroup2 cgroup2 rw", {"a/memory.max": "max"}) == 300 * MIB
+
+
+def test_a_container_sees_its_cgroup_of_version_1_as_the_root(limit_with):
+    cgroup, files = "5:cpu:/other\n4:memory:/docker/1\n0::/\n", {"memory.limit_in_bytes": 150 * MIB}
+    assert limit_with(cgroup, "/docker/1", "cgroup cgroup rw,memory", files) == 150 * MIB
+    assert limit_with(cgroup, "/docker/2", "cgroup cgroup rw,memory", files) == MACHINE
+    assert limit_with(cgroup, "/docker/1", "cgroup cgroup rw,cpu", files) == MACHINE
+
+
+def test_without_cgroups_the_machine_is_the_limit(limit_with):
+    assert memory.limits().resident == MACHINE
+
+
+def test_resource_limits_count(monkeypatch):
+    found = {resource.RLIMIT_DATA: (90 * MIB, -1), resource.RLIMIT_AS: (resource.RLIM_INFINITY, -1)}
+    monkeypatch.setattr(resource, "getrlimit", found.get)
+    assert (memory.limits().memory, memory.limits().addresses) == (90 * MIB, UNLIMITED)
+    found[resource.RLIMIT_AS] = (200 * MIB, -1)
+    assert memory.limits().memory == 40 * MIB
+
+
+def test_what_is_left_goes_by_the_nearest_limit():
+    assert Limits(1000, 500, UNLIMITED).left(Use(resident=300, data=450, addresses=900)) == 50
+
+
+def test_the_use_grows_with_what_is_allocated():
+    before, held = memory.use(), b"x" * (40 * MIB)
+    assert all(after - was > len(held) // 2 for after, was in zip(memory.use(), before, strict=True))
