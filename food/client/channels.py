@@ -16,7 +16,7 @@ import zmq
 
 from food.client.connection import Connection, looked_up
 from food.client.discovery import PrimaryFinder
-from food.client.endpoints import socket_for_keys
+from food.client.endpoints import require_linux, socket_for_keys
 from food.client.errors import FoodError, Unavailable
 from food.client.keyring import Keyring
 from food.client.retry import Outcome, Request, Requester
@@ -64,6 +64,7 @@ class Sockets:
 
         Raises ValueError, KeyUnusable, Unavailable.
         """
+        require_linux()
         self.finder = PrimaryFinder(settings.endpoints)
         self.poller = zmq.Poller()
         # While a name server does not answer, all connections of the same ZeroMQ thread stand still.

@@ -7,16 +7,25 @@ import errno
 import glob
 import os
 import socket
+import sys
 from collections.abc import Callable, Sequence
 
 from food.client.discovery import address
-from food.client.errors import Unavailable
+from food.client.errors import FoodError, Unavailable
 
 RUN_DIR = "/run/food"
+ELSEWHERE = "use a container, or a client of etcd with food's etcd_port"
+
+
+def require_linux() -> None:
+    """The client uses Linux's clock for leases, its epoll and its eventfd."""
+    if sys.platform != "linux":
+        raise FoodError(f"food's client needs Linux, and this is {sys.platform}: {ELSEWHERE}")
 
 
 def default_endpoints(node_id: str | None = None, run_dir: str = RUN_DIR) -> list[str]:
     """The nodes in FOOD_ENDPOINTS, or else this machine's. With `node_id` always this machine's. Raises Unavailable."""
+    require_linux()
     if not node_id and os.environ.get("FOOD_ENDPOINTS"):
         return split_endpoints(os.environ["FOOD_ENDPOINTS"])
     return [own_socket(node_id, run_dir)]

@@ -7,6 +7,9 @@ PACKAGES = {"zmq": ("python3-zmq", "pyzmq"), "msgpack": ("python3-msgpack", "msg
 
 
 def main() -> int:
+    if sys.platform != "linux":
+        print(f"foodctl needs Linux, and this is {sys.platform}: run it on a node, or in a container", file=sys.stderr)
+        return EXIT_UNAVAILABLE
     try:
         from food.foodctl.command_line import main as run
     except MemoryError:

@@ -10,9 +10,7 @@ derives by HKDF-SHA256 (RFC 5869): two CURVE secret keys, and a name that reveal
 The resource's name is part of each derivation, so the clients of one clone cannot connect to another clone.
 """
 
-import grp
 import os
-import pwd
 import stat
 
 INSECURE = "insecure-no-keys"  # the value of the parameter `plaintext` that turns keys off
@@ -149,6 +147,9 @@ def _check_access(path: str, state: os.stat_result) -> None:
 
 
 def _id_of(kind: str, name: str) -> int | None:
+    import grp  # here, because the client imports this file, and Windows has neither
+    import pwd
+
     try:
         return pwd.getpwnam(name).pw_uid if kind == "passwd" else grp.getgrnam(name).gr_gid
     except KeyError:
