@@ -25,7 +25,9 @@ from food.shared.codec import pack, unpack
 from food.shared.keys import derive
 
 NAME, ADDRESS = "dev", "127.0.0.1"
+PYTHON = (sys.executable, "-P")  # -P: a secrets.py in the current directory must not replace Python's own
 PORTS = 3  # next to each other: for the log, between nodes, for clients
+PORT_MAX = 65_535
 PACKET_BYTES_MAX = 64 * 1024
 PROMOTE_MS = 10_000
 ISOLATION_MS = 1_500
@@ -40,6 +42,8 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument("directory", nargs="?", type=Path, default=Path("~/.local/share/food-dev"), help="for the data")
     parser.add_argument("--etcd-port", type=int, help="also serve clients of etcd here")
     args = parser.parse_args(argv)
+    if args.etcd_port is not None and not 1 <= args.etcd_port <= PORT_MAX:
+        parser.error(f"--etcd-port is {args.etcd_port}: must be from 1 to {PORT_MAX}")
     data_dir = args.directory.expanduser().resolve()
     run_dir = Path(dev_run_dir()) / NAME
     try:
@@ -56,14 +60,14 @@ def main(argv: Sequence[str]) -> int:
         return _failed(f"{error}; set XDG_RUNTIME_DIR to a directory of yours")
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     ours.send(json.dumps({"hello": _hello(data_dir, run_dir)}).encode())
-    argv = [sys.executable, "-m", "food.daemon", "--guardian-fd", str(theirs.fileno()), "--lock-fd", str(lock)]
+    argv = [*PYTHON, "-m", "food.daemon", "--guardian-fd", str(theirs.fileno()), "--lock-fd", str(lock)]
     root = Path(__file__).resolve().parents[1]
     environment = {**os.environ, "PYTHONPATH": str(root), "FOOD_LOG_DIRECTORY": str(data_dir)}
     # In a session of its own it does not get the terminal's Ctrl-C, and so ends in order.
     children = [subprocess.Popen(argv, pass_fds=(theirs.fileno(), lock), env=environment, start_new_session=True)]
     theirs.close()
     if args.etcd_port:
-        argv = [sys.executable, "-m", "food.gateway", "--daemons", f"{run_dir}/client.sock", "--port"]
+        argv = [*PYTHON, "-m", "food.gateway", "--daemons", f"{run_dir}/client.sock", "--port"]
         children.append(subprocess.Popen([*argv, str(args.etcd_port)], env=environment, start_new_session=True))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:

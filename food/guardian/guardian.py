@@ -595,7 +595,7 @@ def package_command(package: str) -> list[str]:
     # Not by the file's path, which would put the package's own directory first on the module search path.
     parent = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
     code = f"import sys; sys.path.insert(0, {parent!r}); from {package}.__main__ import main; sys.exit(main())"
-    return [*python_command(), "-c", code]
+    return [*python_command(), "-P", "-c", code]  # -P: nothing is imported from the current directory
 
 
 def place(error: BaseException) -> str:
