@@ -4,6 +4,14 @@ Applications write `from food import Client`. The guardian and the daemon import
 So the client's modules are loaded only when somebody asks for one of their names.
 """
 
+import sys
+
+if sys.version_info < (3, 11):  # noqa: UP036  # Python 3.6 must be able to parse this file, to get here
+    _TOO_OLD = f"food needs Python 3.11 or newer, and {sys.executable} is {sys.version.split()[0]}"
+    if sys.argv[:1] == ["-m"] or sys.argv[0].rpartition("/")[2] in ("food", "foodctl"):  # a command: no traceback
+        sys.exit(_TOO_OLD)
+    raise ImportError(_TOO_OLD)
+
 TYPE_CHECKING = False  # type checkers assume True; importing `typing` for it would slow down every start
 if TYPE_CHECKING:
     from food.client import (
@@ -13,22 +21,27 @@ if TYPE_CHECKING:
         CompareFailed,
         Condition,
         Delete,
+        Event,
         FoodError,
         Get,
+        Item,
+        Lease,
         LeaseLost,
         NoSpace,
         OutcomeUnknown,
         ProtocolError,
         Put,
         Refused,
+        Row,
         Taken,
+        Term,
         TooLarge,
         Unavailable,
         absent,
         at_revision,
     )
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 __all__ = [
     "BadRequest",
     "Client",
@@ -36,15 +49,20 @@ __all__ = [
     "CompareFailed",
     "Condition",
     "Delete",
+    "Event",
     "FoodError",
     "Get",
+    "Item",
+    "Lease",
     "LeaseLost",
     "NoSpace",
     "OutcomeUnknown",
     "ProtocolError",
     "Put",
     "Refused",
+    "Row",
     "Taken",
+    "Term",
     "TooLarge",
     "Unavailable",
     "absent",

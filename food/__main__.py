@@ -1,13 +1,20 @@
-"""The command `food`: `food dev` is for developers, everything else starts a guardian."""
+"""The command `food`: `food dev` is for developers, `food install` for operators, everything else starts a guardian."""
 
 import sys
 
 
 def main() -> int:
+    if sys.platform != "linux":
+        print(f"food needs Linux, and this is {sys.platform}: use a virtual machine or a container", file=sys.stderr)
+        return 1
     if sys.argv[1:2] == ["dev"]:
         from food.dev import main as dev
 
         return dev(sys.argv[2:])
+    if sys.argv[1:2] == ["install"]:
+        from food.install.command import main as install
+
+        return install(sys.argv[2:])
     from food.guardian.__main__ import main as guardian
 
     return guardian()

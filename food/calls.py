@@ -5,8 +5,10 @@ New code writes `from food import CompareFailed`.
 
 from food.client.errors import (
     BadRequest,
+    Behind,
     CompareFailed,
     FoodError,
+    ListChanged,
     NoSpace,
     OutcomeUnknown,
     ProtocolError,
@@ -17,8 +19,10 @@ from food.client.errors import (
 
 __all__ = [
     "BadRequest",
+    "Behind",
     "CompareFailed",
     "FoodError",
+    "ListChanged",
     "NoSpace",
     "OutcomeUnknown",
     "ProtocolError",

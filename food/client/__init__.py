@@ -4,7 +4,7 @@ but food.shared.
 food/aio has the same client for asyncio. From there, deploy/sync-client makes keys.py, leases.py and client.py.
 """
 
-from food.client.client import Client
+from food.client.client import Client, Members
 from food.client.conditions import Condition, absent, at_revision
 from food.client.errors import (
     BadRequest,
@@ -20,6 +20,9 @@ from food.client.errors import (
     TooLarge,
     Unavailable,
 )
+from food.client.leases import Lease, Term
+from food.client.listing import Event, Item, Row
+from food.client.status import Status
 from food.client.transaction import Delete, Get, Put
 
 __all__ = [
@@ -29,15 +32,22 @@ __all__ = [
     "CompareFailed",
     "Condition",
     "Delete",
+    "Event",
     "FoodError",
     "Get",
+    "Item",
+    "Lease",
     "LeaseLost",
+    "Members",
     "NoSpace",
     "OutcomeUnknown",
     "ProtocolError",
     "Put",
     "Refused",
+    "Row",
+    "Status",
     "Taken",
+    "Term",
     "TooLarge",
     "Unavailable",
     "absent",

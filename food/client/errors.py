@@ -1,6 +1,6 @@
 """Every exception that the client raises, and which one stands for which code of a server's reply.
 
-An application usually wants to know one thing: may the write have been executed? `executed` answers that.
+An application usually wants to know one thing: may the write have been executed? `maybe_executed` answers that.
 """
 
 from __future__ import annotations
@@ -11,9 +11,12 @@ from food.shared.codec import shown
 
 
 class FoodError(Exception):
-    """The base of all exceptions here. `executed` says whether the request may have taken effect."""
+    """The base of all exceptions here. `maybe_executed` says whether the request may have taken effect.
 
-    executed = False
+    `executed` is another name for it: True means "perhaps", never "certainly".
+    """
+
+    maybe_executed = executed = False
     code = ""  # the server's, if it refused the request
 
 
@@ -24,7 +27,7 @@ class Unavailable(FoodError):
 class OutcomeUnknown(FoodError):
     """The write was sent, but no answer says what became of it: it took effect once, still may, or never will."""
 
-    executed = True
+    maybe_executed = executed = True
 
 
 class CompareFailed(FoodError):
@@ -69,7 +72,7 @@ class BadRequest(FoodError):
 class ProtocolError(FoodError):
     """The client does not understand the server's answer."""
 
-    executed = True  # perhaps: the answer does not tell
+    maybe_executed = executed = True  # perhaps: the answer does not tell
 
 
 class OlderNode(ProtocolError):

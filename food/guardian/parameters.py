@@ -274,5 +274,6 @@ def usage() -> str:
         "  --version, --help",
         "",
         "food dev [DIR]          one node for development, without root and Pacemaker; the data is in DIR",
+        "food install            install the agent, the unit and the man pages on this node; --remove removes them",
     ]
     return "\n".join(lines)

@@ -23,6 +23,7 @@ MAY_IMPORT = {
     "client": {"client", "shared"},
     "aio": {"aio", "client", "shared"},
     "foodctl": {"foodctl", "client", "shared"},
+    "install": {"install"},
     "gateway": {"gateway", "aio", "client", "shared"},
 }
 

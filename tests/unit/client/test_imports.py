@@ -45,3 +45,19 @@ def test_other_processes_load_nothing_of_the_client(process: str) -> None:
     code = f"import sys, {process}; print(*(name for name in sys.modules if name.startswith('food.client')))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert (done.stdout, done.stderr) == ("\n", "")
+
+
+def test_applications_can_name_what_the_client_returns() -> None:
+    from food import Event, Item, Lease, Row, Term, aio
+    from food.client import leases, listing
+
+    assert (Event, Item, Row) == (listing.Event, listing.Item, listing.Row)
+    assert (Lease, Term) == (leases.Lease, leases.Term)
+    assert (aio.Lease, aio.Term) == (aio.leases.Lease, aio.leases.Term)
+    assert all(getattr(food, name) is getattr(food.client, name) for name in food.__all__)
+
+
+def test_maybe_executed_is_executed_by_a_truer_name() -> None:
+    kinds = [kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, errors.FoodError)]
+    assert [kind.maybe_executed for kind in kinds] == [kind.executed for kind in kinds]
+    assert errors.OutcomeUnknown("").maybe_executed and not errors.Unavailable("").maybe_executed

@@ -1,0 +1,137 @@
+"""Which of food's files goes where, on a node and in a package."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from food import __version__
+from food.install import Refused
+
+HERE = Path(__file__).resolve().parent
+PACKAGE = HERE.parent
+# agent/ and deploy/ lie beside the package in a source tree. A wheel has them in this folder (pyproject.toml).
+SOURCE = HERE if (HERE / "agent").is_dir() else PACKAGE.parent
+CARRIED = ("agent/food", "deploy/*.conf", "deploy/*.service", "deploy/man/*", "deploy/completion/*", "deploy/debian/food.postrm")
+AGENT = "/usr/lib/ocf/resource.d/food/food"
+COMMANDS = {"food": "food.__main__", "foodctl": "food.foodctl.__main__"}
+
+
+class Layout(NamedTuple):
+    prefix: str
+    library: str  # the directory that gets the Python package
+    packaged: bool  # for a distribution's package, whose library is on Python's search path
+
+
+LOCAL = Layout("/usr/local", "/usr/local/lib/food", packaged=False)
+
+
+def places(layout: Layout) -> Iterator[tuple[str, str]]:
+    """(path below SOURCE, installed path) of everything but the library and the commands."""
+    units, shared = f"{layout.prefix}/lib/systemd/system", f"{layout.prefix}/share"
+    yield "deploy/food@.service", f"{units}/food@.service"
+    yield "deploy/pacemaker.conf", f"{units}/pacemaker.service.d/food.conf"
+    yield "deploy/needrestart.conf", f"/etc/needrestart/conf.d/food{'' if layout.packaged else '-local'}.conf"
+    for page in ("foodctl.1", "ocf_food_food.7", "food.8"):
+        yield f"deploy/man/{page}", f"{shared}/man/man{page[-1]}/{page}"
+    yield "deploy/completion/foodctl", f"{shared}/bash-completion/completions/foodctl"
+    if layout.packaged:
+        yield "deploy/sysusers.conf", "/usr/lib/sysusers.d/food.conf"
+        yield "deploy/tmpfiles.conf", "/usr/lib/tmpfiles.d/food.conf"
+    yield "agent/food", AGENT  # last: Pacemaker may call it at once
+
+
+def check_complete(layout: Layout) -> None:
+    for name, _ in places(layout):
+        if not (SOURCE / name).is_file():
+            raise Refused(f"the food in {PACKAGE} lacks {name}: install from a wheel or a checkout")
+
+
+def version() -> str:
+    """With the commit, if this is a checkout."""
+    if (SOURCE / ".git").exists():
+        with suppress(OSError, subprocess.CalledProcessError):
+            argv = ["git", "-C", str(SOURCE), "rev-parse", "--short", "HEAD"]
+            return f"{__version__}+{subprocess.check_output(argv, stderr=subprocess.DEVNULL, text=True).strip()}"
+    return __version__
+
+
+def put(root: Path, layout: Layout, python: str, version: str) -> None:
+    """Each file replaces its predecessor in one step, since food may be running."""
+    first_line = f"#!{python} -Es\n"
+    # Read before the library is replaced, which may be where they come from.
+    texts = {place: (SOURCE / name).read_text("utf-8") for name, place in places(layout)}
+    _put_library(_below(root, layout.library), layout, python, version)
+    search = "" if layout.packaged else f'sys.path.insert(0, "{layout.library}")\n'
+    for name, module in COMMANDS.items():
+        script = f"{first_line}import sys\n\n{search}from {module} import main\n\nsys.exit(main())\n"
+        _replace(_below(root, f"{layout.prefix}/bin/{name}"), script, 0o755)
+    for place, text in texts.items():
+        text = text.replace(f"{LOCAL.prefix}/bin/food", f"{layout.prefix}/bin/food")
+        if place == AGENT:
+            text = first_line + _assigned(text.partition("\n")[2], "VERSION", version)
+        _replace(_below(root, place), text, 0o755 if place == AGENT else 0o644)
+
+
+def remove(root: Path, *, agent: bool) -> None:
+    """Removes what `put` writes for LOCAL. The agent's path is the same in a package, so that one may have to stay."""
+    paths = [place for _, place in reversed([*places(LOCAL)]) if agent or place != AGENT]
+    for place in (*paths, *(f"{LOCAL.prefix}/bin/{name}" for name in COMMANDS)):
+        _below(root, place).unlink(missing_ok=True)
+    library = _below(root, LOCAL.library)
+    for name in ("food", "food.new", "food.old"):  # and nothing else: the virtual environment may be here, too
+        _remove_tree(library / name)
+    for place in (LOCAL.library, f"{LOCAL.prefix}/lib/systemd/system/pacemaker.service.d", os.path.dirname(AGENT)):
+        with suppress(OSError):  # it is not empty
+            _below(root, place).rmdir()
+
+
+def _put_library(library: Path, layout: Layout, python: str, version: str) -> None:
+    """Complete beside the old one, then in its place."""
+    final, fresh, old = library / "food", library / "food.new", library / "food.old"
+    copies = {path: path.relative_to(PACKAGE) for path in (*PACKAGE.rglob("*.py"), PACKAGE / "py.typed")}
+    if not layout.packaged:  # for `food install --remove`, when the checkout or pip's food is gone
+        copies |= {path: "install" / path.relative_to(SOURCE) for pattern in CARRIED for path in SOURCE.glob(pattern)}
+    for leftover in (fresh, old):
+        _remove_tree(leftover)
+    for path, name in copies.items():
+        (fresh / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(path, fresh / name)
+    first = fresh / "__init__.py"
+    first.write_text(_assigned(first.read_text("utf-8"), "__version__", version), "utf-8")
+    if not layout.packaged:  # the daemon's user cannot write here, and would compile it at every start
+        argv = [python, "-I", "-m", "compileall", "-q", "-d", f"{layout.library}/food", str(fresh)]
+        subprocess.run(argv, check=True)
+    if final.exists():
+        final.rename(old)
+    fresh.rename(final)
+    _remove_tree(old)
+
+
+def _assigned(program: str, name: str, value: str) -> str:
+    changed, count = re.subn(f"^{name} = .*", f'{name} = "{value}"', program, flags=re.MULTILINE)
+    assert count == 1, name
+    return changed
+
+
+def _replace(path: Path, text: str, mode: int) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    fresh = path.with_name(f".{path.name}.new")  # hidden, or Pacemaker would list it as an agent
+    fresh.write_text(text, "utf-8")
+    fresh.chmod(mode)
+    fresh.replace(path)
+
+
+def _remove_tree(path: Path) -> None:
+    with suppress(FileNotFoundError):
+        shutil.rmtree(path)
+
+
+def _below(root: Path, place: str) -> Path:
+    return root / place.lstrip("/")

@@ -1,0 +1,131 @@
+"""Installs food on this machine, or removes it. Installs no packages, starts and stops nothing, and deletes no data."""
+
+from __future__ import annotations
+
+import fcntl
+import grp
+import os
+import pwd
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from food.install import Refused, files, python
+
+ROOT = Path("/")
+USER = "food"
+DATA = Path("/var/lib/food")
+RUN = Path("/run/food")
+SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"  # after `su`, root's PATH may lack useradd
+
+
+def install(interpreter: str) -> Iterator[str]:
+    """Yields what the operator should know."""
+    if _has_package():
+        raise Refused("food's package is installed here: upgrade that (deploy/package), or remove it first")
+    files.check_complete(files.LOCAL)
+    warnings = python.check(interpreter, USER)
+    if not _exists(grp.getgrnam):
+        _run("groupadd", "--system", USER)
+    if not _exists(pwd.getpwnam):
+        home = ("--home-dir", str(DATA), "--no-create-home")
+        _run("useradd", "--system", "--gid", USER, *home, "--shell", "/usr/sbin/nologin", USER)
+    for directory in (DATA, Path(files.LOCAL.library), Path(files.AGENT).parent):
+        directory.mkdir(parents=True, exist_ok=True)
+        os.chown(directory, 0, 0)
+        directory.chmod(0o755)
+    version = files.version()
+    files.put(ROOT, files.LOCAL, interpreter, version)
+    _read_units()
+    yield from warnings
+    if not _tool("crm_attribute"):
+        yield "Pacemaker's commands are missing here: install Pacemaker and Corosync"
+    for name in _running():
+        yield f"{name} runs here, and keeps its version until it restarts: do that on one node at a time"
+    commands = ", ".join(f"{files.LOCAL.prefix}/bin/{name}" for name in files.COMMANDS)
+    yield f"food is installed: ocf:food:food, {commands} (version {version}, for {interpreter})"
+
+
+def remove() -> Iterator[str]:
+    """Yields what the operator should know."""
+    if _has_package():
+        files.remove(ROOT, agent=False)
+        _read_units()
+        yield "removed what had been installed into /usr/local; food's package stays"
+        return
+    for name in _running():  # without the agent, Pacemaker cannot stop it, and fences the node
+        raise Refused(
+            f"{name} still runs here: disable or delete the resource first, and"
+            f" systemctl disable --now food@{name} if that started it"
+        )
+    purge = (files.SOURCE / "deploy/debian/food.postrm").read_text("utf-8")  # before it is removed with the library
+    files.remove(ROOT, agent=True)
+    # As the package does, which also tells systemd. Its last line is about the user, whom a package never deletes.
+    stores = _run("sh", "-c", purge, "food.postrm", "purge").splitlines()[:-1]
+    yield from stores
+    if DATA.is_dir():
+        yield f"kept: {DATA}, which holds data, and its user {USER}"
+    elif stores:
+        yield f"kept: the user {USER}, who owns that data"
+    elif _exists(pwd.getpwnam):
+        _run("userdel", USER)
+        if _exists(grp.getgrnam):
+            _run("groupdel", USER)
+    yield "food is removed"
+
+
+def _running() -> Iterator[str]:
+    """The resources whose guardian or daemon runs here."""
+    return iter(sorted({lock.parent.name for lock in RUN.glob("*/*.lock") if _is_held(lock)}))
+
+
+def _is_held(lock: Path) -> bool:
+    try:  # the directory is the daemon's user's, who may put a link or a named pipe there
+        descriptor = os.open(lock, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    except OSError:
+        return False
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    finally:
+        os.close(descriptor)
+    return False
+
+
+def _has_package() -> bool:
+    """Whether the agent belongs to food's package, which brings its own commands, unit and user."""
+    for query in (("dpkg-query", "--search"), ("rpm", "--query", "--file")):
+        if os.path.exists(files.AGENT) and _tool(query[0]):
+            with suppress(Refused):
+                _run(*query, files.AGENT)
+                return True
+    return False
+
+
+def _read_units() -> None:
+    if os.path.isdir("/run/systemd/system"):
+        _run("systemctl", "daemon-reload")
+
+
+def _exists(look_up: Callable[[str], object]) -> bool:
+    try:
+        look_up(USER)
+    except KeyError:
+        return False
+    return True
+
+
+def _tool(name: str) -> str | None:
+    return shutil.which(name) or shutil.which(name, path=SYSTEM_PATH)
+
+
+def _run(name: str, *words: str) -> str:
+    if not (program := _tool(name)):
+        raise Refused(f"the command {name} is missing: install it")
+    done = subprocess.run([program, *words], capture_output=True, text=True, errors="replace", check=False)
+    if done.returncode:
+        raise Refused(f"{name} failed with exit code {done.returncode}: {done.stderr.strip()}")
+    return done.stdout

@@ -1,0 +1,115 @@
+"""Whether a Python can run food on a node. Asked before anything is changed: later, the answer is a failed start."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any
+
+from food.install import Refused
+
+SYSTEM_PYTHON = "/usr/bin/python3"
+NEEDED = {"zmq": "pyzmq", "msgpack": "msgpack", "sortedcontainers": "sortedcontainers"}  # module: its name for pip
+FOR_ETCD = {"hpack": "hpack", "prometheus_client": "prometheus-client"}
+OF_PYTHON = ("sqlite3", "ctypes")  # a Python may be built or packaged without them
+FIRST_LINE_BYTES_MAX = 127  # of a script, in kernels before 5.1
+NOBODY = 65534
+ANSWER_S = 120.0
+IMPORTS = """
+import sys
+for name in sys.argv[1:]:
+    try:
+        print(name, __import__(name).__file__ or 1 / 0)  # without a file, it is a folder that cannot be read
+    except Exception:
+        pass
+"""
+
+
+def find(name: str) -> str:
+    """The path for a script's first line. Links are not followed: a virtual environment's Python is one."""
+    python = shutil.which(name)
+    if not python:
+        raise Refused(f"no such Python: {name}; give its path with --python")
+    if not os.path.isabs(python):
+        raise Refused("--python must be an absolute path")
+    if any(letter.isspace() for letter in python) or len(os.fsencode(f"#!{python} -Es")) > FIRST_LINE_BYTES_MAX:
+        raise Refused(
+            f"{python} cannot stand in a script's first line, which allows no space in the path and only"
+            f" {FIRST_LINE_BYTES_MAX} bytes: create the virtual environment in /opt/food"
+        )
+    if _run(python, "import sys; sys.exit(sys.version_info < (3, 11))").returncode:
+        raise Refused(f"{python} is older than 3.11: use --python")
+    return python
+
+
+def check(python: str, user: str) -> list[str]:
+    """Raises Refused unless both root and `user` can import what food needs. Returns warnings."""
+    found = _imported(python, [*OF_PYTHON, *NEEDED, *FOR_ETCD])
+    if missing := [name for name in OF_PYTHON if name not in found]:
+        raise Refused(f"{python} lacks {' and '.join(missing)} of the standard library: install a complete Python")
+    if missing := [name for name in NEEDED if name not in found]:
+        raise Refused(_how_to_install(python, missing))
+    _check_readable(python, found, user)
+    warnings = []
+    if missing := [project for name, project in FOR_ETCD.items() if name not in found]:
+        packages = " ".join(f"python3-{project}" for project in missing)
+        remedy = f"install {packages}" if python == SYSTEM_PYTHON else f"{python} -m pip install {' '.join(missing)}"
+        warnings.append(f"the parameter etcd_port needs more packages: {remedy}")
+    home = Path(python).parent.parent
+    if home.stat().st_uid != 0:
+        warnings.append(f"{home} belongs to a user who could change what food runs as root: chown -R root: {home}")
+    return warnings
+
+
+def has_other_food(python: str, package: Path) -> bool:
+    """Whether pip has installed a food for this Python that can install itself, and is not the one in `package`."""
+    program = "import food.install.files as files; files.check_complete(files.LOCAL); print(files.PACKAGE)"
+    return _run(python, program).stdout.strip() not in ("", str(package))
+
+
+def _how_to_install(python: str, modules: list[str]) -> str:
+    packages = " ".join(f"python3-{name}" for name in modules)
+    lines = [
+        f"{python} cannot import what food needs. Install: {packages}",
+        f"  Debian, Ubuntu:  apt-get install {packages}",
+        f"  Fedora, RHEL:    dnf install {packages}",
+    ]
+    if python != SYSTEM_PYTHON:
+        lines.append(f"  or: {python} -m pip install {' '.join(NEEDED[name] for name in modules)}")
+    return "\n".join(lines)
+
+
+def _check_readable(python: str, found: dict[str, str], user: str) -> None:
+    try:
+        entry = pwd.getpwnam(user)
+        uid, gid = entry.pw_uid, entry.pw_gid
+    except KeyError:  # it will be a new user, who may read what anybody may
+        uid = gid = NOBODY
+    try:
+        if _imported(python, [*found], user=uid, group=gid, extra_groups=[]).keys() == found.keys():
+            return
+    except PermissionError:
+        pass
+    text = f"the daemon runs as the user {user}, who cannot use {python}"
+    paths = [Path(path) for path in (python, os.path.realpath(python), *found.values())]
+    steps = (step for path in paths for step in (*reversed(path.parents), path))
+    closed = next((step for step in steps if not step.stat().st_mode & (0o001 if step.is_dir() else 0o004)), None)
+    home = Path(python).parent.parent
+    if closed and closed.is_relative_to(home) and (home / "pyvenv.cfg").exists():  # made with a narrow umask
+        raise Refused(f"{text}, because {closed} is closed to other users: chmod -R a+rX {home}")
+    because = f", because {closed} is closed to other users" if closed else ""
+    raise Refused(f"{text}{because}: create the virtual environment in /opt/food, from a Python that everybody can run")
+
+
+def _imported(python: str, modules: list[str], **whose: Any) -> dict[str, str]:
+    """The file of each module that can be imported."""
+    lines = _run(python, IMPORTS, *modules, **whose).stdout.splitlines()
+    return {name: path for name, _, path in (line.partition(" ") for line in lines) if name in modules}
+
+
+def _run(python: str, program: str, *words: str, **whose: Any) -> subprocess.CompletedProcess[str]:
+    argv = [python, "-I", "-c", program, *words]  # -I: as the scripts run it, without PYTHONPATH and ~/.local
+    return subprocess.run(argv, capture_output=True, text=True, errors="surrogateescape", cwd="/", timeout=ANSWER_S, check=False, **whose)
