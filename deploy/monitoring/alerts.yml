@@ -71,7 +71,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} finds other data on another node, for the same writes."
-          remedy: "Delete no data directory. Run `foodctl collect` on both nodes, then do what README.md says under \"States that differ\"."
+          remedy: "Delete no data directory. Run `foodctl collect` on both nodes, then do what handbook/recovery.md says under \"States that differ\"."
 
       - alert: FoodNoSpace
         expr: food_no_space == 1

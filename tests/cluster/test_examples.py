@@ -36,7 +36,7 @@ def test_the_callers_see_no_error(settled: Cluster) -> None:
     (leading,) = programs("README.md")
     assert "term.wait(60)" in leading
     leading = ITS_FUNCTIONS + leading.replace("term.wait(60)", "term.wait(0.05)")
-    following = programs("food/client/README.md")[2]
+    following = programs("food/client/PYTHON.md")[2]
     endpoints = ",".join(f"{settled.lab.address(node)}:{settled.client_port}" for node in settled.hosts)
     env = {**settled.client_env(settled.directory), "FOOD_ENDPOINTS": endpoints, "PYTHONPATH": str(ROOT)}
     seen, errors = settled.directory / "settings.txt", settled.directory / "errors.txt"

@@ -29,10 +29,9 @@ FIRST_WRITE_S = 600.0
 
 
 def upgrade_command(beginning: str, name: str = "", to: object = "") -> list[str]:
-    """The command that begins so in the handbook's section on upgrades, with `to` in place of the page's `name`."""
-    page = (ROOT / "deploy/README.md").read_text()
-    section = page.partition("\n## Upgrade and rolling restart\n")[2].partition("\n## ")[0]
-    found = re.search(f"`({re.escape(beginning)}[^`]*)`", section)
+    """The command that begins so on the handbook's page on upgrades, with `to` in place of the page's `name`."""
+    page = (ROOT / "deploy/handbook/upgrading.md").read_text()
+    found = re.search(f"`({re.escape(beginning)}[^`]*)`", page)
     assert found, f"the handbook has no {beginning}"
     return found[1].replace(name, str(to)).split()
 

@@ -25,7 +25,7 @@ from support.paths import ROOT
 
 pytestmark = pytest.mark.cluster
 
-PAGE = ROOT / "food" / "gateway" / "README.md"
+PAGE = ROOT / "deploy" / "handbook" / "patroni.md"
 CONFIG, DATA = "/etc/patroni/config.yml", "/var/lib/postgresql"
 DISK = "/var/cache"  # the node's own, while DATA is the machine's
 SUPERUSER = {"PGPASSWORD": "SECRET", "PGUSER": "postgres", "PGCONNECT_TIMEOUT": "3"}

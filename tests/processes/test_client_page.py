@@ -1,4 +1,4 @@
-"""What food/client/README.md shows is what real daemons answer: its exchange on the wire, and its Python programs."""
+"""What the client's pages show is what real daemons answer: the exchange on the wire, and the Python programs."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from support.waiting import wait
 
 from food.shared.codec import pack, unpack
 
-PAGE = (ROOT / "food/client/README.md").read_text()
-PROGRAMS = re.findall(r"```python\n(.*?)```", PAGE, re.S)
+PAGE = (ROOT / "food/client/WIRE.md").read_text()
+PROGRAMS = re.findall(r"```python\n(.*?)```", (ROOT / "food/client/PYTHON.md").read_text(), re.S)
 PORT = 20_040
 ANSWER_MS = 5_000
 

@@ -214,7 +214,7 @@ def test_a_watch_ends_if_its_gateway_stands_still(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to add an address")
 def test_clients_on_other_machines_use_tls_as_the_page_says(tmp_path: Path) -> None:
-    page = (ROOT / "food" / "gateway" / "README.md").read_text()
+    page = (ROOT / "deploy" / "handbook" / "security.md").read_text()
     (parameters,) = re.findall(r"^pcs resource update food (etcd_cert=.*)$", page, re.MULTILINE)
     (command,) = re.findall(r"^\$ etcdctl (--endpoints=https:.*) get lamp$", page, re.MULTILINE)
     issue(tmp_path, ELSEWHERE)

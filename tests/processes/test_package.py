@@ -15,6 +15,7 @@ from support.scratch import HANGS_S, in_scratch
 INSTALL = ROOT / "deploy" / "install"
 AGENT = "/usr/lib/ocf/resource.d/food/food"
 DOCUMENTS = "/usr/share/doc/food"
+PAGE_FOLDERS = ("deploy", "food/client", "food/foodctl", "food/gateway")
 NEEDED = ("zmq", "msgpack", "sortedcontainers")
 DEB_SITE, RPM_SITE = "/usr/lib/python3/dist-packages", "/usr/lib/python3.12/site-packages"
 
@@ -67,7 +68,7 @@ def test_no_path_of_a_checkouts_installation_is_left_in_programs(unpacked: Path)
 
 def test_links_between_the_packaged_pages_lead_somewhere(unpacked: Path) -> None:
     pages = [*(unpacked / DOCUMENTS[1:]).rglob("*.md")]
-    assert len(pages) == len([*(ROOT / "deploy").glob("*.md")]) + 2  # and those for clients
+    assert len(pages) == sum(len([*(ROOT / folder).rglob("*.md")]) for folder in PAGE_FOLDERS)
     for page in pages:
         for link in re.findall(r"\]\(([^()\s#]+)", page.read_text()):
             assert link.startswith("http") or (page.parent / link).exists(), f"{page}: {link}"

@@ -24,10 +24,12 @@ ROOT = Path(__file__).resolve().parents[2]
 FRONT = ROOT / "README.md"
 HANDBOOK = ROOT / "deploy" / "README.md"
 TROUBLESHOOTING = ROOT / "deploy" / "TROUBLESHOOTING.md"
-TWO_NODES = ROOT / "deploy" / "TWO_NODES.md"
-FAILOVER = ROOT / "deploy" / "FAILOVER.md"
+CONFIGURATION, MONITORING, TWO_NODES, FAILOVER = (
+    ROOT / "deploy" / "handbook" / f"{name}.md" for name in ("configuration", "monitoring", "two-nodes", "failover")
+)
 PAGES = sorted(
-    page for page in ROOT.rglob("*.md") if not any(part.startswith(".") for part in page.relative_to(ROOT).parts)
+    # Not the whole checkout: the pages have their readers make a virtual environment in it.
+    [*ROOT.glob("*.md"), *(page for folder in ("deploy", "food", "tests") for page in (ROOT / folder).rglob("*.md"))]
 )
 
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
@@ -95,6 +97,39 @@ def test_wrong_links_are_found() -> None:
     assert broken_links(page, text + "".join(f"[{link}]({link})\n" for link in wrong)) == wrong
 
 
+# Length, and no diary
+
+WORDS_MAX = 2_100  # "about 2,000"
+REFERENCES = {TROUBLESHOOTING, ROOT / "food" / "core" / "PROTOCOL.md"}  # nobody reads their tables from top to bottom
+DIARY = re.compile(
+    r"\b20\d\d-\d\d-\d\d\b"  # a date
+    r"|\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7}\b"  # a commit
+    r"|\b(?:with an earlier version|newest long runs|issue #?\d+)\b",
+    re.I,
+)
+
+
+def word_count(text: str, *, tables: bool = True) -> int:
+    lines = [line for line in text.splitlines() if tables or not line.startswith("|")]
+    return sum(bool(re.search(r"\w", word)) for line in lines for word in line.split())
+
+
+@each_page
+def test_no_page_is_too_long(page: Path) -> None:
+    assert word_count(page.read_text(), tables=page not in REFERENCES) <= WORDS_MAX, "move a topic to a page of its own"
+
+
+@each_page
+def test_no_page_keeps_a_diary(page: Path) -> None:
+    assert DIARY.findall(page.read_text()) == []
+
+
+def test_words_and_diaries_are_found() -> None:
+    text = "# One\n\ntwo - three\n| four | `five` |\n|---|---|\n"
+    assert (word_count(text), word_count(text, tables=False)) == (5, 3)
+    assert DIARY.findall("On 2026-12-25, 979db28 took 1000000 ms: keys 7c1d20b4, defaced") == ["2026-12-25", "979db28"]
+
+
 # Commands
 
 
@@ -110,7 +145,7 @@ def commands(text: str) -> Iterator[list[str]]:
                 words = shlex.split(command)
             except ValueError:  # prose, or half of a quoted text
                 words = command.split()
-            while words and re.fullmatch(r"[A-Z_]+=.*", words[0]):
+            while words and re.fullmatch(r"[A-Z_]+=.*|\.venv/bin/python", words[0]):
                 words = words[1:]
             if words:
                 yield words
@@ -243,11 +278,11 @@ def wrong_parameters(text: str) -> list[str]:
 
 
 def test_the_parameter_table_is_the_agents() -> None:
-    assert wrong_parameters(HANDBOOK.read_text()) == []
+    assert wrong_parameters(CONFIGURATION.read_text()) == []
 
 
 def test_wrong_parameters_are_found() -> None:
-    text = HANDBOOK.read_text()
+    text = CONFIGURATION.read_text()
     for right, wrong, name in (
         ("| `port` | 9999 | no |", "| `port` | 9998 | no |", "port"),
         ("| `port` | 9999 | no |", "| `port` | 9999 | yes |", "port"),
@@ -347,8 +382,8 @@ def quotes(text: str) -> list[str]:
 
 @pytest.mark.parametrize(
     "page, minimum",
-    [(TROUBLESHOOTING, 120), (HANDBOOK, 12), (TWO_NODES, 8), (FAILOVER, 15)],
-    ids=["troubleshooting", "handbook", "two nodes", "failover"],
+    [(TROUBLESHOOTING, 120), (MONITORING, 30), (TWO_NODES, 8), (FAILOVER, 15)],
+    ids=["troubleshooting", "monitoring", "two nodes", "failover"],
 )
 def test_quoted_messages_are_in_the_code(page: Path, minimum: int) -> None:
     found = quotes(page.read_text())

@@ -72,7 +72,7 @@ def test_findings(name: str) -> None:
 def test_the_page_has_a_row_for_every_finding() -> None:
     source = "".join(path.read_text() for path in Path(command.__file__).parent.glob("*.py"))
     made = set(re.findall(r'Finding\(\s*[^"]+?,\s*"([a-z-]+)"', source))
-    rows = (ROOT / "deploy" / "DOCTOR.md").read_text().partition("\n## Findings")[2]
+    rows = (ROOT / "deploy" / "handbook" / "doctor.md").read_text().partition("\n## Findings")[2]
     assert len(made) > 25 and made == set(re.findall(r"^\| `([a-z-]+)` \|", rows, re.M))
 
 
