@@ -27,25 +27,26 @@ class Client(Keys):
     """A connection to the cluster, for any number of threads or tasks. A child process needs one of its own."""
 
     def lease(self, ttl_s: float = 10.0) -> Lease:
-        """`async with food.lease(ttl_s=10) as lease:`. What is written with it goes `ttl_s` after this process dies."""
+        """`async with food.lease(ttl_s=10) as lease:`. Its keys expire within `ttl_s` after this process dies."""
         return Lease(self, ttl_s)
 
     def lock(self, key: Text, lease: Lease, name: Text = "", wait_s: float | None = None) -> Locking:
         """`async with food.lock("backup", lease) as term:`. Only one holder at a time, whose `name` is the key's value.
 
-        Raises Taken after `wait_s`. Without it, it waits for as long as it takes.
+        Raises Taken after `wait_s`. Without `wait_s`, it waits indefinitely.
         """
         return Locking(key, name, lease, wait_s)
 
     def elect(self, key: Text, name: Text, lease: Lease) -> AsyncIterator[Term]:
         """`async for term in food.elect("cron/leader", "host1", lease):` does something on one machine at a time.
 
-        Each round begins when this process leads. It leads until the lease is lost, or `term.end()`, and then waits for
-        its next term. Everybody can read the leader's name in the key.
+        Each iteration starts when this process becomes the leader. It stays the leader until the lease is lost or you
+        call `term.end()`, and then waits for its next term. The key's value is the leader's name.
         """
         return terms(key, name, lease)
 
     def queue(self, name: Text) -> Queue:
+        """A work queue, whose jobs are keys with the prefix `name/`."""
         return Queue(self, name)
 
     # --- The cluster ---
@@ -72,7 +73,7 @@ class Client(Keys):
         return sorted(found.values())
 
     async def raise_revision(self, revision: int) -> int:
-        """Lets the store go on from this revision, if it is not there yet. Returns the store's revision."""
+        """Raises the store's revision to at least this one. Returns the store's revision."""
         return await self._revision(Request("w", "raise", (revision,)))
 
     async def change_members(self, number: int, op: str, node: str, store: str, force: bool = False) -> Members:
@@ -101,4 +102,4 @@ def _member(member: Any) -> tuple[str, str]:
     match member:
         case [str(node), str(store)]:
             return node, store
-    raise ProtocolError("a member list holds something else than [node, store]")
+    raise ProtocolError("a member list holds something other than [node, store]")

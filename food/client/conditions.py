@@ -14,7 +14,7 @@ def encoded(text: Any) -> Any:
 
 
 class Condition(NamedTuple):
-    """Compares something of a key. Of an absent key, all numbers are 0, and no value compares.
+    """Compares one field of a key. For an absent key all numbers are 0, and every comparison of the value is false.
 
     `revision` is that of the key's last change, `created` that of its first one since it was absent, and `version` says
     how often it has been written since then.

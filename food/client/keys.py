@@ -88,23 +88,25 @@ class Keys:
         self.close()
 
     def close(self) -> None:
-        """The client cannot be used any more. Tells the servers that its sessions are over, if they answer soon."""
+        """Closes the connections, and the client's sessions if the servers answer quickly. It cannot be used again."""
         self._channels.close()
 
     # --- One key ---
 
     def put(self, key: Text, value: Text, *, lease: SupportsIndex = 0, only_if: Checkable | int | None = None) -> int:
-        """Returns the key's new revision. The key goes when its lease ends, and stays without one.
+        """Sets a key and returns its new revision.
 
-        `only_if` is what must hold: a Term, an Item that must not have changed, a condition, or this key's revision (0:
-        the key is absent). If it does not hold, raises CompareFailed.
+        The key is deleted when its lease ends. Without a lease it never expires.
+
+        `only_if` makes the write conditional: a Term that must still be held, an Item that must not have changed, a
+        Condition, or this key's expected revision (0: the key is absent). Raises CompareFailed if it does not hold.
         """
         if only_if is None and not lease:
             return self._revision(Request("w", "put", (encoded(key), encoded(value))))
         return (self._write(Put(key, value, lease), only_if)).revision
 
     def delete(self, key: Text, *, only_if: Checkable | int | None = None) -> int:
-        """Returns the revision of the deletion, or 0 if the key was absent. `only_if` is that of `put`."""
+        """Deletes a key. Returns the revision of the deletion, or 0 if the key was absent. `only_if`: see `put`."""
         if only_if is None:
             return self._revision(Request("w", "del", (encoded(key),)))
         done = self._write(Delete(key), only_if)
@@ -115,10 +117,10 @@ class Keys:
         return self._revision(Request("w", "cas", (encoded(key), expected_revision, encoded(value))))
 
     def get(self, key: Text, stale: bool = False, *, at: int | None = None) -> Row | None:
-        """Returns the latest acknowledged value. With `stale` any node answers, and the value may be old.
+        """Returns the latest acknowledged value, or None. With `stale`, any node answers, and the value may be old.
 
-        `at` is a recent revision: what the key had then. So `at=event.revision - 1` shows what a change has replaced.
-        Raises Compacted if the servers no longer know it.
+        `at` reads the key as of an older revision, so `at=event.revision - 1` shows the value that a change replaced.
+        Raises Compacted if the servers no longer have that revision.
         """
         if at is not None:
             if at <= 0:
@@ -136,9 +138,9 @@ class Keys:
         then: Sequence[Operation] = (),
         otherwise: Sequence[Operation] = (),
     ) -> Txn:
-        """Runs `then` if all conditions hold, else `otherwise`: as one, under one revision.
+        """Runs `then` if all conditions hold, else `otherwise`: atomically, under one revision.
 
-        The result is true if the conditions held. They are what `only_if` of `put` takes, except a revision.
+        The result is true if the conditions held. `when` takes what `only_if` of `put` takes, except a revision.
         """
         answer = self._run(Request("w", "txn", txn_args(when, then, otherwise)))
         return txn_answer(answer, then, otherwise)
@@ -182,11 +184,11 @@ class Keys:
         return Listed(items, page.revision)
 
     def export(self, stale: bool = False, keys: tuple[bytes, bytes] | tuple[()] = ()) -> Export:
-        """All keys without a lease at one revision, for a store that does not fit into memory.
+        """All keys without a lease at one revision, fetched as you iterate, so they need not fit into memory.
 
-        With `keys`, those from the first one on and before the second, also if they have a lease.
+        `keys=(start, end)` selects the keys from `start` up to but excluding `end`, including those with a lease.
 
-        The iteration raises Refused if the primary changes, or if you pause for 10 s: begin again. With `stale`, the
+        The iteration raises Refused if the primary changes, or if you pause for 10 s: start again. With `stale`, the
         one node that the client knows answers, and its keys may be old.
         """
         match self._list("export", keys, stale):
@@ -210,13 +212,13 @@ class Keys:
         keys_only: bool = False,
         stale: bool = False,
     ) -> Iterator[Item]:
-        """Iterates in order over the keys with this prefix, from `start` on and before `end`: all, or the first ones.
+        """Iterates in order over at most `limit` keys with this prefix, from `start` up to but excluding `end`.
 
         With `keys_only` the values are not fetched, and are b"".
 
-        The keys come in pages, fetched when the iteration gets there, and show one moment. But if you take so long that
-        the servers have forgotten that moment, the rest is as new as can be; `range` and `snapshot` never mix. With
-        `stale`, any node answers, and each page shows a moment of its own.
+        The keys are fetched page by page, all at one revision. If you take so long that the servers drop that revision,
+        the rest comes from the current one; `range` and `snapshot` never mix revisions. With `stale`, any node answers,
+        and each page may be from another revision.
         """
         first, stop = span(prefix, start, end, limit)
         return self._items(first, stop, sys.maxsize if limit is None else limit, keys_only, stale)
@@ -241,7 +243,7 @@ class Keys:
         return page_of(self._list("rows", body, stale), start)
 
     def range(self, prefix: Text, limit: int | None = None, stale: bool = False) -> list[Item]:
-        """All keys with this prefix, or the first `limit`, as they were at one revision. `stale` is that of `items`."""
+        """All keys with this prefix, or the first `limit`, as they were at one revision. `stale`: see `items`."""
         first, stop = span(prefix, limit=limit)
         try:
             if stale:
@@ -263,11 +265,11 @@ class Keys:
         return count
 
     def revision(self) -> int:
-        """The store's newest one."""
+        """Returns the store's current revision."""
         return (self._page(b"", b"", 1)).revision
 
     def delete_all(self, prefix: Text) -> int:
-        """Deletes all keys with this prefix, and returns how many. If they are many, that takes several revisions."""
+        """Deletes all keys with this prefix, and returns how many. Many keys take several revisions."""
         start, end = span(prefix)
         page, deleted = Page([], start, 0), 0
         try:
@@ -295,15 +297,14 @@ class Keys:
         cluster: str = "",
         exact: bool = False,
     ) -> Iterator[Event]:
-        """Iterates for ever over the changes of the keys that `items` would find, in order. `exact`: only of the key
-        itself.
+        """Yields every change of the keys that `items` would find, in order. With `exact`, `prefix` is a single key.
 
         `after` is a revision that a snapshot or an earlier event gave you (`event.after`): no later change is missed.
-        Without it, the watch begins when the iteration does. Any node answers, so a watch goes on through a failover.
-        A program that saves the revision saves its `cluster`, too, and passes both: once the cluster was founded anew,
-        the number means nothing.
+        Without it, the watch begins when the iteration does. Any node answers, so a watch survives a failover.
+        If you save the revision, save its `cluster` too, and pass both: the number means nothing in a cluster that has
+        been founded again.
 
-        Raises Compacted if the changes after that revision are no longer known: take a new snapshot, and go on there.
+        Raises Compacted if the changes after that revision are gone: take a new snapshot, and watch from there.
         """
         while True:
             changes = self.changes(prefix, start=start, end=end, after=after, exact=exact, cluster=cluster)
@@ -322,8 +323,8 @@ class Keys:
     ) -> Changes:
         """One step of a watch: what has changed after a revision, as soon as something has, or nothing after a second.
 
-        Without `after`, it returns at once, with the revision to begin at. To go on, pass that and the `cluster` of the
-        last answer: after a disaster, another cluster may have the same number.
+        Without `after`, it returns at once, with the revision to start at. To continue, pass the revision and `cluster`
+        of the last answer: after a disaster, another cluster may have the same number.
         """
         first, stop = span(prefix, start, end)
         if after is None:
@@ -354,20 +355,20 @@ class Keys:
     # --- Leases. food/aio/leases.py keeps them alive. ---
 
     def grant(self, ttl_s: float) -> int:
-        """Makes a lease, and returns its number. Somebody must renew it, or it ends after `ttl_s`."""
+        """Creates a lease and returns its number. It expires after `ttl_s` unless it is renewed."""
         number = random.getrandbits(62) + 1
         self._run(Request("w", "grant", (number, round(ttl_s * 1000))))
         return number
 
     def renew(self, lease: SupportsIndex, timeout_s: float | None = None) -> float:
-        """Gives it its full time again, counted from now, and returns that time. Raises LeaseLost."""
+        """Resets the lease to its full time to live, and returns that time in seconds. Raises LeaseLost."""
         ttl_ms = self._run(Request("r", "renew", (index(lease),)), timeout_s)
         if not ttl_ms:
             raise LeaseLost(f"lease {index(lease)} has ended")
         return float(ttl_ms / 1000)
 
     def revoke(self, lease: SupportsIndex, timeout_s: float | None = None) -> int:
-        """Ends it and deletes its keys. Returns the revision of that. Raises LeaseLost."""
+        """Revokes the lease and deletes its keys. Returns the store's revision. Raises LeaseLost."""
         return self._revision(Request("w", "revoke", (index(lease),)), timeout_s)
 
     def leases(self) -> list[int]:
@@ -378,7 +379,7 @@ class Keys:
         raise ProtocolError("leases was answered without numbers")
 
     def lease_info(self, lease: SupportsIndex) -> LeaseInfo | None:
-        """None: it has ended."""
+        """Returns the lease's times and keys, or None if it has expired or was revoked."""
         return lease_info(self._list("lease", (index(lease),), False))
 
     # --- Inside ---

@@ -36,8 +36,8 @@ def now_s() -> float:
 class Lease:
     """`with food.lease(ttl_s=10) as lease:` keeps a lease alive in the background, and ends it after the block.
 
-    It is lost if no primary answers for `ttl_s`, or if the process is stopped for so long. Its keys are gone then, and
-    `begin` makes a new one.
+    It is lost if no primary answers for `ttl_s`, or if the process is stopped for so long. Its keys are then
+    deleted, and `begin` creates a new lease.
     """
 
     def __init__(self, food: Keys, ttl_s: float):
@@ -74,7 +74,7 @@ class Lease:
         return 0.0 if self._ended.is_set() else self._until - now_s()
 
     def begin(self) -> None:
-        """Makes a lease, unless this one is held."""
+        """Creates a new lease, unless this one is still held."""
         self.stopped = False
         self.renew_lost()
 
@@ -94,7 +94,7 @@ class Lease:
                 self._revoke()
 
     def end(self) -> None:
-        """Ends the lease and deletes its keys. If no primary answers, they go by themselves when the time is over."""
+        """Revokes the lease and deletes its keys. If no primary answers, they are deleted when the lease expires."""
         self.stopped = True
         self._revoke()
 
@@ -190,9 +190,9 @@ class Lease:
 
 
 class Term:
-    """The time during which a key is this holder's own: it has the lock, or it leads.
+    """The time during which this process holds a lock, or is the elected leader.
 
-    `held` may have become wrong by the time you act on it. To be sure, let the store decide: pass the term to `put` as
+    `held` may be out of date by the time you act on it. To be sure, let the store decide: pass the term to `put` as
     `only_if`. Other systems can compare `token`, which rises with each holder, and refuse a smaller one than the last.
     """
 
@@ -215,12 +215,12 @@ class Term:
         return not self._over.is_set() and self._lease.held
 
     def wait(self, seconds: float | None = None) -> bool:
-        """Waits so long, or until the term is over. Returns whether it goes on."""
+        """Waits for `seconds`, or until the term is over. Returns whether it is still held."""
         self._over.wait(seconds)
         return self.held
 
     def end(self) -> None:
-        """Lets others have the key. The lease goes on."""
+        """Releases the lock or the leadership. The lease stays alive."""
         self.over()
         try:
             self._lease.food.txn(when=[self], then=[Delete(self.key)])
@@ -271,7 +271,7 @@ def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = None, *,
 
 
 class Locking:
-    """`with food.lock("backup", lease) as term:` waits for the lock, and frees it after the block."""
+    """`with food.lock("backup", lease) as term:` waits for the lock, and releases it after the block."""
 
     def __init__(self, key: Text, name: Text, lease: Lease, wait_s: float | None):
         self._key, self._name, self._lease, self._wait_s = key, name, lease, wait_s
@@ -310,7 +310,7 @@ def terms(key: Text, name: Text, lease: Lease) -> Iterator[Term]:
 
 
 class Job:
-    """A job that this worker has for itself, until it is done or the lease ends."""
+    """A job that is reserved for this worker until it is done or the lease ends."""
 
     def __init__(self, item: Item, term: Term, lease: Lease):
         self.id, self.value = item.id, item.value
@@ -337,14 +337,14 @@ class Job:
         self.term.over()
 
     def give_back(self) -> None:
-        """Lets another worker have the job at once."""
+        """Returns the job to the queue, for any worker."""
         self.term.end()
 
 
 class Queue:
     """Jobs for many workers, in the order in which they were added.
 
-    A job whose worker dies is given to another one. So a job may be begun twice, but only one worker can say that it is
+    A job whose worker dies is given to another one. So a job may be started twice, but only one worker can mark it as
     done.
     """
 
@@ -353,12 +353,12 @@ class Queue:
         self._name: bytes = encoded(name) + b"/"
 
     def add(self, value: Text) -> None:
-        """Returns once the job is safe. Only jobs that are added at the same time may change places."""
+        """Adds a job, and returns once it is durable. Only jobs that are added concurrently may be reordered."""
         number = f"{self._food.revision():019}-{random.getrandbits(32):08x}"
         self._food.put(self._name + b"waiting/" + number.encode(), value, only_if=0)
 
     def jobs(self, lease: Lease) -> Iterator[Job]:
-        """Waits for a job that nobody has, then for the next one, for ever. Raises LeaseLost."""
+        """Reserves and yields one job after another, and waits whenever there is none. Raises LeaseLost."""
         while True:
             taken, revision = self._food.snapshot(self._name + b"taken/")
             ids = {item.id for item in taken}

@@ -19,7 +19,7 @@ OLDER_LIST_KEYS, OLDER_LIST_BYTES = 10_000, 1024 * 1024  # where older nodes cut
 
 
 class Row(NamedTuple):
-    """What belongs to a key."""
+    """A key's value and revision."""
 
     value: bytes
     revision: int  # of the key's last change
@@ -30,7 +30,7 @@ class Row(NamedTuple):
 
 
 class Item(NamedTuple):
-    """A key of a list."""
+    """A key with its value and revision, as lists return it."""
 
     key: bytes
     value: bytes
@@ -87,7 +87,7 @@ class Listed(NamedTuple):
 
 
 class Snapshot(Listed):
-    """What `items, revision = food.snapshot("settings/")` takes apart."""
+    """The result of `snapshot`. It unpacks as `items, revision = food.snapshot("settings/")`."""
 
     cluster = ""  # whose revision it is
 
@@ -129,7 +129,7 @@ def page_of(answer: Any, start: bytes) -> Page:
     match answer:
         case [[*rows], None | bytes() as following, int(revision)] if following is None or following > start:
             return Page(items_of(rows), following, revision)
-    raise ProtocolError("rows was answered with something else than rows, the key after them and a revision")
+    raise ProtocolError("rows was answered with something other than rows, the key after them and a revision")
 
 
 def older_list(answer: Any, limit: int | None) -> list[Item] | None:
@@ -142,7 +142,7 @@ def older_list(answer: Any, limit: int | None) -> list[Item] | None:
 
 def items_of(rows: Any) -> list[Item]:
     if type(rows) is not list:
-        raise ProtocolError("a question for keys was answered with something else than rows")
+        raise ProtocolError("a question for keys was answered with something other than rows")
     return [item_of(row) for row in rows]
 
 
@@ -150,7 +150,7 @@ def item_of(row: Any) -> Item:
     match row:
         case [bytes(key), bytes(value), int(revision), *_]:
             return Item(key, value, revision)
-    raise ProtocolError("a list of keys holds something else than [key, value, revision]")
+    raise ProtocolError("a list of keys holds something other than [key, value, revision]")
 
 
 class LeaseInfo(NamedTuple):
@@ -167,11 +167,11 @@ def lease_info(answer: Any) -> LeaseInfo | None:
             return None
         case [int(remaining_ms), int(ttl_ms), [*keys]] if all(type(key) is bytes for key in keys):
             return LeaseInfo(remaining_ms / 1000, ttl_ms / 1000, keys)
-    raise ProtocolError("lease was answered with something else than its times and keys")
+    raise ProtocolError("lease was answered with something other than its times and keys")
 
 
 class Changes(NamedTuple):
-    """What a watch was answered: all that has changed up to `revision`."""
+    """One reply to a watch: all changes up to `revision`."""
 
     cluster: str
     revision: int
@@ -189,7 +189,7 @@ def changes_of(answer: Any, asked: str = "") -> Changes:
             after = [event.revision if end else event.revision - 1 for event, end in zip(events, ends, strict=False)]
             events = [event._replace(after=at, cluster=cluster) for event, at in zip(events, after, strict=True)]
             return Changes(cluster, revision, events)
-    raise ProtocolError("a watch was answered with something else than [cluster, revision, events]")
+    raise ProtocolError("a watch was answered with something other than [cluster, revision, events]")
 
 
 def _event(row: Any) -> Event:
@@ -198,4 +198,4 @@ def _event(row: Any) -> Event:
             return Event(key, value, revision, created, lease, 0, "")
         case [bytes(key), None, int(revision)]:
             return Event(key, None, revision, 0, 0, 0, "")
-    raise ProtocolError("a watch was answered with something else than rows")
+    raise ProtocolError("a watch was answered with something other than rows")

@@ -25,7 +25,7 @@ class Found(list[Item]):
 
 
 class Put(NamedTuple):
-    """The key goes when the lease ends; without a lease it stays."""
+    """Sets a key. It is deleted when its lease ends; without a lease it never expires."""
 
     key: Text
     value: Text
@@ -36,7 +36,7 @@ class Put(NamedTuple):
 
 
 class Delete(NamedTuple):
-    """Deletes a key, or all keys that begin with it."""
+    """Deletes a key, or with `prefix` all keys that start with it."""
 
     key: Text
     prefix: bool = False
@@ -46,7 +46,7 @@ class Delete(NamedTuple):
 
 
 class Get(NamedTuple):
-    """Reads a key, or the first keys that begin with it: at most GET_KEYS_MAX, and about 1 MiB."""
+    """Reads a key, or with `prefix` the first keys that start with it: at most GET_KEYS_MAX, and about 1 MiB."""
 
     key: Text
     prefix: bool = False
@@ -67,8 +67,8 @@ class Txn(NamedTuple):
     """What a transaction did. As a bool: whether all conditions held, so that `then` ran and not `otherwise`.
 
     `answers` has one answer for each operation that ran: the revision of a Put, the number of keys of a Delete, an Item
-    or None for a Get, or Found for a Get with a prefix. It is None if the answer got lost, and what was read is too
-    large to be kept for a second one: then read again.
+    or None for a Get, or Found for a Get with a prefix. It is None if the first reply was lost and what was read
+    was too large to keep for the retry: read the keys again.
     """
 
     succeeded: bool
@@ -97,7 +97,7 @@ def txn_answer(answer: Any, then: Sequence[Operation], otherwise: Sequence[Opera
         case [int(revision), bool(succeeded), [*answers]] if len(answers) == len(then if succeeded else otherwise):
             ran = then if succeeded else otherwise
             return Txn(succeeded, revision, [_answer(op, one) for op, one in zip(ran, answers, strict=True)])
-    raise ProtocolError("a transaction was answered with something else than its revision, its branch and the answers")
+    raise ProtocolError("a transaction was answered with something other than its revision, its branch and the answers")
 
 
 def _answer(op: Operation, answer: Any) -> Any:
