@@ -18,7 +18,14 @@ HERE = Path(__file__).resolve().parent
 PACKAGE = HERE.parent
 # agent/ and deploy/ lie beside the package in a source tree. A wheel has them in this folder (pyproject.toml).
 SOURCE = HERE if (HERE / "agent").is_dir() else PACKAGE.parent
-CARRIED = ("agent/food", "deploy/*.conf", "deploy/*.service", "deploy/man/*", "deploy/completion/*", "deploy/debian/food.postrm")
+CARRIED = (
+    "agent/food",
+    "deploy/*.conf",
+    "deploy/*.service",
+    "deploy/man/*",
+    "deploy/completion/*",
+    "deploy/debian/food.postrm",
+)
 AGENT = "/usr/lib/ocf/resource.d/food/food"
 COMMANDS = {"food": "food.__main__", "foodctl": "food.foodctl.__main__"}
 

@@ -112,4 +112,6 @@ def _imported(python: str, modules: list[str], **whose: Any) -> dict[str, str]:
 
 def _run(python: str, program: str, *words: str, **whose: Any) -> subprocess.CompletedProcess[str]:
     argv = [python, "-I", "-c", program, *words]  # -I: as the scripts run it, without PYTHONPATH and ~/.local
-    return subprocess.run(argv, capture_output=True, text=True, errors="surrogateescape", cwd="/", timeout=ANSWER_S, check=False, **whose)
+    return subprocess.run(
+        argv, capture_output=True, text=True, errors="surrogateescape", cwd="/", timeout=ANSWER_S, check=False, **whose
+    )
