@@ -77,11 +77,11 @@ def ask(context: zmq.Context[zmq.Socket[bytes]], endpoint: str) -> ClientKeys | 
         socket.connect(place)
         socket.send(pack([1, "k", None]))
         if not socket.poll(LOCAL_WAIT_MS):
-            raise Unavailable(f"food behind {endpoint} does not answer")
+            raise Unavailable(f"food at {endpoint} does not answer")
         try:
             return given(socket.recv())
         except BadFrame:
-            raise Unavailable(f"food behind {endpoint} gives no key: is it of another version?") from None
+            raise Unavailable(f"food at {endpoint} gives no key: is it of another version?") from None
 
 
 def given(frame: bytes) -> ClientKeys | None:

@@ -205,7 +205,7 @@ class Candidate:
             assert self.epoch is not None
             self._fetcher = Fetcher(self._durable, self.epoch, donor, now_ms)
             self._matched = self._durable.commit  # the best log holds what was committed; of the rest we know nothing
-            self._durable.log_line(f"promotion: fetching the better log of {donor.node} behind {self._matched}")
+            self._durable.log_line(f"promotion: fetching the better log of {donor.node} after entry {self._matched}")
         self._fetcher.request(self._matched, now_ms)
 
     def _best_donor(self, better: dict[str, Position]) -> Member:

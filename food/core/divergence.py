@@ -103,7 +103,7 @@ class Divergence:
     def _agrees(self) -> None:
         self._differs_ms = None
         if self.reason:
-            self._durable.log_line("the state differs no more: this member votes again")
+            self._durable.log_line("the state no longer differs: this member votes again")
             self.reason = ""
 
     def _outvoted(self, difference: Difference, there: dict[Member, int], now_ms: int) -> str | None:

@@ -132,8 +132,8 @@ class Log:
         last_epoch, last = self.last
         for entry in entries:
             index, epoch, kind, data = entry
-            assert index == last + 1, f"entry {index} behind {last}: a hole"
-            assert epoch is last_epoch or epoch >= last_epoch, f"entry {index}: epoch {epoch} behind {last_epoch}"
+            assert index == last + 1, f"entry {index} after {last}: a hole"
+            assert epoch is last_epoch or epoch >= last_epoch, f"entry {index}: epoch {epoch} after {last_epoch}"
             last_epoch, last = epoch, index
             self._entries.append(entry)
             self.appended_bytes += ENTRY_BYTES + len(data)

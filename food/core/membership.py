@@ -46,7 +46,7 @@ def next_list(
     current = durable.log.members
     assert current is not None, "a primary's log was founded"
     if durable.log.members_index > durable.commit:
-        return Result("busy", {"text": "the former change of members is not committed yet: try again"})
+        return Result("busy", {"text": "the previous change of members is not committed yet: try again"})
     present = {durable.store, *(member.store for member in answering)}
     if change.op == "remove" and change.member.node in current.away and change.number == current.number:
         new = current.successor(current.members, change.member.node)  # it does not become a member again by itself
@@ -54,7 +54,7 @@ def next_list(
     if (change.member in current.members) == (change.op == "add"):
         return Result(0, current)  # done already: the first answer was lost, or another operator did it
     if change.number != current.number:
-        text = f"member list {current.number} rules by now, not {change.number}: look at it again"
+        text = f"the member list is now number {current.number}, not {change.number}: read it again"
         return Result("list_changed", {"text": text})
     if change.op == "add":
         members = _with_added(change.member, current, durable, answering)

@@ -193,7 +193,7 @@ class Pair:
 
     def on_pause(self, paused_s: float) -> None:
         """This node stood still for so long that the other one may have fenced it, with an agent that left it alive."""
-        self._doubt(f"this node stood still for {paused_s:.1f} s")
+        self._doubt(f"this node was paused for {paused_s:.1f} s")
 
     def _doubt(self, why: str) -> None:
         if self.other():

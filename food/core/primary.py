@@ -82,7 +82,7 @@ class Primary:
             return self._refuse(request, "not_primary", "the primary is changing: ask again")
         durable = self._durable
         if len(self.pending) >= PENDING_MAX or durable.log.size >= LOG_BYTES_MAX:
-            return self._refuse(request, "busy", f"{len(self.pending)} writes wait already: try again")
+            return self._refuse(request, "busy", f"{len(self.pending)} writes are already waiting: try again")
         try:
             op, args = durable.state.check(command)
         except BadCommand as error:
@@ -100,7 +100,7 @@ class Primary:
         if not self.serving:
             return self._refuse(request, "not_primary", "the primary is changing: ask again")
         if self._reads_waiting >= PENDING_MAX:
-            return self._refuse(request, "busy", f"{PENDING_MAX} reads wait already: try again")
+            return self._refuse(request, "busy", f"{PENDING_MAX} reads are already waiting: try again")
         match op, args:
             case "renew", [int(number)]:
                 self.leases.on_renewal(number, now_ms)
@@ -113,7 +113,7 @@ class Primary:
         durable, current = self._durable, self._durable.log.members
         assert current is not None
         if not self.serving or durable.log.members_index > durable.commit:
-            return "the former member list or this epoch's barrier is not committed yet: try again"
+            return "the previous member list or this epoch's barrier is not committed yet: try again"
         changed = {*current.members} ^ {*members.members} or {*current.away} - {*members.away}
         twice = len(set(members.stores)) < len(members.stores)
         if len(changed) != 1 or twice or members.number != current.number + 1 or members.cluster != current.cluster:
@@ -177,7 +177,7 @@ class Primary:
             self._durable.ready.publish.append(heartbeat)
         while self._reads_sent and now_ms - self._reads_sent[0][1][0].since_ms > READ_MS_MAX:
             for read in self._pop_reads():
-                text = "no majority of the members answers: cannot say what is latest"
+                text = "no majority of the members answers: the data may be out of date"
                 self._refuse(read.request, "no_quorum", text)
         self._serve_reads(now_ms)  # a primary that is the only member waits for no echo
 

@@ -100,7 +100,7 @@ class AgentRequests:
             answer(reply, OCF_ERR_GENERIC, f"the daemon knows no action {shown(action)}")
             return
         if action in ("promote", "demote", "adopt", "release") and len(self._pending) >= PENDING_MAX:
-            answer(reply, OCF_ERR_GENERIC, f"{PENDING_MAX} promotes and demotes wait already")
+            answer(reply, OCF_ERR_GENERIC, f"{PENDING_MAX} promotes and demotes are already waiting")
             return
         if "trouble" in request.fields:
             self._note_trouble(request.fields["trouble"])

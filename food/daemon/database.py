@@ -66,7 +66,7 @@ class Database:
         except OSError as error:
             raise StoreBroken(describe(self._wal_path, error)) from error
         if damaged_at is not None:
-            raise StoreCorrupt(f"{self._wal_path}: damaged at byte {damaged_at}, with good frames behind it")
+            raise StoreCorrupt(f"{self._wal_path}: damaged at byte {damaged_at}, with good frames after it")
 
     def _configure(self) -> None:
         self.execute("PRAGMA locking_mode=EXCLUSIVE")

@@ -7,7 +7,7 @@ import re
 import sqlite3
 from pathlib import Path
 
-DIRECTORY_REMEDY = "the directory must be there, and be the daemon's to write"
+DIRECTORY_REMEDY = "the directory must exist, and be writable by the daemon"
 DISK_REMEDY = "the kernel's log (dmesg) says more: make room, or replace the disk"
 MEMORY_REMEDY = "free memory on this node, or raise food's limit: it keeps all keys in memory"
 FILES_REMEDY = "raise the limit of open files"
@@ -19,7 +19,7 @@ REMEDIES = {
     "SQLITE_FULL": "make room",
     "SQLITE_READONLY": DISK_REMEDY,
     "SQLITE_IOERR": DISK_REMEDY,
-    "SQLITE_IOERR_LOCK": f"its files must be the daemon's to write: chown them to `user`; else {DISK_REMEDY}",
+    "SQLITE_IOERR_LOCK": f"its files must be writable by the daemon: chown them to `user`; else {DISK_REMEDY}",
     "SQLITE_IOERR_NOMEM": MEMORY_REMEDY,
     "EACCES": DIRECTORY_REMEDY,
     "EDQUOT": "make room",

@@ -95,7 +95,7 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
     for epoch_fields, run in runs:
         earlier, epoch = epoch, _epoch(epoch_fields)
         if epoch < earlier:
-            raise ValueError(f"an entry of epoch {epoch.number} behind one of {earlier.number}")
+            raise ValueError(f"an entry of epoch {epoch.number} after one of {earlier.number}")
         for kind, data in run:
             index += 1
             if type(data) is not bytes:

@@ -40,7 +40,7 @@ class GatewayProcess:
             self._read_errors(now)
             stands_still = now > self._beats_until
             if stands_still:
-                self._last_error = "it stood still"
+                self._last_error = "it stalled"
             if stands_still or argv != self._argv:
                 os.kill(self.pid, signal.SIGKILL)
             elif self._tries.failures and now - self._started_at > STEADY_S:

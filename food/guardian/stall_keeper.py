@@ -144,4 +144,4 @@ class StallKeeper(Keeper):
         if now >= self._watchdog.limit_at() and not self._spared:
             self._spared = True
             text = f"no other node could go on without it, so it is not killed before {PATIENCE_S:.0f} s"
-            self._outbox.log("warning", f"the daemon stands still; {text}")
+            self._outbox.log("warning", f"the daemon has stalled; {text}")

@@ -64,7 +64,7 @@ class Watchdog:
             return f"the daemon did not end within {STOP_LIMIT_S:.0f} s of being asked"
         if self._last_beat is None:
             return f"the daemon did not come up within {self.start_limit_s:.0f} s{waits_for and f': {waits_for}'}"
-        return f"the daemon's loop stood still for {(now - self._last_beat) * 1000:.0f} ms"
+        return f"the daemon's loop stalled for {(now - self._last_beat) * 1000:.0f} ms"
 
     def deadline(self) -> float:
         if self._stopped_at is not None:

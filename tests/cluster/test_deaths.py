@@ -85,7 +85,7 @@ def test_the_primary_stands_still(settled: Cluster, figures: Any) -> None:
         settled.wait_restarted(old, pid)
         settled.settle()
         assert settled.primary() == new, "the role went back"
-    settled.assert_died(old, "stood still")
+    settled.assert_died(old, "stalled")
     gap = load.gap_ms(at)
     figures("SIGSTOP of the primary's daemon: write gap", gap, bar="watchdog 1500 + 1000")
     assert gap < LONGEST_GAP_MS
@@ -124,7 +124,7 @@ def test_a_monitor_hangs_with_the_primary(often_monitored: Cluster, figures: Any
     gap = load.gap_ms(at)
     figures("SIGSTOP of the primary's daemon, a monitor hangs: write gap", gap, bar="watchdog 1500 + 1000")
     assert gap < LONGEST_GAP_MS
-    cluster.assert_died(old, "stood still")
+    cluster.assert_died(old, "stalled")
     assert_clean(load)
 
 

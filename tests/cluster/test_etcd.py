@@ -59,7 +59,7 @@ def test_a_gateway_that_stands_still_is_started_again_and_disturbs_nobody(served
     node = served.primary()
     before = served.lab.pid_of(node, GATEWAY), served.daemon(node)
     served.lab.signal(node, GATEWAY, "STOP")
-    served.wait_state(node, "the etcd gateway is down: killed by signal 9 (SIGKILL): it stood still")
+    served.wait_state(node, "the etcd gateway is down: killed by signal 9 (SIGKILL): it stalled")
     wait_healthy(served, node)
     after = served.lab.pid_of(node, GATEWAY), served.daemon(node)
     assert before[0] != after[0] and before[1] == after[1] and served.primary() == node

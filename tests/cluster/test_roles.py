@@ -199,7 +199,7 @@ def test_a_running_instance_takes_over_what_needs_no_restart(settled: Cluster) -
     assert_clean(load)
     settled.operator("kill", "-STOP", pid, node=backup)
     settled.wait_restarted(backup, int(pid))
-    assert any("stood still" in line for line in settled.lab.path(backup, FOOD_LOG).read_text().splitlines()[-40:])
+    assert any("stalled" in line for line in settled.lab.path(backup, FOOD_LOG).read_text().splitlines()[-40:])
 
 
 @pytest.fixture

@@ -154,9 +154,9 @@ def test_one_daemon_stands_still(loaded, figures, role):
     cluster.wait_restarted(node, pid)
     cluster.settle()
     assert (cluster.primary(), cluster.daemon(other)) == (other, kept)
-    stood_ms = re.findall(r"stood still for (\d+) ms: killing it", cluster.lab.path(node, FOOD_LOG).read_text())[-1]
+    stood_ms = re.findall(r"stalled for (\d+) ms: killing it", cluster.lab.path(node, FOOD_LOG).read_text())[-1]
     assert int(stood_ms) < PATIENCE_S * 1000, "it was not killed early"
-    wait_for_reason(cluster, node, "stood still")
+    wait_for_reason(cluster, node, "stalled")
     figures(f"two nodes, only the {role} stands still: write gap", load.gap_ms(at), bar="2500")
 
 

@@ -133,7 +133,7 @@ def test_a_monitor_does_not_fail_a_dead_primary_whose_role_is_being_moved(node: 
     assert node("monitor") == 7, "a probe"
     assert node("demote") == 0
     eventually("a failed monitor", lambda: node("monitor", **recurring) == 7)
-    assert "stood still" in node.reason
+    assert "stalled" in node.reason
 
 
 def test_a_machine_is_busy_when_pacemaker_runs_one_action_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:

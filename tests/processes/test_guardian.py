@@ -222,7 +222,7 @@ def test_a_suspended_daemon_is_killed_and_the_reason_says_why(guarded: Guarded) 
     guarded.up("backup", 100, "--watchdog-ms", "500")
     os.kill(guarded.daemon_pid, signal.SIGSTOP)
     eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"), 1.5)
-    assert "loop stood still" in guarded.reason
+    assert "loop stalled" in guarded.reason
 
 
 def test_a_suspended_daemon_is_spared_while_the_other_one_stands_still_too(guarded: Guarded) -> None:
@@ -378,7 +378,7 @@ def test_the_daemon_is_told_the_reloaded_parameters(guarded: Guarded) -> None:
     told = eventually("settings", lambda: [p["settings"] for p in guarded.heard() if "settings" in p])[0]
     assert (told["watchdog_ms"], told["isolation_ms"], told["degraded"]) == (700, 2500, True)
     os.kill(guarded.daemon_pid, signal.SIGSTOP)
-    eventually("new limit", lambda: "stood still" in guarded.reason, 1.2)
+    eventually("new limit", lambda: "stalled" in guarded.reason, 1.2)
 
 
 def test_a_configuration_file_on_a_disk_that_hangs_holds_nothing_up(guarded: Guarded) -> None:

@@ -203,7 +203,7 @@ def test_equal_again_it_votes_again(two: Stage) -> None:
     stage.flip("n2", value=b"a")
     stage.run(500 + HOLD_MS)
     assert not replica(stage, "n2").divergence.reason
-    assert "n2: the state differs no more: this member votes again" in stage.log
+    assert "n2: the state no longer differs: this member votes again" in stage.log
     stage.propose("n1", b"b")
     stage.run(500)
     assert stage.answer_to(b"b") == 0

@@ -144,7 +144,7 @@ def test_a_late_repetition_does_not_undo_what_was_done_since() -> None:
     stage.command("n1", "add", "n3.1")
     stage.run(500)
     late = stage.command("n1", "remove", "n3.1", number=1)
-    text = "member list 3 rules by now, not 1: look at it again"
+    text = "the member list is now number 3, not 1: read it again"
     assert stage.result(late) == ("list_changed", {"text": text})
     assert listed(stage) == STORES
 

@@ -198,9 +198,9 @@ def test_after_a_pause_only_a_later_answer_pairs(name, other):
     stage = paired()
     pair(stage, name).on_pause(4.0)
     stage.run(2_000, name)
-    said = f"writes wait: this node stood still for 4.0 s, and {other} may have written alone: start {other}"
+    said = f"writes wait: this node was paused for 4.0 s, and {other} may have written alone: start {other}"
     assert why(stage, name) == said
-    assert pair(stage, name).obstacle() == f"{name} is not paired with {other} yet: this node stood still for 4.0 s"
+    assert pair(stage, name).obstacle() == f"{name} is not paired with {other} yet: this node was paused for 4.0 s"
     stage.run(500)
     assert pair(stage, name).other() and not pair(stage, name).doubt
 

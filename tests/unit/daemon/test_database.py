@@ -163,7 +163,7 @@ def test_files_of_another_user_are_named() -> None:
         Store(directory, "n1").close()
         (directory / "food.db").chmod(0o444)
         directory.chmod(0o777)
-        with nobody(), pytest.raises(StoreBroken, match="disk I/O error: its files must be the daemon's to write"):
+        with nobody(), pytest.raises(StoreBroken, match="disk I/O error: its files must be writable by the daemon"):
             Store(directory, "n1")
     finally:
         shutil.rmtree(directory)

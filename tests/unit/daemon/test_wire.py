@@ -121,7 +121,7 @@ REFUSED = {
     "an entry of text": (frame(E1, [E1, 0], [[E1, [[0, "text"]]]], 0), "an entry's data is bytes"),
     "an entry of an unknown kind": (frame(E1, [E1, 0], [[E1, [[9, b""]]]], 0), "message 6"),
     "a kind that is a list": (frame(E1, [E1, 0], [[E1, [[[], b""]]]], 0), "message 6"),
-    "epochs that fall": (frame(E2, [E1, 0], [[E2, [[1, b""]]], [E1, [[1, b""]]]], 0), "epoch 1 behind one of 2"),
+    "epochs that fall": (frame(E2, [E1, 0], [[E2, [[1, b""]]], [E1, [[1, b""]]]], 0), "epoch 1 after one of 2"),
     "an epoch older than what it follows": (frame(E2, [E2, 4], [[E1, [[1, b""]]]], 0), "an epoch that they cannot"),
     "an epoch newer than the sender's": (frame(E1, [E1, 4], [[E2, [[1, b""]]]], 0), "an epoch that they cannot"),
     "a hash that is none": (frame([[1, 2**64 - 1], [2, -1]], True, code=13), "-1 where a hash belongs"),

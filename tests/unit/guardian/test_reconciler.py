@@ -276,7 +276,7 @@ def test_watchdog_counts_from_the_first_beat() -> None:
     reconciler.watchdog.beat(20.0)
     assert not reconciler.must_kill(21.4)
     assert reconciler.must_kill(21.5)
-    assert reconciler.reason == "the daemon's loop stood still for 1500 ms"
+    assert reconciler.reason == "the daemon's loop stalled for 1500 ms"
     assert not reconciler.must_kill(21.6), "once is enough"
 
 
