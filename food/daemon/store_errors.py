@@ -7,7 +7,7 @@ import re
 import sqlite3
 from pathlib import Path
 
-DIRECTORY_REMEDY = "the directory must exist, and be writable by the daemon"
+DIRECTORY_REMEDY = "the directory must be there, and be writable by the daemon"
 DISK_REMEDY = "the kernel's log (dmesg) says more: make room, or replace the disk"
 MEMORY_REMEDY = "free memory on this node, or raise food's limit: it keeps all keys in memory"
 FILES_REMEDY = "raise the limit of open files"
