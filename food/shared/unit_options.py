@@ -1,0 +1,75 @@
+"""Reads /etc/default/food@ID, which has the options of a food that systemd starts.
+
+systemd reads that file (EnvironmentFile in systemd.exec(5)), and skips what it does not understand. food would then
+start with its defaults, perhaps with another port or an empty directory. So this module finds such lines.
+"""
+
+import errno
+import re
+from collections.abc import Collection, Iterator
+
+from food.shared.text_file import CONFIG_BYTES_MAX, SAVE_AS_UTF8, Unreadable, encoding_of, read_bytes
+
+PATH = "/etc/default/food@{}"
+VARIABLE = "FOOD_OPTIONS"
+MARK = "\ufeff"
+
+_QUOTED = r"""[ \t]*(?:"((?:[^"\\]|\\.)*+)"?|'([^']*)'?)"""
+# A comment, or a name and its value: first quoted parts, then the rest of the line, in which quotes are ordinary text.
+_STATEMENT = re.compile(
+    rf"\s*+(?:[#;][^\n]*|(?P<name>[^=\n]*)(?:=(?P<quoted>(?:{_QUOTED})*+)(?P<rest>(?:[^\\\n]|\\.?)*+))?)", re.S
+)
+
+
+def read_options(resource: str, parameters: Collection[str] = ()) -> str:
+    """The value of FOOD_OPTIONS; empty without the file. `parameters` are the names of food's.
+
+    Raises Unreadable, also if the file sets something for food that would not arrive.
+    """
+    try:
+        data, _ = read_bytes(PATH.format(resource), CONFIG_BYTES_MAX)
+    except Unreadable as error:
+        if error.errno == errno.ENOENT:
+            return ""
+        raise
+    if b"\0" in data or encoding_of(data) not in ("utf-8", "utf-8-sig"):
+        raise Unreadable(f"systemd cannot read UTF-16 or binary files: {SAVE_AS_UTF8}")
+    options = ""
+    for line, name, value in _statements(data.decode(errors="replace").replace("\r\n", "\n").replace("\r", "\n")):
+        if name == VARIABLE and value is not None:
+            options = value
+        elif remedy := _remedy(name, value, parameters):
+            raise Unreadable(f"line {line} has no effect: {remedy}")
+    return options
+
+
+def _statements(text: str) -> Iterator[tuple[int, str, str | None]]:
+    """The number of the line, the name, and the value if there is a `=`."""
+    line, counted = 1, 0
+    for found in _STATEMENT.finditer(text):
+        if found["name"]:
+            line, counted = line + text.count("\n", counted, found.start("name")), found.start("name")
+            yield line, found["name"].strip(), None if found["rest"] is None else _value(found["quoted"], found["rest"])
+
+
+def _value(quoted: str, rest: str) -> str:
+    parts = [
+        single or re.sub(r'\\(?:\n|(["\\`$]))', r"\1", double) for double, single in re.findall(_QUOTED, quoted, re.S)
+    ]
+    return "".join(parts) + re.sub(r"\\(?:\n|(.))", r"\1", rest.strip())
+
+
+def _remedy(name: str, value: str | None, parameters: Collection[str]) -> str:
+    """Empty for a line that is not meant for food's options: a variable for Python, say."""
+    if name.startswith(MARK) and name[1:].strip() == VARIABLE:
+        return f"systemd does not skip the byte order mark; {SAVE_AS_UTF8} without one"
+    words = name.removeprefix(MARK).replace(":", " ").split() or [""]
+    if words[0] == "export" and words[1:] == [VARIABLE]:
+        return "" if value is None else "systemd does not know `export`; remove that word"
+    first = words[words[0] == "export" and len(words) > 1]
+    meant = first.lower().replace("-", "_").lstrip("_").removeprefix("ocf_reskey_").removeprefix("food_")
+    if meant in parameters:
+        return f'write {VARIABLE}="--{meant.replace("_", "-")} VALUE", with all options in that one line'
+    if meant in ("options", "option", "opts", "args") or first.startswith("--"):
+        return f'write {VARIABLE}="--NAME VALUE", with all options in that one line'
+    return ""
