@@ -70,9 +70,9 @@ class Sockets:
         # While a name server does not answer, all connections of the same ZeroMQ thread stand still.
         self._named = [endpoint for endpoint in self.finder.configured if looked_up(endpoint)]
         require_files(CONTEXT_FILES + THREAD_FILES * len(self._named))
-        self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context(1 + len(self._named))
         own_socket = socket_for_keys(self.finder.configured, settings.node_id)
         self.keyring: Keyring = others.keyring if others else Keyring(settings.key_file, own_socket)
+        self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context(1 + len(self._named))
         if others:
             self.finder.others = others.finder.others
         self._connections: dict[str, Connection] = {}

@@ -6,6 +6,7 @@ watches its socket's events; from these, `Connection.failure` finds out what is 
 
 from __future__ import annotations
 
+import time
 from typing import NamedTuple
 
 import zmq
@@ -25,6 +26,11 @@ PORT_HINT = "A clone has three: `port` (9999) for its log, + 1 for messages betw
 RETRIED = int(zmq.EVENT_CONNECT_RETRIED)
 # ZeroMQ reports one of these before the first RETRIED, unless it found no address for the host's name.
 ADDRESS_FOUND = int(zmq.EVENT_CONNECT_DELAYED) | int(zmq.EVENT_CONNECTED) | int(zmq.EVENT_CLOSED)
+
+# ZeroMQ looks a name up for one family. With IPv6 it would prefer that address, where food may not listen. So IPv6 is
+# only for the endpoints in this set, whose names had no IPv4 address. If IPv6 fails too, IPv4 is tried again.
+_without_ipv4: set[str] = set()
+IPV4_AGAIN_S = 5.0
 
 
 class Failure(NamedTuple):
@@ -65,9 +71,19 @@ class Connection:
         _set_options(self.socket, self.keys)
         self.socket.setsockopt(zmq.SNDHWM, queue_max)
         self.socket.setsockopt(zmq.AFFINITY, 1 << thread)
-        if place.startswith("tcp://["):
-            self.socket.setsockopt(zmq.IPV6, 1)
+        self._connect()
+
+    def _connect(self) -> None:
+        place = address(self.endpoint)
+        self._by_ipv6, self._connected_at = self.endpoint in _without_ipv4, time.monotonic()
+        self.socket.setsockopt(zmq.IPV6, int(self._by_ipv6 or place.startswith("tcp://[")))
         self.socket.connect(place)
+
+    def _try_other_family(self) -> None:
+        (_without_ipv4.discard if self._by_ipv6 else _without_ipv4.add)(self.endpoint)
+        self._unresolved = looked_up(self.endpoint)
+        self.socket.disconnect(address(self.endpoint))
+        self._connect()
 
     @property
     def sockets(self) -> list[zmq.Socket[bytes]]:
@@ -76,19 +92,27 @@ class Connection:
 
     def failure(self) -> Failure | None:
         """The latest failure since the last call."""
-        found = None
+        found, other_family = None, False
         for event, value, _ in self.events.take() if self.events else ():
             if event & ADDRESS_FOUND:
-                self._unresolved = ""
+                self._unresolved, other_family = "", False
             elif event != RETRIED:
                 given_up = event in (FAILED_PROTOCOL, FAILED_AUTH) or (found is not None and found.given_up)
                 found = Failure(explain(event, value, self.keys is not None), True, given_up)
-            elif self._unresolved:
-                found = Failure(f"this machine finds no address for the name {self._unresolved}", False)
+            elif not self._by_ipv6:
+                other_family = bool(self._unresolved)
+            else:
+                other_family = time.monotonic() > self._connected_at + IPV4_AGAIN_S
+                if self._unresolved:
+                    found = Failure(f"this machine finds no address for the name {self._unresolved}", False)
+        if other_family:
+            self._try_other_family()
         return found
 
     def outdated(self, keyring: Keyring) -> bool:
-        """Whether this client has received other keys since the connection was opened."""
+        """Whether this client has received other keys since the connection was opened, or needs the other family."""
+        if self.events is None and self._by_ipv6 != (self.endpoint in _without_ipv4):
+            return True
         return self.keys is not None and self.keys != keyring.keys(self.socket.context)
 
     def close(self) -> None:
