@@ -51,6 +51,11 @@ def own_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:
     name = glob.escape(node_id) if node_id else "*"
     found = sorted(glob.glob(f"{glob.escape(run_dir)}/{name}/client.sock"))
     found = found or sorted(filter(listens, glob.glob(f"{glob.escape(dev_run_dir())}/{name}/client.sock")))
+    if not found and node_id and (others := sorted(glob.glob(f"{glob.escape(run_dir)}/*/client.sock"))):
+        names = ", ".join(path.split("/")[-2] for path in others)
+        raise Unavailable(
+            f"no {run_dir}/{node_id}/client.sock: food does not run on this machine by that name, only as {names}"
+        )
     if not found:
         raise Unavailable(
             f"no {run_dir}/{node_id or '*'}/client.sock: food does not run on this machine, or you are neither root "

@@ -6,16 +6,15 @@ clients in other languages: their ZeroMQ libraries also want the client's public
 
 from __future__ import annotations
 
-import errno
-import os
-
 from zmq.utils import z85
 
 from food.shared.curve import public_of
 from food.shared.keys import KEY_BYTES, ClientKeys, KeyUnusable
+from food.shared.text_file import Unreadable, decoded, read_bytes
 
-FILE_BYTES_MAX = 4096
+FILE_BYTES_MAX = 64 * 1024
 KEY_FILE_HINT = "foodctl client-key, run on a node, makes one"
+ONLY_ON_NODES = f"{KEY_FILE_HINT} (the cluster's own secret stays there)"
 
 
 def client_file(keys: ClientKeys, comment: str) -> str:
@@ -35,13 +34,17 @@ def client_file(keys: ClientKeys, comment: str) -> str:
 def read_client_file(path: str) -> ClientKeys:
     """Reads the keys from a key file. Raises KeyUnusable."""
     try:
-        with open(path, encoding="utf-8") as file:
-            if os.fstat(file.fileno()).st_mode & 0o007:
-                raise KeyUnusable(f"key file {path} is open to everybody: chmod 0600 {path}")
-            lines = file.read(FILE_BYTES_MAX).splitlines()
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) and error.errno != errno.EINVAL else "it is no text"
-        raise KeyUnusable(f"key file {path} cannot be read: {reason}; {KEY_FILE_HINT}") from None
+        data, status = read_bytes(path, FILE_BYTES_MAX, pipe=True)
+    except Unreadable as error:
+        raise KeyUnusable(f"key file {path} cannot be read: {error}; {KEY_FILE_HINT}") from None
+    if status.st_mode & 0o007:
+        raise KeyUnusable(f"key file {path} is open to everybody: chmod 0600 {path}")
+    try:
+        lines = decoded(data, strict=False).splitlines()
+    except Unreadable as error:
+        raise KeyUnusable(f"key file {path} is not a client's key file: {error}; {ONLY_ON_NODES}") from None
+    if lines and lines[0].startswith('{"key_file":'):
+        raise KeyUnusable(f"key file {path} is JSON: run foodctl client-key without --output json")
     found = dict(line.split(None, 1) for line in lines if len(line.split()) == 2 and not line.startswith("#"))
     try:
         server, secret = (bytes.fromhex(found[name]) for name in ("server-public", "client-secret"))
@@ -49,6 +52,7 @@ def read_client_file(path: str) -> ClientKeys:
         server = secret = b""
     if len(server) != KEY_BYTES or len(secret) != KEY_BYTES:
         raise KeyUnusable(
-            f"key file {path} is no client's key file; {KEY_FILE_HINT} (the cluster's own secret stays there)"
+            f"key file {path} is not a client's key file: it needs the lines server-public and client-secret, each with"
+            f" {2 * KEY_BYTES} hexadecimal digits; {ONLY_ON_NODES}"
         )
     return ClientKeys(server, secret)

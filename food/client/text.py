@@ -17,5 +17,12 @@ def show(key: bytes, chars_max: int = 60) -> str:
 def printable(received: Any, chars_max: int = TEXT_CHARS_MAX) -> str:
     """Whatever a server sent, as text."""
     text = received if type(received) is str else shown(received, chars_max)
-    text = "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+    text = escaped(text[: chars_max + 1])
     return text if len(text) <= chars_max else text[: chars_max - 3] + "…"
+
+
+def escaped(text: str) -> str:
+    """The whole text, on one line."""
+    if text.isprintable():
+        return text
+    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

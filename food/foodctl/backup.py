@@ -1,30 +1,24 @@
-"""`foodctl backup`, `check-backup` and `restore`: all keys at one revision, in a file of text.
-
-The file has one JSON object a line: first what the file is, then each key as `foodctl list --output json` shows it, and
-last the checksum of all lines before.
-"""
+"""`foodctl backup`, `check-backup` and `restore`: all keys at one revision, in a file (backup_file.py)."""
 
 from __future__ import annotations
 
-import base64
-import json
 import os
+import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
-from hashlib import blake2b
-from typing import IO, Any, NamedTuple
+from typing import IO
 
 from food.client.client import Client
 from food.client.errors import CompareFailed, FoodError, OutcomeUnknown, Refused, Unavailable
 from food.client.keys import Export
-from food.client.retry import Outcome, Request
+from food.client.retry import Outcome
+from food.foodctl.backup_file import About, Reader, Writer
 from food.foodctl.client_pool import ClientPool, PooledClient
+from food.foodctl.interface import STANDARD_STREAM, standard_input
 from food.shared.hashing import hash_refusal
 
-KIND = "food backup 1"
-FIRST_LINE_BYTES_MAX = 1_000
 TRIES_MAX = 3  # a backup begins again if the primary changes
 CLIENTS = 64  # that write during a restore
 PROGRESS_S = 5.0  # between two reports of it
@@ -35,31 +29,6 @@ CLOSE_WAIT_S = 5.0
 WRITES_S_MAX, RAISED_BY = 100_000, 10**10
 
 Tell = Callable[[str], None]
-
-
-class BadBackup(FoodError):
-    """The file is no backup, or a damaged one."""
-
-
-class About(NamedTuple):
-    """The first line of a backup."""
-
-    revision: int
-    keys: int
-    made: str
-
-
-def named(name: str, data: bytes) -> dict[str, str]:
-    """{name: text}, or {name_base64: …} for bytes that are no text."""
-    try:
-        return {name: data.decode("utf-8")}
-    except UnicodeDecodeError:
-        return {f"{name}_base64": base64.b64encode(data).decode()}
-
-
-def _data(row: dict[str, str], name: str) -> bytes:
-    """What `named` was given."""
-    return row[name].encode() if name in row else base64.b64decode(row[f"{name}_base64"])
 
 
 def _require_hash() -> None:
@@ -78,11 +47,16 @@ def save(client: Client, path: str, tell: Tell, stale: bool = False) -> About:
     """
     _require_hash()
     if os.path.lexists(path):
-        raise FileExistsError(f"{path} exists already, and a backup replaces nothing: choose another name")
+        raise FileExistsError(f"{path} already exists, and a backup never overwrites a file: choose another name")
     part = f"{path}.part-{os.getpid()}"  # stays only if this process is killed
-    with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    try:
+        descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    except OSError as error:
+        raise OSError(f"{path} cannot be written: {error.strerror}") from None
+    with open(descriptor, "wb") as file:
         try:
             about = _write(_stale(client), file, tell) if stale else _save(client, file, tell)
+            os.fsync(file.fileno())
             _rename(part, path)
         finally:  # also if somebody interrupts it
             with suppress(FileNotFoundError):
@@ -133,64 +107,76 @@ def _save(client: Client, file: IO[bytes], tell: Tell) -> About:
 
 def _write(snapshot: Export, file: IO[bytes], tell: Tell) -> About:
     about = About(snapshot.revision, snapshot.keys, datetime.now(UTC).isoformat(timespec="seconds"))
-    checksum, written = blake2b(digest_size=16), 0
+    writer, written = Writer(file, about), 0
     progress = _progress(tell, about.keys)
-
-    def write(line: dict[str, Any]) -> None:
-        data = json.dumps(line, ensure_ascii=False).encode() + b"\n"  # so that grep finds every key
-        checksum.update(data)
-        file.write(data)
-
-    write({"kind": KIND, **about._asdict()})
     for item in snapshot.items:
-        write({**named("key", item.key), **named("value", item.value), "revision": item.revision})
+        writer.add(*item)
         written += 1
         progress(written)
     if written != about.keys:
-        raise FoodError(f"the primary gave {written} keys and had announced {about.keys}")
-    file.write(_last_line(checksum.hexdigest()))
-    file.flush()
-    os.fsync(file.fileno())
+        raise FoodError(f"the primary sent {written} keys, but had announced {about.keys}")
+    writer.finish()
     return about
 
 
-def _last_line(checksum: str) -> bytes:
-    return json.dumps({"checksum": checksum}).encode() + b"\n"
+def stream(client: Client, tell: Tell, stale: bool = False) -> About:
+    """Writes to standard output. That cannot be taken back, so a failure leaves a backup without its checksum."""
+    _require_hash()
+    try:
+        return _write(_stale(client) if stale else client.export(), sys.stdout.buffer, tell)
+    except BrokenPipeError:  # which other commands take for the normal end of `| head`
+        raise FoodError("the backup is incomplete: the program that reads standard output has closed it") from None
 
 
 # --- Check ---
 
 
-def check(file: IO[bytes]) -> About:
+@contextmanager
+def opened(path: str) -> Iterator[tuple[IO[bytes], str]]:
+    """The file or standard input, and what to call it."""
+    if path != STANDARD_STREAM:
+        with open(path, "rb") as file:
+            yield file, path
+    elif (given := standard_input()).isatty():
+        raise ValueError("- means standard input, which is a terminal: pipe a backup in, or name a file (./- for -)")
+    else:
+        yield given, "standard input"
+
+
+def check(file: IO[bytes], name: str, copy: IO[bytes] | None = None) -> About:
     """Reads the whole file. Raises BadBackup if a byte is wrong or missing, Unavailable if this machine cannot tell."""
     _require_hash()
     try:
-        return _check(file)
+        reader = Reader(file, name, copy)
+        for _ in reader.writes():
+            pass
     except MemoryError:
-        raise Unavailable(f"out of memory: {file.name} was not checked: free memory, and try again") from None
+        raise Unavailable(f"out of memory: {name} was not checked: free memory, and try again") from None
+    return reader.about
 
 
-def _check(file: IO[bytes]) -> About:
-    line = file.readline(FIRST_LINE_BYTES_MAX)
-    about = _about(file.name, line)
-    checksum, lines = blake2b(digest_size=16), 0
-    for following in file:
-        checksum.update(line)
-        line = following
-        lines += 1
-    if line != _last_line(checksum.hexdigest()) or lines != about.keys + 1:
-        raise BadBackup(f"{file.name} is damaged or not whole: its checksum does not fit")
-    return about
+@contextmanager
+def checked(path: str) -> Iterator[Reader]:
+    """Checks the whole backup, and then reads it again: nothing of a damaged one may be restored.
 
+    It is opened once, so that what is restored is what was checked. A pipe is copied to a temporary file meanwhile.
+    """
+    from tempfile import TemporaryFile  # takes 5 ms, which other commands need not spend
 
-def _about(path: str, line: bytes) -> About:
-    try:
-        match json.loads(line):
-            case {"kind": str(kind), "revision": int(revision), "keys": int(keys), "made": str(made)} if kind == KIND:
-                return About(revision, keys, made)
-    except (ValueError, RecursionError):
-        pass
-    raise BadBackup(f'{path} is no backup: its first line does not say "{KIND}"')
+    with ExitStack() as stack:
+        file, name = stack.enter_context(opened(path))
+        copy = None if file.seekable() else stack.enter_context(TemporaryFile())
+        start = 0 if copy else file.tell()
+        try:
+            check(file, name, copy)
+            (copy or file).seek(start)
+        except OSError as error:
+            if copy is None:
+                raise
+            with suppress(OSError):  # it fails again, which would hide this error
+                copy.close()
+            raise OSError(f"{name} cannot be copied to a temporary file: {error.strerror}; set TMPDIR") from None
+        yield Reader(copy or file, name)
 
 
 # --- Restore ---
@@ -201,8 +187,8 @@ def prepare(client: Client, about: About, missing: bool) -> None:
     keys = client.count()
     if keys and not missing:
         raise Refused(
-            f"the cluster has {keys} keys: a backup is restored into an empty one. To add only the keys that it lacks, "
-            "or to finish a restore that was interrupted: --missing"
+            f"the cluster has {keys} keys: a backup is restored into an empty one. To add only the missing keys, "
+            "or to finish an interrupted restore, use --missing"
         )
     since_s = (datetime.now(UTC) - datetime.fromisoformat(about.made)).total_seconds()
     client.raise_revision(about.revision + RAISED_BY + WRITES_S_MAX * max(0, round(since_s)))
@@ -211,12 +197,12 @@ def prepare(client: Client, about: About, missing: bool) -> None:
 class Restore:
     """Writes all keys of a backup with many clients at once. A key that exists is left as it is."""
 
-    def __init__(self, pool: ClientPool, file: IO[bytes], about: About, timeout_s: float, tell: Tell):
+    def __init__(self, pool: ClientPool, reader: Reader, timeout_s: float, tell: Tell):
         self.written = self.present = 0
         self._pool = pool
-        self._requests = _requests(file, about.keys)
+        self._requests = reader.writes()
         self._timeout_s = timeout_s
-        self._progress = _progress(tell, about.keys)
+        self._progress = _progress(tell, reader.about.keys)
         self._error: FoodError | None = None
         self._working = 0  # clients with a request under way
 
@@ -229,7 +215,7 @@ class Restore:
             self._pool.round(0.1)
             self._progress(self.written + self.present)
         if isinstance(self._error, Unavailable) and self.written:  # which would mean that nothing was changed
-            raise OutcomeUnknown(f"{self._error}; {self.written:,} keys were written: go on with --missing")
+            raise OutcomeUnknown(f"{self._error}; {self.written:,} keys were written: continue with --missing")
         if self._error:
             raise self._error
         self._close_sessions(clients)
@@ -260,14 +246,6 @@ class Restore:
         elif self._error is None or outcome.error.executed:  # rather one that leaves the outcome open
             self._error = outcome.error
         self._submit_next(client, now)
-
-
-def _requests(file: IO[bytes], keys: int) -> Iterator[Request]:
-    file.seek(0)
-    file.readline()
-    for _ in range(keys):
-        row = json.loads(file.readline())
-        yield Request("w", "cas", (_data(row, "key"), 0, _data(row, "value")))
 
 
 def _progress(tell: Tell, keys: int) -> Callable[[int], None]:

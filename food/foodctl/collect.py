@@ -14,13 +14,13 @@ import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
-from xml.etree.ElementTree import ParseError
 
 import msgpack
 import zmq
 
 from food import __version__
-from food.foodctl.endpoints import COROSYNC_CONF, PACEMAKER_CIB, read_clones
+from food.foodctl.endpoints import COROSYNC_CONF, PACEMAKER_CIB
+from food.foodctl.parameters import on_command_line, read_clones
 
 COMMAND_S = 20.0
 LINES_MAX = 3_000  # of the journal
@@ -62,8 +62,9 @@ def collect() -> Iterator[tuple[str, str]]:
 def configuration_files() -> list[str]:
     """Those that the parameter `config` names."""
     try:
-        return sorted({clone["config"] for clone in read_clones(PACEMAKER_CIB).values() if "config" in clone})
-    except (OSError, ParseError):
+        clones = [on_command_line(name, clone) for name, clone in read_clones(PACEMAKER_CIB).items()]
+        return sorted({clone["config"] for clone in clones if "config" in clone})
+    except ValueError:
         return []
 
 
@@ -95,7 +96,7 @@ def last_lines(path: str) -> str:
             before = max(0, file.seek(0, os.SEEK_END) - FILE_BYTES_MAX)
             file.seek(before)
             if before:
-                file.readline()  # the rest of a line, which would not show that it has a secret
+                file.readline(FILE_BYTES_MAX)  # the rest of a line, which would not show that it has a secret
             lines = file.read(FILE_BYTES_MAX).decode(errors="replace").splitlines(keepends=True)
             return "".join(line for line in lines if not MAY_HAVE_SECRET.search(line))
     except OSError as error:

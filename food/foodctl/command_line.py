@@ -4,13 +4,16 @@ and coordination.py."""
 from __future__ import annotations
 
 import argparse
+import io
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, NoReturn
 
 from food import __version__
 from food.client.errors import CompareFailed, FoodError, OutcomeUnknown, Taken, Unavailable
 from food.client.keys import TIMEOUT_S
+from food.client.retry import VALUE_BYTES_MAX
+from food.client.text import escaped
 from food.foodctl import commands, coordination
 from food.foodctl.bench import CLIENTS_MAX
 from food.foodctl.interface import (
@@ -24,6 +27,11 @@ from food.foodctl.interface import (
     fail,
 )
 from food.foodctl.members import WAIT_S
+from food.shared.text_file import size_text
+from food.shared.unpack import NUMBER_MAX
+
+WAIT_S_MAX = 1_000_000  # of a timeout
+TTL_S_MAX = 10**10  # of a lease, as the servers have it
 
 # For --help and the man page. A command that is not here is its own example.
 EXAMPLES = {
@@ -56,21 +64,28 @@ EXAMPLES = {
 }
 EXIT_CODES = """\
 exit codes:
-  0   done
-  1   get: no such key; status: nobody is primary; lock --wait: somebody else has it;
+  0   success
+  1   get: no such key; status: there is no primary; lock --wait: someone else holds the lock;
       doctor: a finding endangers data or failover
   2   wrong usage
   3   no primary answered in time; nothing was changed. doctor: the configuration cannot be read
   4   outcome unknown: the write took effect once, still may, or never will
   5   put --if-revision: the key is at another revision; txn: a condition does not hold
   6   refused (too large, no space, malformed), or an answer that was not understood
-  130 interrupted; a write under way has an unknown outcome
-lock and elect have those of the command that they run
-check has those of Nagios: 0 ok, 1 warning, 2 critical (or wrong usage), 3 unknown
+  130 interrupted; a write in progress has an unknown outcome
+lock and elect exit with the code of the command that they run
+check uses the codes of Nagios: 0 ok, 1 warning, 2 critical (or wrong usage), 3 unknown
 """
 
 
+class Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        super().error(escaped(message))  # it quotes what was typed
+
+
 def main(argv: Sequence[str] | None = None) -> int:
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")  # for characters that the locale's encoding lacks
     options = parser().parse_args(argv)
     try:
         code: int = options.run(options)
@@ -96,7 +111,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def parser() -> argparse.ArgumentParser:
-    top = argparse.ArgumentParser(
+    top = Parser(
         prog="foodctl",
         description="Reads, writes and inspects the replicated state of food.",
         epilog=EXIT_CODES,
@@ -116,74 +131,103 @@ def parser() -> argparse.ArgumentParser:
 
     put = command("put", commands.do_put, "Sets a key.")
     put.add_argument("key")
-    put.add_argument("value", help="a single - reads the value from standard input")
+    put.add_argument("value", help=f"at most {size_text(VALUE_BYTES_MAX)}; - reads it from standard input")
     put.add_argument(
-        "--if-revision", type=_count, metavar="N", help="only if the key is at this revision (0: if it is absent)"
+        "--if-revision",
+        type=_count,
+        metavar="N",
+        help="only if the key is at this revision (0: only if it does not exist)",
     )
-    put.add_argument("--lease", type=_count, default=0, metavar="N", help="the key goes when this lease ends")
+    put.add_argument(
+        "--lease", type=_count, default=0, metavar="N", help="delete the key when this lease expires or is revoked"
+    )
     get = command("get", commands.do_get, "Prints the value of a key.")
     get.add_argument("key")
-    get.add_argument("--stale", action="store_true", help="from any node, even without a primary; may be old")
+    get.add_argument(
+        "--stale", action="store_true", help="read from any node, even without a primary; the result may be out of date"
+    )
     delete = command("del", commands.do_delete, "Deletes a key.")
     delete.add_argument("key")
     delete.add_argument(
-        "--prefix", action="store_true", help="all keys that begin with KEY; many keys go in several steps"
+        "--prefix",
+        action="store_true",
+        help="delete all keys with the prefix KEY; a large number is deleted in several steps",
     )
     listing = command("list", commands.do_list, "Lists keys in order, with revision and value.")
-    listing.add_argument("prefix", nargs="?", default="", help="only keys that begin so (default: all keys)")
-    listing.add_argument("--from", dest="start", default="", metavar="KEY", help="from this key on")
-    listing.add_argument("--to", dest="end", metavar="KEY", help="only keys before this one")
+    listing.add_argument("prefix", nargs="?", default="", help="only keys with this prefix (default: all keys)")
+    listing.add_argument("--from", dest="start", default="", metavar="KEY", help="start at this key")
+    listing.add_argument("--to", dest="end", metavar="KEY", help="stop before this key")
     listing.add_argument("--limit", type=_count, metavar="N", help="only the first N keys")
-    listing.add_argument("--keys-only", action="store_true", help="without the values, which are not fetched then")
-    listing.add_argument("--count", action="store_true", help="print only how many keys there are")
-    listing.add_argument("--stale", action="store_true", help="from any node, even without a primary; may be old")
+    listing.add_argument("--keys-only", action="store_true", help="do not fetch or print the values")
+    listing.add_argument("--count", action="store_true", help="print only the number of keys")
+    listing.add_argument(
+        "--stale", action="store_true", help="read from any node, even without a primary; the result may be out of date"
+    )
     _coordination_parsers(command)
-    saving = command("backup", commands.do_backup, "Writes all keys, as they are at one moment, to a new file.")
-    saving.add_argument("file")
-    saving.add_argument("--stale", action="store_true", help="without a primary, from the only node that answers")
-    checking = command("check-backup", commands.do_check_backup, "Checks that a backup is whole and undamaged.")
-    checking.add_argument("file")
+    saving = command("backup", commands.do_backup, "Writes a consistent snapshot of all keys to a new file.")
+    saving.add_argument("file", help="must not exist yet; - writes to standard output")
+    saving.add_argument(
+        "--stale", action="store_true", help="if there is no primary: back up the only node that answers"
+    )
+    checking = command("check-backup", commands.do_check_backup, "Checks that a backup is complete and undamaged.")
+    checking.add_argument("file", help="- reads from standard input")
     restoring = command("restore", commands.do_restore, "Writes the keys of a backup into a new, empty cluster.")
-    restoring.add_argument("file")
+    restoring.add_argument("file", help="- reads from standard input; a pipe is copied to TMPDIR first")
     restoring.add_argument(
-        "--missing", action="store_true", help="into a cluster that has keys: add only those that it lacks"
+        "--missing", action="store_true", help="restore into a cluster that has keys, adding only the missing ones"
     )
-    status = command("status", commands.do_status, "Shows every member: role, epoch, position, lag, score, since when.")
-    status.add_argument("--watch", action="store_true", help="again and again, until Ctrl-C")
+    status = command(
+        "status", commands.do_status, "Shows every member: role, epoch, position, lag, score, time in role."
+    )
+    status.add_argument("--watch", action="store_true", help="refresh every second, until Ctrl-C")
     history = command(
-        "history", commands.do_history, "Shows the last promotions: when, from whom, why, and how long nobody served."
+        "history",
+        commands.do_history,
+        "Shows recent promotions: when, the previous primary, the cause, and the downtime.",
     )
-    history.add_argument("--stale", action="store_true", help="from any node, even without a primary")
+    history.add_argument("--stale", action="store_true", help="read from any node, even without a primary")
     command(
         "check",
         commands.do_check,
-        "One line for monitoring systems, with the exit codes of Nagios: 0 ok; 1 a member is missing or catching up; "
-        "2 nobody serves, or the primary's disk is nearly full; 3 unknown.",
+        "Prints one line for monitoring systems, with the exit codes of Nagios: 0 ok; 1 a member is missing or "
+        "catching up; 2 no primary is serving, or the primary's disk is nearly full; 3 unknown.",
     )
     command(
         "doctor",
         _do_doctor,
-        "Checks the cluster's configuration, and prints one line for each finding, with the command that mends it. "
-        "Ends with 1 if one endangers data or failover. Run it as root on a node; it changes nothing.",
+        "Checks the cluster's configuration, and prints one line for each finding, with the command that fixes it. "
+        "Exits with 1 if a finding endangers data or failover. Run it as root on a node; it changes nothing.",
     )
     _member_parsers(
-        command("member", commands.do_member_list, "Shows and changes the member list: whose disks count for writes.")
+        command("member", commands.do_member_list, "Shows and changes the member list: the nodes that vote on writes.")
     )
     key = command(
         "client-key", commands.do_client_key, "Prints a key file for clients on other machines. Run it on a node."
     )
-    key.add_argument("file", nargs="?", help="write it to this new file, which only its owner can read")
+    key.add_argument(
+        "file", nargs="?", help="write to this new file, readable only by its owner (default, or -: standard output)"
+    )
     report = command(
         "collect", commands.do_collect, "Gathers what a bug report needs from this node, without data or secrets."
     )
-    report.add_argument("file", nargs="?", help="write it to this new file, which only its owner can read")
-    measure = command(
-        "bench", commands.do_bench, "Measures writes (or reads) a second, with one connection for each client."
+    report.add_argument(
+        "file", nargs="?", help="write to this new file, readable only by its owner (default, or -: standard output)"
     )
-    measure.add_argument("--clients", type=_counts, default=[1, 64, 500], metavar="N,…", help="(default: 1,64,500)")
-    measure.add_argument("--seconds", type=_positive, default=5.0, help="for each number (default: %(default)s)")
-    measure.add_argument("--value-bytes", type=_count, default=100, help="(default: %(default)s)")
-    measure.add_argument("--reads", action="store_true", help="linearizable reads instead of writes")
+    measure = command(
+        "bench", commands.do_bench, "Measures writes (or reads) per second, with one connection per client."
+    )
+    measure.add_argument(
+        "--clients",
+        type=_counts,
+        default=[1, 64, 500],
+        metavar="N,…",
+        help="numbers of concurrent clients, one run each (default: 1,64,500)",
+    )
+    measure.add_argument("--seconds", type=_positive, default=5.0, help="duration of each run (default: %(default)s)")
+    measure.add_argument(
+        "--value-bytes", type=_whole(VALUE_BYTES_MAX), default=100, help="size of each value (default: %(default)s)"
+    )
+    measure.add_argument("--reads", action="store_true", help="measure linearizable reads instead of writes")
     return top
 
 
@@ -207,8 +251,8 @@ def _common(to: argparse.ArgumentParser, suppress: dict[str, Any]) -> None:
     to.add_argument(
         "--key-file",
         metavar="FILE",
-        help="made by `foodctl client-key`, to reach nodes from elsewhere; default: FOOD_KEY_FILE, else this machine's "
-        "food is asked",
+        help="key file from `foodctl client-key`, for access from other machines; default: FOOD_KEY_FILE, else the key "
+        "of this machine's food",
         **suppress,
     )
     to.add_argument("--id", help="the resource's name, if several clones run on this machine", **suppress)
@@ -216,10 +260,10 @@ def _common(to: argparse.ArgumentParser, suppress: dict[str, Any]) -> None:
         "--timeout",
         type=_positive,
         metavar="SECONDS",
-        help=f"for each request (default: {TIMEOUT_S:g}); member: for all of it (default: {WAIT_S:g})",
+        help=f"for each request (default: {TIMEOUT_S:g}); for member, for the whole command (default: {WAIT_S:g})",
         **suppress,
     )
-    how = "for people, or for scripts (default: text)"
+    how = "text for people, json for scripts (default: text)"
     to.add_argument("--output", choices=["text", "json"], help=how, **(suppress or {"default": "text"}))
 
 
@@ -237,57 +281,67 @@ def _verbs(group: argparse.ArgumentParser, group_name: str) -> Callable[..., arg
 
 
 def _coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -> None:
-    watch = command("watch", coordination.do_watch, "Prints every change of keys as it happens.")
-    watch.add_argument("prefix", nargs="?", default="", help="only keys that begin so (default: all keys)")
-    watch.add_argument("--exact", action="store_true", help="only the key that is named")
-    watch.add_argument("--from", dest="start", default="", metavar="KEY", help="from this key on")
-    watch.add_argument("--to", dest="end", metavar="KEY", help="only keys before this one")
-    watch.add_argument("--after", type=_count, metavar="REVISION", help="begin with what has changed since then")
+    watch = command("watch", coordination.do_watch, "Prints each change to the keys as it happens.")
+    watch.add_argument("prefix", nargs="?", default="", help="only keys with this prefix (default: all keys)")
+    watch.add_argument("--exact", action="store_true", help="watch only this exact key")
+    watch.add_argument("--from", dest="start", default="", metavar="KEY", help="start at this key")
+    watch.add_argument("--to", dest="end", metavar="KEY", help="stop before this key")
+    watch.add_argument("--after", type=_count, metavar="REVISION", help="start with the changes after this revision")
     watch.add_argument(
         "--cluster",
         default="",
         metavar="NAME",
-        help="that came with REVISION: fail if the cluster was founded anew since",
+        help="the cluster name that came with REVISION; fail if the cluster has been re-created since",
     )
-    watch.add_argument("--count", type=_count, metavar="N", help="end after N changes")
+    watch.add_argument("--count", type=_count, metavar="N", help="exit after N changes")
     txn = command(
         "txn",
         coordination.do_txn,
-        "Runs several operations as one, if all conditions hold. "
-        f"{coordination.CONDITION[0].upper()}{coordination.CONDITION[1:]}; {coordination.OPERATION}.",
+        "Runs several operations atomically, if all conditions hold. "
+        f"{coordination.CONDITION[0].upper()}{coordination.CONDITION[1:]}; {coordination.OPERATION}. "
+        "Each TEXT is split into words as by a shell, so quote a key or value that has spaces, quotation marks or "
+        """backslashes: --then "put k '{\\"a\\": 1}'".""",
     )
     for option, where, text in (
-        ("--if", "when", "what must hold"),
-        ("--then", "then", "what to do then"),
-        ("--else", "otherwise", "what to do otherwise"),
+        ("--if", "when", "a condition that must hold"),
+        ("--then", "then", "an operation to run if all conditions hold"),
+        ("--else", "otherwise", "an operation to run otherwise"),
     ):
         txn.add_argument(option, dest=where, action="append", default=[], metavar="TEXT", help=f"{text} (repeatable)")
-    _lease_parsers(command("lease", coordination.do_lease_list, "Leases: keys that go when nobody renews them."))
-    ttl = "others wait so long after this machine has died (default: %(default)g)"
+    _lease_parsers(
+        command(
+            "lease",
+            coordination.do_lease_list,
+            "Manages leases. A lease that is not renewed expires, and its keys are deleted.",
+        )
+    )
+    ttl = "how long others wait for the lock if this machine dies (default: %(default)g)"
     for name, run, text in (
-        ("lock", coordination.do_lock, "Waits for a lock, runs a command while it has it, and frees it."),
+        ("lock", coordination.do_lock, "Waits for a lock, runs a command while holding it, and releases it."),
         ("elect", coordination.do_elect, "Runs a command on one machine at a time: when one dies, another takes over."),
     ):
         lock = command(
-            name, run, f"{text} Without a command, the key stays taken until Ctrl-C. Options stand before the key."
+            name, run, f"{text} Without a command, it holds the key until Ctrl-C. Put options before the key."
         )
-        lock.add_argument("--ttl", type=_positive, default=10.0, metavar="SECONDS", help=ttl)
-        lock.add_argument("--name", help="the key's value while it is held (default: host and process)")
+        lock.add_argument("--ttl", type=_ttl, default=10.0, metavar="SECONDS", help=ttl)
+        lock.add_argument("--name", help="the key's value while it is held (default: host name and process ID)")
         if name == "lock":
             lock.add_argument("--wait", type=_seconds, metavar="SECONDS", help="give up after this time (exit code 1)")
         lock.add_argument("key")
-        lock.add_argument("command", nargs=argparse.REMAINDER, help="gets FOOD_TOKEN, and SIGTERM if the lock is lost")
+        lock.add_argument(
+            "command", nargs=argparse.REMAINDER, help="runs with FOOD_TOKEN set, and gets SIGTERM if the lock is lost"
+        )
 
 
 def _lease_parsers(lease: argparse.ArgumentParser) -> None:
     verb = _verbs(lease, "lease")
-    verb("list", coordination.do_lease_list, "Prints the numbers of all leases.")
-    grant = verb("grant", coordination.do_lease_grant, "Makes a lease and prints its number, for `put --lease`.")
-    grant.add_argument("seconds", type=_positive)
+    verb("list", coordination.do_lease_list, "Prints the IDs of all leases.")
+    grant = verb("grant", coordination.do_lease_grant, "Creates a lease and prints its ID, for `put --lease`.")
+    grant.add_argument("seconds", type=_ttl, help="its time to live, at least 1")
     for name, run, text in (
-        ("renew", coordination.do_lease_renew, "Gives a lease its full time again."),
-        ("revoke", coordination.do_lease_revoke, "Ends a lease and deletes its keys."),
-        ("show", coordination.do_lease_show, "Shows a lease's time and its keys."),
+        ("renew", coordination.do_lease_renew, "Resets a lease to its full time to live."),
+        ("revoke", coordination.do_lease_revoke, "Revokes a lease and deletes its keys."),
+        ("show", coordination.do_lease_show, "Shows a lease's remaining time and its keys."),
     ):
         verb(name, run, text).add_argument("lease", type=_count)
 
@@ -297,8 +351,8 @@ def _member_parsers(member: argparse.ArgumentParser) -> None:
     verb("list", commands.do_member_list, "Shows the member list, and the stores that are not in it.")
     for name, text in (
         ("add", "Makes a node's current store a member, once it has caught up."),
-        ("remove", "Ends the vote of a node's store."),
-        ("replace", "A node lost its disk: ends the old store's vote, and makes the new one a member."),
+        ("remove", "Removes a node's store from the voting members."),
+        ("replace", "After a node has lost its disk: removes its old store from the members, and adds the new one."),
     ):
         made = verb(name, commands.do_member_change, text)
         made.add_argument("node")
@@ -310,52 +364,60 @@ def _member_parsers(member: argparse.ArgumentParser) -> None:
     first = verb(
         "found",
         commands.do_member_found,
-        "Founds an empty cluster: without all of Corosync's nodes, or after every store was lost.",
+        "Creates an empty cluster from only some of Corosync's nodes, or after every store was lost.",
     )
-    first.add_argument("nodes", nargs="+", metavar="node", help="every node that is to be a member, all empty")
+    first.add_argument("nodes", nargs="+", metavar="node", help="the members of the new cluster; all must be empty")
     first.add_argument(
         "--yes",
         action="store_true",
-        help="confirms that the other nodes never had data of this cluster, and that lost stores are given up",
+        help="confirm that the other nodes never held this cluster's data, and that you give up lost stores",
     )
     last = verb(
         "survive",
         commands.do_member_survive,
-        "All other disks are lost for good: the only node left goes on without them.",
+        "After all other disks are lost for good: lets the last node continue without them.",
     )
     last.add_argument(
         "--yes",
         action="store_true",
-        help="confirms that what only the other disks hold is lost, even if they come back",
+        help="confirm that writes held only by the other disks are lost, even if those come back",
     )
 
 
 # argparse shows the text of an ArgumentTypeError. Of a ValueError it would only show this module's function names.
 
 
-def _positive(text: str) -> float:
-    try:
-        value = float(text)
-    except ValueError:
-        value = 0.0
-    if not 0 < value < 1e6:
-        raise argparse.ArgumentTypeError(f"{text}: a number above 0 is expected")
-    return value
+def _duration(most: int, zero: bool = False) -> Callable[[str], float]:
+    def seconds(text: str) -> float:
+        try:
+            value = float(text)
+        except ValueError:
+            value = -1.0
+        if not 0 <= value <= most or not (value or zero):
+            least = "from 0" if zero else "above 0"
+            raise argparse.ArgumentTypeError(f"{text}: expected a number of seconds {least} up to {most}, such as 2.5")
+        return value
+
+    return seconds
 
 
-def _seconds(text: str) -> float:
-    """Also 0: do not wait."""
-    return 0.0 if text == "0" else _positive(text)
+_positive, _seconds, _ttl = _duration(WAIT_S_MAX), _duration(WAIT_S_MAX, zero=True), _duration(TTL_S_MAX)
 
 
-def _count(text: str) -> int:
-    try:
-        value = int(text)
-    except ValueError:
-        value = -1
-    if value < 0:
-        raise argparse.ArgumentTypeError(f"{text}: a whole number is expected, 0 or more")
-    return value
+def _whole(most: int) -> Callable[[str], int]:
+    def number(text: str) -> int:
+        try:
+            value = int(text)
+        except ValueError:
+            value = -1
+        if not 0 <= value <= most:
+            raise argparse.ArgumentTypeError(f"{text}: expected a whole number from 0 to {most}")
+        return value
+
+    return number
+
+
+_count = _whole(NUMBER_MAX)
 
 
 def _counts(text: str) -> list[int]:
@@ -364,5 +426,5 @@ def _counts(text: str) -> list[int]:
     except ValueError:
         counts = []
     if not counts or not all(0 < count <= CLIENTS_MAX for count in counts):
-        raise argparse.ArgumentTypeError(f"{text}: numbers from 1 to {CLIENTS_MAX} are expected, separated by commas")
+        raise argparse.ArgumentTypeError(f"{text}: expected numbers from 1 to {CLIENTS_MAX}, separated by commas")
     return counts

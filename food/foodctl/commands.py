@@ -7,29 +7,43 @@ import json
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from shlex import quote
 from typing import Any
 
 import zmq
 
+from food.client.client import Client
 from food.client.endpoints import own_socket
-from food.client.errors import FoodError
+from food.client.errors import FoodError, OlderNode, TooLarge
 from food.client.key_file import client_file
 from food.client.keyring import ask
 from food.client.keys import TIMEOUT_S
 from food.client.listing import Item
-from food.client.retry import KEY_BYTES_MAX
+from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from food.client.status import Status
-from food.client.text import show
-from food.foodctl.backup import CLIENTS, About, Restore, check, named, prepare, save
+from food.client.text import escaped, show
+from food.foodctl.backup import CLIENTS, Restore, check, checked, opened, prepare, save, stream
+from food.foodctl.backup_file import About, named
 from food.foodctl.bench import Figures, bench
 from food.foodctl.client_pool import ClientPool
 from food.foodctl.collect import collect
 from food.foodctl.endpoints import whom_to_ask
 from food.foodctl.health import WORDS, judge, probe, summary
-from food.foodctl.interface import NOT_THERE, REFUSED, UNAVAILABLE, as_json, client_of, fail, say, typed, write_out
+from food.foodctl.interface import (
+    NOT_THERE,
+    REFUSED,
+    STANDARD_STREAM,
+    UNAVAILABLE,
+    as_json,
+    client_of,
+    fail,
+    say,
+    standard_input,
+    typed,
+    write_out,
+)
 from food.foodctl.members import WAIT_S, Done, View, change, found_cluster, meaning, survive
 from food.foodctl.messages import tell
 from food.foodctl.status_text import describe, describe_history, describe_members, in_order, table
@@ -42,7 +56,7 @@ CLEAR = "\x1b[H\x1b[J"
 
 def do_put(options: argparse.Namespace) -> int:
     key = typed(options.key)
-    value = sys.stdin.buffer.read() if options.value == "-" else typed(options.value)
+    value = _read_value() if options.value == STANDARD_STREAM else typed(options.value)
     with client_of(options) as client:
         if options.if_revision is None or options.lease:
             revision = client.put(key, value, lease=options.lease, only_if=options.if_revision)
@@ -50,6 +64,15 @@ def do_put(options: argparse.Namespace) -> int:
             revision = client.cas(key, options.if_revision, value)
     say(options, f"revision {revision}", {"revision": revision})
     return 0
+
+
+def _read_value() -> bytes:
+    value = standard_input().read(VALUE_BYTES_MAX + 1)
+    if len(value) > VALUE_BYTES_MAX:
+        raise TooLarge(
+            f"standard input has more than {VALUE_BYTES_MAX} bytes, the limit for a value: split it over several keys"
+        )
+    return value
 
 
 def do_get(options: argparse.Namespace) -> int:
@@ -87,23 +110,38 @@ def do_list(options: argparse.Namespace) -> int:
         return _print_count(options, where)
     one_more = None if options.limit is None else options.limit + 1  # to see whether the list is cut
     with client_of(options) as client:
-        items = client.items(**where, limit=one_more, keys_only=options.keys_only)
+        items = _items(client, where, one_more, options.keys_only)
         print_items = _print_json_items if options.output == "json" else _print_items
         print_items(islice(items, options.limit), options.keys_only)
         following = next(items, None)
     if following:
         # --from would leave keys out if the end of its key were missing, or anything in it not as it is.
         key = show(following.key, 4 * KEY_BYTES_MAX)
-        remedy = "raise --limit" + (f", or go on with --from {quote(key)}" if key.encode() == following.key else "")
-        tell(f"cut after {options.limit} keys; {remedy}")
+        remedy = "raise --limit" + (f", or continue with --from {quote(key)}" if key.encode() == following.key else "")
+        tell(f"stopped after {options.limit} keys; {remedy}")
     return 0
+
+
+def _items(client: Client, where: dict[str, Any], limit: int | None, keys_only: bool) -> Iterator[Item]:
+    """During an upgrade, the primary may be too old for pages. `Client.range` then lists the keys, if it gets all."""
+    start, end = where["start"], where["end"]
+    try:
+        for item in client.items(**where, limit=limit, keys_only=keys_only):
+            yield item
+            start = item.key + b"\0"
+    except OlderNode:
+        found = client.range(where["prefix"], None if start else limit, where["stale"])
+        yield from (item for item in found if start <= item.key and (end is None or item.key < end))
 
 
 def _print_count(options: argparse.Namespace, where: dict[str, Any]) -> int:
     if options.keys_only or options.limit is not None:
-        raise ValueError("list --count counts all keys: without --limit and --keys-only")
+        raise ValueError("list --count counts all keys: leave out --limit and --keys-only")
     with client_of(options) as client:
-        count = client.count(**where)
+        try:
+            count = client.count(**where)
+        except OlderNode:
+            count = sum(1 for _ in _items(client, where, None, keys_only=True))
     say(options, str(count), {"count": count})
     return 0
 
@@ -129,36 +167,40 @@ def _print_json_items(items: Iterable[Item], keys_only: bool) -> None:
 
 
 def do_backup(options: argparse.Namespace) -> int:
+    if options.file == STANDARD_STREAM:
+        options.output = "text"  # so that an error goes to standard error, and not into the backup
+        with client_of(options) as client:
+            tell(_summary(stream(client, _progress_line(), options.stale)))
+        return 0
     with client_of(options) as client:
         about = save(client, options.file, _progress_line(), options.stale)
-    return _print_about(options, about)
-
-
-def do_check_backup(options: argparse.Namespace) -> int:
-    with open(options.file, "rb") as file:
-        return _print_about(options, check(file))
-
-
-def _print_about(options: argparse.Namespace, about: About) -> int:
-    say(options, f"{about.keys:,} keys at revision {about.revision}, saved {about.made}", about._asdict())
+    say(options, _summary(about), about._asdict())
     return 0
 
 
+def do_check_backup(options: argparse.Namespace) -> int:
+    with opened(options.file) as (file, name):
+        about = check(file, name)
+    say(options, _summary(about), about._asdict())
+    return 0
+
+
+def _summary(about: About) -> str:
+    return f"{about.keys:,} keys at revision {about.revision}, saved {about.made}"
+
+
 def do_restore(options: argparse.Namespace) -> int:
-    with open(options.file, "rb") as file:  # once, so that what is restored is what was checked
-        if not file.seekable():
-            raise ValueError(f"{options.file} can be read only once, and restore checks it first: save it to a file")
-        about = check(file)
+    with checked(options.file) as reader:
         with client_of(options) as client:
-            prepare(client, about, options.missing)
+            prepare(client, reader.about, options.missing)
         endpoints, key_file = whom_to_ask(options.endpoints, options.id, options.key_file)
         pool = ClientPool(endpoints, CLIENTS, key_file=key_file, node_id=options.id)
         try:
-            restore = Restore(pool, file, about, options.timeout or TIMEOUT_S, _progress_line())
+            restore = Restore(pool, reader, options.timeout or TIMEOUT_S, _progress_line())
             restore.run()
         finally:
             pool.close()
-    text = f"{restore.written:,} keys written" + (f", {restore.present:,} were there" if restore.present else "")
+    text = f"{restore.written:,} keys written" + (f", {restore.present:,} already existed" if restore.present else "")
     say(options, text, {"written": restore.written, "present": restore.present})
     return 0
 
@@ -224,13 +266,13 @@ def do_check(options: argparse.Namespace) -> int:
 
 def do_client_key(options: argparse.Namespace) -> int:
     if options.endpoints or options.key_file:
-        raise ValueError("client-key asks this machine's own food: without --endpoints and --key-file")
+        raise ValueError("client-key asks this machine's own food: leave out --endpoints and --key-file")
     with zmq.Context() as context:
         keys = ask(context, own_socket(options.id))
     if keys is None:
-        return fail(options, f"there are no keys: food runs with plaintext={INSECURE}", REFUSED)
+        return fail(options, f"there are no encryption keys: food runs with plaintext={INSECURE}", REFUSED)
     text = client_file(keys, f"of {options.id or 'food'}, from {os.uname().nodename}")
-    if options.output == "json" and options.file is None:
+    if options.output == "json" and options.file in (None, STANDARD_STREAM):
         text = json.dumps({"key_file": text}) + "\n"
     write_out(options.file, text)
     return 0
@@ -249,9 +291,10 @@ def do_collect(options: argparse.Namespace) -> int:
     if options.output == "json":
         write_out(options.file, json.dumps(found) + "\n")
     else:
-        write_out(options.file, "".join(f"=== {title}\n{text.rstrip()}\n\n" for title, text in found.items()))
-    if options.file:
-        print(f"{options.file} has node names, addresses and logs: read it before you send it", file=sys.stderr)
+        report = "".join(f"=== {title}\n{text.rstrip()}\n\n" for title, text in found.items())
+        write_out(options.file, "\n".join(escaped(line.expandtabs()) for line in report.split("\n")))
+    if options.file not in (None, STANDARD_STREAM):
+        tell(f"{options.file} contains node names, addresses and logs: read it before you send it")
     return 0
 
 

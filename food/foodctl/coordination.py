@@ -6,7 +6,6 @@ import argparse
 import glob
 import json
 import os
-import shlex
 import signal
 import subprocess
 import sys
@@ -22,9 +21,10 @@ from food.client.leases import Lease, Term
 from food.client.listing import Event, Item
 from food.client.text import show
 from food.client.transaction import Delete, Get, Operation, Put
-from food.foodctl.backup import named
+from food.foodctl.backup_file import named
 from food.foodctl.interface import COMPARE, client_of, interrupted_later, say, typed
 from food.foodctl.messages import tell
+from food.foodctl.quoting import words
 
 LOOK_S = 0.2  # at a lock while its command runs
 GRACE_S = 5.0  # for a command to end after SIGTERM
@@ -76,19 +76,12 @@ def do_txn(options: argparse.Namespace) -> int:
     answers = [_answer(op, answer) for op, answer in zip(ran, done.answers or [], strict=False)]
     lines = [f"revision {done.revision}; {'the conditions hold' if done else 'a condition does not hold'}"]
     lines += [", ".join(f"{name} {value}" for name, value in answer.items()) for answer in answers]
-    say(options, "\n".join(lines), {"succeeded": bool(done), "revision": done.revision, "answers": answers})
+    say(options, lines, {"succeeded": bool(done), "revision": done.revision, "answers": answers})
     return 0 if done else COMPARE
 
 
-def _words(text: str) -> list[str]:
-    try:
-        return shlex.split(text)
-    except ValueError as error:  # a quotation mark without its counterpart
-        raise ValueError(f"{text!r}: {error}") from None
-
-
 def _condition(text: str) -> Condition:
-    match _words(text):
+    match words(text):
         case [key, "absent"]:
             return absent(typed(key))
         case [key, "exists"]:
@@ -101,7 +94,7 @@ def _condition(text: str) -> Condition:
 
 
 def _operation(text: str) -> Operation:
-    match _words(text):
+    match words(text):
         case ["put", key, value]:
             return Put(typed(key), typed(value))
         case ["put", key, value, lease] if lease.isdecimal():
@@ -137,7 +130,7 @@ def do_lease_grant(options: argparse.Namespace) -> int:
 def do_lease_renew(options: argparse.Namespace) -> int:
     with client_of(options) as client:
         ttl_s = client.renew(options.lease)
-    say(options, f"{ttl_s:g} s from now", {"ttl_s": ttl_s})
+    say(options, f"{ttl_s:.15g} s from now", {"ttl_s": ttl_s})
     return 0
 
 
@@ -156,7 +149,7 @@ def do_lease_show(options: argparse.Namespace) -> int:
     keys = [show(key) for key in info.keys]
     say(
         options,
-        "\n".join([f"{info.remaining_s:.1f} of {info.ttl_s:g} s left; {len(keys)} keys", *keys]),
+        [f"{info.remaining_s:.1f} of {info.ttl_s:.15g} s left; {len(keys)} keys", *keys],
         {"remaining_s": info.remaining_s, "ttl_s": info.ttl_s, "keys": [named("key", key) for key in info.keys]},
     )
     return 0
@@ -176,15 +169,17 @@ def do_lease_list(options: argparse.Namespace) -> int:
 
 
 def do_lock(options: argparse.Namespace) -> int:
+    _refuse_late_options(options)
     with client_of(options) as client, client.lease(options.ttl) as lease:
         with _ending_after_sigterm(), client.lock(typed(options.key), lease, _name(options), options.wait) as term:
             code = _run(options, term, lease)
         if code is None:
-            raise LeaseLost(f"the lock {options.key} was lost, so what needed it was ended")
+            raise LeaseLost(f"the lock {options.key} was lost, so the command was stopped")
         return code
 
 
 def do_elect(options: argparse.Namespace) -> int:
+    _refuse_late_options(options)
     with client_of(options) as client, client.lease(options.ttl) as lease, _ending_after_sigterm():
         while True:
             try:
@@ -192,15 +187,21 @@ def do_elect(options: argparse.Namespace) -> int:
                     code = _run(options, term, lease)
                     if code is not None:
                         return code
-                    tell(f"{options.key}: no longer elected, standing again")
+                    tell(f"{options.key}: no longer elected; campaigning again")
                     with suppress(LeaseLost):
                         term.end()  # the lease may be renewed at the last moment
             except (OutcomeUnknown, Unavailable) as error:  # nobody serves: others would not take over either
-                tell(f"{error}; standing again")
+                tell(f"{error}; campaigning again")
 
 
-def _name(options: argparse.Namespace) -> str:
-    return options.name or f"{os.uname().nodename}:{os.getpid()}"
+def _name(options: argparse.Namespace) -> bytes:
+    return typed(options.name or f"{os.uname().nodename}:{os.getpid()}")
+
+
+def _refuse_late_options(options: argparse.Namespace) -> None:
+    """After the key, an option would be taken for the command, and only after the wait that it was meant to limit."""
+    if options.command and options.command[0].startswith("-") and options.command[0] != "--":
+        raise ValueError(f"{options.command[0]} would be run as the command: put options before the key")
 
 
 def _run(options: argparse.Namespace, term: Term, lease: Lease) -> int | None:

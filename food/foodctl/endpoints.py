@@ -10,21 +10,22 @@ from __future__ import annotations
 import os
 import re
 import socket
-import xml.etree.ElementTree as ElementTree
 
 from food.client.endpoints import default_endpoints, listens, split_endpoints
 from food.client.errors import Unavailable
 from food.client.key_file import client_file
 from food.foodctl.messages import tell
+from food.foodctl.parameters import in_effect, is_external, read_clones
 from food.shared.addresses import is_numeric_address
 from food.shared.curve import client_keys
 from food.shared.ip_version import chosen
-from food.shared.keys import INSECURE, KeyMissing, KeyUnusable, derive, read_secret
+from food.shared.keys import INSECURE, derive, read_secret
+from food.shared.text_file import CONFIG_BYTES_MAX, Unreadable, read_text
 
 COROSYNC_CONF = "/etc/corosync/corosync.conf"
 PACEMAKER_CIB = "/var/lib/pacemaker/cib/cib.xml"
 PORT_DEFAULT = "9999"
-YES = ("true", "yes", "on", "1")  # as for every parameter
+NO_OTHERS = "food is down on this machine, and the other nodes cannot be asked"
 
 
 def whom_to_ask(named: str | None, resource: str | None, key_file: str | None) -> tuple[list[str], str | None]:
@@ -46,68 +47,53 @@ def whom_to_ask(named: str | None, resource: str | None, key_file: str | None) -
 
 
 def find(resource: str | None) -> tuple[list[str], str | None]:
-    """The clients' ports of all nodes, and a key file (None: plaintext). ([], None) if this user or machine lacks any.
+    """The clients' ports of all nodes, and a key file (None: plaintext). ([], None) if this user or machine has none.
 
-    `resource` chooses one of several clones. Raises Unavailable if only the operator can know the port and the key.
+    `resource` chooses one of several clones. Raises Unavailable if the port, the nodes or the key cannot be found out.
     """
     try:
         clones = read_clones(PACEMAKER_CIB)
-        name = resource or (next(iter(clones)) if len(clones) == 1 else "")
-        if name not in clones:
+    except Unreadable as error:
+        if error.errno:  # no node of a cluster, or not root
             return [], None
-        parameters = clones[name]
-        if parameters.get("external", "").lower() in YES:
-            raise Unavailable(
-                "food is down on this machine, and with external=true its port and key are set where it is started. "
-                f"Start it (systemctl start food@{name}), run foodctl on another node, or name one with "
-                "--endpoints HOST:PORT, and with --key-file a file that `foodctl client-key` made there"
-            )
-        if parameters.get("config"):
-            parameters = read_config(parameters["config"]) | parameters
-        port = int(parameters.get("port") or PORT_DEFAULT) + 2
+        raise Unavailable(f"{NO_OTHERS}: {PACEMAKER_CIB} cannot be read: {error}") from None
+    name = resource or (next(iter(clones)) if len(clones) == 1 else "")
+    if name not in clones:
+        return [], None
+    if is_external(clones[name]):
+        raise Unavailable(
+            "food is down on this machine, and with external=true its port and key are set where it is started. "
+            f"Start it (systemctl start food@{name}), run foodctl on another node, or name one with "
+            "--endpoints HOST:PORT, and with --key-file a file that `foodctl client-key` made there"
+        )
+    try:
+        parameters = in_effect(name, clones[name])
+        port = int(parameters.get("port", PORT_DEFAULT)) + 2
         addresses = read_addresses(COROSYNC_CONF)
         endpoints = [f"[{address}]:{port}" if ":" in address else f"{address}:{port}" for address in addresses]
-        if parameters.get("plaintext") == INSECURE:
+        # If both are set, food encrypts.
+        if parameters.get("plaintext", "").strip().lower() == INSECURE and "key_file" not in parameters:
             return endpoints, None
         secret, source = read_secret(parameters.get("key_file"))
-    except (OSError, ValueError, ElementTree.ParseError, KeyMissing, KeyUnusable):
-        return [], None
+    except ValueError as error:
+        raise Unavailable(f"{NO_OTHERS}: {error}") from None
     return endpoints, in_memory(client_file(client_keys(derive(secret, name, source)), "made by foodctl"))
 
 
-def read_clones(path: str) -> dict[str, dict[str, str]]:
-    """The parameters of each resource of food's, by its name. Those with an empty value count as unset."""
-    found = ElementTree.parse(path).iterfind(".//primitive[@provider='food'][@type='food']")
-    return {
-        resource.get("id", ""): {
-            pair.get("name", ""): pair.get("value", "")
-            for pair in resource.iterfind("instance_attributes/nvpair")
-            if pair.get("value")
-        }
-        for resource in found
-    }
-
-
-def read_config(path: str) -> dict[str, str]:
-    """The parameters in a configuration file. Those of the resource override them."""
-    import tomllib  # takes 10 ms, which most commands need not spend
-
-    with open(path, "rb") as file:
-        return {name: str(value) for name, value in tomllib.load(file).items() if value != ""}
-
-
 def read_addresses(path: str) -> list[str]:
-    """The address of each node's first link. The numbers of the links may begin above 0."""
-    with open(path, encoding="utf-8") as file:
-        text = file.read()
-    found = re.findall(r"^\s*ring(\d)_addr:\s*(\S+)", text, re.M)
-    only_ipv6 = bool(re.search(r"^\s*ip_version:\s*ipv6\s*$", text, re.M))
+    """The address of each node's first link. The numbers of the links may begin above 0. Raises Unreadable."""
+    try:
+        text = read_text(path, CONFIG_BYTES_MAX, strict=False)
+    except Unreadable as error:
+        raise Unreadable(f"{path} cannot be read: {error}") from None
+    found = re.findall(r"^[ \t]*ring(\d)_addr[ \t]*:[ \t]*(\S+)", text, re.M)
+    only_ipv6 = bool(re.search(r"^[ \t]*ip_version[ \t]*:[ \t]*ipv6[ \t]*$", text, re.M))
     first = min((link for link, _ in found), default="")
     return [for_clients(address, only_ipv6) for link, address in found if link == first]
 
 
 def for_clients(host: str, only_ipv6: bool) -> str:
-    """A client looks a host name up for IPv4 only. So a name at which food has no such address becomes a number."""
+    """A client prefers a host name's IPv4 address. So a name at which food has no such address becomes a number."""
     try:
         answers = [] if is_numeric_address(host) else socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError:

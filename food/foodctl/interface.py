@@ -6,18 +6,20 @@ import argparse
 import json
 import os
 import signal
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import IO, Any
 
 from food.client.client import Client
 from food.client.keys import TIMEOUT_S
-from food.client.text import printable, show
+from food.client.text import escaped, printable, show
 from food.foodctl.endpoints import whom_to_ask
 from food.foodctl.messages import tell
 from food.shared.codec import shown
 
 NOT_THERE, USAGE, UNAVAILABLE, OUTCOME_UNKNOWN, COMPARE, REFUSED, INTERRUPTED = 1, 2, 3, 4, 5, 6, 130
+STANDARD_STREAM = "-"  # in place of a file or a value
 
 
 def client_of(options: argparse.Namespace) -> Client:
@@ -27,15 +29,23 @@ def client_of(options: argparse.Namespace) -> Client:
 
 def write_out(path: str | None, text: str) -> None:
     """To a new file that only its owner can read, or to standard output."""
-    if path is None:
+    if path in (None, STANDARD_STREAM):
         print(text, end="")
         return
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
+    with open(os.open(str(path), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
         file.write(text)
 
 
-def say(options: argparse.Namespace, text: str, fields: dict[str, Any]) -> None:
-    print(json.dumps(fields) if options.output == "json" else text)
+def standard_input() -> IO[bytes]:
+    if sys.stdin is None:
+        raise ValueError("- means standard input, which is closed")
+    return sys.stdin.buffer
+
+
+def say(options: argparse.Namespace, text: str | list[str], fields: dict[str, Any]) -> None:
+    """`text` is one line, or a list of lines. Whatever it quotes cannot add a line, or steer the terminal."""
+    lines = [text] if isinstance(text, str) else text
+    print(json.dumps(fields) if options.output == "json" else "\n".join(map(escaped, lines)))
 
 
 def fail(options: argparse.Namespace, text: str, code: int, **fields: Any) -> int:

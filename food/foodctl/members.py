@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Sequence
+from itertools import product
 from typing import NamedTuple
 
 from food.client.client import Client, Members
 from food.client.errors import Behind, ListChanged, OutcomeUnknown, Refused, Silent, Unavailable
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
+from food.shared.addresses import is_numeric_address
 
 WAIT_S = 300.0  # for a new disk to catch up, unless --timeout says otherwise
 REMIND_FIRST_S, REMIND_S = 5.0, 30.0  # a command that waits says for how much longer: first, and then again
@@ -80,7 +82,13 @@ def next_step(op: str, node: str, view: View) -> Do | Wait | Done:
     if op == "remove":
         if member := member or view.away.get(node):
             return Do("remove", node, member.store or ANY_STORE)
-        return Done(f"{node} is no member")
+        if meant := _meant(node, view):
+            members = ", ".join(map(printable, sorted({*view.voting, *view.away})))
+            raise Refused(
+                f"no member is called {node}, so nothing was removed. The members are {members}; did you mean"
+                f" foodctl member remove {printable(meant)}?"
+            )
+        return Done(f"{node} is not a member")
     if member is None:
         if learner:
             return Do("add", node, learner.store)
@@ -91,13 +99,36 @@ def next_step(op: str, node: str, view: View) -> Do | Wait | Done:
     if learner is None:
         if op == "replace" and not member.answers:
             return Wait(f"{node} shows no new store: food must run there, with an empty data directory")
-        return Done(f"{node} is a member with the store that it has")
+        return Done(f"{node} is already a member, with its current store")
     if op == "add":
         raise Refused(f"the former store of {node} still counts: foodctl member replace {node}")
     if learner.lag is None or learner.lag > IN_SYNC_ENTRIES:
         # Remove the old store only when the new one can be added right after it: in between there is one member fewer.
         return Wait(f"{node} is {'?' if learner.lag is None else learner.lag} entries behind")
     return Do("remove", node, member.store)
+
+
+def _meant(node: str, view: View) -> str:
+    """The member that the operator may mean by a name that is not in the member list; empty if there is none.
+
+    Removing a node that is not a member succeeds, so that the command can be repeated. A slip must not succeed, too.
+    """
+    for name, member in (view.voting | view.away).items():
+        host = (member.endpoint or "").rpartition(":")[0].strip("[]")
+        if node == member.renamed_to or (
+            node not in view.nodes and (node in (member.store, host) or _similar(node, name))
+        ):
+            return name
+    return ""
+
+
+def _similar(typed: str, name: str) -> bool:
+    """Whether they differ only in case, domain or spaces, or `typed` is a list that has the name."""
+    return _short(name) in map(_short, typed.replace(",", " ").split())
+
+
+def _short(name: str) -> str:
+    return name if is_numeric_address(name) else name.casefold().partition(".")[0]
 
 
 def _not_committed(view: View) -> str:
@@ -159,7 +190,7 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, tell:
             else:
                 if op == step.op or step.op == "add":
                     return done
-                tell(f"the former store of {node} is no member any more (list {done.number})")
+                tell(f"the former store of {node} is no longer a member (list {done.number})")
                 begun = True
                 continue
         waiting.wait(step.why, begun)
@@ -181,19 +212,24 @@ def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: floa
     if view := _founded(status):
         if {*view.voting} == {*nodes}:
             return view  # an earlier run of the same command has done it
-        raise Refused(f"founded already: member list {view.number} is {', '.join(sorted(view.voting))}")
+        raise Refused(f"the cluster is already founded: member list {view.number} is {', '.join(sorted(view.voting))}")
     endpoints = _endpoints(status)
     lost = [node for node in nodes if node not in endpoints]
+    for node, known in product(lost, sorted(_known_nodes(status))):
+        if node not in _known_nodes(status) and _similar(node, known):
+            raise Refused(f"there is no node {node}: did you mean {printable(known)}? Separate the names with spaces")
     if lost:
         raise Refused(f"the address of {', '.join(lost)} is not known: food must run there; or name it in --endpoints")
     without = ", ".join(sorted(_known_nodes(status) - {*nodes}))
     if without and not sure:
-        raise Refused(f"founds an empty cluster without {without}: say --yes if none of them ever had data of it")
+        raise Refused(
+            f"this would found an empty cluster without {without}: add --yes if none of them ever held its data"
+        )
     answers = filter(None, status.answers.values())
     if not sure and (emptied := sorted(printable(one.get("node")) for one in answers if one.get("had_store"))):
         raise Refused(
-            f"founds an empty cluster although {', '.join(emptied)} had data: bring that back as food-state says,"
-            " or say --yes to give it up"
+            f"this would found an empty cluster although {', '.join(emptied)} had data: bring that back as"
+            " food-state says, or add --yes to give it up"
         )
     _tell_nodes(client, nodes, endpoints, tell)
     while True:
@@ -213,10 +249,10 @@ def survive(client: Client, sure: bool, wait_s: float, tell: Tell) -> View:
     with_data = {endpoint: node for endpoint, node in client.status().nodes.items() if node.member_list}
     names = ", ".join(sorted(printable(node.node or "?") for node in with_data.values()))
     if len(with_data) != 1:
-        several = f"several nodes have data: {names}; stop food on all but the one that is to go on"
+        several = f"several nodes have data: {names}; stop food on all but the one that you want to keep"
         raise Refused(several if names else "no node that has data answers")
     if not sure:
-        raise Refused(f"writes that {names} lacks are lost: say --yes if the other disks never come back")
+        raise Refused(f"writes that {names} lacks will be lost: add --yes if the other disks are gone for good")
     (endpoint,) = with_data
     tell(f"{names} gives up {', '.join(map(printable, client.survive(endpoint)))}, and waits to be promoted")
     while True:
@@ -275,7 +311,7 @@ class Waiting:
     def wait(self, why: str, begun: bool) -> None:
         """`begun`: something has changed already, or may have. Unavailable would deny that."""
         if self.over:
-            raise (OutcomeUnknown if begun else Unavailable)(f"{why}; run the same command again to go on")
+            raise (OutcomeUnknown if begun else Unavailable)(f"{why}; run the same command again to continue")
         now = time.monotonic()
         if now >= self._remind_at:
             self._remind_at = now + REMIND_S

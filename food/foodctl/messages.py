@@ -5,9 +5,11 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 
+from food.client.text import escaped
+
 
 def tell(text: str) -> None:
     """Says on standard error what the command is doing. If nobody reads that any more, it goes on: its work may be half
     done."""
     with suppress(OSError):
-        print(f"foodctl: {text}", file=sys.stderr, flush=True)
+        print(f"foodctl: {escaped(text)}", file=sys.stderr, flush=True)

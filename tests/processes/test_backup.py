@@ -11,7 +11,8 @@ import pytest
 from support.daemons import Cluster, Node, client, level, recovered, report
 from support.paths import SUPPORT
 
-from food.foodctl.backup import About, check
+from food.foodctl.backup import check
+from food.foodctl.backup_file import About
 from food.foodctl.command_line import main
 
 PORT = 20_100
@@ -24,7 +25,7 @@ def foodctl(node: Node, *words: str) -> int:
 
 def content(file: Path) -> tuple[About, dict[bytes, tuple[bytes, int]]]:
     with open(file, "rb") as data:
-        about = check(data)
+        about = check(data, file.name)
     rows = [json.loads(line) for line in file.read_text().splitlines()[1:-1]]
     return about, {row["key"].encode(): (row["value"].encode(), row["revision"]) for row in rows}
 

@@ -37,7 +37,7 @@ def test_foodctl_lists_every_key_even_if_the_values_are_large(
     assert capsys.readouterr().out == "8\n"
     assert foodctl([*words, "--from", "large 2", "--to", "large 7", "--limit", "3", "--keys-only"]) == 0
     shown = capsys.readouterr()
-    assert shown.out.split()[2::3] == ["large"] * 3 and "go on with --from 'large 5'" in shown.err
+    assert shown.out.split()[2::3] == ["large"] * 3 and "continue with --from 'large 5'" in shown.err
     older_clients = ask(cluster["n1"], [1, "r", ["range", b"large", 1000]])
     assert [row[0] for row in older_clients[2]] == [name.encode() for name in names[:4]], "cut, as it always was"
 

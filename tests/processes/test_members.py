@@ -62,9 +62,9 @@ def test_a_lost_disk_is_replaced_under_load(cluster: Cluster, capsys: pytest.Cap
         foodctl(cluster, "replace", "n3")
         shown = capsys.readouterr()
         assert shown.out == "member list 3: n1, n2, n3; any 2 of 3 suffice for writes\n"
-        assert "the former store of n3 is no member any more (list 2)" in shown.err
+        assert "the former store of n3 is no longer a member (list 2)" in shown.err
         foodctl(cluster, "replace", "n3")  # again: nothing to do
-        assert capsys.readouterr().out == "n3 is a member with the store that it has\n"
+        assert capsys.readouterr().out == "n3 is already a member, with its current store\n"
         foodctl(cluster, "list", "--output", "json")
         listed = json.loads(capsys.readouterr().out)
         assert listed["number"] == 3 and all(row["voting"] for row in listed["stores"])
@@ -128,7 +128,7 @@ def test_two_of_three_found_and_the_third_is_added(capsys: pytest.CaptureFixture
         foodctl(cluster, "found", "n1", "n2")  # again: done already
         assert capsys.readouterr().out == f"founded: member list 1: n1, n2; {meaning(['n1', 'n2'])}\n"
         foodctl(cluster, "found", "n1", code=6)
-        assert "founded already: member list 1 is n1, n2" in capsys.readouterr().err
+        assert "already founded: member list 1 is n1, n2" in capsys.readouterr().err
         refused = ask(n1, [0, "m", ["found", ["n1"]]])
         assert refused == [0, "refused", {"text": "n1 has a log: its cluster is founded already"}]
         n3.start()
@@ -167,7 +167,7 @@ def test_the_survivor_of_two_goes_on_alone(capsys: pytest.CaptureFixture[str]) -
         foodctl(cluster, "remove", "n1")
         assert capsys.readouterr().out == "member list 3: n2; n2 is alone: what is written is on one disk only\n"
         foodctl(cluster, "remove", "n1")
-        assert capsys.readouterr().out == "n1 is no member\n"
+        assert capsys.readouterr().out == "n1 is not a member\n"
 
 
 @only_long

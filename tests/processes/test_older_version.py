@@ -232,7 +232,9 @@ def test_todays_client_lists_keys_of_an_older_primary_whole_or_says_that_it_cann
             assert [item.key for item in reader.range(b"a")] == [b"a"]
             with pytest.raises(ProtocolError, match="older food"):
                 reader.range(b"large")
-        assert foodctl(["--endpoints", cluster["n1"].endpoint, "list"]) == 6
+        assert foodctl(["--endpoints", cluster["n1"].endpoint, "list", "a"]) == 0
+        assert capsys.readouterr().out == "KEY  REVISION  VALUE\na    1         v\n"
+        assert foodctl(["--endpoints", cluster["n1"].endpoint, "list"]) == 6, "the older primary would cut this list"
         assert "restart food there with the new version" in capsys.readouterr().err
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import os
 import re
-import shlex
 import subprocess
 import time
 from collections.abc import Iterator
@@ -16,14 +15,14 @@ from food import __version__
 from food.client.client import Client
 from food.client.errors import FoodError, Unavailable
 from food.foodctl.doctor import certificates, fencing
-from food.foodctl.doctor.cib import Cib, Resource, is_true
+from food.foodctl.doctor.cib import Cib, Resource
 from food.foodctl.doctor.facts import Certificates, Facts, Food, resources_of_food
-from food.foodctl.endpoints import read_config, whom_to_ask
+from food.foodctl.endpoints import whom_to_ask
+from food.foodctl.parameters import in_effect, on_command_line
+from food.shared.pem import CERTIFICATE, read_pem
 
 TOOL_S = 20.0
 DAEMONS_S = 3.0
-PEM_BYTES_MAX = 4_000_000
-UNIT_OPTIONS = "/etc/default/food@{}"
 SBIN = "/usr/sbin:/sbin"  # which cron does not search
 
 
@@ -43,7 +42,7 @@ def read(resource: str | None, timeout_s: float | None = None) -> Facts:
     chosen = [one for one in known if resource is None or resource in one.family]
     if resource is not None and not chosen:
         raise ValueError(
-            f"{resource} is no resource of food; the cluster has {', '.join(one.id for one in known) or 'none'}"
+            f"{resource} is not a food resource; the cluster has {', '.join(one.id for one in known) or 'none'}"
         )
     facts = Facts(cib, corosync, [ask_daemons(one, timeout_s or DAEMONS_S) for one in chosen], time.time(), __version__)
     votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
@@ -106,16 +105,10 @@ def ask_daemons(resource: Resource, timeout_s: float) -> Food:
 
 def parameters_of(resource: Resource) -> dict[str, str]:
     """Also those that come from `args`, from the unit's options and from the configuration file."""
-    found, words = dict(resource.parameters), resource.parameters.get("args", "")
-    with suppress(OSError, ValueError):  # food-state tells of these faults
-        if is_true(found.get("external")):
-            with open(UNIT_OPTIONS.format(resource.id), encoding="utf-8") as file:
-                lines = re.findall(r"^\s*FOOD_OPTIONS=(.*)$", file.read().replace("\\\n", ""), re.M)
-            words = " ".join(shlex.split(lines[-1])) if lines else ""
-        found |= {name.replace("-", "_"): value for name, value in re.findall(r"--([\w-]+)[=\s]+([^\s-]\S*)", words)}
-        if "config" in found:
-            found = read_config(found["config"]) | found
-    return found
+    for read_them in (in_effect, on_command_line):
+        with suppress(ValueError):  # food-state tells of these faults
+            return read_them(resource.id, resource.parameters)
+    return dict(resource.parameters)
 
 
 def read_certificates(resource: Resource) -> Iterator[Certificates]:
@@ -123,10 +116,7 @@ def read_certificates(resource: Resource) -> Iterator[Certificates]:
     for name in ("etcd_cert", "etcd_ca") if "etcd_port" in parameters else ():
         if path := parameters.get(name):
             try:
-                with open(path, "rb") as file:
-                    found = Certificates(name, path, certificates.ends(file.read(PEM_BYTES_MAX)))
-            except OSError as error:
-                found = Certificates(name, path, (), error.strerror or str(error))
+                found = Certificates(name, path, certificates.ends(read_pem(path, CERTIFICATE)))
             except ValueError as error:
                 found = Certificates(name, path, (), str(error))
             yield found

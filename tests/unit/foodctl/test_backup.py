@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -18,6 +19,7 @@ from food.client.client import Client
 from food.client.errors import Refused
 from food.core import exports
 from food.foodctl import backup
+from food.foodctl.backup_file import BadBackup
 from food.foodctl.command_line import main
 
 KEYS = {b"a": b"text", b"\xff": b"\x00\xff", "ä\n".encode(): b"", b"large": b"x" * 100_000}
@@ -158,13 +160,13 @@ def test_a_restore_that_nobody_watches_any_more_goes_on(
             nobody.close()
 
 
-def test_a_restore_reads_no_pipe(cluster: StandIn, capsys: pytest.CaptureFixture[str]) -> None:
-    """It reads the file twice."""
-    reader, writer = os.pipe()
-    os.close(writer)
-    assert foodctl(cluster, "restore", f"/dev/fd/{reader}") == 2
-    assert "can be read only once" in capsys.readouterr().err
-    os.close(reader)
+def test_a_restore_reads_a_pipe(cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """It reads the backup twice, and a pipe gives it only once."""
+    cluster.state.log_version = 2  # since it allows a raise of the revision
+    assert foodctl(cluster, "backup", str(tmp_path / "backup")) == 0
+    with subprocess.Popen(["cat", tmp_path / "backup"], stdout=subprocess.PIPE) as cat:
+        assert foodctl(cluster, "restore", "--missing", f"/dev/fd/{cat.stdout.fileno()}") == 0
+    assert capsys.readouterr().out.endswith("0 keys written, 4 already existed\n")
 
 
 def test_a_backup_gets_its_name_once_it_is_whole(cluster: StandIn, tmp_path: Path) -> None:
@@ -190,10 +192,10 @@ def test_a_flipped_or_missing_byte_is_found(
     assert foodctl(cluster, "backup", str(file)) == 0
     whole = file.read_bytes()
     damaged = [whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :] for at in range(len(whole))]
-    cut = [whole[:end] for end in range(len(whole))]
+    cut = [whole[:end] for end in range(len(whole) - 1)]  # the last line end may be missing
     for data in [b"[" * 2_000, *damaged, *cut, whole + b"{}\n", whole + whole]:
         file.write_bytes(data)
-        with pytest.raises(backup.BadBackup), open(file, "rb") as opened:
-            backup.check(opened)
+        with pytest.raises(BadBackup), open(file, "rb") as opened:
+            backup.check(opened, "backup")
     assert foodctl(cluster, "check-backup", str(file)) == 6
-    assert "is damaged or not whole" in capsys.readouterr().err
+    assert "is damaged or incomplete" in capsys.readouterr().err

@@ -110,7 +110,7 @@ def test_list(foodctl: Foodctl) -> None:
     assert foodctl("list", "a/").out == "KEY  REVISION  VALUE\na/1  1         v\na/2  2         v\n"
     cut = foodctl("list", "--limit", "2")
     assert len(cut.out.splitlines()) == 3
-    assert cut.err == "foodctl: cut after 2 keys; raise --limit, or go on with --from b\n"
+    assert cut.err == "foodctl: stopped after 2 keys; raise --limit, or continue with --from b\n"
     assert foodctl("list", "--limit", "3").err == "", "three are all"
     assert foodctl("list", "nothing").out == ""
 
@@ -119,7 +119,7 @@ def test_a_list_that_is_cut_names_the_whole_next_key(foodctl: Foodctl) -> None:
     """With a part of it, --from would begin at another key."""
     key = "k" * 1024
     foodctl("put", key, "v")
-    assert foodctl("list", "--limit", "0").err.endswith(f"go on with --from {key}\n")
+    assert foodctl("list", "--limit", "0").err.endswith(f"continue with --from {key}\n")
     foodctl("put", "a\t1", "v")
     assert "--from" not in foodctl("list", "--limit", "0").err, "what is shown for it is another key"
 
@@ -296,12 +296,12 @@ def test_interrupted(foodctl: Foodctl, monkeypatch: pytest.MonkeyPatch) -> None:
         ([], "the following arguments are required: COMMAND"),
         (["nonsense"], "invalid choice: 'nonsense'"),
         (["get"], "the following arguments are required: key"),
-        (["bench", "--clients", "0"], "0: numbers from 1 to 4000 are expected, separated by commas"),
-        (["bench", "--clients", "1,x"], "1,x: numbers from 1 to 4000 are expected, separated by commas"),
-        (["--timeout", "0", "status"], "0: a number above 0 is expected"),
-        (["--timeout", "x", "status"], "x: a number above 0 is expected"),
-        (["list", "--limit", "x"], "argument --limit: x: a whole number is expected, 0 or more"),
-        (["put", "k", "v", "--if-revision", "-1"], "-1: a whole number is expected, 0 or more"),
+        (["bench", "--clients", "0"], "0: expected numbers from 1 to 4000, separated by commas"),
+        (["bench", "--clients", "1,x"], "1,x: expected numbers from 1 to 4000, separated by commas"),
+        (["--timeout", "0", "status"], "0: expected a number of seconds above 0"),
+        (["--timeout", "x", "status"], "x: expected a number of seconds above 0"),
+        (["list", "--limit", "x"], "argument --limit: x: expected a whole number from 0 to"),
+        (["put", "k", "v", "--if-revision", "-1"], "-1: expected a whole number from 0 to"),
     ],
 )
 def test_wrong_usage(words: list[str], text: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -404,7 +404,7 @@ def test_list_shows_a_part_the_keys_alone_or_their_number(foodctl: Foodctl) -> N
         refused = foodctl("list", "--count", *more)
         assert (refused.code, refused.err) == (
             2,
-            "foodctl: list --count counts all keys: without --limit and --keys-only\n",
+            "foodctl: list --count counts all keys: leave out --limit and --keys-only\n",
         )
 
 
@@ -415,7 +415,7 @@ def test_a_list_as_json_says_that_it_is_cut_and_an_interrupted_one_cannot_pass_f
     for key in ("1", "2", "3"):
         foodctl("put", key, "v")
     cut = foodctl("list", "--output", "json", "--limit", "1")
-    assert len(cut.json()) == 1 and "cut after 1 keys" in cut.err
+    assert len(cut.json()) == 1 and "stopped after 1 keys" in cut.err
     monkeypatch.setattr("food.client.keys.PAGE_KEYS", 2)
     cluster.faults.extend(["ok", "too_large"])
     interrupted = foodctl("list", "--output", "json")
@@ -494,4 +494,4 @@ def test_an_election_goes_on_after_an_outage(foodctl: Foodctl, monkeypatch: pyte
 
     monkeypatch.setattr(Client, "elect", after_outages)
     result = foodctl("elect", "mailer", "sh", "-c", "exit 7")
-    assert (result.code, result.err.count("; standing again")) == (7, 2)
+    assert (result.code, result.err.count("; campaigning again")) == (7, 2)

@@ -221,7 +221,7 @@ def test_certificates_end_when_openssl_says(tmp_path: Path) -> None:
 
 def test_certificates_are_found_wherever_parameters_are_set(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     issue(tmp_path, "127.0.0.1")
-    monkeypatch.setattr(reading, "UNIT_OPTIONS", f"{tmp_path}/food@{{}}")
+    monkeypatch.setattr("food.shared.unit_options.PATH", f"{tmp_path}/food@{{}}")
     (tmp_path / "food@food").write_text(f'FOOD_OPTIONS="--config {tmp_path}/toml --etcd-ca={tmp_path}/gone"\n')
     (tmp_path / "toml").write_text(f'etcd_port = 2379\netcd_cert = "{tmp_path}/node.pem"\n')
     cert, authority = reading.read_certificates(case("external").foods[0].resource)
@@ -279,7 +279,7 @@ def test_id_chooses_a_resource_by_any_of_its_names(node: Node) -> None:
     for name in ("kv", "store"):
         code, said = node.doctor("--id", name)
         assert code == 1 and said.endswith(": pcs resource clear store\n")
-    assert node.doctor("--id", "food") == (2, "foodctl: food is no resource of food; the cluster has kv\n")
+    assert node.doctor("--id", "food") == (2, "foodctl: food is not a food resource; the cluster has kv\n")
 
 
 def test_it_says_why_it_cannot_examine(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

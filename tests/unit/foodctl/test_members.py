@@ -60,14 +60,14 @@ LATE = row("n3", "new", voting=False, lag=IN_SYNC_ENTRIES + 1)
         ("add", [SILENT], Wait("n3 does not answer: food must run there")),
         ("add", [LEARNER], Do("add", "n3", "new")),
         ("add", [LATE], Do("add", "n3", "new")),  # the primary says how far behind
-        ("add", [VOTER], Done("n3 is a member with the store that it has")),
+        ("add", [VOTER], Done("n3 is already a member, with its current store")),
         ("remove", [VOTER], Do("remove", "n3", "old")),
         ("remove", [GONE, LEARNER], Do("remove", "n3", "old")),
-        ("remove", [LEARNER], Done("n3 is no member")),
+        ("remove", [LEARNER], Done("n3 is not a member")),
         ("remove", [AWAY], Do("remove", "n3", "any")),
         ("remove", [{**LEARNER, "away": True}], Do("remove", "n3", "new")),
         ("add", [{**LEARNER, "away": True}], Do("add", "n3", "new")),
-        ("replace", [VOTER], Done("n3 is a member with the store that it has")),
+        ("replace", [VOTER], Done("n3 is already a member, with its current store")),
         ("replace", [GONE], Wait("n3 shows no new store: food must run there, with an empty data directory")),
         ("replace", [GONE, LATE], Wait(f"n3 is {IN_SYNC_ENTRIES + 1} entries behind")),
         ("replace", [GONE, {**LATE, "lag": None}], Wait("n3 is ? entries behind")),
@@ -138,7 +138,7 @@ def test_replace_removes_then_adds() -> None:
     said: list[str] = []
     assert change(client, "replace", "n3", False, 5, said.append) == six
     assert client.asked == [(4, "remove", "n3", "old", False), (5, "add", "n3", "new", False)]
-    assert said == ["the former store of n3 is no member any more (list 5)"]
+    assert said == ["the former store of n3 is no longer a member (list 5)"]
 
 
 def test_a_disk_that_was_replaced_a_moment_ago_is_noticed() -> None:
@@ -182,7 +182,7 @@ def test_a_list_that_is_not_committed_is_not_done() -> None:
     with pytest.raises(OutcomeUnknown, match=why):
         change(Scripted([pending], []), "remove", "n3", False, 0, print)
     committed = look(*rows, number=5)
-    assert change(Scripted([pending, committed], []), "remove", "n3", False, 5, print) == Done("n3 is no member")
+    assert change(Scripted([pending, committed], []), "remove", "n3", False, 5, print) == Done("n3 is not a member")
 
 
 def test_the_remedies_for_two_nodes_are_not_offered_if_several_are_silent() -> None:
@@ -204,7 +204,7 @@ def test_a_refusal_is_reported_at_once() -> None:
 
 def test_nothing_to_do_is_done() -> None:
     assert change(Scripted([look(VOTER)], []), "add", "n3", False, 5, print) == Done(
-        "n3 is a member with the store that it has"
+        "n3 is already a member, with its current store"
     )
 
 
@@ -231,7 +231,7 @@ NO_PRIMARY = "nobody is primary, and only a primary can change the members"
 def test_waiting_ends_and_says_what_is_missing(status: Status, why: str) -> None:
     with pytest.raises(Unavailable) as raised:
         change(Scripted([status], []), "remove", "n3", False, 0, print)
-    assert str(raised.value) == f"{why}; run the same command again to go on"
+    assert str(raised.value) == f"{why}; run the same command again to continue"
 
 
 def test_a_long_wait_says_now_and_then_how_much_longer(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -284,16 +284,22 @@ def test_a_node_that_nobody_knows_and_a_cluster_that_does_not_answer() -> None:
 def test_what_is_founded_already_is_done_or_refused() -> None:
     ruling = look(row("n1", "s1"), row("n2", "s2"), number=1)
     assert found_cluster(Scripted([ruling], []), ["n2", "n1"], False, 5, print).number == 1
-    with pytest.raises(Refused, match="founded already: member list 1 is n1, n2"):
+    with pytest.raises(Refused, match="already founded: member list 1 is n1, n2"):
         found_cluster(Scripted([ruling], []), ["n1"], False, 5, print)
 
 
 def test_founding_without_a_known_node_needs_yes() -> None:
     looks = [Status(None, {A: unfounded(row("n1", "s1"), row("n3", "", False, False), {"node": 7})})]
-    with pytest.raises(Refused, match="founds an empty cluster without n3: say --yes if none of them ever had data"):
+    with pytest.raises(Refused, match="found an empty cluster without n3: add --yes if none of them ever held its"):
         found_cluster(Scripted(looks, []), ["n1"], False, 5, print)
     client = Scripted([*looks, look(VOTER, number=1)], [Members(0, [])])
     assert found_cluster(client, ["n1"], True, 5, lambda text: None).number == 1
+
+
+def test_founding_with_a_name_that_is_nearly_right_says_which_is_meant() -> None:
+    looks = [Status(None, {A: unfounded(row("n1", "s1"))})]
+    with pytest.raises(Refused, match="there is no node N1: did you mean n1"):
+        found_cluster(Scripted(looks, []), ["N1"], True, 5, print)
 
 
 def test_waiting_for_the_founding_ends() -> None:
@@ -322,7 +328,7 @@ def test_the_only_node_left_gives_the_others_up(monkeypatch: pytest.MonkeyPatch)
 def test_nobody_is_given_up_by_mistake() -> None:
     with pytest.raises(Refused, match="several nodes have data: n1, n2; stop food on all but the one"):
         survive(Scripted([Status(None, {A: with_data("n1"), B: with_data("n2")})], []), True, 5, print)
-    with pytest.raises(Refused, match="writes that n1 lacks are lost: say --yes"):
+    with pytest.raises(Refused, match="writes that n1 lacks will be lost: add --yes"):
         survive(Scripted([Status(None, {A: with_data("n1")})], []), False, 5, print)
     with pytest.raises(Refused, match="no node that has data answers"):
         survive(Scripted([Status(None, {A: None})], []), True, 5, print)
@@ -341,7 +347,7 @@ def test_a_change_that_may_have_begun_is_not_reported_as_none(
 ) -> None:
     monkeypatch.setattr(Client, "survive", lambda client, endpoint: ["n1"])
     client = Scripted([first, Status(None, {A: None})], [answer])
-    with pytest.raises(OutcomeUnknown, match="run the same command again to go on"):
+    with pytest.raises(OutcomeUnknown, match="run the same command again to continue"):
         act(client, wait_s=0, tell=print)
 
 

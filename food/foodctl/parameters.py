@@ -1,0 +1,61 @@
+"""Reads a resource's parameters as the agent and the guardian do, from all places where they can be set.
+
+From the weakest to the strongest: the configuration file, the resource, its `args`. With external=true, the unit's
+options take the place of `args`. A test compares the result with the guardian's, which foodctl does not import.
+"""
+
+from __future__ import annotations
+
+import shlex
+import xml.etree.ElementTree as ElementTree
+from collections.abc import Mapping
+
+from food.shared.text_file import CONFIG_BYTES_MAX, Unreadable, read_bytes, read_text
+from food.shared.unit_options import read_options
+
+CIB_BYTES_MAX = 16 * 1024 * 1024
+YES = ("true", "yes", "on", "1")
+
+
+def read_clones(path: str) -> dict[str, dict[str, str]]:
+    """The parameters of each of food's resources in Pacemaker's configuration, by its name. Raises Unreadable."""
+    try:
+        cib = ElementTree.fromstring(read_bytes(path, CIB_BYTES_MAX)[0])
+    except ElementTree.ParseError as error:
+        raise Unreadable(f"it is not XML: {error}") from None
+    return {
+        resource.get("id", ""): {
+            pair.get("name", ""): pair.get("value", "") for pair in resource.iterfind("instance_attributes/nvpair")
+        }
+        for resource in cib.iterfind(".//primitive[@provider='food'][@type='food']")
+    }
+
+
+def is_external(parameters: Mapping[str, str]) -> bool:
+    return parameters.get("external", "").strip().lower() in YES
+
+
+def on_command_line(resource: str, parameters: Mapping[str, str]) -> dict[str, str]:
+    """Those that the guardian is started with. An empty value counts as unset. Raises ValueError."""
+    found = {name: value.strip() for name, value in parameters.items()}
+    words = iter(shlex.split(read_options(resource) if is_external(found) else found.get("args", "")))
+    for word in words:
+        option, joined, value = word.partition("=")
+        found[option.removeprefix("--").replace("-", "_")] = value if joined else next(words, "")
+    return {name: value for name, value in found.items() if value}
+
+
+def in_effect(resource: str, parameters: Mapping[str, str]) -> dict[str, str]:
+    """Also those of the configuration file. Raises ValueError."""
+    given = on_command_line(resource, parameters)
+    return _read_config(given["config"]) | given if "config" in given else given
+
+
+def _read_config(path: str) -> dict[str, str]:
+    import tomllib  # takes 10 ms, which most commands need not spend
+
+    try:
+        found = tomllib.loads(read_text(path, CONFIG_BYTES_MAX))
+    except (ValueError, RecursionError) as error:
+        raise Unreadable(f"configuration file {path} cannot be read: {error}") from None
+    return {name: str(value) for name, value in found.items() if value != ""}
