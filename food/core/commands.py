@@ -47,11 +47,16 @@ _SHAPES: dict[str, list[type]] = {op: [int, int, int, str, *types] for op, types
 
 
 class BadCommand(ValueError):
-    """A command that is refused, and changes nothing. `code` is the answer's status."""
+    """A command that is refused, and changes nothing. `code` is the answer's status.
 
-    def __init__(self, code: str, text: str):
+    `reason` tells programs apart the causes that share a code. The gateway of an older food finds them in the text
+    instead, so a text that has a reason keeps the words that food/gateway/errors.py lists.
+    """
+
+    def __init__(self, code: str, text: str, reason: str = ""):
         super().__init__(text)
         self.code = code
+        self.fields = {"text": text, "reason": reason} if reason else {"text": text}  # the answer's value
 
 
 def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
@@ -59,6 +64,9 @@ def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
     try:
         parts = unpacked(command, PARTS_MAX)
     except ValueError as error:
+        if "max_array_len" in str(error):  # msgpack has no class for that
+            text = f"a list in the command has more than {PARTS_MAX} items: split the transaction"
+            raise BadCommand("too_large", text) from None
         raise BadCommand("bad_request", f"the command is not msgpack: {error}") from None
     # Nearly every command is well formed, and this finds that out faster than the `match` below.
     if (
@@ -86,14 +94,14 @@ def decode_committed(command: bytes) -> tuple[int, int, int, str, list[Any]]:
 
 def check_key(key: bytes) -> None:
     if not 1 <= len(key) <= KEY_BYTES_MAX:
-        code = "too_large" if key else "bad_request"
-        raise BadCommand(code, f"key of {len(key)} bytes: a key has 1 to {KEY_BYTES_MAX}")
+        code, reason = ("too_large", "key_size") if key else ("bad_request", "")
+        raise BadCommand(code, f"key of {len(key)} bytes: a key has 1 to {KEY_BYTES_MAX}", reason)
 
 
 def check_value(value: bytes) -> None:
     if len(value) > VALUE_BYTES_MAX:
         text = f"value of {len(value)} bytes: a value has at most {VALUE_BYTES_MAX}; split it"
-        raise BadCommand("too_large", text)
+        raise BadCommand("too_large", text, "value_size")
 
 
 def needs_room(op: str, args: list[Any]) -> bool:

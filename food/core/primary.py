@@ -86,7 +86,7 @@ class Primary:
         try:
             op, args = durable.state.check(command)
         except BadCommand as error:
-            return self._refuse(request, error.code, str(error))
+            return durable.answer(request, Result(error.code, error.fields))
         if durable.environment.no_space and needs_room(op, args):
             return self._refuse(request, "no_space", durable.environment.no_space)
         index = self._append(Kind.COMMAND, command)

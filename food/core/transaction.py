@@ -120,11 +120,11 @@ def _check_lists(args: Sequence[Any], left: int) -> int:
         case [[*compares], [*then], [*otherwise]]:
             longest = max(map(len, args))
             if longest > left:
-                raise BadCommand("too_large", f"{longest} operations in a list where {left} are possible")
+                nested = "" if left == PARTS_MAX else f": nested transactions share {PARTS_MAX} with the outer ones"
+                raise BadCommand("too_large", f"{longest} operations in a list where {left} are possible{nested}")
             for compare in compares:
                 _check_compare(compare)
-            nested = sum(_check_op(op, left - longest) for op in then + otherwise)
-            return sum(map(len, args)) + nested
+            return sum(map(len, args)) + sum(_check_op(op, left - longest) for op in then + otherwise)
     raise BadCommand("bad_request", "a transaction has three lists: compares, then, else")
 
 
@@ -191,7 +191,7 @@ def _written(ops: Sequence[Any]) -> Written:
         twice = twice or next((key for key in puts for d in more.deletions if holds(d, key)), None)
         twice = twice or next((key for key in more.puts for d in deletions if holds(d, key)), None)
         if twice is not None:
-            raise BadCommand("bad_request", f"key {twice!r:.80} is written twice in one transaction")
+            raise BadCommand("bad_request", f"key {twice!r:.80} is written twice in one transaction", "duplicate_key")
         puts |= more.puts
         deletions += more.deletions
     return Written(puts, deletions)
@@ -275,7 +275,7 @@ def check_chosen(state: State, chosen: Chosen) -> None:
         raise refusal
     if changed > CHANGED_KEYS_MAX:
         text = f"the transaction would change {changed} keys, the limit is {CHANGED_KEYS_MAX}: do it in parts"
-        raise BadCommand("too_large", text)
+        raise BadCommand("too_large", text, "changed_keys")
     _check_reads(state, [op[1:] for op in chosen.steps() if op[0] == "get"], put_bytes)
 
 

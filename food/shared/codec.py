@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 
 import msgpack
 
-from food.shared.unpack import unpackb
+from food.shared.unpack import cause_of, unpackb
 
 FRAME_BYTES_MAX = 2 * 1024 * 1024  # of a request by a client or by the agent, and of its reply
 # The most items in one array or map. msgpack allocates them all as soon as it reads the header, and a frame can nest up
@@ -33,7 +33,7 @@ def pack(value: Any) -> bytes:
     try:
         packed: bytes = msgpack.packb(value)
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise BadFrame(f"cannot be packed: {_text(error)}") from None
+        raise BadFrame(f"cannot be packed: {cause_of(error)}") from None
     return packed
 
 
@@ -64,7 +64,7 @@ def _unpack(frame: bytes, limit_bytes: int, options: Mapping[str, Any]) -> Any:
     except BadFrame:
         raise
     except (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException) as error:
-        raise BadFrame(f"frame of {len(frame)} bytes is not what food speaks: {_text(error)}") from None
+        raise BadFrame(f"frame of {len(frame)} bytes is not what food speaks: {cause_of(error)}") from None
 
 
 def shown(value: Any, chars_max: int = 40) -> str:
@@ -86,10 +86,6 @@ def _map_without_duplicates(pairs: Iterable[tuple[Any, Any]]) -> dict[Any, Any]:
 def _refuse_extension(code: int, data: bytes) -> NoReturn:
     # Extensions with content were refused already, by max_ext_len=0. Only empty ones arrive here.
     raise BadFrame(f"extension type {code}: food uses none")
-
-
-def _text(error: Exception) -> str:
-    return str(error) or type(error).__name__  # msgpack's StackError (nested too deeply) has no text
 
 
 _REQUEST = {"max_array_len": REQUEST_ITEMS_MAX, "max_map_len": 0, "max_ext_len": 0, "ext_hook": _refuse_extension}

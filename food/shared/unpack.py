@@ -70,7 +70,14 @@ _REFUSALS = (ValueError, TypeError, OverflowError, RecursionError, msgpack.Unpac
 
 
 def _refusal(error: Exception) -> ValueError:
-    return ValueError(str(error) or type(error).__name__)  # msgpack's StackError has no text
+    return ValueError(cause_of(error))
+
+
+def cause_of(error: Exception) -> str:
+    """msgpack's StackError and FormatError have no text."""
+    if isinstance(error, msgpack.StackError | RecursionError):
+        return "it is nested too deeply"
+    return str(error) or type(error).__name__
 
 
 @cache

@@ -95,6 +95,7 @@ LARGE: dict[str, list[Any]] = {
     "a long key": [["put", b"k" * (KEY_BYTES_MAX + 1), b"", 0]],
     "a large value": [["put", b"k", bytes(VALUE_BYTES_MAX + 1), 0]],
     "as many in a nested list as in its parent's": [*[GET] * (PARTS_MAX - 1), ["txn", [], [GET], []]],
+    "one more than a list may have": [GET] * (PARTS_MAX + 1),
     "many in all": [["txn", [], [nested(0)] * 64, [nested(0)] * 64]] * 8,
 }
 
