@@ -17,6 +17,9 @@ Message = dict[str, Any]
 
 ITEMS_MAX = 100_000  # in the lists of one message: each takes time, and may have hardly any bytes
 VARINTS_KEPT = 1_000  # every answer has the numbers of the cluster and the node, which take long to encode
+RANGES = {"int64": range(-(2**63), 2**63), "uint64": range(2**64), "uint32": range(2**32)}
+FLOAT_EXACT_MAX = 2**53
+URL_SAFE = bytes.maketrans(b"-_", b"+/")
 ENUMS = {
     "SortOrder": ("NONE", "ASCEND", "DESCEND"),
     "SortTarget": ("KEY", "VERSION", "CREATE", "MOD", "VALUE"),
@@ -286,15 +289,19 @@ def from_json(schema: Schema, given: Any, room: Room | None = None) -> Message:
         if field is None or value is None:
             continue
         try:
-            if field.repeated:
+            if not field.repeated:
+                message[field.name] = _from_json(field, value, room)
+            elif type(value) is list:
                 room.take(len(value))
                 message[field.name] = [_from_json(field, one, room) for one in value]
             else:
-                message[field.name] = _from_json(field, value, room)
-        except (TypeError, ValueError, OverflowError, Base64Error, RecursionError) as error:
+                raise BadMessage(f"{schema.name}: {name} must be a list")
+        except RecursionError:
+            raise BadMessage(f"{schema.name}: {name} is nested too deeply") from None
+        except (TypeError, ValueError) as error:
             if isinstance(error, BadMessage):
                 raise
-            raise BadMessage(f"{schema.name}: {name} must be {field.kind}") from None
+            raise BadMessage(f"{schema.name}: {name} must be {_expected(field)}") from None
     return message
 
 
@@ -302,18 +309,42 @@ def _from_json(field: Field, value: Any, room: Room) -> Any:
     if field.schema:
         return from_json(field.schema, value, room)
     if field.kind in ENUMS:
-        return ENUMS[field.kind].index(value) if type(value) is str else int(value)
+        return ENUMS[field.kind].index(value) if type(value) is str else _whole(value, "int64")
     match field.kind:
         case "bytes":
-            return a2b_base64(value, strict_mode=True)
+            return _from_base64(value)
         case "string" | "bool":
             if type(value) is not type(field.default) and not field.repeated:
                 raise ValueError
             return value
+    return _whole(value, field.kind)
+
+
+def _from_base64(text: str) -> bytes:
+    """Protobuf's JSON allows either alphabet, with or without padding. Programs such as base64(1) add line ends."""
+    try:
+        return a2b_base64(text, strict_mode=True)
+    except Base64Error:
+        bare = text.encode().translate(URL_SAFE, b"\r\n")
+        return a2b_base64(bare if bare.endswith(b"=") else bare + b"=" * (-len(bare) % 4), strict_mode=True)
+
+
+def _whole(value: Any, kind: str) -> int:
+    """A number with a point or an exponent has become a float. A large one has lost digits then: another lease's ID."""
+    if type(value) is bool or (type(value) is float and not (value.is_integer() and abs(value) < FLOAT_EXACT_MAX)):
+        raise ValueError
     number = int(value)
-    if not -(2**63) <= number < 2**64:
+    if number not in RANGES[kind]:
         raise ValueError
     return number
+
+
+def _expected(field: Field) -> str:
+    if field.kind in ENUMS:
+        return f"one of {', '.join(ENUMS[field.kind])}"
+    if field.kind in RANGES:
+        return f"a whole number ({field.kind}), written with digits only"
+    return {"bytes": "a string in base64", "bool": "true or false"}.get(field.kind, f"a {field.kind}")
 
 
 def to_json(schema: Schema, message: Message) -> Message:
