@@ -39,6 +39,7 @@ from food.core.state_machine import Result, State
 FLUSH_ENTRIES = 2_000  # the state tables trail the log by at most about this much: a start replays the rest
 FLUSH_BYTES = 8 * 1024 * 1024  # of entries. All rows that they changed are written in one transaction
 FLUSH_MS = 1_000
+HISTORY_SAVE_BYTES = 16 * 1024 * 1024  # in one turn, and as much as new entries have. A deletion may hold far more
 KEEP_ENTRIES = 20_000  # entries that the state has already, kept for backups that fell behind
 KEEP_BYTES = 64 * 1024 * 1024  # of memory that they may take
 KEEP_FOR_READER_BYTES = 512 * 1024 * 1024  # and while one is receiving a snapshot
@@ -104,6 +105,8 @@ class Durable:
         self._applied_work = 0  # what commands have cost in this turn
         self._flushed_ms = self._flushed_bytes = 0
         self._flushed_index = self.state.applied
+        self._postponed = 0  # for how many turns the flush has waited for the history
+        self.state.recent.resize(room.history)
         # Durable before any other node hears of this incarnation. If a peer remembers one that is not noted here, the
         # disk was copied or rolled back. Counting starts is not enough: an older copy could catch up by restarting.
         self._note(f"{self.store} {self.starts}", self.starts, self.incarnation)
@@ -270,6 +273,11 @@ class Durable:
         """Whether readers have had enough of this turn."""
         return self.state.work - self._work_before_readers >= WORK_MAX
 
+    def tick(self, now_ms: int) -> None:
+        self.exports.tick(now_ms)
+        self.state.recent.resize(self.room.history)
+        self.state.recent.tick()
+
     def query(self, op: object, args: list[Any]) -> Result:
         """Answers a read of what is here, old or not."""
         if op == "export":
@@ -318,7 +326,7 @@ class Durable:
         self._save.members_committed = True
         self.state.number_sessions_for(members.cluster)
         if former and members.cluster != former.cluster:
-            self.state.revision += LOST_REVISIONS
+            self.state.begin_another_history(LOST_REVISIONS)
         return members
 
     def _keep_state_hash(self, index: int) -> None:
@@ -352,6 +360,7 @@ class Durable:
         self._save.install(snapshot, list(suffix))
         self.state, self.commit, self._flushed_index, self._staged = state, at.index, at.index, None
         self.state.number_sessions_for(snapshot.members.cluster)
+        self.state.recent.resize(self.room.history)
         self.state_hashes = {}  # they were the former state's
 
     # --- Starts of every store ---
@@ -401,13 +410,25 @@ class Durable:
         """Now and then the state tables catch up with the log; then old entries can be removed."""
         behind, appended = self.state.applied - self._flushed_index, self.log.appended_bytes
         few = behind < FLUSH_ENTRIES and appended - self._flushed_bytes < FLUSH_BYTES
-        if few and now_ms - self._flushed_ms < FLUSH_MS:
+        if now_ms - self._flushed_ms < (1 if self._postponed else FLUSH_MS if few else 0):
             return
+        written_bytes = appended - self._flushed_bytes
         self._flushed_ms, self._flushed_bytes = now_ms, appended
+        if behind and not self._save_history(HISTORY_SAVE_BYTES + written_bytes):
+            return
         if behind or self.environment.sweep_due:
             self._flushed_index = self.state.applied
             self._save.changes = self.state.take_changes()
         self._compact(COMPACT_ENTRIES_MAX + behind)
+
+    def _save_history(self, bytes_max: int) -> bool:
+        """Returns whether the tables may advance: a start can use only a history that reaches them."""
+        recent = self.state.recent
+        if self._postponed > 2 * recent.bytes_max // HISTORY_SAVE_BYTES:  # it grows faster than it is saved
+            recent.skip_unsaved()
+        self._save.history = recent.take_unsaved(self.state.revision, bytes_max)
+        self._postponed = self._postponed + 1 if self._save.history.revision is None else 0
+        return not self._postponed
 
     def _compact(self, entries_max: int) -> None:
         """Removes entries that nobody is likely to fetch, but few at a time, so that no turn takes long."""

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from food.core.history import Promotion
 from food.core.messages import Entry, Epoch, MemberList, Message, Position
+from food.core.recent_changes import Unsaved
 from food.core.snapshot import Piece, Snapshot
 from food.core.state_machine import Changes, Result
 
@@ -25,6 +26,7 @@ class Save:
     entries: list[Entry] = field(default_factory=list)
     promise: Epoch | None = None
     remembers: dict[str, tuple[int, str]] = field(default_factory=dict)  # store: (starts, incarnation)
+    history: Unsaved | None = None  # outside the transaction, and before it; its failure ends nothing
     changes: Changes | None = None  # to the state tables
     promotions: tuple[Promotion, ...] = ()  # the last ones, if there is a new one; not worth a transaction of its own
     compact: tuple[Position, MemberList] | None = None  # remove entries up to this position; the list that ruled there
@@ -36,6 +38,7 @@ class Save:
         return bool(
             self.entries
             or self.promise
+            or self.history
             or self.changes
             or len(self.staged) >= STAGE_PIECES
             or self.snapshot
@@ -53,7 +56,7 @@ class Save:
     def install(self, snapshot: Snapshot, suffix: list[Entry]) -> None:
         """The log becomes `suffix`, which follows the snapshot. Drops what this transaction had of both so far."""
         self.snapshot, self.truncate_from, self.entries = snapshot, None, suffix
-        self.changes, self.compact = None, None
+        self.history, self.changes, self.compact = None, None, None
 
 
 @dataclass(slots=True)

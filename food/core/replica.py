@@ -548,7 +548,7 @@ class Replica:
         if self.pair.excuse_other(now_ms) and self.primary:
             self.primary.maybe_commit()
         self.donor.tick(now_ms)
-        self.durable.exports.tick(now_ms)
+        self.durable.tick(now_ms)
         for sender, fetch in self.donor.take_waiting():
             self._on_fetch(sender, fetch, now_ms)
         if self.candidate:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from hashlib import blake2b
 from itertools import islice
 from struct import Struct
@@ -23,7 +23,8 @@ Records = dict[int, bytes]
 class Row(bytes):
     """What belongs to a key: a hash of everything, the four numbers of `_META`, and the value.
 
-    They are one object because, with a million keys, most of a write's time goes into reaching memory.
+    They are one object because, with a million keys, most of a write's time goes into reaching memory. The
+    history's files hold rows in this form (food/daemon/history_files.py).
 
     The state's hash combines those of all keys, and members compare it. So the hash is part of the protocol. A row that
     was written before log version 2 has version 0 here, and the hash of that time, until the key is written again.
@@ -54,7 +55,8 @@ class Row(bytes):
     @property
     def revision(self) -> int:
         """Of the last write to this key."""
-        return int.from_bytes(self[8:16], "big")
+        number: int = _HASH.unpack_from(self, HASH_BYTES)[0]
+        return number
 
     @property
     def created(self) -> int:
@@ -94,6 +96,25 @@ class Row(bytes):
         """For clients: [key, value, revision, created, version, lease]."""
         revision, created, version, lease = _META.unpack_from(self, HASH_BYTES)
         return [key, b"" if keys_only else self.value, revision, created, version or 1, lease]
+
+
+def shown_rows(
+    keys: Iterable[bytes], rows: Mapping[bytes, Row], keys_only: bool, bytes_max: int
+) -> tuple[list[Any], int]:
+    """`Row.shown` of these keys, up to the one that takes keys and values beyond `bytes_max`, and their size.
+
+    Written out, because a call for each row would take a third of a long list's time.
+    """
+    found, size, numbers = [], 0, _META.unpack_from
+    for key in keys:
+        row = rows[key]
+        revision, created, version, lease = numbers(row, HASH_BYTES)
+        value = b"" if keys_only else row[VALUE_AT:]
+        found.append([key, value, revision, created, version or 1, lease])
+        size += len(key) + len(value)
+        if size > bytes_max:
+            break
+    return found, size
 
 
 class Draft:

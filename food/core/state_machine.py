@@ -8,7 +8,8 @@ commands.py        what a command looks like
 transaction.py     several operations under one revision
 leases.py          keys that are deleted once their holder is no longer heard from
 rows.py            what belongs to a key
-recent_changes.py  what watches, and readers of a recent revision, need
+recent_changes.py  the history, for watches and for readers of an older revision
+past.py            the keys as they were at such a revision
 """
 
 from __future__ import annotations
@@ -17,8 +18,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import reduce
 from hashlib import blake2b
-from heapq import merge
-from itertools import groupby
+from itertools import islice
 from operator import xor
 from typing import Any, NamedTuple
 
@@ -26,6 +26,7 @@ import msgpack
 from sortedcontainers import SortedList
 
 from food.core import transaction
+from food.core.change_block import Index
 from food.core.commands import (
     KEY_BYTES_MAX,
     PARTS_MAX,
@@ -42,8 +43,9 @@ from food.core.commands import (
     decode_committed,
 )
 from food.core.leases import Lease
+from food.core.past import corrections
 from food.core.recent_changes import RecentChanges
-from food.core.rows import Draft, Numbers, Records, Row, View
+from food.core.rows import Draft, Numbers, Records, Row, View, shown_rows
 from food.shared.unpack import NUMBER_MAX, is_whole, unpacked
 
 SESSIONS_MAX = 10_000
@@ -52,6 +54,7 @@ RESULT_BYTES_MAX = 1024  # of a transaction's answers that are kept for a client
 LEASES_MAX = 16_000  # one answer lists them all
 SESSION_BASE_MAX = 2**52  # JavaScript's numbers are exact up to 2^53
 SCAN_BYTES_MAX = 1024 * 1024
+PAST_PAGE_KEYS_MIN = 500  # of today's keys that a page at an older revision looks at: most of them may be new
 TOGETHER_MAX = 4  # queries in one request, which all see the same state
 
 
@@ -60,6 +63,9 @@ class Result(NamedTuple):
 
     status: int | str
     value: Any
+
+
+NOT_SORTED_YET = Result("busy", {"text": "the changes since that revision are being sorted: try again"})
 
 
 @dataclass(slots=True)
@@ -259,6 +265,7 @@ class State:
             case "compact", [revision]:
                 return self._compact(revision)
             case "raise", [revision]:  # before a backup is restored: nobody may see one of its revisions a second time
+                self.recent.jump(self.revision, revision)
                 self.revision = max(self.revision, revision)
                 return Result(0, self.revision)
             case "open", []:
@@ -385,6 +392,8 @@ class State:
                 return self._rows_at(revision or self.revision, start, end, limit, keys_only)
             case "count", [bytes(start), None | bytes() as end]:
                 return Result(0, self.count(start, end))
+            case "count", [bytes(start), None | bytes() as end, revision] if is_whole(revision):
+                return self._count_at(revision or self.revision, start, end)
             case "leases", []:
                 self.work += len(self.leases) // 4
                 return Result(0, sorted(self.leases))
@@ -406,46 +415,74 @@ class State:
         stop: int = len(self.keys) if end is None else self.keys.bisect_left(end)
         return max(0, stop - first)
 
-    def page(
-        self, start: bytes, end: bytes | None, limit: int, keys_only: bool, revision: int = 0
-    ) -> tuple[list[Any], bytes | None]:
+    def page(self, start: bytes, end: bytes | None, limit: int, keys_only: bool) -> tuple[list[Any], bytes | None]:
         """One page: `Row.shown` of the keys from `start` on and before `end`, and the next page's first key.
 
-        A page ends at the limit, with the key that takes it beyond SCAN_BYTES_MAX, or once it has looked at SCAN_MAX
-        keys: at an older revision, it may have found none by then.
+        A page ends at the limit, at SCAN_MAX keys, or with the key that takes it beyond SCAN_BYTES_MAX.
         """
-        found: list[Any] = []
-        size = looked_at = 0
-        following = None
-        for key, row in self._items(start, end, revision or self.revision):
-            if looked_at >= SCAN_MAX or (row and (len(found) >= limit or size > SCAN_BYTES_MAX)):
-                following = key
-                break
-            looked_at += 1
-            if row:
-                found.append(row.shown(key, keys_only))
-                size += len(key) + (0 if keys_only else row.size)
-        self.work += looked_at + (size >> 10)
-        return found, following
+        return self._shown(self.keys.irange(start, end, inclusive=(True, False)), self.rows, limit, keys_only)
 
-    def _items(self, start: bytes, end: bytes | None, revision: int) -> Iterator[tuple[bytes, Row | None]]:
-        """The keys in order, with their rows as they were at this revision; None: there was no such key."""
-        keys, rows = self.keys.irange(start, end, inclusive=(True, False)), self.rows
-        if revision == self.revision:
-            yield from ((key, rows[key]) for key in keys)
-        else:
-            for key, _ in groupby(merge(keys, self.recent.changed_keys(start, end))):
-                yield key, self.recent.row_at(revision, key, rows.get(key))
+    def _shown(
+        self, keys: Iterator[bytes], rows: Mapping[bytes, Row], limit: int, keys_only: bool
+    ) -> tuple[list[Any], bytes | None]:
+        found, size = shown_rows(islice(keys, min(limit, SCAN_MAX)), rows, keys_only, SCAN_BYTES_MAX)
+        self.work += len(found) + (size >> 10)
+        return found, next(keys, None)
 
     def _rows_at(self, revision: int, start: bytes, end: bytes | None, limit: int, keys_only: bool) -> Result:
-        """A page as it was at one revision, and that revision: the next pages can show the same moment."""
+        """A page as it was at one revision, and that revision: the next pages can show the same moment.
+
+        If much has changed since, the page may end early, even before it has found a key.
+        """
+        if revision == self.revision:
+            return Result(0, [*self.page(start, end, limit, keys_only), revision])
+        if refusal := self._unreadable(revision):
+            return refusal
+        most = min(SCAN_MAX, max(limit, PAST_PAGE_KEYS_MIN))
+        keys = [*islice(self.keys.irange(start, end, inclusive=(True, False)), most + 1)]
+        to = keys[most] if len(keys) > most else end
+        indexes = self._indexes(revision, start, to)
+        if indexes is None:
+            return NOT_SORTED_YET
+        past, to, looked_at = corrections(indexes, start, to)
+        self.work += (len(keys) + looked_at) // 2
+        rows = {key: self.rows[key] for key in keys if key not in past and (to is None or key < to)}
+        rows |= {key: row for key, row in past.items() if row}
+        found, following = self._shown(iter(sorted(rows)), rows, limit, keys_only)
+        return Result(0, [found, following or (None if to == end else to), revision])
+
+    def _count_at(self, revision: int, start: bytes, end: bytes | None) -> Result:
+        if revision == self.revision:
+            return Result(0, self.count(start, end))
+        if refusal := self._unreadable(revision):
+            return refusal
+        indexes = self._indexes(revision, start, end)
+        if indexes is None:
+            return NOT_SORTED_YET
+        return Result(0, self.count(start, end) - sum(index.growth(start, end) for index in indexes))
+
+    def _indexes(self, revision: int, start: bytes, end: bytes | None) -> list[Index] | None:
+        before = self.recent.work
+        indexes = self.recent.indexes(revision, start, end)
+        self.work += self.recent.work - before
+        return indexes
+
+    def _unreadable(self, revision: int) -> Result | None:
         if revision > self.revision:
             return Result("future", {"text": f"revision {revision} is still to come: this node is at {self.revision}"})
         oldest = max(self.compacted, self.recent.since)
-        if revision < min(oldest, self.revision):
+        if revision < oldest:
             text = f"revision {revision} can no longer be read here, only those from {oldest} on"
             return Result("compacted", {"text": text, "revision": oldest})
-        return Result(0, [*self.page(start, end, limit, keys_only, revision), revision])
+        if jump := self.recent.passed_over(revision):
+            return Result("compacted", {"text": f"this cluster never had revision {revision}", "revision": jump.end})
+        return None
+
+    def begin_another_history(self, revisions: int) -> None:
+        """Passes over revisions that a lost store may have given out. It may have given earlier ones to other changes,
+        too, so nobody may go on from any of them."""
+        self.revision += revisions
+        self.recent = RecentChanges(self.revision, self.recent.bytes_max)
 
     # --- Snapshots and the store ---
 

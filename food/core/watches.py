@@ -15,11 +15,12 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from operator import attrgetter
 from typing import Any
 
+from food.core.change_block import Change
 from food.core.durable import Durable
-from food.core.recent_changes import Change
 from food.core.state_machine import Result
 from food.core.transaction import Span, holds
 from food.shared.unpack import is_whole
@@ -29,7 +30,7 @@ WATCHES_MAX = 20_000
 EVENTS_BYTES_MAX = 64 * 1024  # an answer ends with the revision that takes it beyond this
 ANSWER_BYTES_MAX = 11 * 1024 * 1024  # a single revision may be that large; clients take 12 MiB (food/client/retry.py)
 EVENT_BYTES = 50
-LOOK_BACK_MAX = 50_000  # changes that are looked at in one turn for watches that are new
+LOOK_BACK_MAX = 10_000  # changes that are looked at in one turn for watches that are new: about 20 ms
 
 NOT_FOLLOWING = Result(
     "no_quorum", {"text": "this node does not follow a primary, so it would miss changes: ask another node"}
@@ -114,8 +115,12 @@ class Watches:
         state = self._durable.state
         if not self._in_order:
             return
-        if self._waiting and self._seen < state.recent.since:  # a snapshot was installed, or very much has changed
-            self._new.extend(watch for watches in self._waiting.values() for watch in watches)
+        # After a snapshot, a very large change or a jump, a watch that waits may have to be told "compacted".
+        jumped_to = state.recent.jumps[-1].end if state.recent.jumps else 0
+        if self._waiting and self._seen < max(state.recent.since, jumped_to):
+            for watch in chain.from_iterable(self._waiting.values()):
+                watch.after = max(watch.after, self._seen)
+                self._new.append(watch)
             self._waiting, self._ranges = {}, {}
         elif self._waiting and self._seen < state.revision:
             self._look_at_changes()
@@ -180,16 +185,13 @@ class Watches:
 
     def _look_back(self) -> None:
         """After a failover many clients come at once. So they share one search, which begins at the oldest revision."""
-        recent, at = self._durable.state.recent, 0
         look, tell = LOOK_BACK_MAX, LOOK_BACK_MAX  # how many changes may still be looked at and told in this turn
-        new = sorted((watch for watch in self._new if not watch.answered), key=AFTER)
+        for watch in self._new:
+            if not watch.answered and (refusal := self._compacted(watch.after)):
+                self._answer(watch, refusal)
+        new, at = sorted((watch for watch in self._new if not watch.answered), key=AFTER), 0
         self._new = []
         while at < len(new) and look > 0 and tell > 0:
-            if new[at].after < recent.since:
-                text = f"changes up to revision {recent.since} are gone here: ask another node, or read the keys again"
-                self._answer(new[at], Result("compacted", {"text": text, "revision": recent.since}))
-                at += 1
-                continue
             changes = self._changes_for(new[at], look)
             look -= changes.looked
             revision = max(changes.revision, new[at].after)
@@ -199,6 +201,18 @@ class Watches:
                 self._go_on(new[at], found, revision)
                 at += 1
         self._new += new[at:]
+
+    def _compacted(self, after: int) -> Result | None:
+        """The answer, if this node cannot tell all that has changed for somebody who knows this revision."""
+        recent = self._durable.state.recent
+        if jump := recent.passed_over(after):
+            text = f"this cluster never had revision {after}: read the keys again"
+            # An older food does not notice it, so the client must not ask on.
+            return Result("compacted", {"text": text, "revision": max(recent.since, jump.end - 1), "everywhere": 1})
+        if after < recent.since:
+            text = f"changes up to revision {recent.since} are gone here: ask another node, or read the keys again"
+            return Result("compacted", {"text": text, "revision": recent.since})
+        return None
 
     def _changes_for(self, watch: Watch, most: int) -> ChangesByKey:
         """The next revisions, until they fill this watch's answer or have at least `most` changes."""

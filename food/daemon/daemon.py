@@ -291,6 +291,9 @@ class Daemon:
             return
         self._space_checked_ms, self._space_checked_bytes = now_ms, written_bytes
         environment, space = self.replica.environment, self._store.measure_space()
+        if self._store.history.complaint:
+            self._logger.warning(self._store.history.complaint)
+            self._store.history.complaint = ""
         left, reserve = space.left_bytes // MIB, space.reserve_bytes // MIB
         text = f"{left} MiB are left for {self._data_dir} on {self._node}, {reserve} are reserved"
         if space.low and not environment.no_space:

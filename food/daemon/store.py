@@ -6,6 +6,7 @@ top of them. A save that fails must end the process, because the node may have p
 database.py     the SQLite file: opening, checks, checkpoints
 segments.py     the state's keys
 staging.py      snapshots that are being received
+history_files.py the history, beside the database
 store_errors.py what an operator reads when the disk fails
 """
 
@@ -36,6 +37,7 @@ from food.core.rows import Numbers
 from food.core.snapshot import Snapshot
 from food.core.state_machine import Changes, State
 from food.daemon.database import FILES, Database, checksum, verify
+from food.daemon.history_files import HistoryFiles
 from food.daemon.segments import Segments
 from food.daemon.staging import SEGMENTS, SESSIONS, Staging
 from food.daemon.store_errors import StoreBroken, StoreCorrupt, classify, describe, is_damage
@@ -58,6 +60,7 @@ RESERVE_BYTES = 256 * 1024 * 1024
 RESERVE_PART = 8  # on a small file system the reserve is this part of it
 # Writes resume a little above the reserve, so that they do not stop and start all the time.
 RESERVE_HYSTERESIS = 17 / 16
+HISTORY_RESERVES = 2  # the history's files give way once less than so many times the reserve is left
 
 SCHEMA = (
     "meta (name TEXT PRIMARY KEY, value BLOB NOT NULL, sum BLOB NOT NULL) WITHOUT ROWID",
@@ -104,6 +107,9 @@ class Store:
         self._flushed_bytes = 0  # how much of that the state's tables contain
         self._format = FORMAT
         self.recovered = self._open(node)
+        self.history = HistoryFiles(directory, self.recovered.member.store)
+        self.recovered.state.recent.resize(room.history)
+        self.history.recover(self.recovered.state)
         # Not while it opens: the guardian takes the first heartbeat for the end of the start.
         self._db.feed_watchdog = feed_watchdog
 
@@ -249,6 +255,9 @@ class Store:
     def save(self, save: Save) -> None:
         """One transaction, durable on return. Raises StoreBroken; then the process must end."""
         began = time.monotonic()
+        if save.history:
+            self.history.save(save.history, self.room.history)
+            self._db.feed_watchdog()
         try:
             self._db.execute("BEGIN IMMEDIATE")
             self._write(save)
@@ -344,6 +353,7 @@ class Store:
     def checkpoint_if_due(self) -> None:
         """To be called after a turn's saves, when nobody waits for the disk. Raises StoreBroken."""
         self._db.checkpoint_if_due()
+        self.history.remove_some()
 
     @property
     def sweep_due(self) -> bool:
@@ -368,6 +378,7 @@ class Store:
         owed = self._db.uncheckpointed_bytes + 2 * (self.written_bytes - self._flushed_bytes)
         left = max(0, free + min(free, unused) - owed)
         reserve = min(RESERVE_BYTES, found.f_blocks * found.f_frsize // RESERVE_PART)
+        left += self.history.make_room(HISTORY_RESERVES * reserve - left)
         low = left < (reserve * RESERVE_HYSTERESIS if self._db.low_on_space else reserve)
         self._db.low_on_space = low
         return Space(left, reserve, low)

@@ -880,9 +880,21 @@ def watches_tell_nothing(original: Any, self: Watches, watch: Any, result: Resul
     original(self, watch, Result(0, [self._cluster, watch.after, []]) if result.status == 0 else result)
 
 
-@defect(RecentChanges, "row_at")
-def older_revisions_show_todays_rows(original: Any, self: RecentChanges, revision: int, key: bytes, row: Any) -> Any:
-    return row
+@defect(RecentChanges, "indexes")
+def older_revisions_show_todays_rows(original: Any, self: RecentChanges, *args: Any) -> Any:
+    return []
+
+
+@defect(RecentChanges, "restore")
+def a_restart_forgets_the_history(original: Any, self: RecentChanges, *args: Any) -> None:
+    pass
+
+
+@defect(RecentChanges, "_drop")
+def the_history_shrinks_in_silence(original: Any, self: RecentChanges) -> None:
+    since = self.since
+    original(self)
+    self.since = since
 
 
 # --- The log's version ---

@@ -6,6 +6,8 @@ from food.core.durable import Recovered
 from food.core.log import Log, unpack_members
 from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.ready import Save
+from food.core.recent_changes import Saved, Unsaved
+from food.core.room import LARGE
 from food.core.rows import Draft, Numbers, Row
 from food.core.snapshot import Piece
 from food.core.state_machine import State
@@ -26,6 +28,8 @@ class Disk:
         self.rows: dict[bytes, Row] = {}
         self.records: dict[int, bytes] = {}  # sessions, and leases under negative numbers
         self.staged: list[Piece] = []  # pieces of a snapshot that is not complete
+        self.history: list[Saved] = []  # oldest first
+        self.marks: list[int | None] = []  # for each part: up to which revision the history is whole there
 
     @property
     def members(self) -> MemberList | None:
@@ -63,6 +67,8 @@ class Disk:
 
     def save(self, save: Save) -> None:
         """One transaction, in the order of Save's fields."""
+        if save.history:
+            self.save_history(save.history)
         self.staged = self.staged_after(save)
         if save.snapshot:
             snapshot = save.snapshot
@@ -97,6 +103,23 @@ class Disk:
             self._compact(*save.compact)
         self.commit = save.commit
 
+    def save_history(self, unsaved: Unsaved) -> None:
+        """Before the transaction, so a node may die in between."""
+        if not unsaved.follows:
+            self.history, self.marks = [], []
+        since = unsaved.since
+        if self.history:
+            last = self.history[-1]
+            since = max(last.since, self.marks[-1] or 0, last.changes[-1][0] if last.changes else 0)
+        changes = [(revision, key, before and bytes(before)) for revision, key, _, before in unsaved.changes]
+        self.history.append(Saved(since, changes, unsaved.jumps))
+        self.marks.append(unsaved.revision)
+        while len(self.history) > 1 and self.history[1].since <= unsaved.since:
+            del self.history[0], self.marks[0]
+
+    def lose_history(self, parts: int) -> None:
+        del self.history[:parts], self.marks[:parts]
+
     def _compact(self, position: Position, members: MemberList) -> None:
         assert position.index <= self.applied, "compacting what the tables do not hold"
         assert self.position(position.index) == position, "a compaction names an entry that is here"
@@ -108,7 +131,7 @@ class Disk:
         del self.entries[: position.index - self.base.index]
         self.base, self.base_members = position, members
 
-    def recover(self) -> Recovered:
+    def recover(self, history_bytes: int = LARGE.history) -> Recovered:
         """What the next process starts from. Counts the start, durably."""
         self.starts += 1
         self.staged = []
@@ -117,6 +140,10 @@ class Disk:
             draft.add(key, *row.stored)
         draft.records = {number: self.records[number] for number in sorted(self.records)}
         state.restore(self.applied, self.numbers, draft)
+        whole = self.marks.index(state.revision) + 1 if state.revision in self.marks else 0
+        del self.history[whole:], self.marks[whole:]
+        state.recent.resize(history_bytes)
+        state.recent.restore(reversed(self.history), state.rows, state.compacted)
         log = Log(self.base, self.base_members, self.entries)
         return Recovered(self.member, self.starts, self.promise, log, self.commit, state, dict(self.remembers))
 

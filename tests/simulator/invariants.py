@@ -146,7 +146,7 @@ class Invariants:
         said = self._sealed_by.get(durable.store)
         must(said is None or durable.promise >= said or durable.store in self.gone, rules.PROMISE_KEPT)
         self._checked[node.name] = 0
-        self._known_from[node.name] = node.disk.numbers.revision
+        self._known_from[node.name] = self._world.histories.known_from(node)
         self._progress(node)
         self._promise[node.name] = durable.promise
 
@@ -632,7 +632,7 @@ class Invariants:
 
     def _forgotten(self, node: Node) -> int:
         """Changes up to this revision may be gone there."""
-        return max(self._known_from[node.name], self.model.compacted)
+        return max(self._known_from[node.name], self.model.compacted, self._world.histories.outgrown())
 
     def on_list_answer(self, node: Node, change: Change, answered: MemberList) -> None:
         """An operator is told that a change is done. The list that says so must be committed."""

@@ -12,6 +12,7 @@ from food.core.messages import Answer, Ended, Member, Message
 from food.core.pair import TakenForEnded
 from food.core.ready import Save
 from food.core.replica import Replica, StoreUnusable
+from food.core.room import LARGE
 from food.core.state_machine import Result
 from food.core.turn import finish_turn
 from food.daemon.wire import LENIENT
@@ -97,9 +98,12 @@ class Node:
             self.world.count("start: damage found")
             self.wipe()  # the daemon quarantines such a store, and starts as an empty learner
         self.incarnation += 1
-        recovered = self.disk.recover()
+        self.world.histories.before_start(self)
+        room = LARGE._replace(history=self.world.histories.bytes_max)
+        recovered = self.disk.recover(room.history)
         environment = Environment(tuple(self.world.corosync), ISOLATION_MS, log_version=self.log_version)
-        self.replica = Replica(Durable(recovered, f"{self.name}/{self.incarnation}{LENIENT}", environment), self.now)
+        durable = Durable(recovered, f"{self.name}/{self.incarnation}{LENIENT}", environment, room)
+        self.replica = Replica(durable, self.now)
         self.world.watch.on_start(self)
         self.world.cluster.on_start(self)
         self._tick_due_ms = self.world.now
@@ -285,6 +289,8 @@ class Node:
 
     def save(self, save: Save) -> None:
         self.world.watch.on_save(self, save)
+        if self.armed == "save" and save.history and self.world.histories.rng.random() < 0.5:
+            self.disk.save_history(save.history)
         if self.armed:
             self._point("save")
         self.disk.save(save)

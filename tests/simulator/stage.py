@@ -18,6 +18,7 @@ from food.core.rows import Row
 from food.core.state_machine import Result
 from simulator.clients import Operation
 from simulator.cluster import Cluster
+from simulator.histories import Histories
 from simulator.invariants import Invariants
 from simulator.limits import Sessions
 from simulator.node import Frame, Node
@@ -51,8 +52,9 @@ class Stage:
         self.rng: Any = NoChance()
         self.sessions = Sessions(10_000, 256)
         self.chaos = False
-        world: Any = self  # stands in for a Simulation: it has all that these three use
+        world: Any = self  # stands in for a Simulation: it has all that these four use
         self.cluster = Cluster(world, 0)
+        self.histories = Histories(world, 0, small=False)
         self.watch = Invariants(world)
         self.clients = self
         self.wire: list[Wired] = []

@@ -185,10 +185,33 @@ def node_behind_its_client() -> None:
     assert status(stage, "far ahead") == "no_quorum"
 
 
-def restarted_node_says_what_it_lacks() -> None:
-    """W2: what its tables held already it cannot tell any more."""
+def history_outlives_a_restart() -> None:
+    """W2: also what its tables held already."""
     stage = written()
     stage.run(1_500)
+    stage.restart("n3")
+    stage.run(500)
+    assert events(stage, "n3", 1) == (5, ALL)
+
+
+def full_history_says_what_it_lacks() -> None:
+    """W2: the oldest changes go."""
+    stage = founded(3, log_version=2)
+    durable = stage.node("n3").running.durable
+    durable.room = durable.room._replace(history=600)
+    stage.run(100)
+    for key in (b"a", b"b", b"c"):
+        stage.send("n1", "put", key, b"1")
+    stage.run(200)
+    assert (events(stage, "n3", 1), events(stage, "n3", 3)) == ("compacted", (4, [[b"c", b"1", 4]]))
+
+
+def restarted_node_says_what_it_lacks() -> None:
+    """W2: without its history's files, it cannot tell what its tables held already."""
+    stage = written()
+    stage.run(1_500)
+    disk = stage.node("n3").disk
+    disk.lose_history(len(disk.history))
     stage.restart("n3")
     stage.run(500)
     assert events(stage, "n3", 1) == "compacted"
@@ -278,6 +301,8 @@ RULES: tuple[tuple[Callable[[], None], str], ...] = (
     (large_answer_ends_with_a_revision, "revisions_are_torn"),
     (node_behind_its_client, "a_watch_runs_ahead"),
     (restarted_node_says_what_it_lacks, "a_snapshot_hides_what_it_skipped"),
+    (history_outlives_a_restart, "a_restart_forgets_the_history"),
+    (full_history_says_what_it_lacks, "the_history_shrinks_in_silence"),
     (compaction_keeps_the_revision_named, "compaction_forgets_too_much"),
     (pages_show_one_revision, "older_revisions_show_todays_rows"),
     (cut_off_node_ends_its_watches, "cut_off_and_still_watched"),

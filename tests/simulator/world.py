@@ -14,6 +14,7 @@ from support import linearizability as linear
 from food.core import donor
 from food.core.messages import Message
 from food.daemon.wire import decode, encode
+from simulator import histories
 from simulator.applications import LEASES_END_WITHIN_TICKS, TOLD_WITHIN_TICKS, Applications, Versions
 from simulator.budget import Budget
 from simulator.clients import Clients, Seen
@@ -40,6 +41,7 @@ LATE_COMMAND_MS = 500  # by then the last of the operators' commands has arrived
 MEND_MS = 100
 RESTORED = 0.1  # share of survivors whose disk is later restored from a copy
 OLD_LOGS = 50  # of a hundred worlds have a log of version 1, and no applications: tests/simulator/applications.py
+SMALL_HISTORIES = (0, 4, 7)  # of eight worlds with applications
 FRAMED = 0.05  # share of worlds whose messages are encoded and decoded as on the wire, which is slow
 
 
@@ -82,6 +84,10 @@ class Simulation:
         self.network = Network(self.rng)
         small = self.rng.random() < self.profile.small
         self._limits = limits or (SMALL if small else ROOMY)
+        forgetful = seed % 100 >= OLD_LOGS and seed % 8 in SMALL_HISTORIES and not limits
+        self.histories = histories.Histories(self, seed, forgetful)
+        if self.histories.small:
+            self._limits = self._limits | histories.SMALL
         self.sessions = sessions(self._limits)
         self.watch = Invariants(self)
         self.cluster = Cluster(self, seed)

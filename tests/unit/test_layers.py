@@ -54,6 +54,8 @@ CORE_ORDER = (
     "log",
     "commands",
     "rows",
+    "change_block",
+    "past",
     "recent_changes",
     "leases",
     "transaction",

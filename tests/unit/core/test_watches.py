@@ -206,3 +206,30 @@ def test_an_answer_is_never_larger_than_clients_take(watched: Watched) -> None:
     }
     assert answers["del True"].value[2][0] == [[b"00", None, after + 2], None]
     assert all(len(pack(result)) < REPLY_BYTES_MAX for result in answers.values())
+
+
+def test_a_revision_that_was_passed_over_is_another_clusters(watched: Watched) -> None:
+    watched.put(b"a")
+    watched.ask("waits", ALL, 2)
+    watched.ask("waits ahead", ALL, 50)
+    assert watched.turn() == {}
+    watched.command("raise", 100)
+    watched.put(b"b")
+    for after in (2, 3, 98, 99):
+        watched.ask(f"after {after}", ALL, after)
+    told = (101, [b"b"])
+    assert watched.turn() == {
+        "waits": told, "waits ahead": "compacted",
+        "after 2": told, "after 3": "compacted", "after 98": "compacted", "after 99": told,
+    }  # fmt: skip
+
+
+def test_nobody_goes_on_from_before_a_survival(watched: Watched) -> None:
+    """The lost stores may have given those revisions to other changes."""
+    watched.put(b"a")
+    watched.ask("waits", ALL, 2)
+    assert watched.turn() == {}
+    watched._entry(Kind.MEMBERS, pack_members(MemberList(2, "another", (ME,))))
+    for after in (1, 2, 3):
+        watched.watches.add(after, ["another", *ALL, after], 0)
+    assert watched.turn() == dict.fromkeys(("waits", 1, 2, 3), "compacted")
