@@ -26,15 +26,18 @@ from food.gateway.errors import (
     SORT_OPTION,
     TIMED_OUT,
     TOO_MANY_OPS,
+    UNKNOWN,
     VALUE_GIVEN,
     EtcdError,
     refuse,
 )
 from food.gateway.identity import Identity
+from food.gateway.key_values import KeyValues, Row
+from food.gateway.key_values import shown as shown
 from food.gateway.messages import Message
 
 OPS_MAX = 128  # in a list of a transaction, as in etcd
-PAGE_KEYS = 1_000  # a daemon serves nobody else while it collects a page
+PAGE_KEYS = 4_000  # a daemon serves nobody else while it collects a page
 KEYS_MAX = 10_000  # in one answer of a transaction
 PART_KEYS = 5_000  # that a large deletion deletes at a time; twice as many are allowed, and others may be adding some
 LARGE_KEYS = 10_000  # take about 0.05 s to convert
@@ -42,7 +45,6 @@ READS_MAX = 5
 NEWEST = ["rows", b"", b"", 1, True, 0]  # an empty range: the answer has only the store's revision
 
 Span = tuple[bytes, bytes | None]
-Row = list[Any]  # key, value, revision, created, version, lease
 
 Old = dict[int, Message | str]  # answers to ranges at older revisions, or the error's text, by id(request)
 
@@ -51,7 +53,7 @@ RELATIONS = ("=", ">", "<", "!=")  # by CompareResult
 TARGETS = ("version", "created", "revision", "value", "lease")  # by CompareTarget
 OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
 COLUMNS = (0, 4, 3, 2, 1)  # of a row, by SortTarget
-NONE, DESCEND = 0, 2  # SortOrder
+NONE, ASCEND, DESCEND = 0, 1, 2  # SortOrder
 KEY, VALUE = 0, 4  # SortTarget
 BOUNDS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
 
@@ -62,18 +64,6 @@ def span(request: Message) -> Span:
     if not end:
         return key, key + b"\0"
     return key, None if end == TO_END else end
-
-
-def shown(row: Row) -> Message:
-    key, value, revision, created, version, lease = row
-    return {
-        "key": key,
-        "create_revision": created,
-        "mod_revision": revision,
-        "version": version,
-        "value": value,
-        "lease": lease,
-    }
 
 
 class Kv:
@@ -105,10 +95,10 @@ class Kv:
         enough = 1 if request["count_only"] else request["limit"] + 1 if limit_comes_first(request) else 0
         page: list[Any] = ["rows", first, end, min(enough or PAGE_KEYS, PAGE_KEYS + 1), keys_only, max(0, revision)]
         count: int | None = None
-        if enough or revision > 0:
-            found = await self._together(stale, page, ["count", first, end], NEWEST)
-            (rows, following, at), present, (_, _, newest) = found
-            count = present if enough and newest == at else None  # no daemon counts keys at an older revision
+        if enough:
+            (rows, following, at), count, newest = await self._counted(page, stale)
+        elif revision > 0:
+            (rows, following, at), (_, _, newest) = await self._together(stale, page, NEWEST)
         else:
             rows, following, at = await self._daemons.read(*page, stale=stale)
             newest = at
@@ -124,6 +114,19 @@ class Kv:
         else:  # if the loop stood still, the guardian would kill the process
             shown_range = await asyncio.to_thread(answer, request, rows, count)
         return {"header": self._identity.header(newest), **shown_range}
+
+    async def _counted(self, page: list[Any], stale: bool) -> tuple[Any, int | None, int]:
+        """A page, how many keys its whole range has if the daemon knows, and the store's revision."""
+        _, first, end, *_, revision = page
+        if revision:
+            try:
+                rows, count, (_, _, newest) = await self._together(stale, page, ["count", first, end, revision], NEWEST)
+                return rows, count, newest
+            except EtcdError as error:
+                if error.code != UNKNOWN:  # so an older daemon refuses to count at a revision
+                    raise
+        rows, count, (_, _, newest) = await self._together(stale, page, ["count", first, end], NEWEST)
+        return rows, count if rows[2] == newest else None, newest
 
     async def _together(self, stale: bool, *queries: list[Any]) -> Any:
         return await self._daemons.read("together", *queries, stale=stale)
@@ -266,7 +269,7 @@ class Kv:
                     deleted = next(answers)
                     seen.visible = seen.revision if deleted else seen.visible
                     response = {"header": {"revision": seen.visible}, "deleted": deleted}
-                    found.append({"response_delete_range": response | {"prev_kvs": [*map(shown, rows)]}})
+                    found.append({"response_delete_range": response | {"prev_kvs": KeyValues(rows)}})
                 case "request_txn", request:
                     succeeded, inner = next(answers)
                     responses = await self._responses(request["success" if succeeded else "failure"], iter(inner), seen)
@@ -356,7 +359,8 @@ def has_written(ops: Sequence[Any], answers: Sequence[Any]) -> bool:
 
 def limit_comes_first(request: Message) -> bool:
     """If no order is given, etcd applies the limit before it sorts by the target."""
-    return request["limit"] > 0 and request["sort_order"] == NONE and not any(request[name] for name in BOUNDS)
+    as_stored = request["sort_order"] == NONE or (request["sort_order"], request["sort_target"]) == (ASCEND, KEY)
+    return request["limit"] > 0 and as_stored and not any(request[name] for name in BOUNDS)
 
 
 def answer(request: Message, rows: list[Row], count: int | None = None) -> Message:
@@ -376,10 +380,10 @@ def answer(request: Message, rows: list[Row], count: int | None = None) -> Messa
     elif order != NONE or target:
         rows = sorted(rows, key=itemgetter(COLUMNS[target]), reverse=order == DESCEND)
     more = 0 < limit < len(rows)
-    kvs = [*map(shown, rows[:limit] if more else rows)]
-    if request["keys_only"]:
-        kvs = [kv | {"value": b""} for kv in kvs]
-    return {"kvs": kvs, "more": more, "count": count}
+    rows = rows[:limit] if more else rows
+    if request["keys_only"] and any(map(itemgetter(1), rows)):
+        rows = [[key, b"", *numbers] for key, _, *numbers in rows]
+    return {"kvs": KeyValues(rows), "more": more, "count": count}
 
 
 # --- Checks before anything is sent to food ---

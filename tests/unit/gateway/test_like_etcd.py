@@ -226,23 +226,37 @@ def test_every_answer_error_and_event_is_as_with_etcd(seed: int, monkeypatch: py
 
 @served
 async def test_a_range_with_a_limit_reads_only_what_it_needs(services: Services, state: StateDaemons) -> None:
-    gateway, page = Gateway(Api(services, lambda node, address: address)), state.state.page
+    assert await rows_read_for_a_page(services, state, counts=True) == [Counter(rows=1_001)] * 2
+
+
+@served
+async def test_an_older_daemon_cannot_count_at_a_revision(services: Services, state: StateDaemons) -> None:
+    found = await rows_read_for_a_page(services, state, counts=False)
+    assert found == [Counter(rows=1_001), Counter(rows=1_001, keys=199)]
+
+
+async def rows_read_for_a_page(services: Services, state: StateDaemons, counts: bool) -> list[Counter[str]]:
+    """At the newest revision, and at the same one after a write."""
+    gateway, query = Gateway(Api(services, lambda node, address: address)), state.state.query
     for number in range(1_200):
         revision = await state.write("put", b"%04d" % number, b"")
-    read = Counter[str]()
+    read: list[Counter[str]] = []
 
-    def counted(start: bytes, end: bytes | None, limit: int, keys_only: bool, revision: int = 0) -> Any:
-        found = page(start, end, limit, keys_only, revision)
-        read["keys" if keys_only else "rows"] += len(found[0])
+    def counted(op: str, args: list[Any]) -> Any:
+        found = query("unknown" if op == "count" and len(args) > 2 and not counts else op, args)
+        if op == "rows" and found.value[0]:
+            read[-1]["keys" if args[3] else "rows"] += len(found.value[0])
+        elif op == "together" and found.status != 0:
+            read[-1].clear()
         return found
 
-    state.state.page = counted  # type: ignore[method-assign]  # replaced
-    for others in (0, 199):  # after a change, the store no longer knows how many keys there were
-        read.clear()
+    state.state.query = counted  # type: ignore[method-assign]  # replaced
+    for _ in range(2):
+        read.append(Counter())
         found = await gateway.do(Range(b"\0", TO_END, limit=1_000, revision=revision))
         assert (len(found.rows), found.more, found.total) == (1_000, True, 1_200)
-        assert read == Counter(rows=1_001, keys=others)
         await state.write("put", b"new", b"")
+    return read
 
 
 @served

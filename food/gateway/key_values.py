@@ -1,0 +1,88 @@
+"""The keys of a range's answer. They stay a daemon's rows, which become protobuf three times as fast as dicts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, overload
+
+Row = list[Any]  # key, value, revision, created, version, lease
+LOW_BITS = 14  # two bytes of a varint
+LOW = 2**LOW_BITS - 1
+
+
+def shown(row: Row) -> dict[str, Any]:
+    key, value, revision, created, version, lease = row
+    return {
+        "key": key,
+        "create_revision": created,
+        "mod_revision": revision,
+        "version": version,
+        "value": value,
+        "lease": lease,
+    }
+
+
+class KeyValues(Sequence[dict[str, Any]]):
+    """Messages of the type KeyValue."""
+
+    def __init__(self, rows: list[Row]):
+        self._rows = rows
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    @overload
+    def __getitem__(self, at: int) -> dict[str, Any]: ...
+    @overload
+    def __getitem__(self, at: slice) -> KeyValues: ...
+    def __getitem__(self, at: int | slice) -> dict[str, Any] | KeyValues:
+        return KeyValues(self._rows[at]) if isinstance(at, slice) else shown(self._rows[at])
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Sequence) and [*self] == [*other]
+
+    def encoded(self, tag: bytes) -> list[bytes]:
+        """As a repeated field with this tag."""
+        parts: list[bytes] = []
+        items, keys, values = _Fields(tag), _Fields(b"\x0a"), _Fields(b"\x2a")
+        versions, leases, highs, lows = _Fields(b"\x20"), _Fields(b"\x30"), _Fields(b""), _LOWS
+        values[0] = leases[0] = b""  # defaults are not sent
+        join = b"".join
+        for key, value, revision, created, version, lease in self._rows:
+            changed = lows[revision & LOW] + highs[revision >> LOW_BITS] if revision > LOW else highs[revision]
+            if created == revision:
+                made = changed
+            else:
+                made = lows[created & LOW] + highs[created >> LOW_BITS] if created > LOW else highs[created]
+            one = join((
+                keys[len(key)], key, b"\x10", made, b"\x18", changed, versions[version],
+                values[len(value)], value, leases[lease],
+            ))  # fmt: skip
+            parts += items[len(one)], one
+        return parts
+
+
+class _Fields(dict[int, bytes]):
+    """A tag followed by a number, by the number. Most of them come again and again within one answer."""
+
+    def __init__(self, tag: bytes):
+        self._tag = tag
+
+    def __missing__(self, number: int) -> bytes:
+        found, left = bytearray(self._tag), number & (2**64 - 1)
+        while left >= 0x80:
+            found.append(left & 0x7F | 0x80)
+            left >>= 7
+        self[number] = field = bytes(found) + bytes((left,))
+        return field
+
+
+class _Lows(dict[int, bytes]):
+    """The first two bytes of a longer varint, by its low bits."""
+
+    def __missing__(self, bits: int) -> bytes:
+        self[bits] = found = bytes((bits & 0x7F | 0x80, bits >> 7 | 0x80))
+        return found
+
+
+_LOWS = _Lows()
