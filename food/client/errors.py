@@ -49,12 +49,13 @@ class Taken(FoodError):
 class Compacted(FoodError):
     """The changes after the revision that a watch names are no longer known: read the keys anew, and watch from there.
 
-    `revision` is the oldest one after which all changes are known.
+    `revision` is the oldest one after which all changes are known. `everywhere` is true if no member could know
+    more, as for a revision that this cluster has skipped.
     """
 
-    def __init__(self, text: str, revision: int):
+    def __init__(self, text: str, revision: int, everywhere: bool = False):
         super().__init__(text)
-        self.revision = revision
+        self.revision, self.everywhere = revision, everywhere
 
 
 class TooLarge(FoodError):
@@ -142,7 +143,7 @@ def _error_of(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> Fo
         return Behind(text, entries if type(entries) is int else 0)
     if code == "compacted":
         revision = fields.get("revision")
-        return Compacted(text, revision if type(revision) is int else 0)
+        return Compacted(text, revision if type(revision) is int else 0, fields.get("everywhere") == 1)
     if code == "refused" and isinstance(silent := fields.get("silent"), str):
         return Silent(text, silent)
     kind = _BY_CODE.get(code) if isinstance(code, str) else None

@@ -20,9 +20,11 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from food.client.compacted import Refusals
 from food.client.discovery import PROBE_BIT, PrimaryFinder
 from food.client.errors import (
     BadRequest,
+    Compacted,
     CompareFailed,
     FoodError,
     OutcomeUnknown,
@@ -171,7 +173,7 @@ class Call:
     """
 
     __slots__ = (
-        "attempts", "body", "compacted_since", "endpoint", "kind", "last_attempt", "late_at", "maybe_executed",
+        "attempts", "body", "compacted", "endpoint", "first", "kind", "last_attempt", "late_at", "maybe_executed",
         "open_attempts", "pause_until", "resend_after_s", "sent_at", "sent_to", "target_version", "why",
     )  # fmt: skip
 
@@ -181,7 +183,8 @@ class Call:
         self.body = body
         self.open_attempts: dict[int, str] = {}
         self.attempts = 0
-        self.compacted_since = 0  # the first attempt that was answered `compacted`
+        self.compacted: Refusals | None = None  # of a watch
+        self.first = 0  # which endpoint was asked first, if any node can answer
         self.last_attempt = 0
         self.maybe_executed = False  # a node answered "unknown"
         self.sent_to: str | None = None
@@ -222,10 +225,17 @@ class Call:
 
     def _due_anywhere(self, now: float, finder: PrimaryFinder) -> str | None:
         """Any node can answer, so the client asks one after the other until one does."""
-        if (self.sent_to is not None and now < self.late_at) or now < self.pause_until:
+        if (self.sent_to is not None and now < self.late_at and not self.compacted) or now < self.pause_until:
             return None
+        if not self.attempts:  # other requests move `anywhere`, and this one must not pass over a node for that
+            self.first = finder.anywhere
         endpoints = finder.endpoints
-        return endpoints[(finder.anywhere + self.attempts) % len(endpoints)]
+        turn = (self.first + self.attempts) % len(endpoints)
+        if not self.compacted:
+            return endpoints[turn]
+        # All others are asked at the same time: each may take a second, and some may be silent.
+        asked = {*self.compacted.by_endpoint, *self.open_attempts.values()}
+        return next((one for one in endpoints[turn:] + endpoints[:turn] if one not in asked), None)
 
     def sent(self, attempt: int, endpoint: str, now: float, finder: PrimaryFinder) -> None:
         self.open_attempts[attempt] = endpoint
@@ -256,10 +266,15 @@ class Call:
             return Outcome(result)
         fields = result if isinstance(result, dict) else {}
         text = printable(fields.get("text", "no text"))
-        elsewhere = self.kind == "e" and code == "compacted" and not self._everywhere_compacted(fields, finder)
-        if not elsewhere and (not isinstance(code, str) or code not in SENT_AGAIN):
-            return Outcome(None, error_of(code, text, fields, endpoint))
+        if not isinstance(code, str) or code not in SENT_AGAIN:
+            error: FoodError | None = error_of(code, text, fields, endpoint)
+            if self.kind == "e" and isinstance(error, Compacted) and not error.everywhere:
+                error = self._on_compacted(error, endpoint, now, finder)
+            if error:
+                return Outcome(None, error)
         del self.open_attempts[attempt]
+        if code == "busy" and self.compacted:  # it answers, and may have the changes
+            self.compacted.since = now
         if code == "no_space" and not self.uncertain:
             return Outcome(None, error_of(code, text, fields, endpoint))
         if code == "unknown":
@@ -272,10 +287,14 @@ class Call:
             self.sent_to, self.pause_until = None, now + pause_s
         return None
 
-    def _everywhere_compacted(self, fields: dict[Any, Any], finder: PrimaryFinder) -> bool:
+    def _on_compacted(self, error: Compacted, endpoint: str, now: float, finder: PrimaryFinder) -> Compacted | None:
         """Some nodes remember changes for longer, so all are asked before a watch is told that it comes too late."""
-        self.compacted_since = self.compacted_since or self.attempts
-        return fields.get("everywhere") == 1 or self.attempts - self.compacted_since >= len(finder.endpoints) - 1
+        if self.compacted is None:
+            self.compacted = Refusals(now)
+            if self.attempts > 1 and endpoint in finder.endpoints:  # the next try shall lose no time at silent ones
+                finder.anywhere = finder.endpoints.index(endpoint)
+        self.compacted.by_endpoint[endpoint] = error
+        return self.compacted.verdict(now, finder)
 
     def _pause_s(self, code: str, endpoint: str, primary: Any, text: str, now: float, finder: PrimaryFinder) -> float:
         """How long to wait after a refusal before the next attempt. Tells the finder what the refusal means to it."""
@@ -415,7 +434,12 @@ class Requester:
 
     def expire(self, now: float) -> Outcome | None:
         """Ends the request if its time is over, and returns the outcome."""
-        if self.call is None or now < self.deadline:
+        if self.call is None:
+            return None
+        refusals = self.call.compacted
+        if refusals and (error := refusals.verdict(now, self.finder, last_chance=now >= self.deadline)):
+            return self._end(Outcome(None, error))
+        if now < self.deadline:
             return None
         if self.call.endpoint:
             text = f"{self.request}: no answer from {self.call.endpoint}"

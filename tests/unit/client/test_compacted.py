@@ -1,0 +1,95 @@
+"""A watch is told "compacted" only if every member that answers says so."""
+
+from __future__ import annotations
+
+from food.client.compacted import ASK_OTHERS_S
+from food.client.discovery import PrimaryFinder
+from food.client.errors import Compacted, Unavailable
+from food.client.retry import Request, Requester
+from food.shared.codec import pack, unpack
+
+A, B, C = "a:1", "b:1", "c:1"
+
+
+class Watch:
+    def __init__(self, finder, timeout_s=10.0):
+        self.requester, self.attempts = Requester(finder), {}
+        assert self.requester.submit(Request("e", "", ("cluster", b"a", b"b", 7)), 0.0, timeout_s) is None
+
+    def ask(self, now):
+        """Sends what is due. Returns the endpoint."""
+        if target := self.requester.due(now):
+            self.attempts[target] = unpack(self.requester.frame(), 1000)[0]
+            self.requester.sent(target, now)
+        return target
+
+    def hear(self, endpoint, now, code, value=None):
+        outcome = self.requester.receive(endpoint, pack([self.attempts[endpoint], code, value]), now)
+        return outcome and (outcome.error or outcome.value)
+
+    def gone(self, endpoint, now, revision=9, **more):
+        return self.hear(endpoint, now, "compacted", {"text": "gone", "revision": revision, **more})
+
+
+def test_watches_that_share_their_connections_each_ask_the_other_node():
+    finder = PrimaryFinder([A, B])
+    watches = [Watch(finder), Watch(finder)]
+    for watch in watches:
+        assert watch.ask(0.0) == A and watch.gone(A, 0.0) is None
+    for watch in watches:
+        assert watch.ask(0.1) == B and watch.hear(B, 0.1, 0, "changes") == "changes"
+
+
+def test_a_node_that_has_no_connection_or_no_primary_yet_is_asked_again():
+    watch = Watch(PrimaryFinder([A, B]))
+    assert watch.ask(0.0) == A and watch.gone(A, 0.0) is None
+    assert watch.requester.due(0.1) == B
+    watch.requester.unsendable(0.1)
+    assert watch.ask(0.2) == B and watch.hear(B, 0.2, "no_quorum") is None
+    assert watch.ask(0.3) == B and watch.ask(0.4) is None
+    assert watch.requester.expire(1.3) is None and watch.hear(B, 1.3, 0, "nothing") == "nothing"
+
+
+def test_silent_nodes_are_asked_together_and_not_waited_for():
+    watch = Watch(PrimaryFinder([A, B, C]))
+    assert watch.ask(0.0) == A and watch.gone(A, 0.0) is None
+    assert [watch.ask(0.1) for _ in range(3)] == [B, C, None]
+    assert watch.requester.expire(ASK_OTHERS_S - 0.1) is None
+    assert isinstance(watch.requester.expire(ASK_OTHERS_S).error, Compacted)
+
+
+def test_a_client_with_little_time_is_told_too_while_a_node_is_down():
+    watch = Watch(PrimaryFinder([A, B]), timeout_s=1.5)
+    assert watch.ask(0.0) == A and watch.gone(A, 0.0) is None and watch.ask(0.1) == B
+    assert isinstance(watch.requester.expire(1.5).error, Compacted)
+
+
+def test_a_busy_node_may_have_the_changes():
+    watch = Watch(PrimaryFinder([A, B]), timeout_s=3.0)
+    assert watch.ask(0.0) == A and watch.gone(A, 0.0) is None
+    for now in (0.5, 1.5, 2.5):
+        assert watch.ask(now) == B and watch.hear(B, now, "busy") is None and watch.requester.expire(now) is None
+    assert isinstance(watch.requester.expire(3.0).error, Unavailable)
+
+
+def test_the_verdict_names_the_longest_history():
+    watch = Watch(PrimaryFinder([A, B, C]))
+    for endpoint, revision in ((A, 20), (B, 9), (C, 0)):
+        assert watch.ask(revision / 1000 + len(watch.attempts) / 10) == endpoint
+        error = watch.gone(endpoint, len(watch.attempts) / 20, revision)
+    assert isinstance(error, Compacted) and error.revision == 9
+
+
+def test_what_holds_for_all_nodes_is_told_at_once():
+    watch = Watch(PrimaryFinder([A, B]))
+    assert watch.ask(0.0) == A and watch.gone(A, 0.0, everywhere=1).everywhere
+
+
+def test_a_client_that_was_given_one_node_asks_the_other_members():
+    finder = PrimaryFinder([A])
+    watch = Watch(finder)
+    assert watch.ask(0.0) == A and watch.gone(A, 0.0) is None
+    members = [{"node": "n1", "endpoint": A}, {"node": "n2", "endpoint": B}]
+    finder.on_info(A, {"node": "n1", "role": "primary", "epoch": [1, "s"], "members": members}, 0.05)
+    assert watch.requester.expire(0.1) is None
+    assert watch.ask(0.1) == B and watch.hear(B, 0.1, 0, "changes") == "changes"
