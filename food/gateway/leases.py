@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import random
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -13,6 +14,9 @@ from food.gateway.identity import Identity
 from food.gateway.messages import Message
 
 TTL_S_MIN, TTL_S_MAX = 2, 9_000_000_000
+RENEWALS_MAX = 128  # of one stream that are under way, or whose answers the client has not read
+
+Renewal = asyncio.Task[tuple[int, float]]  # gives the lease, and when it ends
 
 
 class Leases:
@@ -30,13 +34,38 @@ class Leases:
         return {"header": self._identity.header(await self._daemons.write("revoke", request["ID"]))}
 
     async def keep_alive(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
-        """The answer for a lease that has ended has no TTL."""
-        async for request in requests:
-            asked_s = now_s()
-            ttl_ms = await self._daemons.read("renew", request["ID"])
-            # It counts from the question. Clients of etcd count from the answer, and this machine may have slept.
-            left_s = max(0, math.ceil(ttl_ms / 1000 - (now_s() - asked_s)))
-            yield {"header": self._identity.header(), "ID": request["ID"], "TTL": left_s}
+        """Answers in the order of the requests. The answer for a lease that has ended has no TTL.
+
+        A client renews all its leases on one stream. One after the other, thousands would take longer than their TTL.
+        """
+        renewals: asyncio.Queue[Renewal | None] = asyncio.Queue()  # None: there are no more
+        room = asyncio.Semaphore(RENEWALS_MAX)
+
+        async def begin_each() -> None:
+            try:
+                async for request in requests:
+                    await room.acquire()
+                    renewals.put_nowait(asyncio.create_task(self._renew(request["ID"])))
+            finally:
+                renewals.put_nowait(None)
+
+        reader = asyncio.create_task(begin_each())
+        try:
+            while renewal := await renewals.get():
+                number, ends_s = await renewal
+                # Clients of etcd count from the answer. It may have waited for others, or this machine may have slept.
+                yield {"header": self._identity.header(), "ID": number, "TTL": max(0, math.ceil(ends_s - now_s()))}
+                room.release()
+            await reader  # it raises if a request could not be decoded
+        finally:
+            reader.cancel()
+            while not renewals.empty():
+                if renewal := renewals.get_nowait():
+                    renewal.cancel()
+
+    async def _renew(self, number: int) -> tuple[int, float]:
+        asked_s = now_s()  # food counts from the question
+        return number, asked_s + await self._daemons.read("renew", number) / 1000
 
     async def time_to_live(self, request: Message) -> Message:
         number = request["ID"]
