@@ -64,7 +64,7 @@ class Services:
         self.identity = identity
         self.kv = Kv(daemons, identity)
         self.leases = Leases(daemons, identity)
-        self.watches = Watches(daemons, identity, self.kv)
+        self.watches = Watches(daemons, identity)
         self.locks = Locks(self.kv, self.leases, self.watches)
         self.unfinished = Unfinished()
         self.metrics: Metrics | None = None

@@ -22,6 +22,7 @@ from food.gateway.errors import (
     EtcdError,
     unexpected,
 )
+from food.gateway.events import EventsResponse
 from food.gateway.identity import VERSION
 from food.gateway.messages import BadMessage, Message, Schema, from_json, to_json
 
@@ -193,7 +194,11 @@ class Http1:
                     if not begun:
                         self._write(_head(200, JSON, "Transfer-Encoding: chunked", keep))
                         begun = True
-                    self._write_chunk({"result": to_json(method.response, response)})
+                    shaped = response.json() if type(response) is EventsResponse else to_json(method.response, response)
+                    self._write_chunk({"result": shaped})
+                    if response.get("compact_revision") and len(messages) == 1:
+                        break  # nothing more can come, and Patroni before 4.0.7 would wait for it, with old keys
+                    del response, shaped  # an idle stream must not keep a large one
                     await self._room.wait()
         except EtcdError as error:
             if not begun:

@@ -12,8 +12,10 @@ from urllib.parse import quote
 
 from hpack import Decoder, HPACKError
 
+from food.gateway.answer_room import AnswerRoom
 from food.gateway.api import Api, Method, converted, missing
 from food.gateway.errors import INTERNAL, RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError, unexpected
+from food.gateway.events import EventsResponse
 from food.gateway.messages import BadMessage, Message, decode, encode
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -30,6 +32,8 @@ MESSAGE_BYTES_MAX = 4 * 1024 * 1024
 WINDOW_BYTES = MESSAGE_BYTES_MAX + 1024  # so a whole request fits without an update
 STREAMS_MAX = 10_000  # of one connection. Java's client opens one for each watch; with none left, its calls wait
 WINDOW_LIMIT = 2**31 - 1
+FLUSH_BYTES = 256 * 1024  # of streams' responses that are sent together
+LARGE_ANSWERS = "RangeResponse", "TxnResponse"  # a small request may get one of any size
 REQUEST_BYTES = 64  # that a request takes in memory besides its content
 
 _HEAD = Struct(">HBBBL")  # a frame's length (16 + 8 bits), type, flags, stream
@@ -95,9 +99,14 @@ class Stream:
         self.begun = False  # the response's first headers were sent
         self.ended = False  # by the client
         self.news = asyncio.Event() if method is None or method.streaming else None
-        self.task: asyncio.Task[None] | None = None
+        self.task: asyncio.Task[object] | None = None
         self.blocked: deque[tuple[int, int, memoryview]] = deque()  # frames that wait for room: type, flags, payload
         self.drained: asyncio.Event | None = None
+
+    async def drain(self) -> None:
+        """Waits until the blocked frames were sent."""
+        self.drained = asyncio.Event()
+        await self.drained.wait()
 
 
 class Http2:
@@ -118,6 +127,10 @@ class Http2:
         self._frame_max = FRAME_BYTES_MAX
         self._unread = 0
         self._written: list[bytes] = []  # frames written in one turn of the event loop are sent together
+        self._streamed = 0  # bytes of streams' responses among them
+        self._writable = asyncio.Event()  # the socket takes more
+        self._writable.set()
+        self._answers = AnswerRoom()
         self._receiving = True  # if so, `receive` sends them at its end
         settings = ((SETTING_STREAMS, STREAMS_MAX), (SETTING_WINDOW, WINDOW_BYTES))
         self._write(frame(SETTINGS, 0, 0, b"".join(_SETTING.pack(*setting) for setting in settings)))
@@ -151,14 +164,17 @@ class Http2:
         self._rest = data[at:]
 
     def lost(self) -> None:
+        self._writable.set()  # calls that were answered may wait for it
         for stream in [*self._streams.values()]:
             self._forget(stream)
 
     def paused(self, paused: bool) -> None:
         """While the client does not read, we accept no more requests from it."""
         if paused:
+            self._writable.clear()
             self._transport.pause_reading()
         else:
+            self._writable.set()
             self._transport.resume_reading()
 
     # --- Frames ---
@@ -305,11 +321,29 @@ class Http2:
         if stream.news:
             stream.news.set()
         elif not stream.task:
-            stream.task = asyncio.create_task(self._answer(stream))
+            assert stream.method
+            answer = self._answer_in_turn if stream.method.response.name in LARGE_ANSWERS else self._answer
+            stream.task = asyncio.create_task(answer(stream))
 
     # --- Calls ---
 
-    async def _answer(self, stream: Stream) -> None:
+    async def _answer_in_turn(self, stream: Stream) -> None:
+        """The call keeps its room until the answer has left: a client may ask for much, and never read."""
+        room = self._answers.take() or await self._answers.wait()
+        try:
+            size = await self._answer(stream)
+            room = self._answers.resize(room, size)
+            if size >= FRAME_BYTES_MAX:
+                self._flush()
+            if stream.blocked:
+                await stream.drain()
+            while not self._writable.is_set():
+                await self._writable.wait()
+        finally:
+            self._answers.release(room)
+
+    async def _answer(self, stream: Stream) -> int:
+        """Returns the size of the answer."""
         method = stream.method
         assert method and method.unary
         try:
@@ -325,6 +359,8 @@ class Http2:
             self._refuse(stream, unexpected(error))
         else:
             self._respond(stream, _PREFIX.pack(0, len(message)) + message)
+            return len(message)
+        return 0
 
     def _respond(self, stream: Stream, message: bytes) -> None:
         parts = (HEADERS, END_HEADERS, RESPONSE), (DATA, 0, message), (HEADERS, END_HEADERS | END_STREAM, SUCCESS)
@@ -344,14 +380,17 @@ class Http2:
         try:
             async with aclosing(method.streaming(self._requests(stream))) as responses:
                 async for response in responses:
-                    if not stream.begun:
-                        self._send(stream, HEADERS, END_HEADERS, RESPONSE)
-                        stream.begun = True
-                    message = encode(method.response, response)
-                    self._send(stream, DATA, 0, _PREFIX.pack(0, len(message)) + message)
+                    # A window says nothing about the socket: nginx gives 2 GiB, whether or not its client reads.
+                    while not self._writable.is_set():
+                        await self._writable.wait()
+                    self._send_response(stream, method, response)
+                    del response  # an idle stream must not keep a large one
+                    if flushes := self._streamed >= FLUSH_BYTES:
+                        self._flush()  # only then does the socket say that it is full
                     if stream.blocked:
-                        stream.drained = asyncio.Event()
-                        await stream.drained.wait()
+                        await stream.drain()
+                    elif flushes:
+                        await asyncio.sleep(0)  # other clients are served, too
         except EtcdError as error:
             self._refuse(stream, error)
         except BadMessage as error:
@@ -360,6 +399,14 @@ class Http2:
             self._refuse(stream, unexpected(error))
         else:
             self._end(stream, SUCCESS)
+
+    def _send_response(self, stream: Stream, method: Method, response: Message) -> None:
+        if not stream.begun:
+            self._send(stream, HEADERS, END_HEADERS, RESPONSE)
+            stream.begun = True
+        message = response.protobuf() if type(response) is EventsResponse else encode(method.response, response)
+        self._send(stream, DATA, 0, _PREFIX.pack(0, len(message)) + message)
+        self._streamed += len(message)
 
     async def _requests(self, stream: Stream) -> AsyncGenerator[Message, None]:
         assert stream.method and stream.news
@@ -412,6 +459,7 @@ class Http2:
         if self._written:
             self._write_now(b"".join(self._written))
             self._written.clear()
+        self._streamed = 0
 
     def _write_now(self, data: bytes) -> None:
         if not self._transport.is_closing():  # the client may have left, and `lost` is called a moment later

@@ -7,15 +7,17 @@ deleted. Go's client library writes the same keys by itself, so its users wait i
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
+from itertools import groupby
 from typing import Any
 
-from food.gateway.errors import UNKNOWN, EtcdError
+from food.gateway.errors import COMPACTED, UNKNOWN, EtcdError, refuse
+from food.gateway.events import PUT
 from food.gateway.kv import Kv
 from food.gateway.leases import Leases
 from food.gateway.messages import SCHEMAS, Message
-from food.gateway.watches import PUT, Watches
+from food.gateway.watches import Watches
 
 LEASE_S = 60  # for a client that names no lease, as in etcd
 ASCEND, DESCEND, BY_CREATION = 1, 2, 2  # SortOrder, SortTarget
@@ -56,18 +58,19 @@ class Locks:
     async def proclaim(self, request: Message) -> Message:
         leader = request["leader"] or SCHEMAS["LeaderKey"].defaults
         put = message("PutRequest", key=leader["key"], value=request["value"], lease=leader["lease"])
-        return await self._if_leader(leader, {"request_put": put})
+        done = await self._if_leader(leader, {"request_put": put})
+        refuse(not done["succeeded"], NOT_LEADER)
+        return {"header": done["header"]}
 
     async def resign(self, request: Message) -> Message:
+        """Succeeds also if the client leads no more, as in etcd: so it may repeat the call."""
         leader = request["leader"] or SCHEMAS["LeaderKey"].defaults
-        return await self._if_leader(leader, {"request_delete_range": message("DeleteRangeRequest", key=leader["key"])})
+        delete = message("DeleteRangeRequest", key=leader["key"])
+        return {"header": (await self._if_leader(leader, {"request_delete_range": delete}))["header"]}
 
     async def _if_leader(self, leader: Message, op: Message) -> Message:
         same = message("Compare", key=leader["key"], target=CREATION, create_revision=leader["rev"])
-        done = await self._kv.txn(message("TxnRequest", compare=[same], success=[op]))
-        if not done["succeeded"]:
-            raise EtcdError(*NOT_LEADER)
-        return {"header": done["header"]}
+        return await self._kv.txn(message("TxnRequest", compare=[same], success=[op]))
 
     async def leader(self, request: Message) -> Message:
         found = await self._oldest(request["name"])
@@ -76,20 +79,32 @@ class Locks:
         return {"header": found["header"], "kv": found["kvs"][0]}
 
     async def observe(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
-        """Sends the leader's key, and again whenever another client leads or the leader's value changes."""
+        """Sends the leader's key, and again for each new leader and each value that a leader proclaims.
+
+        If changes of the queue were compacted before the client has read them, it ends with that error.
+        """
         async for request in requests:
-            told = None
-            while True:
-                found = await self._oldest(request["name"])
-                if found["kvs"] and found["kvs"][0] != told:
-                    told = found["kvs"][0]
-                    yield {"header": found["header"], "kv": told}
-                await self._change(queue(request["name"]), found["header"]["revision"])
+            found = await self._oldest(request["name"], limit=0)
+            waiting = {kv["key"]: kv for kv in found["kvs"]}  # the oldest one first
+            if told := next(iter(waiting.values()), None):
+                yield {"header": found["header"], "kv": told}
+            async with aclosing(self._watch(queue(request["name"]), found["header"]["revision"])) as responses:
+                async for response in responses:
+                    refuse(response.get("canceled"), COMPACTED)
+                    for revision, events in groupby(response.get("events", ()), lambda event: event.revision):
+                        for event in sorted(events, key=lambda event: event["kv"]["key"]):
+                            if event["type"] == PUT:
+                                waiting[event["kv"]["key"]] = event["kv"]
+                            else:
+                                del waiting[event["kv"]["key"]]
+                        if (leader := next(iter(waiting.values()), told)) is not told:
+                            told = leader
+                            yield {"header": response["header"] | {"revision": revision}, "kv": told}
 
     # --- The queue ---
 
-    async def _oldest(self, name: bytes) -> Message:
-        order = {"sort_order": ASCEND, "sort_target": BY_CREATION, "limit": 1}
+    async def _oldest(self, name: bytes, limit: int = 1) -> Message:
+        order = {"sort_order": ASCEND, "sort_target": BY_CREATION, "limit": limit}
         return await self._kv.range(message("RangeRequest", **queue(name), **order))
 
     async def _reach_front(self, name: bytes, lease: int, value: bytes) -> tuple[Message, Message]:
@@ -114,7 +129,7 @@ class Locks:
         try:
             while (before := await self._last_before(name, created))["kvs"]:
                 to_delete = written
-                await self._change({"key": before["kvs"][0]["key"]}, before["header"]["revision"], filters=[PUT])
+                await self._deletion(before["kvs"][0]["key"], before["header"]["revision"])
             own = await self._kv.range(message("RangeRequest", key=key))
         except asyncio.CancelledError:  # the client has gone: nobody shall wait for it
             self._kv.in_background(self._kv.delete_written(key, to_delete))
@@ -137,14 +152,15 @@ class Locks:
         last = {"sort_order": DESCEND, "sort_target": BY_CREATION, "limit": 1, "max_create_revision": created - 1}
         return await self._kv.range(message("RangeRequest", **queue(name), **last))
 
-    async def _change(self, keys: Message, revision: int, filters: Sequence[int] = ()) -> None:
-        """Waits for a change after this revision. Also returns if the changes after it are no longer known."""
-        create = message("WatchCreateRequest", **keys, start_revision=revision + 1, filters=filters)
-
-        async def only() -> AsyncIterator[Message]:
-            yield {"create_request": create}
-
-        async with aclosing(self._watches.watch(only())) as responses:
+    async def _deletion(self, key: bytes, revision: int) -> None:
+        """Waits for one after this revision. Also returns if the changes after it are no longer known."""
+        async with aclosing(self._watch({"key": key, "filters": [PUT]}, revision)) as responses:
             async for response in responses:
                 if response.get("events") or response.get("canceled"):
                     return
+
+    def _watch(self, fields: Message, after: int) -> AsyncGenerator[Message, None]:
+        async def only() -> AsyncIterator[Message]:
+            yield {"create_request": message("WatchCreateRequest", **fields, start_revision=after + 1)}
+
+        return self._watches.watch(only())

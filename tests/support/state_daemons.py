@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any, cast
 
-from food.client.errors import Compacted, error_of
+from food.client.errors import error_of
 from food.client.status import NodeStatus, parse
 from food.core.commands import LOG_VERSION, BadCommand
 from food.core.leases import LeaseClock
@@ -72,7 +72,7 @@ class StateDaemons:
         self._turn()
         status, value = await answer
         if status != 0:
-            raise Compacted(value["text"], value["revision"])
+            raise error_of(status, value["text"], value, "here")
         return value[1], value[2]
 
     async def run(self) -> None:

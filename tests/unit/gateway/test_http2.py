@@ -13,7 +13,7 @@ from typing import Any, cast
 import pytest
 from hpack import Decoder, Encoder
 
-from food.gateway import http2
+from food.gateway import answer_room, http2
 from food.gateway.api import Api, Method, converted
 from food.gateway.errors import NO_KEY, EtcdError
 from food.gateway.http2 import Http2, frame
@@ -30,6 +30,7 @@ class Wire:
     def __init__(self, window: int = 65_535, shared: Unfinished | None = None, **methods: Any):
         self.sent = bytearray()
         self.closed = False
+        self.socket_bytes = 2**31  # that the socket takes before it says that it is full
         self._decoder, self._encoder = Decoder(), Encoder()
         by_path = {f"/{name}": method for name, method in methods.items()}
         api = SimpleNamespace(by_path=by_path, unfinished=shared or Unfinished())
@@ -40,6 +41,13 @@ class Wire:
 
     def write(self, data: bytes) -> None:
         self.sent += data
+        if len(self.sent) > self.socket_bytes:
+            self.connection.paused(True)
+
+    def pause_reading(self) -> None:
+        pass
+
+    resume_reading = pause_reading
 
     def is_closing(self) -> bool:
         return self.closed
@@ -275,6 +283,54 @@ async def test_a_stream_goes_both_ways() -> None:
     wire.connection.receive(frame(http2.DATA, http2.END_STREAM, 1))
     await turns()
     assert wire.take() == [(http2.HEADERS, 1, {"grpc-status": "0"})]
+
+
+@running
+async def test_streams_wait_for_the_socket_however_large_the_window_is() -> None:
+    async def endless(requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
+        for _ in range(200):
+            yield {"events": [{"kv": {"value": bytes(100_000)}}]}
+
+    wire = Wire(window=2**31 - 1, endless=Method(PUT, EVENTS, streaming=endless))
+    wire.socket_bytes = 64 * 1024
+    wire.connection.receive(frame(http2.WINDOW_UPDATE, 0, 0, http2._NUMBER.pack(2**30)))
+    wire.connection.receive(b"".join(wire.headers(stream, "/endless") for stream in range(1, 21, 2)))
+    for _ in range(3):
+        await turns()
+        assert wire.socket_bytes < len(wire.sent) < 2 * http2.FLUSH_BYTES
+        wire.take()
+        wire.connection.paused(False)
+
+
+@pytest.mark.parametrize("window", [65_535, 2**31 - 1])
+def test_calls_wait_while_their_client_does_not_read_large_answers(window: int) -> None:
+    calls = []
+
+    async def get(request: Message) -> Message:
+        calls.append(request)
+        await asyncio.sleep(0)
+        return {"kvs": [{"value": bytes(1 << 20)}]}
+
+    async def test() -> None:
+        wire = Wire(window=window, get=Method(PUT, SCHEMAS["RangeResponse"], unary=get))
+        wire.socket_bytes = 64 * 1024
+        wire.connection.receive(frame(http2.WINDOW_UPDATE, 0, 0, http2._NUMBER.pack(2**30)))
+        for stream in range(1, 81, 2):
+            wire.call(stream, "/get")
+        for _ in range(10):
+            await turns()
+        assert 0 < len(calls) <= answer_room.BYTES_MAX >> 20
+        wire.connection.receive(frame(http2.RST_STREAM, 0, 79, bytes(4)))
+        wire.socket_bytes = 2**31
+        wire.connection.paused(False)
+        settings = http2._SETTING.pack(http2.SETTING_WINDOW, 2**31 - 1)
+        wire.connection.receive(frame(http2.SETTINGS, 0, 0, settings))
+        for _ in range(10):
+            await turns()
+        assert [payload for _, _, payload in wire.take()].count({"grpc-status": "0"}) == 39
+        assert wire.connection._answers.bytes == 0
+
+    asyncio.run(test())
 
 
 @running

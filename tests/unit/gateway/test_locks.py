@@ -11,7 +11,7 @@ from support.state_daemons import StateDaemons, served
 
 from food.client.errors import Compacted
 from food.gateway.api import Services
-from food.gateway.errors import EtcdError
+from food.gateway.errors import STOPPED, EtcdError
 from food.gateway.locks import Locks
 from food.gateway.messages import Message
 
@@ -92,9 +92,6 @@ async def test_an_election_is_observed(locks: Locks, state: StateDaemons) -> Non
     with pytest.raises(EtcdError, match="no leader"):
         await locks.leader({"name": b"e"})
 
-    async def only(message: Message) -> AsyncIterator[Message]:
-        yield message
-
     told: list[Any] = []
 
     async def observe() -> None:
@@ -117,6 +114,47 @@ async def test_an_election_is_observed(locks: Locks, state: StateDaemons) -> Non
     observer.cancel()
 
 
+async def only(message: Message) -> AsyncIterator[Message]:
+    yield message
+
+
+@with_locks
+async def test_a_slow_observer_gets_every_value_of_every_leader(locks: Locks, state: StateDaemons) -> None:
+    one = (await locks.campaign({"name": b"e", "lease": 1, "value": b"one"}))["leader"]
+    await state.write("txn", [], [["put", b"e/0", b"waits", 2]], [])
+    observer = locks.observe(only({"name": b"e"}))
+    assert (await anext(observer))["kv"]["value"] == b"one"
+    values = [b"%d" % (number // 2) for number in range(100)]
+    for value in values:
+        await locks.proclaim({"leader": one, "value": value})
+    await state.write("txn", [], [["put", b"e/0", b"other", 2]], [])  # it does not lead yet
+    await locks.resign({"leader": one})
+    await state.write("revoke", 2)
+    await locks.campaign({"name": b"e", "lease": 3, "value": b"third"})
+    assert [(await anext(observer))["kv"]["value"] for _ in range(102)] == [*values, b"other", b"third"]
+
+
+@with_locks
+async def test_an_observer_is_told_if_values_were_compacted(locks: Locks, state: StateDaemons) -> None:
+    one = (await locks.campaign({"name": b"e", "lease": 1, "value": b"one"}))["leader"]
+    observer = locks.observe(only({"name": b"e"}))
+    await anext(observer)
+    for value in (b"1", b"2"):
+        await locks.proclaim({"leader": one, "value": value})
+    await state.write("compact", state.state.revision)
+    with pytest.raises(EtcdError, match="has been compacted"):
+        await anext(observer)
+
+
+@with_locks
+async def test_who_leads_no_more_may_resign_and_ends_nobody_elses_term(locks: Locks, state: StateDaemons) -> None:
+    former = (await locks.campaign({"name": b"e", "lease": 1, "value": b"former"}))["leader"]
+    await locks.resign({"leader": former})
+    await locks.campaign({"name": b"e", "lease": 1, "value": b"present"})
+    assert (await locks.resign({"leader": former}))["header"]["revision"] == state.state.revision
+    assert (await locks.leader({"name": b"e"}))["kv"]["value"] == b"present"
+
+
 @with_locks
 async def test_who_waits_looks_again_if_the_history_was_lost(locks: Locks, state: StateDaemons) -> None:
     first = await locks.lock({"name": b"l", "lease": 1})
@@ -130,13 +168,13 @@ async def test_who_waits_looks_again_if_the_history_was_lost(locks: Locks, state
 
     state.watch = watch  # type: ignore[method-assign]  # replaced
     await state.write("put", b"other", b"")
-    original = locks._watches.now
+    original = locks._watches.history.now
 
     async def later() -> int:  # other changes come between the waiter's look and its watch
         await state.write("put", b"other", b"")
         return await original()
 
-    locks._watches.now = later  # type: ignore[method-assign]  # replaced
+    locks._watches.history.now = later  # type: ignore[method-assign]  # replaced
     second = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
     await lost.wait()
     await locks.unlock({"key": first["key"]})
@@ -165,7 +203,7 @@ async def test_who_is_refused_while_it_waits_has_left_the_queue(locks: Locks, st
     second = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
     await has_keys(state, 2)
     await asyncio.sleep(0.01)
-    locks._watches._end_streams()
+    locks._watches.feed.end_all(EtcdError(*STOPPED))
     with pytest.raises(EtcdError, match="server stopped"):
         await second
     assert [*state.state.rows] == [b"l/1"], "if it tries again at once, it finds no key of its own"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from typing import Any
 
@@ -11,12 +10,17 @@ import pytest
 from support.state_daemons import StateDaemons, served
 
 from food.client.errors import Compacted, Unavailable
+from food.core import watches as core_watches
 from food.core.recent_changes import RecentChanges
-from food.gateway import watches
-from food.gateway.errors import EtcdError
-from food.gateway.messages import SCHEMAS, Message
+from food.gateway import watch_feed, watch_history, watch_stream
+from food.gateway.errors import NO_SPACE, EtcdError
+from food.gateway.messages import SCHEMAS, Message, encode, to_json
+from food.gateway.watch_stream import QUEUE_BYTES_MAX, Watcher
 from food.gateway.watches import Watches
 from food.guardian.parameters import BY_NAME
+
+PREFIX = {"key": b"k/", "range_end": b"k0"}
+MIB = 1 << 20
 
 
 def running(test: Callable[[Watches, StateDaemons], Awaitable[None]]) -> Callable[[], None]:
@@ -43,18 +47,85 @@ async def events(stream: AsyncGenerator[Message, None], count: int) -> list[tupl
     return found
 
 
+class Client:
+    """A stream on which requests are sent one by one."""
+
+    def __init__(self, on):
+        self._requests = asyncio.Queue()
+        self.stream = on.watch(self._each())
+
+    async def _each(self):
+        while True:
+            yield SCHEMAS["WatchRequest"].defaults | await self._requests.get()
+
+    async def create(self, **fields):
+        self._requests.put_nowait({"create_request": SCHEMAS["WatchCreateRequest"].defaults | fields})
+        assert (await anext(self.stream))["created"]
+
+    def ask_for_progress(self):
+        self._requests.put_nowait({"progress_request": {}})
+
+
+async def is_cancelled(stream):
+    assert (await anext(stream))["created"]
+    return bool((await anext(stream)).get("compact_revision"))
+
+
+async def until(condition):
+    while not condition():
+        await asyncio.sleep(0.001)
+
+
+# --- Where the history ends ---
+
+
 @running
-async def test_the_revision_where_the_history_begins_can_be_watched(on: Watches, state: StateDaemons) -> None:
-    """Patroni and Go's locks watch from the revision at which they have read, included."""
-    await state.write("put", b"k/old", b"1")
-    revision = await state.write("put", b"k/new", b"2")
+async def test_a_deletion_just_before_the_history_is_not_passed_over(on: Watches, state: StateDaemons) -> None:
+    await state.write("put", b"k/a", b"1")
+    revision = await state.write("del", b"k/a")
     state.state.recent = RecentChanges(revision)
-    stream = watch(on, key=b"k/", range_end=b"k0", start_revision=revision)
-    assert await events(stream, 1) == [(b"k/new", b"2")]
+    for keys in (PREFIX, {"key": b"k/a"}):
+        assert await is_cancelled(watch(on, **keys, start_revision=revision))
+
+
+@running
+async def test_who_reads_again_after_compacted_can_watch(on: Watches, state: StateDaemons) -> None:
+    """Patroni watches from the revision at which it has read, included."""
+    revision = await state.write("put", b"k/old", b"1")
+    state.state.recent = RecentChanges(revision)
+    for _ in range(3):
+        assert await is_cancelled(watch(on, **PREFIX, start_revision=revision))
+    assert state.state.revision == revision + 1
+    stream = watch(on, **PREFIX, start_revision=revision + 1)
+    assert (await anext(stream))["created"]
     await state.write("put", b"k/later", b"3")
     assert await events(stream, 1) == [(b"k/later", b"3")]
-    too_old = watch(on, key=b"k/", range_end=b"k0", start_revision=revision - 1)
-    assert (await anext(too_old))["created"] and (await anext(too_old))["canceled"]
+
+
+@running
+async def test_if_an_older_primary_refuses_the_empty_revision_the_client_is_slowed_down(on, state):
+    revision = await state.write("put", b"k/old", b"1")
+    state.state.recent = RecentChanges(revision)
+
+    async def full(*_):
+        raise EtcdError(*NO_SPACE)
+
+    state.write, clock = full, asyncio.get_running_loop().time
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(watch_history, "RETRY_S", 0.05)
+        began = clock()
+        assert await is_cancelled(watch(on, **PREFIX, start_revision=revision))
+    assert clock() - began >= 0.04
+
+
+@running
+async def test_a_waiter_hears_of_an_unlock_that_came_before_it_was_back(on: Watches, state: StateDaemons) -> None:
+    """Go's Mutex watches the key before its own from the revision of its read, at which that key may have been put."""
+    revision = await state.write("put", b"lock", b"mine")
+    state.state.recent = RecentChanges(await state.write("put", b"other", b""))
+    await state.write("del", b"lock")
+    assert await events(watch(on, key=b"lock", start_revision=revision + 1), 1) == [(b"lock", None)]
+    assert await events(watch(on, key=b"lock", start_revision=revision), 2) == [(b"lock", b"mine"), (b"lock", None)]
 
 
 @running
@@ -92,32 +163,98 @@ async def test_who_waits_for_the_end_of_one_key_goes_on_after_a_rolling_restart(
     await asyncio.sleep(0.05)
     await state.write("del", b"lock")
     assert await waiting == [(b"lock", None)]
+    state.state.recent = RecentChanges(state.state.revision)
     for changed in (revision - 1, revision + 1):  # the key is gone: what happened between is not known
         stream = watch(on, key=b"lock", start_revision=changed)
         assert (await anext(stream))["created"] and (await anext(stream))["canceled"]
 
 
+# --- Start revisions and progress ---
+
+
 @running
-async def test_a_client_that_does_not_read_takes_no_more_memory_in_the_end(on: Watches, state: StateDaemons) -> None:
-    stream = watch(on, key=b"k", prev_kv=True)
+async def test_a_negative_start_revision_is_refused_as_by_etcd(on: Watches, state: StateDaemons) -> None:
+    response = await anext(watch(on, key=b"k", start_revision=-1))
+    assert response["created"] and response["canceled"] and response["watch_id"] == -1
+    assert response["cancel_reason"] == "etcdserver: mvcc: required revision has been compacted"
+
+
+def test_a_watch_from_a_future_revision_hears_nothing_before_it(monkeypatch):
+    monkeypatch.setattr(watch_feed, "PROGRESS_S", 0.0)
+
+    async def test(on, state):
+        client, start = Client(on), state.state.revision + 4
+        await client.create(key=b"k", start_revision=start, progress_notify=True)
+        for _ in range(2):
+            client.ask_for_progress()
+            revision = await state.write("put", b"k", b"early")
+            await until(lambda revision=revision: on.feed.after == revision)
+        await state.write("put", b"k", b"early")
+        await state.write("put", b"k", b"in time")
+        response = await anext(client.stream)
+        while not response.get("events"):
+            assert response["header"]["revision"] >= start - 1
+            response = await anext(client.stream)
+        assert [event["kv"]["mod_revision"] for event in response["events"]] == [start]
+        revision = await state.write("put", b"other", b"")
+        while (response := await anext(client.stream))["header"]["revision"] < revision:
+            pass
+        assert response["watch_id"] == 0 and not response.get("events")
+
+    running(test)()
+
+
+@running
+async def test_progress_is_reported_after_all_events_of_a_watch_that_catches_up(on, state):
+    for number in range(5):
+        revision = await state.write("put", b"k/%d" % number, bytes(100_000))
+    client = Client(on)
+    await client.create(**PREFIX, start_revision=1)
+    client.ask_for_progress()
+    assert len(await events(client.stream, 5)) == 5
+    response = await anext(client.stream)
+    assert (response["watch_id"], response["header"]["revision"]) == (-1, revision)
+
+
+# --- Slow clients ---
+
+
+@running
+async def test_a_client_that_does_not_read_holds_little_and_misses_nothing(on: Watches, state: StateDaemons) -> None:
+    stream, other = watch(on, 2, **PREFIX), watch(on, **PREFIX)
+    for one in (stream, stream, other):
+        assert (await anext(one))["created"]
+    queue = next(iter(on.feed.streams))
+    changes = [(b"k/%02d" % number, bytes([number]) * MIB) for number in range(20)]
+    for change in changes:
+        await state.write("put", *change)
+        assert await events(other, 1) == [change]
+        held = {id(event): event.size for response, *_ in queue._queue for event in response["events"]}
+        assert sum(held.values()) <= QUEUE_BYTES_MAX + 2 * MIB
+    assert sorted(await events(stream, 40), key=lambda change: change[0]) == sorted(2 * changes)
+    await state.write("put", b"k/last", b"")
+    assert await events(stream, 2) == [(b"k/last", b"")] * 2
+
+
+@running
+async def test_a_slow_client_is_told_compacted_after_what_it_has_got(on: Watches, state: StateDaemons) -> None:
+    stream = watch(on, **PREFIX)
     assert (await anext(stream))["created"]
-    (queue,) = on._streams
-    value = bytes(1 << 20)
-    most = 0
-    for _ in range(2 * watches.QUEUE_BYTES_MAX // len(value)):
-        await state.write("put", b"k", value)
-        await asyncio.sleep(0.002)
-        held = [event for response, _ in queue._responses for event in response.get("events", ())]
-        most = max(most, sum("prev_kv" in event for event in held) + len(held))
-    assert most <= watches.QUEUE_BYTES_MAX // len(value) and not held
-    with pytest.raises(EtcdError, match="does not read"):
-        await anext(stream)
+    revisions = []
+    for number in range(8):
+        revisions.append(await state.write("put", b"k/%d" % number, bytes(MIB)))
+        await until(lambda: on.feed.after == revisions[-1] or not on.feed._following)
+    await state.write("compact", revisions[-1])
+    told = []
+    while not (response := await anext(stream)).get("canceled"):
+        told += [event["kv"]["mod_revision"] for event in response["events"]]
+    assert told and told == revisions[: len(told)] and response["compact_revision"] == revisions[-1]
 
 
 @running
 async def test_many_watches_of_a_large_change_do_not_make_their_client_slow(on: Watches, state: StateDaemons) -> None:
     value = bytes(1 << 20)
-    count = watches.QUEUE_BYTES_MAX // len(value) + 1
+    count = 4 * QUEUE_BYTES_MAX // len(value)
     stream = watch(on, count, key=b"k")
     for _ in range(count):
         assert (await anext(stream))["created"]
@@ -131,13 +268,70 @@ async def test_many_watches_of_a_large_change_do_not_make_their_client_slow(on: 
 @running
 async def test_a_watch_that_catches_up_waits_for_a_slow_client(on: Watches, state: StateDaemons) -> None:
     value = bytes(1 << 20)
-    changes = [(b"k%02d" % number, value) for number in range(watches.QUEUE_BYTES_MAX // len(value) + 2)]
+    changes = [(b"k%02d" % number, value) for number in range(2 * QUEUE_BYTES_MAX // len(value) + 2)]
     for change in changes:
         await state.write("put", *change)
     stream = watch(on, key=b"k", range_end=b"l", start_revision=1)
     assert (await anext(stream))["created"]
     await asyncio.sleep(0.05)  # the client does not read yet
     assert await events(stream, len(changes)) == changes
+
+
+# --- Large revisions ---
+
+
+async def delete_many(state, count):
+    for number in range(count):
+        await state.write("put", b"k/%02d" % number, bytes([number]) * 900_000)
+    return (await state.write("txn", [], [["del", b"k/", b"k0"]], []))[0]
+
+
+@running
+async def test_a_large_deletion_comes_in_fragments_with_all_previous_values(on: Watches, state: StateDaemons) -> None:
+    """They do not fit into a daemon's answer."""
+    revision = await delete_many(state, 20)
+    stream = watch(on, **PREFIX, start_revision=revision, prev_kv=True, fragment=True)
+    assert (await anext(stream))["created"]
+    parts = [await anext(stream)]
+    while parts[-1].get("fragment"):
+        parts.append(await anext(stream))
+    for part in parts:
+        assert len(part.protobuf()) < watch_stream.FRAGMENT_BYTES_MAX
+        assert part.protobuf() == encode(SCHEMAS["WatchResponse"], dict(sorted(part.items(), key=field_order)))
+    assert parts[0].json() == to_json(SCHEMAS["WatchResponse"], parts[0])
+    previous = [event["prev_kv"]["value"] for part in parts for event in part["events"]]
+    assert previous == [bytes([number]) * 900_000 for number in range(20)]
+
+
+def field_order(item):
+    return ["header", "watch_id", "fragment", "events"].index(item[0])
+
+
+@running
+async def test_without_fragments_a_revision_is_one_response_of_bounded_size(on: Watches, state: StateDaemons) -> None:
+    revision = await delete_many(state, 22)
+    stream = watch(on, **PREFIX, start_revision=revision, prev_kv=True)
+    assert (await anext(stream))["created"]
+    assert ["prev_kv" in event for event in (await anext(stream))["events"]] == [True] * 19 + [False] * 3
+
+
+def test_a_revision_beyond_a_daemons_answer_cancels_only_the_watches_that_it_is_too_large_for(monkeypatch):
+    monkeypatch.setattr(core_watches, "ANSWER_BYTES_MAX", 1_500)
+
+    async def test(on, state):
+        client = Client(on)
+        await client.create(**PREFIX)
+        await client.create(key=b"k/a")
+        await state.write("txn", [], [["put", key, bytes(1_000), 0] for key in (b"k/a", b"k/b")], [])
+        found = {one["watch_id"]: one for one in [await anext(client.stream) for _ in range(2)]}
+        assert found[0]["compact_revision"] and len(found[1]["events"]) == 1
+        await state.write("del", b"k/a")
+        assert await events(client.stream, 1) == [(b"k/a", None)]
+
+    running(test)()
+
+
+# --- The feed ---
 
 
 @running
@@ -164,7 +358,7 @@ async def test_a_new_watch_at_a_node_that_lags_misses_nothing(on: Watches, state
     revision = 0
     for _ in range(3):
         revision = await state.write("put", b"k", b"1")
-    while on.after < revision:
+    while on.feed.after < revision:
         await asyncio.sleep(0.001)
     await asyncio.sleep(0.01)  # until it waits for what comes behind this revision
     await first.aclose()
@@ -172,33 +366,28 @@ async def test_a_new_watch_at_a_node_that_lags_misses_nothing(on: Watches, state
     async def now() -> int:
         return revision - 1
 
-    on.now = now  # type: ignore[method-assign]  # replaced
+    on.history.now = now  # type: ignore[method-assign]  # replaced
     assert await events(watch(on, key=b"k"), 1) == [(b"k", b"1")]
 
 
-@running
-async def test_changes_of_other_keys_cost_idle_watches_little(on: Watches, state: StateDaemons) -> None:
-    stream = watch(on, 3_000, key=b"idle")
-    for _ in range(3_000):
-        assert (await anext(stream))["created"]
-    changes = [[[b"k%d" % number, b"", 10 + number, 1, 1, 0], None] for number in range(1_000)]
-    asked = asyncio.Event()
+def test_watches_of_other_keys_and_ranges_are_not_looked_at(monkeypatch):
+    asked, news = [], Watcher.news
+    monkeypatch.setattr(Watcher, "news", lambda self, batch: asked.append(self) or news(self, batch))
 
-    async def answer(*args: Any, timeout_s: float) -> tuple[int, Any]:
-        if asked.is_set():
-            await asyncio.Event().wait()
-        asked.set()
-        return 2_000, changes
+    async def test(on, state):
+        client = Client(on)
+        for number in range(300):
+            await client.create(key=b"key/%d" % number)
+            await client.create(key=b"dir/%d/" % number, range_end=b"dir/%d0" % number)
+        for key in (b"key/17", b"dir/17/a"):
+            await state.write("put", key, b"")
+            assert await events(client.stream, 1) == [(key, b"")]
+        assert len(asked) <= 3
 
-    state.watch = answer  # type: ignore[method-assign]  # replaced
-    await state.write("put", b"k", b"")  # ends the question that is under way
-    began = time.process_time()
-    while on.after < 2_000:
-        await asyncio.sleep(0)
-    assert time.process_time() - began < 0.1
+    running(test)()
 
 
 def test_watches_at_a_node_that_is_cut_off_end_within_5_s() -> None:
     """Its daemon reports progress for isolation_ms, and the question that follows is repeated for FOLLOW_S."""
     isolation_ms = BY_NAME["isolation_ms"].default
-    assert type(isolation_ms) is int and isolation_ms / 1000 + watches.FOLLOW_S < 5
+    assert type(isolation_ms) is int and isolation_ms / 1000 + watch_history.FOLLOW_S < 5
