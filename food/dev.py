@@ -21,6 +21,7 @@ from typing import Any
 import zmq
 
 from food.client.endpoints import dev_run_dir
+from food.guardian.parameters import BY_NAME, BadParameter, Value
 from food.shared.codec import pack, unpack
 from food.shared.keys import derive
 
@@ -31,6 +32,7 @@ PORT_MAX = 65_535
 PACKET_BYTES_MAX = 64 * 1024
 PROMOTE_MS = 10_000
 ISOLATION_MS = 1_500
+SIZES = ("quota_mib", "history_mib")
 
 
 def main(argv: Sequence[str]) -> int:
@@ -41,7 +43,13 @@ def main(argv: Sequence[str]) -> int:
     )
     parser.add_argument("directory", nargs="?", type=Path, default=Path("~/.local/share/food-dev"), help="for the data")
     parser.add_argument("--etcd-port", type=int, help="also serve clients of etcd here")
+    for name in SIZES:
+        parser.add_argument(BY_NAME[name].option(), metavar="MIB", help=BY_NAME[name].text)
     args = parser.parse_args(argv)
+    try:
+        sizes = {name: BY_NAME[name].check(name, raw) for name in SIZES if (raw := getattr(args, name)) is not None}
+    except BadParameter as error:
+        parser.error(str(error))
     if args.etcd_port is not None and not 1 <= args.etcd_port <= PORT_MAX:
         parser.error(f"--etcd-port is {args.etcd_port}: must be from 1 to {PORT_MAX}")
     data_dir = args.directory.expanduser().resolve()
@@ -59,7 +67,7 @@ def main(argv: Sequence[str]) -> int:
     except OSError as error:
         return _failed(f"{error}; set XDG_RUNTIME_DIR to a directory of yours")
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    ours.send(json.dumps({"hello": _hello(data_dir, run_dir)}).encode())
+    ours.send(json.dumps({"hello": _hello(data_dir, run_dir, sizes)}).encode())
     argv = [*PYTHON, "-m", "food.daemon", "--guardian-fd", str(theirs.fileno()), "--lock-fd", str(lock)]
     root = Path(__file__).resolve().parents[1]
     environment = {**os.environ, "PYTHONPATH": str(root), "FOOD_LOG_DIRECTORY": str(data_dir)}
@@ -121,7 +129,7 @@ def _receive(pipe: socket.socket) -> dict[str, Any] | None:
     return packet
 
 
-def _hello(data_dir: Path, run_dir: Path) -> dict[str, Any]:
+def _hello(data_dir: Path, run_dir: Path, sizes: dict[str, Value]) -> dict[str, Any]:
     """The guardian's first packet. Clients get the key, which is a new one each time, through client.sock."""
     settings = {
         "id": NAME,
@@ -132,6 +140,7 @@ def _hello(data_dir: Path, run_dir: Path) -> dict[str, Any]:
         "isolation_ms": ISOLATION_MS,
         "log_level": "info",
         "dev": True,
+        **sizes,
     }
     keys = derive(os.urandom(64), NAME, "food dev").packet()
     return {"settings": settings, "node": NAME, "nodes": {NAME: ADDRESS}, "keys": keys, "complaints": []}

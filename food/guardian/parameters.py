@@ -17,6 +17,7 @@ Value = str | int | bool | None
 LONGEST_SOCKET_NAME = "/control.sock"  # in run_dir
 ID_LIMIT_BYTES = 64
 ADDRESSES_MAX = 16
+MIB_MAX = 16 * 1024 * 1024
 UNSPECIFIED = ("0.0.0.0", "::")
 LOG_LEVELS = ("debug", "info", "notice", "warning", "error")
 YES = ("true", "yes", "on", "1")
@@ -170,6 +171,20 @@ PARAMETERS = (
         1500,
         whole(300, 600_000, "ms"),
         "a primary that reaches no majority for this long gives up its role",
+        reloadable=True,
+    ),
+    Parameter(
+        "quota_mib",
+        None,
+        whole(1, MIB_MAX, "MiB"),
+        "size of the store beyond which writes that need room are refused; by the members' memory if absent",
+        reloadable=True,
+    ),
+    Parameter(
+        "history_mib",
+        None,
+        whole(0, MIB_MAX, "MiB"),
+        "memory for past changes, which watches need; by this node's memory if absent, at most 256",
         reloadable=True,
     ),
     Parameter(

@@ -458,7 +458,8 @@ def test_metadata_is_complete(node: AgentNode) -> None:
     parameters = {item.get("name"): item for item in root.iter("parameter")}
     assert parameters["port"].get("unique") == "1"
     live = {name for name, item in parameters.items() if item.get("reloadable") == "1"}
-    assert live == {"client_addresses", "key_file", "plaintext", "watchdog_ms", "isolation_ms", "degraded", "log_level"}
+    limits = {"watchdog_ms", "isolation_ms", "quota_mib", "history_mib"}
+    assert live == {"client_addresses", "key_file", "plaintext", "degraded", "log_level", *limits}
     assert all(item.findtext("longdesc") and item.findtext("shortdesc") for item in parameters.values())
     intervals = [item.get("interval") for item in root.iter("action") if item.get("name") == "monitor"]
     assert len(set(intervals)) == 2
