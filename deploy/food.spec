@@ -27,9 +27,8 @@ write is on the disks of a majority of the nodes before it is acknowledged, so
 a failover loses nothing. Two nodes and a fence device are enough.
 
 %install
-mkdir -p %{buildroot}%{site}
+mkdir -p %{buildroot}
 cp -r tree/. %{buildroot}
-cp -r python/food %{buildroot}%{site}
 # Manual pages get another ending when they are compressed.
 find %{buildroot}/usr/share ! -path '*/doc/*' -type f -printf '/usr/share/%%P*\n' >shared
 echo '%%doc /usr/share/doc/food' >>shared

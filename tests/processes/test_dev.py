@@ -91,3 +91,19 @@ def test_a_run_directory_that_cannot_be_made_is_named_with_the_remedy(
     assert main([str(tmp_path / "data")]) == 1
     said = capsys.readouterr().err
     assert f"{tmp_path}/file/food" in said and "; set XDG_RUNTIME_DIR to a directory of yours" in said
+
+
+def test_modules_in_the_current_directory_do_not_replace_pythons(tmp_path: Path) -> None:
+    for name in ("secrets", "msgpack"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('imported from the current directory')")
+    argv = [sys.executable, "-P", "-m", "food", "dev", "data"]  # -P: as the installed command does
+    place = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(ROOT)}}
+    with ended(subprocess.Popen(argv, stdout=subprocess.PIPE, text=True, **place)) as process:
+        assert process.stdout and "one node" in process.stdout.readline()
+
+
+@pytest.mark.parametrize("port", ["0", "65536"])
+def test_an_etcd_port_that_cannot_exist_is_refused(port: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(["--etcd-port", port])
+    assert f"--etcd-port is {port}: must be from 1 to 65535" in capsys.readouterr().err

@@ -126,3 +126,44 @@ write("/etc/food/gone.place", dict(data_dir="/var/lib/food/gone", mount="/var/li
     assert (
         "kept the store in /var/lib/elsewhere. If you delete it, also run: rm -f /etc/food/there.place" in done.stdout
     )
+
+
+def virtual_environment(place: str) -> str:
+    """Lines that make one, with Debian's libraries."""
+    return f"/usr/bin/python3 -m venv --without-pip --system-site-packages {place}"
+
+
+def test_a_virtual_environment_that_the_daemons_user_cannot_read_is_refused_before_anything_changes(
+    tmp_path: Path,
+) -> None:
+    done = in_scratch(
+        tmp_path,
+        f"""
+        install -d -m 700 /run/root
+        {virtual_environment("/run/root/venv")}
+        (umask 077; {virtual_environment("/usr/local/venv")})
+        (! {INSTALL} --python /run/root/venv/bin/python)
+        (! {INSTALL} --python /usr/local/venv/bin/python)
+        [ ! -e /usr/local/bin/food ] && ! getent passwd food && echo complete
+        """,
+    )
+    assert done.stdout.strip().endswith("complete"), done.stdout + done.stderr
+    assert "because /run/root is closed to other users: create the virtual environment in /opt/food" in done.stderr
+    assert "because /usr/local/venv is closed to other users: chmod -R a+rX /usr/local/venv" in done.stderr
+
+
+def test_a_running_food_is_upgraded_and_the_installed_copy_removes_itself(tmp_path: Path) -> None:
+    """The virtual environment lies beside that copy, and stays."""
+    done = in_scratch(
+        tmp_path,
+        f"""
+        {virtual_environment("/usr/local/lib/food")}
+        mkdir -p /run/food/a
+        flock /run/food/a/daemon.lock {INSTALL} --python /usr/local/lib/food/bin/python
+        flock /run/food/a/daemon.lock sh -c '! /usr/local/bin/food install --remove'
+        /usr/local/bin/food install --remove
+        [ ! -e /usr/local/lib/food/food ] && [ -x /usr/local/lib/food/bin/python ] && echo complete
+        """,
+    )
+    assert done.stdout.strip().endswith("complete"), done.stdout + done.stderr
+    assert "a runs here, and keeps its version until it restarts" in done.stdout and "a still runs here" in done.stderr

@@ -1,0 +1,105 @@
+"""`food install` into a staging root, and what is in the wheel. tests/processes/test_install.py has whole nodes."""
+
+import os
+import runpy
+import subprocess
+import sys
+import tomllib
+
+import pytest
+from support.paths import AGENT, ROOT
+
+from food import __version__
+from food.install import files
+from food.install.command import main
+
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
+
+
+@pytest.fixture(autouse=True)
+def umask():
+    before = os.umask(0o077)
+    yield
+    os.umask(before)
+
+
+def test_the_wheel_has_every_package_and_all_that_the_installer_needs():
+    setuptools = PROJECT["tool"]["setuptools"]
+    packages = {".".join(path.parent.relative_to(ROOT).parts) for path in ROOT.glob("food/**/__init__.py")}
+    assert {*setuptools["packages"]} == packages | {"food.install.agent", "food.install.deploy"}
+    data = setuptools["package-data"]
+    assert [f"{top}/{name}" for top in ("agent", "deploy") for name in data[f"food.install.{top}"]] == [*files.CARRIED]
+    carried = {str(path.relative_to(ROOT)) for pattern in files.CARRIED for path in ROOT.glob(pattern)}
+    placed = {name for name, _ in files.places(files.Layout("/usr", "", packaged=True))}
+    assert carried == placed | {"deploy/debian/food.postrm"}
+
+
+def test_the_version_stands_in_one_place(capsys):
+    runpy.run_path(str(AGENT))["meta_data"]()
+    assert f'<resource-agent name="food" version="{__version__}">' in capsys.readouterr().out
+    programs = [AGENT, ROOT / "pyproject.toml", *ROOT.glob("food/**/*.py")]
+    assert [path for path in programs if f'"{__version__}"' in path.read_text()] == [ROOT / "food/__init__.py"]
+
+
+def test_ruff_reads_every_script():
+    paths = (path for top in ("agent", "deploy", "tests") for path in (ROOT / top).rglob("*"))
+    plain = (path for path in paths if path.is_file() and not path.suffix)
+    firsts = {str(path.relative_to(ROOT)): path.read_bytes().partition(b"\n")[0] for path in plain}
+    scripts = {name for name, first in firsts.items() if first.startswith(b"#!") and b"python" in first}
+    assert "agent/food" in scripts and scripts <= {*PROJECT["tool"]["ruff"]["extend-include"]}
+
+
+def test_a_staging_root_gets_all_files_and_a_second_installation_leaves_nothing_of_the_first(tmp_path):
+    library = tmp_path / "usr/local/lib/food"
+    for name in ("food/former.py", "food.new/interrupted.py", "bin/python3"):
+        (library / name).parent.mkdir(parents=True)
+        (library / name).touch()
+    assert main(["--root", str(tmp_path)]) == 0
+    assert {path.name for path in library.iterdir()} == {"food", "bin"} and not (library / "food/former.py").exists()
+    assert all(path.stat().st_mode & 0o026 == 0o004 for path in (library / "food").rglob("*"))
+    assert [*library.glob("food/guardian/__pycache__/guardian.*.pyc")]
+    agent = tmp_path / files.AGENT[1:]
+    for program in (agent, tmp_path / "usr/local/bin/food", tmp_path / "usr/local/bin/foodctl"):
+        assert program.read_text().startswith(f"#!{sys.executable} -Es\n") and program.stat().st_mode & 0o777 == 0o755
+    assert f'version="{files.version()}"' in subprocess.check_output([agent, "meta-data"], text=True)
+
+    copy = [sys.executable, "-Es", "-m", "food", "install", "--root", tmp_path, "--remove"]  # it removes itself
+    subprocess.run(copy, cwd=library, check=True)
+    assert [path for path in tmp_path.rglob("*") if path.is_file()] == [library / "bin/python3"]
+
+
+def test_a_package_gets_a_distributions_paths(tmp_path):
+    words = ["--root", str(tmp_path), "--site", "/usr/lib/site", "--python", "/usr/bin/python3.99"]
+    assert main([*words, "--as-version", "7+8"]) == 0
+    assert not (tmp_path / "usr/local").exists() and not [*tmp_path.rglob("*.pyc")]
+    assert '__version__ = "7+8"' in (tmp_path / "usr/lib/site/food/__init__.py").read_text()
+    agent = (tmp_path / files.AGENT[1:]).read_text()
+    assert agent.startswith("#!/usr/bin/python3.99 -Es\n") and '"/usr/bin/food"' in agent and '"7+8"' in agent
+    assert (tmp_path / "usr/lib/sysusers.d/food.conf").exists()
+
+
+@pytest.mark.parametrize(
+    ("name", "program", "text"),
+    [
+        ("my python", "exit 0", "cannot stand in a script's first line"),
+        ("p" * 128, "exit 0", "only 127 bytes"),
+        ("python3.9", "exit 1", "is older than 3.11"),
+    ],
+    ids=["space", "long", "old"],
+)
+def test_a_python_that_cannot_run_the_agent_is_refused(tmp_path, capsys, name, program, text):
+    python = tmp_path / name
+    python.write_text(f"#!/bin/sh\n{program}\n")
+    python.chmod(0o755)
+    assert main(["--root", str(tmp_path / "root"), "--python", str(python)]) == 1
+    assert text in capsys.readouterr().err and not (tmp_path / "root").exists()
+
+
+@pytest.mark.parametrize("words", [["--root", ""], ["--site", "/usr/lib"], ["--as-version", "1"], ["--rem"], []])
+def test_wrong_words_and_other_users_change_nothing(words, monkeypatch, capsys):
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    if words:
+        with pytest.raises(SystemExit, match="2"):
+            main(words)
+    else:
+        assert (main(words), capsys.readouterr().err) == (1, "food install: must be run as root\n")

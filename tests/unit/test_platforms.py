@@ -1,0 +1,64 @@
+"""What food says on a Python that is too old, and on other systems than Linux. Both are simulated."""
+
+import ast
+import subprocess
+import sys
+
+import pytest
+from support.paths import AGENT, ROOT
+
+OLD = "import runpy, sys; sys.version_info = (3, 9, 18); sys.version = '3.9.18 (main)'\n"
+# The libraries are loaded before, as they are built for this system.
+ELSEWHERE = """
+import asyncio, os, select, sys, time, msgpack, zmq
+sys.platform = {platform!r}
+del os.eventfd, os.memfd_create, select.epoll, time.CLOCK_BOOTTIME
+if sys.platform == "win32":
+    del os.getuid, os.geteuid, os.O_NONBLOCK
+    sys.modules.update(dict.fromkeys(["fcntl", "grp", "pwd", "resource", "syslog"]))
+
+import food.__main__, food.foodctl.__main__
+from food import Client, FoodError, Row, aio
+for client in (Client, aio.Client):
+    for endpoints in (None, ["127.0.0.1:10001"]):
+        try:
+            client(endpoints)
+        except FoodError as error:
+            print(error, file=sys.stderr)
+sys.argv = ["food", "dev"]
+print(food.__main__.main(), food.foodctl.__main__.main())
+"""
+
+
+def run(program):
+    return subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("path", [AGENT, ROOT / "food/__init__.py"], ids=["agent", "package"])
+def test_python_3_6_can_parse_what_has_to_refuse_it(path):
+    """That is the system's Python of RHEL 8 and SLES 15."""
+    assert "__future__" not in path.read_text()
+    ast.parse(path.read_text(), feature_version=(3, 6))
+
+
+@pytest.mark.parametrize("command", ["-m", "/usr/local/bin/food", "foodctl"])
+def test_a_command_on_an_old_python_says_one_sentence(command):
+    done = run(f"{OLD}sys.argv = [{command!r}]; import food")
+    assert (done.returncode, done.stderr) == (1, f"food needs Python 3.11 or newer, and {sys.executable} is 3.9.18\n")
+
+
+def test_an_application_on_an_old_python_gets_an_import_error():
+    assert "ImportError: food needs Python 3.11 or newer" in run(f"{OLD}from food import Client").stderr
+
+
+def test_the_agent_on_an_old_python_is_not_installed():
+    done = run(f"{OLD}runpy.run_path({str(AGENT)!r})")
+    assert done.returncode == 5
+    assert done.stderr == f"ocf-exit-reason:food needs Python 3.11 or newer, and {sys.executable} is older\n"
+
+
+@pytest.mark.parametrize("platform", ["darwin", "win32"])
+def test_elsewhere_food_can_be_imported_and_says_that_it_needs_linux(platform):
+    done = run(ELSEWHERE.format(platform=platform))
+    assert done.stdout == "1 3\n", done.stderr
+    assert [f"needs Linux, and this is {platform}: " in line for line in done.stderr.splitlines()] == [True] * 6
