@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import select
 import time
+import warnings
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from food.client.channels import CLOSE_WAIT_S, ROUND_MS, Settings, Sockets, StatusQuery
@@ -40,6 +45,37 @@ class WatchedSockets(Sockets):
         super()._close(connection)
 
 
+class _Release:
+    """Gives back the threads and descriptors of a client's sockets. It does not keep the client alive."""
+
+    def __init__(self, sockets: WatchedSockets):
+        self.loop: asyncio.AbstractEventLoop | None = None  # once it watches the sockets
+        self._sockets = sockets
+        self._pid = os.getpid()
+
+    def now(self) -> None:
+        if self._sockets.closed:
+            return
+        if self.loop and not self.loop.is_closed():
+            self.loop.remove_reader(self._sockets.epoll)
+        self._sockets.close()
+
+    def soon(self) -> None:
+        """For the garbage collector, which runs in any thread, and in the middle of the loop's own code."""
+        if self._sockets.closed or self._pid != os.getpid():  # a child shares its parent's epoll
+            return
+        if self.loop and self.loop.is_running():
+            with suppress(RuntimeError):  # it was closed at this moment
+                self.loop.call_soon_threadsafe(self.now)
+                return
+        self.now()
+
+
+def _call_if_alive(reference: weakref.WeakMethod[Callable[[], None]]) -> None:
+    if method := reference():
+        method()
+
+
 class Channels:
     """For any number of tasks of one event loop. Each request under way has its own requester, and so a session."""
 
@@ -53,6 +89,14 @@ class Channels:
         self._due: list[Requester] = []  # those that have something to send in the next `_exchange`
         self._ticking = False  # whether `_tick` is going to be called
         self._closed = False
+        self._release = _Release(self._sockets)
+        # Not in __del__: if a client is collected as part of a cycle, ZeroMQ's context has forgotten its sockets by
+        # then, and waits for them for ever. At the interpreter's exit a thread may still be using them.
+        weakref.finalize(self, self._release.soon).atexit = False
+
+    def __del__(self, warn: Callable[..., None] = warnings.warn) -> None:  # at the exit, `warnings` may be gone
+        if not getattr(self, "_closed", True):
+            warn("unclosed food.aio.Client: use `async with`, or `await client.close()`", ResourceWarning, source=self)
 
     async def run(self, request: Request, timeout_s: float) -> Any:
         """Returns the answer. Raises FoodError."""
@@ -88,12 +132,10 @@ class Channels:
             requester.session.abandon()
         try:
             closer = self._new_requester()
-            if self._loop and closer.finish(time.monotonic(), CLOSE_WAIT_S):
+            if self._loop is asyncio.get_running_loop() and closer.finish(time.monotonic(), CLOSE_WAIT_S):
                 await self._outcome(closer)
         finally:
-            if self._loop:
-                self._loop.remove_reader(self._sockets.epoll)
-            self._sockets.close()
+            self._release.now()
 
     # --- Inside ---
 
@@ -101,8 +143,9 @@ class Channels:
         if self._closed:
             raise FoodError("the Client is closed")
         if self._loop is None:
-            self._loop = asyncio.get_running_loop()
-            self._loop.add_reader(self._sockets.epoll, self._receive)
+            self._loop = self._release.loop = asyncio.get_running_loop()
+            # Weakly, or the loop would keep a client alive that the application has dropped.
+            self._loop.add_reader(self._sockets.epoll, _call_if_alive, weakref.WeakMethod(self._receive))
         if self._loop is not asyncio.get_running_loop():
             raise FoodError("a Client serves one event loop only: make a new one for each asyncio.run")
 

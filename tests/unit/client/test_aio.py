@@ -160,4 +160,5 @@ def test_a_client_of_another_event_loop_says_so(cluster: StandIn) -> None:
     asyncio.run(food.get("k"))
     with pytest.raises(FoodError, match=r"make a new one for each asyncio\.run"):
         asyncio.run(food.get("k"))
-    food._channels._sockets.close()
+    asyncio.run(food.close())
+    assert food._channels._sockets.closed
