@@ -197,7 +197,7 @@ class State:
             text = f"the result of seq {seq} is no longer kept: outcome unknown"
             return session.results.get(seq) or Result("unknown", {"text": text})
         if seq != session.seq + 1:
-            return Result("order", {"text": f"seq {seq} behind {session.seq}: send those between first"})
+            return Result("order", {"text": f"seq {seq} is out of order: expected {session.seq + 1}"})
         session.seq = seq
         result = self._execute(index, op, args)
         session.results[seq] = _without_large_reads(result) if op == "txn" else result
@@ -235,7 +235,7 @@ class State:
             return self._execute_other(index, op, args)
         except BadCommand as error:
             assert not self._has_written, "a command that is refused changes nothing"
-            return Result(error.code, {"text": str(error)})
+            return Result(error.code, error.fields)
 
     def _execute_other(self, index: int, op: str, args: list[Any]) -> Result:
         match op, args:

@@ -134,7 +134,7 @@ class StandIn:
         try:
             self.state.check(body)
         except BadCommand as error:
-            return Result(error.code, {"text": str(error)})
+            return Result(error.code, error.fields)
         session, seq, *_ = unpack(body, 4_000_000)
         if self.amnesia and session in self.state.sessions:
             self.state.sessions[session].seq = seq - 1

@@ -46,7 +46,7 @@ class StateDaemons:
         try:
             self.state.check(command)
         except BadCommand as error:
-            raise refusal(error.code, str(error)) from None
+            raise refusal(error.code, error.fields) from None
         result = self._value(self.state.apply(self.state.applied + 1, command))
         self._turn()
         return result
@@ -91,12 +91,12 @@ class StateDaemons:
 
     def _value(self, result: Result) -> Any:
         if result.status != 0:
-            raise refusal(result.status, result.value["text"])
+            raise refusal(result.status, result.value)
         return unpack(pack(result.value), 1 << 24)
 
 
-def refusal(code: str | int, text: str) -> EtcdError:
-    return translated(error_of(code, text, {}, "here"))
+def refusal(code: str | int, fields: dict[str, Any]) -> EtcdError:
+    return translated(error_of(code, fields["text"], fields, "here"))
 
 
 def now_ms() -> int:
