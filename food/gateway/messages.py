@@ -13,6 +13,8 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
+from food.gateway.key_values import KeyValues
+
 Message = dict[str, Any]
 
 ITEMS_MAX = 100_000  # in the lists of one message: each takes time, and may have hardly any bytes
@@ -263,6 +265,9 @@ def _parts(schema: Schema, message: Message) -> list[bytes]:
         if not value and type(value) is not dict:
             continue  # defaults are not sent
         field = schema.by_name[name]
+        if type(value) is KeyValues:
+            parts += value.encoded(field.tag)
+            continue
         for one in value if field.repeated else (value,):
             if field.schema:
                 one = b"".join(_parts(field.schema, one))
