@@ -15,11 +15,12 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from operator import attrgetter, itemgetter
+from struct import Struct
 from typing import NamedTuple
 
 from food.core.change_block import CHANGE_BYTES, Block, Change, Index, PlainChange
 from food.core.room import LARGE
-from food.core.rows import Row
+from food.core.rows import HASH_BYTES, Row
 
 BLOCK_BYTES_MAX = 1024 * 1024
 BLOCKS_MIN = 16  # of a full history, which loses a block at a time
@@ -27,6 +28,7 @@ DROPPED_BLOCKS_MAX = 8  # in one tick
 INDEXED_CHANGES_MAX = 10_000  # in one tick or for one reader: about 10 ms
 JUMPS_MAX = 1_000
 REVISION, LAST = itemgetter(0), attrgetter("last")
+REVISION_OF_ROW = Struct(f">{HASH_BYTES}xQ").unpack_from
 
 
 class Jump(NamedTuple):
@@ -230,15 +232,20 @@ class RecentChanges:
 
     def _rebuilt(self, part: Saved, rows: Mapping[bytes, Row], earlier: dict[bytes, Row | None]) -> Iterator[Block]:
         """Newest first. `earlier` has the rows as they were after this part, where `rows` has others."""
-        changes, size = list[PlainChange](), 0
-        for revision, key, data in reversed(part.changes):
+        changes, size, most = list[PlainChange](), 0, self._block_bytes
+        for revision, key, data in reversed(part.changes):  # a million times in a start, so it calls no Python
             row = earlier[key] if key in earlier else rows.get(key)
-            if (row.revision != revision) if row else not data:
+            if (REVISION_OF_ROW(row)[0] != revision) if row else not data:
                 raise ValueError(f"the change at revision {revision} does not fit the state")
-            before = earlier[key] = Row(data) if data else None
+            if data:
+                before = Row(data)
+                size += CHANGE_BYTES + len(key) + len(data)
+            else:
+                before = None
+                size += CHANGE_BYTES + len(key)
+            earlier[key] = before
             changes.append((revision, key, row, before))
-            size += CHANGE_BYTES + len(key) + len(data or b"")
-            if size >= self._block_bytes:
+            if size >= most:
                 yield Block(changes[::-1], size)
                 changes, size = [], 0
         if changes:

@@ -23,7 +23,7 @@ import struct
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import chain
+from itertools import chain, filterfalse
 from operator import itemgetter
 from pathlib import Path
 from zlib import crc32
@@ -44,7 +44,7 @@ FILE_BYTES = 2 * 1024 * 1024  # then the next one begins; old changes go a file 
 PART_CHANGES, PART_BYTES = 2_000, 1024 * 1024  # that are packed at a time
 READ_BYTES_MAX = 8 * FILE_BYTES  # more than a file with one more part has
 SLACK_BYTES = 2 * READ_BYTES_MAX  # the oldest file may be mostly obsolete
-STORED = itemgetter(0, 1, 3)  # of a change
+STORED, KEY = itemgetter(0, 1, 3), itemgetter(1)  # of a change
 NO_WAITING = os.O_NOFOLLOW | os.O_NONBLOCK  # whatever else has such a name must not hold up a start
 
 
@@ -250,5 +250,5 @@ def _unpacked(since: int, data: bytes) -> Saved:
     unpacker = msgpack.Unpacker(max_buffer_size=READ_BYTES_MAX, max_array_len=0, max_map_len=0)
     unpacker.feed(memoryview(data)[HEAD.size :])
     triples = [*zip(unpacker, unpacker, unpacker, strict=True)]
-    jumps = [Jump(start, end) for start, key, end in triples if key is None and type(end) is int]
-    return Saved(since, [one for one in triples if one[1] is not None], jumps)
+    jumps = [Jump(start, end) for start, _, end in filterfalse(KEY, triples) if type(end) is int]
+    return Saved(since, [*filter(KEY, triples)], jumps)
