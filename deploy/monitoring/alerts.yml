@@ -80,6 +80,21 @@ groups:
           summary: "The disk of {{ $labels.instance }} is nearly full. As primary it takes only deletes."
           remedy: Make room for the data directory, or move the primary to a node with more room.
 
+      - alert: FoodNearlyFull
+        expr: food_size_bytes >= 0.8 * food_quota_bytes and food_primary == 1 and food_full == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The store has used 80 % of its quota, or more.
+          remedy: "Delete keys, or raise the quota. `foodctl status` says what sets it."
+
+      - alert: FoodFull
+        expr: food_full == 1 and food_primary == 1
+        labels: {severity: critical}
+        annotations:
+          summary: The store is at its quota, and refuses writes that need room.
+          remedy: "Delete keys, or raise the quota. `foodctl status` says what sets it."
+
       - alert: FoodSlowDisk
         expr: rate(food_save_seconds_total[5m]) / rate(food_saves_total[5m]) > 0.1
         for: 5m

@@ -63,7 +63,7 @@ class TooLarge(FoodError):
 
 
 class NoSpace(FoodError):
-    """The primary's disk is nearly full, so the primary accepts deletes only. The write was not executed."""
+    """The store is at its quota, or the primary's disk is nearly full. Deletes work. The write was not executed."""
 
 
 class BadRequest(FoodError):

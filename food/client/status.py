@@ -40,6 +40,20 @@ class MemberStatus:
         return self.answers and self.state in ("in sync", "primary")
 
 
+class Usage(NamedTuple):
+    """How full the store is, in bytes as the quota counts them."""
+
+    size: int
+    quota: int
+    reason: str  # what sets the quota
+    remedy: str  # what makes room
+    full: bool  # writes that need room are refused
+
+    @property
+    def percent(self) -> int:
+        return 100 * self.size // self.quota if self.quota > 0 else 100
+
+
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
     """One node's answer."""
@@ -70,6 +84,9 @@ class NodeStatus:
     # By member's node: why its loss would stop writes, or "". Only a primary tells, and not that of a single member.
     failover: Mapping[str, str] = field(default_factory=dict)
     unpromoted: str | None = None  # it is ready, but Pacemaker promotes nobody: why, and what to do
+    usage: Usage | None = None
+    resident_bytes: int | None = None  # of memory that the daemon's process takes, and how much it may take
+    memory_limit_bytes: int | None = None
 
     @property
     def failover_ready(self) -> bool | None:
@@ -125,7 +142,18 @@ def parse(answer: Any) -> NodeStatus:
         members=tuple(map(_member, filter(_names_a_node, _list(rows)))),
         failover=_texts(fields.get("failover")),
         unpromoted=_text(own.get("unpromoted")),
+        usage=_usage(_whole(fields.get("size")), _map(fields.get("quota"))),
+        resident_bytes=_whole(_map(own.get("memory")).get("resident")),
+        memory_limit_bytes=_whole(_map(own.get("memory")).get("limit")),
     )
+
+
+def _usage(size: int | None, quota: dict[Any, Any]) -> Usage | None:
+    limit = _whole(quota.get("bytes"))
+    if size is None or limit is None:
+        return None
+    reason, remedy = (_text(quota.get(name)) or "" for name in ("reason", "remedy"))
+    return Usage(size, limit, reason, remedy, quota.get("full") is True)
 
 
 class Promotion(NamedTuple):

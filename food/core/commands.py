@@ -106,7 +106,7 @@ def check_value(value: bytes) -> None:
 
 def needs_room(op: str, args: list[Any]) -> bool:
     """Whether a command may make the state larger. The others are allowed on a full disk."""
-    return has_put(args[1:]) if op == "txn" else op not in ("open", "close", "del", "revoke", "compact")
+    return has_put(args[1:]) if op == "txn" else op not in ("open", "close", "del", "revoke", "compact", "raise")
 
 
 def has_put(branches: Sequence[Any]) -> bool:

@@ -377,6 +377,14 @@ class Durable:
         """Whether that start of this store was this process, or an earlier one on this disk."""
         return self.remembers.get(f"{self.store} {starts}") == (starts, incarnation)
 
+    def remember_quota(self, node: str, quota: int) -> None:
+        """Remembers the quota that another node's memory allows; 0 if it sets no limit here."""
+        if quota != self.quota_of(node):
+            self._note(f"{node} quota", quota, "")
+
+    def quota_of(self, node: str) -> int:
+        return self.remembers.get(f"{node} quota", (0, ""))[0]
+
     def _note(self, key: str, starts: int, incarnation: str) -> None:
         self.remembers[key] = self._save.remembers[key] = (starts, incarnation)
 

@@ -23,3 +23,4 @@ class Environment(NamedTuple):
     barred: str = ""  # why Pacemaker would not promote this backup
     unpromoted: str = ""  # that Pacemaker promotes nobody although this node is ready, and what to do
     way_back: str = ""  # the commands that bring back a store that this node had; empty if it never had one
+    ceiling: int | None = None  # the size that the store may grow to while this process is short of memory

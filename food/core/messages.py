@@ -127,6 +127,10 @@ class Answer(NamedTuple):
     verdict: int = 0  # a Verdict
     alone: bool = False  # its list has no other member, and names the node that asks as away
     obstacle: str = ""  # why it could not go on if another member's node were lost now
+    # Sizes of the store: food/core/quota.py
+    quota: int = 0  # what its memory allows
+    ceiling: int | None = None  # what it allows for now, if its process is short of memory
+    wanted: int = 0  # the growth of the write that was refused last, while there is no room for it
 
 
 class Digest(NamedTuple):

@@ -11,12 +11,14 @@ from __future__ import annotations
 from collections import deque
 from typing import Any, NamedTuple
 
-from food.core.commands import BadCommand, needs_room, revocation
+from food.core.admission import Admission
+from food.core.commands import BadCommand, revocation
 from food.core.durable import Durable
 from food.core.leases import LeaseClock
 from food.core.log import pack_members, pack_version
 from food.core.membership import IN_SYNC_ENTRIES
 from food.core.messages import Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
+from food.core.quota import Quota
 from food.core.state_machine import Result
 
 HEARTBEAT_MS = 100
@@ -38,7 +40,7 @@ class Read(NamedTuple):
 class Primary:
     """Leads one epoch, which a majority sealed for this very process."""
 
-    def __init__(self, durable: Durable, epoch: Epoch, now_ms: int):
+    def __init__(self, durable: Durable, epoch: Epoch, now_ms: int, quota: Quota | None = None):
         assert durable.promise == epoch and epoch.candidate == durable.store
         self._durable = durable
         self.epoch = epoch
@@ -56,6 +58,7 @@ class Primary:
         self._reads_sent: deque[tuple[int, list[Read]]] = deque()  # (round, its reads)
         self._reads_waiting = 0  # in both
         self.pending: dict[int, object] = {}  # the request that waits for an entry to be committed, by its index
+        self._admission = Admission(durable, quota or Quota(durable))
         self.leases = LeaseClock(durable.state.leases)
         self._grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
         self.log_version = durable.state.log_version  # once everything in the log is applied
@@ -87,8 +90,8 @@ class Primary:
             op, args = durable.state.check(command)
         except BadCommand as error:
             return durable.answer(request, Result(error.code, error.fields))
-        if durable.environment.no_space and needs_room(op, args):
-            return self._refuse(request, "no_space", durable.environment.no_space)
+        if refusal := self._admission.refusal(command, op, args):
+            return durable.answer(request, refusal)
         index = self._append(Kind.COMMAND, command)
         self.pending[index] = request
         if op == "grant":

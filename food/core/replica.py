@@ -63,6 +63,7 @@ from food.core.pair import ABSENT_MS, Pair
 from food.core.peers import Peer, Peers
 from food.core.primary import Primary
 from food.core.promotion_score import SCORE_PRIMARY, DesiredScore, Hysteresis, Situation, promotion_score
+from food.core.quota import Quota
 from food.core.ready import Ready
 from food.core.state_machine import Result
 from food.core.watches import NOT_FOLLOWING, Watches
@@ -87,6 +88,7 @@ class Replica:
         self.peers = Peers(durable)
         self.pair = Pair(durable, self.peers)
         self.divergence = Divergence(durable, now_ms)
+        self.quota = Quota(durable)
         self.donor = Donor(durable)
         self.watches = Watches(durable)
         self.former = FormerPrimary(durable.member, self.peers, self.pair)
@@ -182,7 +184,7 @@ class Replica:
         assert candidate.epoch is not None and candidate.epoch == self.durable.promise
         self.candidate = None
         promotion = pack_promotion(self.former.describe(candidate.epoch.number, candidate.began_ms, now_ms))
-        self.primary = Primary(self.durable, candidate.epoch, now_ms)
+        self.primary = Primary(self.durable, candidate.epoch, now_ms, self.quota)
         if candidate.first_list:
             self.pair.leave_behind()
         self.primary.begin(candidate.first_list, promotion)
@@ -273,6 +275,8 @@ class Replica:
         members = next_list(change, self.durable, answering, primary.behind)
         if isinstance(members, Result):
             return self.durable.answer(request, members)
+        if too_small := self.quota.too_small(change):
+            return self.durable.answer(request, too_small)
         refused = primary.change_members(members, request)
         assert refused is None, refused
         verb = "added" if change.op == "add" else "removed"
@@ -387,6 +391,9 @@ class Replica:
                 verdict=int(self.pair.verdict_on(sender, ask)),
                 alone=self.pair.is_alone_without(sender.node),
                 obstacle=self.obstacle(now_ms),
+                quota=durable.room.default_quota,
+                ceiling=self.environment.ceiling,
+                wanted=self.quota.wanted,
             ),
         )
         durable.send(sender.node, self.divergence.digest())
@@ -397,6 +404,9 @@ class Replica:
         if unusable := self.peers.on_answer(sender, answer):
             raise StoreUnusable(unusable)
         self.pair.on_answer(sender, answer, now_ms)
+        self.quota.on_answer(sender, answer, now_ms)
+        if self.backup and self.backup.primary == sender:
+            self.quota.follow(answer)
         if answer.alone and (forked := self.pair.forked()):
             self._step_down(forked)
         if self.candidate and sender.store not in self.peers.not_voting:
@@ -545,6 +555,7 @@ class Replica:
         self.durable.note_node()
         self.peers.tick(now_ms)
         self.pair.tick()
+        self.quota.tick(now_ms)
         if self.pair.excuse_other(now_ms) and self.primary:
             self.primary.maybe_commit()
         self.donor.tick(now_ms)

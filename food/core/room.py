@@ -28,12 +28,17 @@ class Room(NamedTuple):
     """All in bytes."""
 
     memory: int  # what the daemon's process may take
-    quota: int  # this node's own. The primary goes by the least of all members'
+    default_quota: int  # what this node's memory allows. food/core/quota.py finds the cluster's
+    set_quota: int | None
     history: int
     kept_log: int  # entries that the state has already
     reader_log: int  # the same, while another node is receiving a snapshot
     log: int  # all entries, uncommitted ones included
     spare: int
+
+    @property
+    def quota(self) -> int:
+        return self.default_quota if self.set_quota is None else self.set_quota
 
     @classmethod
     def of(cls, memory: int, quota_mib: int | None = None, history_mib: int | None = None) -> Room:
@@ -47,7 +52,8 @@ class Room(NamedTuple):
         default_quota = max(QUOTA_BYTES_MIN, (shared - history) * 100 // STATE_PERCENT // MIB * MIB)
         return cls(
             memory=memory,
-            quota=default_quota if quota_mib is None else quota_mib * MIB,
+            default_quota=default_quota,
+            set_quota=None if quota_mib is None else quota_mib * MIB,
             history=history,
             kept_log=kept_log,
             reader_log=min(READER_LOG_BYTES_MAX, kept_log + memory // READER_LOG_PART),

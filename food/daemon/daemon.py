@@ -18,12 +18,14 @@ from food.core.commands import LOG_VERSION
 from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import Ended, Message
+from food.core.quota import in_mib
 from food.core.ready import Save
 from food.core.replica import Replica
 from food.core.room import Room
 from food.core.state_machine import Result
 from food.daemon import memory
 from food.daemon.agent_requests import AgentRequests
+from food.daemon.ceiling import Ceiling
 from food.daemon.client_requests import ClientRequest, ClientRequests
 from food.daemon.clock import Clock, monotonic_ms
 from food.daemon.dropped_frames import DroppedFrames
@@ -60,7 +62,7 @@ class Daemon:
         self._dropped = DroppedFrames()
         self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
         self._data_dir = Path(self._settings["data_dir"])
-        self._limits = memory.limits()
+        self._limits, self._ceiling = memory.limits(), Ceiling()
         self._store = self._open_store()
         self._former = FormerStore(self._settings, bool(hello.get("had_store")))
         address = self._settings.get("address") or self._addresses[self._node]
@@ -252,7 +254,10 @@ class Daemon:
         self._logger.set_level(self._settings["log_level"])
         self.replica.environment = self.replica.environment._replace(isolation_ms=self._settings["isolation_ms"])
         self._limits = memory.limits()
-        self.replica.durable.room = self._store.room = self._room()
+        room = self.replica.durable.room = self._store.room = self._room()
+        if room.quota > room.default_quota:
+            text = f"quota_mib is {room.quota // MIB}, but the memory here allows {room.default_quota // MIB}"
+            self._logger.warning(f"{text}: a larger store can make food fail on this node")
         self._agent_requests.degraded = bool(self._settings.get("degraded"))
         addresses = (self._settings.get("client_addresses") or "").split(",")
         return self._transport.set_client_addresses([address for address in addresses if address])
@@ -279,7 +284,7 @@ class Daemon:
     def _connect_to_peers(self) -> None:
         self._transport.set_peers({node: address for node, address in self._addresses.items() if node != self._node})
 
-    # --- Free space ---
+    # --- Free space and memory ---
 
     def _check_space(self, now_ms: int) -> None:
         """Every node checks its own disk. A primary with little space left takes only writes that free some."""
@@ -302,6 +307,18 @@ class Daemon:
             self._logger.notice("there is space again: all writes are taken")
         no_space = f"no space: {text}: make room there, or delete keys" if space.low else ""
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
+        self._check_memory()
+
+    def _check_memory(self) -> None:
+        durable, left = self.replica.durable, self._limits.left(memory.use())
+        self._ceiling.look(durable, left)
+        before, ceiling = durable.environment.ceiling, self._ceiling.size
+        if ceiling is not None and before is None:
+            text = f"{max(0, left) // MIB} of {durable.room.memory // MIB} MiB are left"
+            self._logger.warning(f"short of memory: {text}; the store may not grow beyond {in_mib(ceiling)}")
+        elif ceiling is None and before is not None:
+            self._logger.notice("there is enough memory again")
+        self.replica.environment = durable.environment._replace(ceiling=ceiling)
 
     # --- Shell: what the core wants done ---
 

@@ -8,12 +8,15 @@ from __future__ import annotations
 from typing import Any
 
 from food import __version__
+from food.core import growth
 from food.core.durable import Durable
 from food.core.membership import admission_command
 from food.core.messages import Member
 from food.core.peers import Peer
 from food.core.promotion_score import ISOLATED
+from food.core.quota import Quota
 from food.core.replica import Replica
+from food.daemon import memory
 from food.daemon.failover import obstacles
 from food.daemon.transport import Transport
 from food.shared.keys import DaemonKeys
@@ -26,6 +29,8 @@ def summary(replica: Replica, now_ms: int) -> str:
     text, divergence = _state(replica, now_ms), replica.divergence
     if divergence.differing and not divergence.reason:  # else the text says it already
         text += f"; the state of {', '.join(sorted(divergence.differing))} differs"
+    if replica.primary and replica.quota.reached:
+        text += ", at its quota"
     return text + (", no space" if replica.environment.no_space else "")
 
 
@@ -131,6 +136,8 @@ def report(replica: Replica, transport: Transport, now_ms: int) -> dict[str, Any
         "revision": durable.state.revision,
         "keys": len(durable.state.rows),
         "sessions": len(durable.state.sessions),
+        "size": growth.size(durable.state),
+        "quota": _quota(replica.quota),
         "members": [_member(replica, transport, member, now_ms) for member in _nodes(replica)],
         "failover": obstacles(replica, now_ms),
         "self": {
@@ -141,6 +148,7 @@ def report(replica: Replica, transport: Transport, now_ms: int) -> dict[str, Any
             "why": _why(replica),
             "unpromoted": replica.environment.unpromoted or None,
             "no_space": replica.environment.no_space or None,
+            "memory": {"resident": memory.use().resident, "limit": durable.room.memory},
             "state_hash": f"{durable.state.hash:016x}",
             "votes": not replica.divergence.reason,
             "member_list": members.number if members else 0,
@@ -149,6 +157,11 @@ def report(replica: Replica, transport: Transport, now_ms: int) -> dict[str, Any
             "refused": dict(transport.authenticator.lately),
         },
     }
+
+
+def _quota(quota: Quota) -> dict[str, Any]:
+    limit = quota.limit
+    return {"bytes": limit.bytes, "reason": limit.reason, "remedy": limit.remedy, "full": quota.full}
 
 
 def _primary(replica: Replica, transport: Transport) -> dict[str, Any] | None:

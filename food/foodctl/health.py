@@ -11,13 +11,13 @@ from food.client.client import Client
 from food.client.errors import FoodError, Unavailable
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
-from food.foodctl.status_text import failover_obstacles, members_of
+from food.foodctl.status_text import failover_obstacles, lack_of_room, members_of
 
 OK, WARNING, CRITICAL, UNKNOWN = range(4)  # the exit codes that Nagios and its successors expect
 WORDS = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
 READ_KEY = b"foodctl check"  # which need not exist
 # In the order of the line. A new one goes to the end, because some monitoring systems store them by position.
-FIGURES = ("members", "in_sync", "lag", "read_s", "failover_ready")
+FIGURES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size", "quota")
 
 
 class Health(NamedTuple):
@@ -78,9 +78,14 @@ def judge(status: Status) -> Health:
     text = "; ".join([text, *obstacles])
     if primary.failover_ready is not None:
         figures["failover_ready"] = int(primary.failover_ready)
-    if primary.no_space:
+    usage, tight = primary.usage, ""
+    if usage:
+        figures |= {"size": usage.size, "quota": usage.quota}
+        tight = lack_of_room(usage)
+        text = "; ".join(filter(None, [text, tight]))
+    if primary.no_space or (usage and usage.full):
         return Health(CRITICAL, text, figures)
-    return Health(WARNING if late or away or full or obstacles else OK, text, figures)
+    return Health(WARNING if late or away or full or obstacles or tight else OK, text, figures)
 
 
 def _without_primary(status: Status) -> Health:
@@ -95,12 +100,16 @@ def _without_primary(status: Status) -> Health:
 def summary(status: Status) -> dict[str, Any]:
     """The stable part of the JSON of `foodctl status`, which deploy/README.md describes."""
     health, primary = judge(status), status.primary
+    usage = status.best_informed.usage if status.best_informed else None
     return {
         "primary": primary.node if primary else None,
         "healthy": health.level == OK,
         "text": health.text,
         "members": [_fields(member, primary) for member in members_of(status)],
         "failover": _failover(primary),
+        "size": usage.size if usage else None,
+        "quota": usage.quota if usage else None,
+        "full": usage.full if usage else None,
     }
 
 

@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from food.client.status import MemberStatus, NodeStatus, Promotion, Status
+from food.client.status import MemberStatus, NodeStatus, Promotion, Status, Usage
 from food.client.text import printable
 from food.foodctl.members import View, meaning
 
@@ -19,6 +19,8 @@ NO_SPACE_CHARS_MAX = 300
 OBSTACLE_CHARS_MAX = 1_000  # the reasons of several nodes, each with its remedy
 REFUSALS_SHOWN_MAX = 40
 SINCE_S_MAX = 10**12
+NEARLY_FULL_PERCENT = 80
+MIB = 1024 * 1024
 
 
 def table(head: list[str], rows: list[list[str]]) -> str:
@@ -33,6 +35,7 @@ def describe(status: Status) -> str:
     if members := members_of(status):
         head = ["NODE", "ROLE", "EPOCH", "POSITION", "LAG", "SCORE", "SINCE", "STATE"]
         parts.append(table(head, [_member_row(member) for member in members]))
+    parts.append(_size(status.best_informed))
     parts.append(_failover(status.primary))
     parts.append("\n".join(_unanswered(status)))
     parts.append("\n".join(f"{printable(member.advice)}." for member in members if member.advice))
@@ -127,6 +130,25 @@ def failover_obstacles(primary: NodeStatus) -> list[str]:
         if why:
             nodes.setdefault(printable(why, OBSTACLE_CHARS_MAX), []).append(_name(node))
     return [f"losing {' or '.join(names)} would stop writes: {why}" for why, names in nodes.items()]
+
+
+def lack_of_room(usage: Usage) -> str:
+    """What to tell of a store that is full or nearly so; "" if there is room enough."""
+    if not usage.full and usage.percent < NEARLY_FULL_PERCENT:
+        return ""
+    state = "FULL, and refuses writes that need room" if usage.full else "nearly full"
+    return f"the store is {state}: {_share(usage)}: {printable(usage.remedy, NO_SPACE_CHARS_MAX)}"
+
+
+def _size(node: NodeStatus | None) -> str:
+    if node is None or node.usage is None:
+        return ""
+    return f"Size: {lack_of_room(node.usage) or _share(node.usage)}."
+
+
+def _share(usage: Usage) -> str:
+    size, quota, reason = usage.size / MIB, usage.quota / MIB, printable(usage.reason, STATE_CHARS_MAX)
+    return f"{size:.1f} MiB, {usage.percent} % of the quota of {quota:.1f} MiB, {reason}"
 
 
 def _failover(primary: NodeStatus | None) -> str:

@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from functools import lru_cache
 from typing import NamedTuple
+from urllib.parse import parse_qs
 
 from food.gateway.api import Api, Method, converted, missing
 from food.gateway.errors import (
@@ -49,6 +50,7 @@ class Head(NamedTuple):
 
     verb: str
     path: str
+    query: str
     call: str  # the path without /v3/; "" if it begins otherwise
     keep: bool  # the connection is used again
     chunked: bool
@@ -173,8 +175,8 @@ class Http1:
             case "/version":
                 found: Message = {"etcdserver": VERSION, "etcdcluster": VERSION.rpartition(".")[0] + ".0"}
             case "/health":
-                healthy = identity.status.reaches_primary
-                found, status = {"health": "true" if healthy else "false"}, 200 if healthy else 503
+                found = identity.health_page(parse_qs(head.query).get("exclude", ()))
+                status = 200 if found["health"] == "true" else 503
             case "/metrics" if self._api.metrics:
                 return self._respond(200, METRICS, await self._api.metrics.page(), head.keep)
             case "/metrics":
@@ -233,11 +235,12 @@ def _read_head(text: bytes) -> Head:
     if len(words) != 3 or not words[2].startswith("HTTP/1."):
         raise BadHttp(400)
     headers = {name.strip().lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
-    path = words[1].partition("?")[0]
+    path, _, query = words[1].partition("?")
     version = next((version for version in VERSIONS if path.startswith(version)), path)
     return Head(
         verb=words[0],
         path=path,
+        query=query,
         call=path.removeprefix(version),
         keep=headers.get("connection", "").lower() != "close" and words[2] != "HTTP/1.0",
         chunked="transfer-encoding" in headers,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from hashlib import blake2b
 from typing import Any
 
@@ -13,9 +14,10 @@ from food.gateway.errors import STOPPED, UNIMPLEMENTED, refuse
 from food.gateway.messages import Message
 
 ASK_EVERY_S, RETRY_S = 1.0, 0.1
+FRESH_S = 0.2  # a status takes longer only if a node is down
 NO_SPACE = 1  # AlarmType
 ACTIVATE = 1  # AlarmAction
-NO_ALARM_BY_HAND = UNIMPLEMENTED, "food: only a full disk raises an alarm; to stop all writes, disable the clone"
+NO_ALARM_BY_HAND = UNIMPLEMENTED, "food: only a lack of space raises an alarm; to stop writes, disable the clone"
 SERVING, NOT_SERVING = 1, 2  # gRPC's health service
 VERSION = "3.5.16"  # of etcd, whose behaviour this gateway has
 
@@ -27,6 +29,11 @@ class ClusterChanged(Exception):
 def number_of(text: str) -> int:
     """Etcd identifies members and clusters by numbers."""
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), "big") >> 1
+
+
+def lacks_space(status: NodeStatus) -> bool:
+    """Etcd's alarm NOSPACE: the store is at its quota, or this node's disk is full."""
+    return bool(status.no_space or (status.usage and status.usage.full))
 
 
 class Identity:
@@ -68,6 +75,12 @@ class Identity:
             await self.ask()
             await asyncio.sleep(ASK_EVERY_S)
 
+    async def _fresh(self) -> NodeStatus:
+        """A client that has just been refused, or has just made room, expects to see that."""
+        with suppress(TimeoutError):
+            return await asyncio.wait_for(self._daemons.status(), FRESH_S)
+        return self.status
+
     # --- The services Cluster and Maintenance ---
 
     async def members(self, url_of: Callable[[str, str], str], request: Message) -> Message:
@@ -81,6 +94,12 @@ class Identity:
 
     async def health(self, request: Message) -> Message:
         return {"status": SERVING if self.status.reaches_primary else NOT_SERVING}
+
+    def health_page(self, excluded: Sequence[str]) -> Message:
+        """The page /health. `excluded` are the alarms that the client does not care about."""
+        if lacks_space(self.status) and "NOSPACE" not in excluded:
+            return {"health": "false", "reason": "ALARM NOSPACE"}
+        return {"health": "true" if self.status.reaches_primary else "false"}
 
     async def nobody(self, request: Message) -> Message:
         """There are no users and no roles."""
@@ -96,21 +115,25 @@ class Identity:
         return {"header": self.header(), "authRevision": 1}  # as etcd, where users were never switched on
 
     async def describe(self, request: Message) -> Message:
-        status = self.status
+        status = await self._fresh()
+        size = max(1, status.usage.size if status.usage else 0)  # etcdctl 3.6 divides by it
         last = status.last or 0
         found: dict[str, Any] = {
             "version": VERSION,
+            "dbSize": size,
+            "dbSizeInUse": size,
             "raftIndex": last,
             "raftAppliedIndex": last,
             "raftTerm": self.epoch,
         }
         leader = status.primary_node if status.reaches_primary else None
         found["leader"] = number_of(leader) if leader else 0
-        found["errors"] = [text for text in ("" if leader else "etcdserver: no leader", status.no_space) if text]
+        alarm = f"memberID:{number_of(self.node)} alarm:NOSPACE " if lacks_space(status) else ""
+        found["errors"] = [text for text in ("" if leader else "etcdserver: no leader", alarm, status.no_space) if text]
         return {"header": self.header(), **found}
 
     async def alarms(self, request: Message) -> Message:
-        """There is one for a full disk. It cannot be disarmed: it ends when there is space again."""
+        """There is only NOSPACE. It need not be disarmed, and cannot: it ends when there is space again."""
         refuse(request["action"] == ACTIVATE, NO_ALARM_BY_HAND)
         alarm = {"memberID": number_of(self.node), "alarm": NO_SPACE}
-        return {"header": self.header(), "alarms": [alarm] if self.status.no_space else []}
+        return {"header": self.header(), "alarms": [alarm] if lacks_space(await self._fresh()) else []}

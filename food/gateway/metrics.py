@@ -65,6 +65,9 @@ class Metrics:
             if type(count) is int:
                 refused.add_metric([str(reason)], count)
         yield refused
+        if (resident := self._identity.status.resident_bytes) is not None:
+            # Prometheus's usual name, which dashboards for etcd ask for. The daemon is the process that holds the data.
+            yield GaugeMetricFamily("process_resident_memory_bytes", "Memory that this node's daemon takes", resident)
         yield from counters(self._identity.status)
         yield from failover_obstacles(self._identity.status)
 
@@ -99,7 +102,7 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
     own = next((member for member in status.members if member.node == status.node), None)
     voting = [member for member in status.members if member.voting]
     away = [member for member in status.members if member.away]
-    last = promotions[-1] if promotions else None
+    last, usage = promotions[-1] if promotions else None, status.usage
     found: dict[str, tuple[str, float | None]] = {
         "up": ("Whether this node's daemon answers", status.node is not None),
         "primary": ("Whether this node is the primary", status.role == "primary"),
@@ -113,6 +116,10 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
         "failover_ready": ("Whether writes would go on after the loss of any one node", status.failover_ready),
         "lag_entries": ("How many log entries this node lacks", own.lag if own else None),
         "no_space": ("Whether the disk is nearly full, so that only deletes are taken", status.no_space is not None),
+        "size_bytes": ("The store's size, as the quota counts it", usage.size if usage else None),
+        "quota_bytes": ("The size beyond which writes that need room are refused", usage.quota if usage else None),
+        "full": ("Whether such writes are being refused", usage.full if usage else None),
+        "memory_limit_bytes": ("Memory that this node's daemon may take", status.memory_limit_bytes),
         "role_seconds": ("For how long this node has had its role", own.since_s if own else None),
         "promotion_timestamp_seconds": ("When a node became primary last", last.at_ms / 1000 if last else None),
         "promotion_unserved_seconds": (

@@ -18,6 +18,7 @@ LONGEST_SOCKET_NAME = "/control.sock"  # in run_dir
 ID_LIMIT_BYTES = 64
 ADDRESSES_MAX = 16
 MIB_MAX = 16 * 1024 * 1024
+HISTORY_MIB_MIN = 8  # even a watch that keeps up is served from the history
 UNSPECIFIED = ("0.0.0.0", "::")
 LOG_LEVELS = ("debug", "info", "notice", "warning", "error")
 YES = ("true", "yes", "on", "1")
@@ -183,7 +184,7 @@ PARAMETERS = (
     Parameter(
         "history_mib",
         None,
-        whole(0, MIB_MAX, "MiB"),
+        whole(HISTORY_MIB_MIN, MIB_MAX, "MiB"),
         "memory for past changes, which watches need; by this node's memory if absent, at most 256",
         reloadable=True,
     ),

@@ -43,7 +43,7 @@ def status(cluster: Cluster, *more: str) -> str:
 def wait_ready(cluster: Cluster) -> None:
     def ready() -> bool:
         code, line = check(cluster)
-        return code == 0 and line.endswith(" failover_ready=1\n")
+        return code == 0 and " failover_ready=1 " in line
 
     cluster.wait(ready, "foodctl check without a warning")
 

@@ -225,7 +225,8 @@ def test_check_says_in_one_line_how_it_is(cluster: Cluster, capsys: pytest.Captu
 
     line = eventually("everybody is in sync", fine, 20)
     assert re.fullmatch(
-        r"FOOD OK - n1 is primary, 3 of 3 in sync \| members=3 in_sync=3 lag=\d+ read_s=\d+\.\d+ failover_ready=1\n",
+        r"FOOD OK - n1 is primary, 3 of 3 in sync \| members=3 in_sync=3 lag=\d+ read_s=\d+\.\d+ failover_ready=1"
+        r" size=\d+ quota=\d+\n",
         line,
     ), line
     cluster["n3"].kill()

@@ -167,7 +167,7 @@ class Applications:
         elif asked.kind == "renew":
             replica.read(asked, "renew", asked.args, now_ms)
         else:
-            replica.propose(asked, msgpack.packb([0, 0, 0, *asked.args]))
+            node.propose(node, asked, msgpack.packb([0, 0, 0, *asked.args]))
 
     def answered(self, node: Node, asked: Asked, result: Result) -> None:
         """An answer leaves `node`. It is checked here, whether or not it arrives."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from food.core.commands import LOG_VERSION
@@ -46,6 +47,10 @@ class Frame(NamedTuple):
     kind: str = "get"  # of read
 
 
+def _propose(node: Node, request: object, command: bytes) -> None:
+    node.running.propose(request, command)
+
+
 class Node:
     """It is also its Replica's Shell."""
 
@@ -69,7 +74,9 @@ class Node:
         self._due = False
         self._tick_due_ms = 0
         self.incarnation = 0
+        self.room = LARGE  # but for the history's size
         self.log_version = 1  # that its food knows
+        self.propose: Callable[[Node, object, bytes], None] = _propose  # worlds with a quota check each write
 
     @property
     def up(self) -> bool:
@@ -99,7 +106,7 @@ class Node:
             self.wipe()  # the daemon quarantines such a store, and starts as an empty learner
         self.incarnation += 1
         self.world.histories.before_start(self)
-        room = LARGE._replace(history=self.world.histories.bytes_max)
+        room = self.room._replace(history=self.world.histories.bytes_max)
         recovered = self.disk.recover(room.history)
         environment = Environment(tuple(self.world.corosync), ISOLATION_MS, log_version=self.log_version)
         durable = Durable(recovered, f"{self.name}/{self.incarnation}{LENIENT}", environment, room)
@@ -265,7 +272,7 @@ class Node:
         elif request.names:
             replica.found_cluster(request.request, list(request.names))
         elif request.command is not None:
-            replica.propose(request.request, request.command)
+            self.propose(self, request.request, request.command)
         elif request.kind == "stale":
             replica.read_stale(request.request, "get", [request.key])
         elif request.kind == "list":

@@ -50,7 +50,7 @@ KINDS = {
     *("demoted anybody", "demote lost", "demote late", "demote timed out", "moved", "stale score"),
     *("member command", "member command done", "founded with fewer", "Corosync's nodes changed"),
     *("slow tool", "removed while away", "restored from the time alone", "in Corosync before its fencing is reported"),
-    *("session lost", "result lost"),
+    *("session lost", "result lost", "store full"),
     *("updated", "log too new"),
     *("stays down", "stays cut off: in", "stays cut off: out", "stays cut off: both"),
 }

@@ -28,6 +28,7 @@ from simulator.network import FAIR, Held, Network
 from simulator.node import TICK_MS, Node
 from simulator.operators import Operators
 from simulator.profiles import Profile, profile
+from simulator.quotas import Quotas, has_quota
 from simulator.trace import Trace
 
 CHAOS_MS = 8_000
@@ -95,6 +96,7 @@ class Simulation:
         self._by_name = {node.name: node for node in self.nodes}
         self.applications = Applications(self, seed)
         self.versions = Versions(self, seed) if seed % 100 >= OLD_LOGS else None
+        self.quotas = Quotas(self, seed) if has_quota(seed) else None
         self.clients = self._new_clients()
         self.manager = Manager(self)
         self.faults = Faults(self)
@@ -204,6 +206,8 @@ class Simulation:
             if not self.operators.may_start(node):
                 self.after(self.late_ms + 1, node.start)
         self.after(200, self._managing)
+        if self.quotas:
+            self.quotas.begin()
         if self.versions:
             self.applications.begin()
             self.versions.begin()
@@ -326,6 +330,8 @@ class Simulation:
         """The faults stop, except for those that may stay (tests/simulator/budget.py). All other nodes run."""
         self.note("", "calm")
         self.chaos = False
+        if self.quotas:
+            self.quotas.finish()
         for node in self.nodes:
             node.thaw(1.0)
         self.cluster.settle()

@@ -45,7 +45,7 @@ def test_an_empty_value_counts_as_unset() -> None:
         ("port", "9" * 5000, "whole number"),
         ("watchdog_ms", "299", "from 300 to 600000 ms"),
         ("quota_mib", "0", "from 1 to 16777216 MiB"),
-        ("history_mib", "1G", "from 0 to 16777216 MiB"),
+        ("history_mib", "7", "from 8 to 16777216 MiB"),
         ("watchdog_ms", "-1", "whole number"),
         ("degraded", "maybe", "true or false"),
         ("log_level", "loud", "one of debug"),

@@ -1,0 +1,134 @@
+"""Which quota holds, and whether the store is full. Every node works that out, and the primary acts upon it.
+
+The parameter quota_mib holds if it is set. Otherwise the member with the least memory decides, also while it is absent:
+it must be able to come back. A member whose process is really short of memory lowers the quota further, for as long as
+it says so. An older food says nothing, and is taken to be like this node. Learners do not count.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from food.core import growth
+from food.core.durable import Durable
+from food.core.membership import ANSWERING_MS, Change
+from food.core.messages import Answer, Member
+from food.core.room import MIB
+from food.core.state_machine import Result
+
+RESERVE_BYTES_MAX, RESERVE_PART = 16 * MIB, 8  # beyond the quota, for failovers of applications: food/core/admission.py
+# Operators are told of room only below this share of the quota: each change of food-state makes Pacemaker plan anew.
+RELIEVED_PERCENT = 90
+
+
+class Limit(NamedTuple):
+    bytes: int
+    node: str = ""  # whose memory sets it; "" if quota_mib does
+    short: bool = False  # that node's process is near its limit of memory
+
+    @property
+    def reason(self) -> str:
+        if self.short:
+            return f"lowered because {self.node} is short of memory"
+        return f"set by the memory of {self.node}" if self.node else "set by quota_mib"
+
+    @property
+    def remedy(self) -> str:
+        if self.short:
+            return f"delete keys, or give {self.node} more memory; a restart of food there frees what is unused"
+        return f"delete keys, or give {self.node} more memory" if self.node else "delete keys, or raise quota_mib"
+
+
+class Told(NamedTuple):
+    store: str
+    answer: Answer
+    at_ms: int
+
+
+def in_mib(size: int) -> str:
+    return f"{size / MIB:.1f} MiB"
+
+
+class Quota:
+    def __init__(self, durable: Durable):
+        self._durable = durable
+        self._told: dict[str, Told] = {}  # by node
+        self._wanted = 0
+        self.reached = False  # the store is full, or was and still is nearly
+        self._settle(0)
+
+    @property
+    def wanted(self) -> int:
+        """The growth of the write that was refused last, while there is no room for it. Backups hear of it."""
+        fits = growth.size(self._durable.state) + self._wanted <= self.limit.bytes
+        return 0 if fits or self._wanted > self.limit.bytes else self._wanted  # no deletion would make room for that
+
+    @property
+    def full(self) -> bool:
+        """Large writes are refused before the size has reached the quota."""
+        return bool(self.wanted) or growth.size(self._durable.state) >= self.limit.bytes
+
+    def describe(self) -> str:
+        size, limit = in_mib(growth.size(self._durable.state)), self.limit
+        return f"the store holds {size}, and its quota is {in_mib(limit.bytes)}, {limit.reason}: {limit.remedy}"
+
+    def refuse(self, wanted: int) -> Result:
+        self._wanted = wanted
+        return Result("no_space", {"text": f"no space for {wanted} more bytes: {self.describe()}"})
+
+    def on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
+        durable = self._durable
+        self._told[sender.node] = Told(sender.store, answer, now_ms)
+        # On the disk, because this node may start again while that one is absent.
+        durable.remember_quota(sender.node, answer.quota if answer.quota < durable.room.default_quota else 0)
+
+    def follow(self, answer: Answer) -> None:
+        """Takes an answer of the primary that this backup follows."""
+        self._wanted = answer.wanted
+
+    def tick(self, now_ms: int) -> None:
+        self._settle(now_ms)
+        self._wanted = self.wanted
+        if self.full:
+            if not self.reached:
+                self._durable.log_line(f"full, writes that need room are refused: {self.describe()}")
+            self.reached = True
+        elif self.reached and growth.size(self._durable.state) * 100 < self.limit.bytes * RELIEVED_PERCENT:
+            self._durable.log_line("the store is well below its quota again")
+            self.reached = False
+
+    def _settle(self, now_ms: int) -> None:
+        durable = self._durable
+        room, here = durable.room, durable.member.node
+        least, ceilings = Limit(room.default_quota, here), {here: durable.environment.ceiling}
+        for node in self._members():
+            if 0 < (quota := durable.quota_of(node)) < least.bytes:
+                least = Limit(quota, node)
+            if (told := self._told.get(node)) and now_ms - told.at_ms <= ANSWERING_MS:
+                ceilings[node] = told.answer.ceiling
+        self._least = least
+        self.limit = least if room.set_quota is None else Limit(room.set_quota)
+        self.reserve = min(RESERVE_BYTES_MAX, min(least.bytes, self.limit.bytes) // RESERVE_PART)
+        for node, ceiling in ceilings.items():
+            if ceiling is not None and ceiling < self.limit.bytes:
+                self.limit = Limit(ceiling, node, short=True)
+
+    def _members(self) -> list[str]:
+        """The nodes of the voters, by their present names, and those that are away."""
+        members = self._durable.log.members
+        if members is None:
+            return []
+        names = {told.store: node for node, told in self._told.items()}
+        return [*(names.get(store, node) for node, store in members.members), *members.away]
+
+    def too_small(self, change: Change) -> Result | None:
+        """Refuses a new member that has too little memory for the store, unless no more than the others have."""
+        node, size = change.member.node, growth.size(self._durable.state)
+        quota = self._durable.quota_of(node)
+        if change.op != "add" or change.force or not 0 < quota < min(size, self._least.bytes):
+            return None
+        text = (
+            f"the memory of {node} allows a store of {in_mib(quota)}, and this one holds {in_mib(size)}: give {node}"
+            " more memory, or delete keys; --force adds it all the same"
+        )
+        return Result("refused", {"text": text})

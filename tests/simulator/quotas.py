@@ -1,0 +1,92 @@
+"""Worlds whose store is nearly full all the time. Each node has a quota of its own, which rises slowly.
+
+They draw from their own random numbers, and other worlds draw none for this.
+"""
+
+from __future__ import annotations
+
+from random import Random
+from typing import TYPE_CHECKING
+
+import msgpack
+
+from food.core.messages import Epoch, Kind
+from food.core.room import LARGE
+from food.core.state_machine import State
+from simulator.invariants import must
+from simulator.rules import Rule
+
+if TYPE_CHECKING:
+    from simulator.node import Node
+    from simulator.world import Simulation
+
+WITHIN_QUOTA = Rule("no primary lets the store grow beyond its quota and the reserve", "Q1, Q2")
+REFUSED_IS_NOT_DONE = Rule("a write that may be in the log is not refused for lack of space", "Q3")
+
+FIRST_SEED, ONE_IN = 100, 5  # the seeds of tests/simulator/shown.py are lower
+RAISE_MS, RAISE_BYTES = 400, 330
+
+
+def has_quota(seed: int) -> bool:
+    return seed >= FIRST_SEED and seed % ONE_IN == 2
+
+
+def size_of(state: State) -> int:
+    return sum(len(key) + len(row.value) + 320 for key, row in state.rows.items()) + 1024 * len(state.leases)
+
+
+class Quotas:
+    def __init__(self, world: Simulation, seed: int) -> None:
+        self._world, self._rng = world, Random(f"quota {seed}")
+        self._highest: dict[Epoch, int] = {}  # the quota of that epoch's primary at its last write
+
+    def begin(self) -> None:
+        for node in self._world.nodes:
+            node.propose = self._propose
+            self._give(node, self._rng.randrange(700, 2_000))
+        self._world.after(RAISE_MS, self._raise)
+
+    def _give(self, node: Node, quota: int, set_quota: int | None = None) -> None:
+        node.room = node.room._replace(default_quota=quota, set_quota=set_quota)
+        if node.replica:
+            durable = node.replica.durable
+            durable.room = node.room._replace(history=durable.room.history)
+
+    def _raise(self) -> None:
+        if self._world.chaos:
+            for node in self._world.nodes:
+                self._give(node, node.room.quota + self._rng.randrange(RAISE_BYTES))
+            self._world.after(RAISE_MS, self._raise)
+
+    def _propose(self, node: Node, request: object, command: bytes) -> None:
+        replica, durable = node.running, node.running.durable
+        answered, last = len(durable.ready.answers), durable.log.last
+        replica.propose(request, command)
+        if replica.primary:
+            self._highest[replica.primary.epoch] = node.room.quota
+        if [result.status for _, result in durable.ready.answers[answered:]] != ["no_space"]:
+            return
+        if not durable.environment.no_space:
+            self._world.count("store full")
+        session, seq, *_ = msgpack.unpackb(command)
+        waiting = durable.log.between(durable.commit, last.index)
+        sent = [msgpack.unpackb(entry.data)[:2] for entry in waiting if entry.kind == Kind.COMMAND]
+        new = not session or ([session, seq] not in sent and durable.state.sessions[session].seq < seq)
+        must(new and durable.log.last == last, REFUSED_IS_NOT_DONE)
+
+    def finish(self) -> None:
+        """Checks what was committed so far. Then an operator sets a large quota, so that every client is served."""
+        state, epoch, began_at = State(), None, 0
+        for entry in self._world.watch.ledger:
+            if entry.epoch != epoch:
+                epoch, began_at = entry.epoch, size_of(state)
+            if entry.kind == Kind.COMMAND:
+                state.apply(entry.index, entry.data)
+                quota = self._highest.get(entry.epoch, 0)
+                must(size_of(state) <= max(began_at, quota) + quota // 8, WITHIN_QUOTA, entry.index)
+            elif entry.kind == Kind.VERSION:
+                state.raise_log_version(entry.index, int(entry.data))
+            elif entry.kind == Kind.MEMBERS:
+                state.number_sessions_for(msgpack.unpackb(entry.data)[1])
+        for node in self._world.nodes:
+            self._give(node, LARGE.quota, LARGE.quota)
