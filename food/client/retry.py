@@ -39,7 +39,7 @@ from food.shared.codec import FRAME_BYTES_MAX, BadFrame, pack, shown, unpack
 
 BYTES = (bytes, bytearray, memoryview)  # what msgpack packs as bytes
 KEY_BYTES_MAX = 1024
-VALUE_BYTES_MAX = 1024 * 1024
+VALUE_BYTES_MAX = 1536 * 1024
 
 REQUEST_BYTES_MAX = FRAME_BYTES_MAX - 100  # the rest is for what stands around the arguments
 TXN_PARTS_MAX = 128  # conditions or operations in one list

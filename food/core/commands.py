@@ -16,7 +16,7 @@ import msgpack
 from food.shared.unpack import unpacked
 
 KEY_BYTES_MAX = 1024
-VALUE_BYTES_MAX = 1024 * 1024
+VALUE_BYTES_MAX = 1536 * 1024  # as in etcd. Only the primary checks it, so it is no part of the log's version
 PARTS_MAX = 128  # in one list, so also the operations in one list of a transaction
 RAISED_REVISION_MAX = 2**62  # leaves as many for writes
 TTL_MS_MIN, TTL_MS_MAX = 1_000, 10**13  # of a lease

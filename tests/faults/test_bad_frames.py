@@ -173,11 +173,16 @@ FRAMES = (
     Frame("a long key", command(0, 0, 0, "put", bytes(1025), b"v"), "too_large", "key of 1025 bytes: a key has 1"),
     Frame(
         "a long value",
-        command(0, 0, 0, "put", b"k", bytes(MIB + 1)),
+        command(0, 0, 0, "put", b"k", bytes(3 * MIB // 2 + 1)),
         "too_large",
-        "a value has at most 1048576; split it",
+        "a value has at most 1572864; split it",
     ),
-    Frame("a long value in a cas", command(0, 0, 0, "cas", b"k", 0, bytes(MIB + 1)), "too_large", "at most 1048576"),
+    Frame(
+        "a long value in a cas",
+        command(0, 0, 0, "cas", b"k", 0, bytes(3 * MIB // 2 + 1)),
+        "too_large",
+        "at most 1572864",
+    ),
     Frame("a frame over the limit", bytes(2 * MIB + 1), None, ""),
     Frame("seq before done", command(5, 1, 1, "put", b"k", b"v"), "bad_request", "seq counts from 1, done stays below"),
     Frame("a session nobody opened", command(10**9, 1, 0, "put", b"k", b"v"), "session", "is not known or was evicted"),
@@ -305,8 +310,8 @@ def test_a_wrong_frame_of_a_peer_is_dropped_and_counted(served: Served, peer: Pe
 
 def test_limits_are_named_by_the_client_library(served: Served) -> None:
     with served.client() as client:
-        with pytest.raises(TooLarge, match=r"value of 'k' has 1048577 bytes, the limit is 1048576: split it"):
-            client.put(b"k", bytes(MIB + 1))
+        with pytest.raises(TooLarge, match=r"value of 'k' has 1572865 bytes, the limit is 1572864: split it"):
+            client.put(b"k", bytes(3 * MIB // 2 + 1))
         with pytest.raises(TooLarge, match="has 1025 bytes: 1 to 1024 are possible"):
             client.put(bytes(1025), b"v")
         with pytest.raises(TooLarge, match="has 0 bytes: 1 to 1024"):
@@ -320,7 +325,7 @@ def test_limits_are_named_by_the_client_library(served: Served) -> None:
     [
         (["put", "k" * 1025, "v"], 6, "1 to 1024 are possible"),
         (["get", ""], 6, "1 to 1024 are possible"),
-        (["put", "k", "-"], 6, "the limit is 1048576: split it over several keys"),
+        (["put", "k", "-"], 6, "the limit is 1572864: split it over several keys"),
         (["list", "k" * 1025], 6, "0 to 1024 are possible"),
     ],
     ids=["a long key", "an empty key", "a long value", "a long prefix"],
@@ -333,7 +338,7 @@ def test_limits_are_named_by_foodctl(
     code: int,
     text: str,
 ) -> None:
-    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(bytes(MIB + 1))))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(bytes(3 * MIB // 2 + 1))))
     assert foodctl(["--endpoints", str(served.n1.run_dir / "client.sock"), *words]) == code
     assert text in capsys.readouterr().err
 

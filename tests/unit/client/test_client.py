@@ -96,10 +96,10 @@ def test_a_key_or_value_beyond_its_limit_is_never_sent(client: Client, cluster: 
         client.put(b"", b"")
     with pytest.raises(TooLarge, match="has 1025 bytes: 1 to 1024 are possible"):
         client.get(b"\x1b" * 1025)
-    with pytest.raises(TooLarge, match="1048577 bytes, the limit is 1048576: split it"):
-        client.put(b"k", b"x" * 1048577)
+    with pytest.raises(TooLarge, match="1572865 bytes, the limit is 1572864: split it"):
+        client.put(b"k", b"x" * 1572865)
     assert cluster.requests == []
-    assert client.put(b"k", b"x" * 1048576) == 1
+    assert client.put(b"k", b"x" * 1572864) == 1
 
 
 @pytest.mark.parametrize(
