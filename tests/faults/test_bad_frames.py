@@ -325,7 +325,7 @@ def test_limits_are_named_by_the_client_library(served: Served) -> None:
     [
         (["put", "k" * 1025, "v"], 6, "1 to 1024 are possible"),
         (["get", ""], 6, "1 to 1024 are possible"),
-        (["put", "k", "-"], 6, "the limit is 1572864: split it over several keys"),
+        (["put", "k", "-"], 6, "1572864 bytes, the limit for a value: split it over several keys"),
         (["list", "k" * 1025], 6, "0 to 1024 are possible"),
     ],
     ids=["a long key", "an empty key", "a long value", "a long prefix"],
