@@ -1,0 +1,279 @@
+"""Three members and their gateways in one process, for tests of watches.
+
+Real are each member's Store with its history files, Durable, State and Watches, the gateway's watches, and the client's
+retry rules. The replication is not: there is one log of committed entries, which each member applies a little later.
+The model of etcd gets every write too, and forgets nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from support.etcd_model import Delete, Etcd, Put, Txn
+from support.virtual_time import now
+
+from food.client.discovery import PrimaryFinder
+from food.client.errors import Unavailable, error_of
+from food.client.retry import Requester
+from food.client.status import parse
+from food.core import messages
+from food.core.commands import LOG_VERSION
+from food.core.durable import LOST_REVISIONS, Durable, blank
+from food.core.environment import Environment
+from food.core.log import pack_members, pack_version
+from food.core.messages import Entry, Epoch, Kind, MemberList
+from food.core.room import LARGE
+from food.core.snapshot import Assembly, Source
+from food.core.watches import NOT_FOLLOWING
+from food.core.watches import Watches as CoreWatches
+from food.daemon.store import Store
+from food.gateway.daemons import Daemons
+from food.gateway.errors import STOPPED, EtcdError
+from food.gateway.identity import ClusterChanged, Identity
+from food.gateway.watches import Watches
+from food.shared.codec import pack, unpack
+
+NAMES = "n1", "n2", "n3"
+EPOCH = Epoch(1, "a")
+ENVIRONMENT = Environment(NAMES, isolation_ms=1_500, log_version=LOG_VERSION)
+ROUND_S = 0.1
+FRAME_BYTES_MAX = 1 << 24
+
+
+def now_ms():
+    return int(now() * 1000)
+
+
+class Cluster:
+    def __init__(self, directory, r):
+        self.r, self.model = r, Etcd()
+        self.log = []
+        self.leader = Durable(blank(messages.Member("n0", "s0")), "0", ENVIRONMENT)  # it is asked by no gateway
+        self.jumps = []  # (start, end): the revisions between are of another history
+        self.forgotten = 0  # some member has lost or compacted the changes up to here
+        self.members = {}
+        self.name_anew()
+        self._commit(Kind.VERSION, pack_version(LOG_VERSION))
+        self.members = {f"{name}:1": Member(self, name, directory / name) for name in NAMES}
+        self.gateways = [Gateway(self, endpoint) for endpoint in self.members]
+
+    def _commit(self, kind, data):
+        self.log.append(Entry(len(self.log) + 1, EPOCH, kind, data))
+        self.leader.append(self.log[-1:])
+        results = self.leader.advance(len(self.log))
+        for member in self.members.values():
+            lag_s = self.r.choice([0, 0.002, 0.002, 0.05, 0.3])
+            asyncio.get_running_loop().call_later(lag_s, member.turn, len(self.log))
+        return results[0][1] if results else None
+
+    def write(self, op, *args):
+        before = self.model.revision
+        result = self._commit(Kind.COMMAND, pack([0, 0, 0, op, *args]))
+        if op == "txn":
+            ops = [Put(*one[1:3]) if one[0] == "put" else Delete(*one[1:]) for one in args[1]]
+            self.model.do(Txn(success=ops))
+        elif op == "raise":
+            self._jump(before, max(before, args[0]))
+        assert self.model.revision == self.leader.state.revision, (op, args, result)
+        return result
+
+    def name_anew(self):
+        """As the founding does, and `foodctl member survive`."""
+        listed = tuple(messages.Member(name, name) for name in NAMES)
+        if self.log:
+            self._jump(-1, self.model.revision + LOST_REVISIONS)
+        self._commit(Kind.MEMBERS, pack_members(MemberList(len(self.log) + 1, f"c{len(self.log)}", listed)))
+
+    def _jump(self, start, end):
+        self.jumps.append((start, end))
+        self.model.revision = self.model.visible = end
+
+    def close(self):
+        for one in (*self.gateways, *self.members.values()):
+            one.stop()
+
+
+class Member:
+    def __init__(self, cluster, name, directory):
+        self.cluster, self.name, self.directory = cluster, name, directory
+        self.room = LARGE._replace(history=cluster.r.choice([4_000, 15_000, 1 << 20, 1 << 20]))
+        self.store = None
+        self.trouble = ""  # "cut off": it says so. "frozen": it says nothing
+        directory.mkdir()
+        self.start()
+
+    def start(self, by_snapshot=False):
+        if self.store:
+            return
+        self.store = Store(self.directory, self.name, room=self.room)
+        self.durable = Durable(self.store.recovered, "0", ENVIRONMENT, self.room)
+        if self.durable.promise != EPOCH:
+            self.durable.promise_epoch(EPOCH)
+        self.watches = CoreWatches(self.durable)
+        self.recover(by_snapshot)
+        self._ticks = asyncio.create_task(self._tick())
+
+    def recover(self, by_snapshot=False):
+        self.trouble, self.well_since = "", now()
+        leader = self.cluster.leader
+        if by_snapshot and leader.commit > self.durable.commit:
+            source = Source(leader.log.last, leader.log.members, leader.state.open_view())
+            assembly = Assembly(source.at, source.chunk(EPOCH, 0).data)
+            self.durable.stage(assembly.begin())
+            while not source.ended:
+                self.durable.stage(assembly.add(source.chunk(EPOCH, assembly.next)))
+            self.durable.install(assembly.snapshot, assembly.finish())
+        self.turn(leader.commit)
+
+    def stop(self):
+        """As if it were killed: what was not flushed is replayed at the next start."""
+        if self.store:
+            self._ticks.cancel()
+            self.store.close()
+            self.store = None
+
+    @property
+    def is_well(self):
+        return bool(self.store) and not self.trouble
+
+    async def _tick(self):
+        while True:
+            await asyncio.sleep(ROUND_S)
+            self.turn()
+
+    def turn(self, commit=0):
+        durable = self.durable
+        if not self.store or self.trouble == "frozen":
+            return
+        if commit > durable.commit and not self.trouble:
+            durable.append(self.cluster.log[durable.log.last.index : commit])
+            durable.advance(commit)
+        durable.tick(now_ms())
+        self.watches.answer_due(now_ms(), -FRAME_BYTES_MAX if self.trouble else now_ms())
+        self.cluster.forgotten = max(self.cluster.forgotten, durable.state.recent.since, durable.state.compacted)
+        ready = durable.take_ready(now_ms())
+        if ready.save:
+            self.store.save(ready.save)
+            self.store.history.remove_some()
+        for reply, result in ready.answers:
+            reply(result)
+
+    def receive(self, kind, body, reply):
+        if not self.store or self.trouble == "frozen":
+            return
+        if kind == "s":
+            reply(self.durable.query(body[0], body[1:]))
+        elif self.trouble:
+            reply(NOT_FOLLOWING)
+        else:
+            self.watches.add(reply, body, now_ms())
+            self.turn()
+
+
+class Channels:
+    """In the place of food/aio/channels.py."""
+
+    def __init__(self, cluster, own):
+        self._cluster, self._own = cluster, cluster.members[own]
+        self._finder = PrimaryFinder([own, *cluster.members])
+
+    async def run(self, request, timeout_s):
+        if request.kind in "wr":
+            return await self._at_primary(request)
+        requester, replies = Requester(self._finder), asyncio.Queue()
+        requester.submit(request, now(), timeout_s)
+        while not (outcome := requester.expire(now())):
+            if target := requester.due(now()):
+                self._send(requester, target, replies)
+            with suppress(TimeoutError):
+                waits = requester.call.sent_to and not requester.call.compacted  # nothing is due before it is late
+                async with asyncio.timeout(max(ROUND_S / 2, requester.call.late_at - now() if waits else 0)):
+                    reply = await replies.get()
+                if outcome := requester.receive(*reply, now()):
+                    break
+        if outcome.error:
+            raise outcome.error
+        return outcome.value
+
+    def _send(self, requester, target, replies):
+        member, later = self._cluster.members[target], asyncio.get_running_loop().call_later
+        if not member.store:
+            return requester.unsendable(now())
+        attempt, kind, body = unpack(requester.frame(), FRAME_BYTES_MAX)
+        requester.sent(target, now())
+
+        def reply(result):
+            later(self._delay_s(), replies.put_nowait, (target, pack([attempt, *result])))
+
+        return later(self._delay_s(), member.receive, kind, body, reply)
+
+    async def _at_primary(self, request):
+        await asyncio.sleep(self._delay_s())
+        primary = next((member for member in self._cluster.members.values() if member.is_well), None)
+        if primary is None:
+            raise Unavailable("no primary")
+        if request.kind == "w":
+            status, value = self._cluster.write(request.op, *request.args)
+        else:
+            primary.turn(len(self._cluster.log))
+            status, value = primary.durable.query(request.op, [*request.args])
+        await asyncio.sleep(self._delay_s())
+        if status:
+            raise error_of(status, value["text"], value, primary.name)
+        return unpack(pack(value), FRAME_BYTES_MAX)
+
+    def _delay_s(self):
+        return self._cluster.r.choice([0.001, 0.001, 0.004, 0.03])
+
+
+class NodeDaemons(Daemons):
+    def __init__(self, cluster, own):
+        self._member, self._channels = cluster.members[own], Channels(cluster, own)
+
+    async def status(self):
+        if not self._member.is_well:
+            return parse(None)
+        durable = self._member.durable
+        return parse({"cluster": durable.log.members.cluster, "revision": durable.state.revision})
+
+
+class Gateway:
+    """As its guardian does, it is started again when it has ended."""
+
+    def __init__(self, cluster, own):
+        self._cluster, self._own = cluster, own
+        self.watches = None  # while it listens
+        self._task = asyncio.create_task(self._run())
+
+    async def _run(self):
+        while True:
+            daemons = NodeDaemons(self._cluster, self._own)
+            identity = Identity(daemons)
+            await identity.known()
+            self.watches = Watches(daemons, identity)
+            try:
+                async with asyncio.TaskGroup() as tasks:
+                    tasks.create_task(identity.run())
+                    tasks.create_task(self.watches.run())
+            except* ClusterChanged:
+                self._close()
+
+    def _close(self):
+        if self.watches:
+            self.watches.feed.end_all(EtcdError(*STOPPED))
+            self.watches._create = lambda stream, *_: stream.end(EtcdError(*STOPPED))
+            self.watches = None
+
+    def check(self):
+        if self._task.done():
+            self._task.result()
+
+    def stop(self):
+        self._task.cancel()
+        self._close()
+
+    def restart(self):
+        self.check()
+        self.stop()
+        self._task = asyncio.create_task(self._run())
