@@ -13,7 +13,7 @@ import pytest
 from support.paths import ROOT
 from support.waiting import eventually
 
-from food import Client, Unavailable
+from food import Client, NoSpace, Unavailable
 from food.dev import main
 
 
@@ -107,3 +107,23 @@ def test_an_etcd_port_that_cannot_exist_is_refused(port: str, capsys: pytest.Cap
     with pytest.raises(SystemExit, match="2"):
         main(["--etcd-port", port])
     assert f"--etcd-port is {port}: must be from 1 to 65535" in capsys.readouterr().err
+
+
+def test_a_store_above_its_quota_opens_and_can_be_emptied(tmp_path: Path) -> None:
+    value = bytes(900_000)
+    for quota_mib in ("2", "1"):
+        with dev(tmp_path / "data", "--quota-mib", quota_mib) as process:
+            assert process.stdout and process.stdout.readline()
+            with Client() as food:
+                if quota_mib == "2":
+                    assert food.put("a", value) and food.put("b", value)
+                with pytest.raises(NoSpace, match=f"its quota is {quota_mib}.0 MiB, set by quota_mib"):
+                    food.put("c", value)
+                if quota_mib == "1":
+                    assert food.delete_all("") == 2 and food.put("c", value)
+
+
+def test_a_wrong_quota_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(["--quota-mib", "1G"])
+    assert "quota_mib is '1G': must be a whole number from 1" in capsys.readouterr().err
