@@ -1,6 +1,6 @@
 """What a command looks like: its parts, their limits, and the first version of the log that may hold it.
 
-A command is msgpack [session, seq, done, op, args…] (food/client/README.md).
+A command is msgpack [session, seq, done, op, args…] (food/client/WIRE.md).
 
 Every member must be able to apply every entry. So the log has a version, which the primary raises by an entry of its
 own, once all members know the next one. Until then newer operations are refused.

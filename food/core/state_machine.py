@@ -178,7 +178,7 @@ class State:
 
     def apply(self, index: int, command: bytes) -> Result:
         """Applies the committed command of entry `index`. The result is the same on every node."""
-        assert index > self.applied, f"entry {index} applied twice, or out of order behind {self.applied}"
+        assert index > self.applied, f"entry {index} applied twice, or out of order after {self.applied}"
         self.applied = index
         number, seq, done, op, args = decode_committed(command)
         if number == 0:
@@ -377,7 +377,7 @@ class State:
     # --- Readers ---
 
     def query(self, op: object, args: list[Any]) -> Result:
-        """food/client/README.md lists the queries. `together` is for the gateway, `range` for older clients."""
+        """food/client/WIRE.md lists the queries. `together` is for the gateway, `range` for older clients."""
         match op, args:
             case "get", [bytes(key)]:
                 row = self.rows.get(key)

@@ -98,7 +98,7 @@ def _without_primary(status: Status) -> Health:
 
 
 def summary(status: Status) -> dict[str, Any]:
-    """The stable part of the JSON of `foodctl status`, which deploy/README.md describes."""
+    """The stable part of the JSON of `foodctl status`, which deploy/handbook/monitoring.md describes."""
     health, primary = judge(status), status.primary
     usage = status.best_informed.usage if status.best_informed else None
     return {

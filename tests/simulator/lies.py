@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class BeyondAnyRule(Exception):
-    """What follows loses writes, and no node could have known. deploy/TWO_NODES.md names it; the world ends here."""
+    """What follows loses writes, and no node could have known (deploy/handbook/two-nodes.md). The world ends here."""
 
 
 class Lie:

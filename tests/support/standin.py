@@ -1,6 +1,6 @@
 """Stands in for a cluster, so that a test can make it fail in any way: the clients' ports of several nodes, one state.
 
-It answers as food/client/README.md promises, and no better. Tests with real daemons (tests/processes) show that those
+It answers as food/client/WIRE.md promises, and no better. Tests with real daemons (tests/processes) show that those
 keep the same promises. Everything runs in one thread; a test may set `primary` from its own thread at any time.
 """
 
