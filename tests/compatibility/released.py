@@ -1,0 +1,75 @@
+"""What the tests of compatibility share: the samples, a node with their secret, and a client of the bare protocol."""
+
+import shutil
+from pathlib import Path
+
+import msgpack
+import zmq
+from support.real_node import ADDRESS, RealNode
+from zmq.utils import z85
+
+SAMPLES = Path(__file__).parent / "samples"
+FIRST, SECOND = SAMPLES / "979db28", SAMPLES / "6071b96"  # the releases
+ANSWER_MS = 60_000
+
+
+class SampleNode(RealNode):
+    """It has the secret from which the samples' key files were made. `keys` are usable copies of those, by release."""
+
+    def __init__(self, directory, port):
+        super().__init__(directory)
+        self.endpoint, self.socket = f"{ADDRESS}:{port + 2}", str(self.run_dir / "client.sock")
+        self.keys = {release: private(release / "client.key", directory / release.name) for release in (FIRST, SECOND)}
+        secret = private(SECOND / "secret", directory / "released-secret")
+        self.environment |= {"OCF_RESKEY_key_file": secret, "OCF_RESKEY_port": str(port)}
+        self.environment["OCF_RESKEY_watchdog_ms"] = "30000"  # a busy machine is no fault
+
+
+def private(source, copy):
+    """git keeps no modes, and food refuses keys that everybody can read."""
+    shutil.copyfile(source, copy)
+    copy.chmod(0o600)
+    return str(copy)
+
+
+class Wire:
+    """A client that shares no code with food."""
+
+    def __init__(self, endpoint, key_file=None, kind=zmq.DEALER):
+        self.context, self.number = zmq.Context(), 0
+        self.socket = self.context.socket(kind)
+        self.socket.rcvtimeo = ANSWER_MS
+        if key_file:
+            keys = dict(line.split() for line in Path(key_file).read_text().splitlines() if line[0] != "#")
+            secret = z85.encode(bytes.fromhex(keys["client-secret"]))
+            self.socket.curve_serverkey = z85.encode(bytes.fromhex(keys["server-public"]))
+            self.socket.curve_secretkey, self.socket.curve_publickey = secret, zmq.curve_public(secret)
+        self.socket.connect(f"ipc://{endpoint}" if endpoint.startswith("/") else f"tcp://{endpoint}")
+
+    def ask(self, kind, body, number=None):
+        """Returns (code, result)."""
+        self.number += 1
+        number = self.number if number is None else number
+        self.socket.send(msgpack.packb([number, kind, msgpack.packb(body) if kind == "w" else body]))
+        answered, code, result = msgpack.unpackb(self.socket.recv())
+        assert answered == number
+        return code, result
+
+    def ok(self, kind, body):
+        code, result = self.ask(kind, body)
+        assert code == 0, (body, code, result)
+        return result
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.context.destroy(linger=0)
+
+
+def has(found, **fields):
+    """Each field has this value, or this type. There may be more fields. Returns `found`."""
+    for name, wanted in fields.items():
+        assert name in found, (name, found)
+        assert (type(found[name]) if isinstance(wanted, type) else found[name]) == wanted, (name, found)
+    return found

@@ -1,0 +1,518 @@
+"""Programs and scripts that were written for the releases 979db28 and 6071b96 work with today's food.
+
+Do not adapt them to a change of food: users cannot adapt theirs. Add a program for each new release.
+"""
+
+import asyncio
+import base64
+import http.client
+import inspect
+import io
+import json
+import os
+import re
+import subprocess
+import sys
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+import zmq
+from compatibility.released import FIRST, SECOND, SampleNode, Wire, has
+from support.paths import ROOT
+from support.real_node import ADDRESS
+from support.waiting import eventually
+
+import food
+from food import (
+    BadRequest,
+    Compacted,
+    CompareFailed,
+    Condition,
+    Delete,
+    FoodError,
+    Get,
+    LeaseLost,
+    NoSpace,
+    OutcomeUnknown,
+    ProtocolError,
+    Put,
+    Refused,
+    Taken,
+    TooLarge,
+    Unavailable,
+    absent,
+    aio,
+    at_revision,
+)
+from food.foodctl.command_line import main as foodctl
+from food.guardian.parameters import usage
+
+PORT, ETCD_PORT, NOBODY = 21_360, 21_365, "127.0.0.1:21369"
+FOODCTL = (sys.executable, "-m", "food.foodctl")
+INTERFACE = json.loads((SECOND / "interface.json").read_text())
+
+
+@pytest.fixture(scope="module")
+def started(tmp_path_factory):
+    with closing(SampleNode(tmp_path_factory.mktemp("node"), PORT)) as node:
+        node.environment["OCF_RESKEY_etcd_port"] = str(ETCD_PORT)
+        node.up()
+        (node.directory / "runtime").mkdir()
+        (node.directory / "runtime/food").symlink_to(node.run_dir.parent)
+        yield node
+
+
+@pytest.fixture
+def node(started, monkeypatch):
+    """An empty primary, which clients find by themselves."""
+    monkeypatch.delenv("FOOD_KEY_FILE", raising=False)
+    monkeypatch.setenv("FOOD_ENDPOINTS", started.socket)
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(started.directory / "runtime"))  # for what asks only this machine's food
+    if started.report()["role"] != "primary":
+        assert started("promote") == 0
+    with started.client(60) as client:
+        for item in client.range(b""):
+            client.delete(item.key)
+    return started
+
+
+@pytest.fixture
+def ctl(capfdbinary, monkeypatch):
+    """Runs foodctl, and returns its JSON or its text. In this process, which is cheaper, unless it runs a command."""
+
+    def run(*words, code=0, text=False, stdin=b"", env=None):
+        argv = [os.fsdecode(word) if isinstance(word, bytes) else str(word) for word in words]
+        argv = argv if text else ["--output", "json", *argv]
+        with monkeypatch.context() as patch:
+            patch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
+            for name, value in (env or {}).items():
+                patch.setenv(name, value)
+            try:
+                runs_command = words[0] in ("lock", "elect") and "--help" not in words
+                ended = subprocess.call([*FOODCTL, *argv], cwd=ROOT) if runs_command else foodctl(argv)
+            except SystemExit as error:
+                ended = error.code
+        printed, errors = (part.decode(errors="surrogateescape") for part in capfdbinary.readouterr())
+        assert ended == code, (printed, errors)
+        return printed if text or not printed else json.loads(printed)
+
+    return run
+
+
+@contextmanager
+def raises(kind, **fields):
+    with pytest.raises(kind) as caught:
+        yield
+    has({name: getattr(caught.value, name) for name in fields}, **fields)
+
+
+def b64(data):
+    return base64.b64encode(data).decode()
+
+
+# --- Python ---
+
+
+def test_a_program_for_the_first_release(node):
+    from food.calls import Behind, CompareFailed, ListChanged, NoSpace, OutcomeUnknown, Unavailable
+    from food.client import Client, Item, Members, Row, Status
+
+    with Client([node.endpoint], timeout_s=60, key_file=node.keys[FIRST]) as client:
+        revision = client.put(b"lamp", b"on")
+        row = client.get(b"lamp")
+        assert [tuple(row), row.value, row.revision] == [(b"on", revision), b"on", revision]
+        assert client.cas(b"lamp", revision, b"off") == revision + 1
+        with raises(CompareFailed, revision=revision + 1):
+            client.cas(b"lamp", 0, b"off")
+        [item] = client.range(b"la", limit=100)
+        assert [tuple(item), item.key, item.value, item.revision] == [(b"lamp", b"off", revision + 1), *item]
+        assert (type(row), type(item), type(client.status())) == (Row, Item, Status)
+        assert Members._fields == ("number", "members")
+        assert client.get(b"lamp", stale=True).value == b"off"
+        assert [client.delete(b"lamp"), client.delete(b"lamp"), client.get(b"lamp")] == [revision + 2, 0, None]
+        with Client() as local:
+            assert local.get(b"lamp") is None
+    with raises(Unavailable), Client([NOBODY], timeout_s=0.3, key_file=node.keys[FIRST]) as client:
+        client.put(b"lamp", b"on")
+    assert all(issubclass(kind, FoodError) for kind in (Behind, ListChanged, NoSpace, OutcomeUnknown))
+
+
+async def second_program(node, connect, anext):
+    for kind in (Unavailable, CompareFailed, LeaseLost, Taken, Compacted, NoSpace, Refused, TooLarge, BadRequest):
+        assert issubclass(kind, FoodError) and kind.executed is False, kind
+    for kind in (OutcomeUnknown, ProtocolError):
+        assert issubclass(kind, FoodError) and kind.executed is True, kind
+    with raises(ValueError):
+        connect([node.endpoint], key_file=node.environment["OCF_RESKEY_key_file"])
+    async with connect([node.endpoint], timeout_s=60, key_file=node.keys[SECOND]) as food, connect() as other:
+        revision = await food.put("lamp", "on")
+        row = await food.get("lamp")
+        assert [tuple(row), row.value, row.revision, row.text] == [(b"on", revision), b"on", revision, "on"]
+        assert [await other.get(b"lamp", stale=True), await food.get("none")] == [row, None]
+        assert await food.put("lamp", "off", only_if=revision) == revision + 1
+        with raises(CompareFailed, revision=revision + 1):
+            await food.put("lamp", "off", only_if=0)
+        assert await food.cas("lamp", revision + 1, "off") == revision + 2
+        assert [tuple(item) for item in await food.range("la", limit=100)] == [(b"lamp", b"off", revision + 2)]
+        for number in range(4, 9):
+            await food.put(f"job/{number}", "größe")
+        assert [(i.id, i.text) async for i in food.items("job/", start="job/5", end="job/7")] == [
+            ("5", "größe"),
+            ("6", "größe"),
+        ]
+        snapshot = await food.snapshot("la")
+        lamps, revision = snapshot
+        took = await food.txn(when=[lamps[0].unchanged(), absent("old")], then=[Delete("lamp"), Put("old", "off")])
+        assert [bool(took), took.revision] == [True, revision + 1]
+        failed = await food.txn(when=[at_revision("old", 1)], then=[Delete("old")], otherwise=[Get("old")])
+        assert [bool(failed), failed.answers[0].value] == [False, b"off"]
+        assert await food.txn(when=[Condition("old", "value", "=", "off"), Condition("old", "version", "<", 2)])
+        event = await anext(food.watch("la", after=snapshot.revision, cluster=snapshot.cluster))
+        assert [event.key, event.id, event.text, event.deleted, event.revision] == [
+            b"lamp",
+            "lamp",
+            "",
+            True,
+            took.revision,
+        ]
+        assert (await food.get(event.key, at=event.revision - 1)).text == "off"
+        assert await food.delete("old", only_if=took.revision) == took.revision + 1
+        await food.put("last", "x")
+        assert (await anext(food.watch("la", after=event.after, cluster=event.cluster))).key == b"last"
+        with raises(Compacted):
+            await anext(food.watch("la", after=event.after, cluster="another"))
+        assert [await food.delete_all("job/"), await food.delete("none")] == [5, 0]
+        with raises(TooLarge):
+            await food.put("k", b"x" * (3 * 2**19 + 1))
+        with raises(BadRequest):
+            await food.put("k", 7)
+        async with food.lease(ttl_s=10) as lease, other.lease(ttl_s=10) as others:
+            await food.put("here/host1", "up", lease=lease)
+            async with food.lock("backup", lease, wait_s=60) as term:
+                assert term.held and term.token > 0
+                await food.put("backup/last", "today", only_if=term)
+                with raises(Taken):
+                    async with other.lock("backup", others, wait_s=0.1):
+                        pass
+            with raises(CompareFailed):
+                await food.put("backup/last", "late", only_if=term)
+            async for leading in food.elect("cron/leader", "host1", lease):
+                await leading.wait(0.01)
+                assert [leading.held, leading.token > term.token, (await other.get("cron/leader")).text] == [
+                    True,
+                    True,
+                    "host1",
+                ]
+                break
+            queue = food.queue("mail")
+            for text in ("one", "two"):
+                await queue.add(text)
+            jobs, texts = queue.jobs(lease), []
+            for end in ("give_back", "done", "done"):
+                job = await anext(jobs)
+                texts.append(job.text)
+                await getattr(job, end)()
+            assert texts == ["one", "one", "two"]
+        assert [await food.get("here/host1"), await food.get("cron/leader")] == [None, None]
+        with raises(LeaseLost):
+            await food.put("here/host1", "up", lease=lease)
+    with raises(Unavailable):
+        async with connect([NOBODY], timeout_s=0.3, key_file=node.keys[SECOND]) as food:
+            await food.put("lamp", "on")
+
+
+def test_a_program_for_the_second_release_with_asyncio(node):
+    asyncio.run(second_program(node, aio.Client, anext))
+
+
+def test_a_program_for_the_second_release_with_threads(node):
+    names = {**globals()}
+    exec(re.sub(r"\b(async|await) ", "", inspect.getsource(second_program)), names)
+    names["second_program"](node, food.Client, next)
+
+
+@pytest.mark.parametrize("client", [food.Client, aio.Client], ids=["threads", "asyncio"])
+def test_methods_keep_their_arguments_and_defaults(client):
+    assert {*INTERFACE["names"]} <= {*food.__all__}
+    for name, released in INTERFACE["methods"].items():
+        parameters = inspect.signature(getattr(client, name)).parameters.values()
+        today = [[one.name, one.kind.name, repr(one.default)] for one in parameters]
+        by_position = [one for one in released if one[1] != "KEYWORD_ONLY"]
+        assert today[: len(by_position)] == by_position, name
+        defaults = {argument: default for argument, _, default in today}
+        for argument, _, default in released:
+            assert defaults.pop(argument, None) == default, (name, argument)
+        assert repr(inspect.Parameter.empty) not in defaults.values(), f"{name} needs a new argument"
+
+
+# --- The wire protocol ---
+
+
+def test_the_wire_protocol_of_the_first_release(node):
+    for kind in (zmq.DEALER, zmq.REQ):
+        with Wire(node.endpoint, node.keys[FIRST], kind) as wire:
+            session = wire.ok("w", [0, 0, 0, "open"])
+            revision = wire.ok("w", [session, 1, 0, "put", b"lamp", b"on"])
+            assert wire.ok("w", [session, 1, 0, "put", b"lamp", b"on"]) == revision
+            code, answer = wire.ask("w", [session, 2, 1, "cas", b"lamp", 77, b"off"])
+            has(answer | {"code": code}, code="compare", revision=revision, text=str)
+            assert [wire.ok(read, ["get", b"lamp"]) for read in "rs"] == [[b"on", revision]] * 2
+            assert [wire.ok(read, ["range", b"la", 9]) for read in "rs"] == [[[b"lamp", b"on", revision]]] * 2
+            assert wire.ask("w", [session, 9, 2, "del", b"lamp"])[0] == "order"
+            assert [wire.ok("w", [session, seq, 2, "del", b"lamp"]) for seq in (3, 4)] == [revision + 1, 0]
+            assert wire.ask("r", ["get", b"lamp"], 2**64 - 1) == (0, None)
+            wire.ok("w", [0, 0, 0, "close", session])
+            assert wire.ask("w", [session, 5, 4, "del", b"lamp"])[0] == "session"
+            assert wire.ask("w", [0, 0, 0, "put", b"k" * 1025, b""])[0] == "too_large"
+            assert wire.ask("w", [0, 0, 0, "put", "text", "text"])[0] == "bad_request"
+            status = has(wire.ok("i", None), role="primary", epoch=list, primary=dict, members=list, revision=int)
+            has(status["self"], member_list=int, votes=True, state_hash=str)
+            has(status["members"][0], node="n1", differs=None)
+            assert wire.ask("m", ["add", 7, "n2", "store", False])[0] == "list_changed"
+            assert wire.ask("m", ["found", ["n1"]])[0] == "refused"
+    with Wire(node.socket) as wire:
+        keys = wire.ok("k", None)
+        assert all(keys[name].hex() in Path(node.keys[FIRST]).read_text() for name in ("server", "secret")), (
+            "other keys"
+        )
+        assert node("demote") == 0
+        assert wire.ask("r", ["get", b"lamp"])[0] == "not_primary"
+
+
+def test_the_wire_protocol_of_the_second_release(node):
+    with Wire(node.endpoint, node.keys[SECOND]) as wire:
+
+        def command(*op):
+            return wire.ask("w", [0, 0, 0, *op])
+
+        cluster, start, _ = wire.ok("e", [b"", None])
+        assert [command("grant", 7, 60_000), command("grant", 7, 60_000)[0]] == [(0, 60_000), "lease_exists"]
+        one = start + 1
+        assert command("txn", [["version", "=", 0, b"a"]], [["put", b"a", b"1", 7], ["put", b"b", b"2", 0]], []) == (
+            0,
+            [one, True, [one, one]],
+        )
+        a, b = [b"a", b"1", one, one, 1, 7], [b"b", b"2", one, one, 1, 0]
+        reads = [["get", b"a"], ["get", b"a", None, 1, False], ["txn", [], [["del", b"x", b"y"]], []]]
+        assert command("txn", [["lease", "!=", 7, b"a", b"b"]], [], reads) == (
+            0,
+            [one, False, [a, [[a], b"b"], [True, [0]]]],
+        )
+        assert wire.ok("r", ["rows", b"", None, 1, False, 0]) == [[a], b"b", one]
+        assert wire.ok("s", ["rows", b"b", b"c", 9, True, one]) == [[[b"b", b"", *b[2:]]], None, one]
+        assert [wire.ok("r", ["count", b"", None]), wire.ok("r", ["leases"]), wire.ok("r", ["renew", 7])] == [
+            2,
+            [7],
+            60_000,
+        ]
+        assert wire.ok("r", ["lease", 7])[1:] == [60_000, [b"a"]]
+        for span, keys in (([], [b]), ([b"a", b"c"], [a, b])):
+            name, revision, count = wire.ok("r", ["export", *span])
+            assert [revision, count, *(wire.ok("r", ["export", name, piece]) for piece in (1, 2))] == [
+                one,
+                len(keys),
+                [row[:3] for row in keys],
+                [],
+            ]
+        assert [command("revoke", 7), wire.ok("r", ["renew", 7]), wire.ok("r", ["lease", 7])] == [(0, one + 1), 0, None]
+        assert wire.ok("e", [cluster, b"", None, start]) == [cluster, one + 1, [a, b, [b"a", None, one + 1]]]
+        assert [command("txn", [], [op], [])[0] for op in (["put", b"a", b"", 7], ["put", b"a", None, 0])] == [
+            "no_lease",
+            "no_key",
+        ]
+        assert [command("compact", one + 1), command("raise", one + 1000)] == [(0, one + 1), (0, one + 1000)]
+        assert [wire.ask("r", ["rows", b"", None, 1, False, at])[0] for at in (one, one + 2000)] == [
+            "compacted",
+            "future",
+        ]
+        assert type(wire.ok("r", ["history"])) is list
+
+
+# --- Commands ---
+
+
+def test_foodctl_of_the_first_release(node, ctl, tmp_path):
+    revision = has(ctl("put", "lamp", "on"), revision=int)["revision"]
+    assert ctl("put", "lamp", "off", "--if-revision", revision, text=True) == f"revision {revision + 1}\n"
+    has(ctl("put", "lamp", "x", "--if-revision", 0, code=5), error=str, code=5, revision=revision + 1)
+    assert ctl("get", "lamp", text=True) == "off"
+    has(ctl("get", "lamp", "--stale", "--timeout", 60), value="off", revision=revision + 1)
+    has(ctl("get", "lamp", "--key-file", node.keys[FIRST], "--endpoints", f"{NOBODY},{node.endpoint}"), value="off")
+    has(ctl("get", "lamp", env={"FOOD_KEY_FILE": node.keys[FIRST], "FOOD_ENDPOINTS": node.endpoint}), value="off")
+    has(ctl("get", "none", code=1), error=str, code=1)
+    ctl("put", b"l\xff", "-", stdin=b"\xff\0\n")
+    assert ctl("get", b"l\xff", text=True) == "\udcff\0\n"
+    first, second = ctl("list", "l", "--stale")
+    has(first, key="lamp", value="off", revision=revision + 1)
+    has(second, key_base64=b64(b"l\xff"), value_base64=b64(b"\xff\0\n"))
+    assert ctl("list", "--limit", 1, text=True).split() == [
+        "KEY",
+        "REVISION",
+        "VALUE",
+        "lamp",
+        str(revision + 1),
+        "off",
+    ]
+    assert [ctl("del", "lamp")["revision"], ctl("del", "lamp")["revision"], ctl("list", "none")] == [
+        revision + 3,
+        0,
+        [],
+    ]
+    status = has(ctl("status"), leader=str, answers=dict)
+    has(status["answers"][status["leader"]]["self"], votes=True, state_hash=str)
+    has(
+        has(ctl("member", "list"), number=1, primary=True)["stores"][0], node="n1", store=str, voting=True, differs=None
+    )
+    has(ctl("member", "add", "n1", "--force"), done=str)
+    has(ctl("member", "replace", "n1"), done=str)
+    has(ctl("member", "found", "n1", "--yes"), number=1, members=["n1"])
+    ctl("member", "remove", "n1", code=6)
+    for more in (["--value-bytes", 10], ["--reads"]):
+        has(ctl("bench", "--clients", "1,2", "--seconds", 0.2, *more)[1], clients=2, errors=0, per_second=float)
+    ctl("client-key", tmp_path / "new.key", text=True)
+    assert (tmp_path / "new.key").stat().st_mode & 0o777 == 0o600
+    for text in ((tmp_path / "new.key").read_text(), ctl("client-key", text=True)):
+        for file in node.keys.values():
+            assert {line for line in Path(file).read_text().splitlines() if line[0] != "#"} <= {*text.splitlines()}
+    ctl("put", "k" * 1025, "v", code=6)
+    ctl("frobnicate", code=2)
+    assert node("demote") == 0
+    ctl("status", code=1)
+    ctl("put", "lamp", "on", "--timeout", 0.5, code=3)
+
+
+def test_foodctl_of_the_second_release(node, ctl, tmp_path):
+    start = ctl("put", "job/1", "x")["revision"]
+    for number in range(2, 6):
+        ctl("put", f"job/{number}", "x")
+    assert [item["key"] for item in ctl("list", "job/", "--from", "job/2", "--to", "job/4", "--keys-only")] == [
+        "job/2",
+        "job/3",
+    ]
+    has(ctl("list", "job/", "--count"), count=5)
+    event = has(
+        ctl("watch", "job/", "--from", "job/3", "--to", "job/9", "--after", start, "--count", 1),
+        key="job/3",
+        value="x",
+        revision=start + 2,
+        after=start + 2,
+        cluster=str,
+    )
+    has(ctl("del", "job/", "--prefix"), deleted=5)
+    has(
+        ctl("watch", "job/3", "--exact", "--after", event["after"], "--cluster", event["cluster"], "--count", 1),
+        value=None,
+    )
+    ctl("put", "lamp", "on")
+    txn = ["txn", "--if", "lamp value = on", "--then", "put lamp off", "--then", "del timer", "--else", "get lamp"]
+    assert has(ctl(*txn), succeeded=True, revision=int)["answers"][1] == {"deleted": 0}
+    has(has(ctl(*txn, code=5), succeeded=False)["answers"][0], key="lamp", value="off")
+    ctl("txn", "--if", "lamp exists", "--if", "timer absent", "--if", "lamp version > 1")
+    lease = int(ctl("lease", "grant", 600, text=True))
+    ctl("put", "here", "up", "--lease", lease)
+    assert ctl("lease", "list") == [lease]
+    has(ctl("lease", "renew", lease), ttl_s=600)
+    has(ctl("lease", "show", lease), ttl_s=600, remaining_s=float, keys=[{"key": "here"}])
+    has(ctl("backup", tmp_path / "one"), keys=1, revision=int, made=str)
+    has(ctl("lease", "revoke", lease), revision=int)
+    ctl("get", "here", code=1)
+    inner = [*FOODCTL, "lock", "--wait", 0.2, "nightly", "true"]
+    ctl("lock", "--wait", 60, "--ttl", 20, "--name", "me", "nightly", *inner, code=1, text=True)
+    ctl("elect", "--ttl", 20, "--name", "me", "mailer", "sh", "-c", '[ "$FOOD_TOKEN" -gt 0 ] && exit 42', code=42)
+    status = has(ctl("status"), primary="n1", healthy=True, text=str)
+    has(status["members"][0], node="n1", role="primary", votes=True, in_sync=True, lag=0, state="primary")
+    assert re.fullmatch(r"FOOD OK - .* \| members=1 in_sync=1 lag=0 read_s=\S+.*\n", ctl("check", text=True))
+    assert ctl("--version", text=True).startswith("foodctl ")
+    ctl("member", "survive", code=6)
+    ctl("check", "--key-file", node.environment["OCF_RESKEY_key_file"], code=3)
+    assert node("demote") == 0
+    ctl("check", "--timeout", 0.5, code=2)
+    has(ctl("status", code=1), primary=None, healthy=False)
+    has(ctl("backup", "--stale", tmp_path / "two"), keys=1)
+    assert node("promote") == 0
+    for more in ([], ["--stale"]):
+        has(ctl("history", *more)[-1], epoch=int, node="n1", former=str, why=str, at_ms=int, unserved_ms=int)
+
+
+def test_every_command_and_flag_is_still_there(ctl):
+    for command, flags in INTERFACE["foodctl"].items():
+        shown = ctl(*command.split()[1:], "--help", text=True)
+        assert {*flags} <= {*re.findall(r"--?[a-z-]+", shown)}, command
+    assert {*INTERFACE["food"]} <= {*re.findall(r"--[a-z-]+", usage())}
+
+
+def test_the_agent_keeps_its_parameters_actions_and_exit_codes(node):
+    assert node("meta-data") == 0
+    meta = ElementTree.fromstring(node.output)
+    found = {
+        one.get("name"): [one[-1].get("type"), one[-1].get("default", ""), one.get("reloadable") == "1"]
+        for one in meta.iter("parameter")
+    }
+    has(found, **INTERFACE["parameters"])
+    assert {*INTERFACE["actions"]} <= {action.get("name") for action in meta.iter("action")}
+    assert [node("monitor"), node("frobnicate"), node("monitor", OCF_RESOURCE_INSTANCE="other")] == [8, 3, 7]
+    assert node("validate-all", OCF_RESKEY_config=str(SECOND / "food.toml")) == 0
+    assert node("validate-all", OCF_RESKEY_log_level="loud") == 2
+
+
+# --- Clients of etcd ---
+
+
+def etcd(path, body=None):
+    """One call of etcd's JSON API: (status, answer). Bytes in `body` become base64."""
+    with closing(http.client.HTTPConnection(ADDRESS, ETCD_PORT, timeout=60)) as connection:
+        connection.request(
+            "GET" if body is None else "POST", path, None if body is None else json.dumps(body, default=b64)
+        )
+        with connection.getresponse() as reply:
+            data = reply.readline() if path.endswith(("/watch", "/keepalive")) else reply.read()
+    return reply.status, data.decode() if path == "/metrics" else json.loads(data)
+
+
+def etcd_is_up():
+    with suppress(OSError):
+        return etcd("/health")[0] == 200
+
+
+def test_the_etcd_port_of_the_second_release(node, ctl):
+    def call(path, **body):
+        status, answer = etcd(path if path[0] == "/" else f"/v3/{path}", body)
+        assert status == 200, f"{path}: {status} {answer}"
+        return answer.get("result", answer)
+
+    eventually("the etcd port answers", etcd_is_up, 60)
+    revision = call("kv/put", key=b"lamp", value=b"on")["header"]["revision"]
+    for version in ("v3", "v3beta", "v3alpha"):
+        has(
+            call(f"/{version}/kv/range", key=b"l", range_end=b"m")["kvs"][0],
+            key=b64(b"lamp"),
+            value=b64(b"on"),
+            create_revision=revision,
+            mod_revision=revision,
+            version="1",
+        )
+    has(ctl("get", "lamp"), value="on", revision=int(revision))
+    compare = {"key": b"lamp", "target": "VALUE", "result": "EQUAL", "value": b"on"}
+    has(call("kv/txn", compare=[compare], success=[{"request_put": {"key": b"lamp", "value": b"off"}}]), succeeded=True)
+    has(call("kv/range", key=b"lamp", revision=revision)["kvs"][0], value=b64(b"on"))
+    has(call("watch", create_request={"key": b"lamp"}), created=True)
+    lease = has(call("lease/grant", TTL=600), TTL="600")["ID"]
+    has(call("lease/keepalive", ID=lease), TTL="600")
+    lock = call("lock/lock", name=b"nightly", lease=lease)["key"]
+    has(call("lease/timetolive", ID=lease, keys=True), grantedTTL="600", keys=[lock])
+    call("lock/unlock", key=lock)
+    call("election/campaign", name=b"boss", lease=lease, value=b"me")
+    has(call("election/leader", name=b"boss")["kv"], value=b64(b"me"))
+    has(call("lease/leases"), leases=[{"ID": lease}])
+    call("lease/revoke", ID=lease)
+    has(call("kv/deleterange", key=b"lamp", prev_kv=True), deleted="1", prev_kvs=list)
+    call("kv/compaction", revision=int(revision) + 1)
+    has(etcd("/v3/kv/range", {"key": b"lamp", "revision": revision})[1], code=11)
+    has(call("cluster/member/list")["members"][0], name="n1", clientURLs=[f"http://127.0.0.1:{ETCD_PORT}"])
+    has(call("maintenance/status"), version=str, leader=str)
+    call("maintenance/alarm")
+    has(etcd("/version")[1], etcdserver=str, etcdcluster=str)
+    metrics = (SECOND / "metrics.txt").read_text().split()
+    assert sorted({*metrics} - {*re.findall(r"^# TYPE (\S+)", etcd("/metrics")[1], re.M)}) == [], "lost metrics"

@@ -1,0 +1,120 @@
+"""What an earlier food has stored opens whole. samples/ holds each format, as its commit wrote it (make-samples)."""
+
+import json
+import lzma
+import shutil
+import signal
+from contextlib import closing
+
+import msgpack
+import pytest
+from compatibility.released import FIRST, SAMPLES, SECOND, SampleNode, Wire, has
+from support.daemons import Cluster
+from support.waiting import eventually
+
+from food import Client
+from food.core.commands import LOG_VERSION
+from food.daemon.store import FORMATS_READ, Store
+from food.foodctl.command_line import main as foodctl
+from food.guardian import last_good, store_place
+from food.guardian.parameters import BadParameter
+
+PORT = 21_350
+EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(SAMPLES.glob("*/expected.json"))}
+
+
+def thaw(frozen, directory):
+    for path in frozen.iterdir():
+        (directory / path.stem).write_bytes(lzma.decompress(path.read_bytes()))
+
+
+def in_hex(found):
+    return json.loads(json.dumps(found, default=bytes.hex))
+
+
+def rows(wire):
+    return wire.ok("r", ["rows", b"", None, 100, False, 0])[0]
+
+
+def test_every_format_and_log_version_has_a_sample():
+    """A new one needs a line in make-samples, once it is committed."""
+    assert {expected["format"] for expected in EXPECTED.values()} == {*FORMATS_READ}
+    assert {expected["log_version"] for expected in EXPECTED.values()} == {*range(1, LOG_VERSION + 1)}
+
+
+@pytest.mark.parametrize("commit", EXPECTED)
+def test_a_store_opens_whole_and_takes_writes(commit):
+    expected, frozen = EXPECTED[commit], sorted((SAMPLES / commit).glob("n?"))
+    cluster = Cluster(len(frozen), PORT)
+    for node, files in zip(cluster, frozen, strict=True):
+        thaw(files, node.data_dir)
+    n1 = cluster["n1"]
+    with cluster, Wire(str(n1.run_dir / "client.sock")) as wire:
+        cluster.promote("n1", 30)
+        status = has(wire.ok("i", None), revision=expected["revision"])
+        assert status["self"]["store"] == expected["store"]
+        assert expected.get("state_hash") in (None, status["self"]["state_hash"])  # which members compare
+        width = len(expected["rows"][0])  # before log version 2: key, value and revision
+        assert [row[:width] for row in in_hex(rows(wire))] == expected["rows"]
+        leases = [[lease, *wire.ok("r", ["lease", lease])[1:]] for lease in wire.ok("r", ["leases"])]
+        assert in_hex(leases) == expected["leases"]
+        if "history" in expected:
+            name, events = expected["history"]
+            assert len(events) > 10 and in_hex(wire.ok("e", [name, b"", None, 1])[2]) == events
+
+        for command, code, result in expected["repeated"]:  # each gets its stored result, and is not executed again
+            answer = wire.ask("w", msgpack.unpackb(bytes.fromhex(command)))
+            assert answer[0] == code and (code or answer[1] == msgpack.unpackb(bytes.fromhex(result)))
+        done = len(expected["repeated"])
+        assert wire.ok("w", [expected["session"], done + 1, done, "put", b"new", b"v"]) == expected["revision"] + 1
+        eventually("the log's version rises", lambda: wire.ask("w", [0, 0, 0, "txn", [], [], []])[0] == 0, 60)
+        for lease, _, keys in expected["leases"]:
+            wire.ok("w", [0, 0, 0, "revoke", lease])
+            assert keys and not any(wire.ok("r", ["get", bytes.fromhex(key)]) for key in keys)
+
+        last = wire.ok("i", None)
+        n1.kill(signal.SIGTERM)
+        with closing(Store(n1.data_dir, "n1")) as store:  # what today's food has made of it opens, too
+            assert store.recovered.log.last.index >= last["applied"]
+        assert not [path for node in cluster for path in node.data_dir.glob("set-aside-*")]
+
+
+@pytest.fixture
+def node(tmp_path):
+    with closing(SampleNode(tmp_path, PORT)) as made:
+        yield made
+
+
+def test_key_files_and_a_backup_work_with_a_node_that_starts_from_last_good_values(node, capsys):
+    node.data_dir.mkdir()
+    thaw(SECOND / "n1", node.data_dir)
+    shutil.copyfile(SECOND / "food.parameters", f"{node.data_dir}.parameters")
+    node.up(OCF_RESKEY_config=str(node.directory / "lost.toml"))
+    for release in (FIRST, SECOND):
+        with Client(
+            [f"127.0.0.7:{PORT + 2}"], 60, key_file=node.keys[release]
+        ) as client:  # only the lost file named it
+            assert client.get("last").value == b"write"
+
+    def run(*words):
+        assert foodctl(["--endpoints", node.socket, "--timeout", "60", "--output", "json", *map(str, words)]) == 0
+        return json.loads(capsys.readouterr().out)
+
+    expected, backup = json.loads((SECOND / "backup.json").read_text()), SECOND / "food.backup"
+    has(run("check-backup", backup), keys=3, revision=expected["revision"], made=str)
+    with node.client(60) as client:
+        for prefix in ("in", "last"):
+            client.delete_all(prefix)
+        has(run("restore", backup), written=3, present=0)
+        found = client.range(b"")
+    assert in_hex([item[:2] for item in found]) == expected["rows"]
+    assert min(item.revision for item in found) > expected["revision"]
+
+
+def test_the_note_of_the_stores_place_keeps_food_from_beginning_elsewhere(tmp_path, monkeypatch):
+    note = str(shutil.copyfile(SECOND / "food.place", tmp_path / "food.place"))
+    assert last_good.read(note)["data_dir"] == "/var/lib/food/food"
+    monkeypatch.setattr(store_place, "_written_at", lambda directory: 1e9 * (directory == "/var/lib/food/food"))
+    store_place.check_place(note, "/var/lib/food/food")
+    with pytest.raises(BadParameter, match="/var/lib/food/food has the one used last"):
+        store_place.check_place(note, str(tmp_path))

@@ -1,0 +1,221 @@
+"""Writes one commit's samples. make-samples runs it, and `food` and the test helpers are then that commit's.
+
+What a sample must hold is recorded from that commit's own answers, never from today's food.
+"""
+
+import argparse
+import http.client
+import inspect
+import json
+import lzma
+import os
+import re
+import runpy
+import shutil
+import signal
+import sqlite3
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import closing, suppress
+from pathlib import Path
+
+import msgpack
+import zmq
+
+SECRET = b"The cluster's secret of all samples. It protects nothing."
+PORT = 21_340
+FLUSH_S = 1.5  # then the state's tables hold what was written before, and what follows is only in the log
+PAIRING_S = 5.0  # for one of two members to see the other one run, without which it never goes on alone
+CONFIG = 'log_level = "notice"\nisolation_ms = 2500\nclient_addresses = "127.0.0.7"\n'
+
+
+# --- Stores ---
+
+
+def fill(write, pause, leases, compact=True):
+    """`write` takes a command, and returns (code, result). Returns what a reader has to know besides the rows."""
+    session = write([0, 0, 0, "open"])[1]
+    repeated = []
+
+    def send(*operation):
+        command = [session, len(repeated) + 1, 0, *operation]
+        code, result = write(command)
+        assert code in (0, "compare"), (command, code, result)
+        repeated.append([msgpack.packb(command).hex(), code, None if code else msgpack.packb(result).hex()])
+        return result
+
+    for half in (b"in the tables/", b"in the log/"):
+        revision = send("put", half + b"lamp", b"on")
+        send("cas", half + b"lamp", revision, b"off")
+        send("cas", half + b"lamp", revision, b"too late")
+        send("put", half + b"\xff\x00", bytes(range(256)))
+        send("put", half + b"empty", b"")
+        send("put", half + b"deleted", b"x")
+        send("del", half + b"deleted")
+        if leases:
+            lease = len(repeated)
+            send("grant", lease, 3_600_000)
+            send("txn", [["version", "=", 0, half + b"leased"]], [["put", half + b"leased", b"1", lease]], [])
+            send("grant", lease + 1, 3_600_000)
+            send("txn", [], [["put", half + b"revoked", b"1", lease + 1]], [])
+            send("revoke", lease + 1)
+            if compact:
+                send("compact", revision)
+            send("raise", revision + 1000)
+        if half == b"in the tables/":
+            pause()
+    send("put", b"last", b"write")
+    return {"session": session, "repeated": repeated}
+
+
+def freeze(sample, directories, expected):
+    """The files as a killed daemon has left them, with SQLite's write-ahead log."""
+    for node, directory in directories.items():
+        (sample / node).mkdir()
+        for path in (*directory.glob("food.db*"), *directory.glob("changes-*")):
+            (sample / node / f"{path.name}.xz").write_bytes(lzma.compress(path.read_bytes()))
+    with tempfile.TemporaryDirectory() as copy:
+        shutil.copytree(directories["n1"], copy, dirs_exist_ok=True)
+        with closing(sqlite3.connect(f"{copy}/food.db")) as database:
+            (found,) = database.execute("SELECT value FROM meta WHERE name = 'format'").fetchone()
+    expected = {"format": msgpack.unpackb(found), **expected}
+    lines = (f"{json.dumps(name)}: {json.dumps(value, default=bytes.hex)}" for name, value in expected.items())
+    (sample / "expected.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
+
+
+def store(sample, size=1, history=False):
+    try:
+        from support.daemons import Cluster
+    except ImportError:
+        from daemons import Cluster
+    try:
+        from food.core.commands import LOG_VERSION
+    except ImportError:
+        LOG_VERSION = 1  # noqa: N806
+
+    with Cluster(size, PORT) as cluster, zmq.Context() as context, context.socket(zmq.REQ) as socket:
+        cluster.promote("n1", 60)
+        socket.connect(f"ipc://{cluster['n1'].run_dir}/client.sock")
+
+        def ask(kind, body):
+            socket.send(msgpack.packb([1, kind, msgpack.packb(body) if kind == "w" else body]))
+            assert socket.poll(60_000), body
+            return msgpack.unpackb(socket.recv())[1:]
+
+        def pause():
+            time.sleep(FLUSH_S)
+            if size == 2:
+                time.sleep(PAIRING_S)
+                cluster["n2"].kill(signal.SIGTERM)  # n1 goes on alone
+
+        while LOG_VERSION > 1 and ask("w", [0, 0, 0, "txn", [], [], []])[0]:  # until the log's version has risen
+            time.sleep(0.1)
+        expected = fill(lambda command: ask("w", command), pause, leases=LOG_VERSION > 1, compact=not history)
+        status = ask("i", None)[1]
+        expected |= {"store": status["self"]["store"], "revision": status["revision"], "log_version": LOG_VERSION}
+        expected["state_hash"] = status["self"].get("state_hash")
+        if LOG_VERSION > 1:
+            expected["rows"] = ask("r", ["rows", b"", None, 100, False, 0])[1][0]
+            expected["leases"] = [[lease, *ask("r", ["lease", lease])[1][1:]] for lease in ask("r", ["leases"])[1]]
+        else:
+            expected |= {"rows": ask("r", ["range", b"", 100])[1], "leases": []}
+        if history:
+            name = ask("e", [b"", None])[1][0]
+            expected["history"] = [name, ask("e", [name, b"", None, 1])[1][2]]
+        cluster["n1"].kill()
+        freeze(sample, {node.name: node.data_dir for node in cluster}, expected)
+
+
+def store_of_two(sample):
+    store(sample, 2)
+
+
+def store_with_history(sample):
+    store(sample, history=True)
+
+
+# --- Other files ---
+
+
+def first_key_file(sample):
+    from food.gate import client_keys
+    from food.keys import client_file, derive
+
+    (sample / "secret").write_bytes(SECRET)
+    (sample / "client.key").write_text(client_file(client_keys(derive(SECRET, "food", "a sample")), "a sample"))
+
+
+def files(sample):
+    """Key file, backup, last good values, the store's place, and the names of the metrics."""
+    from support.real_node import ADDRESS, RealNode
+
+    from food.guardian.store_place import note_place
+
+    (sample / "secret").write_bytes(SECRET)
+    (sample / "food.toml").write_text(CONFIG)
+    assert not note_place(str(sample / "food.place"), "/var/lib/food/food")
+    with tempfile.TemporaryDirectory(prefix="food-") as name, closing(RealNode(Path(name))) as node:
+        secret = Path(node.environment["OCF_RESKEY_key_file"])
+        secret.chmod(0o600)
+        secret.write_bytes(SECRET)
+        node.environment |= {"OCF_RESKEY_config": str(sample / "food.toml"), "OCF_RESKEY_etcd_port": str(PORT)}
+        node.up()
+        rows = [[b"empty", b""], [b"lamp", "größe\n".encode()], [b"\xff\x00", bytes(range(256))]]
+        with node.client() as client:
+            revision = [client.put(key, value) for key, value in rows][-1]
+        (sample / "backup.json").write_text(json.dumps({"revision": revision, "rows": rows}, default=bytes.hex) + "\n")
+        foodctl = [sys.executable, "-m", "food.foodctl"]
+        Path(name, "runtime").mkdir()
+        Path(name, "runtime/food").symlink_to(node.run_dir.parent)
+        os.environ["XDG_RUNTIME_DIR"] = f"{name}/runtime"  # where foodctl looks for `food dev`
+        subprocess.run([*foodctl, "client-key", sample / "client.key"], check=True)
+        subprocess.run(
+            [*foodctl, "--endpoints", node.run_dir / "client.sock", "backup", sample / "food.backup"], check=True
+        )
+        metrics = []
+        while not (Path(name, "data.parameters").exists() and metrics):
+            time.sleep(FLUSH_S)
+            with suppress(OSError), closing(http.client.HTTPConnection(ADDRESS, PORT)) as connection:
+                connection.request("GET", "/metrics")
+                metrics = re.findall(r"^# TYPE (\S+)", connection.getresponse().read().decode(), re.MULTILINE)
+        (sample / "metrics.txt").write_text("".join(f"{metric}\n" for metric in sorted(metrics)))
+        shutil.copy(Path(name, "data.parameters"), sample / "food.parameters")
+
+
+def interface(sample):
+    """What programs and scripts call."""
+    import food
+    from food.foodctl.command_line import parser
+    from food.guardian.parameters import usage
+
+    def flags(command, name):
+        yield name, sorted(option for action in command._actions for option in action.option_strings)
+        for action in command._actions:
+            for word, below in action.choices.items() if isinstance(action, argparse._SubParsersAction) else ():
+                yield from flags(below, f"{name} {word}")
+
+    agent = runpy.run_path("agent/food")
+    methods = inspect.getmembers(food.Client, inspect.isfunction)
+    found = {
+        "names": food.__all__,
+        "methods": {
+            name: [
+                [one.name, one.kind.name, repr(one.default)] for one in inspect.signature(method).parameters.values()
+            ]
+            for name, method in methods
+            if name == "__init__" or name[0] != "_"
+        },
+        "foodctl": dict(flags(parser(), "foodctl")),
+        "food": sorted({*re.findall(r"--[a-z-]+", usage())}),
+        "parameters": {name: [kind, default, reload] for name, kind, default, _, reload, *_ in agent["PARAMETERS"]},
+        "actions": sorted({action[0] for action in agent["ACTIONS_OFFERED"]}),
+    }
+    lines = (f"{json.dumps(name)}: {json.dumps(value)}" for name, value in found.items())
+    (sample / "interface.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
+
+
+if __name__ == "__main__":
+    for step in sys.argv[2:]:
+        globals()[step](Path(sys.argv[1]))
