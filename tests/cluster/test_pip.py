@@ -1,0 +1,87 @@
+"""A node from nothing but pip: a virtual environment outside the checkout, `food install`, and a real cluster."""
+
+import shutil
+import tarfile
+import tempfile
+import zipfile
+from pathlib import Path
+
+import pytest
+from cluster.operations import AGENT, CLONE, RESOURCE, Cluster
+from lab import Lab
+from support import wheel
+from support.marks import only_long
+
+from food import __version__
+from food.install import files
+
+pytestmark = [pytest.mark.cluster, only_long]
+
+INSTALL_S = 300.0
+
+
+@pytest.fixture
+def directory():
+    with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as name:  # pytest's directories are root's alone
+        Path(name).chmod(0o755)
+        yield Path(name)
+
+
+def install_write_and_fail_over(lab, venv, *parameters):
+    for node in lab.nodes:
+        assert lab.run(node, ["test", "-e", AGENT], check=False).returncode == 1
+        said = lab.run(node, [f"{venv}/bin/food", "install"], timeout_s=INSTALL_S).stdout
+        assert said.startswith("food is installed") and f"version {__version__}, for {venv}/bin/python" in said
+    cluster = Cluster(lab)
+    cluster.create(*parameters)
+    cluster.operator("foodctl", "put", "lamp", "on")
+    first = cluster.primary()
+    assert lab.pids_of(first, f"^{venv}/bin/python.* food.daemon")
+    lab.kill(first)
+    second = cluster.wait_primary_not(first)
+    assert cluster.operator("foodctl", "--timeout", "25", "get", "lamp", node=second) == "on"
+    cluster.operator("foodctl", "--timeout", "25", "put", "lamp", "off", node=second)
+    return cluster
+
+
+def test_a_wheel_on_another_python_than_the_systems(directory):
+    python = wheel.other_python(directory)
+    if not python:
+        pytest.skip("needs micromamba, or FOOD_OTHER_PYTHON=PATH")
+    sdist, built, said = wheel.build(directory)
+    assert "deprecat" not in said.lower(), said
+    carried = {str(path.relative_to(files.SOURCE)) for pattern in files.CARRIED for path in files.SOURCE.glob(pattern)}
+    with tarfile.open(sdist) as source, zipfile.ZipFile(built) as archive:
+        assert {f"food-{__version__}/{name}" for name in carried} <= {*source.getnames()}
+        assert {f"food/install/{name}" for name in carried} <= {*archive.namelist()}
+    venv = wheel.environment(python, directory / "venv", f"{built}[etcd]")
+    print(wheel.run(venv / "bin/python", "--version"))
+    with Lab("pip-wheel", 3, token_ms=3000) as lab:
+        cluster = install_write_and_fail_over(lab, venv, "etcd_port=2379")
+        assert cluster.operator("etcdctl", "get", "--print-value-only", "lamp") == "off\n"
+
+
+def test_a_git_url_then_an_upgrade_in_place_and_the_removal(directory):
+    source = directory / "source"
+    venv = wheel.environment(wheel.SYSTEM_PYTHON, directory / "venv", f"food[etcd] @ {wheel.git_url(source)}")
+    with Lab("pip-git", 3, token_ms=3000) as lab:
+        cluster = install_write_and_fail_over(lab, venv)
+        node, first = cluster.primary(), source / "food/__init__.py"
+        first.write_text(first.read_text().replace(f'"{__version__}"', '"99.0"'))
+        wheel.run(venv / "bin/pip", "install", "--upgrade", source)
+        shutil.rmtree(source)
+        assert cluster.operator("food", "--version", node=node) == f"food {__version__}\n"
+        said = lab.run(node, ["food", "install"], timeout_s=INSTALL_S).stdout  # by root's PATH, so the installed copy
+        assert f"{RESOURCE} runs here, and keeps its version until it restarts" in said and "version 99.0" in said
+        assert cluster.status(node)["self"]["version"] == __version__
+
+        wheel.run(venv / "bin/pip", "uninstall", "--yes", "food")  # the node must not need pip's food
+        refused = lab.run(node, ["food", "install", "--remove"], check=False)
+        assert refused.returncode == 1 and f"{RESOURCE} still runs here" in refused.stderr
+        lab.run(node, ["pcs", "resource", "restart", CLONE, node], timeout_s=INSTALL_S)
+        assert cluster.status(node)["self"]["version"] == "99.0"
+        assert cluster.operator("foodctl", "--timeout", "25", "get", "lamp", node=node) == "off"
+
+        lab.run(node, ["pcs", "resource", "disable", CLONE, "--wait=120"], timeout_s=INSTALL_S)
+        assert "kept: /var/lib/food, which holds data" in cluster.operator("food", "install", "--remove", node=node)
+        assert cluster.operator("find", "/usr/local", "/usr/lib/ocf", "-name", "*food*", node=node) == ""

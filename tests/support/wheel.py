@@ -1,0 +1,53 @@
+"""food as pip gets it: the sdist and the wheel of this source tree, and a git repository. Needs a package index."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+from support.paths import ROOT
+
+SYSTEM_PYTHON = "/usr/bin/python3"
+
+
+def run(*argv, **keywords):
+    done = subprocess.run([*map(str, argv)], capture_output=True, text=True, check=False, umask=0o022, **keywords)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def copy_source(target):
+    """A build leaves files behind, and git would miss what is not committed yet."""
+    return shutil.copytree(ROOT, target, ignore=shutil.ignore_patterns(".*", "__pycache__", "*.egg-info", "build"))
+
+
+def build(directory):
+    """(sdist, wheel, what the build said). The wheel is made from the sdist, so that one must be whole, too."""
+    said = run(sys.executable, "-m", "build", "--outdir", directory, copy_source(directory / "source"))
+    shutil.rmtree(directory / "source")
+    return next(directory.glob("*.tar.gz")), next(directory.glob("*.whl")), said
+
+
+def git_url(directory):
+    copy_source(directory)
+    run("git", "init", "--quiet", directory)
+    run("git", "add", ".", cwd=directory)
+    run("git", "-c", "user.name=test", "-c", "user.email=test@food.example", "commit", "-qm", "food", cwd=directory)
+    return f"git+file://{directory}"
+
+
+def environment(python, directory, *requirements):
+    run(python, "-m", "venv", directory)
+    run(directory / "bin/pip", "install", "--quiet", *requirements, cwd="/")
+    return directory
+
+
+def other_python(directory):
+    """The Python that FOOD_OTHER_PYTHON names, or conda-forge's newest. None without both that and micromamba."""
+    if os.environ.get("FOOD_OTHER_PYTHON"):
+        return os.environ["FOOD_OTHER_PYTHON"]
+    if not shutil.which("micromamba"):
+        return None
+    place = ("--root-prefix", directory / "mamba", "--prefix", directory / "python")
+    run("micromamba", "create", "--yes", "--quiet", *place, "--override-channels", "--channel", "conda-forge", "python")
+    return directory / "python/bin/python3"
