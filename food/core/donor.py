@@ -158,8 +158,9 @@ class Donor:
         self._budget_bytes = max(self._budget_bytes - size, -PACE_BURST_BYTES)
 
     def _falling_behind(self) -> bool:
-        """Whether the memory for the log after the snapshot fills faster than the snapshot is read out."""
+        """Whether the memory for the log after the snapshot, or for its old rows, fills faster than it is read out."""
         source = self._source
         if source is None or source.ended:
             return False
-        return self._durable.memory_for_reader_used * source.keys > source.sent_keys
+        used = max(self._durable.memory_for_reader_used, source.kept_bytes / self._durable.room.views)
+        return used * source.keys > source.sent_keys

@@ -50,6 +50,7 @@ HASHES_KEPT_MAX = 64
 # waits for the next turn. Otherwise clients could keep a node busy until its watchdog acts, and the next primary again.
 WORK_MAX = 20_000
 BEAT_EVERY_ENTRIES = 4  # one large transaction takes up to 0.12 s, and many may be committed together
+FREED_ROWS_MAX = 100_000  # between two heartbeats
 LOST_REVISIONS = 10**9  # more than were ever given out by a store that an operator gave up: no client sees one twice
 # In place of the founding nodes, from a node that takes part in no founding. It equals no list of nodes, so an older
 # food does not found either, and shows these words.
@@ -100,8 +101,12 @@ class Durable:
         self._voters: tuple[str, ...] = ()
         self._save = Save()
         self._staged: tuple[Position, int] | None = None  # of which snapshot, and up to which piece
+        self.staged_only = False  # its rows are not kept in memory: see `install`
+        self.unloaded = False  # it was installed, and `state` is still the former one: see `load`
         self.commit_target = 0  # Raft's commitIndex; ahead of `commit` only while `advance` has had to stop
         self._work_before_readers = 0  # what `State.work` would be now if nobody had read in this turn
+        self.cut_short = False  # the last turn had no room for more readers
+        self._read_bytes = 0  # that readers have got in this turn
         self._applied_work = 0  # what commands have cost in this turn
         self._flushed_ms = self._flushed_bytes = 0
         self._flushed_index = self.state.applied
@@ -214,7 +219,13 @@ class Durable:
     @property
     def memory_for_reader_used(self) -> float:
         """Share of the memory for entries that a reader is about to fetch. At 1 the oldest of them are removed."""
-        return (self.log.size - KEEP_BYTES) / (KEEP_FOR_READER_BYTES - KEEP_BYTES)
+        kept, for_reader = self._kept_bytes
+        return (self.log.size - kept) / (for_reader - kept)
+
+    @property
+    def _kept_bytes(self) -> tuple[int, int]:
+        """How much the applied entries may take: always, and while somebody is receiving a snapshot."""
+        return min(KEEP_BYTES, self.room.kept_log), min(KEEP_FOR_READER_BYTES, self.room.reader_log)
 
     def peers(self) -> list[str]:
         """Every other node worth talking to: those that Corosync names and those that vote."""
@@ -271,7 +282,16 @@ class Durable:
     @property
     def readers_must_wait(self) -> bool:
         """Whether readers have had enough of this turn."""
-        return self.state.work - self._work_before_readers >= WORK_MAX
+        return self.state.work - self._work_before_readers >= WORK_MAX or self._read_bytes >= self.room.turn
+
+    def bound_views(self) -> None:
+        """Gives up views while their old rows take too much: exports first, because a backup needs its snapshot."""
+        views = self.state.views
+        while views and sum(view.kept_bytes for view in views) > self.room.views:
+            view = max((view for view in views if view.kept_bytes), key=lambda view: (view.is_export, view.kept_bytes))
+            what = "an export" if view.is_export else "a snapshot for another node"
+            self.log_line(f"gave up {what}: keys of {view.kept_bytes >> 20} MiB changed before it had read them")
+            view.give_up()
 
     def tick(self, now_ms: int) -> None:
         self.exports.tick(now_ms)
@@ -284,7 +304,10 @@ class Durable:
             return self.exports.query(self.state, args)
         if op == "history" and not args:
             return Result(0, [list(promotion) for promotion in self.promotions])
-        return self.state.query(op, args)
+        before = self.state.read_bytes
+        result = self.state.query(op, args)
+        self._read_bytes += self.state.read_bytes - before
+        return result
 
     def advance(self, commit: int) -> list[tuple[int, Result]]:
         """Raises the commit index and applies up to it. Returns the results of commands and member lists by index.
@@ -346,22 +369,44 @@ class Durable:
         assert not self.installing, "the piece would be discarded with those that are being installed"
         if piece.number == 0:
             self._save.staged.clear()
+            self.staged_only = False
         else:
             assert self._staged == (piece.at, piece.number - 1), f"piece {piece.number} staged behind {self._staged}"
         self._save.staged.append(piece)
         self._staged = piece.at, piece.number
 
     def install(self, snapshot: Snapshot, state: State) -> None:
-        """Replaces the state by the staged one, which is above the commit index, in one transaction."""
+        """Replaces the state by the staged one, which is above the commit index, in one transaction.
+
+        With `staged_only`, `state` lacks rows and is not used. Then this must be the last step before `take_ready`.
+        """
         at = snapshot.at
         assert at.index > self.commit, f"snapshot at {at.index} is not above commit {self.commit}"
         assert self._staged and self._staged[0] == at == Position(at.epoch, state.applied), "another snapshot is staged"
         suffix = self.log.reset(at, snapshot.members)
         self._save.install(snapshot, list(suffix))
-        self.state, self.commit, self._flushed_index, self._staged = state, at.index, at.index, None
-        self.state.number_sessions_for(snapshot.members.cluster)
-        self.state.recent.resize(self.room.history)
+        self.commit, self._flushed_index, self._staged = at.index, at.index, None
         self.state_hashes = {}  # they were the former state's
+        self.unloaded, self.staged_only = self.staged_only, False
+        if not self.unloaded:
+            self.load(lambda: state)
+
+    def load(self, read: Callable[[], State]) -> None:
+        """Frees the former state, and only then takes the snapshot's. Nothing else may happen in between."""
+        for view in [*self.state.views]:
+            view.give_up()  # they would keep it in memory
+        rows = self.state.rows
+        while rows:  # to free millions at once takes longer than the watchdog waits
+            for _ in range(min(len(rows), FREED_ROWS_MAX)):
+                rows.popitem()
+            self.feed_watchdog()
+        self.state = State()
+        del rows
+        self.state, self.unloaded = read(), False
+        members = self.committed_members
+        assert members is not None and self.state.applied == self.commit, "this is not the state that was installed"
+        self.state.number_sessions_for(members.cluster)
+        self.state.recent.resize(self.room.history)
 
     # --- Starts of every store ---
 
@@ -402,7 +447,8 @@ class Durable:
     def take_ready(self, now_ms: int) -> Ready:
         """Everything wanted since the last call."""
         self._work_before_readers = self.state.work
-        self._flush(now_ms)
+        if not self.unloaded:
+            self._flush(now_ms)
         if self._staged and self._staged[0].index <= self.commit:
             self.stage(Piece(START, 0, [], []))  # entries have overtaken the staged snapshot: discard it
             self._staged = None
@@ -411,13 +457,14 @@ class Durable:
             ready.save, self._save = self._save, Save()
             ready.save.commit = self.commit
         else:  # the turn is over
-            self._applied_work = 0
+            self.cut_short = self._read_bytes >= self.room.turn
+            self._applied_work = self._read_bytes = 0
         return ready
 
     def _flush(self, now_ms: int) -> None:
         """Now and then the state tables catch up with the log; then old entries can be removed."""
         behind, appended = self.state.applied - self._flushed_index, self.log.appended_bytes
-        few = behind < FLUSH_ENTRIES and appended - self._flushed_bytes < FLUSH_BYTES
+        few = behind < FLUSH_ENTRIES and appended - self._flushed_bytes < min(FLUSH_BYTES, self.room.answers)
         if now_ms - self._flushed_ms < (1 if self._postponed else FLUSH_MS if few else 0):
             return
         written_bytes = appended - self._flushed_bytes
@@ -440,10 +487,10 @@ class Durable:
 
     def _compact(self, entries_max: int) -> None:
         """Removes entries that nobody is likely to fetch, but few at a time, so that no turn takes long."""
-        log = self.log
-        upto = max(self._flushed_index - KEEP_ENTRIES, log.fits_after(KEEP_BYTES, entries_max))
+        log, (kept, for_reader) = self.log, self._kept_bytes
+        upto = max(self._flushed_index - KEEP_ENTRIES, log.fits_after(kept, entries_max))
         if self.keep_after is not None:
-            upto = min(upto, max(self.keep_after, log.fits_after(KEEP_FOR_READER_BYTES, entries_max)))
+            upto = min(upto, max(self.keep_after, log.fits_after(for_reader, entries_max)))
         upto = min(upto, self._flushed_index, log.base.index + entries_max)
         if upto > log.base.index:
             log.compact(upto)

@@ -22,6 +22,10 @@ GONE = Result(
     "refused",
     {"text": "the export cannot go on: the primary has changed, or nobody read on for 10 s: begin again"},
 )
+GIVEN_UP = Result(
+    "refused",
+    {"text": "the export cannot go on: so much has changed since it began that the node lacks memory: begin again"},
+)
 NOTHING_YET = Result("busy", {"text": "so far there were only keys with a lease, and new ones: ask again"})
 
 
@@ -36,11 +40,13 @@ class Export:
 
     @property
     def ended(self) -> bool:
-        """Whether the empty piece at the end was read."""
-        return self._piece == []
+        """Whether the empty piece at the end was read, or never will be."""
+        return self._piece == [] or self.view.given_up
 
     def piece(self, number: int) -> Result:
         """There are only the last piece and the next."""
+        if self.view.given_up:
+            return GIVEN_UP
         self.idle_since_ms = None
         if number == self._number + 1:
             piece = self._next()

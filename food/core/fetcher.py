@@ -5,6 +5,7 @@ A backup fetches from the primary, and a candidate from the member with the best
 
 from __future__ import annotations
 
+from food.core import growth
 from food.core.durable import Durable
 from food.core.messages import Chunk, Epoch, Fetch, FetchChunk, Member, Position
 from food.core.snapshot import Assembly
@@ -56,11 +57,12 @@ class Fetcher:
             elif self._assembly and (self._assembly.at, self._assembly.next) == (chunk.at, chunk.number):
                 durable.stage(self._assembly.add(chunk))
                 if chunk.final:
+                    keys = self._assembly.snapshot.keys
                     durable.install(self._assembly.snapshot, self._assembly.finish())
                     self.on_range(now_ms)
-                    keys = len(durable.state.rows)
                     durable.log_line(f"catch-up: installed a snapshot at {chunk.at.index} with {keys} keys")
                     return chunk.at
+                self._make_room(self._assembly)
             else:
                 return None  # a piece of another snapshot, or a piece that came twice
         except ValueError as error:
@@ -70,3 +72,12 @@ class Fetcher:
         self._requested_ms, self.progress_ms = None, now_ms
         self.request(0, now_ms)
         return None
+
+    def _make_room(self, assembly: Assembly) -> None:
+        """Once the snapshot no longer fits beside the state, its rows are only checked and staged."""
+        durable = self._durable
+        if not durable.staged_only and growth.size(durable.state) + assembly.size > durable.room.default_quota:
+            durable.staged_only = True
+            durable.log_line("catch-up: the snapshot does not fit beside the old keys: it will be read from the disk")
+        if durable.staged_only:
+            assembly.forget_rows()

@@ -105,6 +105,7 @@ class Replica:
         self._demoted_ms = now_ms - HAND_OVER_MS
         self._caught_up_ms = now_ms - LONG_MS  # when this backup last held all that the primary had
         self._refused: set[str] = set()  # stores that were refused in this turn: one refusal is enough
+        self._last_piece: tuple[Member, Chunk] | None = None  # of a snapshot; it waits for the end of the turn
         self._score = Hysteresis()
         self._scored_reason = ""  # the ineligible_reason that the score took into account last
 
@@ -342,6 +343,8 @@ class Replica:
                 self._on_refused(sender, message, now_ms)
             case Append() | Heartbeat():
                 self._on_published(sender, message, now_ms)
+            case Chunk(final=True) if self.durable.staged_only:
+                self._last_piece = sender, message  # after it there is no state until the save is done
             case Range() | Chunk():
                 self._on_fetched(sender, message, now_ms)
             case Ack():
@@ -708,6 +711,7 @@ class Replica:
 
     def ready(self, now_ms: int) -> Ready:
         """What is to be done now, after the steps of a turn. Call `saved` once a Save is durable, then this again."""
+        assert not self.durable.unloaded, "a snapshot was installed, and its state was not loaded"
         if self.durable.commit_target > self.durable.commit:  # the last turn had to stop
             advance = self.primary.commit_and_answer if self.primary else self.durable.advance
             advance(self.durable.commit_target)
@@ -719,6 +723,10 @@ class Replica:
         if self.backup and not self.divergence.reason:
             self.backup.acknowledge()
         self._refused.clear()
+        self.durable.bound_views()
+        if self._last_piece:
+            last_piece, self._last_piece = self._last_piece, None
+            self._on_fetched(*last_piece, now_ms)
         return self.durable.take_ready(now_ms)
 
     def saved(self, now_ms: int) -> None:

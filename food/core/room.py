@@ -20,6 +20,9 @@ KEPT_LOG_BYTES_MAX, KEPT_LOG_PART = 64 * MIB, 16
 READER_LOG_BYTES_MAX, READER_LOG_PART = 512 * MIB, 16
 LOG_BYTES_MAX = 1024 * MIB
 SPARE_PART = 8
+VIEWS_PART = 16
+LEAN_BYTES = MIB  # of history and of kept log stay, however large the state is
+ANSWERS_BYTES_MAX, ANSWERS_PART = 16 * MIB, 32
 STATE_PERCENT = 110  # a state takes up to this much of what the quota counts
 QUOTA_BYTES_MIN = 4 * MIB  # of the default: a node that is too small for this formula still takes some keys
 
@@ -35,6 +38,13 @@ class Room(NamedTuple):
     reader_log: int  # the same, while another node is receiving a snapshot
     log: int  # all entries, uncommitted ones included
     spare: int
+    views: int  # old rows that exports and a snapshot keep
+    answers: int  # that clients have not read yet
+
+    @property
+    def turn(self) -> int:
+        """Of values that one turn copies for readers, and again for watches: they are in memory together."""
+        return self.answers // 4
 
     @property
     def quota(self) -> int:
@@ -59,7 +69,19 @@ class Room(NamedTuple):
             reader_log=min(READER_LOG_BYTES_MAX, kept_log + memory // READER_LOG_PART),
             log=min(LOG_BYTES_MAX, kept_log + spare),
             spare=spare,
+            views=memory // VIEWS_PART,
+            answers=min(ANSWERS_BYTES_MAX, max(MIB, memory // ANSWERS_PART)),
         )
+
+    def beside(self, state_bytes: int) -> Room:
+        """What is left beside a state that counts so much. If it is too large, history and kept log give way."""
+        excess = max(0, state_bytes - self.default_quota) * STATE_PERCENT // 100
+        shared = self.history + self.kept_log
+        history, kept_log = (
+            max(min(part, LEAN_BYTES), part - part * excess // shared) for part in (self.history, self.kept_log)
+        )
+        less = self.kept_log - kept_log
+        return self._replace(history=history, kept_log=kept_log, reader_log=self.reader_log - less, log=self.log - less)
 
 
 LARGE = Room.of(16 * 1024 * MIB)  # every bound that has a greatest value has it here

@@ -15,6 +15,7 @@ _META = Struct(">QQQQ")  # revision, created, version, lease
 _HASH, _HASH_AND_META = Struct(">Q"), Struct(">QQQQQ")  # unpack_from is faster than slicing
 VALUE_AT = HASH_BYTES + _META.size
 VIEW_STRIDE_KEYS = 1_000
+KEPT_BYTES = 200  # of memory that a view takes for a row that it keeps, besides the row and its key
 
 # Sessions and leases are kept alike: packed, by number. A lease's number is negated.
 Records = dict[int, bytes]
@@ -175,7 +176,10 @@ class View:
         self.numbers = state.numbers
         self._records = state.pack_records() if records else {}
         self.size = len(self._records), state.count(start, end)  # how many items of both kinds there are
-        self._state = state
+        self.is_export = not records
+        self.kept_bytes = 0
+        self.given_up = False  # it must not be read any more
+        self._views = state.views
         self._keys, self._rows = state.keys, state.rows
         self._next, self._end = start, end  # the keys between these were not read out yet
         self._kept: dict[bytes, Row | None] = {}  # rows as they were; None: there was none
@@ -183,13 +187,22 @@ class View:
 
     def close(self) -> None:
         """Nobody reads on, so no row needs to be kept any more."""
-        if self in self._state.views:
-            self._state.views.remove(self)
+        if self in self._views:
+            self._views.remove(self)
+        # Its reader may keep it for a while, and must not keep a state in memory that a snapshot has replaced.
+        self._records, self._kept, self._rows, self.kept_bytes = {}, {}, {}, 0
+        self._keys = self._kept_keys = SortedList()
+
+    def give_up(self) -> None:
+        """Closes it against its reader's will."""
+        self.close()
+        self.given_up = True
 
     def keep(self, key: bytes) -> None:
         """`key` is about to change."""
         if key >= self._next and (self._end is None or key < self._end) and key not in self._kept:
             row = self._kept[key] = self._rows.get(key)
+            self.kept_bytes += KEPT_BYTES + len(key) + len(row or b"")
             if row:
                 self._kept_keys.add(key)
 
@@ -205,7 +218,13 @@ class View:
         while left and (stride := self._stride()):
             for key in stride:
                 self._next = key + b"\0"
-                row = self._kept.pop(key) if key in self._kept else self._rows[key]
+                if key in self._kept:
+                    row = self._kept.pop(key)
+                    self.kept_bytes -= KEPT_BYTES + len(key) + len(row or b"")
+                    if row:
+                        self._kept_keys.remove(key)
+                else:
+                    row = self._rows[key]
                 left -= row is not None
                 yield key, row
 

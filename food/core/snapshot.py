@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from food.core.growth import KEY_BYTES
 from food.core.log import pack_members, unpack_members
 from food.core.messages import Chunk, Epoch, MemberList, Position
 from food.core.rows import Draft, Numbers, View
@@ -60,6 +61,8 @@ class Source:
 
     def chunk(self, epoch: Epoch, number: int) -> Chunk | None:
         """Piece `number`; None if it is neither the last one nor the next."""
+        if self._view.given_up:
+            return None
         if number == self._number + 1 and not self._final:
             self._number, (self._data, self._final) = number, self._next()
         if number != self._number:
@@ -85,6 +88,11 @@ class Source:
         self._packer.reset()
         self.cost = size
         return data, final
+
+    @property
+    def kept_bytes(self) -> int:
+        """Of rows that have changed before they were read out."""
+        return self._view.kept_bytes
 
     @property
     def ended(self) -> bool:
@@ -115,10 +123,24 @@ class Assembly:
                 raise ValueError("not a header of a snapshot")
         self._draft = Draft()
         self._last = b""
+        self._forgotten = 0  # keys
 
     @property
     def received_keys(self) -> int:
-        return self._draft.added
+        return self._forgotten + self._draft.added
+
+    @property
+    def size(self) -> int:
+        """Of the rows that are in memory, as the quota counts them."""
+        return self._draft.bytes + KEY_BYTES * self._draft.added
+
+    def forget_rows(self) -> None:
+        """Keeps only what `finish` needs to check the snapshot. The state that it returns lacks these rows."""
+        draft = self._draft
+        self._forgotten += draft.added
+        draft.rows, draft.added, draft.bytes = {}, 0, 0
+        for keys in draft.leased.values():
+            keys.clear()
 
     def begin(self) -> Piece:
         """The piece that discards everything staged before."""
@@ -149,9 +171,9 @@ class Assembly:
     def finish(self) -> State:
         """The state, after the final piece."""
         draft, snapshot = self._draft, self.snapshot
-        if (len(draft.records), draft.added) != (snapshot.records, snapshot.keys):
+        if (len(draft.records), self.received_keys) != (snapshot.records, snapshot.keys):
             raise ValueError(
-                f"{len(draft.records)} sessions and leases and {draft.added} keys,"
+                f"{len(draft.records)} sessions and leases and {self.received_keys} keys,"
                 f" announced: {snapshot.records} and {snapshot.keys}"
             )
         state = State()

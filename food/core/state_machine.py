@@ -143,6 +143,7 @@ class State:
         self.views: list[View] = []  # those that are being read out
         # So far: one for each key that was read, listed or changed, and for each KiB of values. A measure of time.
         self.work = 0
+        self.read_bytes = 0  # so far, of keys and values
         self._has_written = False  # the command that is being executed
         self._changed_rows: dict[bytes, Row | None] = {}
         self._changed_records: set[int] = set()
@@ -382,6 +383,7 @@ class State:
             case "get", [bytes(key)]:
                 row = self.rows.get(key)
                 self.work += 1 + (row.size >> 10 if row else 0)
+                self.read_bytes += row.size if row else 0
                 return Result(0, [row.value, row.revision] if row else None)
             case "scan", [bytes(start), None | bytes() as end, int(limit), bool(keys_only)] if limit > 0:
                 rows, following = self.page(start, end, limit, keys_only)
@@ -427,6 +429,7 @@ class State:
     ) -> tuple[list[Any], bytes | None]:
         found, size = shown_rows(islice(keys, min(limit, SCAN_MAX)), rows, keys_only, SCAN_BYTES_MAX)
         self.work += len(found) + (size >> 10)
+        self.read_bytes += size
         return found, next(keys, None)
 
     def _rows_at(self, revision: int, start: bytes, end: bytes | None, limit: int, keys_only: bool) -> Result:

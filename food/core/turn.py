@@ -7,12 +7,14 @@ transaction: this is the group commit.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from functools import partial
 from typing import Protocol
 
-from food.core.messages import Message
+from food.core.messages import Fetch, Message
 from food.core.ready import Save
 from food.core.replica import Replica
-from food.core.state_machine import Result
+from food.core.state_machine import Result, State
 
 SAVES_MAX = 8  # in one turn: a promise, a barrier, a commit; more is a bug
 
@@ -25,6 +27,9 @@ class Shell(Protocol):
 
     def save(self, save: Save) -> None:
         """One transaction, durable on return. Any failure must end the process."""
+
+    def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
+        """Reads the state that the last save has installed. Sends `reminders` now and then, if that takes long."""
 
     def send(self, node: str, message: Message) -> None:
         """To one node; may be lost silently."""
@@ -51,6 +56,10 @@ def finish_turn(replica: Replica, shell: Shell, now_ms: int) -> None:
         if ready.save is None:
             break
         shell.save(ready.save)
+        if replica.durable.unloaded:
+            # A donor keeps the log after its snapshot only for a reader that goes on asking.
+            fetches = [(node, message) for node, message in ready.send if isinstance(message, Fetch)]
+            replica.durable.load(partial(shell.load_state, fetches))
         replica.saved(now_ms)
         assert len(readies) <= SAVES_MAX, "a turn does not come to rest"
     for ready in readies:

@@ -79,6 +79,7 @@ class Watches:
         self._seen = 0
         self._ranges: dict[Span, None] = {}  # the keys of `_waiting` that are more than one key
         self._in_order: deque[Watch] = deque()  # both kinds, oldest first, and some that were answered already
+        self._left_bytes = 0  # that this turn's answers may still take. Then watches wait for the next one
         self._open = 0  # how many were not answered yet
 
     def add(self, request: object, args: list[Any], now_ms: int) -> None:
@@ -107,6 +108,11 @@ class Watches:
                 result = Result("bad_request", {"text": text})
         self._durable.answer(request, result)
 
+    @property
+    def cut_short(self) -> bool:
+        """Whether the last turn had no room for all answers."""
+        return self._left_bytes <= 0 and bool(self._new) and bool(self._in_order)
+
     def answer_due(self, now_ms: int, followed_ms: int) -> None:
         """Answers the watches whose keys have changed, and those that have waited long enough.
 
@@ -115,6 +121,7 @@ class Watches:
         state = self._durable.state
         if not self._in_order:
             return
+        self._left_bytes = self._durable.room.turn
         # After a snapshot, a very large change or a jump, a watch that waits may have to be told "compacted".
         jumped_to = state.recent.jumps[-1].end if state.recent.jumps else 0
         if self._waiting and self._seen < max(state.recent.since, jumped_to):
@@ -147,7 +154,11 @@ class Watches:
     def _tell(self, keys: Span, found: list[Change]) -> None:
         results: dict[bool, Result] = {}  # the same for all clients that watch these keys
         for watch in [*self._waiting[keys]]:
-            if watch.after <= self._seen:
+            if self._left_bytes <= 0 and (watch.after > self._seen or watch.before not in results):
+                self._stop_waiting(watch)
+                watch.after = max(watch.after, self._seen)
+                self._new.append(watch)
+            elif watch.after <= self._seen:
                 if watch.before not in results:
                     results[watch.before] = self._result(found, self._durable.state.revision, watch.before)
                 self._answer(watch, results[watch.before])
@@ -174,6 +185,7 @@ class Watches:
             events.append(event)
             size += _size(change)
             told = changed_at
+        self._left_bytes -= size
         if size > ANSWER_BYTES_MAX:
             if sum(_size(change) for change in found[: len(events)]) > ANSWER_BYTES_MAX:
                 text = f"revision {told} changed more than an answer can hold: read the keys again"
@@ -191,11 +203,11 @@ class Watches:
                 self._answer(watch, refusal)
         new, at = sorted((watch for watch in self._new if not watch.answered), key=AFTER), 0
         self._new = []
-        while at < len(new) and look > 0 and tell > 0:
+        while at < len(new) and look > 0 and tell > 0 and self._left_bytes > 0:
             changes = self._changes_for(new[at], look)
             look -= changes.looked
             revision = max(changes.revision, new[at].after)
-            while at < len(new) and new[at].after <= revision and tell > 0:
+            while at < len(new) and new[at].after <= revision and tell > 0 and self._left_bytes > 0:
                 found = _after(changes.of(new[at].keys), new[at].after)
                 tell -= 1 + len(found)
                 self._go_on(new[at], found, revision)
@@ -244,6 +256,9 @@ class Watches:
         watch.answered = True
         self._open -= 1
         self._durable.answer(watch.request, result)
+        self._stop_waiting(watch)
+
+    def _stop_waiting(self, watch: Watch) -> None:
         if watch in (waiting := self._waiting.get(watch.keys, {})):
             del waiting[watch]
             if not waiting:

@@ -26,6 +26,7 @@ from food.core.replica import StoreUnusable
 from food.daemon import hugepages
 from food.daemon.daemon import Daemon
 from food.daemon.guardian_pipe import GuardianGone, GuardianPipe
+from food.daemon.lean_start import noted_start
 from food.daemon.store_errors import NO_MEMORY, StoreBroken, StoreCorrupt
 from food.daemon.transport import CannotListen
 from food.shared.hashing import hash_refusal
@@ -94,7 +95,9 @@ def serve(pipe: GuardianPipe) -> str | None:
     """Runs the daemon until it is told to stop. Returns None then, and otherwise the reason why it cannot go on."""
     daemon: Daemon | None = None
     try:
-        daemon = Daemon(pipe, pipe.receive_hello())
+        hello = pipe.receive_hello()
+        with noted_start(Path(hello["settings"]["run_dir"])) as last_one_died:
+            daemon = Daemon(pipe, hello, lean=last_one_died)
         gc.freeze()
         gc.set_threshold(*GC_THRESHOLD)
         hugepages.start()

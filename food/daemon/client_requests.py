@@ -2,6 +2,9 @@
 
 A request is msgpack [id, kind, body], where the kind is one letter; the answer is [id, status, value]. The core answers
 when it can, in any order, and passes the request back with each answer.
+
+A client that has too much unread (unread.py) is told "busy", which promises that nothing was executed. So a read's
+answer can be replaced by it at the last moment, whereas a write must reserve room for its answer before it is taken.
 """
 
 from __future__ import annotations
@@ -15,10 +18,12 @@ from food.core.membership import parse
 from food.core.messages import MemberList
 from food.core.replica import Replica
 from food.core.state_machine import Result
+from food.daemon.answer_size import expected_bytes
 from food.daemon.dropped_frames import DroppedFrames
 from food.daemon.status import report
 from food.daemon.store import Timed
 from food.daemon.transport import Transport
+from food.daemon.unread import Reader
 from food.shared.codec import BadFrame, pack, unpack_request
 from food.shared.curve import client_keys
 
@@ -26,6 +31,9 @@ WRONG_FORM = (
     "a request's kind and body are w and bytes, r or s and [op, args…], e and [from, to] or [cluster, from, to, after],"
     " m and [op, list, node, store, force], [found, nodes] or [survive], or i or k and nil"
 )
+SMALL_BYTES = 1_024  # an answer of this size is worth no refusal, and a request no reservation
+REPEATABLE = frozenset("rse")  # the kinds that change nothing
+UNREAD = Result("busy", {"text": "too many answers wait at this node until their clients read them: try again"})
 
 
 class ClientRequest(NamedTuple):
@@ -36,12 +44,15 @@ class ClientRequest(NamedTuple):
     id: int
     kind: str = ""
     received_s: float = 0.0
+    reader: Reader | None = None
+    reserved: int = 0  # bytes, until it is answered
 
 
 class ClientRequests:
     def __init__(self, replica: Replica, transport: Transport, saves: Timed, dropped: DroppedFrames):
         self._replica = replica
         self._transport = transport
+        self._unread = transport.unread
         self._saves = saves
         self._dropped = dropped
         self._answered = {"w": Timed(), "r": Timed()}  # by kind, without what was refused
@@ -63,6 +74,9 @@ class ClientRequests:
 
     def handle(self, socket: zmq.Socket[bytes], frames: list[bytes], now_ms: int) -> None:
         route, request_id = frames[:-1], 0
+        if not route:
+            return self._dropped.count("from a client: a request with too many parts, or too large ones, in front")
+        reader = self._unread.reader(socket, route[0])
         try:
             match unpack_request(frames[-1]):
                 case [int(number), kind, body]:
@@ -72,10 +86,23 @@ class ClientRequests:
             handler = self._handlers.get(kind) if type(kind) is str else None
             if handler is None:
                 raise BadFrame(WRONG_FORM)
-            handler(ClientRequest(socket, route, request_id, kind, self._received_s), body, now_ms)
+            request = ClientRequest(socket, route, request_id, kind, self._received_s, reader)
+            if (size := self._needed_bytes(kind, body, frames)) <= SMALL_BYTES:
+                return handler(request, body, now_ms)
+            if not self._unread.has_room(reader, size):
+                return self.answer(request, UNREAD)
+            handler(request._replace(reserved=size), body, now_ms)
+            return self._unread.reserve(reader, size)  # the core answers at the end of a turn, never at once
         except BadFrame as error:
             self._dropped.count(f"from a client: {error}")
-            self.answer(ClientRequest(socket, route, request_id), Result("bad_request", {"text": str(error)}))
+            refusal = Result("bad_request", {"text": str(error)})
+            return self.answer(ClientRequest(socket, route, request_id, reader=reader), refusal)
+
+    def _needed_bytes(self, kind: str, body: Any, frames: list[bytes]) -> int:
+        """What a request holds until it is answered: a read its own arguments, a write the room for its answer."""
+        if kind == "w":
+            return expected_bytes(self._replica.durable.state, body) if type(body) is bytes else 0
+        return sum(map(len, frames)) if kind in REPEATABLE else 0
 
     def _write(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         if type(body) is not bytes:
@@ -122,16 +149,27 @@ class ClientRequests:
 
     def answer(self, request: ClientRequest, result: Result) -> None:
         status, value = result
-        if status == 0 and (answered := self._answered.get(request.kind)):
-            self._answering_s = self._answering_s or time.monotonic()
-            answered.number += 1
-            answered.seconds += self._answering_s - request.received_s
         if isinstance(value, MemberList):
             value = value[:3]  # clients read a list of three: number, cluster, members
         if status == "not_primary":
             value = value | self._primary_hint()
-        if not self._transport.reply(request.socket, request.route, pack([request.id, status, value])):
+        frame, reader = pack([request.id, status, value]), request.reader
+        if reader and request.reserved:
+            self._unread.reserve(reader, -request.reserved)
+        if reader and status == 0 and len(frame) > SMALL_BYTES:
+            if request.kind in REPEATABLE and not self._unread.has_room(reader, len(frame)):
+                return self.answer(request._replace(reserved=0), UNREAD)
+            if request.kind == "w" and len(frame) > request.reserved and self._unread.is_overdrawn(reader):
+                frame = pack([request.id, 0, [*value[:2], None]])  # a transaction, as it is answered when repeated
+        if status == 0 and (answered := self._answered.get(request.kind)):
+            self._answering_s = self._answering_s or time.monotonic()
+            answered.number += 1
+            answered.seconds += self._answering_s - request.received_s
+        if not self._transport.reply(request.socket, request.route, frame, reader):
             self._dropped.count("for a client that is gone or does not read")
+        elif result is UNREAD:
+            self._dropped.count("for clients that have too much unread, which were told to ask again")
+        return None
 
     def _primary_hint(self) -> dict[str, str]:
         """Tells the client where to go instead."""

@@ -9,11 +9,12 @@ from __future__ import annotations
 import secrets
 import signal
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from food import __version__
-from food.core import turn
+from food.core import growth, turn
 from food.core.commands import LOG_VERSION
 from food.core.durable import Durable
 from food.core.environment import Environment
@@ -22,7 +23,7 @@ from food.core.quota import in_mib
 from food.core.ready import Save
 from food.core.replica import Replica
 from food.core.room import Room
-from food.core.state_machine import Result
+from food.core.state_machine import Result, State
 from food.daemon import memory
 from food.daemon.agent_requests import AgentRequests
 from food.daemon.ceiling import Ceiling
@@ -43,6 +44,7 @@ from food.shared.logger import Logger
 
 BEAT_EVERY = 16  # requests or answers of clients; each may take a millisecond
 TICK_MS = 20  # how often the core is told the time
+REMIND_MS = 3_000  # well within a donor's SOURCE_IDLE_MS
 MIB = 1024 * 1024
 SPACE_CHECK_MS, SPACE_CHECK_BYTES = 200, MIB  # free space is measured after this time, or this much of writing
 
@@ -50,8 +52,8 @@ SPACE_CHECK_MS, SPACE_CHECK_BYTES = 200, MIB  # free space is measured after thi
 class Daemon:
     """Carries out the core's effects (`Shell` in food/core/turn.py)."""
 
-    def __init__(self, pipe: GuardianPipe, hello: dict[str, Any]):
-        """`hello` is the guardian's first packet. Raises StoreBroken, CannotListen."""
+    def __init__(self, pipe: GuardianPipe, hello: dict[str, Any], *, lean: bool = False):
+        """`hello` is the guardian's first packet. `lean` is the Store's. Raises StoreBroken, CannotListen."""
         self._settings: dict[str, Any] = hello["settings"]
         self._node: str = hello["node"]
         self._addresses: dict[str, str] = hello["nodes"]  # of the cluster's nodes, and of members that left Corosync
@@ -63,22 +65,26 @@ class Daemon:
         self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
         self._data_dir = Path(self._settings["data_dir"])
         self._limits, self._ceiling = memory.limits(), Ceiling()
-        self._store = self._open_store()
+        if lean:
+            self._logger.warning("the last start did not finish, perhaps for lack of memory: starting without history")
+        self._store = self._open_store(lean)
         self._former = FormerStore(self._settings, bool(hello.get("had_store")))
         address = self._settings.get("address") or self._addresses[self._node]
         run_dir = Path(self._settings["run_dir"])
-        self._transport = Transport(address, self._settings["port"], run_dir, keys=_keys(hello["keys"]))
+        port = self._settings["port"]
+        self._transport = Transport(address, port, run_dir, keys=_keys(hello["keys"]), room=self._store.room)
         self._connect_to_peers()
         self._transport.watch(pipe.fileno())
         self._clock = Clock()
         now_ms = self._clock.read()
         recovered = self._store.recovered
+        del self._store.recovered  # or its state would stay in memory after a snapshot has replaced it
         self._member = recovered.member
         environment = Environment(
             tuple(sorted(self._addresses)), self._settings["isolation_ms"], log_version=LOG_VERSION
         )
         environment = environment._replace(way_back=self._former.way_back)
-        durable = Durable(recovered, secrets.token_hex(8) + LENIENT, environment, self._room())
+        durable = Durable(recovered, secrets.token_hex(8) + LENIENT, environment, self._store.room)
         self._members = durable.log.members  # the list that `_addresses` was made for
         self.replica = Replica(durable, now_ms)
         durable.feed_watchdog = self._feed_watchdog  # not while it replays the log: that is part of the start
@@ -98,16 +104,21 @@ class Daemon:
         )
         self._report_keys()
 
-    def _open_store(self) -> Store:
+    def _open_store(self, lean: bool) -> Store:
         """If the store cannot be trusted, this node starts again as a learner with an empty one."""
         try:
-            return Store(self._data_dir, self._node, self._feed_watchdog, self._room())
+            return Store(self._data_dir, self._node, self._feed_watchdog, self._room(), lean=lean)
         except StoreCorrupt as error:
             self._quarantine(str(error))
             return Store(self._data_dir, self._node, self._feed_watchdog, self._room())
 
     def _room(self) -> Room:
         return Room.of(self._limits.memory, self._settings.get("quota_mib"), self._settings.get("history_mib"))
+
+    def _share_memory(self) -> Room:
+        durable = self.replica.durable
+        durable.room = self._store.room = self._room().beside(growth.size(durable.state))
+        return durable.room
 
     def _quarantine(self, why: str, empty: bool = False) -> None:
         place = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
@@ -131,7 +142,8 @@ class Daemon:
         now_ms = next_tick_ms = 0
         urgent = (transport.agent, self._pipe.fileno())
         while not self._stopping:
-            ready = transport.wait((next_tick_ms - now_ms) / 1000)
+            cut_short = replica.durable.cut_short or replica.watches.cut_short
+            ready = transport.wait(0 if cut_short else (next_tick_ms - now_ms) / 1000)
             now_ms = self._clock.read()
             self._client_requests.begin_turn()
             self._receive(ready, now_ms)
@@ -141,6 +153,8 @@ class Daemon:
                 next_tick_ms = now_ms + TICK_MS
                 replica.tick(now_ms)
                 transport.reconnect_failed(now_ms)
+                if stalled := transport.disconnect_stalled():
+                    self._logger.warning(f"disconnected {stalled} local clients that do not read their answers")
             turn.finish_turn(replica, self, now_ms)
             self._former.report(replica, self._pipe, self._logger.error)
             if replica.durable.log.members is not self._members:
@@ -171,7 +185,7 @@ class Daemon:
                 self._step(frames[-1], now_ms)
         for socket in (transport.clients, transport.local_clients):
             if socket in ready:
-                for frames in receive(socket):
+                for frames in receive(socket, transport.unread):
                     self._client_requests.handle(socket, frames, now_ms)
                     self._count_handled()
         if transport.agent in ready:
@@ -212,6 +226,9 @@ class Daemon:
 
     def _handle_agent_request(self, frames: list[bytes], now_ms: int) -> None:
         route = frames[:-1]
+        if not route:
+            self._dropped.count("on control.sock: a request with too many parts, or too large ones, in front")
+            return
 
         def reply(frame: bytes) -> None:
             self._transport.reply(self._transport.agent, route, frame)
@@ -254,7 +271,7 @@ class Daemon:
         self._logger.set_level(self._settings["log_level"])
         self.replica.environment = self.replica.environment._replace(isolation_ms=self._settings["isolation_ms"])
         self._limits = memory.limits()
-        room = self.replica.durable.room = self._store.room = self._room()
+        room = self._share_memory()
         if room.quota > room.default_quota:
             text = f"quota_mib is {room.quota // MIB}, but the memory here allows {room.default_quota // MIB}"
             self._logger.warning(f"{text}: a larger store can make food fail on this node")
@@ -295,6 +312,7 @@ class Daemon:
         ):
             return
         self._space_checked_ms, self._space_checked_bytes = now_ms, written_bytes
+        self._share_memory()
         environment, space = self.replica.environment, self._store.measure_space()
         if self._store.history.complaint:
             self._logger.warning(self._store.history.complaint)
@@ -328,6 +346,19 @@ class Daemon:
     def save(self, save: Save) -> None:
         self._store.save(save)
         self._feed_watchdog()  # a turn may save several times, and every save may be slow
+
+    def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
+        reminded_ms = monotonic_ms() - REMIND_MS
+
+        def between_segments() -> None:
+            nonlocal reminded_ms
+            self._feed_watchdog()
+            if monotonic_ms() - reminded_ms >= REMIND_MS:
+                reminded_ms = monotonic_ms()
+                for node, message in reminders:
+                    self.send(node, message)
+
+        return self._store.load_state(between_segments)
 
     def send(self, node: str, message: Message) -> None:
         if address := self._transport.send(node, self._encode(message)):

@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from food.core import growth
 from food.core.commands import LOG_VERSION
 from food.core.durable import Recovered
 from food.core.history import Promotion
@@ -95,21 +96,31 @@ class Store:
     """One open store. `recovered` is what it held. A second process cannot open it."""
 
     def __init__(
-        self, directory: Path, node: str, feed_watchdog: Callable[[], None] = lambda: None, room: Room = LARGE
+        self,
+        directory: Path,
+        node: str,
+        feed_watchdog: Callable[[], None] = lambda: None,
+        room: Room = LARGE,
+        *,
+        lean: bool = False,
     ):
-        """`feed_watchdog` is called now and then during a long save. Raises StoreBroken, StoreCorrupt."""
+        """`feed_watchdog` is called now and then during a long save. Raises StoreBroken, StoreCorrupt.
+
+        `lean`: memory may be short, so neither the history nor the entries that the state has already are loaded.
+        """
         if refusal := hash_refusal():
             raise StoreBroken(refusal)
         self.path = directory / "food.db"
         self.room = room  # the daemon replaces it at a reload
+        self.lean = lean
         self.written_bytes = 0  # of log entries, by this process
         self.saves = Timed()
         self._flushed_bytes = 0  # how much of that the state's tables contain
         self._format = FORMAT
         self.recovered = self._open(node)
         self.history = HistoryFiles(directory, self.recovered.member.store)
-        self.recovered.state.recent.resize(room.history)
-        self.history.recover(self.recovered.state)
+        self.recovered.state.recent.resize(self.room.history)
+        self.history.recover(self.recovered.state, load=not lean)
         # Not while it opens: the guardian takes the first heartbeat for the end of the start.
         self._db.feed_watchdog = feed_watchdog
 
@@ -183,8 +194,9 @@ class Store:
     def _recover(self, member: Member, starts: int) -> Recovered:
         self._check_pages()
         promise = Epoch(*self._get("promise"))
-        log, commit = self._recover_log()
         state = self._recover_state()
+        self.room = self.room.beside(growth.size(state))
+        log, commit = self._recover_log(state.applied)
         base, applied = log.base.index, state.applied
         if not base <= applied <= commit <= log.last.index or promise.number < log.last.epoch.number:
             raise ValueError(f"base {base}, applied {applied}, commit {commit}, {log.last}, promise {promise}")
@@ -201,23 +213,32 @@ class Store:
             if is_damage(self.path, found):
                 raise ValueError(f"table {table}: {found}")
 
-    def _recover_log(self) -> tuple[Log, int]:
-        """The log and the commit index."""
+    def _recover_log(self, applied: int) -> tuple[Log, int]:
+        """The log and the commit index. Of the entries up to `applied`, only as many stay as the memory has room for:
+        a food with more of it may have written them."""
+        kept_bytes = 0 if self.lean else self.room.kept_log
         (base_epoch, base_index), packed = self._get("base")
         base_members = unpack_members(packed) if packed else None
         log = Log(Position(Epoch(*base_epoch), base_index), base_members)
         if base_members:
             self._note_members_format(base_members)
         commit = self._get("commit")
+        for known, entries in self._saved_entries():
+            commit = max(commit, known)
+            self._note_formats(entries)
+            log.append(entry for entry in entries if entry.index > base_index)
+            if (upto := min(applied, log.fits_after(kept_bytes, log.last.index))) > log.base.index:
+                log.compact(upto)
+        return log, commit
+
+    def _saved_entries(self) -> Iterator[tuple[int, tuple[Entry, ...]]]:
+        """Each row of the log, after the commit index at the time of its save."""
         for first, last, data, stored in self._db.rows("SELECT first, last, data, sum FROM log ORDER BY first"):
             verify(first, data, stored, f"log entries {first} to {last}")
             known, entries = _unpack_log_row(first, data)
             if entries[-1].index != last:
                 raise ValueError(f"log entries {first} to {entries[-1].index} are filed as {first} to {last}")
-            commit = max(commit, known)
-            self._note_formats(entries)
-            log.append(entry for entry in entries if entry.index > base_index)
-        return log, commit
+            yield known, entries
 
     def _note_formats(self, entries: Sequence[Entry]) -> None:
         kinds = {*map(KIND, entries)}
@@ -249,6 +270,18 @@ class Store:
             draft.records[number] = data
         state.restore(applied, Numbers(revision, int(state_hash, 16), *newer), draft)
         return state
+
+    def load_state(self, feed_watchdog: Callable[[], None]) -> State:
+        """Reads the state that a save has just installed. Raises StoreBroken, StoreCorrupt."""
+        usual, self._db.feed_watchdog = self._db.feed_watchdog, feed_watchdog
+        try:
+            return self._recover_state()
+        except (sqlite3.Error, OSError) as error:
+            raise self._db.failure("loading a snapshot", error) from error
+        except ValueError as error:
+            raise classify(self.path, error) from error
+        finally:
+            self._db.feed_watchdog = usual
 
     # --- Saving ---
 
@@ -391,7 +424,7 @@ class _Sample(Store):
     """A small store in memory, which no disk can have damaged. If that cannot be read, the fault is the machine's."""
 
     def __init__(self) -> None:
-        self.path, self._format = Path("sample"), FORMAT
+        self.path, self._format, self.room, self.lean = Path("sample"), FORMAT, LARGE, False
         self.written_bytes = self._flushed_bytes = 0
         self._db = Database(self.path)
         self._segments, self._staging = Segments(self._db), Staging(self._db)

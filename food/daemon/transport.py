@@ -17,17 +17,22 @@ finds out which links work. One link to a node is in use, until its connection i
 
 from __future__ import annotations
 
+import atexit
 import errno
 import os
 import select
 import socket as sockets
+import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 import zmq
+from zmq.utils import garbage
 
+from food.core.room import LARGE, Room
 from food.daemon.authenticator import CLIENTS, PEERS, Authenticator
+from food.daemon.unread import MARK_BYTES, MESSAGE_BYTES, Reader, Unread
 from food.daemon.wire import PEER_FRAME_BYTES_MAX
 from food.shared.codec import FRAME_BYTES_MAX
 from food.shared.curve import FAILED_AUTH, FAILED_PROTOCOL, Events, encrypt_connection, encrypt_listener, public_of
@@ -38,7 +43,14 @@ from food.shared.keys import ClientKeys, DaemonKeys
 BATCH_MAX = 1_000
 BATCH_BYTES_MAX = 4 * 1024 * 1024
 PEER_QUEUE_MAX = 1_000
-CLIENT_QUEUE_MAX = 1_000
+CLIENT_QUEUE_MAX = 50_000  # of answers. They are bounded in bytes: unread.py
+# ZeroMQ cannot bound requests and published entries in bytes. So a connection queues as many of them as would fit into
+# this part of the memory if each had the largest size, but within these numbers. The rest waits in the kernel.
+QUEUE_PART, QUEUE_MIN, QUEUE_MAX = 16, 8, 128
+PUBLISHED_BETWEEN_LOOKS = 4
+FETCHED_QUEUE_MAX = 4  # large messages to one node. It asks for one at a time, so more are only repetitions
+ROUTE_PARTS_MAX, ROUTE_PART_BYTES_MAX = 16, 255  # in front of a message. Each proxy adds one, a routing id
+TRACKER_STACK_BYTES = 256 * 1024
 AGENT_QUEUE_MAX = 100
 POLLED_MAX = 3  # this many messages are polled for; after them more are likely, and receiving until it fails is cheaper
 BIND_PATIENCE_S = 3.0
@@ -63,6 +75,7 @@ LAST_MESSAGES_MS = 100  # how long a daemon that ends waits until they have left
 # As plain numbers: a third of the time to receive a message was spent in pyzmq's enumerations.
 _NOBLOCK = int(zmq.NOBLOCK)
 _MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
+_SRCFD = int(zmq.SRCFD)
 _EVENTS, _READABLE, _WRITABLE, _RCVMORE = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.POLLOUT), int(zmq.RCVMORE)
 
 # For a LAN: an attempt to connect is given up early, so that a repaired network is used at once and not after TCP's
@@ -81,12 +94,20 @@ class CannotListen(Exception):
 
 
 class Transport:
-    def __init__(self, address: str, port: int, run_dir: Path, *, keys: DaemonKeys | None):
+    def __init__(self, address: str, port: int, run_dir: Path, *, keys: DaemonKeys | None, room: Room = LARGE):
         """`address` is this node's, or several with commas, one for each link. Without `keys` everything is plaintext.
 
         Raises CannotListen.
         """
+        _start_tracker()
         self._context = zmq.Context()
+        # Before pyzmq's own handler, which frees tracked messages even if ZeroMQ is still sending them.
+        atexit.register(self._context.destroy, 0)
+        self.unread = Unread(room.answers)
+        self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, room.memory // QUEUE_PART // FRAME_BYTES_MAX))
+        self._published = 0
+        self._fetched: dict[str, list[zmq.MessageTracker]] = {}  # by node: the large messages that have not left
+        self._local_path = str(run_dir / "client.sock")
         self._epoll = select.epoll()
         self._busy = False  # whether the last `wait` found something
         self._watched: dict[int, zmq.Socket[bytes] | int] = {}
@@ -102,8 +123,8 @@ class Transport:
         # Before any bind: while no authenticator is there, ZeroMQ would admit everybody.
         self.authenticator = Authenticator(self._context)
         self._watch(int(self.authenticator.zap.FD), self.authenticator.zap)
-        self.local_clients = self._router(CLIENT_QUEUE_MAX)
-        self.agent = self._router(AGENT_QUEUE_MAX)
+        self.local_clients = self._router(CLIENT_QUEUE_MAX, self._queue_max)
+        self.agent = self._router(AGENT_QUEUE_MAX, AGENT_QUEUE_MAX)
         try:
             self._open_tcp(keys)
             self._bind_ipc(self.local_clients, run_dir / "client.sock", 0o660)
@@ -119,10 +140,10 @@ class Transport:
         self.keys = keys
         self.authenticator.set_keys(keys)
         self._dealers: dict[tuple[str, str], tuple[zmq.Socket[bytes], Events]] = {}  # by node and address
-        self._publisher = self._socket(zmq.PUB, PEER_QUEUE_MAX, PEER_FRAME_BYTES_MAX)
+        self._publisher = self._socket(zmq.PUB, 2 * self._queue_max, PEER_FRAME_BYTES_MAX)
         self.peers = self._socket(zmq.ROUTER, PEER_QUEUE_MAX, PEER_FRAME_BYTES_MAX)
-        self.clients = self._router(CLIENT_QUEUE_MAX)
-        self.published = self._socket(zmq.SUB, PEER_QUEUE_MAX, PEER_FRAME_BYTES_MAX)
+        self.clients = self._router(CLIENT_QUEUE_MAX, self._queue_max)
+        self.published = self._socket(zmq.SUB, self._queue_max, PEER_FRAME_BYTES_MAX)
         self.published.subscribe(b"")
         self._node_keys = ClientKeys(public_of(keys.node), keys.node) if keys else None
         if self._node_keys:
@@ -169,8 +190,9 @@ class Transport:
 
     # --- Opening sockets ---
 
-    def _router(self, queue_max: int) -> zmq.Socket[bytes]:
-        socket = self._socket(zmq.ROUTER, queue_max, FRAME_BYTES_MAX)
+    def _router(self, answers_max: int, requests_max: int) -> zmq.Socket[bytes]:
+        socket = self._socket(zmq.ROUTER, answers_max, FRAME_BYTES_MAX)
+        socket.setsockopt(zmq.RCVHWM, requests_max)
         notice_dead_connections(socket, DEAD_CLIENT_MS)
         socket.setsockopt(zmq.ROUTER_MANDATORY, 1)  # an answer that cannot be delivered is an error, which is counted
         return socket
@@ -241,6 +263,7 @@ class Transport:
             for address in self._peer_links.pop(node):
                 self._disconnect(node, address)
             self._use(node, None)
+            self._fetched.pop(node, None)
         for node, links in wanted.items():
             if node not in self._peer_links:
                 self._peer_links[node] = links
@@ -361,14 +384,28 @@ class Transport:
 
     # --- Sending: never waits ---
 
-    def reply(self, socket: zmq.Socket[bytes], route: list[bytes], frame: bytes) -> bool:
+    def reply(self, socket: zmq.Socket[bytes], route: list[bytes], frame: bytes, reader: Reader | None = None) -> bool:
         """Answers a request that came with `route`. Returns False if the client is gone or does not read."""
         if socket.closed:
             return False  # the request came before the keys were changed
         self._unchecked.add(socket)
-        return _send(socket, [*route, frame])
+        if reader is None:
+            return _send(socket, [*route, frame])
+        if self.unread.is_hopeless(reader):
+            return False
+        if len(route) > 1:
+            reader.unmarked += sum(MESSAGE_BYTES + len(part) for part in route)
+        return _send(socket, [*route, self.unread.outgoing(reader, frame)])
+
+    def disconnect_stalled(self) -> int:
+        """To be called every tick. Returns how many clients it has disconnected."""
+        return self.unread.tick(self._local_path)
 
     def publish(self, frame: bytes) -> None:
+        self._published += 1
+        if self._published % PUBLISHED_BETWEEN_LOOKS == 0:
+            # Else the socket learns only once a millisecond what has left, and takes its short queue for full.
+            self._publisher.getsockopt(_EVENTS)
         _send(self._publisher, [frame])
 
     def send(self, node: str, frame: bytes) -> str | None:
@@ -377,7 +414,16 @@ class Transport:
         That one is used from now on, until it fails, too: going back would only lose messages again.
         """
         address = self._address_in_use.get(node)
-        if address is None or _send(self._dealers[node, address][0], [frame]):
+        if address is None:
+            return None
+        outgoing: bytes | zmq.Frame = frame
+        if len(frame) >= MARK_BYTES:
+            waiting = self._fetched[node] = [tracker for tracker in self._fetched.get(node, ()) if not tracker.done]
+            if len(waiting) >= FETCHED_QUEUE_MAX:
+                return None
+            outgoing = zmq.Frame(frame, track=True, copy=False)
+            waiting.append(zmq.MessageTracker(outgoing))
+        if _send(self._dealers[node, address][0], [outgoing]):
             return None
         other = self._working_link(node)
         if other in (None, address):
@@ -391,6 +437,17 @@ class Transport:
         for connection in self._dealers.values():
             connection[0].close(LAST_MESSAGES_MS)
         self._context.destroy(linger=0)
+        atexit.unregister(self._context.destroy)
+
+
+def _start_tracker() -> None:
+    """Starts pyzmq's thread for tracked messages: later, memory may be short. A limit on data counts threads' stacks,
+    so it gets a small one, and a context without a thread for the network."""
+    if not garbage.gc.is_alive():
+        garbage.gc.context = zmq.Context(io_threads=0)
+        usual = threading.stack_size(TRACKER_STACK_BYTES)
+        zmq.Frame(b"first", track=True, copy=False)
+        threading.stack_size(usual)
 
 
 def _bind_ahead(socket: zmq.Socket[bytes], address: str, port: int) -> None:
@@ -422,7 +479,7 @@ def _connect_tcp(socket: zmq.Socket[bytes], address: str, port: int) -> None:
     socket.connect(f"tcp://{_bracketed(address)}:{port}")
 
 
-def _send(socket: zmq.Socket[bytes], frames: list[bytes]) -> bool:
+def _send(socket: zmq.Socket[bytes], frames: list[bytes | zmq.Frame]) -> bool:
     """Returns False if there is no room for the message, or nobody to take it.
 
     Sends part by part, which costs half as much as send_multipart. Only the first part can find no room. If a later one
@@ -442,25 +499,49 @@ def _send(socket: zmq.Socket[bytes], frames: list[bytes]) -> bool:
     return True
 
 
-def receive(socket: zmq.Socket[bytes]) -> Iterator[list[bytes]]:
-    """The messages that have arrived, up to a batch."""
+def receive(socket: zmq.Socket[bytes], unread: Unread | None = None) -> Iterator[list[bytes]]:
+    """The messages that have arrived, up to a batch. One with too long a route is dropped, and yielded as [b""].
+
+    ZeroMQ has all parts of such a message in memory before it shows the first. `unread` learns clients' connections.
+    """
     recv, get = socket.recv, socket.getsockopt
     size = 0
+    if get(_RCVMORE) and not _skip(socket):  # the last turn did not get to its end
+        return
     for number in range(BATCH_MAX):
         # Receiving from an empty socket raises an exception, which costs as much as asking a few times. So a socket
         # that holds one or two messages is asked after each.
         if number < POLLED_MAX and not _readable(socket):
             return
         try:
-            frames = [recv(_NOBLOCK)]
+            if unread is None:
+                frames = [recv(_NOBLOCK)]
+            else:
+                first = recv(_NOBLOCK, copy=False)
+                frames = [first.bytes]
+                unread.reader(socket, frames[0]).descriptor = first.get(_SRCFD)
         except zmq.Again:
             return
         while get(_RCVMORE):
+            if len(frames) > ROUTE_PARTS_MAX or len(frames[-1]) > ROUTE_PART_BYTES_MAX:
+                while not _skip(socket) and unread is None:
+                    pass  # ZeroMQ aborts if we close a connection in the middle of a message, as we do with peers'
+                yield [b""]
+                return
             frames.append(recv(_NOBLOCK))
         yield frames
         size += len(frames[-1])
         if size >= BATCH_BYTES_MAX:
             return
+
+
+def _skip(socket: zmq.Socket[bytes]) -> bool:
+    """Drops a batch of the present message's parts. Returns whether that was all."""
+    for _ in range(BATCH_MAX):
+        socket.recv(_NOBLOCK, copy=False)
+        if not socket.getsockopt(_RCVMORE):
+            return True
+    return False
 
 
 def _readable(socket: zmq.Socket[bytes]) -> bool:

@@ -59,6 +59,7 @@ from food.daemon.dropped_frames import DroppedFrames
 from food.daemon.guardian_orders import GuardianOrders
 from food.daemon.store import Store, Timed
 from food.daemon.store_errors import StoreBroken
+from food.daemon.unread import Unread
 from food.foodctl import members as member
 from food.foodctl.command_line import parser as foodctl_parser
 from food.foodctl.status_text import describe
@@ -372,6 +373,7 @@ class _Shell:
         transport: Any = SimpleNamespace(
             local_clients=self.socket,
             keys=None,
+            unread=Unread(1 << 40),
             authenticator=SimpleNamespace(lately={}),
             endpoint="10.0.0.1:10001",
             client_endpoint=lambda node: None,

@@ -218,12 +218,14 @@ def test_a_wrong_request_is_answered_in_words(served: Served, row: Frame) -> Non
     served.check()
 
 
-def test_a_request_of_a_thousand_parts_is_answered_to_its_sender(served: Served) -> None:
+@pytest.mark.parametrize("route", [[b"part"] * 16, [b""] * 20_000, [bytes(256)]], ids=["16", "20,000", "large"])
+def test_a_request_is_answered_along_a_short_route_and_dropped_with_a_long_one(served: Served, route: Any) -> None:
     with dealer(served.n1.run_dir / "client.sock") as client:
-        client.send_multipart([b"part"] * 1_000 + [pack([7, "i", None])])
+        client.send_multipart([*route, pack([6, "i", None])])
+        client.send_multipart([b"part"] * 15 + [pack([7, "i", None])])
         assert client.poll(10_000)
         parts = client.recv_multipart()
-        assert parts[:-1] == [b"part"] * 1_000 and unpack(parts[-1], 1 << 24)[0] == 7
+        assert parts[:-1] == [b"part"] * 15 and unpack(parts[-1], 1 << 24)[0] == 7
     served.check()
 
 
@@ -436,7 +438,7 @@ def memory_while_a_client_does_not_read(served: Served) -> int:
         client.connect(f"ipc://{served.n1.run_dir}/client.sock")
         for number in range(4_000):
             client.send(pack([number, "s", ["get", b"large"]]))
-        wait(lambda: "for a client that is gone or does not read" in served.log()[logged:], 20, "not in the log")
+        wait(lambda: "for clients that have too much unread" in served.log()[logged:], 20, "not in the log")
         served.check()
         return served.memory()
 

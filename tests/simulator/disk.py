@@ -131,15 +131,20 @@ class Disk:
         del self.entries[: position.index - self.base.index]
         self.base, self.base_members = position, members
 
-    def recover(self, history_bytes: int = LARGE.history) -> Recovered:
-        """What the next process starts from. Counts the start, durably."""
-        self.starts += 1
-        self.staged = []
+    def state(self) -> State:
+        """What the tables hold."""
         state, draft = State(), Draft()
         for key, row in self.rows.items():
             draft.add(key, *row.stored)
         draft.records = {number: self.records[number] for number in sorted(self.records)}
         state.restore(self.applied, self.numbers, draft)
+        return state
+
+    def recover(self, history_bytes: int = LARGE.history) -> Recovered:
+        """What the next process starts from. Counts the start, durably."""
+        self.starts += 1
+        self.staged = []
+        state = self.state()
         whole = self.marks.index(state.revision) + 1 if state.revision in self.marks else 0
         del self.history[whole:], self.marks[whole:]
         state.recent.resize(history_bytes)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from food.core.commands import LOG_VERSION
@@ -14,7 +14,7 @@ from food.core.pair import TakenForEnded
 from food.core.ready import Save
 from food.core.replica import Replica, StoreUnusable
 from food.core.room import LARGE
-from food.core.state_machine import Result
+from food.core.state_machine import Result, State
 from food.core.turn import finish_turn
 from food.daemon.wire import LENIENT
 from simulator.clock import Clock
@@ -303,6 +303,12 @@ class Node:
         self.disk.save(save)
         if self.armed:
             self._point("saved")
+
+    def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
+        self.world.count("snapshot read from the disk")
+        for node, message in reminders:
+            self.send(node, message)
+        return self.disk.state()
 
     def send(self, node: str, message: Message) -> None:
         if self.armed == "send" and self.world.rng.random() < 0.5:

@@ -195,7 +195,7 @@ def test_an_answer_is_never_larger_than_clients_take(watched: Watched) -> None:
     for before in (False, True):
         watched.watches.add(f"put {before}", ["c", b"", None, after, before], 0)
         watched.watches.add(f"del {before}", ["c", b"", None, after + 1, before], 0)
-    for _ in range(2):
+    for _ in range(4):  # each of them fills a turn
         watched.watches.answer_due(0, 0)
     answers = dict(watched.durable.ready.answers)
     assert {name: result.status for name, result in answers.items()} == {

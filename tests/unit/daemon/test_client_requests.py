@@ -19,6 +19,7 @@ from food.daemon.client_requests import ClientRequest, ClientRequests
 from food.daemon.daemon import Daemon
 from food.daemon.dropped_frames import DroppedFrames
 from food.daemon.store import Timed
+from food.daemon.unread import Unread
 from food.shared.codec import pack, unpack
 from food.shared.keys import derive
 
@@ -32,12 +33,13 @@ class Node:
         self.clients, self.local_clients = cast(Any, "clients"), cast(Any, "client.sock")
         self.keys, self.reads = KEYS, True
         self.answers: list[list[Any]] = []
+        self.unread = Unread(1 << 20)
         environment = Environment(("n1", "n2"), 1_500)
         self.replica = Replica(Durable(blank(Member("n1", "a")), "nonce", environment), 0)
         self.dropped = DroppedFrames()
         self.requests = ClientRequests(self.replica, cast(Any, self), Timed(), self.dropped)
 
-    def reply(self, socket: object, route: list[bytes], frame: bytes) -> bool:
+    def reply(self, socket: object, route: list[bytes], frame: bytes, reader: object) -> bool:
         assert route == [b"route"]
         self.answers.append(unpack(frame, 1 << 20))
         return self.reads
@@ -143,12 +145,12 @@ def test_many_requests_in_one_turn_do_not_look_like_a_hang(node: Node, monkeypat
     """The daemon sends heartbeats between them, and between the answers."""
     beats: list[int] = []
     requests = [[b"route", pack([number, "s", ["get", b"k"]])] for number in range(100)]
-    monkeypatch.setattr(daemon_module, "receive", lambda socket: requests)
+    monkeypatch.setattr(daemon_module, "receive", lambda socket, unread: requests)
     sockets = {"clients": node.clients, "local_clients": node.local_clients}
     daemon = Daemon.__new__(Daemon)
     vars(daemon).update(
         _pipe=SimpleNamespace(fileno=lambda: -1, feed_watchdog=beats.append),
-        _transport=SimpleNamespace(published=None, peers=None, agent=None, **sockets),
+        _transport=SimpleNamespace(published=None, peers=None, agent=None, unread=None, **sockets),
         _client_requests=node.requests,
         _handled=0,
     )

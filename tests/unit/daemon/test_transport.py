@@ -320,8 +320,8 @@ def test_a_client_that_does_not_read_loses_answers_and_delays_nobody(sockets: tu
         asking.send(b"question")
         assert arrives(one, one.clients)
         [[route, _question]] = list(receive(one.clients))
-        begun = time.monotonic()
-        delivered = [one.reply(one.clients, [route], bytes(50_000)) for _ in range(4000)]
+        begun, reader = time.monotonic(), one.unread.reader(one.clients, route)
+        delivered = [one.reply(one.clients, [route], bytes(50_000), reader) for _ in range(4000)]
         assert time.monotonic() - begun < 4
         assert delivered[0] and not delivered[-1]  # and the caller can count them
     deadline = time.monotonic() + 5

@@ -1,0 +1,147 @@
+"""What ZeroMQ still holds of the answers to each client, in bytes. ZeroMQ itself counts only messages.
+
+It says when it has freed a message that was sent without a copy. That costs too much for every answer, but answers to
+one client leave in order. So one is tracked for every MARK_BYTES, and stands for those before it.
+
+All clients share `bytes_max`. One gets more only while it has less than what is still free (Choudhury and Hahne,
+Dynamic Queue Length Thresholds for Shared-Memory Packet Switches, 1998): alone it gets half, and a few that do not read
+always leave some for the others.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import socket as sockets
+import time
+from collections import deque
+from dataclasses import dataclass, field
+
+import zmq
+
+MARK_BYTES = 64 * 1024
+MESSAGE_BYTES = 200  # of memory that ZeroMQ takes for a message besides its content
+CLIENTS_MAX = 20_000  # that are remembered although they have nothing unread; nobody says when one has gone
+COUNT_EVERY_S = 0.002  # a look at all that are behind, as long as there is no room
+STALLED_S = 5.0  # as the kernel does for tcp: DEAD_CLIENT_MS in transport.py
+
+
+@dataclass(slots=True, eq=False)
+class Reader:
+    """One client's connection."""
+
+    descriptor: int = -1  # ZeroMQ's
+    unmarked: int = 0  # bytes sent since the last mark
+    marks: deque[tuple[zmq.MessageTracker, int]] = field(default_factory=deque)  # with the bytes that each stands for
+    held: int = 0  # bytes of the marks, and of what is reserved
+    moved_s: float = 0.0  # when the oldest mark became the oldest
+
+
+class Unread:
+    def __init__(self, bytes_max: int):
+        self.bytes_max = bytes_max
+        self.bytes = 0  # what all readers hold
+        self._readers: dict[tuple[object, bytes], Reader] = {}  # by socket and routing id
+        self._behind: set[Reader] = set()  # those with marks
+        self._counted_s = 0.0
+        self._refused = False  # since the last `tick`
+
+    def reader(self, socket: object, identity: bytes) -> Reader:
+        found = self._readers.get((socket, identity))
+        if found is None:
+            if len(self._readers) % CLIENTS_MAX == CLIENTS_MAX - 1:
+                self._readers = {name: one for name, one in self._readers.items() if one.held}
+            found = self._readers[socket, identity] = Reader()
+        return found
+
+    # --- Is there room? ---
+
+    def has_room(self, reader: Reader, size: int) -> bool:
+        """Whether the client may get `size` more. One answer may pass the bound, or a large one would never fit."""
+        if not reader.held and size <= MARK_BYTES:
+            return True
+        if reader.held + self.bytes >= self.bytes_max:
+            self._count(reader)
+            if time.monotonic() - self._counted_s >= COUNT_EVERY_S:
+                self._count_all()
+        fits = reader.held + self.bytes < self.bytes_max or (not reader.held and size <= MARK_BYTES)
+        self._refused |= not fits
+        return fits
+
+    def is_overdrawn(self, reader: Reader, times: float = 1.5) -> bool:
+        """Whether the client is behind, and what could not be refused has gone far beyond the bound."""
+        if self.bytes < times * self.bytes_max or not reader.marks:
+            return False
+        return not self.has_room(reader, 0) and self.bytes >= times * self.bytes_max
+
+    def is_hopeless(self, reader: Reader) -> bool:
+        """Whether even refusals have piled up, so that nothing more is sent."""
+        return self.is_overdrawn(reader, 2)
+
+    def reserve(self, reader: Reader, size: int) -> None:
+        """For what is not sent yet. A negative size gives it back."""
+        reader.held += size
+        self.bytes += size
+
+    # --- Counting ---
+
+    def outgoing(self, reader: Reader, frame: bytes) -> bytes | zmq.Frame:
+        """What to give ZeroMQ for this answer."""
+        reader.unmarked += len(frame) + MESSAGE_BYTES
+        if reader.unmarked < MARK_BYTES:
+            return frame
+        tracked = zmq.Frame(frame, track=True, copy=False)
+        assert tracked.tracker is not None
+        if not reader.marks:
+            reader.moved_s = time.monotonic()
+            self._behind.add(reader)
+        reader.marks.append((tracked.tracker, reader.unmarked))
+        self.reserve(reader, reader.unmarked)
+        reader.unmarked = 0
+        return tracked
+
+    def _count(self, reader: Reader) -> None:
+        """CURVE frees a message once it has made an encrypted copy, which stays until the kernel has taken it. So a
+        mark counts until the next one is freed, too, or until the connection takes more."""
+        marks = reader.marks
+        while marks and marks[0][0].done:
+            if not (len(marks) > 1 and marks[1][0].done) and _is_full(reader.descriptor):
+                break
+            self.reserve(reader, -marks.popleft()[1])
+            reader.moved_s = time.monotonic()
+        if not marks:
+            self._behind.discard(reader)
+
+    def _count_all(self) -> None:
+        for reader in [*self._behind]:
+            self._count(reader)
+        self._counted_s = time.monotonic()
+
+    def tick(self, local_path: str) -> int:
+        """If answers were refused, disconnects clients of the socket at `local_path` that have stopped reading: many of
+        them would leave nothing for the others, for ever. Returns how many."""
+        self._count_all()
+        refused, self._refused = self._refused, False
+        if not refused or self.bytes < self.bytes_max * 3 // 4:
+            return 0
+        stalled = [reader for reader in self._behind if self._counted_s - reader.moved_s >= STALLED_S]
+        return sum(_disconnect(reader.descriptor, local_path) for reader in stalled)
+
+
+def _is_full(descriptor: int) -> bool:
+    """Whether the connection is open, and takes no more."""
+    if descriptor < 0:
+        return False
+    poller = select.poll()
+    poller.register(descriptor, select.POLLOUT)
+    return not poller.poll(0)
+
+
+def _disconnect(descriptor: int, local_path: str) -> bool:
+    """ZeroMQ has no call for it. It may have closed the descriptor, whose number is then another file's: so only a full
+    connection of that socket is shut down. ZeroMQ takes that for the client's end, and frees what it holds."""
+    with contextlib.suppress(OSError), sockets.fromfd(descriptor, sockets.AF_UNIX, sockets.SOCK_STREAM) as copy:
+        if copy.getsockname() == local_path and _is_full(copy.fileno()):
+            copy.shutdown(sockets.SHUT_RDWR)
+            return True
+    return False
