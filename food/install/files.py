@@ -115,8 +115,10 @@ def _put_library(library: Path, layout: Layout, python: str, version: str) -> No
     if not layout.packaged:  # the daemon's user cannot write here, and would compile it at every start
         argv = [python, "-I", "-m", "compileall", "-q", "-d", f"{layout.library}/food", str(fresh)]
         subprocess.run(argv, check=True)
-    if final.exists():
+    try:
         final.rename(old)
+    except OSError:  # there is none, or it lies in a lower layer of an overlay file system, as in a container
+        _remove_tree(final)
     fresh.rename(final)
     _remove_tree(old)
 

@@ -20,6 +20,8 @@ def test_install_twice_and_remove(tmp_path: Path) -> None:
         f"""
         {INSTALL}
         umask 077
+        mkdir -m 755 /run/upper /run/work  # as in a container, whose image has the first installation
+        mount -n -t overlay -o lowerdir=/usr/local/lib,upperdir=/run/upper,workdir=/run/work overlay /usr/local/lib
         {INSTALL}
         setpriv --reuid=food --regid=food --clear-groups ls /usr/local/lib/food/food/daemon >/dev/null
         getent passwd food | grep -q ':/var/lib/food:/usr/sbin/nologin$'
