@@ -19,6 +19,7 @@ import pytest
 
 from food.foodctl.command_line import parser as foodctl_parser
 from food.guardian.parameters import usage as food_usage
+from food.install.command import parser as install_parser
 
 ROOT = Path(__file__).resolve().parents[2]
 FRONT = ROOT / "README.md"
@@ -162,10 +163,13 @@ def wrong_commands(text: str) -> list[str]:
 
 
 def wrong_words(words: list[str]) -> Iterator[str]:
+    words = [words[0].removeprefix("/opt/food/bin/"), *words[1:]]
     name, rest = words[0], words[1:]
     options = [word.partition("=")[0] for word in rest if re.match(r"--\w", word)]
     if name == "foodctl":
         yield from wrong_arguments(foodctl_parser(), rest)
+    elif words[:2] == ["food", "install"]:
+        yield from wrong_arguments(install_parser(), words[2:])
     elif name == "food" and options:
         yield from (option for option in options if option not in food_usage())
     elif re.match(r"(deploy|tests)/", name) and (ROOT / name).is_file():
@@ -247,6 +251,7 @@ pcs resource create food ocf:food:food port=10002 promotable notify=true
         ("foodctl member found n1 --sure", "--sure"),
         ("foodctl list | foodctl gett a", "gett"),
         ("food --prot 3", "--prot"),
+        ("/opt/food/bin/food install --delete", "--delete"),
         ("deploy/install --uninstall", "--uninstall"),
         ("deploy/lab rise", "rise"),
         ("deploy/lab up --instal", "--instal"),
