@@ -359,7 +359,7 @@ def _member_parsers(member: argparse.ArgumentParser) -> None:
         made.add_argument(
             "--force",
             action="store_true",
-            help="even if writes must then wait until the remaining members have caught up",
+            help="even if writes must then wait for members to catch up, or the new one has too little memory",
         )
     first = verb(
         "found",

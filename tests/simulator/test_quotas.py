@@ -1,0 +1,27 @@
+"""The worlds with a quota notice if one of its rules is left out."""
+
+import pytest
+from support.marks import only_long
+
+from food.core.admission import Admission
+from food.core.growth import size
+from simulator.quotas import REFUSED_IS_NOT_DONE, WITHIN_QUOTA, has_quota
+from simulator.world import run
+
+SEEDS_MAX = 2_000
+
+
+def writes_under_way_not_counted(self):
+    self._most = size(self._durable.state)
+
+
+@pytest.mark.parametrize(
+    ("method", "defect", "rule"),
+    [
+        pytest.param("_recount", writes_under_way_not_counted, WITHIN_QUOTA, marks=only_long),
+        ("_is_repeated", lambda self, command: False, REFUSED_IS_NOT_DONE),
+    ],
+)
+def test_a_rule_left_out_is_noticed(monkeypatch, method, defect, rule):
+    monkeypatch.setattr(Admission, method, defect)
+    assert any(str(rule) in (run(seed).broken or "") for seed in range(SEEDS_MAX) if has_quota(seed))
