@@ -121,7 +121,7 @@ class Operator:
         return {node: state for node, state in found.items() if node in self.hosts}
 
     def _settled(self, tree: ElementTree.Element | None) -> bool:
-        states = self._states(tree)
+        states = {node: state.removesuffix(", at its quota") for node, state in self._states(tree).items()}
         others = [state for state in states.values() if not state.startswith("primary")]
         whole = f"{len(self.hosts)} of {len(self.hosts)} in sync"
         promoted = None if tree is None else floors.promoted_in(tree, self.resource)

@@ -108,7 +108,7 @@ DIFFERENT = (
     (r'"(cluster_id|member_id|raft_term)":\d+', r'"\1":…'),
     (r'"Lease" : [1-9]\d*', '"Lease" : …'),
     (r"\b[0-9a-f]{13,16}\b", "NUMBER"),
-    (r"\d\.\d+\.\d+, \d+ \w+, (\w+, \w+), \d+, \d+, \d+, ", r"VERSION, SIZE, \1, INDEXES"),
+    (r"\d\.\d+\.\d+, [\d.]+ \w+, (\w+, \w+), \d+, \d+, \d+, ", r"VERSION, SIZE, \1, INDEXES"),
     (r'"(ClusterID|MemberID|RaftTerm)" : \d+', r'"\1" : …'),
     (r"127\.0\.\d\.1:\d+", "ENDPOINT"),
     (r"\b\d+(\.\d+)?(ms|µs|s)\b", "TIME"),
