@@ -7,7 +7,7 @@ import asyncio
 import sys
 from importlib.util import find_spec
 
-EXIT_INSTALLED = 5
+EXIT_ARGUMENTS, EXIT_INSTALLED = 2, 5
 
 
 def main() -> int:
@@ -24,10 +24,13 @@ def main() -> int:
     parser.add_argument(
         "--beats", action="store_true", help="send heartbeats to the guardian, which reads standard error"
     )
+    parser.add_argument("--check", action="store_true", help="load the modules and the certificates, and exit")
     args = parser.parse_args()
     if find_spec("hpack") is None:
         print("etcd_port needs the module hpack: install python3-hpack", file=sys.stderr)
         return EXIT_INSTALLED
+    if args.check:
+        return check(args)
     from food.gateway.serve import new_event_loop, serve
 
     try:
@@ -39,6 +42,18 @@ def main() -> int:
             error = error.exceptions[0]
         print(f"{type(error).__name__}: {error}", file=sys.stderr)
     return 1
+
+
+def check(args: argparse.Namespace) -> int:
+    from food.gateway.tls import context
+
+    try:
+        if args.cert:
+            context(args.cert, args.key, args.ca)
+    except OSError as error:
+        print(error, file=sys.stderr)
+        return EXIT_ARGUMENTS
+    return 0
 
 
 if __name__ == "__main__":

@@ -19,6 +19,7 @@ from food.gateway.api import Api, Services
 from food.gateway.http1 import Http1
 from food.gateway.http2 import PREFACE, Http2
 from food.gateway.identity import Identity
+from food.gateway.tls import context
 from food.shared.addresses import is_loopback
 
 IP_FREEBIND, IPV6_FREEBIND = 15, 78  # to listen on an address that this machine may get later; Python lacks the names
@@ -183,22 +184,3 @@ def bound(address: str, port: int) -> socket.socket:
         listener.setblocking(False)
         stack.pop_all()
     return listener
-
-
-def context(cert: str, key: str, ca: str) -> ssl.SSLContext:
-    """For mutual TLS: clients must have a certificate, too."""
-    found = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    # Nobody looks at a client's certificate again when its session is resumed. So there are no tickets, and no older
-    # TLS, whose sessions are resumed without them.
-    found.minimum_version = ssl.TLSVersion.TLSv1_3
-    found.num_tickets = 0
-    found.verify_mode = ssl.CERT_REQUIRED
-    # The first one that the client supports is used. gRPC's clients support h2 only; those that support both, such as
-    # curl and Prometheus, want JSON or /metrics.
-    found.set_alpn_protocols(["http/1.1", "h2"])
-    try:
-        found.load_cert_chain(cert, key)
-        found.load_verify_locations(ca)
-    except OSError as error:  # an SSLError is one
-        raise OSError(f"{cert}, {key} or {ca} cannot be used: {error}") from None
-    return found

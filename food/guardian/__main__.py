@@ -15,13 +15,13 @@ from food.guardian.preflight import (
     EXIT_OK,
     PLAINTEXT_HINT,
     Refused,
-    check,
     check_installed,
-    read_config_file,
 )
 from food.guardian.processes import environment
 from food.guardian.run_directory import RunDirectory
+from food.guardian.validation import validate
 from food.shared.keys import KeyMissing, KeyUnusable
+from food.shared.logger import plain
 
 SWITCHES = {"foreground", "check", "clear", "version", "help"}
 
@@ -34,7 +34,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         given, switches = read_arguments(argv)
         for switch in switches - SWITCHES:
-            raise BadParameter(f"--{switch} is not an option; --help lists them")
+            raise BadParameter(f"--{plain(switch)} is not an option; --help lists them")
         if switches & {"version", "help"}:
             print(f"food {__version__}" if "version" in switches else usage())
             return EXIT_OK
@@ -62,7 +62,7 @@ def run(given: dict[str, str], switches: set[str]) -> int:
         return EXIT_OK
     check_installed()
     if "check" in switches:
-        check(given, read_config_file(given.get("config")))
+        validate(given)
         return EXIT_OK
     guardian = Guardian(given, "foreground" in switches)
     guardian.prepare()

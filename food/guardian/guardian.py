@@ -30,8 +30,6 @@ from food.guardian.preflight import (
     EXIT_OK,
     Refused,
     abandoned,
-    check_program,
-    find_owner,
     keys_packet,
     own_directory,
     prepare_log,
@@ -44,6 +42,7 @@ from food.guardian.processes import (
     SignalPipe,
     describe,
     ended_children,
+    package_command,
     python_command,
     set_oom_score,
     tell_systemd_ready,
@@ -51,9 +50,10 @@ from food.guardian.processes import (
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
 from food.guardian.start_check import StartCheck, no_start
-from food.guardian.store_place import check_place, note_place, path_of_note
+from food.guardian.store_place import note_place, path_of_note
 from food.guardian.successor import Successor, wait_for_end
 from food.guardian.tool_runner import ToolRunner
+from food.guardian.validation import check_start, gateway_options
 from food.shared.keys import INSECURE
 from food.shared.logger import Logger, plain
 
@@ -75,8 +75,7 @@ class Guardian:
         self.foreground = foreground
         self.identity = str(self.parameters["id"])
         self.external = bool(self.parameters["external"])
-        self.owner = find_owner(str(self.parameters["user"]))
-        check_program(self.parameters["daemon"])
+        self.owner = check_start(self.parameters)
         self.sent_keys: dict[str, str] | None = None
         self.sent_addresses: dict[str, str] = {}
         self.sent_complaints: list[str] | None = None  # None until the daemon was greeted
@@ -123,7 +122,6 @@ class Guardian:
                 os.makedirs(parent, 0o755, exist_ok=True)
         own_directory(self.files.path, 0o750, self.owner)
         data_dir, note = str(self.parameters["data_dir"]), path_of_note(self.identity, self.files.path)
-        check_place(note, data_dir)
         own_directory(data_dir, 0o700, self.owner)
         prepare_log(self.identity, self.owner)
         self.journal = Logger(self.identity, "guardian", str(self.parameters["log_level"]), foreground=self.foreground)
@@ -216,9 +214,7 @@ class Guardian:
         command = [*package_command("food.gateway"), "--beats"]
         command += ["--daemons", ",".join([self.files.file("client.sock"), *others])]
         command += ["--addresses", ",".join(filter(None, [own, str(given["client_addresses"] or "")]))]
-        for name, option in (("etcd_port", "port"), ("etcd_cert", "cert"), ("etcd_key", "key"), ("etcd_ca", "ca")):
-            command += [f"--{option}", str(given[name])] if given[name] else []
-        return [*command, *(["--plaintext"] if given["plaintext"] == INSECURE else [])]
+        return [*command, *gateway_options(given), *(["--plaintext"] if given["plaintext"] == INSECURE else [])]
 
     def detach(self) -> None:
         """From here on errors go to the log only. The agent's start reads our standard error until we close it."""
@@ -588,14 +584,6 @@ class Guardian:
             if text not in self.refused:
                 self.log("error", text)
         self.refused = texts
-
-
-def package_command(package: str) -> list[str]:
-    """Runs the `main` of one of food's packages."""
-    # Not by the file's path, which would put the package's own directory first on the module search path.
-    parent = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-    code = f"import sys; sys.path.insert(0, {parent!r}); from {package}.__main__ import main; sys.exit(main())"
-    return [*python_command(), "-P", "-c", code]  # -P: nothing is imported from the current directory
 
 
 def place(error: BaseException) -> str:

@@ -46,7 +46,9 @@ class Choice:
 
 class LastGood:
     def __init__(self, given: Mapping[str, object]) -> None:
-        self.path = f"{str(settled(given, {}, default)['data_dir']).rstrip('/')}.parameters"
+        # Only these: whether the others fit together depends on the configuration file, which was not read yet.
+        place = settle({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
+        self.path = f"{str(place['data_dir']).rstrip('/')}.parameters"
         found = read(self.path)
         config = found.get("config")
         self._values = in_order(found, KEPT)
@@ -75,9 +77,7 @@ class LastGood:
         """Returns what is wrong with the configuration file, if its last good content replaces it."""
         try:
             config = read_config_file(str(given.get("config") or ""))
-            for name, value in config.items():
-                if not BY_NAME[name].reloadable:
-                    BY_NAME[name].check(name, value)
+            settled(given, config, default)
         except BadParameter as error:
             if self._last_config is None:
                 raise

@@ -231,9 +231,18 @@ def read_config(text: str) -> dict[str, object]:
 
     try:
         found = tomllib.loads(text)
-    except (ValueError, RecursionError) as error:  # a number too long, or lists nested too deeply
-        raise BadParameter(f"the configuration file is not TOML: {error}") from None
+    except RecursionError:
+        raise BadParameter("the configuration file is not TOML that food reads: it is nested too deeply") from None
+    except ValueError as error:
+        form = 'write lines such as port = 9999 and data_dir = "/srv/food"'
+        if "\u00a0" in text:  # as text from a web page has them
+            form = "replace the no-break spaces with ordinary ones"
+        raise BadParameter(f"the configuration file is not TOML: {error}; {form}") from None
     for name in found:
+        if isinstance(found[name], dict):
+            raise BadParameter(f"the configuration file has a section {name!r}: set the parameters without one")
+        if name not in IN_CONFIG and (meant := name.lower().replace("-", "_")) in IN_CONFIG:
+            raise BadParameter(f"the configuration file sets {name!r}: did you mean {meant}?")
         if name not in IN_CONFIG:
             raise BadParameter(f"the configuration file sets {name!r}: may set only {', '.join(IN_CONFIG)}")
     return found
@@ -267,6 +276,11 @@ def settle(
     certificates = [bool(settled[name]) for name in ("etcd_cert", "etcd_key", "etcd_ca")]
     if any(certificates) and not all(certificates):
         raise BadParameter("etcd_cert, etcd_key and etcd_ca belong together: set all three, or none")
+    port = int(settled["port"] or 0)
+    if settled["etcd_port"] in range(port, port + 3):
+        raise BadParameter(
+            f"etcd_port is {settled['etcd_port']}: food itself uses {port} to {port + 2}; choose another, usually 2379"
+        )
     settled["run_dir"] = settled["run_dir"] or f"/run/food/{settled['id']}"
     settled["data_dir"] = settled["data_dir"] or f"/var/lib/food/{settled['id']}"
     if len((str(settled["run_dir"]) + LONGEST_SOCKET_NAME).encode()) > SOCKET_PATH_LIMIT_BYTES:

@@ -12,6 +12,7 @@ from food.guardian import locks, parameters
 from food.guardian.processes import Owner
 from food.shared import keys
 from food.shared.logger import LOG_DIRECTORY, log_file, sockets
+from food.shared.text_file import CONFIG_BYTES_MAX, Unreadable, read_text
 
 EXIT_OK = 0
 EXIT_GENERIC = 1
@@ -76,16 +77,9 @@ def read_config_file(path: str | None) -> dict[str, object]:
         return {}
     parameters.path("config", path)
     try:
-        with open(path, encoding="utf-8") as file:
-            return parameters.read_config(file.read())
-    except (OSError, UnicodeDecodeError) as error:
+        return parameters.read_config(read_text(path, CONFIG_BYTES_MAX))
+    except Unreadable as error:
         raise parameters.BadParameter(f"configuration file {path} cannot be read: {error}") from None
-
-
-def check_certificates(settled: Mapping[str, parameters.Value]) -> None:
-    for name in ("etcd_cert", "etcd_key", "etcd_ca"):
-        if (path := settled[name]) and not os.access(str(path), os.R_OK):
-            raise parameters.BadParameter(f"{name} is {path}, which cannot be read")
 
 
 def read_secret(settled: Mapping[str, parameters.Value]) -> Secret | None:
@@ -98,36 +92,34 @@ def keys_packet(secret: Secret | None, resource: str) -> dict[str, str] | None:
     return keys.derive(secret[0], resource, secret[1]).packet() if secret else None
 
 
-def check(given: Mapping[str, object], config: Mapping[str, object]) -> None:
-    """Refuses every wrong parameter, also those that a start would replace. Raises what the guardian raises."""
-    settled = parameters.settle(given, config)
-    if settled["external"]:
-        return  # the systemd unit sets the user and the key file, so they cannot be checked here
-    find_owner(str(settled["user"]))
-    check_program(settled["daemon"])
-    check_certificates(settled)
-    read_secret(settled)
-
-
 # Directories and log
 
 
 def own_directory(path: str, mode: int, owner: Owner) -> None:
-    """Makes a directory that belongs to the owner. Refuses to take over one in which another user has files, or one of
-    root's that is not food's: with data_dir=/tmp, for example, nobody else could use /tmp any more."""
+    """Makes a directory that belongs to the owner."""
+    check_directory(path, owner)
     with refused_as(path):
         os.makedirs(path, mode, exist_ok=True)
-        state = os.stat(path)
         if owner.uid is None or owner.gid is None:
             return
-        if state.st_uid != owner.uid:
+        if os.stat(path).st_uid != owner.uid:
+            os.chown(path, owner.uid, owner.gid)
+        os.chmod(path, mode)
+
+
+def check_directory(path: str, owner: Owner) -> None:
+    """Refuses to take over a directory in which another user has files, or one of root's that is not food's: with
+    data_dir=/tmp, for example, nobody else could use /tmp any more."""
+    with refused_as(path), contextlib.suppress(FileNotFoundError):
+        if os.path.lexists(path) and not os.path.isdir(path):
+            raise FileExistsError
+        state = os.stat(path)
+        if owner.uid is not None and state.st_uid != owner.uid:
             names = {*os.listdir(path)} - {"lost+found"}
             if names and state.st_uid != 0:
                 raise Refused(EXIT_PERMISSION, f"{path} belongs to another user: chown -R {owner.name} {path}")
             if names and not any(name.startswith(FILES_OF_FOOD) for name in names):
                 raise Refused(EXIT_PERMISSION, f"{path} has files that are not food's: name a directory of its own")
-            os.chown(path, owner.uid, owner.gid)
-        os.chmod(path, mode)
 
 
 @contextlib.contextmanager

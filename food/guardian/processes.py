@@ -88,6 +88,14 @@ def python_command() -> list[str]:
     return [sys.executable, *options, *(["-s"] if sys.flags.no_user_site else [])]
 
 
+def package_command(package: str) -> list[str]:
+    """Runs the `main` of one of food's packages."""
+    # Not by the file's path, which would put the package's own directory first on the module search path.
+    parent = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+    code = f"import sys; sys.path.insert(0, {parent!r}); from {package}.__main__ import main; sys.exit(main())"
+    return [*python_command(), "-P", "-c", code]  # -P: nothing is imported from the current directory
+
+
 def tell_systemd_ready() -> None:
     """Ends the start of a unit with Type=notify. Only the first call does something, because it forgets the socket."""
     name = os.environ.pop("NOTIFY_SOCKET", "")

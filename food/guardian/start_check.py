@@ -1,5 +1,6 @@
 """Tries out now and then what a start would refuse, and so finds files that were broken or removed while food runs: the
-configuration file and the secret. Otherwise nobody would notice before the next start, perhaps of all nodes at once.
+configuration file, the unit's options and the secret. Otherwise nobody would notice before the next start, perhaps of
+all nodes at once.
 """
 
 import contextlib
@@ -10,6 +11,7 @@ from food.guardian.child_task import ChildTask
 from food.guardian.last_good import LastGood, in_use, shortened
 from food.guardian.parameters import IN_CONFIG, Value
 from food.guardian.preflight import keys_packet
+from food.guardian.validation import unit_options
 
 EVERY_S = 10.0
 
@@ -43,6 +45,8 @@ class StartCheck:
     ) -> list[str]:
         try:
             choice = self._last_good.start(given)
+            if running["external"]:
+                unit_options(str(running["id"]))
         except ValueError as error:
             return [no_start(shortened(error))]
         found = keys_packet(choice.secret, str(running["id"]))

@@ -25,6 +25,10 @@ def check_place(note: str, data_dir: str) -> None:
     former, mount = str(noted.get("data_dir", data_dir)), str(noted.get("mount", "/"))
     there, here = _written_at(former), _written_at(data_dir)
     otherwise = f"to go on without that store, remove {note}"
+    if not noted and not here and os.path.lexists(note):
+        raise BadParameter(
+            f"data_dir={data_dir} has no store, and {note}, which says where it is, is damaged; {otherwise}"
+        )
     # The note is as old as the place of the store. So a newer store was moved here, and an older one was left behind.
     if mount not in _mounts() and here + COPIED_S < _changed_at(note):
         raise BadParameter(f"the store is on {mount}, which is not mounted: mount it; {otherwise}")

@@ -37,6 +37,8 @@ def read_options(resource: str, parameters: Collection[str] = ()) -> str:
     options = ""
     for line, name, value in _statements(data.decode(errors="replace").replace("\r\n", "\n").replace("\r", "\n")):
         if name == VARIABLE and value is not None:
+            if re.search(r"#\s", value):
+                raise Unreadable(f"line {line}: systemd passes the comment on as an option; give it a line of its own")
             options = value
         elif remedy := _remedy(name, value, parameters):
             raise Unreadable(f"line {line} has no effect: {remedy}")

@@ -121,10 +121,10 @@ PARAMETERS = (
     Wrong("degraded", "perhaps", "degraded is 'perhaps': must be true or false"),
     Wrong("log_level", "loud", "log_level is 'loud': must be one of debug, info, notice, warning, error"),
     Wrong("config", "food.toml", "config is 'food.toml': must be an absolute path"),
-    Wrong("config", "/nowhere/food.toml", "/nowhere/food.toml cannot be read: [Errno 2] No such file or directory"),
-    Wrong("config", "/tmp", "configuration file /tmp cannot be read: [Errno 21] Is a directory"),
+    Wrong("config", "/nowhere/food.toml", "/nowhere/food.toml cannot be read: No such file or directory"),
+    Wrong("config", "/tmp", "configuration file /tmp cannot be read: Is a directory"),
     Wrong("config", "{config}", "the configuration file is not TOML", file="port = = 1\n"),
-    Wrong("config", "{config}", "cannot be read: 'utf-8' codec can't decode", file=b"port = \xff\n"),
+    Wrong("config", "{config}", "cannot be read: line 1 is not UTF-8 text", file=b"port = \xff\n"),
     Wrong("config", "{config}", "the configuration file sets 'prot': may set only", file="prot = 9999\n"),
     Wrong("config", "{config}", "the configuration file sets 'id': may set only", file='id = "food"\n'),
     Wrong("config", "{config}", "watchdog_ms is 1.5: must be a whole number", file="watchdog_ms = 1.5\n"),
@@ -132,6 +132,8 @@ PARAMETERS = (
     Wrong("args", "--log-level 'debug", 'args is "--log-level \'debug": No closing quotation'),
     Wrong("args", "--nonsense", "--nonsense is not an option; --help lists them"),
     Wrong("args", "nonsense", "'nonsense' is not an option; --help lists them"),
+    Wrong("args", "--check", "must not set --check"),
+    Wrong("etcd_port", str(PORT + 2), f"etcd_port is {PORT + 2}: food itself uses {PORT} to {PORT + 2}"),
     Wrong("args", "--log-level", "--log-level needs a value"),
     Wrong("args", "--watchdog-ms=1", "watchdog_ms is 1: must be a whole number from 300"),
     Wrong("daemon", "food-daemon", "daemon is 'food-daemon': must be an absolute path"),
@@ -919,7 +921,7 @@ def test_the_agent_names_the_module_that_it_lacks_and_still_stops(node: RealNode
     for action, code in (("monitor", GENERIC), ("promote", GENERIC), ("demote", GENERIC), ("stop", OK)):
         done = subprocess.run([*argv, action], env=node.environment, capture_output=True, text=True, check=False)
         assert done.returncode == code, done.stderr
-        assert ("lacks msgpack: install python3-msgpack, or its like" in done.stderr) == (code == GENERIC)
+        assert ("lacks msgpack: install python3-msgpack or your" in done.stderr) == (code == GENERIC)
     left_nothing(node)
 
 

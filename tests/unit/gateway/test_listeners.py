@@ -113,7 +113,7 @@ def test_a_refusal_names_what_food_has_instead() -> None:
             status, answer = ask(connection, f"/v3/{path}", "{}")
             assert status == 501 and instead in answer["message"]
         status, answer = ask(connection, "/v3/maintenance/alarm", '{"action": "ACTIVATE", "alarm": "NOSPACE"}')
-        assert status == 501 and "full disk" in answer["message"]
+        assert status == 501 and "lack of space" in answer["message"]
         connection.close()
 
     visit(client)
@@ -390,7 +390,7 @@ def test_without_usable_certificates_this_node_is_served_and_the_fault_told(
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection((other, port), timeout=5)
         said = capfd.readouterr().err
-        assert said.startswith(f"{listeners.TROUBLE}{tmp_path}/node.pem, ") and "No such file" in said
+        assert said.startswith(f"{listeners.TROUBLE}etcd_cert {tmp_path}/node.pem ") and "No such file" in said
         shutil.copy(certificates / "node.pem", tmp_path)
 
         def listens() -> bool:

@@ -1,0 +1,54 @@
+"""Loads the etcd port's certificates: while the gateway runs, and for the agent's validate-all."""
+
+from __future__ import annotations
+
+import errno
+import os
+import pwd
+import ssl
+
+from food.shared.pem import CERTIFICATE, PRIVATE_KEY, damage, read_pem
+from food.shared.text_file import Unreadable
+
+MISMATCH = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")  # OpenSSL's reasons
+
+
+def context(cert: str, key: str, ca: str) -> ssl.SSLContext:
+    """For mutual TLS: clients must have a certificate, too. Raises OSError, which names the file and its fault."""
+    in_cert = _check("etcd_cert", cert, CERTIFICATE)
+    in_key = _check("etcd_key", key, PRIVATE_KEY)
+    in_ca = _check("etcd_ca", ca, CERTIFICATE)
+    found = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    # Nobody looks at a client's certificate again when its session is resumed. So there are no tickets, and no older
+    # TLS, whose sessions are resumed without them.
+    found.minimum_version = ssl.TLSVersion.TLSv1_3
+    found.num_tickets = 0
+    found.verify_mode = ssl.CERT_REQUIRED
+    # The first one that the client supports is used. gRPC's clients support h2 only; those that support both, such as
+    # curl and Prometheus, want JSON or /metrics.
+    found.set_alpn_protocols(["http/1.1", "h2"])
+    try:
+        found.load_cert_chain(cert, key, password="")  # without one, OpenSSL would ask at the terminal
+    except OSError as error:  # an SSLError is one
+        if getattr(error, "reason", "") in MISMATCH:
+            text = f"etcd_key {key} cannot be used: it is not the key of the first certificate in {cert}"
+            raise OSError(text) from None
+        raise OSError(in_cert or in_key or f"etcd_cert {cert} or etcd_key {key} cannot be used: {error}") from None
+    try:
+        found.load_verify_locations(ca)
+    except OSError as error:
+        raise OSError(in_ca or f"etcd_ca {ca} cannot be used: {error}") from None
+    return found
+
+
+def _check(name: str, path: str, kind: str) -> str:
+    """Raises OSError if the file is of no use. Returns what to say in case OpenSSL refuses it."""
+    try:
+        found = damage(read_pem(path, kind))
+        return found and f"{name} {path} cannot be used: {found}"
+    except Unreadable as error:
+        remedy = ""
+        if error.errno == errno.EACCES:
+            user = pwd.getpwuid(os.geteuid()).pw_name
+            remedy = f"; user {user} must be able to read it and enter its directory: chown {user} {path}"
+        raise OSError(f"{name} {path} cannot be used: {error}{remedy}") from None
