@@ -18,6 +18,7 @@ class FoodError(Exception):
 
     maybe_executed = executed = False
     code = ""  # the server's, if it refused the request
+    reason = ""  # which of several causes with that code, such as "key_size"; older servers give none
 
 
 class Unavailable(FoodError):
@@ -60,6 +61,10 @@ class Compacted(FoodError):
 
 class TooLarge(FoodError):
     """A key, value, request or answer exceeds the limit that the text names."""
+
+    def __init__(self, text: str = "", reason: str = ""):
+        super().__init__(text)
+        self.reason = reason
 
 
 class NoSpace(FoodError):
@@ -129,6 +134,7 @@ def error_of(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> Foo
     """The exception for a reply that ends a request. `fields` come from the server, so they may hold anything."""
     error = _error_of(code, text, fields, endpoint)
     error.code = code if isinstance(code, str) else ""
+    error.reason = reason if isinstance(reason := fields.get("reason"), str) else ""
     return error
 
 

@@ -145,7 +145,8 @@ def _check_value(op: str, key: bytes, value: object) -> FoodError | None:
     if len(value) > VALUE_BYTES_MAX:
         return TooLarge(
             f"value of {show(bytes(key))!r} has {len(value)} bytes, the limit is {VALUE_BYTES_MAX}: "
-            "split it over several keys"
+            "split it over several keys",
+            "value_size",
         )
     return None
 
@@ -154,7 +155,8 @@ def check_key(op: str, what: str, key: object, least: int) -> FoodError | None:
     if not isinstance(key, BYTES):
         return _not_bytes(op, what, key)
     if not least <= len(key) <= KEY_BYTES_MAX:
-        return TooLarge(f"{what} {show(bytes(key))!r} has {len(key)} bytes: {least} to {KEY_BYTES_MAX} are possible")
+        text = f"{what} {show(bytes(key))!r} has {len(key)} bytes: {least} to {KEY_BYTES_MAX} are possible"
+        return TooLarge(text, "key_size")
     return None
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import traceback
 
 from food.client.errors import FoodError, OutcomeUnknown, TooLarge, Unavailable
@@ -14,9 +15,10 @@ OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE = 11, 12, 13, 14
 class EtcdError(Exception):
     """The request was refused, or its outcome is unknown."""
 
-    def __init__(self, code: int, text: str):
+    def __init__(self, code: int, text: str, reason: str = ""):
         super().__init__(code, text)
         self.code, self.text = code, text
+        self.reason = reason  # food's
 
 
 Refusal = tuple[int, str]  # the arguments of EtcdError
@@ -57,15 +59,31 @@ BY_CODE = {  # the codes of food's daemons
     "lease_exists": LEASE_EXISTS,
     "compacted": COMPACTED,
     "future": FUTURE,
-    "too_large": TOO_LARGE,
     "no_space": NO_SPACE,
 }
+BY_REASON = {"value_size": TOO_LARGE, "duplicate_key": DUPLICATE_KEY}
+# Daemons of food 0.1 give no reason, so it is found by code and text. Their gateways do the same with a newer daemon's
+# errors: these words must stay in the daemons' texts.
+REASON_BY_TEXT = (
+    ("too_large", r"key of .*", "key_size"),
+    ("too_large", r"value of .*", "value_size"),
+    ("too_large", r".*do it in parts", "changed_keys"),
+    ("bad_request", r".* is written twice in one transaction", "duplicate_key"),
+)
+
+
+def reason_of(error: FoodError) -> str:
+    found = (reason for code, text, reason in REASON_BY_TEXT if error.code == code and re.fullmatch(text, str(error)))
+    return error.reason or next(found, "")
 
 
 def translated(error: FoodError) -> EtcdError:
     """Etcd's error for one of food's."""
-    if error.code == "too_large" and not str(error).startswith(("key of", "value of")):
-        return EtcdError(INVALID_ARGUMENT, f"food: {error}")  # a limit that etcd does not have
+    reason = reason_of(error)
+    if reason in BY_REASON:
+        return EtcdError(*BY_REASON[reason])
+    if error.code == "too_large" or reason == "key_size":
+        return EtcdError(INVALID_ARGUMENT, f"food: {error}", reason)  # a limit that etcd does not have
     if error.code in BY_CODE:
         return EtcdError(*BY_CODE[error.code])
     match error:

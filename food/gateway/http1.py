@@ -26,6 +26,7 @@ from food.gateway.errors import (
 from food.gateway.events import EventsResponse
 from food.gateway.identity import VERSION
 from food.gateway.messages import BadMessage, Message, Schema, from_json, to_json
+from food.shared.text_file import encoding_of
 
 HEAD_BYTES_MAX = 64 * 1024
 HEADS_KEPT = 100  # clients repeat their heads, so the latest ones are not parsed again
@@ -36,10 +37,10 @@ BODY_BYTES_MAX = 6 * 1024 * 1024  # base64 makes four bytes of three
 CHUNKS_MAX, CHUNK_LINE_BYTES_MAX = 2_000, 256
 VERSIONS = ("/v3/", "/v3beta/", "/v3alpha/")
 # By gRPC's code. All others are 500.
-STATUS = {INVALID_ARGUMENT: 400, NOT_FOUND: 404, RESOURCE_EXHAUSTED: 429, FAILED_PRECONDITION: 412}
+STATUS = {INVALID_ARGUMENT: 400, NOT_FOUND: 404, RESOURCE_EXHAUSTED: 429, FAILED_PRECONDITION: 400}
 STATUS |= {OUT_OF_RANGE: 400, UNIMPLEMENTED: 501, UNAVAILABLE: 503}
 REASONS = {200: "OK", 400: "Bad Request", 404: "Not Found", 405: "Method Not Allowed"}
-REASONS |= {412: "Precondition Failed", 413: "Content Too Large", 429: "Too Many Requests", 431: "Headers Too Large"}
+REASONS |= {413: "Content Too Large", 429: "Too Many Requests", 431: "Headers Too Large"}
 REASONS |= {500: "Internal Server Error", 501: "Not Implemented", 503: "Service Unavailable"}
 JSON, METRICS = "application/json", "text/plain; version=0.0.4; charset=utf-8"
 DECODER, ENCODER = json.JSONDecoder(), json.JSONEncoder(separators=(",", ":"))
@@ -316,7 +317,7 @@ def _messages(method: Method, body: bytes) -> list[Message]:
     """A body holds one message, or several for a stream. Raises BadMessage."""
     found: list[Message] = []
     try:
-        text, at = body.decode().strip() or "{}", 0
+        text, at = body.decode(encoding_of(body)).strip() or "{}", 0
         while at < len(text):
             if len(found) >= MESSAGES_MAX:
                 raise BadMessage(f"a body has at most {MESSAGES_MAX} messages")
@@ -326,8 +327,10 @@ def _messages(method: Method, body: bytes) -> list[Message]:
                 at += 1
     except BadMessage:
         raise
-    except (ValueError, RecursionError) as error:
-        raise BadMessage(str(error)) from None
+    except RecursionError:
+        raise BadMessage("the body is nested too deeply") from None
+    except ValueError as error:
+        raise BadMessage(f"the body is not JSON in UTF-8: {error}") from None
     return found
 
 

@@ -16,7 +16,6 @@ from typing import Any
 from food.gateway.daemons import Daemons
 from food.gateway.errors import (
     COMPACTED,
-    DUPLICATE_KEY,
     FUTURE,
     INVALID_ARGUMENT,
     KEY_NOT_FOUND,
@@ -165,7 +164,7 @@ class Kv:
             return await self._alone("delete_range", request)
         except EtcdError as error:
             # With prev_kv, the former values of the first parts would be lost if a later part failed.
-            if request["prev_kv"] or "do it in parts" not in error.text:
+            if request["prev_kv"] or error.reason != "changed_keys":
                 raise
         return await self._delete_in_parts(request)
 
@@ -203,7 +202,6 @@ class Kv:
         try:
             revision, succeeded, answers = await self._daemons.write("txn", compares, then, otherwise)
         except EtcdError as error:
-            refuse("is written twice" in error.text, DUPLICATE_KEY)
             for refusal in (COMPACTED, FUTURE):
                 refuse(refusal[1] in error.text, refusal)
             raise

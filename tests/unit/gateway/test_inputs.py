@@ -1,0 +1,159 @@
+"""etcd's JSON as encoders write it, PEM files as people save them, and the errors that the gateway tells apart."""
+
+from __future__ import annotations
+
+import json
+import ssl
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+from support.certificates import issue
+from support.commands import Machine
+from support.saved_forms import FORMS
+
+from food.client.errors import error_of
+from food.client.retry import Request, check
+from food.core import transaction
+from food.core.commands import VALUE_BYTES_MAX, BadCommand, decode
+from food.core.state_machine import Session
+from food.gateway import http1
+from food.gateway.errors import DUPLICATE_KEY, INVALID_ARGUMENT, TOO_LARGE, reason_of, translated
+from food.gateway.messages import SCHEMAS, BadMessage, from_json
+from food.gateway.tls import context
+
+
+def read(name, text):
+    return from_json(SCHEMAS[name], json.loads(text))
+
+
+@pytest.mark.parametrize("text", ["+/8=", "+/8", "-_8=", "-_8", r"+/8=\n", r"+/\r\n8=\r\n"])
+def test_base64_may_have_either_alphabet_no_padding_and_line_ends(text):
+    assert read("PutRequest", f'{{"key": "{text}"}}')["key"] == b"\xfb\xff"
+
+
+@pytest.mark.parametrize("text", ["7", '"7"', "7.0", "0.7e1"])
+def test_a_whole_number_may_have_any_exact_form(text):
+    assert read("PutRequest", f'{{"lease": {text}}}')["lease"] == 7
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "words"),
+    [
+        *(("PutRequest", f'{{"key": {key}}}', "key must be a string in base64") for key in ('"a"', '"a b"', '"ä"', 5)),
+        ("PutRequest", '{"key": "aw==aw=="}', "base64"),
+        *(
+            ("PutRequest", f'{{"lease": {number}}}', r"lease must be a whole number \(int64\)")
+            for number in ("1.5", "true", "7.587869753155677e18", 2**63, f'"{2**63}"', "NaN", "1e999")
+        ),
+        ("RangeRequest", '{"sort_order": "descend"}', "must be one of NONE, ASCEND, DESCEND"),
+        ("RangeRequest", '{"sort_order": 1.5}', "must be one of"),
+        ("RangeRequest", '{"keys_only": "true"}', "must be true or false"),
+        ("TxnRequest", '{"compare": {}}', "compare must be a list"),
+        ("TxnRequest", '{"success": ""}', "success must be a list"),
+    ],
+)
+def test_json_that_would_be_misread_is_refused_with_the_cause(name, text, words):
+    with pytest.raises(BadMessage, match=words):
+        read(name, text)
+
+
+PUT_METHOD = SimpleNamespace(request=SCHEMAS["PutRequest"])
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_a_body_is_read_however_its_file_was_saved(form):
+    (message,) = http1._messages(PUT_METHOD, FORMS[form]('{\n"key": "aw=="\n}\n'))
+    assert message["key"] == b"k"
+
+
+def test_nesting_is_called_nesting():
+    with pytest.raises(BadMessage, match="nested too deeply"):
+        http1._messages(PUT_METHOD, b"[" * 100_000)
+    with pytest.raises(BadCommand, match="nested too deeply"):
+        decode(b"\x91" * 100_000)
+    with pytest.raises(BadCommand, match="nested transactions share 128"):
+        Machine(2)("txn", [], [["get", b"k"]] * 127 + [["txn", [], [["get", b"k"]], []]], [])
+
+
+# --- Errors ---
+
+PUT = ["put", b"k", b"", 0]
+REFUSED = {
+    "key_size": ("put", b"k" * 1025, b""),
+    "value_size": ("put", b"k", bytes(VALUE_BYTES_MAX + 1)),
+    "duplicate_key": ("txn", [], [PUT, PUT], []),
+    "changed_keys": ("txn", [], [PUT], []),
+}
+
+
+def refusal(command):
+    """The daemon's answer, and the session that remembers it."""
+    machine = Machine(2)
+    session = machine("open").value
+    try:
+        return *machine(*command, session=session, seq=1), machine.state.sessions[session]
+    except BadCommand as error:
+        return error.code, error.fields, Session()
+
+
+@pytest.mark.parametrize("reason", REFUSED)
+def test_the_gateway_goes_by_the_reason_and_by_the_text_only_without_one(reason, monkeypatch):
+    monkeypatch.setattr(transaction, "CHANGED_KEYS_MAX", 0)
+    code, fields, session = refusal(REFUSED[reason])
+    assert fields["reason"] == reason and Session.unpack(session.pack()) == session
+    reworded, older = error_of(code, "other words", fields, "n1"), error_of(code, fields["text"], {}, "n1")
+    assert reason_of(reworded) == reason_of(older) == reason
+    own = (INVALID_ARGUMENT, f"food: {fields['text']}")
+    assert translated(older).args == {"value_size": TOO_LARGE, "duplicate_key": DUPLICATE_KEY}.get(reason, own)
+
+
+def test_a_key_that_etcd_would_take_is_refused_with_foods_limit():
+    assert "1025 bytes: 1 to 1024 are possible" in translated(check(Request("w", "put", (b"k" * 1025, b"")))).text
+    assert translated(check(Request("w", "put", (b"k", bytes(VALUE_BYTES_MAX + 1))))).args == TOO_LARGE
+
+
+# --- PEM files ---
+
+
+@pytest.fixture(scope="module")
+def issued(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("pem")
+    issue(directory, "127.0.0.1")
+    locked = ["openssl", "pkey", "-in", "node.key", "-aes128", "-passout", "pass:secret", "-out", "locked.key"]
+    subprocess.run(locked, cwd=directory, check=True)
+    (directory / "node.der").write_bytes(ssl.PEM_cert_to_DER_cert((directory / "node.pem").read_text()))
+    (directory / "cut.pem").write_bytes((directory / "ca.pem").read_bytes()[:200])
+    (directory / "pasted.pem").write_text((directory / "ca.pem").read_text().replace("\n", " "))
+    return directory
+
+
+@pytest.mark.parametrize("name", ["node.pem", "node.key", "ca.pem"])
+@pytest.mark.parametrize("form", FORMS)
+def test_a_pem_file_is_read_or_its_form_is_named(issued, tmp_path, name, form):
+    (tmp_path / name).write_bytes(FORMS[form]((issued / name).read_text()))
+    files = [str((tmp_path if one == name else issued) / one) for one in ("node.pem", "node.key", "ca.pem")]
+    cause = {"cr": "CR alone", "blank lines": "blank lines"}.get(form, "save it as UTF-8" * form.startswith("utf"))
+    if cause:
+        with pytest.raises(OSError, match=f"{tmp_path}/{name} cannot be used: .*{cause}"):
+            context(*files)
+    else:
+        assert context(*files).cert_store_stats()["x509"] == 1
+
+
+@pytest.mark.parametrize(
+    ("files", "words"),
+    [
+        ("node.key node.pem ca.pem", "etcd_cert .* no certificate in PEM format, only PRIVATE KEY"),
+        ("node.pem client.key ca.pem", "etcd_key .* it is not the key of the first certificate"),
+        ("node.pem locked.key ca.pem", "etcd_key .* has a passphrase: remove that with openssl pkey"),
+        ("node.der node.key ca.pem", "etcd_cert .* it is DER"),
+        ("node.pem node.key cut.pem", "etcd_ca .*cut.pem cannot be used: it is cut off"),
+        ("node.pem node.key pasted.pem", "etcd_ca .* has lost its line ends"),
+        ("node.pem node.key /dev/zero", "etcd_ca .* larger than the limit of 4 MiB"),
+        ("node.pem gone.key ca.pem", "etcd_key .* No such file"),
+    ],
+)
+def test_a_wrong_pem_file_is_named_with_the_true_cause(issued, files, words):
+    with pytest.raises(OSError, match=words):
+        context(*(str(issued / name) for name in files.split()))
