@@ -132,6 +132,8 @@ class Reader:
                         return About(revision, keys, made)
         except (ValueError, RecursionError):
             pass
+        if line.startswith(b'{"kind": "%b"' % KIND.encode()):
+            raise self._damaged("its first line was changed")
         raise self._no_backup()
 
     def _next(self) -> bytes:

@@ -287,7 +287,8 @@ BAD_BACKUPS = {
     "its checksum does not match": lambda: saved().replace(b"two", b"too"),
     "line 5 comes after the checksum": lambda: saved() * 2,
     "cannot be restored: line 2: key '' has 0 bytes": lambda: saved({b"": b""}),
-    "its first line does not say": lambda: saved(made="yesterday"),
+    "its first line was changed": lambda: saved(made="yesterday"),
+    "its first line does not say": lambda: b'[{"key": "k", "value": "v", "revision": 2}]\n',
     "line 2 is longer than the limit of 10 MiB": lambda: saved().split(b"\n")[0] + b"\n" + bytes(11 * 2**20),
 }
 
