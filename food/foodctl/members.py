@@ -94,7 +94,7 @@ def next_step(op: str, node: str, view: View) -> Do | Wait | Done:
             return Do("add", node, learner.store)
         if node not in view.nodes:
             known = ", ".join(map(printable, view.nodes))
-            raise Refused(f"there is no node {node}: Corosync knows {known} (a new node is known after some seconds)")
+            raise Refused(f"there is no node {node}: Corosync knows {known} (a new node appears after a few seconds)")
         return Wait(f"{node} does not answer: food must run there")
     if learner is None:
         if op == "replace" and not member.answers:
@@ -269,11 +269,11 @@ def _tell_nodes(client: Client, nodes: Sequence[str], endpoints: dict[str, str],
             client.found_cluster(endpoints[node], nodes)
         except (OutcomeUnknown, Refused, Unavailable) as error:
             take_back = "name every node of Corosync's list instead, or restart food there, to take it back"
-            so_far = f"; told already: {', '.join(told)}: {take_back}" if told else ""
+            so_far = f"; already accepted by {', '.join(told)}: {take_back}" if told else ""
             kind = OutcomeUnknown if told and isinstance(error, Unavailable) else type(error)
             raise kind(f"{node}: {error}{so_far}") from None
         told.append(node)
-        tell(f"{node} was told")
+        tell(f"{node} accepted the request")
 
 
 def _endpoints(status: Status) -> dict[str, str]:
@@ -326,5 +326,5 @@ def meaning(members: Sequence[str]) -> str:
     if len(members) == 1:
         return f"{members[0]} is alone: what is written is on one disk only"
     if len(members) == 2:
-        return "every write is on both disks; if one node dies, the other goes on alone"
+        return "every write is on both disks; if one node dies, the other continues alone"
     return f"any {len(members) // 2 + 1} of {len(members)} suffice for writes"

@@ -60,15 +60,15 @@ def describe_history(promotions: Sequence[Promotion]) -> str:
         ]
         for promotion in promotions
     ]
-    head = ["PROMOTED", "EPOCH", "PRIMARY", "THE ONE BEFORE", "NOBODY SERVED"]
-    return table(head, rows) if rows else "The node that answered knows of no promotion since the founding."
+    head = ["PROMOTED", "EPOCH", "PRIMARY", "PREVIOUS PRIMARY", "DOWNTIME"]
+    return table(head, rows) if rows else "The node that answered knows of no promotion since the cluster was founded."
 
 
 def describe_members(node: NodeStatus, view: View, has_primary: bool) -> str:
     """The whole answer to `foodctl member list`. `node` is the one that knows most."""
     if not view.number:
-        return f"No member list: nothing is founded yet, as {_name(node.node)} knows it."
-    source = "" if has_primary else f", as {_name(node.node)} knows it; nobody is primary"
+        return f"No member list: the cluster is not founded yet, according to {_name(node.node)}."
+    source = "" if has_primary else f", according to {_name(node.node)}; nobody is primary"
     pending = " (not committed yet)" if has_primary and view.pending else ""  # only a primary knows for certain
     rows = [_voter_row(member) for member in in_order(view)]
     title = f"Member list {view.number}{pending}{source}: {meaning(list(view.voting))}."
@@ -95,9 +95,9 @@ def _headline(status: Status) -> str:
     if ready := [f"{_name(node.node)} is {printable(node.unpromoted)}." for node in nodes if node.unpromoted]:
         return "\n".join(["Nobody is primary: nothing can be written.", *ready])
     if nodes and len(nodes) < len(status.answers):
-        return "No primary among those that answered; another node may be it. See crm_mon -A1."
+        return "None of the nodes that answered is primary; another one may be. See crm_mon -A1."
     if nodes:
-        return "Nobody is primary: nothing can be written. Promoting is Pacemaker's work: see crm_mon -A1."
+        return "Nobody is primary: nothing can be written. Pacemaker decides on promotions: see crm_mon -A1."
     return "No node answered."
 
 

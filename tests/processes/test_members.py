@@ -120,7 +120,7 @@ def test_two_of_three_found_and_the_third_is_added(capsys: pytest.CaptureFixture
         foodctl(cluster, "found", "n1", "n9", code=6)
         assert "the address of n9 is not known" in capsys.readouterr().err
         foodctl(cluster, "list")
-        assert capsys.readouterr().out == "No member list: nothing is founded yet, as n2 knows it.\n"
+        assert capsys.readouterr().out == "No member list: the cluster is not founded yet, according to n2.\n"
         words = ["--endpoints", n2.endpoint, "--timeout", "2", "member", "found", "n1", "n2", "--yes"]
         assert main(words) == 4  # the members are known, but Pacemaker has not promoted anybody yet
         assert "ready for the first start" in capsys.readouterr().err

@@ -97,13 +97,13 @@ def _nodes(facts: Facts, resource: Resource) -> Iterator[Finding]:
         if sum(map(score, counts)) >= limit:
             text = f"{resource.id} has failed on {node}, and Pacemaker does not start it there again"
             command = pcs("resource", "cleanup", resource.id, f"node={node}")
-            yield Finding(level, "failed", text, "Mend the cause, which `crm_mon -1f` shows, and then", command)
+            yield Finding(level, "failed", text, "Fix the cause, which `crm_mon -1f` shows, and then", command)
 
 
 def _external(resource: Resource, sbd: bool) -> Finding:
     unit = f"food@{resource.id}"
     if sbd:
-        harm = f"sbd stops with the cluster while food goes on, and then a fencing resets nothing, {fencing.LOSS}"
+        harm = f"sbd stops with the cluster while food keeps running, and then fencing resets nothing, {fencing.LOSS}"
     else:
         harm = "Pacemaker does not fence a node whose cluster is stopped, so writes wait if that node dies"
     return Finding(

@@ -47,7 +47,7 @@ def _left_by_moves(facts: Facts, moved: Resource, food: Resource) -> Iterator[Fi
     found = (one for node in facts.nodes for one in locations(facts, moved, node) if one.id.startswith(LEFT_BY_A_MOVE))
     for one, nodes in _by_constraint(found):
         what = f"the promoted role of {one.resource}" if one.promoted else one.resource
-        what += "" if moved is food else f", which goes with the primary of {food.id},"
+        what += "" if moved is food else f", which is colocated with the primary of {food.id},"
         if one.score < 0:
             text = f"a move or ban has left the constraint {one.id}, so {what} cannot fail over to {nodes}"
         else:
@@ -96,7 +96,7 @@ def _colocated(facts: Facts, resource: Resource) -> Iterator[Finding]:
             yield Finding(
                 DANGER if abs(one.score) >= PRIMARY - IN_SYNC else WARNING,
                 "colocation",
-                f"the constraint {one.id} lets the place of {one.leader} decide about {resource.top}, "
+                f"the constraint {one.id} places {resource.top} according to where {one.leader} runs, "
                 "so Pacemaker may demote a healthy primary or promote nobody",
                 f"Colocate {one.leader} with food's promoted role instead, and remove this one",
                 pcs("constraint", "delete", one.id),

@@ -54,9 +54,9 @@ def _two_node(facts: Facts) -> Iterator[Finding]:
         stop, start = (pcs("cluster", verb, "--all") for verb in ("stop", "start"))
         return in_turn(stop, pcs("quorum", "update", *options), start)
 
-    remedy = "Change corosync.conf, which needs a stop of the whole cluster"
+    remedy = "Change corosync.conf, which requires stopping the whole cluster"
     if facts.corosync.get("quorum.auto_tie_breaker") == "1":
-        text = "with auto_tie_breaker, only one of the two nodes can go on alone"
+        text = "with auto_tie_breaker, only one of the two nodes can continue alone"
         yield Finding(DANGER, "no-two-node", text, remedy, update("auto_tie_breaker=0", "wait_for_all="))
     elif facts.corosync.get("quorum.two_node") != "1":
         text = "Corosync has neither two_node nor a quorum device, so one node alone has no quorum"

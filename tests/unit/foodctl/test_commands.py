@@ -163,7 +163,7 @@ def test_status_without_a_primary(foodctl: Foodctl, cluster: StandIn) -> None:
     cluster.primary = None
     status = foodctl("status")
     assert status.code == 1
-    assert status.out.startswith("Nobody is primary: nothing can be written. Promoting is Pacemaker's work")
+    assert status.out.startswith("Nobody is primary: nothing can be written. Pacemaker decides on promotions")
     assert "n3    backup" in status.out
 
 

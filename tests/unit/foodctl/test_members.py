@@ -92,7 +92,7 @@ def test_a_malformed_status_is_an_empty_view(answer: dict[str, Any]) -> None:
 
 def test_the_meaning_of_a_member_list_is_explained() -> None:
     assert meaning(["n1"]) == "n1 is alone: what is written is on one disk only"
-    assert meaning(["n1", "n2"]) == "every write is on both disks; if one node dies, the other goes on alone"
+    assert meaning(["n1", "n2"]) == "every write is on both disks; if one node dies, the other continues alone"
     assert meaning(["n1", "n2", "n3", "n4"]) == "any 3 of 4 suffice for writes"
 
 
@@ -262,12 +262,12 @@ def test_every_named_node_is_told_where_it_answers() -> None:
     said: list[str] = []
     assert found_cluster(client, ["n1", "n2"], False, 5, said.append).number == 1
     assert client.asked == [(A, ["n1", "n2"]), ("10.0.0.2:10001", ["n1", "n2"])]
-    assert said == ["n1 was told", "n2 was told", "n1: waiting for n3; n2: ?"]
+    assert said == ["n1 accepted the request", "n2 accepted the request", "n1: waiting for n3; n2: ?"]
 
 
 def test_a_node_that_refuses_is_named_and_those_that_were_told() -> None:
     client = Scripted([Status(None, {A: unfounded(row("n2", "s", endpoint="x:1"))})], [Members(0, []), Refused("no")])
-    with pytest.raises(Refused, match="n2: no; told already: n1: name every node of Corosync's list instead"):
+    with pytest.raises(Refused, match="n2: no; already accepted by n1: name every node of Corosync's list instead"):
         found_cluster(client, ["n1", "n2"], False, 5, print)
     client = Scripted([Status(None, {A: unfounded()})], [Unavailable("no answer")])
     with pytest.raises(Unavailable, match=r"^n1: no answer$"):
@@ -408,10 +408,10 @@ def test_list_without_a_primary_a_founding_or_an_answer(
         Status(None, {A: {"node": "n2", "self": {"member_list": 3}, "members": [row("n2", "s")]}, B: {"node": "n1"}})
     )
     assert main(["--endpoints", A, "member", "list"]) == 0
-    assert "Member list 3, as n2 knows it; nobody is primary: n2 is alone" in capsys.readouterr().out
+    assert "Member list 3, according to n2; nobody is primary: n2 is alone" in capsys.readouterr().out
     status(Status(None, {A: unfounded()}))
     assert main(["--endpoints", A, "member", "list"]) == 0
-    assert "nothing is founded yet, as n1 knows it" in capsys.readouterr().out
+    assert "not founded yet, according to n1" in capsys.readouterr().out
     status(Status(None, {A: None}))
     assert main(["--endpoints", A, "member", "list"]) == 3
     assert "no node answered: a:1" in capsys.readouterr().err
