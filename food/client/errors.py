@@ -114,7 +114,7 @@ class SessionLost(FoodError):
     OutcomeUnknown."""
 
 
-# The codes that end a request (food/client/README.md lists all codes). Some answers carry more than a text.
+# The codes that end a request (food/client/WIRE.md lists all codes). Some answers carry more than a text.
 _BY_CODE: dict[str, type[FoodError]] = {
     "bad_request": BadRequest,
     "future": Refused,

@@ -131,25 +131,29 @@ def numeric_addresses(name: str, raw: object) -> Value:
 PARAMETERS = (
     Parameter("id", None, identifier, "the resource's name", where="command line"),
     Parameter("config", None, path, "configuration file (TOML)", where="command line"),
-    Parameter("node", None, word, "this node's name in the cluster; from Corosync if absent", where="command line"),
-    Parameter("run_dir", None, path, "locks and local sockets; /run/food/ID if absent", where="command line"),
-    Parameter("daemon", None, path, "the daemon's program; the installed one if absent"),
-    Parameter("address", None, numeric_address, "this node's own address; from Corosync's node list if absent"),
+    Parameter("node", None, word, "this node's name in the cluster (default from Corosync)", where="command line"),
+    Parameter("run_dir", None, path, "locks and local sockets (default /run/food/ID)", where="command line"),
+    Parameter("daemon", None, path, "the daemon's program (default the installed one)"),
+    Parameter("address", None, numeric_address, "this node's own address (default from Corosync's node list)"),
     Parameter(
-        "client_addresses", None, numeric_addresses, "further addresses for clients: a virtual IP, say", reloadable=True
+        "client_addresses",
+        None,
+        numeric_addresses,
+        "additional addresses for clients, such as a virtual IP",
+        reloadable=True,
     ),
     # Three ports in a row are used: log, peers, clients.
     Parameter("port", 9999, whole(1, 65533), "first of three TCP ports: log, peers, clients"),
-    Parameter("etcd_port", None, whole(1, 65535), "port for clients of etcd, usually 2379; none if absent"),
+    Parameter("etcd_port", None, whole(1, 65535), "port for etcd clients, usually 2379 (default off)"),
     Parameter("etcd_cert", None, path, "certificate of the etcd port (PEM)"),
     Parameter("etcd_key", None, path, "its key (PEM), which `user` can read"),
-    Parameter("etcd_ca", None, path, "certificates (PEM) of those who sign clients' certificates"),
-    Parameter("data_dir", None, path, "directory of the store; /var/lib/food/ID if absent"),
+    Parameter("etcd_ca", None, path, "authorities that sign client certificates (PEM)"),
+    Parameter("data_dir", None, path, "directory of the store (default /var/lib/food/ID)"),
     Parameter(
         "key_file",
         None,
         path,
-        "the cluster's secret, the same on every node; /etc/corosync/authkey if absent",
+        "the cluster's secret, the same on every node (default /etc/corosync/authkey)",
         reloadable=True,
     ),
     Parameter(
@@ -164,7 +168,7 @@ PARAMETERS = (
         "watchdog_ms",
         1500,
         whole(300, 600_000, "ms"),
-        "a daemon whose main loop stands still for this long is killed",
+        "a daemon whose main loop stalls for this long is killed",
         reloadable=True,
     ),
     Parameter(
@@ -178,14 +182,14 @@ PARAMETERS = (
         "quota_mib",
         None,
         whole(1, MIB_MAX, "MiB"),
-        "size of the store beyond which writes that need room are refused; by the members' memory if absent",
+        "size of the store beyond which writes that need room are refused (default from the members' memory)",
         reloadable=True,
     ),
     Parameter(
         "history_mib",
         None,
         whole(HISTORY_MIB_MIN, MIB_MAX, "MiB"),
-        "memory for past changes, which watches need; by this node's memory if absent, at most 256",
+        "memory for past changes, which watches need (default from this node's memory, at most 256)",
         reloadable=True,
     ),
     Parameter(
@@ -196,7 +200,7 @@ PARAMETERS = (
         where="command line",
     ),
     Parameter("degraded", False, flag, "report degraded states to Pacemaker (190, 191)", reloadable=True),
-    Parameter("log_level", "info", choice(*LOG_LEVELS), "least important message that is logged", reloadable=True),
+    Parameter("log_level", "info", choice(*LOG_LEVELS), "lowest level that is logged", reloadable=True),
 )
 BY_NAME = {parameter.name: parameter for parameter in PARAMETERS}
 RELOADABLE = tuple(parameter.name for parameter in PARAMETERS if parameter.reloadable)

@@ -235,7 +235,7 @@ def test_debug_start_leaves_a_running_primary_alone(loaded):
     cluster, _, primary, _ = loaded
     before = daemons(cluster), cluster.epoch(primary), times_logged(cluster, primary, "demote ordered")
     said = cluster.operator("pcs", "resource", "debug-start", RESOURCE, "--force", node=primary)
-    assert "runs here already as the primary" in said
+    assert "already runs here as the primary" in said
     assert cluster.status(primary)["role"] == "primary"
     assert (daemons(cluster), cluster.epoch(primary), times_logged(cluster, primary, "demote ordered")) == before
 

@@ -360,7 +360,7 @@ def test_reload_never_fails(node: AgentNode) -> None:
     assert node("reload-agent", OCF_RESKEY_watchdog_ms="2000") == 0
     assert node("reload-agent", OCF_RESKEY_watchdog_ms="1") == 0
     node.replies(reload=role(1, "no"))
-    assert node("reload") == 0 and "not taken over" in node.reason
+    assert node("reload") == 0 and "could not apply" in node.reason
 
 
 # --- The golden file ---

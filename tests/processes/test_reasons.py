@@ -46,7 +46,7 @@ def test_a_start_by_hand_does_not_restart_a_daemon_that_is_slow_to_answer(node):
     pid = node.pid(locks.DAEMON_LOCK)
     node.replies(monitor=None)
     assert node("start", OCF_RESKEY_CRM_meta_timeout="2000", **BY_HAND) == 1
-    assert "runs here already" in node.reason and node.pid(locks.DAEMON_LOCK) == pid
+    assert "already runs here" in node.reason and node.pid(locks.DAEMON_LOCK) == pid
 
 
 def test_a_stop_by_hand_is_not_taken_for_a_kill(node):
