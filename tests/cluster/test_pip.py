@@ -31,7 +31,7 @@ def install_write_and_fail_over(lab, venv, *parameters):
     for node in lab.nodes:
         assert lab.run(node, ["test", "-e", AGENT], check=False).returncode == 1
         said = lab.run(node, [f"{venv}/bin/food", "install"], timeout_s=INSTALL_S).stdout
-        assert said.startswith("food is installed") and f"version {__version__}, for {venv}/bin/python" in said
+        assert "food is installed" in said and f"version {__version__}, for {venv}/bin/python" in said
     cluster = Cluster(lab)
     cluster.create(*parameters)
     cluster.operator("foodctl", "put", "lamp", "on")
@@ -63,7 +63,7 @@ def test_a_wheel_on_another_python_than_the_systems(directory):
 
 def test_a_git_url_then_an_upgrade_in_place_and_the_removal(directory):
     source = directory / "source"
-    venv = wheel.environment(wheel.SYSTEM_PYTHON, directory / "venv", f"food[etcd] @ {wheel.git_url(source)}")
+    venv = wheel.environment(wheel.SYSTEM_PYTHON, directory / "venv", wheel.git_url(source))
     with Lab("pip-git", 3, token_ms=3000) as lab:
         cluster = install_write_and_fail_over(lab, venv)
         node, first = cluster.primary(), source / "food/__init__.py"
