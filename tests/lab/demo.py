@@ -9,13 +9,13 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
-import os
+import statistics
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +27,7 @@ from lab.cluster import Lab
 from lab.errors import LabError
 
 BEFORE_S = 3.0
-WATCH_S = 30.0  # the write gap is looked for so long after the event
+WATCH_S = 30.0  # the write gap is looked for at least so long after the event
 WRITERS, READERS, RATE = 4, 2, 100
 EXPLAINED = {
     "move": "pcs resource move",
@@ -74,6 +74,7 @@ class Event:
     wall: float  # the same moment in seconds since 1970, as in the nodes' logs
     from_node: str
     to_node: str = ""
+    watched_s: float = 0.0  # the write gap is looked for so long after the event
     write_gap_ms: int = 0
     promoted_ms: int | None = None  # from the event until a primary serves, by its own log
     pacemaker_ms: int | None = None
@@ -137,10 +138,11 @@ class Demo(Operator):
         event = self.events[-1]
         time.sleep(max(0.0, event.at + self.watch_s - time.monotonic()))
         self.lab.wait(lambda: floors.promoted_node(self.lab, RESOURCE), SETTLE_S, "a primary")
+        event.watched_s = time.monotonic() - event.at  # a slow pcs may move the role only after watch_s
         if heal:
             heal()
-        event.to_node = self.primary()
         seconds = self.settle()
+        event.to_node = self.primary()
         self.say(f"{name}: {event.to_node} is primary, all in sync ({seconds:.0f} s after the watch)")
         if event.name not in ("move", "all_off"):
             self.show()
@@ -213,6 +215,8 @@ class Demo(Operator):
 
     def _switch_on(self, node: str) -> None:
         self.lab.wait_fenced(node)
+        # Until the fencing, crm_mon showed the dead node as promoted.
+        self.lab.wait(lambda: floors.promoted_node(self.lab, RESOURCE), SETTLE_S, "a primary")
         primary, pid = self.primary(), self.daemon(self.primary())
         self.lab.start(node)
         self.say(f"{node} is switched on again")
@@ -272,7 +276,7 @@ class Demo(Operator):
             final.span = final.span[0], final.span[1] - self.written_by_etcdctl
         found = load.check(history, final)
         for event in self.events:
-            event.write_gap_ms = round(load.write_gap_ms(history, event.at, after_s=self.watch_s))
+            event.write_gap_ms = round(load.write_gap_ms(history, event.at, after_s=event.watched_s))
             event.promoted_ms = self._promoted_ms(event)
             event.pacemaker_ms = measured.get(FLOOR_OF.get(event.name, ""))
         times = [event.at for event in self.events]
@@ -302,7 +306,7 @@ class Demo(Operator):
             for line in log.read_text().splitlines() if log.exists() else []:
                 if "-> primary in epoch" in line:
                     times.append(datetime.fromisoformat(line.split(" ", 1)[0]).timestamp())
-        later = [at - event.wall for at in times if 0 <= at - event.wall < self.watch_s]
+        later = [at - event.wall for at in times if 0 <= at - event.wall < event.watched_s]
         return round(min(later) * 1000) if later else None
 
     def picture(self) -> str:
@@ -312,15 +316,14 @@ class Demo(Operator):
             plot.Mark(
                 event.name,
                 event.at,
-                load.write_gap(history, event.at, after_s=self.watch_s),
+                load.write_gap(history, event.at, after_s=event.watched_s),
                 EXPLAINED[event.name] + (f": {event.from_node} → {event.to_node}" if event.to_node else ""),
             )
             for event in self.events
         ]
         return plot.timeline(
             "Acknowledged writes while things break",
-            f"food on {len(self.lab.nodes)} Pacemaker nodes, {WRITERS} clients of {RATE} writes a second each; "
-            f"{datetime.now(UTC):%Y-%m-%d}, {os.cpu_count()} processors",
+            f"food on {len(self.lab.nodes)} Pacemaker nodes, {WRITERS} clients of {RATE} writes a second each",
             [write.end for write in history.writes if write.outcome == "ack"],
             marks,
             [
@@ -357,12 +360,12 @@ def measure_floors(demo: Demo, events: Sequence[str], rounds: int) -> dict[str, 
     for line in floors.table(measured).splitlines():
         demo.say(line)
     lab.run(lab.nodes[0], ["pcs", "resource", "delete", "floor"], timeout_s=90)
-    medians = {}
-    for name, found in measured.items():
-        # The program pcs has to start first, so Pacemaker's time begins with its first action.
-        values = sorted(floor.actions_ms if name == "move" else floor.ms for floor in found)
-        medians[name] = values[len(values) // 2]
-    return medians
+    return {name: statistics.median_high(own_share(name, one) for one in found) for name, found in measured.items()}
+
+
+def own_share(name: str, floor: floors.Floor) -> int:
+    """Milliseconds. For a move the program pcs has to start first, so Pacemaker's time begins with its first action."""
+    return floor.actions_ms if name == "move" else floor.ms
 
 
 def run(

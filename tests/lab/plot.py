@@ -238,21 +238,29 @@ def curve(times: Sequence[float], begin: float, end: float, step: float) -> Curv
 def timeline(
     title: str, subtitle: str, times: Sequence[float], marks: Sequence[Mark], notes: Sequence[str] = ()
 ) -> str:
-    """`times` of acknowledged writes: the whole run, and a close view of each mark."""
+    """`times` of acknowledged writes: the whole run, and for each name a close view of its marks' median gap."""
     times = sorted(times)
-    rows = math.ceil(len(marks) / COLUMNS)
+    shown = _median_marks(marks)
+    rows = math.ceil(len(shown) / COLUMNS)
     canvas = Canvas(HEAD + 40 + OVERVIEW_HEIGHT + 62 + rows * (CLOSE_HEIGHT + 78) - 24 + len(notes) * LINE + 12)
     _heading(canvas, title, subtitle)
     left = MARGIN + 46
     frame = Frame(left, HEAD + 34, WIDTH - left - MARGIN, OVERVIEW_HEIGHT)
     _overview(canvas, frame, times, marks)
     room = (WIDTH - MARGIN - left + 46) / COLUMNS
-    for number, mark in enumerate(marks):
+    for number, mark in enumerate(shown):
         row, column = divmod(number, COLUMNS)
         top = frame.bottom + 84 + row * (CLOSE_HEIGHT + 78)
         _close(canvas, Frame(left + column * room, top, room - 46, CLOSE_HEIGHT), times, mark)
     _notes(canvas, notes)
     return canvas.svg(title)
+
+
+def _median_marks(marks: Sequence[Mark]) -> list[Mark]:
+    by_name: dict[str, list[Mark]] = {}
+    for mark in marks:
+        by_name.setdefault(mark.name, []).append(mark)
+    return [sorted(same, key=lambda mark: mark.gap[1] - mark.gap[0])[len(same) // 2] for same in by_name.values()]
 
 
 STRIP_S, STRIP_STEP_S, STRIP_HEIGHT, STRIP_ROOM = 120.0, 0.5, 60, 104
@@ -328,6 +336,7 @@ def _close(canvas: Canvas, frame: Frame, times: Sequence[float], mark: Mark) -> 
     gap = mark.gap[1] - mark.gap[0]
     begin = mark.at - BEFORE_S
     end = mark.at + max(AFTER_S_MIN, (mark.gap[1] - mark.at) * AFTER_GAPS)
+    end = min(end, max(times[-1], mark.gap[1]))  # the end of the load would look like another gap
     found = curve(times, begin, end, CLOSE_STEP_S)
     scale = frame.width / (end - begin)
     most = max(found.rates)

@@ -62,6 +62,13 @@ def test_a_timeline_shades_and_names_each_gap() -> None:
     assert near > 10 * whole  # the close view shows what the overview cannot
 
 
+def test_of_a_repeated_event_the_median_is_shown_close() -> None:
+    marks = [Mark("kill", at, (at, at + gap)) for at, gap in ((10.0, 0.9), (20.0, 0.1), (30.0, 0.3))]
+    found = texts(ElementTree.fromstring(plot.timeline("T", "S", [number / 10 for number in range(400)], marks)))
+    assert [text for text in found if text.endswith(" ms")] == ["300 ms"]
+    assert found.count("kill") == 3 + 1
+
+
 def test_a_curve_counts_each_write_once() -> None:
     times = sorted([0.0, 0.05, 0.05, 0.1, 0.9999, 1.0])
     found = plot.curve(times, 0.0, 1.0, 0.1)
