@@ -149,11 +149,12 @@ class Food(Plaintext):
 
 
 class Gateway(Plaintext):
-    """Clients of etcd at the gateway beside the primary."""
+    """Clients of etcd at the gateway beside the primary. The daemons have keys, as they are deployed."""
 
     name = "gateway"
     protocol = "etcd"
     unlike = "food through its gateway for clients of etcd, by JSON"
+    plaintext = False
 
     def _start(self) -> None:
         from support.gateways import gateways
@@ -188,16 +189,24 @@ class Etcd(System):
         return _said(["etcd", "--version"]).splitlines()[0].removeprefix("etcd Version: ")
 
     def _start(self) -> None:
-        peers = {f"e{n}": f"http://{address}:{self.port + 1}" for n, address in enumerate(self.addresses)}
-        cluster = ",".join(f"{name}={url}" for name, url in peers.items())
-        for (name, peer), address in zip(peers.items(), self.addresses, strict=True):
-            client = f"http://{address}:{self.port}"
-            argv = ["etcd", "--name", name, "--data-dir", str(self.directory / name), "--logger", "zap"]
-            argv += ["--log-level", "error", "--initial-cluster", cluster, "--initial-cluster-state", "new"]
-            argv += ["--listen-client-urls", client, "--advertise-client-urls", client]
-            argv += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-            self._spawn(name, argv)
+        for number in range(SIZE):
+            self._start_member(number)
         self._await(lambda: len(self._leaders()) == 1)
+
+    def _start_member(self, number: int) -> None:
+        client = f"http://{self.addresses[number]}:{self.port}"
+        argv = ["etcd", *self._identity(number), "--logger", "zap", "--log-level", "error"]
+        argv += ["--listen-client-urls", client, "--advertise-client-urls", client]
+        self._spawn(f"e{number}", [*argv, "--listen-peer-urls", self._peer(number)])
+
+    def _identity(self, number: int) -> list[str]:
+        """The options that a member and the restore of its data directory have in common."""
+        cluster = ",".join(f"e{other}={self._peer(other)}" for other in range(SIZE))
+        argv = ["--name", f"e{number}", "--data-dir", str(self.directory / f"e{number}")]
+        return [*argv, "--initial-cluster", cluster, "--initial-advertise-peer-urls", self._peer(number)]
+
+    def _peer(self, number: int) -> str:
+        return f"http://{self.addresses[number]}:{self.port + 1}"
 
     def _target(self) -> str:
         (leader,) = self._leaders()

@@ -1,0 +1,187 @@
+"""As much of gRPC and protobuf as the benchmarks need to ask etcd and food's gateway alike.
+
+It shares no code with the gateway, and decodes no more of an answer than it is asked to, so it takes little of the
+processors that it shares with the servers.
+"""
+
+from __future__ import annotations
+
+import itertools
+import socket
+import struct
+from collections import deque
+from collections.abc import Iterable
+from typing import Any
+
+import hpack
+from bench.systems import BenchError
+
+PUT, RANGE, TXN = (f"/etcdserverpb.KV/{name}" for name in ("Put", "Range", "Txn"))
+WATCH = "/etcdserverpb.Watch/Watch"
+ANSWER_TIMEOUT_S = 60.0
+PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
+END_STREAM = ACK = 1
+END_HEADERS = INITIAL_WINDOW_SIZE = 4
+HEAD_BYTES, FRAME_BYTES_MAX, DEFAULT_WINDOW = 9, 16_384, 65_535
+WINDOW = 1 << 30  # ours: more than any one answer
+
+
+def encode(*fields: tuple[int, int | bytes]) -> bytes:
+    """A protobuf message of (field number, value)."""
+    return b"".join(
+        _varint(number << 3 | 2) + _varint(len(value)) + value
+        if isinstance(value, bytes)
+        else _varint(number << 3) + _varint(value)
+        for number, value in fields
+    )
+
+
+def _varint(number: int) -> bytes:
+    found = bytearray()
+    while number >= 0x80:
+        found.append(number & 0x7F | 0x80)
+        number >>= 7
+    return bytes([*found, number])
+
+
+def decode(message: bytes) -> dict[int, list[Any]]:
+    """The values of each field number. etcd's messages have only integers and bytes."""
+    found: dict[int, list[Any]] = {}
+    at = 0
+    while at < len(message):
+        tag, at = _read_varint(message, at)
+        value, at = _read_varint(message, at)
+        if tag & 7 == 2:
+            found.setdefault(tag >> 3, []).append(message[at : at + value])
+            at += value
+        else:
+            found.setdefault(tag >> 3, []).append(value)
+    return found
+
+
+def _read_varint(data: bytes, at: int) -> tuple[int, int]:
+    value = shift = 0
+    while data[at] & 0x80:
+        value, shift, at = value | (data[at] & 0x7F) << shift, shift + 7, at + 1
+    return value | data[at] << shift, at + 1
+
+
+class Connection:
+    """Raises BenchError when the server refuses a call."""
+
+    def __init__(self, endpoint: str):
+        host, _, port = endpoint.rpartition(":")
+        self.socket = socket.create_connection((host, int(port)), ANSWER_TIMEOUT_S)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._endpoint = endpoint
+        self._encoder, self._decoder = hpack.Encoder(), hpack.Decoder()
+        self._streams = itertools.count(1, 2)
+        self._frames, self._rest = [PREFACE], b""
+        self._unsent: deque[tuple[int, bytes, bool]] = deque()
+        self._first_window = DEFAULT_WINDOW
+        self._windows = {0: DEFAULT_WINDOW}  # how much may be sent, by stream; 0 is the connection
+        self._received: dict[int, bytearray] = {}
+        self._unconfirmed = 0
+        self._frame(SETTINGS, 0, 0, struct.pack(">HL", INITIAL_WINDOW_SIZE, WINDOW))
+        self._frame(WINDOW_UPDATE, 0, 0, WINDOW.to_bytes(4))
+
+    def close(self) -> None:
+        self.socket.close()
+
+    def call(self, path: str, request: bytes) -> bytes:
+        (answer,) = self.calls(path, [request])
+        return answer
+
+    def calls(self, path: str, requests: Iterable[bytes], at_once: int = 1) -> list[bytes]:
+        """The answers, in the order of their arrival."""
+        requests, sent = iter(requests), 0
+        answers: list[bytes] = []
+        while True:
+            for request in itertools.islice(requests, at_once - sent + len(answers)):
+                self.send(self.open(path), request)
+                sent += 1
+            if sent == len(answers):
+                return answers
+            answers += self.receive()
+
+    def open(self, path: str) -> int:
+        stream = next(self._streams)
+        headers = [(":method", "POST"), (":scheme", "http"), (":path", path), (":authority", self._endpoint)]
+        headers += [("content-type", "application/grpc"), ("te", "trailers")]
+        self._frame(HEADERS, END_HEADERS, stream, self._encoder.encode(headers))
+        self._windows[stream], self._received[stream] = self._first_window, bytearray()
+        return stream
+
+    def send(self, stream: int, message: bytes, last: bool = True) -> None:
+        """It leaves with the next `receive`."""
+        self._unsent.append((stream, b"\0" + len(message).to_bytes(4) + message, last))
+
+    def receive(self) -> list[bytes]:
+        """Waits for some bytes, and returns the messages that they complete."""
+        self._flush()
+        more = self.socket.recv(1 << 20)
+        if not more:
+            raise BenchError(f"{self._endpoint} closed the connection")
+        data, at = self._rest + more, 0
+        messages: list[bytes] = []
+        while len(data) >= (end := at + HEAD_BYTES + int.from_bytes(data[at : at + 3])):
+            kind, flags, stream = struct.unpack_from(">BBL", data, at + 3)
+            payload, at = data[at + HEAD_BYTES : end], end
+            if kind == DATA:
+                messages += self._take_data(stream, payload)
+            else:
+                self._take_control(kind, flags, stream, payload)
+        self._rest = data[at:]
+        return messages
+
+    def _take_data(self, stream: int, payload: bytes) -> list[bytes]:
+        self._unconfirmed += len(payload)
+        if self._unconfirmed > WINDOW // 4:
+            self._frame(WINDOW_UPDATE, 0, 0, self._unconfirmed.to_bytes(4))
+            self._unconfirmed = 0
+        kept, messages = self._received[stream], []
+        kept += payload
+        while len(kept) >= (size := 5 + int.from_bytes(kept[1:5])):
+            messages.append(bytes(kept[5:size]))
+            del kept[:size]
+        return messages
+
+    def _take_control(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        if kind == HEADERS:
+            headers = dict(self._decoder.decode(payload))
+            if flags & END_STREAM:
+                del self._windows[stream], self._received[stream]
+                if headers.get("grpc-status") != "0":
+                    raise BenchError(f"{self._endpoint} refused a call: {headers.get('grpc-message')}")
+        elif kind == SETTINGS and not flags & ACK:
+            first = dict(struct.iter_unpack(">HL", payload)).get(INITIAL_WINDOW_SIZE, self._first_window)
+            for opened in self._received:
+                self._windows[opened] += first - self._first_window
+            self._first_window = first
+            self._frame(SETTINGS, ACK, 0, b"")
+        elif kind == PING and not flags & ACK:
+            self._frame(PING, ACK, 0, payload)
+        elif kind == WINDOW_UPDATE and stream in self._windows:
+            self._windows[stream] += int.from_bytes(payload)
+        elif kind == GOAWAY or (kind == RST_STREAM and stream in self._received):
+            raise BenchError(f"{self._endpoint} ended a call or the connection: {payload!r}")
+
+    def _frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        self._frames.append(len(payload).to_bytes(3) + struct.pack(">BBL", kind, flags, stream) + payload)
+
+    def _flush(self) -> None:
+        while self._unsent:
+            stream, data, last = self._unsent[0]
+            size = min(self._windows[0], self._windows[stream], FRAME_BYTES_MAX, len(data))
+            if size <= 0:
+                break
+            self._frame(DATA, END_STREAM if last and size == len(data) else 0, stream, data[:size])
+            self._windows[0] -= size
+            self._windows[stream] -= size
+            self._unsent.popleft()
+            if size < len(data):
+                self._unsent.appendleft((stream, data[size:], last))
+        if self._frames:
+            self.socket.sendall(b"".join(self._frames))
+            self._frames.clear()

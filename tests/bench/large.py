@@ -1,0 +1,221 @@
+"""Large requests and maintenance: the same steps for food and for etcd, by gRPC. A part of tests/bench/figures.
+
+Every answer is checked, because a server that leaves something out would be measured as fast.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import random
+import select
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+from bench.grpc_client import ANSWER_TIMEOUT_S, PUT, RANGE, TXN, WATCH, Connection, decode, encode
+from bench.maintenance import Maintained, MaintainedEtcd, MaintainedFood
+from bench.systems import BenchError
+
+SYSTEMS: dict[str, type[Maintained]] = {"food": MaintainedFood, "etcd": MaintainedEtcd}
+VALUE_BYTES, MISSED_VALUE_BYTES, LARGE_VALUE_BYTES = 100, 1_000, 100_000
+PUTS_PER_TXN, PAGE_KEYS = 100, 500
+PAGES, WRITES = 10, 50  # in one round
+WATCH_CONNECTIONS, WATCH_STREAMS = 10, 10  # the streams are those of one connection
+SETTLE_S = 1.5  # both systems go on saving for up to a second after the last write
+PATIENCE_S, POLL_S = 240.0, 0.05
+NOISE = random.Random(1).randbytes(LARGE_VALUE_BYTES).hex().encode()
+
+# Field numbers of etcd's rpc.proto.
+KEY, VALUE, RANGE_END, LIMIT, AT_REVISION, COUNT_ONLY = 1, 2, 2, 3, 4, 9
+HEADER, REVISION, KVS, COUNT = 1, 3, 2, 4
+SUCCESS, REQUEST_PUT = 2, 2
+CREATE_REQUEST, CREATED, CANCELED, EVENTS = 1, 3, 4, 11
+
+
+@dataclass(frozen=True)
+class Plan:
+    keys: int
+    prefix_watches: int
+    key_watches: int
+    rounds: int
+
+
+def measure(plan: Plan, directory: Path, tell: Callable[[str], object]) -> dict[str, Any]:
+    """`samples`: by system and step, a figure for each round."""
+    samples: dict[str, dict[str, list[float]]] = {}
+    for name, kind in SYSTEMS.items():
+        found = samples[name] = {}
+        with tempfile.TemporaryDirectory(dir=directory) as own:
+            for step, figure in steps(kind, plan, Path(own)):
+                found.setdefault(step, []).append(round(figure, 3))
+                tell(f"{name:<5} {step:<18} {figure:10.2f}")
+    return {"plan": asdict(plan), "samples": samples}
+
+
+def steps(kind: type[Maintained], plan: Plan, directory: Path) -> Iterator[tuple[str, float]]:
+    rounds = range(plan.rounds)
+    with kind(directory) as system, contextlib.closing(Store(system)) as store:
+        store.fill(plan.keys, VALUE_BYTES)
+        yield "memory_mib", store.leader_mib()
+        yield from (("range_ms", store.range_ms(plan.keys)) for _ in rounds)
+        yield from (("page_ms", store.page_ms(plan.keys)) for _ in rounds)
+        for number in rounds:
+            backup, began = directory / f"backup-{number}", time.monotonic()
+            system.backup(backup)
+            yield "backup_s", time.monotonic() - began
+        for _ in rounds:
+            system.kill_follower()
+            yield "start_s", store.follower_back_s()
+        time.sleep(SETTLE_S)
+        with store.watching([(b"/watched/", b"/watched0")] * plan.prefix_watches) as watchers:
+            keys = [b"/watched/key"] * WRITES
+            yield from (("prefix_watches_ms", store.write_ms(keys, watchers, plan.prefix_watches)) for _ in rounds)
+        with store.watching([(key_of(number), b"") for number in range(plan.key_watches)]) as watchers:
+            keys = [key_of(number) for number in range(WRITES)]
+            yield from (("key_watches_ms", store.write_ms(keys, watchers, 1)) for _ in rounds)
+        yield from (("large_put_ms", store.large_put_ms()) for _ in rounds)
+    (directory / "restored").mkdir()
+    began = time.monotonic()
+    with kind(directory / "restored", backup) as system, contextlib.closing(Store(system)) as store:
+        _expect("keys after the restore", store.count(plan.keys), plan.keys)
+        yield "restore_s", time.monotonic() - began
+        system.kill_follower()
+        store.fill(plan.keys, MISSED_VALUE_BYTES)
+        yield "catch_up_s", store.follower_back_s()
+
+
+class Store:
+    """A system as its clients see it. Methods that end in `_ms` return processor time of all its servers."""
+
+    def __init__(self, system: Maintained):
+        self._system = system
+        self._grpc = Connection(system.leader())
+        self._written = itertools.count()
+
+    def close(self) -> None:
+        self._grpc.close()
+
+    def fill(self, keys: int, value_bytes: int) -> None:
+        def txn(first: int) -> bytes:
+            puts = (self._put(key_of(number), value_bytes) for number in range(first, min(keys, first + PUTS_PER_TXN)))
+            return encode(*((SUCCESS, encode((REQUEST_PUT, put))) for put in puts))
+
+        self._grpc.calls(TXN, map(txn, range(0, keys, PUTS_PER_TXN)), at_once=8)
+        time.sleep(SETTLE_S)
+
+    def count(self, keys: int) -> int:
+        found: int = decode(self._grpc.call(RANGE, _range(0, keys, (COUNT_ONLY, 1)))).get(COUNT, [0])[0]
+        return found
+
+    def leader_mib(self) -> float:
+        lines = (Path(f"/proc/{pid}/status").read_text().splitlines() for pid in self._system.pids(only_leader=True))
+        return sum(int(line.split()[1]) for line in itertools.chain(*lines) if line.startswith("VmRSS:")) / 1024
+
+    def range_ms(self, keys: int) -> float:
+        before = self._processor_ms()
+        answer = self._grpc.call(RANGE, _range(0, keys))
+        spent = self._processor_ms() - before
+        _expect("keys in the range", len(decode(answer).get(KVS, ())), keys)
+        return spent
+
+    def page_ms(self, keys: int) -> float:
+        """Pages from all over a list that began before the latest writes."""
+        revision = self._revision()
+        self._grpc.calls(PUT, (self._put(key_of(number * keys // WRITES), VALUE_BYTES) for number in range(WRITES)))
+        time.sleep(SETTLE_S)
+        firsts = [keys * (2 * number + 1) // (2 * PAGES) for number in range(PAGES)]
+        requests = [_range(first, keys, (LIMIT, PAGE_KEYS), (AT_REVISION, revision)) for first in firsts]
+        before = self._processor_ms()
+        answers = self._grpc.calls(RANGE, requests)
+        spent = self._processor_ms() - before
+        for first, page in zip(firsts, map(decode, answers), strict=True):
+            _expect("keys in a page", len(page.get(KVS, ())), min(PAGE_KEYS, keys - first))
+            _expect("as a page's count", page.get(COUNT, [0])[0], keys - first)
+        return spent / PAGES
+
+    def large_put_ms(self) -> float:
+        requests = [self._put(b"/large/%d" % number, LARGE_VALUE_BYTES) for number in range(WRITES)]
+        before = self._processor_ms()
+        self._grpc.calls(PUT, requests)
+        # What is saved later belongs to the puts; what the servers take in as long a time of rest does not.
+        time.sleep(SETTLE_S)
+        saved = self._processor_ms()
+        time.sleep(SETTLE_S)
+        return (saved - before - (self._processor_ms() - saved)) / WRITES
+
+    @contextlib.contextmanager
+    def watching(self, ranges: list[tuple[bytes, bytes]]) -> Iterator[list[Connection]]:
+        with contextlib.ExitStack() as stack:
+            watchers = []
+            for number in range(WATCH_CONNECTIONS):
+                watcher = stack.enter_context(contextlib.closing(Connection(self._system.leader())))
+                own = ranges[number::WATCH_CONNECTIONS]
+                streams = itertools.cycle([watcher.open(WATCH) for _ in range(WATCH_STREAMS)])
+                for key, end in own:
+                    request = encode((CREATE_REQUEST, encode((KEY, key), (RANGE_END, end))))
+                    watcher.send(next(streams), request, last=False)
+                created = 0
+                while created < len(own):
+                    created += _fields(watcher.receive(), CREATED)
+                watchers.append(watcher)
+            yield watchers
+        time.sleep(SETTLE_S)
+
+    def write_ms(self, keys: list[bytes], watchers: list[Connection], events_each: int) -> float:
+        """Each key is written once the watchers have all events of the one before."""
+        by_socket = {watcher.socket: watcher for watcher in watchers}
+        before = self._processor_ms()
+        for key in keys:
+            self._grpc.call(PUT, self._put(key, VALUE_BYTES))
+            events = 0
+            while events < events_each and (ready := select.select([*by_socket], [], [], ANSWER_TIMEOUT_S)[0]):
+                events += sum(_fields(by_socket[socket].receive(), EVENTS) for socket in ready)
+            _expect("events of a write", events, events_each)
+        return (self._processor_ms() - before) / len(keys)
+
+    def follower_back_s(self) -> float:
+        """Starts the follower. Returns the time until it has every write, and its port for clients answers."""
+        revision, began = self._revision(), time.monotonic()
+        self._system.start_follower()
+        while not self._system.follower_serves(revision):
+            if time.monotonic() - began > PATIENCE_S:
+                raise BenchError(f"{self._system.name}: a member has not caught up after {PATIENCE_S:g} s")
+            time.sleep(POLL_S)
+        return time.monotonic() - began
+
+    def _put(self, key: bytes, value_bytes: int) -> bytes:
+        at = next(self._written) % LARGE_VALUE_BYTES
+        return encode((KEY, key), (VALUE, NOISE[at : at + value_bytes]))
+
+    def _revision(self) -> int:
+        found: int = decode(decode(self._grpc.call(RANGE, encode((KEY, b"none"))))[HEADER][0])[REVISION][0]
+        return found
+
+    def _processor_ms(self) -> float:
+        """From each process's own clock (clock_getcpuclockid), since /proc rounds to 10 ms."""
+        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self._system.pids()) * 1000
+
+
+def key_of(number: int) -> bytes:
+    return b"/keys/%010d" % number
+
+
+def _range(first: int, end: int, *more: tuple[int, int]) -> bytes:
+    return encode((KEY, key_of(first)), (RANGE_END, key_of(end)), *more)
+
+
+def _fields(responses: list[bytes], number: int) -> int:
+    """How often these responses of watches have that field."""
+    decoded = [decode(response) for response in responses]
+    if cancelled := [fields for fields in decoded if CANCELED in fields]:
+        raise BenchError(f"a watch was cancelled: {cancelled[0]}")
+    return sum(len(fields.get(number, ())) for fields in decoded)
+
+
+def _expect(what: str, found: int, expected: int) -> None:
+    if found != expected:
+        raise BenchError(f"{found:,} {what}, expected {expected:,}")

@@ -1,0 +1,97 @@
+"""The parts of tests/bench/figures and their sizes. Each runs in a process of its own:
+
+    python -m bench.parts PART full|short DIRECTORY
+
+It works in DIRECTORY, and leaves there either result.json or, with exit code 1, error.txt.
+"""
+
+from __future__ import annotations
+
+import json
+import platform
+import subprocess
+import sys
+import traceback
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from bench import tables, throughput
+from bench.systems import ROOT, BenchError, Etcd
+from lab import packages
+
+IN_LAB = ("three-nodes", "two-nodes")
+ON_LOOPBACK = ("small", "large")
+PARTS = (*IN_LAB, *ON_LOOPBACK)
+RESULT, ERROR = "result.json", "error.txt"
+
+# Each event an odd number of times, so that its median is a gap that the picture can show.
+THREE_NODES = (*("move", "kill") * 2, "stop", "links_cut", *("move", "kill", "power_off") * 3, "all_off")
+TWO_NODES = ("power_off", "kill", "power_off", "backup_off", "power_off", "fence_race")  # the last changes settings
+VERSIONS = """
+import importlib.metadata, platform, food, msgpack, zmq
+found = f"Python {platform.python_version()}, pyzmq {zmq.__version__}, msgpack {'.'.join(map(str, msgpack.version))}"
+print(f"food {food.__version__} with {found} and uvloop {importlib.metadata.version('uvloop')}")
+"""
+
+
+def measure(part: str, short: bool, directory: Path) -> dict[str, Any]:
+    machine = throughput.machine(directory)
+    if part in IN_LAB:
+        software = f"{_food(packages.PYTHON)}; {_debian('pacemaker')} and {_debian('corosync')}"
+        software += f" of {platform.freedesktop_os_release()['PRETTY_NAME']}"
+        found = _write_gaps(part, short, directory)
+    else:
+        software = f"{_food(sys.executable)}; etcd {Etcd.version()}"
+        found = _small(short, directory) if part == "small" else _large(short, directory)
+    return {"short": short, "machine": machine, "software": software, **found}
+
+
+def _write_gaps(part: str, short: bool, directory: Path) -> dict[str, Any]:
+    from bench import write_gaps  # it needs pyzmq, which tests/bench/figures looks for after importing this module
+
+    nodes, events = (3, THREE_NODES) if part == "three-nodes" else (2, TWO_NODES)
+    if short:  # each event once, and timeouts for a machine that is busy
+        return write_gaps.measure(write_gaps.Plan(nodes, tuple(dict.fromkeys(events)), 3_000, 10.0), directory)
+    return write_gaps.measure(write_gaps.Plan(nodes, events, 500, 5.0), directory)
+
+
+def _small(short: bool, directory: Path) -> dict[str, Any]:
+    rounds, seconds, clients = (1, 0.3, (1, 8)) if short else (3, 2.0, (1, 64, 500))
+    plan = throughput.Plan(rounds, seconds, clients, (*tables.WAYS, tables.PEER), throughput.KINDS, directory)
+    rows = throughput.measure(plan, print)
+    if failed := [row for row in rows if row.errors or not row.per_second]:
+        raise BenchError(f"requests failed: {throughput.line(failed[0])}")
+    sizes = {"rounds": rounds, "seconds": seconds, "clients": clients, "kinds": plan.kinds}
+    return {"plan": sizes, "rows": [asdict(row) for row in rows]}
+
+
+def _large(short: bool, directory: Path) -> dict[str, Any]:
+    from bench import large  # as above
+
+    plan = large.Plan(1_000, 20, 100, 1) if short else large.Plan(100_000, 1_000, 10_000, 3)
+    return large.measure(plan, directory, print)
+
+
+def _food(python: str) -> str:
+    return subprocess.check_output([python, "-c", VERSIONS], cwd=ROOT, text=True).strip()
+
+
+def _debian(package: str) -> str:
+    argv = ["dpkg-query", "--show", "--showformat", "${source:Upstream-Version}", package]
+    return f"{package.capitalize()} {subprocess.check_output(argv, text=True)}"
+
+
+def main(part: str, size: str, directory: str) -> int:
+    try:
+        result = measure(part, size == "short", Path(directory))
+    except Exception as error:
+        traceback.print_exc()
+        Path(directory, ERROR).write_text(f"{type(error).__name__}: {error}")
+        return 1
+    Path(directory, RESULT).write_text(json.dumps(result))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

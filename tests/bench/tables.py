@@ -1,0 +1,232 @@
+"""Turns the raw results of tests/bench/figures into the tables of the pages, and into a plot. Figures in, text out."""
+
+from __future__ import annotations
+
+import re
+import statistics
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+from bench.systems import BenchError
+from bench.throughput import counted
+from lab import plot
+
+Result = Mapping[str, Any]
+Results = Mapping[str, Result]  # by part; one that was not measured is missing
+
+PAGES = {
+    "tests/bench/README.md": ("machine", "three-nodes", "two-nodes", "small", "large"),
+    "README.md": ("headline",),
+}
+END = "<!-- end of figures -->"
+
+EVENTS = {
+    "move": "an operator moves the primary",
+    "kill": "the primary's daemon is killed",
+    "stop": "the primary's daemon hangs",
+    "links_cut": "food's links to the primary are cut",
+    "power_off": "the primary's node loses power",
+    "backup_off": "the backup node loses power",
+    "fence_race": "all links are cut, and each node tries to fence the other",
+    "all_off": "all nodes lose power and boot again",
+}
+# With three nodes: so many ms above Pacemaker alone, or in all where it has no such event.
+GOALS_MS = {"move": 200, "kill": 200, "stop": 2_500, "links_cut": 2_500, "power_off": 1_500, "all_off": 2_000}
+
+PEER = "etcd-grpc"
+WAYS = {"food": "food's client", "gateway-grpc": "food's gateway", "plaintext": "food, raw sockets"}
+COLOURS = {"food": plot.BLUE, "gateway-grpc": plot.OCHRE, "plaintext": plot.LIGHT_BLUE, PEER: plot.GREY}
+
+STEPS = {  # of large.py; the plan fills the braces
+    "range_ms": ("read all {keys:,} keys in one range", "ms"),
+    "page_ms": ("read one page of 500 of them, at an older revision", "ms"),
+    "prefix_watches_ms": ("a write that {prefix_watches:,} watches of its prefix receive", "ms"),
+    "key_watches_ms": ("a write while {key_watches:,} keys have a watch each", "ms"),
+    "large_put_ms": ("a write of 100 KB", "ms"),
+    "backup_s": ("back up {keys:,} keys", "s"),
+    "restore_s": ("restore them into three new members", "s"),
+    "start_s": ("restart a member that holds them", "s"),
+    "catch_up_s": ("a member catches up on {keys:,} writes of 1 KB", "s"),
+    "memory_mib": ("memory of the leader's node with {keys:,} keys", "MiB"),
+}
+
+
+def filled(page: str, text: str, results: Results) -> str:
+    """The text of one of PAGES, with what stands between its markers written anew."""
+    for name in PAGES[page]:
+        begin = f"<!-- figures: {name} -->"
+        found = list(re.finditer(rf"^{begin}\n((?:(?!<!-- figures: ).*\n)*?){END}$", text, re.M))
+        if len(found) != 1:
+            raise BenchError(f"{page} needs one line {begin} and below it a line {END}")
+        text = f"{text[: found[0].start(1)]}\n{block(name, results)}\n\n{text[found[0].end(1) :]}"
+    return text
+
+
+def block(name: str, results: Results) -> str:
+    if name in ("machine", "headline"):
+        summary = machine if name == "machine" else headline
+        return summary(results) if results else "Not measured: run `tests/bench/figures`."
+    if name not in results:
+        return f"Not measured: run `tests/bench/figures --only {name}`."
+    return {"small": small, "large": large}.get(name, write_gaps)(results[name])
+
+
+def machine(results: Results) -> str:
+    """Parts that were measured on different machines, or with different versions, say so."""
+    lines = []
+    for topic, describe in (("Hardware", _hardware), ("Software", lambda result: result["software"])):
+        groups = _grouped(results, describe)
+        for text, parts in groups.items():
+            which = f" for {' and '.join(f'`{part}`' for part in parts)}" if len(groups) > 1 else ""
+            if topic == "Hardware":
+                syncs = statistics.median(results[part]["machine"]["fsync_ms"] for part in parts)
+                text += f", and a disk that syncs 4 KiB in {number(syncs)} ms"
+            lines.append(f"- **{topic}**{which}: {text}.")
+    return "\n".join(lines)
+
+
+def _hardware(result: Result) -> str:
+    found = result["machine"]
+    return f"{found['processors']} cores ({found['processor']}), {found['memory_gib']:.0f} GiB of memory"
+
+
+def _grouped(results: Results, describe: Callable[[Result], str]) -> dict[str, list[str]]:
+    groups: dict[str, list[str]] = {}
+    for part, result in results.items():
+        groups.setdefault(describe(result), []).append(part)
+    return groups
+
+
+def write_gaps(result: Result) -> str:
+    with_goals = result["plan"]["nodes"] > 2
+    rows = []
+    for event in (event for event in EVENTS if event in result["food_ms"]):
+        ours, alone = result["food_ms"][event], result["pacemaker_ms"].get(event)
+        gap, floor = statistics.median(ours), statistics.median(alone or [0])
+        row = [f"`{event}`: {EVENTS[event]}", str(len(ours)), _spread(ours)]
+        row += [_spread(alone), ratio(gap / floor)] if alone else ["", ""]
+        if with_goals:
+            goal = GOALS_MS[event]
+            row.append(f"{'Pacemaker + ' if alone else ''}{goal:,}: {'met' if gap <= floor + goal else 'missed'}")
+        rows.append(row)
+    head = ["event", "times", "write gap, ms", "Pacemaker alone, ms", "ratio", *["goal, ms"] * with_goals]
+    return (
+        f"{_table(head, rows)}\n\nCorosync's token timeout was {result['plan']['token_ms']:,} ms. "
+        f"Of {result['acknowledged']:,} acknowledged writes none was lost or duplicated, and no read was stale."
+    )
+
+
+def small(result: Result) -> str:
+    rows = []
+    for kind, clients in _stages(result):
+        row = [f"{kind}, {counted(clients)}"]
+        for system in (PEER, *WAYS):
+            rate, p99 = (
+                statistics.median(_of(result, system, kind, clients, name)) for name in ("per_second", "p99_ms")
+            )
+            share = "" if system == PEER else f"**{ratio(_beside_etcd(result, system, kind, clients))}** · "
+            row.append(f"{share}{rate:,.0f} ({number(p99)} ms)")
+        rows.append(row)
+    plan = result["plan"]
+    note = f"Medians of {plan['rounds']} rounds of {plan['seconds']:g} s each."
+    return f"{_table(['', 'etcd', *WAYS.values()], rows)}\n\n{note}"
+
+
+def _stages(result: Result) -> list[tuple[str, int]]:
+    return [(kind, clients) for kind in result["plan"]["kinds"] for clients in result["plan"]["clients"]]
+
+
+def _of(result: Result, system: str, kind: str, clients: int, name: str = "per_second") -> list[float]:
+    """One figure of each round, in their order."""
+    rows = [row for row in result["rows"] if (row["system"], row["kind"], row["clients"]) == (system, kind, clients)]
+    return [row[name] for row in sorted(rows, key=lambda row: row["round"])]
+
+
+def _beside_etcd(result: Result, system: str, kind: str, clients: int) -> float:
+    """Pair by pair within a round, because the machine's speed drifts."""
+    pairs = zip(_of(result, system, kind, clients), _of(result, PEER, kind, clients), strict=True)
+    return statistics.median(ours / theirs for ours, theirs in pairs)
+
+
+def small_picture(result: Result) -> str:
+    """SVG."""
+    labels = {**WAYS, PEER: "etcd"}
+    panels = []
+    for kind in result["plan"]["kinds"]:
+        groups = []
+        for clients in result["plan"]["clients"]:
+            rates = {label: _of(result, system, kind, clients) for system, label in labels.items()}
+            bars = {label: plot.Bar(statistics.median(one), min(one), max(one)) for label, one in rates.items()}
+            groups.append(plot.Group(counted(clients), bars))
+        panels.append(plot.Panel(kind.capitalize(), groups))
+    return plot.bars(
+        "food beside etcd: requests per second",
+        f"Three members each on loopback, values of 100 bytes; {_hardware(result)}",
+        "per second",
+        {label: COLOURS[system] for system, label in labels.items()},
+        panels,
+        ["Bars: medians, on a logarithmic scale. Lines: minimum and maximum. Gateway and etcd are asked by gRPC."],
+    )
+
+
+def large(result: Result) -> str:
+    rows = []
+    for step, (label, unit) in STEPS.items():
+        ours, theirs = _medians(result, step)
+        cells = [f"{number(ours)} {unit}", f"{number(theirs)} {unit}", f"**{ratio(ours / theirs)}**"]
+        rows.append([label.format(**result["plan"]), *cells])
+    note = f"Medians of {result['plan']['rounds']} rounds; restore, catch-up and memory are measured once."
+    return f"{_table(['', 'food', 'etcd', 'food ÷ etcd'], rows)}\n\n{note}"
+
+
+def _medians(result: Result, step: str) -> tuple[float, float]:
+    return statistics.median(result["samples"]["food"][step]), statistics.median(result["samples"]["etcd"][step])
+
+
+def headline(results: Results) -> str:
+    rows = []
+    if three := results.get("three-nodes"):
+        for event in ("move", "kill", "power_off"):
+            rows.append([f"pause in writes when {EVENTS[event]}", _pause(three, event)])
+    if two := results.get("two-nodes"):
+        rows.append(["pause in writes when the primary of two nodes loses power", _pause(two, "power_off")])
+    if found := results.get("small"):
+        counts = found["plan"]["clients"]
+        for kind in found["plan"]["kinds"]:
+            own, gateway = (
+                " / ".join(ratio(_beside_etcd(found, system, kind, clients)) for clients in counts)
+                for system in ("food", "gateway-grpc")
+            )
+            label = f"{kind} per second with {' / '.join(map(str, counts))} clients, as a ratio to etcd by gRPC"
+            rows.append([label, f"food's own client {own}; etcd's clients {gateway}"])
+    if found := results.get("large"):
+        shares = (_medians(found, step) for step in ("range_ms", "backup_s", "restore_s"))
+        label = f"cost of a range / backup / restore of {found['plan']['keys']:,} keys, as a ratio to etcd"
+        rows.append([label, " / ".join(ratio(ours / theirs) for ours, theirs in shares)])
+    where = "; ".join(_grouped(results, _hardware))
+    return f"{_table(['what', 'measured'], rows, '---')}\n\nMeasured by `tests/bench/figures` on {where}."
+
+
+def _pause(result: Result, event: str) -> str:
+    ours, alone = (statistics.median(result[name][event]) / 1000 for name in ("food_ms", "pacemaker_ms"))
+    return f"{ours:.2f} s; Pacemaker alone takes {alone:.2f} s"
+
+
+def number(value: float) -> str:
+    """Two digits at least, and never an exponent."""
+    return f"{value:,.{0 if value >= 9.95 else 1 if value >= 0.995 else 2 if value >= 0.0995 else 3}f}"
+
+
+def ratio(value: float) -> str:
+    """Near 1, the second decimal says who is ahead."""
+    return f"{value:.2f}" if 0.1 <= value < 2 else number(value)
+
+
+def _spread(values: Sequence[float]) -> str:
+    median = f"{statistics.median(values):,.0f}"
+    return f"{median} ({min(values):,.0f} to {max(values):,.0f})" if len(values) > 1 else median
+
+
+def _table(head: Sequence[str], rows: Iterable[Sequence[str]], align: str = "---:") -> str:
+    lines = [f"| {' | '.join(cells)} |" for cells in (head, *rows)]
+    return "\n".join([lines[0], "|---|" + f"{align}|" * (len(head) - 1), *lines[1:]])
