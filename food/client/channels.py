@@ -91,7 +91,7 @@ class Sockets:
         target = requester.due(now)
         if target is None:
             return
-        if self._send(target, requester.frame()):
+        if self._send(target, requester.frame(), requester.request and requester.request.claim):
             requester.sent(target, now)
         else:
             requester.unsendable(now)
@@ -102,13 +102,13 @@ class Sockets:
             if self._send(endpoint, self.finder.probe_frame()):
                 self._unsent_probes.discard(endpoint)
 
-    def _send(self, endpoint: str, frame: bytes) -> bool:
+    def _send(self, endpoint: str, frame: bytes, claim: bytes | None = None) -> bool:
         """Returns False if there is no connection yet. The next poll then wakes as soon as there is one."""
         connection = self._connections.get(endpoint) or self._open(endpoint)
         if connection is None:
             return False
         try:
-            connection.socket.send(frame, NOBLOCK)
+            connection.send(frame, claim)
         except zmq.Again:
             self.poller.register(connection.socket, POLLIN | POLLOUT)
             return False

@@ -14,6 +14,7 @@ import zmq
 from food.client.discovery import address
 from food.client.keyring import Keyring
 from food.client.retry import REPLY_BYTES_MAX
+from food.shared import claims
 from food.shared.addresses import is_numeric_address
 from food.shared.curve import CRYPTOGRAPHIC, FAILED, FAILED_AUTH, FAILED_PROTOCOL, MISMATCH, Events, encrypt_connection
 from food.shared.keepalive import notice_dead_connections
@@ -23,6 +24,7 @@ HANDSHAKE_MS, DEAD_MS = 8_000, 5_000  # the same as the servers' (food/daemon/tr
 KEY_HINT = "foodctl client-key, run on a node, prints one for --key-file or FOOD_KEY_FILE"
 PORT_HINT = "A clone has three: `port` (9999) for its log, + 1 for messages between nodes, + 2 (10001) for clients"
 
+NOBLOCK, MORE = int(zmq.NOBLOCK), int(zmq.NOBLOCK | zmq.SNDMORE)
 RETRIED = int(zmq.EVENT_CONNECT_RETRIED)
 # ZeroMQ reports one of these before the first RETRIED, unless it found no address for the host's name.
 ADDRESS_FOUND = int(zmq.EVENT_CONNECT_DELAYED) | int(zmq.EVENT_CONNECTED) | int(zmq.EVENT_CLOSED)
@@ -64,6 +66,10 @@ class Connection:
         self.endpoint = endpoint
         place = address(endpoint)
         self.keys = keyring.keys(context) if place.startswith("tcp://") else None
+        self._proof = self.keys.proof if self.keys else b""
+        self._claim = claims.ROOT if self._proof else None  # makes this client the same user at every node
+        if keyring.from_file and not place.startswith("tcp://"):
+            self._claim = claims.of_key(keyring.from_file.secret)
         self.socket = context.socket(zmq.DEALER)
         self._unresolved = looked_up(endpoint)  # as long as ZeroMQ may have found no address for it
         events = FAILED | RETRIED | ADDRESS_FOUND if self._unresolved else FAILED
@@ -78,6 +84,12 @@ class Connection:
         self._by_ipv6, self._connected_at = self.endpoint in _without_ipv4, time.monotonic()
         self.socket.setsockopt(zmq.IPV6, int(self._by_ipv6 or place.startswith("tcp://[")))
         self.socket.connect(place)
+
+    def send(self, frame: bytes, claim: bytes | None = None) -> None:
+        """Raises zmq.Again. Only a message's first part can find no room."""
+        if claim := claim or self._claim:
+            self.socket.send(claims.frame(claim, self._proof), MORE)
+        self.socket.send(frame, NOBLOCK)
 
     def _try_other_family(self) -> None:
         (_without_ipv4.discard if self._by_ipv6 else _without_ipv4.add)(self.endpoint)

@@ -71,6 +71,10 @@ class NoSpace(FoodError):
     """The store is at its quota, or the primary's disk is nearly full. Deletes work. The write was not executed."""
 
 
+class PermissionDenied(FoodError):
+    """Users are on, and this one may not do that. Nothing was executed."""
+
+
 class BadRequest(FoodError):
     """The server, or this library before it sent anything, found the request malformed."""
 
@@ -117,6 +121,7 @@ class SessionLost(FoodError):
 # The codes that end a request (food/client/WIRE.md lists all codes). Some answers carry more than a text.
 _BY_CODE: dict[str, type[FoodError]] = {
     "bad_request": BadRequest,
+    "denied": PermissionDenied,
     "future": Refused,
     "lease_exists": Refused,
     "list_changed": ListChanged,

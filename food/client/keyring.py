@@ -1,7 +1,7 @@
 """Gets the keys with which a client connects over TCP.
 
 They come from a key file, if one is named (`key_file` or FOOD_KEY_FILE). Otherwise the client asks the food on this
-machine through its client.sock. Only users who may read and write all data anyway can open that socket.
+machine through its client.sock. Only root and the group food can open that socket.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from food.client.discovery import address
 from food.client.endpoints import listens
 from food.client.errors import Unavailable
 from food.client.key_file import read_client_file
+from food.shared.claims import PROOF_BYTES
 from food.shared.codec import BadFrame, pack, unpack
 from food.shared.keys import KEY_BYTES, ClientKeys, KeyUnusable
 
@@ -41,6 +42,10 @@ class Keyring:
         self._keys = read_client_file(self._path) if self._path else None
         self._loaded = self._path is not None
         self._renewed_at = 0.0
+
+    @property
+    def from_file(self) -> ClientKeys | None:
+        return self._keys if self._path else None
 
     def keys(self, context: zmq.Context[zmq.Socket[bytes]]) -> ClientKeys | None:
         """None if there are none: then the client connects in plaintext."""
@@ -89,6 +94,9 @@ def given(frame: bytes) -> ClientKeys | None:
     match unpack(frame, ANSWER_BYTES_MAX):
         case [1, 0, None]:
             return None
-        case [1, 0, {"server": bytes(server), "secret": bytes(secret)}] if len(server) == len(secret) == KEY_BYTES:
-            return ClientKeys(server, secret)
+        case [1, 0, {"server": bytes(server), "secret": bytes(secret), **more}] if (
+            len(server) == len(secret) == KEY_BYTES
+        ):
+            proof = more.get("proof")
+            return ClientKeys(server, secret, proof if type(proof) is bytes and len(proof) == PROOF_BYTES else b"")
     raise BadFrame("an answer without a key")

@@ -78,6 +78,7 @@ class Request(NamedTuple):
     op: str
     args: tuple[Any, ...]
     endpoint: str | None = None  # set: only this node is asked, whichever is primary
+    claim: bytes | None = None  # for whom a gateway asks: food/shared/claims.py
 
     def __str__(self) -> str:
         if self.kind == "m":
@@ -175,8 +176,9 @@ class Call:
     """
 
     __slots__ = (
-        "attempts", "body", "compacted", "endpoint", "first", "kind", "last_attempt", "late_at", "maybe_executed",
-        "open_attempts", "pause_until", "resend_after_s", "sent_at", "sent_to", "target_version", "why",
+        "attempts", "body", "compacted", "denied", "endpoint", "first", "kind", "last_attempt", "late_at",
+        "maybe_executed", "open_attempts", "pause_until", "resend_after_s", "sent_at", "sent_to", "target_version",
+        "why",
     )  # fmt: skip
 
     def __init__(self, kind: str, body: Any, endpoint: str | None = None):
@@ -186,6 +188,7 @@ class Call:
         self.open_attempts: dict[int, str] = {}
         self.attempts = 0
         self.compacted: Refusals | None = None  # of a watch
+        self.denied = False  # by some node, so the primary is asked
         self.first = 0  # which endpoint was asked first, if any node can answer
         self.last_attempt = 0
         self.maybe_executed = False  # a node answered "unknown"
@@ -207,7 +210,7 @@ class Call:
         if self.endpoint:  # these requests do no harm when they are executed twice
             again_at = self.pause_until if self.sent_to is None else self.sent_at + RESEND_AFTER_S
             return self.endpoint if now >= again_at else None
-        if self.kind in ANYWHERE:
+        if self.kind in ANYWHERE and (self.compacted or not self.denied):
             return self._due_anywhere(now, finder)
         target = finder.target
         if target is None:
@@ -272,6 +275,8 @@ class Call:
             error: FoodError | None = error_of(code, text, fields, endpoint)
             if self.kind == "e" and isinstance(error, Compacted) and not error.everywhere:
                 error = self._on_compacted(error, endpoint, now, finder)
+            elif code == "denied" and self.kind in ANYWHERE and not (self.endpoint or self.denied):
+                self.denied, error = True, None  # that node may not know of a grant yet
             if error:
                 return Outcome(None, error)
         del self.open_attempts[attempt]
@@ -306,6 +311,8 @@ class Call:
                 return REFUSED_PAUSE_S if finder.target == endpoint else 0.0
             case "busy":
                 return min(BUSY_PAUSE_S * 2.0 ** min(self.attempts, 10), BUSY_PAUSE_S_MAX)
+            case "denied":
+                return 0.0
             case "no_space":
                 # An earlier attempt may have been executed. Only another primary can tell, or this one after a while.
                 return BUSY_PAUSE_S_MAX

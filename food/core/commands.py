@@ -13,6 +13,7 @@ from typing import Any
 
 import msgpack
 
+from food.core.callers import split
 from food.shared.unpack import unpacked
 
 KEY_BYTES_MAX = 1024
@@ -24,9 +25,12 @@ SCAN_MAX = 10_000  # keys in one page
 
 # The newest version that this food can apply. Whatever changes the effect of a command needs a newer one, even another
 # value of a limit that `State.apply` checks: else nodes of two versions of food come to different states.
-LOG_VERSION = 3
+LOG_VERSION = 4
+# The primary raises the log to this version only for a command that needs it. Until then a node can go back.
+ON_DEMAND = 4
 SESSIONS_BY_CLUSTER = 3  # from this version on, a session's number depends on the cluster, too
-SINCE = {"txn": 2, "grant": 2, "revoke": 2, "compact": 2, "raise": 2}  # the other operations are as old as version 1
+SINCE = {"txn": 2, "grant": 2, "revoke": 2, "compact": 2, "raise": 2, "auth": 4}  # the others are as old as version 1
+NEED_NO_ROOM = ("open", "close", "del", "revoke", "compact", "raise", "auth")  # the table of users has its own bound
 
 # The types of each operation's arguments.
 OPS: dict[str, list[type]] = {
@@ -40,6 +44,7 @@ OPS: dict[str, list[type]] = {
     "revoke": [int],
     "compact": [int],
     "raise": [int],
+    "auth": [str, list],  # food/core/users.py
 }
 
 # The types of all parts of a well-formed command: one comparison checks them together.
@@ -57,6 +62,13 @@ class BadCommand(ValueError):
         super().__init__(text)
         self.code = code
         self.fields = {"text": text, "reason": reason} if reason else {"text": text}  # the answer's value
+
+
+class NeedsVersion(BadCommand):
+    """A sound command for which the log must first be raised to ON_DEMAND."""
+
+    def __init__(self, what: str):
+        super().__init__("refused", f"{what} need food 0.2.0 or newer on every member")
 
 
 def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
@@ -87,8 +99,8 @@ def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
 
 
 def decode_committed(command: bytes) -> tuple[int, int, int, str, list[Any]]:
-    """As `decode`, and faster: the primary checked the command before it entered the log."""
-    parts = msgpack.unpackb(command)
+    """As `decode`, and faster: the primary checked the command before it entered the log. Skips its caller."""
+    parts = msgpack.unpackb(split(command)[1])
     return parts[0], parts[1], parts[2], parts[3], parts[4:]
 
 
@@ -106,7 +118,7 @@ def check_value(value: bytes) -> None:
 
 def needs_room(op: str, args: list[Any]) -> bool:
     """Whether a command may make the state larger. The others are allowed on a full disk."""
-    return has_put(args[1:]) if op == "txn" else op not in ("open", "close", "del", "revoke", "compact", "raise")
+    return has_put(args[1:]) if op == "txn" else op not in NEED_NO_ROOM
 
 
 def has_put(branches: Sequence[Any]) -> bool:

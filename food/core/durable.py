@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from food.core import quorum
+from food.core import access, quorum
 from food.core.environment import Environment
 from food.core.exports import Exports
 from food.core.history import Promotion, with_barrier
@@ -297,6 +297,12 @@ class Durable:
         self.exports.tick(now_ms)
         self.state.recent.resize(self.room.history)
         self.state.recent.tick()
+
+    def refusal(self, caller: bytes, op: object, args: list[Any]) -> Result | None:
+        """None if the caller may have this read answered now."""
+        if not self.state.access.in_use:
+            return None
+        return self.state.refusal(caller, access.of_query(op, self.exports.as_begun(args) if op == "export" else args))
 
     def query(self, op: object, args: list[Any]) -> Result:
         """Answers a read of what is here, old or not."""

@@ -32,6 +32,7 @@ NOTHING_YET = Result("busy", {"text": "so far there were only keys with a lease,
 class Export:
     def __init__(self, state: State, start: bytes, end: bytes | None, leased: bool):
         self.view = state.open_view(False, start, end)
+        self.asked: list[Any] = [start, end] if leased else []  # the arguments that began it
         self._leased = leased  # whether keys with a lease are shown
         self.idle_since_ms: int | None = None  # None: it was read since the last tick
         self._rows = self.view.rows()
@@ -88,6 +89,13 @@ class Exports:
                 export = self._exports.get(name)
                 return export.piece(number) if export else GONE
         return Result("bad_request", {"text": "export takes nothing, [from, to], or its name and a piece's number"})
+
+    def as_begun(self, args: list[Any]) -> list[Any]:
+        """A piece needs the same rights as the query that began its export. One that is gone tells nothing."""
+        match args:
+            case [str(name), _]:
+                return self._exports[name].asked if name in self._exports else [b"", b""]
+        return args
 
     def _begin(self, state: State, start: bytes, end: bytes | None, leased: bool) -> Result:
         most = EXPORTS_MAX - leased  # a backup must not wait for applications that read ranges

@@ -12,7 +12,8 @@ from collections import deque
 from typing import Any, NamedTuple
 
 from food.core.admission import Admission
-from food.core.commands import BadCommand, revocation
+from food.core.callers import ROOT
+from food.core.commands import ON_DEMAND, BadCommand, NeedsVersion, revocation
 from food.core.durable import Durable
 from food.core.leases import LeaseClock
 from food.core.log import pack_members, pack_version
@@ -28,6 +29,7 @@ PENDING_MAX = 20_000
 # would grow without end.
 LOG_BYTES_MAX = 1024 * 1024 * 1024
 READ_MS_MAX = 2_000
+NEED_KEYS = ("enable", "load", "add_key")  # changes of users
 
 
 class Read(NamedTuple):
@@ -35,6 +37,7 @@ class Read(NamedTuple):
     op: object
     args: list[Any]
     since_ms: int
+    caller: bytes
 
 
 class Primary:
@@ -79,8 +82,12 @@ class Primary:
 
     # --- Clients ---
 
-    def propose(self, request: object, command: bytes) -> None:
-        """Appends a client's command. It is answered once it is committed and applied."""
+    def propose(self, request: object, command: bytes, caller: bytes = ROOT) -> None:
+        """Appends a client's command. It is answered once it is committed and applied.
+
+        Raises NeedsVersion instead of answering. From that version on, every command has its caller in front. Nobody
+        can make a user before the version is applied here, so no command after the first user lacks one.
+        """
         if not self.serving or self.draining:
             return self._refuse(request, "not_primary", "the primary is changing: ask again")
         durable = self._durable
@@ -88,17 +95,22 @@ class Primary:
             return self._refuse(request, "busy", f"{len(self.pending)} writes are already waiting: try again")
         try:
             op, args = durable.state.check(command)
+        except NeedsVersion:
+            raise
         except BadCommand as error:
             return durable.answer(request, Result(error.code, error.fields))
+        if op == "auth" and durable.environment.plaintext and args[0] in NEED_KEYS:
+            text = "without keys nobody can tell who asks: unset the parameter plaintext first"
+            return durable.answer(request, Result("refused", {"text": text, "reason": "plaintext"}))
         if refusal := self._admission.refusal(command, op, args):
             return durable.answer(request, refusal)
-        index = self._append(Kind.COMMAND, command)
+        index = self._append(Kind.COMMAND, caller + command if durable.state.log_version >= ON_DEMAND else command)
         self.pending[index] = request
         if op == "grant":
             self._grants[args[0]] = index
         return None
 
-    def read(self, request: object, op: object, args: list[Any], now_ms: int) -> None:
+    def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         """A linearizable read. It is answered after a round of heartbeats that begins after its arrival."""
         if not self.serving:
             return self._refuse(request, "not_primary", "the primary is changing: ask again")
@@ -106,9 +118,11 @@ class Primary:
             return self._refuse(request, "busy", f"{PENDING_MAX} reads are already waiting: try again")
         match op, args:
             case "renew", [int(number)]:
+                if refusal := self._durable.refusal(caller, op, args):  # it must not be allowed only by its answer
+                    return self._durable.answer(request, refusal)
                 self.leases.on_renewal(number, now_ms)
         self._reads_waiting += 1
-        self._reads_next.append(Read(request, op, args, now_ms))
+        self._reads_next.append(Read(request, op, args, now_ms, caller))
         return None
 
     def change_members(self, members: MemberList, request: object = None) -> str | None:
@@ -245,6 +259,8 @@ class Primary:
                 durable.answer(read.request, self._query(read, now_ms))
 
     def _query(self, read: Read, now_ms: int) -> Result:
+        if refusal := self._durable.refusal(read.caller, read.op, read.args):
+            return refusal
         match read.op, read.args:
             case "renew", [int(number)]:
                 return Result(0, self.leases.renewed(number, read.since_ms, now_ms))

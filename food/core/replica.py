@@ -29,7 +29,9 @@ from typing import Any
 
 from food.core import quorum
 from food.core.backup import Backup
+from food.core.callers import ROOT
 from food.core.candidate import Candidate
+from food.core.commands import ON_DEMAND, NeedsVersion
 from food.core.divergence import START_MS, Divergence
 from food.core.donor import Donor
 from food.core.durable import Durable
@@ -193,13 +195,14 @@ class Replica:
         self.pair.on_lead()
         self.durable.log_line(f"epoch {candidate.epoch.number}: sealed, barrier at {self.primary.barrier}")
 
-    def _raise_log_version(self, primary: Primary) -> None:
+    def _raise_log_version(self, primary: Primary, demanded: bool = False) -> None:
         """Allows newer operations as soon as every member knows them. Nobody must be away, who might not."""
         durable, members = self.durable, self.durable.log.members
         if primary.log_version >= self.environment.log_version or members is None or members.away:
             return
         others = [self.peers.log_versions.get(store, 1) for store in durable.voters if store != durable.store]
         newest = min([self.environment.log_version, *others])
+        newest -= newest == ON_DEMAND and not demanded
         if newest > primary.log_version:
             primary.raise_log_version(newest)
             durable.log_line(f"the log's version is now {newest}: every member runs a food that knows it")
@@ -231,19 +234,31 @@ class Replica:
 
     # --- Clients and operators ---
 
-    def propose(self, request: object, command: bytes) -> None:
+    def propose(self, request: object, command: bytes, caller: bytes = ROOT) -> None:
+        if not self.primary:
+            return self._refuse_request(request)
+        try:
+            return self.primary.propose(request, command, caller)
+        except NeedsVersion as needed:
+            return self.durable.answer(request, self._demand_version(self.primary, str(needed)))
+
+    def _demand_version(self, primary: Primary, why: str) -> Result:
+        self._raise_log_version(primary, demanded=True)
+        if primary.log_version >= ON_DEMAND:
+            return Result("busy", {"text": "the log's version is being raised: try again"})
+        members, known = self.durable.log.members, self.peers.log_versions
+        assert members is not None
+        known = known | {self.durable.store: self.environment.log_version}
+        nodes = [*(one.node for one in members.members if known.get(one.store, 1) < ON_DEMAND), *members.away]
+        return Result("refused", {"text": f"{why}: update or start {', '.join(nodes)}", "reason": "older_member"})
+
+    def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         if self.primary:
-            self.primary.propose(request, command)
+            self.primary.read(request, op, args, now_ms, caller)
         else:
             self._refuse_request(request)
 
-    def read(self, request: object, op: object, args: list[Any], now_ms: int) -> None:
-        if self.primary:
-            self.primary.read(request, op, args, now_ms)
-        else:
-            self._refuse_request(request)
-
-    def read_stale(self, request: object, op: object, args: list[Any]) -> None:
+    def read_stale(self, request: object, op: object, args: list[Any], caller: bytes = ROOT) -> None:
         if self.divergence.reason:
             found = Result("no_quorum", {"text": self.divergence.reason})
         elif self.durable.log.members is None:
@@ -251,16 +266,16 @@ class Replica:
         elif self.durable.readers_must_wait:
             found = Result("busy", {"text": "too many clients list keys at this node: try again, or another one"})
         else:
-            found = self.durable.query(op, args)
+            found = self.durable.refusal(caller, op, args) or self.durable.query(op, args)
         self.durable.answer(request, found)
 
-    def watch(self, request: object, args: list[Any], now_ms: int) -> None:
+    def watch(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         """Answered by any node, once something has changed or after a while: food/core/watches.py."""
         if self.divergence.reason:
             return self.durable.answer(request, Result("no_quorum", {"text": self.divergence.reason}))
         if now_ms - self._followed_ms > self.environment.isolation_ms:
             return self.durable.answer(request, NOT_FOLLOWING)
-        return self.watches.add(request, args, now_ms)
+        return self.watches.add(request, args, now_ms, caller)
 
     @property
     def _followed_ms(self) -> int:

@@ -17,7 +17,7 @@ VALUE_AT = HASH_BYTES + _META.size
 VIEW_STRIDE_KEYS = 1_000
 KEPT_BYTES = 200  # of memory that a view takes for a row that it keeps, besides the row and its key
 
-# Sessions and leases are kept alike: packed, by number. A lease's number is negated.
+# Sessions and leases are kept alike: packed, by number. A lease's number is negated. The users have 0.
 Records = dict[int, bytes]
 
 

@@ -160,7 +160,7 @@ class Assembly:
                     self._draft.add(key, value, *numbers)
                     piece.rows.append((key, value, *numbers))
                 case [int(number), bytes(packed)] if (
-                    number and is_whole(max(number, -number)) and number not in self._draft.records
+                    is_whole(max(number, -number)) and number not in self._draft.records
                 ):
                     self._draft.records[number] = packed
                     piece.records.append((number, packed))

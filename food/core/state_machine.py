@@ -10,11 +10,13 @@ leases.py          keys that are deleted once their holder is no longer heard fr
 rows.py            what belongs to a key
 recent_changes.py  the history, for watches and for readers of an older revision
 past.py            the keys as they were at such a revision
+users.py           users and roles
+access.py          who may do what
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import reduce
 from hashlib import blake2b
@@ -25,10 +27,12 @@ from typing import Any, NamedTuple
 import msgpack
 from sortedcontainers import SortedList
 
-from food.core import transaction
-from food.core.change_block import Index
+from food.core import access, past, transaction, users
+from food.core.access import Access, Rights
+from food.core.callers import MARK, NODE
 from food.core.commands import (
     KEY_BYTES_MAX,
+    ON_DEMAND,
     PARTS_MAX,
     RAISED_REVISION_MAX,
     SCAN_MAX,
@@ -37,14 +41,14 @@ from food.core.commands import (
     TTL_MS_MAX,
     TTL_MS_MIN,
     BadCommand,
+    NeedsVersion,
     check_key,
     check_value,
     decode,
-    decode_committed,
 )
 from food.core.leases import Lease
-from food.core.past import corrections
 from food.core.recent_changes import RecentChanges
+from food.core.result import Result as Result
 from food.core.rows import Draft, Numbers, Records, Row, View, shown_rows
 from food.shared.unpack import NUMBER_MAX, is_whole, unpacked
 
@@ -54,18 +58,10 @@ RESULT_BYTES_MAX = 1024  # of a transaction's answers that are kept for a client
 LEASES_MAX = 16_000  # one answer lists them all
 SESSION_BASE_MAX = 2**52  # JavaScript's numbers are exact up to 2^53
 SCAN_BYTES_MAX = 1024 * 1024
-PAST_PAGE_KEYS_MIN = 500  # of today's keys that a page at an older revision looks at: most of them may be new
+OWNER: tuple[list[type], ...] = ([], [bytes])  # the end of a packed session
+TABLE_BYTES_A_WORK = 32
+USERS = 0  # the number of their record
 TOGETHER_MAX = 4  # queries in one request, which all see the same state
-
-
-class Result(NamedTuple):
-    """The answer to a command or a query: status 0 and a value, or an error code and a map with a text."""
-
-    status: int | str
-    value: Any
-
-
-NOT_SORTED_YET = Result("busy", {"text": "the changes since that revision are being sorted: try again"})
 
 
 @dataclass(slots=True)
@@ -75,18 +71,19 @@ class Session:
     seq: int = 0  # of the last command that was applied
     used: int = 0  # index of the last entry that used this session
     results: dict[int, Result] = field(default_factory=dict)
+    owner: bytes = b""  # the sender who opened it, from log version 4 on: the results hold what it has read
 
     def pack(self) -> bytes:
         rows = [[seq, result.status, result.value] for seq, result in self.results.items()]
-        packed: bytes = msgpack.packb([self.seq, self.used, rows])
+        packed: bytes = msgpack.packb([self.seq, self.used, rows, *filter(None, [self.owner])])
         return packed
 
     @classmethod
     def unpack(cls, data: bytes) -> Session:
         """Raises ValueError."""
         match unpacked(data, max(SESSION_RESULTS_MAX, PARTS_MAX)):
-            case [seq, used, [*rows]] if is_whole(seq) and is_whole(used):
-                return cls(seq, used, dict(map(_result, rows)))
+            case [seq, used, [*rows], *owner] if is_whole(seq) and is_whole(used) and [*map(type, owner)] in OWNER:
+                return cls(seq, used, dict(map(_result, rows)), *owner)
         raise ValueError("not a session")
 
 
@@ -124,8 +121,8 @@ class Changes(NamedTuple):
 class State:
     """Invariants: `revision` rises by one for each command that changes a key, and jumps only with `raise`, with a new
     identity of the cluster and with log version 2; `keys` are those of `rows`, sorted; `bytes` is the size of all keys
-    and values; a lease's keys are those whose rows name it; `hash` is the exclusive-or of all rows' and leases' hashes,
-    so it does not depend on the order of writes."""
+    and values; a lease's keys are those whose rows name it; `hash` is the exclusive-or of the hashes of rows, leases
+    and users, so it does not depend on the order of writes."""
 
     def __init__(self) -> None:
         self.applied = 0
@@ -139,6 +136,7 @@ class State:
         self.sessions: dict[int, Session] = {}  # least recently used first
         self.session_base = 0  # see `number_sessions_for`
         self.leases: dict[int, Lease] = {}
+        self.access = Access(users.Table())
         self.recent = RecentChanges(0)
         self.views: list[View] = []  # those that are being read out
         # So far: one for each key that was read, listed or changed, and for each KiB of values. A measure of time.
@@ -164,6 +162,8 @@ class State:
             check_key(args[0])
             if op != "del":
                 check_value(args[-1])
+        elif op == "auth":
+            self._check_auth(*args)
         elif SINCE.get(op, 1) > self.log_version:
             raise BadCommand("refused", f"{op} is possible once every member runs a food that knows it: update them")
         elif op == "txn":
@@ -177,18 +177,29 @@ class State:
             raise BadCommand("bad_request", f"seq {seq} with done {done}: seq counts from 1, done stays below it")
         return op, args
 
+    def _check_auth(self, change: str, args: list[Any]) -> None:
+        users.check(change, args)
+        if self.log_version < ON_DEMAND:  # a command that would change nothing must not bar the way back
+            if self.access.table.changed(0, change, args) is self.access.table:
+                raise BadCommand("refused", "there are no users, so nothing has changed", "no_users")
+            raise NeedsVersion("users and roles")
+
     def apply(self, index: int, command: bytes) -> Result:
         """Applies the committed command of entry `index`. The result is the same on every node."""
         assert index > self.applied, f"entry {index} applied twice, or out of order after {self.applied}"
         self.applied = index
-        number, seq, done, op, args = decode_committed(command)
+        rights = None
+        if command[0] == MARK:  # `split`, written out: every write comes here
+            at = 2 + command[1]
+            rights, command = self.access.rights(command[:at]), command[at:]
+        number, seq, done, op, *args = msgpack.unpackb(command)
         if number == 0:
-            return self._execute(index, op, args)
+            return self._execute_as(rights, index, op, args) if rights else self._execute(index, op, args)
         number, seq = int(number), int(seq)  # `Session.unpack` refuses a bool, which older logs may hold
-        session = self.sessions.pop(number, None)
-        if session is None:
+        session = self.sessions.get(number)
+        if session is None or (rights and rights.sender != session.owner and not self._may_take(rights)):
             return Result("session", {"text": f"session {number} is not known or was evicted: outcome unknown"})
-        self.sessions[number] = session  # the most recently used one is the last
+        self.sessions[number] = self.sessions.pop(number)  # the most recently used one is the last
         session.used = index
         self._changed_records.add(number)
         for old in [*session.results]:
@@ -200,7 +211,7 @@ class State:
         if seq != session.seq + 1:
             return Result("order", {"text": f"seq {seq} is out of order: expected {session.seq + 1}"})
         session.seq = seq
-        result = self._execute(index, op, args)
+        result = self._execute_as(rights, index, op, args) if rights else self._execute(index, op, args)
         session.results[seq] = _without_large_reads(result) if op == "txn" else result
         if len(session.results) > SESSION_RESULTS_MAX:
             del session.results[min(session.results)]
@@ -227,6 +238,31 @@ class State:
         """
         digest = blake2b(cluster.encode(), digest_size=8).digest()
         self.session_base = int.from_bytes(digest, "big") % SESSION_BASE_MAX
+
+    def _may_take(self, rights: Rights) -> bool:
+        """Whether the caller may use a session that another sender has opened."""
+        return rights.free or rights.sender == NODE
+
+    def _execute_as(self, rights: Rights, index: int, op: str, args: list[Any]) -> Result:
+        if not rights.free and (refusal := self._refusal(rights, access.of_command(op, args, rights.sender))):
+            return refusal
+        closed = self.sessions.get(args[0]) if op == "close" else None
+        if closed and closed.owner not in (b"", rights.sender) and not self._may_take(rights):
+            return Result(*access.OTHERS_SESSION)
+        result = self._execute(index, op, args)
+        if op == "open":
+            self.sessions[result.value].owner = rights.sender
+        return result
+
+    def refusal(self, caller: bytes, needs: Iterable[access.Need]) -> Result | None:
+        """None if the caller may do what needs this."""
+        rights = self.access.rights(caller)
+        return None if rights.free else self._refusal(rights, needs)
+
+    def _refusal(self, rights: Rights, needs: Iterable[access.Need]) -> Result | None:
+        found = self.access.refusal(rights, needs, self.leases)
+        self.work, self.access.work = self.work + self.access.work, 0
+        return Result(*found) if found else None
 
     def _execute(self, index: int, op: str, args: list[Any]) -> Result:
         if op == "put":
@@ -269,6 +305,9 @@ class State:
                 self.recent.jump(self.revision, revision)
                 self.revision = max(self.revision, revision)
                 return Result(0, self.revision)
+            case "auth", [change, more]:
+                self._change_users(index, change, more)
+                return Result(0, self.revision)
             case "open", []:
                 if len(self.sessions) >= SESSIONS_MAX:
                     self._drop_session(next(iter(self.sessions)))
@@ -279,6 +318,15 @@ class State:
         assert op == "close", op
         self._drop_session(args[0])
         return Result(0, None)
+
+    def _change_users(self, index: int, change: str, args: list[Any]) -> None:
+        former = self.access
+        self.work += len(former.packed or b"") // TABLE_BYTES_A_WORK
+        table = former.table.changed(index, change, args)
+        if table is not former.table:
+            self.access = Access(table, table.pack())
+            self.hash ^= former.hash ^ self.access.hash
+            self._changed_records.add(USERS)
 
     def _drop_session(self, number: int) -> None:
         if self.sessions.pop(number, None):
@@ -391,14 +439,24 @@ class State:
             case "rows", [bytes(start), None | bytes() as end, int(limit), bool(keys_only), revision] if (
                 limit > 0 and is_whole(revision)
             ):
-                return self._rows_at(revision or self.revision, start, end, limit, keys_only)
+                return past.rows_at(self, revision or self.revision, start, end, limit, keys_only)
             case "count", [bytes(start), None | bytes() as end]:
                 return Result(0, self.count(start, end))
             case "count", [bytes(start), None | bytes() as end, revision] if is_whole(revision):
-                return self._count_at(revision or self.revision, start, end)
+                return past.count_at(self, revision or self.revision, start, end)
             case "leases", []:
                 self.work += len(self.leases) // 4
                 return Result(0, sorted(self.leases))
+            case "may", ["read" | "write", bytes(), None | bytes()] | ["log in"] | ["administer"]:
+                return Result(0, self.access.table.enabled)  # whoever may not was refused before
+            case "auth", ["status"]:
+                return Result(0, [self.access.table.enabled, self.access.table.revision])
+            case "auth", ["login", str(name)]:
+                user = self.access.table.users.get(name)
+                return Result(0, [self.access.table.enabled, user and [user.password, user.generation]])
+            case "auth", []:
+                self.work += len(self.access.packed or b"") // TABLE_BYTES_A_WORK
+                return Result(0, self.access.table.shown())
             case "together", [*queries] if len(queries) <= TOGETHER_MAX and all(map(_is_single, queries)):
                 results = [self.query(query[0], query[1:]) for query in queries]
                 refused = next((result for result in results if result.status != 0), None)
@@ -422,64 +480,15 @@ class State:
 
         A page ends at the limit, at SCAN_MAX keys, or with the key that takes it beyond SCAN_BYTES_MAX.
         """
-        return self._shown(self.keys.irange(start, end, inclusive=(True, False)), self.rows, limit, keys_only)
+        return self.shown(self.keys.irange(start, end, inclusive=(True, False)), self.rows, limit, keys_only)
 
-    def _shown(
+    def shown(
         self, keys: Iterator[bytes], rows: Mapping[bytes, Row], limit: int, keys_only: bool
     ) -> tuple[list[Any], bytes | None]:
         found, size = shown_rows(islice(keys, min(limit, SCAN_MAX)), rows, keys_only, SCAN_BYTES_MAX)
         self.work += len(found) + (size >> 10)
         self.read_bytes += size
         return found, next(keys, None)
-
-    def _rows_at(self, revision: int, start: bytes, end: bytes | None, limit: int, keys_only: bool) -> Result:
-        """A page as it was at one revision, and that revision: the next pages can show the same moment.
-
-        If much has changed since, the page may end early, even before it has found a key.
-        """
-        if revision == self.revision:
-            return Result(0, [*self.page(start, end, limit, keys_only), revision])
-        if refusal := self._unreadable(revision):
-            return refusal
-        most = min(SCAN_MAX, max(limit, PAST_PAGE_KEYS_MIN))
-        keys = [*islice(self.keys.irange(start, end, inclusive=(True, False)), most + 1)]
-        to = keys[most] if len(keys) > most else end
-        indexes = self._indexes(revision, start, to)
-        if indexes is None:
-            return NOT_SORTED_YET
-        past, to, looked_at = corrections(indexes, start, to)
-        self.work += (len(keys) + looked_at) // 2
-        rows = {key: self.rows[key] for key in keys if key not in past and (to is None or key < to)}
-        rows |= {key: row for key, row in past.items() if row}
-        found, following = self._shown(iter(sorted(rows)), rows, limit, keys_only)
-        return Result(0, [found, following or (None if to == end else to), revision])
-
-    def _count_at(self, revision: int, start: bytes, end: bytes | None) -> Result:
-        if revision == self.revision:
-            return Result(0, self.count(start, end))
-        if refusal := self._unreadable(revision):
-            return refusal
-        indexes = self._indexes(revision, start, end)
-        if indexes is None:
-            return NOT_SORTED_YET
-        return Result(0, self.count(start, end) - sum(index.growth(start, end) for index in indexes))
-
-    def _indexes(self, revision: int, start: bytes, end: bytes | None) -> list[Index] | None:
-        before = self.recent.work
-        indexes = self.recent.indexes(revision, start, end)
-        self.work += self.recent.work - before
-        return indexes
-
-    def _unreadable(self, revision: int) -> Result | None:
-        if revision > self.revision:
-            return Result("future", {"text": f"revision {revision} is still to come: this node is at {self.revision}"})
-        oldest = max(self.compacted, self.recent.since)
-        if revision < oldest:
-            text = f"revision {revision} can no longer be read here, only those from {oldest} on"
-            return Result("compacted", {"text": text, "revision": oldest})
-        if jump := self.recent.passed_over(revision):
-            return Result("compacted", {"text": f"this cluster never had revision {revision}", "revision": jump.end})
-        return None
 
     def begin_another_history(self, revisions: int) -> None:
         """Passes over revisions that a lost store may have given out. It may have given earlier ones to other changes,
@@ -491,7 +500,8 @@ class State:
 
     def pack_records(self) -> Records:
         sessions = {number: session.pack() for number, session in self.sessions.items()}
-        return sessions | {-number: lease.pack() for number, lease in self.leases.items()}
+        table = {USERS: self.access.packed} if self.access.packed else {}
+        return sessions | {-number: lease.pack() for number, lease in self.leases.items()} | table
 
     def open_view(self, records: bool = True, start: bytes = b"", end: bytes | None = None) -> View:
         """Starts reading the state out, with sessions and leases or without. The caller closes the view."""
@@ -503,14 +513,16 @@ class State:
         """Replaces everything. Takes the draft's rows over. Raises ValueError if the hash does not fit them."""
         records = sorted(draft.records.items())
         leases = {-n: Lease.unpack(data, draft.leased.pop(-n, set())) for n, data in records if n < 0}
-        found = reduce(xor, (lease.hash(number) for number, lease in leases.items()), draft.hash)
+        packed = draft.records.get(USERS)
+        judge = Access(users.Table() if packed is None else users.Table.unpack(packed), packed)
+        found = reduce(xor, (lease.hash(number) for number, lease in leases.items()), draft.hash ^ judge.hash)
         if found != numbers.hash:
             raise ValueError(f"state hash {found:016x} of {draft.added} rows, expected {numbers.hash:016x}")
         if draft.added != len(draft.rows):
             raise ValueError(f"{len(draft.rows)} keys of {draft.added} rows")
         if draft.leased:
             raise ValueError(f"there are keys of leases that do not exist: {sorted(draft.leased)[:3]}")
-        self.applied = applied
+        self.applied, self.access = applied, judge
         self.revision, self.hash, self.log_version, self.compacted = numbers
         self.rows, self.bytes, self.views, self.leases = draft.rows, draft.bytes, [], leases
         self.keys = SortedList(draft.rows)  # fast if the rows are in order
@@ -528,6 +540,8 @@ class State:
         return Changes(self.applied, self.numbers, rows, records, self.rows, self.bytes)
 
     def _packed(self, number: int) -> bytes | None:
+        if number == USERS:
+            return self.access.packed
         found = self.sessions.get(number) if number > 0 else self.leases.get(-number)
         return found.pack() if found else None
 

@@ -19,6 +19,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any
 
+from food.core.callers import GATEWAY, ROOT
 from food.core.change_block import Change
 from food.core.durable import Durable
 from food.core.state_machine import Result
@@ -45,6 +46,7 @@ class Watch:
     after: int  # what has changed after this revision is asked for; rises while a search finds nothing
     before: bool  # whether each event also has the row before the change
     since_ms: int
+    caller: bytes
     answered: bool = False
 
 
@@ -82,17 +84,20 @@ class Watches:
         self._left_bytes = 0  # that this turn's answers may still take. Then watches wait for the next one
         self._open = 0  # how many were not answered yet
 
-    def add(self, request: object, args: list[Any], now_ms: int) -> None:
+    def add(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         """`args` are [cluster, from, to, after], and True if events shall have the rows before them; or [from, to],
         which is answered at once with the revision to begin with."""
         match args:
             case [bytes(), end] if end is None or type(end) is bytes:
-                result = Result(0, [self._cluster, self._durable.state.revision, []])
+                result = self._for(caller, (args[0], end), Result(0, [self._cluster, self._durable.state.revision, []]))
             case [str(cluster), bytes(first), end, after, *more] if (
                 (end is None or type(end) is bytes) and is_whole(after) and [*map(type, more)] in ([], [bool])
             ):
+                if refusal := self._durable.refusal(caller, "may", ["read", first, end]):
+                    self._durable.answer(request, refusal)
+                    return
                 if cluster == self._cluster and self._open < WATCHES_MAX:
-                    watch = Watch(request, (first, end), after, more == [True], now_ms)
+                    watch = Watch(request, (first, end), after, more == [True], now_ms, caller)
                     self._new.append(watch)
                     self._in_order.append(watch)
                     self._open += 1
@@ -255,7 +260,7 @@ class Watches:
     def _answer(self, watch: Watch, result: Result) -> None:
         watch.answered = True
         self._open -= 1
-        self._durable.answer(watch.request, result)
+        self._durable.answer(watch.request, self._for(watch.caller, watch.keys, result))
         self._stop_waiting(watch)
 
     def _stop_waiting(self, watch: Watch) -> None:
@@ -264,6 +269,18 @@ class Watches:
             if not waiting:
                 del self._waiting[watch.keys]
                 self._ranges.pop(watch.keys, None)
+
+    def _for(self, caller: bytes, keys: Span, result: Result) -> Result:
+        """Each answer is judged by the users as they are now, so no change after a withdrawal is told.
+
+        A gateway follows all keys for all its clients, and must judge them anew when the users' hash changes.
+        """
+        access = self._durable.state.access
+        if not access.in_use:
+            return result
+        if caller == GATEWAY and result.status == 0:
+            return Result(0, [*result.value, access.hash])
+        return self._durable.refusal(caller, "may", ["read", *keys]) or result
 
     def _expire(self, watch: Watch) -> None:
         if watch.answered:

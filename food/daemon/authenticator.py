@@ -12,7 +12,7 @@ import errno
 import socket as sockets
 import time
 from collections import Counter, deque
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Mapping, Set
 
 import zmq
 
@@ -96,6 +96,7 @@ class Authenticator:
         self._context = context
         self._admitted: Mapping[bytes, Set[bytes]] = {}  # public keys by ZAP domain
         self._client_key = b""
+        self.is_users_key: Callable[[bytes], bool] = lambda _: False  # the daemon replaces it
         self.listeners: dict[zmq.Socket[bytes], tuple[Events, Listener]] = {}  # by the socket of their events
         self.zap = context.socket(zmq.ROUTER)
         self.zap.setsockopt(zmq.LINGER, 0)
@@ -139,14 +140,16 @@ class Authenticator:
             except zmq.Again:
                 return
             route, empty, version, request, domain, address, _, mechanism, *credentials = frames
-            admitted = mechanism == b"CURVE" and credentials[0] in self._admitted.get(domain, set())
+            key = credentials[0] if mechanism == b"CURVE" else b""
+            admitted = key in self._admitted.get(domain, set()) or (domain == CLIENTS and self.is_users_key(key))
             status, text = (b"200", b"OK") if admitted else (b"400", b"this key is not admitted here")
             if not admitted:
                 whose = ", a client's" if credentials and credentials[0] == self._client_key else ""
                 self._count(
                     NOT_ADMITTED, f"from {address.decode(errors='replace')} on the {domain.decode()}' ports{whose}"
                 )
-            self.zap.send_multipart([route, empty, version, request, status, text, b"", b""], zmq.NOBLOCK)
+            user_id = key.hex().encode() if admitted else b""  # each request then has it: identities.py
+            self.zap.send_multipart([route, empty, version, request, status, text, user_id, b""], zmq.NOBLOCK)
 
     @property
     def lately(self) -> Counter[str]:

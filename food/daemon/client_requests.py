@@ -14,16 +14,21 @@ from typing import Any, NamedTuple
 
 import zmq
 
+from food.core import callers
+from food.core.commands import ON_DEMAND
 from food.core.membership import parse
 from food.core.messages import MemberList
 from food.core.replica import Replica
 from food.core.state_machine import Result
 from food.daemon.answer_size import expected_bytes
+from food.daemon.denials import Denials
 from food.daemon.dropped_frames import DroppedFrames
+from food.daemon.identities import Identities
 from food.daemon.status import report
 from food.daemon.store import Timed
 from food.daemon.transport import Transport
 from food.daemon.unread import Reader
+from food.shared.claims import MAGIC
 from food.shared.codec import BadFrame, pack, unpack_request
 from food.shared.curve import client_keys
 
@@ -45,6 +50,7 @@ class ClientRequest(NamedTuple):
     kind: str = ""
     received_s: float = 0.0
     reader: Reader | None = None
+    caller: bytes = callers.UNKNOWN
     reserved: int = 0  # bytes, until it is answered
 
 
@@ -53,6 +59,8 @@ class ClientRequests:
         self._replica = replica
         self._transport = transport
         self._unread = transport.unread
+        self._identities = Identities(transport.keys)
+        self.denials = Denials()
         self._saves = saves
         self._dropped = dropped
         self._answered = {"w": Timed(), "r": Timed()}  # by kind, without what was refused
@@ -77,6 +85,10 @@ class ClientRequests:
         if not route:
             return self._dropped.count("from a client: a request with too many parts, or too large ones, in front")
         reader = self._unread.reader(socket, route[0])
+        claim = route.pop() if len(route) > 1 and route[-1].startswith(MAGIC) else b""
+        caller = callers.UNKNOWN  # finding out takes a twentieth of a write's time
+        if self._replica.durable.state.log_version >= ON_DEMAND:
+            caller = self._current_identities().caller(socket is self._transport.local_clients, reader.origin, claim)
         try:
             match unpack_request(frames[-1]):
                 case [int(number), kind, body]:
@@ -86,7 +98,7 @@ class ClientRequests:
             handler = self._handlers.get(kind) if type(kind) is str else None
             if handler is None:
                 raise BadFrame(WRONG_FORM)
-            request = ClientRequest(socket, route, request_id, kind, self._received_s, reader)
+            request = ClientRequest(socket, route, request_id, kind, self._received_s, reader, caller)
             if (size := self._needed_bytes(kind, body, frames)) <= SMALL_BYTES:
                 return handler(request, body, now_ms)
             if not self._unread.has_room(reader, size):
@@ -98,6 +110,11 @@ class ClientRequests:
             refusal = Result("bad_request", {"text": str(error)})
             return self.answer(ClientRequest(socket, route, request_id, reader=reader), refusal)
 
+    def _current_identities(self) -> Identities:
+        if self._identities.keys is not self._transport.keys:
+            self._identities = Identities(self._transport.keys)
+        return self._identities
+
     def _needed_bytes(self, kind: str, body: Any, frames: list[bytes]) -> int:
         """What a request holds until it is answered: a read its own arguments, a write the room for its answer."""
         if kind == "w":
@@ -107,20 +124,23 @@ class ClientRequests:
     def _write(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         if type(body) is not bytes:
             raise BadFrame(WRONG_FORM)
-        self._replica.propose(request, body)
+        self._replica.propose(request, body, request.caller)
 
     def _read(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         op, *args = _nonempty_list(body)
-        self._replica.read(request, op, args, now_ms)
+        self._replica.read(request, op, args, now_ms, request.caller)
 
     def _read_stale(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         op, *args = _nonempty_list(body)
-        self._replica.read_stale(request, op, args)
+        self._replica.read_stale(request, op, args, request.caller)
 
     def _watch(self, request: ClientRequest, body: Any, now_ms: int) -> None:
-        self._replica.watch(request, _nonempty_list(body), now_ms)
+        self._replica.watch(request, _nonempty_list(body), now_ms, request.caller)
 
     def _change_members(self, request: ClientRequest, body: Any, now_ms: int) -> None:
+        if refusal := self._replica.durable.refusal(request.caller, "may", ["administer"]):
+            self.answer(request, refusal)
+            return
         match body:
             case ["found", [*names]] if names and all(type(name) is str for name in names):
                 self._replica.found_cluster(request, names)
@@ -135,23 +155,29 @@ class ClientRequests:
         found = report(self._replica, self._transport, now_ms)
         timed = {"saves": self._saves, "writes": self._answered["w"], "reads": self._answered["r"]}
         found |= {name: [each.number, each.seconds] for name, each in timed.items()}
+        found["users_on"] = self._replica.durable.state.access.table.enabled
         if self._replica.durable.log.members is None:
             found["had_store"] = bool(self._replica.environment.way_back)
-        self.answer(request, Result(0, found | {"failures": self.failures}))
+        self.answer(request, Result(0, found | {"failures": self.failures, "denied": self.denials.total}))
 
     def _give_keys(self, request: ClientRequest, body: Any, now_ms: int) -> None:
-        """Only local clients get the keys. The permissions of client.sock let them read and write everything anyway."""
+        """Only local clients get the keys, which make them the same user at other nodes as they are here."""
         if request.socket is not self._transport.local_clients:
             raise BadFrame("keys are given on a node's own client.sock only")
         keys = self._transport.keys
         found = client_keys(keys) if keys else None
-        self.answer(request, Result(0, {"server": found.server, "secret": found.secret} if found else None))
+        given = found and {"server": found.server, "secret": found.secret}
+        if given and request.reader and self._current_identities().is_trusted(request.reader.origin):
+            given["proof"] = self._identities.proof
+        self.answer(request, Result(0, given))
 
     def answer(self, request: ClientRequest, result: Result) -> None:
         status, value = result
         if isinstance(value, MemberList):
             value = value[:3]  # clients read a list of three: number, cluster, members
-        if status == "not_primary":
+        if status == "denied":
+            self.denials.count(value["text"])
+        elif status == "not_primary":
             value = value | self._primary_hint()
         frame, reader = pack([request.id, status, value]), request.reader
         if reader and request.reserved:

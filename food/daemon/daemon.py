@@ -88,6 +88,7 @@ class Daemon:
         self._members = durable.log.members  # the list that `_addresses` was made for
         self.replica = Replica(durable, now_ms)
         durable.feed_watchdog = self._feed_watchdog  # not while it replays the log: that is part of the start
+        self._transport.authenticator.is_users_key = lambda key: key in durable.state.access.by_key
         external = bool(self._settings.get("external"))
         log = self._logger.log
         self._orders = GuardianOrders(self.replica, pipe, self._settings["id"], log, now_ms, external=external)
@@ -166,6 +167,7 @@ class Daemon:
             self._feed_watchdog()
             self._check_space(now_ms)
             self._dropped.log(self._logger.warning, transport.authenticator.refused, now_ms)
+            self._client_requests.denials.log(self._logger.warning, now_ms)
         self.say_last_words()
 
     def say_last_words(self) -> None:
@@ -281,6 +283,7 @@ class Daemon:
 
     def _report_keys(self) -> None:
         keys = self._transport.keys
+        self.replica.environment = self.replica.environment._replace(plaintext=keys is None)
         self._orders.keys = keys_text(keys)
         self._logger.log("notice" if keys else "warning", f"tcp: {keys_text(keys)}")
 

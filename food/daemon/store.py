@@ -27,10 +27,10 @@ from typing import Any, NamedTuple
 import msgpack
 
 from food.core import growth
-from food.core.commands import LOG_VERSION
+from food.core.commands import LOG_VERSION, ON_DEMAND
 from food.core.durable import Recovered
 from food.core.history import Promotion
-from food.core.log import Log, pack_members, unpack_members
+from food.core.log import Log, pack_members, unpack_members, unpack_version
 from food.core.messages import MEMBERS, NO_EPOCH, START, VERSION, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.ready import Save
 from food.core.room import LARGE, Room
@@ -51,8 +51,9 @@ FORMAT = 3
 # it would set it aside as damaged. Stores without one keep format 3, so that they can go back to an older food.
 # Format 5 has a log of version 2 or newer (food/core/commands.py). A food that does not know the
 # log's version touches nothing.
-FORMAT_AWAY, FORMAT_LOG_VERSION = 4, 5
-FORMATS_READ = (1, 2, FORMAT, FORMAT_AWAY, FORMAT_LOG_VERSION)
+# Format 6 has a log of version 4 or newer. An older food would find its state's hash wrong before it saw the version.
+FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS = 4, 5, 6
+FORMATS_READ = (1, 2, FORMAT, FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS)
 ROW_ENTRIES_MAX = 1_000  # log entries in one row
 ROW_BYTES_MAX = 4 * 1024 * 1024
 SAVE_BYTES_MIN = 8 * 1024  # even the smallest save adds a page or two to the write-ahead log
@@ -243,11 +244,14 @@ class Store:
     def _note_formats(self, entries: Sequence[Entry]) -> None:
         kinds = {*map(KIND, entries)}
         if VERSION in kinds:
-            self._raise_format(FORMAT_LOG_VERSION)
+            self._note_version(max(unpack_version(entry.data) for entry in entries if entry.kind == VERSION))
         if MEMBERS in kinds:
             for entry in entries:
                 if entry.kind == MEMBERS:
                     self._note_members_format(unpack_members(entry.data))
+
+    def _note_version(self, version: int) -> None:
+        self._raise_format(FORMAT_USERS if version >= ON_DEMAND else FORMAT_LOG_VERSION)
 
     def _note_members_format(self, members: MemberList) -> None:
         if members.away or members.replaces:
@@ -263,10 +267,10 @@ class Store:
         state = State()
         applied, revision, state_hash, *newer = self._get("state")
         if newer:
-            self._raise_format(FORMAT_LOG_VERSION)
+            self._note_version(newer[0])
         draft = self._segments.recover()
         for number, data, stored in self._db.rows("SELECT id, data, sum FROM sessions"):
-            verify(number, data, stored, f"client session {number}" if number > 0 else f"lease {-number}")
+            verify(number, data, stored, _record_name(number))
             draft.records[number] = data
         state.restore(applied, Numbers(revision, int(state_hash, 16), *newer), draft)
         return state
@@ -363,7 +367,7 @@ class Store:
     def _put_state(self, applied: int, numbers: Numbers) -> None:
         revision, state_hash, *newer = numbers
         if numbers.log_version > 1:
-            self._raise_format(FORMAT_LOG_VERSION)
+            self._note_version(numbers.log_version)
         self._put("state", [applied, revision, f"{state_hash:x}", *(newer if numbers.log_version > 1 else ())])
 
     def _put_base(self, position: Position, members: MemberList) -> None:
@@ -491,6 +495,10 @@ def last_set_aside(directory: Path) -> Path | None:
     """The newest of the stores that were set aside, of those that may hold data."""
     places = (place for place in directory.glob(f"{SET_ASIDE}*") if not os.path.exists(place / WAS_EMPTY))
     return max(places, default=None)
+
+
+def _record_name(number: int) -> str:
+    return f"client session {number}" if number > 0 else f"lease {-number}" if number else "the table of users"
 
 
 def _log_rows(entries: list[Entry]) -> Iterator[list[Entry]]:

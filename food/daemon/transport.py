@@ -519,7 +519,8 @@ def receive(socket: zmq.Socket[bytes], unread: Unread | None = None) -> Iterator
             else:
                 first = recv(_NOBLOCK, copy=False)
                 frames = [first.bytes]
-                unread.reader(socket, frames[0]).descriptor = first.get(_SRCFD)
+                reader = unread.reader(socket, frames[0])
+                reader.descriptor, reader.origin = first.get(_SRCFD), first
         except zmq.Again:
             return
         while get(_RCVMORE):

@@ -130,7 +130,7 @@ class ClientPool:
             connection = client.connections[target] = self._open(target, client)
             self._close_old(client, target)
         try:
-            connection.socket.send(requester.frame(), NOBLOCK)
+            connection.send(requester.frame())
         except zmq.Again:
             requester.unsendable(now)
             if self._must_reopen(connection, now):

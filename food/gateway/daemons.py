@@ -14,6 +14,7 @@ from food.client.errors import FoodError
 from food.client.retry import Request
 from food.client.status import NodeStatus, parse
 from food.gateway.errors import translated
+from food.shared.claims import NOBODY
 
 TIMEOUT_S = 7.0  # etcd's
 
@@ -25,11 +26,11 @@ class Daemons:
         self._channels = Channels(Settings(endpoints, None, None))
 
     def write(self, op: str, *args: Any) -> Awaitable[Any]:
-        return self._run(Request("w", op, args))
+        return self._run(Request("w", op, args, claim=NOBODY))
 
     def read(self, op: str, *args: Any, stale: bool = False) -> Awaitable[Any]:
         """With `stale`, any node answers, usually this one."""
-        return self._run(Request("s" if stale else "r", op, args))
+        return self._run(Request("s" if stale else "r", op, args, claim=NOBODY))
 
     async def _run(self, request: Request) -> Any:
         try:
@@ -42,7 +43,7 @@ class Daemons:
 
         Raises Compacted, Unavailable.
         """
-        _, revision, events = await self._channels.run(Request("e", "", args), timeout_s)
+        _, revision, events = await self._channels.run(Request("e", "", args, claim=NOBODY), timeout_s)
         return revision, events
 
     async def status(self) -> NodeStatus:

@@ -57,11 +57,12 @@ class DaemonKeys:
 
 
 class ClientKeys:
-    """A client's CURVE keys: the servers' public key, and the client's own secret key."""
+    """A client's CURVE keys: the servers' public key, and the client's own secret key. `proof`: claims.py."""
 
-    __slots__ = ("secret", "server")
+    __slots__ = ("proof", "secret", "server")
 
-    def __init__(self, server: bytes, secret: bytes) -> None:
+    def __init__(self, server: bytes, secret: bytes, proof: bytes = b"") -> None:
+        self.proof = proof
         self.server = server
         self.secret = secret
 

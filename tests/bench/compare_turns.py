@@ -3,7 +3,8 @@
 
 Each version runs its own turn_cost.py in a process of its own. They take turns of a few milliseconds, so a processor
 whose speed changes is as fast for one as for the other. Prints each version's processor time for a write on the
-primary and on a backup as a ratio to the first version's: the median of all rounds.
+primary and on a backup as a ratio to the first version's: the median of all rounds. With `:users` after a checkout,
+users are on there.
 """
 
 from __future__ import annotations
@@ -22,13 +23,16 @@ A_ROUND = 1_000  # writes
 ROUNDS = 150
 
 
-def measure(checkout: Path) -> None:
+def measure(given: Path) -> None:
     """Answers each line, a number of writes for each turn, with what the primary and the backups spent."""
-    bench = runpy.run_path(str(checkout / "tests/bench/turn_cost.py"))
+    checkout, _, users = str(given).partition(":")
+    bench = runpy.run_path(str(Path(checkout) / "tests/bench/turn_cost.py"))
     gc.freeze()
     gc.set_threshold(*bench["GC_THRESHOLD"])
     with tempfile.TemporaryDirectory(dir="/dev/shm") as name:
         trio = bench["Trio"](Path(name))
+        if users:
+            trio.turn_users_on()
         trio.write(1, 1_000, 1_000)
         done = 1_000
         for line in sys.stdin:

@@ -21,7 +21,8 @@ ROOT = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT)]
 
 from food.core import turn as driver
-from food.core.commands import LOG_VERSION
+from food.core.callers import NODE, ROOT, Caller
+from food.core.commands import LOG_VERSION, SESSIONS_BY_CLUSTER
 from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import Message
@@ -54,6 +55,7 @@ class Node:
         self.session = 0
         self.spent_s = 0.0
         self.next_ms = 0
+        self.caller = ROOT
 
     def turn(self, frames: list[bytes], requests: list[bytes], now_ms: int) -> None:
         began = time.process_time()
@@ -62,7 +64,7 @@ class Node:
             self.replica.step(envelope.sender, envelope.message, now_ms)
         for request in requests:
             number, _, command = unpack(request, 1 << 21)
-            self.replica.propose(number, command)
+            self.replica.propose(number, command, self.caller)
         if now_ms >= self.next_ms:
             self.next_ms = now_ms + TICK_MS
             self.replica.tick(now_ms)
@@ -101,8 +103,20 @@ class Trio:
         for _ in range(100):
             self.deliver()
         self.primary.replica.promote(self.now_ms, self.now_ms + 10_000)
-        while self.primary.replica.durable.state.log_version < LOG_VERSION:
+        while self.primary.replica.durable.state.log_version < SESSIONS_BY_CLUSTER:
             self.deliver()
+
+    def turn_users_on(self) -> None:
+        """From now on a user writes, whose role has ten ranges."""
+        replica = self.primary.replica
+        replica._raise_log_version(replica.primary, demanded=True)
+        while replica.durable.state.log_version < LOG_VERSION:
+            self.deliver()
+        changes = [["add_user", [name, b""]] for name in ("root", "app")] + [["add_role", ["app"]]]
+        changes += [["grant", ["app", b"%d" % digit, b"%d:" % digit, 2]] for digit in range(10)]
+        changes += [["grant_role", [name, name]] for name in ("root", "app")] + [["enable", []]]
+        self.deliver([pack([0, "w", pack([0, 0, 0, "auth", *change])]) for change in changes])
+        self.primary.caller = Caller.of(NODE, "app")
 
     def deliver(self, requests: list[bytes] | None = None) -> None:
         """A turn of every node, and another until all that was asked is answered."""

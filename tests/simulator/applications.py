@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from food.core.commands import LOG_VERSION
+from food.core.callers import NODE, ROOT, Caller
 from food.core.state_machine import Result
 from simulator.node import TICK_MS, Frame, Node
 
@@ -25,6 +25,15 @@ PATIENCE_MS = 1_300  # then an answer is lost
 TTL_MS = 1_000
 LEASES_END_WITHIN_TICKS = 60
 TOLD_WITHIN_TICKS = 120
+FIRST_USERS = (
+    ["add_user", ["root", b""]], ["grant_role", ["root", "root"]], ["add_role", ["r"]], ["add_user", ["app", b""]],
+    ["grant_role", ["app", "r"]], ["enable", []],
+)  # fmt: skip
+GRANTED = [[b"\0", b"\0"], [b"\0", b"l"], [b"l", b"\0"], [b"a", b"c"], [b"a", b""]]
+
+
+def has_users(seed: int) -> bool:
+    return seed >= 100 and seed % 100 >= 50 and seed % 3 == 0
 
 
 class Asked:
@@ -33,6 +42,7 @@ class Asked:
     def __init__(self, who: Asker, kind: str, args: list[Any]) -> None:
         self.who, self.kind, self.args = who, kind, args
         self.since_ms = self.clock_ms = 0  # when it was taken: the world's time, and that of the node
+        self.index = 0  # how far the node had applied then
 
 
 class Asker:
@@ -41,6 +51,7 @@ class Asker:
         self.rng = world.applications.rng
         self.waits_for: Asked | None = None
         self.asked_ms = 0
+        self.user: str | None = None
         self.target = self.rng.choice(world.names)
 
     def ask(self, kind: str, args: list[Any]) -> None:
@@ -125,15 +136,47 @@ class Holder(Asker):
             self.lease = 0
 
 
+class Administrator(Asker):
+    """Turns users on, and then gives and takes permissions until the faults stop."""
+
+    def __init__(self, world: Simulation, number: int) -> None:
+        super().__init__(world, number)
+        self.left = [*FIRST_USERS]
+
+    def go_on(self) -> None:
+        if primaries := [n.name for n in self.world.nodes if n.replica and n.replica.primary]:
+            self.target = self.rng.choice(primaries)
+        if not self.world.chaos:
+            if self.world.watch.model.users.enabled:
+                self.ask("write", ["auth", "disable", []])
+        elif self.left:
+            self.ask("write", ["auth", *self.left[0]])
+        elif self.rng.random() < 0.5:
+            self.ask("write", ["auth", "revoke", ["r", *self.rng.choice(GRANTED)]])
+        elif self.rng.random() < 0.5:
+            self.ask("write", ["auth", "grant", ["r", *self.rng.choice(GRANTED), self.rng.randrange(3)]])
+
+    def learn(self, asked: Asked, result: Result) -> None:
+        is_done = result.status == 0 or result.value.get("reason", "").endswith("_exists")
+        if is_done and self.left and asked.args[1:] == self.left[0]:
+            del self.left[0]
+            if not self.left:
+                self.world.count("users turned on")
+
+
 class Applications:
     def __init__(self, world: Simulation, seed: int) -> None:
         self.world = world
         self.rng = Random(seed)  # its own, so that worlds without applications stay as they are
         self._leases = 0
-        self.all: list[Watcher | Holder] = []
+        self._has_users = has_users(seed)
+        self.all: list[Asker] = []
 
     def begin(self) -> None:
         self.all = [Watcher(self.world, 1), Watcher(self.world, 2), Holder(self.world, 3)]
+        if self._has_users:
+            self.all[1].user = self.all[2].user = "app"
+            self.all.append(Administrator(self.world, 4))
         for asker in self.all:
             self.world.after(self.rng.randrange(STEP_MS), asker.step)
 
@@ -160,18 +203,22 @@ class Applications:
         """A question arrives at a node."""
         replica = node.running
         asked.since_ms, asked.clock_ms = self.world.now, now_ms
+        asked.index = replica.durable.commit
+        caller = Caller.of(NODE, asked.who.user) if asked.who.user else ROOT
         if asked.kind in ("begin", "watch"):
-            replica.watch(asked, asked.args, now_ms)
+            replica.watch(asked, asked.args, now_ms, caller)
         elif asked.kind == "rows":
-            replica.read_stale(asked, "rows", asked.args)
+            replica.read_stale(asked, "rows", asked.args, caller)
         elif asked.kind == "renew":
-            replica.read(asked, "renew", asked.args, now_ms)
+            replica.read(asked, "renew", asked.args, now_ms, caller)
         else:
-            node.propose(node, asked, msgpack.packb([0, 0, 0, *asked.args]))
+            node.propose(node, asked, msgpack.packb([0, 0, 0, *asked.args]), caller)
 
     def answered(self, node: Node, asked: Asked, result: Result) -> None:
         """An answer leaves `node`. It is checked here, whether or not it arrives."""
         watch = self.world.watch
+        if result.status == "denied":
+            self.world.count("denied")
         if asked.kind == "watch":
             watch.on_events_answer(node, asked, result)
         elif asked.kind == "rows":
@@ -198,18 +245,18 @@ class Versions:
         self.rng = Random(seed + 1)
         older = self.rng.random() < 0.5
         for node in world.nodes:
-            node.log_version = 1 + seed % 2 if older else LOG_VERSION
+            node.log_version = 1 + seed % 2 if older else self.world.newest_log
 
     def begin(self) -> None:
         late_ms = 0
         for node in self.rng.sample(self.world.nodes, len(self.world.nodes)):
             late_ms += self.rng.randrange(2_000)
-            if node.log_version < LOG_VERSION:
+            if node.log_version < self.world.newest_log:
                 self.world.after(late_ms, self.update, node)
 
     def update(self, node: Node) -> None:
-        if node.log_version < LOG_VERSION:
-            node.log_version = LOG_VERSION
+        if node.log_version < self.world.newest_log:
+            node.log_version = self.world.newest_log
             self.world.count("updated")
             node.stop()
             self.world.after(self.rng.randrange(4 * TICK_MS), node.start)

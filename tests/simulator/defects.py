@@ -435,10 +435,8 @@ def acknowledged_before_the_save(original: Any, own: Replica, shell: Shell, now_
 
 
 @defect(Durable, "__init__")
-def replayed_past_the_commit(
-    original: Any, self: Durable, recovered: Recovered, incarnation: str, nodes: Sequence[str]
-) -> None:
-    original(self, recovered._replace(commit=recovered.log.last.index), incarnation, nodes)
+def replayed_past_the_commit(original: Any, self: Durable, recovered: Recovered, *args: Any) -> None:
+    original(self, recovered._replace(commit=recovered.log.last.index), *args)
 
 
 @defect(Durable, "stage")
@@ -615,7 +613,7 @@ def founders_not_compared(original: Any, self: Candidate) -> None:
 
 @defect(Primary, "read")
 def read_joins_a_round_in_flight(
-    original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int
+    original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, *_: Any
 ) -> None:
     if self._reads_sent:
         self._reads_sent[-1][1].append(Read(request, op, args, now_ms))
@@ -624,7 +622,9 @@ def read_joins_a_round_in_flight(
 
 
 @defect(Primary, "read")
-def read_without_a_round(original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int) -> None:
+def read_without_a_round(
+    original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, *_: Any
+) -> None:
     if self.serving:
         self._durable.ready.answers.append((request, self._durable.state.query(op, args)))
 
@@ -809,7 +809,9 @@ def no_full_time_from_a_new_primary(original: Any, self: LeaseClock, now_ms: int
 
 
 @defect(Primary, "read")
-def renewed_without_a_round(original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int) -> None:
+def renewed_without_a_round(
+    original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, *_: Any
+) -> None:
     if op == "renew" and self.serving:
         self.leases.on_renewal(args[0], now_ms)
         self._durable.answer(request, self._query(Read(request, op, args, now_ms), now_ms))
@@ -897,11 +899,24 @@ def the_history_shrinks_in_silence(original: Any, self: RecentChanges) -> None:
     self.since = since
 
 
+# --- Users ---
+
+
+@defect(Watches, "_for")
+def a_watch_is_judged_only_at_its_beginning(original: Any, self: Watches, caller: Any, keys: Any, result: Any) -> Any:
+    return result
+
+
+@defect(State, "_execute_as")
+def writes_are_not_judged(original: Any, self: State, rights: Any, *args: Any) -> Any:
+    return original(self, rights._replace(free=True), *args)
+
+
 # --- The log's version ---
 
 
 @defect(Replica, "_raise_log_version")
-def raised_before_all_know_it(original: Any, self: Replica, primary: Primary) -> None:
+def raised_before_all_know_it(original: Any, self: Replica, primary: Primary, **_: Any) -> None:
     if primary.log_version < self.environment.log_version and self.durable.log.members:
         primary.raise_log_version(self.environment.log_version)
 

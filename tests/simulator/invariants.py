@@ -37,6 +37,7 @@ from simulator import rules
 from simulator.disk import drafted
 from simulator.lies import BeyondAnyRule
 from simulator.model import ABSENT, Model, Version, fingerprint
+from simulator.model_users import unwrapped
 from simulator.rules import Rule
 
 if TYPE_CHECKING:
@@ -63,6 +64,8 @@ RESULTS = (0, "compare", "no_lease", "lease_exists", "compacted", "future")
 
 
 def print_of(state: State) -> bytes:
+    leases = sorted((number, lease.ttl_ms) for number, lease in state.leases.items())
+    enabled, _, users, roles = state.access.table.shown()
     return fingerprint(
         state.revision,
         [row.shown(key) for key, row in sorted(state.rows.items())],
@@ -75,7 +78,7 @@ def print_of(state: State) -> bytes:
             ]
             for number, s in sorted(state.sessions.items())
         ],
-        [state.log_version, state.compacted, sorted((number, lease.ttl_ms) for number, lease in state.leases.items())],
+        [state.log_version, state.compacted, leases, [enabled, [[user[0], user[3]] for user in users], roles]],
     )
 
 
@@ -599,7 +602,7 @@ class Invariants:
 
     def _lease_ends(self, node: Node, entry: Entry) -> None:
         """A primary, which writes without a session, ends a lease because its time is over."""
-        session, _, _, op, number = msgpack.unpackb(entry.data)
+        session, _, _, op, number, *_ = msgpack.unpackb(unwrapped(entry.data)[1])
         if session or op != "revoke":
             return
         epoch, until_ms = self._kept_until[number]
@@ -613,6 +616,7 @@ class Invariants:
         """A watch is told every change of its keys once, in order, and the changes of one revision together."""
         self._progress(node)
         _, first, end, after = asked.args
+        self._judged(asked, result, first, end, result.value[1] if result.status == 0 else 0)
         if result.status == "compacted":
             must(result.value["revision"] == 0 or after < self._forgotten(node), rules.TOLD_WHILE_KNOWN)
         elif result.status == 0:
@@ -625,10 +629,18 @@ class Invariants:
         """A page of an older revision is as it was then."""
         self._progress(node)
         first, revision = asked.args[0], asked.args[-1]
+        self._judged(asked, result, first, None, 0)
         if result.status == "compacted":
             must(revision < self._forgotten(node), rules.TOLD_WHILE_KNOWN)
         elif result.status == 0:
             must([row[:3] for row in result.value[0]] == self.model.rows_at(first, revision), rules.OLDER_REVISION)
+
+    def _judged(self, asked: Asked, result: Result, first: bytes, end: bytes | None, revision: int) -> None:
+        """By a table that the node has had since the question, and that is no older than what the answer tells."""
+        if result.status in (0, "denied"):
+            tables = self.model.users_since(asked.index, revision)
+            verdicts = {users.allows(asked.who.user, False, first, end) for users in tables}
+            must((result.status == 0) in verdicts, rules.ONLY_WHAT_IS_ALLOWED)
 
     def _forgotten(self, node: Node) -> int:
         """Changes up to this revision may be gone there."""

@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from simulator.model_users import Users, unwrapped
+
 LIST_KEYS = 3  # that a client asks for: fewer than there are, so that answers also say that there is more
 
 
@@ -57,6 +59,9 @@ class Model:
         self._events: list[list[Any]] = []  # of the command that is executed
         self.sessions: dict[int, Session] = {}
         self.cluster = ""
+        self.users = Users()
+        self.former_users: list[tuple[int, int, Users]] = []  # each with the index and the revision at its end
+        self._user: str | None = None  # of the command that is executed
         self.history: dict[bytes, list[Version]] = {}
         self.executed: dict[
             tuple[int, int], tuple[Any, Any]
@@ -77,6 +82,7 @@ class Model:
 
     def apply(self, command: bytes) -> None:
         self.index += 1
+        self._user, command = unwrapped(command)
         number, seq, done, op, *args = msgpack.unpackb(command)
         if number == 0:
             self._execute(op, args)
@@ -92,6 +98,14 @@ class Model:
         self.prints.append(self._print())
 
     def _execute(self, op: str, args: list[Any]) -> tuple[Any, Any]:
+        if not self._may(op, args):
+            return "denied", None
+        if op == "auth":
+            if (changed := self.users.changed(*args)) is None:
+                return "refused", None
+            self.former_users.append((self.index, self.revision, self.users))
+            self.users = changed
+            return 0, self.revision
         if op == "open":
             if len(self.sessions) == self._sessions_max:
                 del self.sessions[min(self.sessions, key=lambda number: self.sessions[number].used)]
@@ -113,6 +127,19 @@ class Model:
             return 0, 0
         self._write(args[0], None if op == "del" else args[-1])
         return 0, self._finish()
+
+    def _may(self, op: str, args: list[Any]) -> bool:
+        """Users here only take leases, and put keys."""
+        if self._user is None:
+            return True
+        puts = [put[1:] for put in args[1]] if op == "txn" else [[*args, 0]] if op == "put" else []
+        keys = [key for key, _, _ in puts]
+        keys += [key for key, row in self.rows.items() if row.lease and row.lease in [lease for _, _, lease in puts]]
+        return self.users.knows(self._user) and all(self.users.allows(self._user, True, k, k + b"\0") for k in keys)
+
+    def users_since(self, index: int, revision: int) -> list[Users]:
+        """The tables that have ruled since the state had reached both."""
+        return [*(users for until, at, users in self.former_users if until > index and at >= revision), self.users]
 
     def _write(self, key: bytes, value: bytes | None, lease: int = 0) -> None:
         old, revision = self.rows.pop(key, None), self.revision + 1
@@ -206,7 +233,7 @@ class Model:
                 [number, s.seq, s.used, [[q, r, v if r == 0 else None] for q, (r, v) in s.results.items()]]
                 for number, s in sorted(self.sessions.items())
             ],
-            [self.log_version, self.compacted, sorted(self.leases.items())],
+            [self.log_version, self.compacted, sorted(self.leases.items()), self.users.shown()],
         )
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from food.core.commands import LOG_VERSION
 from food.core.durable import Durable, LogTooNew
 from food.core.environment import Environment
 from food.core.membership import Change
@@ -47,8 +46,8 @@ class Frame(NamedTuple):
     kind: str = "get"  # of read
 
 
-def _propose(node: Node, request: object, command: bytes) -> None:
-    node.running.propose(request, command)
+def _propose(node: Node, request: object, command: bytes, *caller: bytes) -> None:
+    node.running.propose(request, command, *caller)
 
 
 class Node:
@@ -76,7 +75,7 @@ class Node:
         self.incarnation = 0
         self.room = LARGE  # but for the history's size
         self.log_version = 1  # that its food knows
-        self.propose: Callable[[Node, object, bytes], None] = _propose  # worlds with a quota check each write
+        self.propose: Callable[..., None] = _propose  # worlds with a quota check each write
 
     @property
     def up(self) -> bool:
@@ -254,7 +253,7 @@ class Node:
         except LogTooNew:  # its food is older than the log: it is updated, and its store is as it was
             self.world.count("log too new")
             self.crash()
-            self.log_version = LOG_VERSION
+            self.log_version = self.world.newest_log
             self.start()
             return
         except Crash:

@@ -14,6 +14,7 @@ from food.core.messages import Epoch, Kind
 from food.core.room import LARGE
 from food.core.state_machine import State
 from simulator.invariants import must
+from simulator.model_users import unwrapped
 from simulator.rules import Rule
 
 if TYPE_CHECKING:
@@ -58,10 +59,10 @@ class Quotas:
                 self._give(node, node.room.quota + self._rng.randrange(RAISE_BYTES))
             self._world.after(RAISE_MS, self._raise)
 
-    def _propose(self, node: Node, request: object, command: bytes) -> None:
+    def _propose(self, node: Node, request: object, command: bytes, *caller: bytes) -> None:
         replica, durable = node.running, node.running.durable
         answered, last = len(durable.ready.answers), durable.log.last
-        replica.propose(request, command)
+        replica.propose(request, command, *caller)
         if replica.primary:
             self._highest[replica.primary.epoch] = node.room.quota
         if [result.status for _, result in durable.ready.answers[answered:]] != ["no_space"]:
@@ -70,7 +71,7 @@ class Quotas:
             self._world.count("store full")
         session, seq, *_ = msgpack.unpackb(command)
         waiting = durable.log.between(durable.commit, last.index)
-        sent = [msgpack.unpackb(entry.data)[:2] for entry in waiting if entry.kind == Kind.COMMAND]
+        sent = [msgpack.unpackb(unwrapped(entry.data)[1])[:2] for entry in waiting if entry.kind == Kind.COMMAND]
         new = not session or ([session, seq] not in sent and durable.state.sessions[session].seq < seq)
         must(new and durable.log.last == last, REFUSED_IS_NOT_DONE)
 

@@ -115,3 +115,4 @@ LEASE_KEPT = Rule("no lease ends whose holder was told that it is kept", "K1, K2
 RENEWED_BY_THE_PRIMARY = Rule("a primary that was replaced confirms no renewal", "K3")
 
 RULES = {name: rule for name, rule in list(globals().items()) if isinstance(rule, Rule)}
+ONLY_WHAT_IS_ALLOWED = Rule("a user is told what its roles allow, and nothing after a withdrawal", "U2")

@@ -79,6 +79,10 @@ SHOWN: dict[str, Shown] = {
     "a_repeated_transaction_learns_nothing": Shown(51, None, "Violation: the state is the fold of the log up to appli"),
     "a_key_is_created_by_every_write": Shown(50, None, "Violation: a watch is told each change once, in order, "),
     "watches_tell_nothing": Shown(50, None, "Violation: liveness: a watch does not tell what has cha"),
+    "writes_are_not_judged": Shown(150, None, "Violation: the state is the fold of the log up to appli"),
+    "a_watch_is_judged_only_at_its_beginning": Shown(
+        156, None, "Violation: a user is told what its roles allow, and not"
+    ),
     "alone_without_proof": Shown(2, "pair", "Violation: one of two goes on alone only after the end "),
     "alone_without_a_pair": Shown(1, "pair", "Violation: one of two goes on alone only after the end "),
     "paired_under_different_lists": Shown(10, "pair", "Violation: no two epochs that are led share a number"),

@@ -51,7 +51,7 @@ KINDS = {
     *("member command", "member command done", "founded with fewer", "Corosync's nodes changed"),
     *("slow tool", "removed while away", "restored from the time alone", "in Corosync before its fencing is reported"),
     *("session lost", "result lost", "store full"),
-    *("updated", "log too new"),
+    *("updated", "log too new", "users turned on", "denied"),
     *("stays down", "stays cut off: in", "stays cut off: out", "stays cut off: both"),
 }
 

@@ -12,10 +12,11 @@ from typing import Any, NamedTuple
 from support import linearizability as linear
 
 from food.core import donor
+from food.core.commands import LOG_VERSION, ON_DEMAND
 from food.core.messages import Message
 from food.daemon.wire import decode, encode
 from simulator import histories
-from simulator.applications import LEASES_END_WITHIN_TICKS, TOLD_WITHIN_TICKS, Applications, Versions
+from simulator.applications import LEASES_END_WITHIN_TICKS, TOLD_WITHIN_TICKS, Applications, Versions, has_users
 from simulator.budget import Budget
 from simulator.clients import Clients, Seen
 from simulator.cluster import Cluster
@@ -94,6 +95,7 @@ class Simulation:
         self.cluster = Cluster(self, seed)
         self.nodes = [Node(self, name) for name in self.names]
         self._by_name = {node.name: node for node in self.nodes}
+        self.newest_log = LOG_VERSION if has_users(seed) else ON_DEMAND - 1  # other worlds stay as they are
         self.applications = Applications(self, seed)
         self.versions = Versions(self, seed) if seed % 100 >= OLD_LOGS else None
         self.quotas = Quotas(self, seed) if has_quota(seed) else None

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from support.commands import Machine
 
-from food.core import past, recent_changes, state_machine
+from food.core import past, recent_changes
 from food.core.change_block import CHANGE_BYTES
 from food.core.recent_changes import RecentChanges, Saved
 
@@ -109,7 +109,7 @@ def test_pages_and_counts_are_as_they_were(seed: int, monkeypatch: pytest.Monkey
     rng, machine = Random(seed), Machine(log_version=2)
     machine.state.recent._block_bytes = rng.choice((1, 2_000, 20_000))
     monkeypatch.setattr(past, "CORRECTIONS_MAX", rng.choice((1, 50, 20_000)))
-    monkeypatch.setattr(state_machine, "PAST_PAGE_KEYS_MIN", rng.choice((1, 500)))
+    monkeypatch.setattr(past, "PAGE_KEYS_MIN", rng.choice((1, 500)))
     states = changed_at_random(machine, rng, 60)
     for revision in rng.sample(sorted(states), 20):
         start, end = b"%02d" % rng.randrange(20), rng.choice((None, b"%02d" % rng.randrange(40)))

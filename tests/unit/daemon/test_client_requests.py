@@ -119,7 +119,7 @@ def test_answered_writes_and_reads_are_counted_with_their_time(node: Node, monke
     clock, asked = [100.0], list[ClientRequest]()
     monkeypatch.setattr(client_requests, "time", SimpleNamespace(monotonic=lambda: clock[0]))
     monkeypatch.setattr(client_requests, "report", lambda *_: {})
-    monkeypatch.setattr(node.replica, "propose", lambda request, body: asked.append(request))
+    monkeypatch.setattr(node.replica, "propose", lambda request, *_: asked.append(request))
     monkeypatch.setattr(node.replica, "read", lambda request, *_: asked.append(request))
     for kind, body in (("w", b""), ("w", b""), ("w", b""), ("r", ["get", b"k"])):
         node.requests.begin_turn()

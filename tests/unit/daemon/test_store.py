@@ -286,7 +286,7 @@ def test_an_unknown_format_is_refused_with_the_remedy(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
         store._put("format", 99)
     with pytest.raises(
-        StoreBroken, match="has format 99, this food reads 1 to 5: install the food that wrote it"
+        StoreBroken, match="has format 99, this food reads 1 to 6: install the food that wrote it"
     ) as caught:
         Store(tmp_path, "n1")
     assert not isinstance(caught.value, StoreCorrupt), "the store is whole"

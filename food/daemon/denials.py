@@ -1,0 +1,29 @@
+"""Counts the requests that users were refused, and logs them: a flood must not fill the log."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+LOG_EVERY_MS = 10_000
+KINDS_MAX = 20
+
+
+class Denials:
+    def __init__(self) -> None:
+        self.total = 0  # since this process began
+        self._counts: Counter[str] = Counter()
+        self._logged_ms = -LOG_EVERY_MS
+
+    def count(self, text: str) -> None:
+        """`text` is the refusal's. It names the user and the keys, and never a value."""
+        self.total += 1
+        what = text.partition(": foodctl ")[0]
+        self._counts[what if what in self._counts or len(self._counts) < KINDS_MAX else "for yet other reasons"] += 1
+
+    def log(self, warn: Callable[[str], None], now_ms: int) -> None:
+        if self._counts and now_ms - self._logged_ms >= LOG_EVERY_MS:
+            self._logged_ms = now_ms
+            for what, count in self._counts.most_common():
+                warn(f"denied {count} requests: {what}")
+            self._counts.clear()

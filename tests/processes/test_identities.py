@@ -1,0 +1,155 @@
+"""Real daemons with users: who a request counts as, by each way in."""
+
+import os
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+import zmq
+from support.daemons import Cluster, level
+from support.waiting import wait
+
+from food.client.channels import Channels, Settings
+from food.client.errors import PermissionDenied, Refused, Unavailable
+from food.client.key_file import client_file
+from food.client.retry import Request
+from food.shared import claims
+from food.shared.codec import pack, unpack
+from food.shared.curve import client_keys, encrypt_connection, public_of
+from food.shared.keys import ClientKeys
+
+PORT = 21_700
+ALICE = b"a" * 32
+CHANGES = (
+    ("add_user", "root", b""), ("grant_role", "root", "root"), ("add_user", "alice", b""), ("add_role", "app"),
+    ("add_key", "alice", public_of(ALICE)), ("grant", "app", b"app/", b"app0", 2), ("grant_role", "alice", "app"),
+    ("enable",), ("revoke_role", "shared", "root"),
+)  # fmt: skip
+
+
+class Asker:
+    def __init__(self, endpoints, key_file=None):
+        self.channels = Channels(Settings(endpoints, None, key_file and str(key_file)))
+
+    def __call__(self, kind, op, *args, claim=None, timeout_s=20.0):
+        return self.channels.run(Request(kind, op, args, claim=claim), timeout_s)
+
+    def may(self, key, claim=None):
+        """The reason of a refusal, or True. Writes, reads and watches must agree."""
+        found = set()
+        for request in (("w", "put", key, b""), ("r", "get", key), ("s", "get", key), ("e", "", key, key + b"\0")):
+            try:
+                self(*request, claim=claim)
+                found.add(True)
+            except PermissionDenied as error:
+                found.add(error.reason)
+        (verdict,) = found
+        return verdict
+
+    def close(self):
+        self.channels.close()
+
+
+def socket_of(node):
+    return f"ipc://{node.run_dir}/client.sock"
+
+
+def key_file(cluster, secret):
+    path = cluster.directory / f"{secret.hex()}.key"
+    path.touch(0o600)
+    path.write_text(client_file(ClientKeys(client_keys(cluster.keys).server, secret), "a test"))
+    return path
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    """n1 is the primary. Root has made the users at n2's socket, and taken everything from the shared key."""
+    with Cluster(3, PORT) as made:
+        del os.environ["FOOD_KEY_FILE"]  # the cluster has set it, and puts back what was there
+        made.promote("n1", 30)
+        with closing(Asker([socket_of(made["n2"])])) as root:
+
+            def first():
+                try:
+                    return root("w", "auth", "add_role", ["first"])
+                except Refused as error:  # the primary has not heard from every member yet
+                    assert error.reason == "older_member"
+
+            wait(first, 30, "the first role was not made")
+            for change, *args in CHANGES:
+                root("w", "auth", change, args)
+        level(made)
+        yield made
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"])
+def test_root_on_any_node_gets_in_and_may_speak_for_others(cluster, node):
+    with closing(Asker([socket_of(cluster[node])])) as root:
+        assert root.may(b"secret") is True and root.may(b"secret", claims.GATEWAY) is True
+        assert [root.may(key, claims.of_user("alice")) for key in (b"app/k", b"secret")] == [True, "permission"]
+        assert root.may(b"app/k", claims.of_user("alice", 1)) == "old_login"
+        assert root.may(b"app/k", claims.NOBODY) == "no_user"
+
+
+@pytest.mark.parametrize("way", ["tcp", "the primary's socket", "a backup's socket"])
+def test_a_key_is_the_same_user_by_every_way(cluster, way):
+    endpoints = cluster.endpoints if way == "tcp" else [socket_of(cluster["n1" if "primary" in way else "n2"])]
+    with closing(Asker(endpoints, key_file(cluster, ALICE))) as alice:
+        assert [alice.may(key) for key in (b"app/k", b"secret")] == [True, "permission"]
+        with pytest.raises(PermissionDenied, match="needs the role root"):
+            alice("m", "survive")
+    with closing(Asker(endpoints, key_file(cluster, cluster.keys.client))) as shared:
+        assert shared.may(b"app/k") == "permission"
+
+
+def test_a_claim_without_the_proof_is_nobodys(cluster):
+    with closing(Asker(cluster.endpoints, key_file(cluster, ALICE))) as alice:
+        for claim in (claims.ROOT, claims.GATEWAY, claims.of_user("root"), claims.of_key(cluster.keys.node), b"\xc1"):
+            assert alice.may(b"app/k", claim) == "no_user"
+
+
+AS_ANOTHER_USER = """
+import os, sys, zmq, zmq.backend, zmq.sugar
+os.chdir(sys.argv[1]); os.setuid(65534)
+socket = zmq.Context().socket(zmq.DEALER); socket.RCVTIMEO = 20_000; socket.connect("ipc://client.sock")
+socket.send_multipart([*map(bytes.fromhex, sys.argv[2:])]); print(socket.recv().hex())
+"""
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="it becomes another user")
+def test_the_group_at_the_socket_is_the_user_shared(cluster):
+    def ask(*frames):
+        argv = [sys.executable, "-c", AS_ANOTHER_USER, cluster["n1"].run_dir, *(frame.hex() for frame in frames)]
+        return unpack(bytes.fromhex(subprocess.check_output(argv, text=True)), 4096)[2]
+
+    cluster["n1"].run_dir.chmod(0o755)
+    (cluster["n1"].run_dir / "client.sock").chmod(0o666)
+    get = pack([1, "r", ["get", b"secret"]])
+    assert "the user 'shared' may not read 'secret'" in ask(get)["text"]
+    assert ask(claims.frame(claims.ROOT), get)["reason"] == "no_user"
+    assert ask(pack([1, "k", None])).keys() == {"server", "secret"}
+
+
+def test_a_withdrawn_key_stops_working_on_an_open_connection(cluster):
+    secret = b"b" * 32
+    with closing(Asker([socket_of(cluster["n1"])])) as root:
+        root("w", "auth", "add_key", ["alice", public_of(secret)])
+        with closing(Asker(cluster.endpoints, key_file(cluster, secret))) as bob:
+            assert bob.may(b"app/k") is True
+            root("w", "auth", "remove_key", ["alice", public_of(secret)])
+            level(cluster)
+            assert bob.may(b"app/k") == "permission"
+    late = Asker(cluster.endpoints, key_file(cluster, secret))
+    with closing(late), pytest.raises(Unavailable, match="does not admit this client's key"):
+        late("r", "get", b"app/k", timeout_s=3.0)
+
+
+def test_a_users_key_opens_no_port_of_the_nodes(cluster):
+    with zmq.Context() as context, context.socket(zmq.SUB) as log:
+        log.setsockopt(zmq.LINGER, 0)
+        encrypt_connection(log, ClientKeys(client_keys(cluster.keys).server, ALICE))
+        with log.get_monitor_socket(zmq.EVENT_HANDSHAKE_FAILED_AUTH) as events:
+            log.connect(f"tcp://{cluster['n1'].address}:{PORT}")
+            assert events.poll(20_000)
+            log.disable_monitor()

@@ -1,0 +1,69 @@
+"""What users may do: a second, simple table, written from the documentation. It knows the changes that worlds make."""
+
+from __future__ import annotations
+
+import copy
+from typing import Any
+
+import msgpack
+
+
+def unwrapped(entry: bytes) -> tuple[str | None, bytes]:
+    """The user in front of a command, None if there is none or it is root on a node; and the command."""
+    if entry[0] != 0xC1:
+        return None, entry
+    sender, user, _ = msgpack.unpackb(entry[2 : 2 + entry[1]])
+    return "alice" if len(sender) == 32 else user, entry[2 + entry[1] :]
+
+
+class Users:
+    def __init__(self) -> None:
+        self.enabled = False
+        self.users: dict[str, set[str]] = {"shared": {"root"}}  # with their roles
+        self.roles: dict[str, dict[tuple[bytes, bytes], int]] = {}
+
+    def changed(self, change: str, args: list[Any]) -> Users | None:
+        """None if it is refused."""
+        new = copy.deepcopy(self)
+        match change, args:
+            case "enable", [] if "root" in new.users.get("root", ()):
+                new.enabled = True
+            case "disable", []:
+                new.enabled = False
+            case "add_user", [name, _] if name not in new.users:
+                new.users[name] = set()
+            case "add_key", ["alice", _]:
+                pass
+            case "add_role", [name] if name not in new.roles:
+                new.roles[name] = {}
+            case "grant_role", [name, role] if name in new.users and role in ("root", *new.roles):
+                new.users[name].add(role)
+            case "grant", [role, key, end, kind] if role in new.roles:
+                new.roles[role][key, end] = kind
+            case "revoke", [role, key, end] if (key, end) in new.roles.get(role, ()):
+                del new.roles[role][key, end]
+            case _:
+                return None
+        return new
+
+    def knows(self, user: str | None) -> bool:
+        return user is None or not self.enabled or user in self.users
+
+    def allows(self, user: str | None, write: bool, first: bytes, end: bytes | None) -> bool:
+        if user is None or not self.enabled or "root" in self.users.get(user, ()):
+            return True
+        granted = [
+            (key, None if to == b"\0" else to or key + b"\0")
+            for role in self.users.get(user, ())
+            for (key, to), kind in self.roles[role].items()
+            if kind in (int(write), 2)
+        ]
+        # If a range has a hole, one begins with the range, or where a permission ends.
+        edges = [key for key in (first or b"\0", *(to for _, to in granted if to)) if first <= key]
+        edges = [key for key in edges if end is None or key < end]
+        return self.knows(user) and all(any(a <= key and (b is None or key < b) for a, b in granted) for key in edges)
+
+    def shown(self) -> list[Any]:
+        users = [[name, sorted(roles)] for name, roles in sorted(self.users.items())]
+        roles = [[name, sorted([*keys, kind] for keys, kind in given.items())] for name, given in self.roles.items()]
+        return [self.enabled, users, sorted(roles)]
