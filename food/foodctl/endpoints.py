@@ -104,7 +104,10 @@ def for_clients(host: str, only_ipv6: bool) -> str:
 
 def in_memory(text: str) -> str:
     """A file that only this process has, since a key does not belong on a disk. It is gone when the process ends."""
-    descriptor = os.memfd_create("food-key")
+    if hasattr(os, "memfd_create"):
+        descriptor = os.memfd_create("food-key")
+    else:  # a Python that was built for an old C library, as conda-forge's are
+        descriptor = os.open("/dev/shm", os.O_TMPFILE | os.O_EXCL | os.O_RDWR, 0o600)
     os.fchmod(descriptor, 0o600)
     os.write(descriptor, text.encode())
     return f"/proc/self/fd/{descriptor}"

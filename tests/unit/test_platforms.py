@@ -1,18 +1,21 @@
-"""What food says on a Python that is too old, and on other systems than Linux. Both are simulated."""
+"""What food does on other Pythons and other systems than this one. All are simulated."""
 
 import ast
+import os
 import subprocess
 import sys
 
 import pytest
 from support.paths import AGENT, ROOT
 
+from food.foodctl.endpoints import in_memory
+
 OLD = "import runpy, sys; sys.version_info = (3, 9, 18); sys.version = '3.9.18 (main)'\n"
 # The libraries are loaded before, as they are built for this system.
 ELSEWHERE = """
 import asyncio, os, select, sys, time, msgpack, zmq
 sys.platform = {platform!r}
-del os.eventfd, os.memfd_create, select.epoll, time.CLOCK_BOOTTIME
+del os.eventfd, select.epoll, time.CLOCK_BOOTTIME
 if sys.platform == "win32":
     del os.getuid, os.geteuid, os.O_NONBLOCK
     sys.modules.update(dict.fromkeys(["fcntl", "grp", "pwd", "resource", "syslog"]))
@@ -62,3 +65,12 @@ def test_elsewhere_food_can_be_imported_and_says_that_it_needs_linux(platform):
     done = run(ELSEWHERE.format(platform=platform))
     assert done.stdout == "1 3\n", done.stderr
     assert [f"needs Linux, and this is {platform}: " in line for line in done.stderr.splitlines()] == [True] * 6
+
+
+def test_foodctl_keeps_a_key_in_memory_on_a_python_without_memfd_create(monkeypatch):
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    path = in_memory("a key")
+    with open(path) as file:
+        state = os.fstat(file.fileno())
+        assert (file.read(), state.st_mode & 0o777, state.st_nlink) == ("a key", 0o600, 0)
+    os.close(int(os.path.basename(path)))
