@@ -1,57 +1,82 @@
-"""The memory for the answers that one connection has asked for and not read."""
+"""The memory for the answers that one connection has asked for and not read. Calls wait for it, and none is refused.
+
+An answer's size is known only when it is there. So a call begins if there is room for one as large as the recent ones,
+and keeps its room until the answer has left. Of the calls that turn out to need several pages, one goes on at a time.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
+from contextvars import ContextVar
 
 BYTES_MAX = 16 * 1024 * 1024
 FIRST_GUESS_BYTES = 2 * 1024 * 1024
-GUESS_BYTES_MIN = 16 * 1024  # so at most 1,024 calls run at a time
+# However small the recent answers were, large ones may follow. Writes wait for the disks, so they need more at a time.
+READS_MAX, WRITES_MAX = 24, 256
+
+
+class Call:
+    """One call's share of the room."""
+
+    __slots__ = ("bytes", "room", "turn")
+
+    def __init__(self, room: AnswerRoom):
+        self.room, self.bytes = room, 0
+        self.turn: asyncio.Task[bool] | None = None  # takes the lock for several pages
+
+
+_CALL: ContextVar[Call | None] = ContextVar("call", default=None)
 
 
 class AnswerRoom:
-    """An answer's size is known only when it is there. So a call begins if there is room for one as large as the recent
-    ones, or if it is the only one. Calls wait in the order in which they came, and none is refused."""
-
-    def __init__(self) -> None:
+    def __init__(self, calls_max: int):
         self.bytes = 0
-        self._guess = FIRST_GUESS_BYTES
-        self._waiting: deque[asyncio.Future[int]] = deque()
+        self.pages = asyncio.Lock()
+        self._guess, self._guess_min = FIRST_GUESS_BYTES, BYTES_MAX // calls_max
+        self._waiting: deque[tuple[Call, asyncio.Future[None]]] = deque()
 
-    def take(self) -> int:
-        """Returns how much room the call has got; 0: it must `wait`."""
-        return 0 if self._waiting else self._take()
+    async def enter(self, call: Call) -> None:
+        """In the call's own task. `leave` must follow, even if this is cancelled."""
+        _CALL.set(call)
+        if self._waiting or not self._give(call):
+            given: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._waiting.append((call, given))
+            try:
+                await given
+            except asyncio.CancelledError:
+                if (call, given) in self._waiting:
+                    self._waiting.remove((call, given))
+                raise
 
-    def _take(self) -> int:
+    def _give(self, call: Call) -> bool:
         if self.bytes and self.bytes + self._guess > BYTES_MAX:
-            return 0
-        self.bytes += self._guess
-        return self._guess
+            return False
+        call.bytes = self._guess
+        self.bytes += call.bytes
+        return True
 
-    async def wait(self) -> int:
-        given: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self._waiting.append(given)
-        try:
-            return await given
-        except asyncio.CancelledError:
-            if not given.cancelled():
-                self.release(given.result())
-            elif given in self._waiting:
-                self._waiting.remove(given)
-            raise
+    def resize(self, call: Call, size: int) -> None:
+        """The answer is there."""
+        self._guess = max(min(size, FIRST_GUESS_BYTES), self._guess * 7 // 8, self._guess_min)
+        self.bytes += size - call.bytes
+        call.bytes = size
 
-    def resize(self, room: int, size: int) -> int:
-        """The answer is there. Returns the room that the call has from here on."""
-        self._guess = max(size, self._guess * 7 // 8, GUESS_BYTES_MIN)
-        self.bytes += size - room
-        return size
-
-    def release(self, room: int) -> None:
-        self.bytes -= room
+    def leave(self, call: Call) -> None:
+        self.bytes -= call.bytes
+        if call.turn and not call.turn.cancel() and not call.turn.cancelled():
+            self.pages.release()
         while self._waiting:
-            if not self._waiting[0].cancelled():
-                if not (given := self._take()):
+            waiting, given = self._waiting[0]
+            if not given.cancelled():
+                if not self._give(waiting):
                     return
-                self._waiting[0].set_result(given)
+                given.set_result(None)
             self._waiting.popleft()
+
+
+async def turn_for_pages() -> None:
+    """To be awaited before a call reads more than a first page. It may do so in several tasks."""
+    if call := _CALL.get():
+        call.turn = call.turn or asyncio.create_task(call.room.pages.acquire())
+        await asyncio.shield(call.turn)

@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from hpack import Decoder, HPACKError
 
-from food.gateway.answer_room import AnswerRoom
+from food.gateway.answer_room import READS_MAX, WRITES_MAX, AnswerRoom, Call
 from food.gateway.api import Api, Method, converted, missing
 from food.gateway.errors import INTERNAL, RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError, unexpected
 from food.gateway.events import EventsResponse
@@ -33,7 +33,6 @@ WINDOW_BYTES = MESSAGE_BYTES_MAX + 1024  # so a whole request fits without an up
 STREAMS_MAX = 10_000  # of one connection. Java's client opens one for each watch; with none left, its calls wait
 WINDOW_LIMIT = 2**31 - 1
 FLUSH_BYTES = 256 * 1024  # of streams' responses that are sent together
-LARGE_ANSWERS = "RangeResponse", "TxnResponse"  # a small request may get one of any size
 REQUEST_BYTES = 64  # that a request takes in memory besides its content
 
 _HEAD = Struct(">HBBBL")  # a frame's length (16 + 8 bits), type, flags, stream
@@ -130,7 +129,9 @@ class Http2:
         self._streamed = 0  # bytes of streams' responses among them
         self._writable = asyncio.Event()  # the socket takes more
         self._writable.set()
-        self._answers = AnswerRoom()
+        reads, writes = AnswerRoom(READS_MAX), AnswerRoom(WRITES_MAX)
+        # A small request may get one of these in any size.
+        self._rooms = {"RangeResponse": reads, "TxnResponse": writes, "DeleteRangeResponse": writes}
         self._receiving = True  # if so, `receive` sends them at its end
         settings = ((SETTING_STREAMS, STREAMS_MAX), (SETTING_WINDOW, WINDOW_BYTES))
         self._write(frame(SETTINGS, 0, 0, b"".join(_SETTING.pack(*setting) for setting in settings)))
@@ -322,17 +323,18 @@ class Http2:
             stream.news.set()
         elif not stream.task:
             assert stream.method
-            answer = self._answer_in_turn if stream.method.response.name in LARGE_ANSWERS else self._answer
-            stream.task = asyncio.create_task(answer(stream))
+            room = self._rooms.get(stream.method.response.name)
+            stream.task = asyncio.create_task(self._answer_in_turn(stream, room) if room else self._answer(stream))
 
     # --- Calls ---
 
-    async def _answer_in_turn(self, stream: Stream) -> None:
+    async def _answer_in_turn(self, stream: Stream, room: AnswerRoom) -> None:
         """The call keeps its room until the answer has left: a client may ask for much, and never read."""
-        room = self._answers.take() or await self._answers.wait()
+        call = Call(room)
         try:
+            await room.enter(call)
             size = await self._answer(stream)
-            room = self._answers.resize(room, size)
+            room.resize(call, size)
             if size >= FRAME_BYTES_MAX:
                 self._flush()
             if stream.blocked:
@@ -340,7 +342,7 @@ class Http2:
             while not self._writable.is_set():
                 await self._writable.wait()
         finally:
-            self._answers.release(room)
+            room.leave(call)
 
     async def _answer(self, stream: Stream) -> int:
         """Returns the size of the answer."""

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from operator import itemgetter
 from typing import Any
 
+from food.gateway.answer_room import turn_for_pages
 from food.gateway.daemons import Daemons
 from food.gateway.errors import (
     COMPACTED,
@@ -134,6 +135,7 @@ class Kv:
         self, first: bytes, end: bytes | None, keys_only: bool, revision: int, stale: bool, most: int | None = None
     ) -> tuple[list[Row], bytes | None]:
         """The keys from `first` on, as they were at this revision: all, or the first `most` and the next key."""
+        await turn_for_pages()
         found: list[Row] = []
         following: bytes | None = first
         while following is not None and (most is None or len(found) < most):

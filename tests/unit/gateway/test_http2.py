@@ -328,7 +328,7 @@ def test_calls_wait_while_their_client_does_not_read_large_answers(window: int) 
         for _ in range(10):
             await turns()
         assert [payload for _, _, payload in wire.take()].count({"grpc-status": "0"}) == 39
-        assert wire.connection._answers.bytes == 0
+        assert wire.connection._rooms["RangeResponse"].bytes == 0
 
     asyncio.run(test())
 
