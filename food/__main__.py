@@ -1,4 +1,4 @@
-"""The command `food`: `food dev` is for developers, `food install` for operators, everything else starts a guardian."""
+"""The command `food`: `dev` is for developers, `install` and `salvage` for operators; all else starts a guardian."""
 
 import sys
 
@@ -15,6 +15,10 @@ def main() -> int:
         from food.install.command import main as install
 
         return install(sys.argv[2:])
+    if sys.argv[1:2] == ["salvage"]:
+        from food.salvage import main as salvage
+
+        return salvage(sys.argv[2:])
     from food.guardian.__main__ import main as guardian
 
     return guardian()

@@ -59,6 +59,11 @@ class Segments:
         self._current_bytes = draft.bytes + ROW_BYTES * len(draft.rows)
         return draft
 
+    def newest_first(self) -> Iterator[StateRow]:
+        """All rows, with one segment in memory at a time. A key's first one counts. Raises ValueError."""
+        for number, data, stored in self._db.rows(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC"):
+            yield from _unpack(number, data, stored)
+
     def flush(self, changes: Changes, log_bytes: int) -> None:
         """Appends the changed keys. `log_bytes`: the size of the log entries that changed them."""
         swept = self._sweep(changes, log_bytes)

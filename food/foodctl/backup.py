@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from typing import IO
@@ -21,6 +21,7 @@ from food.shared.hashing import hash_refusal
 
 TRIES_MAX = 3  # a backup begins again if the primary changes
 CLIENTS = 64  # that write during a restore
+SENDING_BYTES_MAX = 4 * 1024 * 1024  # by all of them together: a small node has no room for 64 large values
 PROGRESS_S = 5.0  # between two reports of it
 CLOSE_WAIT_S = 5.0
 # A restored cluster's revisions begin above all that clients may have seen since the backup: WRITES_S_MAX for each
@@ -41,10 +42,14 @@ def _require_hash() -> None:
 
 
 def save(client: Client, path: str, tell: Tell, stale: bool = False) -> About:
-    """Writes a new file, which gets its name once it is whole: part of a backup must not look like one.
+    """`stale`: without a primary, what the only node that answers has."""
+    with new_file(path) as file:
+        return write(_stale(client), file, tell) if stale else _save(client, file, tell)
 
-    `stale`: without a primary, what the only node that answers has.
-    """
+
+@contextmanager
+def new_file(path: str) -> Iterator[IO[bytes]]:
+    """It gets its name once it is whole: part of a backup must not look like one."""
     _require_hash()
     if os.path.lexists(path):
         raise FileExistsError(f"{path} already exists, and a backup never overwrites a file: choose another name")
@@ -55,14 +60,13 @@ def save(client: Client, path: str, tell: Tell, stale: bool = False) -> About:
         raise OSError(f"{path} cannot be written: {error.strerror}") from None
     with open(descriptor, "wb") as file:
         try:
-            about = _write(_stale(client), file, tell) if stale else _save(client, file, tell)
+            yield file
             os.fsync(file.fileno())
             _rename(part, path)
         finally:  # also if somebody interrupts it
             with suppress(FileNotFoundError):
                 os.unlink(part)
     _sync_directory(path)
-    return about
 
 
 def _rename(part: str, path: str) -> None:
@@ -97,15 +101,15 @@ def _stale(client: Client) -> Export:
 def _save(client: Client, file: IO[bytes], tell: Tell) -> About:
     for _ in range(TRIES_MAX - 1):
         try:
-            return _write(client.export(), file, tell)
+            return write(client.export(), file, tell)
         except Refused as error:
             tell(str(error))
             file.seek(0)
             file.truncate()
-    return _write(client.export(), file, tell)
+    return write(client.export(), file, tell)
 
 
-def _write(snapshot: Export, file: IO[bytes], tell: Tell) -> About:
+def write(snapshot: Export, file: IO[bytes], tell: Tell) -> About:
     about = About(snapshot.revision, snapshot.keys, datetime.now(UTC).isoformat(timespec="seconds"))
     writer, written = Writer(file, about), 0
     progress = _progress(tell, about.keys)
@@ -123,7 +127,7 @@ def stream(client: Client, tell: Tell, stale: bool = False) -> About:
     """Writes to standard output. That cannot be taken back, so a failure leaves a backup without its checksum."""
     _require_hash()
     try:
-        return _write(_stale(client) if stale else client.export(), sys.stdout.buffer, tell)
+        return write(_stale(client) if stale else client.export(), sys.stdout.buffer, tell)
     except BrokenPipeError:  # which other commands take for the normal end of `| head`
         raise FoodError("the backup is incomplete: the program that reads standard output has closed it") from None
 
@@ -195,10 +199,14 @@ def prepare(client: Client, about: About, missing: bool) -> None:
 
 
 class Restore:
-    """Writes all keys of a backup with many clients at once. A key that exists is left as it is."""
+    """Writes the keys of a backup with many clients at once. A key that exists is left as it is."""
 
-    def __init__(self, pool: ClientPool, reader: Reader, timeout_s: float, tell: Tell):
-        self.written = self.present = 0
+    def __init__(self, pool: ClientPool, reader: Reader, timeout_s: float, tell: Tell, without: Sequence[bytes] = ()):
+        """`without`: prefixes of keys that are left out."""
+        self.written = self.present = self.left_out = 0
+        self._without = tuple(without)
+        self._sending: dict[PooledClient, int] = {}  # bytes of the values under way
+        self._idle: list[PooledClient] = []
         self._pool = pool
         self._requests = reader.writes()
         self._timeout_s = timeout_s
@@ -209,11 +217,11 @@ class Restore:
     def run(self) -> None:
         """Raises the first error, after the other clients' writes have ended."""
         clients = [self._pool.add(self._done) for _ in range(CLIENTS)]
-        for client in clients:
-            self._submit_next(client, time.monotonic())
+        self._idle = clients[::-1]
+        self._submit(time.monotonic())
         while self._working:
             self._pool.round(0.1)
-            self._progress(self.written + self.present)
+            self._progress(self.written + self.present + self.left_out)
         if isinstance(self._error, Unavailable) and self.written:  # which would mean that nothing was changed
             raise OutcomeUnknown(f"{self._error}; {self.written:,} keys were written: continue with --missing")
         if self._error:
@@ -231,10 +239,17 @@ class Restore:
     def _closed(self, client: PooledClient, outcome: Outcome, now: float) -> None:
         self._working -= 1
 
-    def _submit_next(self, client: PooledClient, now: float) -> None:
-        request = None if self._error else next(self._requests, None)
-        if request:
+    def _submit(self, now: float) -> None:
+        while self._idle and not self._error and sum(self._sending.values()) < SENDING_BYTES_MAX:
+            if (request := next(self._requests, None)) is None:
+                return
+            key, _, value = request.args
+            if key.startswith(self._without):
+                self.left_out += 1
+                continue
+            client = self._idle.pop()
             self._working += 1
+            self._sending[client] = len(value)
             client.submit(request, now, self._timeout_s)
 
     def _done(self, client: PooledClient, outcome: Outcome, now: float) -> None:
@@ -245,7 +260,9 @@ class Restore:
             self.present += 1
         elif self._error is None or outcome.error.executed:  # rather one that leaves the outcome open
             self._error = outcome.error
-        self._submit_next(client, now)
+        del self._sending[client]
+        self._idle.append(client)
+        self._submit(now)
 
 
 def _progress(tell: Tell, keys: int) -> Callable[[int], None]:

@@ -176,6 +176,13 @@ def parser() -> argparse.ArgumentParser:
     restoring.add_argument(
         "--missing", action="store_true", help="restore into a cluster that has keys, adding only the missing ones"
     )
+    restoring.add_argument(
+        "--without",
+        action="append",
+        default=[],
+        metavar="PREFIX",
+        help="leave out the keys with this prefix; may be given several times",
+    )
     status = command(
         "status", commands.do_status, "Shows every member: role, epoch, position, lag, score, time in role."
     )

@@ -196,12 +196,16 @@ def do_restore(options: argparse.Namespace) -> int:
         endpoints, key_file = whom_to_ask(options.endpoints, options.id, options.key_file)
         pool = ClientPool(endpoints, CLIENTS, key_file=key_file, node_id=options.id)
         try:
-            restore = Restore(pool, reader, options.timeout or TIMEOUT_S, _progress_line())
+            without = [*map(typed, options.without)]
+            restore = Restore(pool, reader, options.timeout or TIMEOUT_S, _progress_line(), without)
             restore.run()
         finally:
             pool.close()
     text = f"{restore.written:,} keys written" + (f", {restore.present:,} already existed" if restore.present else "")
-    say(options, text, {"written": restore.written, "present": restore.present})
+    fields = {"written": restore.written, "present": restore.present}
+    if without:
+        text, fields = f"{text}, {restore.left_out:,} left out", fields | {"left_out": restore.left_out}
+    say(options, text, fields)
     return 0
 
 

@@ -309,5 +309,6 @@ def usage() -> str:
         "",
         "food dev [DIR]          one node for development, without root and Pacemaker; the data is in DIR",
         "food install            install the agent, the unit and the man pages on this node; --remove removes them",
+        "food salvage DIR FILE   write the keys of a stopped node to a backup file, with little memory",
     ]
     return "\n".join(lines)

@@ -61,6 +61,19 @@ def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(
         assert min(row.revision for row in newer.state.rows.values()) > max(first), "a client may remember those"
 
 
+def test_a_restore_leaves_prefixes_out_and_sends_few_large_values_at_a_time(
+    cluster: StandIn, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = str(tmp_path / "backup")
+    assert foodctl(cluster, "backup", file) == 0
+    monkeypatch.setattr(backup, "SENDING_BYTES_MAX", 1)
+    with StandIn() as new:
+        new.state.log_version = 2
+        assert foodctl(new, "restore", file, "--without", "lar", "--without", "ä") == 0
+        assert capsys.readouterr().out.endswith("2 keys written, 2 left out\n")
+        assert {*new.state.rows} == {b"a", b"\xff"}
+
+
 def test_an_interrupted_restore_goes_on_and_leaves_newer_values_alone(
     cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -1,0 +1,92 @@
+"""`food salvage`: makes a backup file from the files of a store that no daemon can start on, for lack of memory."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import heapq
+import re
+import sqlite3
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from food.client.errors import FoodError
+from food.client.keys import Export
+from food.client.listing import Item
+from food.client.text import show
+from food.core.durable import LogTooNew
+from food.core.growth import KEY_BYTES
+from food.daemon.salvage import DiskRows, Salvage, ScratchFailed
+from food.daemon.store_errors import StoreBroken
+from food.foodctl.backup import new_file, write
+
+PREFIX = re.compile(rb"/?[^/]*/(?:[^/]*/)?")  # up to two levels: /registry/events/
+PREFIXES_SHOWN = 10
+PREFIXES_MAX = 10_000  # that are counted. Beyond that the smaller half is forgotten
+MIB = 1024 * 1024
+
+
+def main(argv: Sequence[str]) -> int:
+    parser = argparse.ArgumentParser(
+        prog="food salvage",
+        description="Writes all keys of a stopped node, except those with a lease, to a file for foodctl restore. Needs"
+        " little memory, and changes no key. Beside the file it needs free space of about three times the keys' size.",
+        epilog="Example: food salvage /var/lib/food/food /mnt/backup/food.backup",
+    )
+    parser.add_argument("data_dir", type=Path, help="the directory with food.db")
+    parser.add_argument("file", help="must not exist yet")
+    args = parser.parse_args(argv)
+    try:
+        print("\n".join(_salvage(args.data_dir, args.file)))
+    except (StoreBroken, LogTooNew, FoodError, OSError) as error:
+        return _failed(str(error))
+    except (ScratchFailed, sqlite3.Error) as error:
+        return _failed(f"the scratch copy beside {args.file} failed: {error}: choose a disk with more room")
+    except KeyboardInterrupt:
+        return _failed("interrupted")
+    return 0
+
+
+def _salvage(data_dir: Path, path: str) -> list[str]:
+    """Returns the lines for the operator."""
+    sizes: dict[bytes, int] = {}
+    with (
+        new_file(path) as file,
+        tempfile.TemporaryDirectory(prefix="food-salvage-", dir=Path(path).parent) as scratch,
+        contextlib.closing(DiskRows(Path(scratch) / "keys.db")) as rows,
+    ):
+        store = Salvage(data_dir, rows)
+        about = write(Export(store.revision, len(rows) - store.leased_keys, _items(rows, sizes)), file, _tell)
+    return [
+        f"{about.keys:,} keys at revision {about.revision} saved in {path}",
+        f"EPOCH {store.last.epoch.number}, POSITION {store.last.index}: of several nodes' files, use the highest",
+        "the largest prefixes, as the quota counts them:",
+        *(f"{sizes[prefix] / MIB:10,.1f} MiB  {show(prefix)}" for prefix in _largest(sizes, PREFIXES_SHOWN)),
+    ]
+
+
+def _items(rows: DiskRows, sizes: dict[bytes, int]) -> Iterator[Item]:
+    """Adds to `sizes`. A key without a slash is its own prefix."""
+    for key in rows:
+        if not (row := rows[key]).lease:
+            prefix = found[0] if (found := PREFIX.match(key)) else key
+            if prefix not in sizes and len(sizes) >= PREFIXES_MAX:
+                for small in _largest(sizes, PREFIXES_MAX)[PREFIXES_MAX // 2 :]:
+                    del sizes[small]
+            sizes[prefix] = sizes.get(prefix, 0) + KEY_BYTES + len(key) + row.size
+            yield Item(key, row.value, row.revision)
+
+
+def _largest(sizes: dict[bytes, int], count: int) -> list[bytes]:
+    return heapq.nlargest(count, sizes, key=sizes.__getitem__)
+
+
+def _tell(text: str) -> None:
+    print(f"food salvage: {text}", file=sys.stderr)
+
+
+def _failed(text: str) -> int:
+    _tell(f"{text}; no backup was written")
+    return 1

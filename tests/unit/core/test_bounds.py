@@ -1,0 +1,238 @@
+"""What the core holds besides the state is bounded by the node's room, and a snapshot needs no room for two states."""
+
+from __future__ import annotations
+
+import gc
+import weakref
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from simulator.limits import bounded
+from simulator.node import Node
+from simulator.stage import Stage, founded
+
+from food.core import durable, snapshot
+from food.core.messages import Chunk, Fetch, FetchChunk
+from food.core.room import LARGE, MIB, Room
+from food.core.state_machine import State
+
+KEYS = 12
+
+
+@pytest.fixture(autouse=True)
+def small() -> Iterator[None]:
+    with bounded({(durable, "KEEP_ENTRIES"): 2, (durable, "FLUSH_MS"): 50, (snapshot, "CHUNK_BYTES_MAX"): 250}):
+        yield
+
+
+def give(node: Node, **room: int) -> None:
+    node.room = node.running.durable.room = LARGE._replace(**room)
+
+
+def write(stage: Stage, value: bytes, *among: str) -> None:
+    for number in range(KEYS):
+        stage.send("n1", "put", b"%02d" % number, value)
+    stage.run(300, *among)
+
+
+def behind() -> Stage:
+    """n3 has old keys, and needs a snapshot."""
+    stage = founded(3, 3)
+    stage.send("n1", "grant", 7, 60_000)
+    stage.send("n1", "txn", [], [["put", b"leased", b"", 7]], [])
+    write(stage, b"old")
+    write(stage, b"new", "n1", "n2")
+    assert stage.node("n1").running.durable.log.base.index > stage.node("n3").disk.last.index
+    return stage
+
+
+def is_level(stage: Stage, name: str = "n3") -> bool:
+    ours, theirs = (stage.node(one).running.durable.state for one in (name, "n2"))
+    return (ours.rows, ours.numbers, ours.leases, [*ours.keys]) == (
+        theirs.rows,
+        theirs.numbers,
+        theirs.leases,
+        [*theirs.keys],
+    )
+
+
+def logged(stage: Stage, words: str) -> int:
+    return sum(words in line for line in stage.log)
+
+
+def until_last_piece(stage: Stage, source: str = "n1", *among: str) -> None:
+    while True:
+        stage.flow_until(source, "n3", Chunk, *among)
+        wired = stage.take_off(source, "n3", Chunk)
+        if wired.message.final:
+            stage.node("n3").take((wired.sender, wired.message))
+            return
+        stage.late(wired)
+
+
+# --- Snapshots ---
+
+
+@pytest.mark.parametrize("quota", [1, 6_000, MIB])
+def test_a_snapshot_frees_the_former_state_even_under_an_export(quota: int) -> None:
+    stage = behind()
+    give(stage.node("n3"), default_quota=quota)
+    own = stage.node("n3").running.durable
+    name, *_ = own.query("export", []).value
+    former = weakref.ref(own.state), weakref.ref(own.state.keys)
+    gc.disable()  # as in the daemon, for what is old
+    try:
+        stage.run(500)
+        assert [one() for one in former] == [None, None]
+    finally:
+        gc.enable()
+    assert is_level(stage) and logged(stage, "does not fit beside the old keys") == (quota < MIB)
+    assert own.query("export", [name, 1]).status == "refused"
+    write(stage, b"later")
+    assert is_level(stage) and logged(stage, "installed a snapshot") == 1
+
+
+def test_the_snapshot_is_read_only_after_the_old_rows_are_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+    stage, seen = behind(), list[Any]()
+    node = stage.node("n3")
+    give(node, default_quota=1)
+    rows = node.running.durable.state.rows
+
+    def load_state(reminders: Any) -> State:
+        seen.append((len(rows), node.disk.applied, [(name, type(message)) for name, message in reminders]))
+        return node.disk.state()
+
+    monkeypatch.setattr(node, "load_state", load_state)
+    stage.run(500)
+    assert seen == [(0, node.running.durable.commit, [("n1", Fetch)])]
+
+
+def test_what_arrives_with_the_last_piece_sees_a_whole_state() -> None:
+    stage = behind()
+    give(stage.node("n3"), default_quota=1)
+    stage.tick()
+    stage.tick()
+    until_last_piece(stage)
+    replica = stage.node("n3").running
+    sender, chunk = stage.node("n3").inbox.pop()
+    replica.step(sender, chunk, stage.now)
+    replica.read_stale("asked", "get", [b"00"])
+    stage.turn("n3")
+    assert dict(stage.answers)["asked"].value[0] == b"old" and is_level(stage)
+
+
+@pytest.mark.parametrize(("point", "value"), [("save", b"old"), ("saved", b"new")])
+def test_a_crash_around_the_installation_leaves_one_of_the_two_states(point: str, value: bytes) -> None:
+    stage = behind()
+    node = stage.node("n3")
+    give(node, default_quota=1)
+    stage.tick()
+    stage.tick()
+    until_last_piece(stage)
+    node.armed = point
+    node.turn()
+    assert not node.up
+    stage.start("n3")
+    assert {row.value for key, row in node.running.durable.state.rows.items() if key != b"leased"} == {value}
+    stage.run(2_000)
+    assert is_level(stage)
+
+
+def test_a_snapshot_that_is_only_staged_is_checked_all_the_same() -> None:
+    stage = behind()
+    node = stage.node("n3")
+    give(node, default_quota=1)
+    stage.tick()
+    stage.tick()
+    stage.flow_until("n3", "n1", FetchChunk)
+    stage.flow_until("n1", "n3", Chunk)
+    while b"new" not in (wired := stage.take_off("n1", "n3", Chunk)).message.data:
+        stage.late(wired)
+        stage.flow_until("n1", "n3", Chunk)
+    wired.message = wired.message._replace(data=wired.message.data.replace(b"new", b"bad", 1))
+    stage.late(wired)
+    stage.run(1_000)
+    assert logged(stage, "refused, asking again: state hash") == 1 and is_level(stage)
+
+
+def test_a_candidate_leads_with_a_snapshot_from_its_disk() -> None:
+    stage = behind()
+    give(stage.node("n3"), default_quota=1)
+    stage.node("n1").crash()
+    stage.promote("n3", "n2", "n3")
+    stage.run(500, "n2", "n3")
+    assert stage.role("n3") == "primary" and is_level(stage) and logged(stage, "read from the disk")
+
+
+# --- Views ---
+
+
+def test_exports_that_keep_too_much_are_given_up_the_largest_first() -> None:
+    stage = founded(1, 3)
+    write(stage, bytes(1_000))
+    give(stage.node("n1"), views=10_000)
+    own = stage.node("n1").running.durable
+    whole, part = (own.query("export", keys).value[0] for keys in ([], [b"00", b"03"]))
+    write(stage, b"changed")
+    refused = own.query("export", [whole, 1])
+    assert refused.status == "refused" and "lacks memory: begin again" in refused.value["text"]
+    assert [value for _, value, _ in own.query("export", [part, 1]).value] == [bytes(1_000)] * 3
+    assert not own.state.views and logged(stage, "gave up an export") == 1
+
+
+def test_a_snapshot_that_keeps_too_much_begins_again() -> None:
+    stage = behind()
+    give(stage.node("n1"), views=1_000)
+    stage.tick()
+    stage.tick()
+    stage.flow_until("n3", "n1", FetchChunk)
+    write(stage, b"newer", "n1", "n2")
+    assert logged(stage, "gave up a snapshot") == 1
+    stage.run(1_000)
+    assert is_level(stage) and logged(stage, "receiving a snapshot") == 2
+
+
+# --- The log, and one turn's answers ---
+
+
+def test_a_small_node_keeps_a_small_log_and_takes_no_entries_beyond_it() -> None:
+    stage = founded(3, 3)
+    give(stage.node("n1"), kept_log=1_500, reader_log=2_000, log=20_000)
+    log = stage.node("n1").running.durable.log
+    with bounded({(durable, "KEEP_ENTRIES"): 1_000}):
+        write(stage, bytes(1_000))
+        assert 0 < log.size <= 1_500
+        asked = [stage.send("n1", "put", b"k", bytes(1_000)) for _ in range(30)]  # nobody acknowledges
+    assert stage.result(asked[-1]).status == "busy" and log.size < 22_000
+
+
+def test_one_turn_copies_few_values_and_later_turns_the_others() -> None:
+    stage = founded(1, 3)
+    node = stage.node("n1")
+    give(node, answers=4 * 2_500)
+    replica, state = node.running, node.running.durable.state
+    cluster = replica.durable.log.members.cluster
+    for number in range(9):
+        replica.watch(("waits", number), [cluster, b"k", b"l%d" % number, state.revision], stage.now)
+    node.turn()
+    stage.send("n1", "put", b"k", bytes(1_000))
+    for number in range(9):
+        replica.watch(("late", number), [cluster, b"k", None, state.revision - 1], stage.now)
+        replica.read(("read", number), "get", [b"k"], stage.now)
+    turns = []
+    while not turns or replica.durable.cut_short or replica.watches.cut_short:
+        before = len(stage.answers)
+        node.turn()
+        turns.append(len(stage.answers) - before)
+    answers = [result for request, result in stage.answers if type(request) is tuple]
+    assert max(turns) <= 6 and len(answers) == 27
+    assert all(result.status == 0 and repr(bytes(1_000)) in repr(result.value) for result in answers)
+
+
+def test_history_and_kept_log_give_way_to_a_state_that_is_too_large() -> None:
+    room = Room.of(400 * MIB)
+    assert room.beside(room.default_quota) == room
+    some, much = (room.beside(room.default_quota + mib * MIB) for mib in (10, 100))
+    assert room.history + room.kept_log - some.history - some.kept_log == pytest.approx(11 * MIB, abs=2)
+    assert much.history == much.kept_log == MIB and much.log - much.reader_log == room.log - room.reader_log
