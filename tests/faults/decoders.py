@@ -369,7 +369,7 @@ class _Shell:
         self.answers: list[tuple[Any, Any]] = []
         self.daemon = Daemon.__new__(Daemon)
         self.dropped = DroppedFrames()
-        self.socket: Any = SimpleNamespace()
+        self.socket: Any = object()
         transport: Any = SimpleNamespace(
             local_clients=self.socket,
             keys=None,

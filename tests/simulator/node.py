@@ -304,7 +304,6 @@ class Node:
             self._point("saved")
 
     def load_state(self, reminders: Sequence[tuple[str, Message]]) -> State:
-        self.world.count("snapshot read from the disk")
         for node, message in reminders:
             self.send(node, message)
         return self.disk.state()

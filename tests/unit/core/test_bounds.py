@@ -40,7 +40,7 @@ def behind() -> Stage:
     """n3 has old keys, and needs a snapshot."""
     stage = founded(3, 3)
     stage.send("n1", "grant", 7, 60_000)
-    stage.send("n1", "txn", [], [["put", b"leased", b"", 7]], [])
+    stage.send("n1", "txn", [], [["put", b"-leased", b"", 7]], [])
     write(stage, b"old")
     write(stage, b"new", "n1", "n2")
     assert stage.node("n1").running.durable.log.base.index > stage.node("n3").disk.last.index
@@ -134,7 +134,7 @@ def test_a_crash_around_the_installation_leaves_one_of_the_two_states(point: str
     node.turn()
     assert not node.up
     stage.start("n3")
-    assert {row.value for key, row in node.running.durable.state.rows.items() if key != b"leased"} == {value}
+    assert {row.value for key, row in node.running.durable.state.rows.items() if key != b"-leased"} == {value}
     stage.run(2_000)
     assert is_level(stage)
 
