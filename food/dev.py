@@ -43,15 +43,24 @@ def main(argv: Sequence[str]) -> int:
     )
     parser.add_argument("directory", nargs="?", type=Path, default=Path("~/.local/share/food-dev"), help="for the data")
     parser.add_argument("--etcd-port", type=int, help="also serve clients of etcd here")
+    parser.add_argument(
+        "--etcd-local", choices=("open", "group"), default="open", help="group: only you, your group and root use it"
+    )
+    parser.add_argument("--etcd-hosts", metavar="NAMES", help=BY_NAME["etcd_hosts"].text)
+    parser.add_argument("--metrics-port", type=int, help=BY_NAME["metrics_port"].text)
     for name in SIZES:
         parser.add_argument(BY_NAME[name].option(), metavar="MIB", help=BY_NAME[name].text)
     args = parser.parse_args(argv)
     try:
         sizes = {name: BY_NAME[name].check(name, raw) for name in SIZES if (raw := getattr(args, name)) is not None}
+        hosts = BY_NAME["etcd_hosts"].check("--etcd-hosts", args.etcd_hosts) if args.etcd_hosts else ""
     except BadParameter as error:
         parser.error(str(error))
-    if args.etcd_port is not None and not 1 <= args.etcd_port <= PORT_MAX:
-        parser.error(f"--etcd-port is {args.etcd_port}: must be from 1 to {PORT_MAX}")
+    for option, port in (("--etcd-port", args.etcd_port), ("--metrics-port", args.metrics_port)):
+        if port is not None and not 1 <= port <= PORT_MAX:
+            parser.error(f"{option} is {port}: must be from 1 to {PORT_MAX}")
+    if args.metrics_port and args.metrics_port == args.etcd_port:
+        parser.error("--metrics-port and --etcd-port are the same: choose two ports")
     data_dir = args.directory.expanduser().resolve()
     run_dir = Path(dev_run_dir()) / NAME
     try:
@@ -74,9 +83,10 @@ def main(argv: Sequence[str]) -> int:
     # In a session of its own it does not get the terminal's Ctrl-C, and so ends in order.
     children = [subprocess.Popen(argv, pass_fds=(theirs.fileno(), lock), env=environment, start_new_session=True)]
     theirs.close()
-    if args.etcd_port:
-        argv = [*PYTHON, "-m", "food.gateway", "--daemons", f"{run_dir}/client.sock", "--port"]
-        children.append(subprocess.Popen([*argv, str(args.etcd_port)], env=environment, start_new_session=True))
+    if args.etcd_port or args.metrics_port:
+        argv = [*PYTHON, "-m", "food.gateway", "--daemons", f"{run_dir}/client.sock", f"--port={args.etcd_port or 0}"]
+        argv += [f"--metrics-port={args.metrics_port or 0}", f"--local={args.etcd_local}", f"--hosts={hosts}"]
+        children.append(subprocess.Popen(argv, env=environment, start_new_session=True))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         reason = serve(ours, run_dir, f"one node, data in {data_dir}. Try: foodctl put lamp on")

@@ -95,6 +95,13 @@ groups:
           summary: The store is at its quota, and refuses writes that need room.
           remedy: "Delete keys, or raise the quota. `foodctl status` says what sets it."
 
+      - alert: FoodCertificateExpires
+        expr: food_etcd_certificate_renewal_timestamp_seconds < time()
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate in {{ $labels.parameter }} of {{ $labels.instance }} expires soon, or has expired."
+          remedy: "Replace the file; food needs no restart. `foodctl check` on that node shows the date."
+
       - alert: FoodSlowDisk
         expr: rate(food_save_seconds_total[5m]) / rate(food_saves_total[5m]) > 0.1
         for: 5m

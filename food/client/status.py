@@ -87,6 +87,8 @@ class NodeStatus:
     usage: Usage | None = None
     resident_bytes: int | None = None  # of memory that the daemon's process takes, and how much it may take
     memory_limit_bytes: int | None = None
+    # By parameter, in seconds since 1970: from when on a certificate of the etcd port should be renewed, and its end.
+    expiries: Mapping[str, tuple[int, int]] = field(default_factory=dict)
 
     @property
     def failover_ready(self) -> bool | None:
@@ -145,7 +147,17 @@ def parse(answer: Any) -> NodeStatus:
         usage=_usage(_whole(fields.get("size")), _map(fields.get("quota"))),
         resident_bytes=_whole(_map(own.get("memory")).get("resident")),
         memory_limit_bytes=_whole(_map(own.get("memory")).get("limit")),
+        expiries=_expiries(_map(fields.get("expiries"))),
     )
+
+
+def _expiries(told: dict[Any, Any]) -> dict[str, tuple[int, int]]:
+    pairs = {name: both for name, both in told.items() if type(name) is str and isinstance(both, list | tuple)}
+    return {
+        name: (both[0], both[1])
+        for name, both in pairs.items()
+        if len(both) == 2 and all(type(one) is int and 0 <= one < AT_MS_MAX // 1000 for one in both)
+    }
 
 
 def _usage(size: int | None, quota: dict[Any, Any]) -> Usage | None:

@@ -65,6 +65,7 @@ class ClientRequests:
         self._dropped = dropped
         self._answered = {"w": Timed(), "r": Timed()}  # by kind, without what was refused
         self._received_s = self._answering_s = 0.0
+        self.expiries: object = None  # of the etcd port's certificates, as the gateway tells them
         self.failures = 0  # of food on this node, as the guardian counts them
         self._handlers = {
             "w": self._write,
@@ -158,6 +159,8 @@ class ClientRequests:
         found["users_on"] = self._replica.durable.state.access.table.enabled
         if self._replica.durable.log.members is None:
             found["had_store"] = bool(self._replica.environment.way_back)
+        if self.expiries:
+            found["expiries"] = self.expiries
         self.answer(request, Result(0, found | {"failures": self.failures, "denied": self.denials.total}))
 
     def _give_keys(self, request: ClientRequest, body: Any, now_ms: int) -> None:

@@ -251,6 +251,8 @@ class Daemon:
                 self._orders.complaints = packet["complaints"]
             if "unreported" in packet:
                 self.replica.environment = self.replica.environment._replace(unreported=packet["unreported"])
+            if "expiries" in packet:
+                self._client_requests.expiries = packet["expiries"]
             if "failures" in packet:
                 self._client_requests.failures = packet["failures"]
             if "paused_s" in packet:

@@ -12,12 +12,13 @@ from food.client.errors import FoodError, Unavailable
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
 from food.foodctl.status_text import failover_obstacles, lack_of_room, members_of
+from food.shared.x509 import DAY_S, day
 
 OK, WARNING, CRITICAL, UNKNOWN = range(4)  # the exit codes that Nagios and its successors expect
 WORDS = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
 READ_KEY = b"foodctl check"  # which need not exist
 # In the order of the line. A new one goes to the end, because some monitoring systems store them by position.
-FIGURES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size", "quota")
+FIGURES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size", "quota", "certificate_days")
 
 
 class Health(NamedTuple):
@@ -63,7 +64,7 @@ def judge(status: Status) -> Health:
     late = [member for member in voters if not member.in_sync]
     away = [member for member in primary.members if member.away]
     full = [node for node in status.nodes.values() if node.no_space]
-    figures = {
+    figures: dict[str, float] = {
         "members": len(voters) + len(away),
         "in_sync": len(voters) - len(late),
         "lag": max((member.lag or 0 for member in voters), default=0),
@@ -83,9 +84,24 @@ def judge(status: Status) -> Health:
         figures |= {"size": usage.size, "quota": usage.quota}
         tight = lack_of_room(usage)
         text = "; ".join(filter(None, [text, tight]))
+    certificates = _certificates(status, time.time())
+    text, figures = "; ".join(filter(None, [text, certificates.text])), {**figures, **certificates.figures}
     if primary.no_space or (usage and usage.full):
         return Health(CRITICAL, text, figures)
-    return Health(WARNING if late or away or full or obstacles or tight else OK, text, figures)
+    return Health(max(WARNING if late or away or full or obstacles or tight else OK, certificates.level), text, figures)
+
+
+def _certificates(status: Status, now: float) -> Health:
+    """Those of the etcd port, on the nodes that have answered."""
+    level, texts, ends = OK, [], []
+    for node in status.nodes.values():
+        for parameter, (renew, end) in node.expiries.items():
+            ends.append(end)
+            if now >= renew:
+                level = max(level, CRITICAL if now >= end else WARNING)
+                verb = "expired" if now >= end else "expires"
+                texts.append(f"{_name(node.node)}: {_name(parameter)} {verb} on {day(end)}")
+    return Health(level, "; ".join(texts), {"certificate_days": int((min(ends) - now) // DAY_S)} if ends else {})
 
 
 def _without_primary(status: Status) -> Health:

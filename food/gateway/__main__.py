@@ -10,14 +10,21 @@ from importlib.util import find_spec
 EXIT_ARGUMENTS, EXIT_INSTALLED = 2, 5
 
 
-def main() -> int:
+def options() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="food.gateway", description="etcd's v3 API in front of food")
     parser.add_argument("--daemons", required=True, help="this node's client.sock, and the others' HOST:PORT")
     parser.add_argument("--addresses", default="", help="where to listen besides loopback, separated by commas")
-    parser.add_argument("--port", type=int, default=2379)
+    parser.add_argument("--port", type=int, default=2379, help="0: none")
+    parser.add_argument("--metrics-port", type=int, help="for /metrics and the health pages, without any keys")
+    parser.add_argument(
+        "--local", choices=("open", "group", "certificate"), default="open", help="who is served on loopback"
+    )
+    parser.add_argument("--hosts", default="", help="more names of this node on loopback, separated by commas")
     parser.add_argument("--cert", help="certificate (PEM)")
     parser.add_argument("--key", help="its key (PEM)")
     parser.add_argument("--ca", help="the authority that signs the clients' certificates (PEM)")
+    parser.add_argument("--crl", help="the certificates that were withdrawn (PEM or DER)")
+    parser.add_argument("--tls12", action="store_true", help="allow TLS 1.2, too")
     parser.add_argument(
         "--plaintext", action="store_true", help="ask for no certificates: whoever reaches the port can read and write"
     )
@@ -25,9 +32,16 @@ def main() -> int:
         "--beats", action="store_true", help="send heartbeats to the guardian, which reads standard error"
     )
     parser.add_argument("--check", action="store_true", help="load the modules and the certificates, and exit")
-    args = parser.parse_args()
-    if find_spec("hpack") is None:
+    return parser
+
+
+def main() -> int:
+    args = options().parse_args()
+    if args.port and find_spec("hpack") is None:
         print("etcd_port needs the module hpack: install python3-hpack", file=sys.stderr)
+        return EXIT_INSTALLED
+    if args.check and args.metrics_port and find_spec("prometheus_client") is None:
+        print("metrics_port needs the module prometheus_client: install python3-prometheus-client", file=sys.stderr)
         return EXIT_INSTALLED
     if args.check:
         return check(args)
@@ -45,11 +59,17 @@ def main() -> int:
 
 
 def check(args: argparse.Namespace) -> int:
+    from food.gateway.local_users import check_kernel
+    from food.gateway.revocation import read_crl
     from food.gateway.tls import context
 
     try:
         if args.cert:
-            context(args.cert, args.key, args.ca)
+            context(args.cert, args.key, args.ca, args.tls12)
+        if args.crl:
+            read_crl(args.crl)
+        if args.port and args.local == "group":
+            check_kernel()
     except OSError as error:
         print(error, file=sys.stderr)
         return EXIT_ARGUMENTS

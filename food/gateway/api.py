@@ -17,6 +17,7 @@ from food.gateway.kv import LARGE_KEYS, Kv
 from food.gateway.leases import Leases
 from food.gateway.locks import Locks
 from food.gateway.messages import SCHEMAS, Message, Schema
+from food.gateway.reports import Refusals
 from food.gateway.unfinished import Unfinished
 from food.gateway.watches import Watches
 
@@ -37,6 +38,7 @@ INSTEAD = {
     "auth/": "food has no users and roles, only certificates",
 }
 PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}  # by service
+PAGES_UNFINISHED_BYTES = 4 * 1024 * 1024
 
 
 @dataclass(slots=True)
@@ -67,23 +69,32 @@ class Services:
         self.watches = Watches(daemons, identity)
         self.locks = Locks(self.kv, self.leases, self.watches)
         self.unfinished = Unfinished()
+        self.refusals = Refusals()
+        self.expiries: dict[str, tuple[int, int]] = {}  # of the certificates in use, as tls.py returns them
         self.metrics: Metrics | None = None
         if find_spec("prometheus_client"):
             from food.gateway.metrics import Metrics
 
             self.metrics = Metrics(daemons, identity)
+            self.metrics.refusals, self.metrics.expiries = self.refusals.counts, self.expiries
 
 
 class Api:
-    """The calls, for the clients of some listeners. `url_of` returns the URL at which these clients reach a node."""
+    """The calls, for the clients of some listeners. `url_of` returns the URL at which these clients reach a node.
 
-    def __init__(self, services: Services, url_of: Callable[[str, str], str]):
+    Without it there are no calls at all, only the pages: for clients that nobody has admitted.
+    """
+
+    def __init__(self, services: Services, url_of: Callable[[str, str], str] | None):
         self.identity = identity = services.identity
         self.metrics, self.unfinished = services.metrics, services.unfinished
         self.connections = 0
         kv, leases, watches, locks = services.kv, services.leases, services.watches, services.locks
         self.by_path: dict[str, Method] = {}  # gRPC's
         self.by_json_path: dict[str, Method] = {}  # without the /v3/
+        if url_of is None:
+            self.unfinished = Unfinished(PAGES_UNFINISHED_BYTES)  # strangers must not use up the others' room
+            return
         table: dict[str, Handler] = {  # gRPC's name, JSON's path, request, response
             "KV/Range kv/range RangeRequest RangeResponse": kv.range,
             "KV/Put kv/put PutRequest PutResponse": kv.put,

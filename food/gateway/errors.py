@@ -10,6 +10,7 @@ from food.client.errors import FoodError, OutcomeUnknown, TooLarge, Unavailable
 # gRPC's status codes
 CANCELLED, UNKNOWN, INVALID_ARGUMENT, NOT_FOUND, RESOURCE_EXHAUSTED, FAILED_PRECONDITION = 1, 2, 3, 5, 8, 9
 OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE = 11, 12, 13, 14
+PERMISSION_DENIED = 7
 
 
 class EtcdError(Exception):

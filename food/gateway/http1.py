@@ -1,4 +1,4 @@
-"""Etcd's JSON API over HTTP/1.1, and the pages /version, /health and /metrics."""
+"""Etcd's JSON API over HTTP/1.1, and the pages /version, /health, /livez, /readyz and /metrics."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from food.gateway.errors import (
     INVALID_ARGUMENT,
     NOT_FOUND,
     OUT_OF_RANGE,
+    PERMISSION_DENIED,
     RESOURCE_EXHAUSTED,
     TOO_MANY_REQUESTS,
     UNAVAILABLE,
@@ -26,6 +27,7 @@ from food.gateway.errors import (
 from food.gateway.events import EventsResponse
 from food.gateway.identity import VERSION
 from food.gateway.messages import BadMessage, Message, Schema, from_json, to_json
+from food.gateway.peer import Peer
 from food.shared.text_file import encoding_of
 
 HEAD_BYTES_MAX = 64 * 1024
@@ -38,10 +40,11 @@ CHUNKS_MAX, CHUNK_LINE_BYTES_MAX = 2_000, 256
 VERSIONS = ("/v3/", "/v3beta/", "/v3alpha/")
 # By gRPC's code. All others are 500.
 STATUS = {INVALID_ARGUMENT: 400, NOT_FOUND: 404, RESOURCE_EXHAUSTED: 429, FAILED_PRECONDITION: 400}
-STATUS |= {OUT_OF_RANGE: 400, UNIMPLEMENTED: 501, UNAVAILABLE: 503}
-REASONS = {200: "OK", 400: "Bad Request", 404: "Not Found", 405: "Method Not Allowed"}
+STATUS |= {OUT_OF_RANGE: 400, UNIMPLEMENTED: 501, UNAVAILABLE: 503, PERMISSION_DENIED: 403}
+REASONS = {200: "OK", 400: "Bad Request", 403: "Forbidden", 404: "Not Found", 405: "Method Not Allowed"}
 REASONS |= {413: "Content Too Large", 429: "Too Many Requests", 431: "Headers Too Large"}
 REASONS |= {500: "Internal Server Error", 501: "Not Implemented", 503: "Service Unavailable"}
+ONLY_PAGES = NOT_FOUND, "food: metrics_port has only /metrics and the health pages: use etcd_port"
 JSON, METRICS = "application/json", "text/plain; version=0.0.4; charset=utf-8"
 DECODER, ENCODER = json.JSONDecoder(), json.JSONEncoder(separators=(",", ":"))
 
@@ -57,6 +60,9 @@ class Head(NamedTuple):
     chunked: bool
     length: str  # of the body, unless it is chunked
     expects_continue: bool  # the client sends the body only once it is told to
+    host: str
+    has_origin: bool
+    token: str  # the header `token` or `authorization`; "" if there is neither
 
 
 class BadHttp(Exception):
@@ -66,7 +72,8 @@ class BadHttp(Exception):
 class Http1:
     """One connection. Requests are answered one at a time."""
 
-    def __init__(self, transport: asyncio.Transport, api: Api):
+    def __init__(self, transport: asyncio.Transport, api: Api, peer: Peer):
+        self.peer = peer
         self._transport = transport
         self._api = api
         self._buffer = bytearray()
@@ -149,6 +156,8 @@ class Http1:
 
     async def _answer(self, head: Head, body: bytes) -> None:
         await self._room.wait()  # or else the answers to a client that does not read would fill the memory
+        if refusal := self.peer.refusal(head.host, head.has_origin):
+            return self._refuse(refusal, keep=False)
         if head.verb == "GET":
             return await self._answer_get(head)
         if head.verb != "POST":
@@ -156,7 +165,7 @@ class Http1:
         method = self._api.by_json_path.get(head.call)
         try:
             if method is None:
-                raise missing(head.path)
+                raise missing(head.path) if self._api.by_json_path else EtcdError(*ONLY_PAGES)
             messages = _messages(method, body)
             if method.streaming:
                 return await self._stream(method, messages, head.keep)
@@ -178,6 +187,10 @@ class Http1:
             case "/health":
                 found = identity.health_page(parse_qs(head.query).get("exclude", ()))
                 status = 200 if found["health"] == "true" else 503
+            case "/livez" | "/readyz":
+                if head.path == "/livez" or identity.status.reaches_primary:
+                    return self._respond(200, "text/plain", b"ok\n", head.keep)
+                return self._respond(503, "text/plain", b"this node reaches no primary\n", head.keep)
             case "/metrics" if self._api.metrics:
                 return self._respond(200, METRICS, await self._api.metrics.page(), head.keep)
             case "/metrics":
@@ -247,6 +260,9 @@ def _read_head(text: bytes) -> Head:
         chunked="transfer-encoding" in headers,
         length=headers.get("content-length", "0"),
         expects_continue=headers.get("expect", "").lower() == "100-continue",
+        host=headers.get("host", ""),
+        has_origin="origin" in headers,
+        token=headers.get("token") or headers.get("authorization", ""),
     )
 
 

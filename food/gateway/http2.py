@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
 from struct import Struct
+from typing import NamedTuple, cast
 from urllib.parse import quote
 
 from hpack import Decoder, HPACKError
@@ -17,6 +18,7 @@ from food.gateway.api import Api, Method, converted, missing
 from food.gateway.errors import INTERNAL, RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError, unexpected
 from food.gateway.events import EventsResponse
 from food.gateway.messages import BadMessage, Message, decode, encode
+from food.gateway.peer import Peer
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
@@ -68,6 +70,15 @@ class BadConnection(Exception):
     """The client breaks the protocol. args: the error code for GOAWAY."""
 
 
+class Head(NamedTuple):
+    """What counts of a call's headers."""
+
+    path: str
+    host: str
+    has_origin: bool
+    token: str  # the header `token` or `authorization`; "" if there is neither
+
+
 class Stream:
     __slots__ = (
         "begun",
@@ -81,13 +92,15 @@ class Stream:
         "received",
         "requests",
         "task",
+        "token",
         "unread",
         "waiting",
         "window",
     )
 
-    def __init__(self, number: int, window: int, method: Method | None):
+    def __init__(self, number: int, window: int, method: Method | None, token: str):
         self.id = number
+        self.token = token
         self.window = window  # how many bytes the client still accepts
         self.method = method
         self.received = bytearray()
@@ -111,12 +124,13 @@ class Stream:
 class Http2:
     """One connection. `receive` expects all its bytes, also the preface."""
 
-    def __init__(self, transport: asyncio.Transport, api: Api):
+    def __init__(self, transport: asyncio.Transport, api: Api, peer: Peer):
+        self.peer = peer
         self._transport = transport
         self._api = api
         self._decoder = Decoder(max_header_list_size=HEADER_BYTES_MAX)
         self._last_block: bytes | None = None
-        self._last_path = ""
+        self._last_head = Head("", "", False, "")
         self._rest = b""  # of what was received: the beginning of a frame
         self._begun = False
         self._streams: dict[int, Stream] = {}
@@ -236,31 +250,37 @@ class Http2:
         if not flags & END_HEADERS:
             self._headers = number, flags, block
             return None
-        path = self._path(block)
+        path, host, has_origin, token = self._head(block)
         if stream := self._streams.get(number):  # trailers
             return self._on_end(stream)
         if number <= self._last or not number % 2:
             raise BadConnection(PROTOCOL_ERROR)
         self._last = number
-        method = self._api.by_path.get(path)
-        stream = self._streams[number] = Stream(number, self._first_window, method)
+        refusal = self.peer.refusal(host, has_origin)
+        method = None if refusal else self._api.by_path.get(path)
+        stream = self._streams[number] = Stream(number, self._first_window, method, token)
         if method is None:
-            return self._refuse(stream, missing(path))
+            return self._refuse(stream, refusal or missing(path))
         if len(self._streams) > STREAMS_MAX:
             return self._refuse(stream, EtcdError(*TOO_MANY_REQUESTS))
         if method.streaming:
             stream.task = asyncio.create_task(self._stream(stream))
         return self._on_end(stream) if flags & END_STREAM else None
 
-    def _path(self, block: bytes) -> str:
+    def _head(self, block: bytes) -> Head:
         """Decodes the headers. When a client repeats a call, each header is one byte, above 0x80: its index in the
         connection's table. Decoding that does not change the table, so an equal block need not be decoded again."""
         if block != self._last_block:
-            headers = self._decoder.decode(block, raw=True)
-            path = next((value for name, value in headers if name == b":path"), b"").decode("ascii", "replace")
+            headers = dict(cast("list[tuple[bytes, bytes]]", self._decoder.decode(block, raw=True)))
+            head = Head(
+                headers.get(b":path", b"").decode("ascii", "replace"),
+                (headers.get(b":authority") or headers.get(b"host", b"")).decode("latin-1"),
+                b"origin" in headers,
+                (headers.get(b"token") or headers.get(b"authorization", b"")).decode("latin-1"),
+            )
             only_indexes = min(block, default=0) > 0x80 and max(block) < 0xFF
-            self._last_block, self._last_path = (block if only_indexes else None), path
-        return self._last_path
+            self._last_block, self._last_head = (block if only_indexes else None), head
+        return self._last_head
 
     def _on_data(self, flags: int, number: int, payload: bytes) -> None:
         size = len(payload)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
 
@@ -26,6 +26,8 @@ class Metrics:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._daemons, self._identity = daemons, identity
         self._promotions: list[Promotion] = []
+        self.refusals: Mapping[str, int] = {}  # by reason
+        self.expiries: Mapping[str, tuple[int, int]] = {}
         self._registry = CollectorRegistry()
         text = "Calls of clients of etcd by gRPC's status code, without streams"
         self._calls = Histogram(
@@ -68,8 +70,23 @@ class Metrics:
         if (resident := self._identity.status.resident_bytes) is not None:
             # Prometheus's usual name, which dashboards for etcd ask for. The daemon is the process that holds the data.
             yield GaugeMetricFamily("process_resident_memory_bytes", "Memory that this node's daemon takes", resident)
+        yield from admission(self.refusals, self.expiries)
         yield from counters(self._identity.status)
         yield from failover_obstacles(self._identity.status)
+
+
+def admission(refusals: Mapping[str, int], expiries: Mapping[str, tuple[int, int]]) -> Iterator[Metric]:
+    refused = CounterMetricFamily("food_etcd_refusals", "Requests and certificates turned away", labels=["reason"])
+    for reason, count in refusals.items():
+        refused.add_metric([reason], count)
+    yield refused
+    for at, (name, text) in enumerate((("renewal", "should be renewed"), ("expiry", "expires"))):
+        metric = f"food_etcd_certificate_{name}_timestamp_seconds"
+        times = GaugeMetricFamily(metric, f"When a certificate of the etcd port {text}", labels=["parameter"])
+        for parameter, both in expiries.items():
+            times.add_metric([parameter], both[at])
+        if expiries:
+            yield times
 
 
 def failover_obstacles(status: NodeStatus) -> Iterator[Metric]:

@@ -13,6 +13,7 @@ from food.gateway.api import Services
 from food.gateway.daemons import Daemons
 from food.gateway.identity import Identity
 from food.gateway.listeners import Listeners
+from food.gateway.reports import NOTE, tell
 
 BEAT_S = 1.0
 STDERR = 2
@@ -45,6 +46,9 @@ async def serve(args: argparse.Namespace) -> None:
         tasks.create_task(services.watches.run())
         tasks.create_task(listeners.renew_certificates(services))
         await listeners.open(services)
+        if args.port and args.local == "open":
+            who = "whoever reaches it" if args.plaintext else "every local user"
+            tell(NOTE, f"port {args.port} is open: {who} can read and write every key; etcd_local=group closes it")
 
 
 def allow_open_files() -> None:

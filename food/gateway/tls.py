@@ -6,22 +6,27 @@ import errno
 import os
 import pwd
 import ssl
+from contextlib import suppress
 
+from food.shared import x509
 from food.shared.pem import CERTIFICATE, PRIVATE_KEY, damage, read_pem
 from food.shared.text_file import Unreadable
 
 MISMATCH = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")  # OpenSSL's reasons
+TLS12_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"  # with forward secrecy, and authenticated
 
 
-def context(cert: str, key: str, ca: str) -> ssl.SSLContext:
+def context(cert: str, key: str, ca: str, tls12: bool = False) -> ssl.SSLContext:
     """For mutual TLS: clients must have a certificate, too. Raises OSError, which names the file and its fault."""
     in_cert = _check("etcd_cert", cert, CERTIFICATE)
     in_key = _check("etcd_key", key, PRIVATE_KEY)
     in_ca = _check("etcd_ca", ca, CERTIFICATE)
     found = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    # Nobody looks at a client's certificate again when its session is resumed. So there are no tickets, and no older
-    # TLS, whose sessions are resumed without them.
-    found.minimum_version = ssl.TLSVersion.TLSv1_3
+    # Nobody looks at a client's certificate again when its session is resumed. So there are no tickets. TLS 1.2 resumes
+    # sessions without them, but only within this context, which is replaced whenever the files are loaded.
+    found.minimum_version = ssl.TLSVersion.TLSv1_2 if tls12 else ssl.TLSVersion.TLSv1_3
+    found.set_ciphers(TLS12_CIPHERS)
+    found.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION  # a connection keeps the certificate that it began with
     found.num_tickets = 0
     found.verify_mode = ssl.CERT_REQUIRED
     # The first one that the client supports is used. gRPC's clients support h2 only; those that support both, such as
@@ -38,6 +43,18 @@ def context(cert: str, key: str, ca: str) -> ssl.SSLContext:
         found.load_verify_locations(ca)
     except OSError as error:
         raise OSError(in_ca or f"etcd_ca {ca} cannot be used: {error}") from None
+    return found
+
+
+def expiries(cert: str, ca: str, now: float) -> dict[str, tuple[int, int]]:
+    """By parameter, in seconds since 1970: from when on its file should be renewed, and when it expires."""
+    found = {}
+    for name, path in (("etcd_cert", cert), ("etcd_ca", ca)):
+        with suppress(ValueError):  # it is being replaced, or has a form that only OpenSSL reads
+            begins = {end: begin for begin, end in x509.validities(read_pem(path, CERTIFICATE))}
+            end = x509.end_of_file(name, [*begins], now)
+            # A certificate that lives for days, and is renewed by a program, must not be warned of all its life.
+            found[name] = int(end - min(x509.WARNING_S, (end - begins[end]) / 4)), int(end)
     return found
 
 

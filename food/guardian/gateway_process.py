@@ -4,6 +4,7 @@ Role, score and monitor do not depend on the gateway. If it is down, `food-state
 """
 
 import contextlib
+import json
 import os
 import signal
 from collections.abc import Callable, Sequence
@@ -16,6 +17,8 @@ BEATS_S_MAX = 3.5  # without a heartbeat for so long, it is killed: its clients 
 START_S_MAX = 60.0  # until its first heartbeat
 STEADY_S = 10.0  # after running for so long, it counts as working
 TROUBLE = "trouble: "  # so begins a line about a fault that the gateway goes on with, and repeats each 30 s
+NOTE = "note: "  # a line for the log, which is no reason for a later end
+EXPIRES = "expires: "  # JSON follows: when its certificates do
 TROUBLE_S_MAX = 70.0  # a fault that was not repeated for so long is over
 ERRORS_BYTES_MAX = 64 * 1024
 OOM_EARLY = 300  # if memory runs out, the kernel kills it before any daemon
@@ -25,6 +28,7 @@ class GatewayProcess:
     def __init__(self, owner: Owner, outbox: Outbox, log: Callable[[str, str], None]) -> None:
         self.pid = 0  # 0 while it does not run
         self.trouble = ""  # why it is down, or what it complains of
+        self.expiries: object = None
         self._trouble_until = 0.0
         self._owner = owner
         self._log = log
@@ -89,6 +93,13 @@ class GatewayProcess:
             if "" in lines:
                 self._beats_until = now + BEATS_S_MAX
             for line in filter(None, map(str.strip, lines)):
+                if line.startswith(EXPIRES):
+                    with contextlib.suppress(ValueError):
+                        self.expiries = json.loads(line.removeprefix(EXPIRES))
+                    continue
+                if line.startswith(NOTE):
+                    self._log("warning", f"the etcd gateway says: {line.removeprefix(NOTE)}")
+                    continue
                 if line.startswith(TROUBLE):
                     self.trouble, self._trouble_until = f"the etcd gateway: {line[len(TROUBLE) :]}", now + TROUBLE_S_MAX
                 if line != self._last_error:

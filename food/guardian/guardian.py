@@ -80,6 +80,7 @@ class Guardian:
         self.sent_addresses: dict[str, str] = {}
         self.sent_complaints: list[str] | None = None  # None until the daemon was greeted
         self.sent_unreported = ""
+        self.sent_expiries: object = None
         self.daemon_lock: os.stat_result | None = None  # the file that the daemon holds, until it is found missing
         self.stop_asked = False
         self.journal: Logger | None = None
@@ -206,7 +207,8 @@ class Guardian:
         """Empty while there shall be no gateway. There is one only beside a daemon."""
         addresses, given = dict(self.sent_addresses), self.parameters
         own = addresses.pop(self.instance.node, "")
-        if not given["etcd_port"] or not own or not self.daemon.pid or self.reconciler.phase != "up":
+        wanted = given["etcd_port"] or given["metrics_port"]
+        if not wanted or not own or not self.daemon.pid or self.reconciler.phase != "up":
             return []
         port = int(given["port"] or 0) + 2
         known = [address for links in addresses.values() for address in links.split(",")]
@@ -286,6 +288,7 @@ class Guardian:
         self.gateway.keep(self.gateway_command(), now)
         self.had_store.keep(now)
         self.send_complaints()
+        self.send_expiries()
         if self.reconciler.attributes.must_note_again(now):
             self.note_attributes(now)
         self.send_unreported()
@@ -537,6 +540,12 @@ class Guardian:
         if self.sent_complaints is not None and (complaints := self.complaints()) != self.sent_complaints:
             self.sent_complaints = complaints
             self.daemon.send({"complaints": complaints})
+
+    def send_expiries(self) -> None:
+        """Of the gateway's certificates. The daemon tells them to `foodctl check`."""
+        if self.sent_addresses and self.gateway.expiries != self.sent_expiries:
+            self.sent_expiries = self.gateway.expiries
+            self.daemon.send({"expiries": self.sent_expiries})
 
     def send_unreported(self) -> None:
         """food-state cannot show this, so the daemon tells it to `foodctl`."""

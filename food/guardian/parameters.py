@@ -17,6 +17,8 @@ Value = str | int | bool | None
 LONGEST_SOCKET_NAME = "/control.sock"  # in run_dir
 ID_LIMIT_BYTES = 64
 ADDRESSES_MAX = 16
+HOSTS_MAX, HOST_CHARS_MAX = 64, 254
+IN_HOST_NAMES = str.maketrans("", "", ".-_")  # besides letters and digits
 MIB_MAX = 16 * 1024 * 1024
 HISTORY_MIB_MIN = 8  # even a watch that keeps up is served from the history
 UNSPECIFIED = ("0.0.0.0", "::")
@@ -128,6 +130,16 @@ def numeric_addresses(name: str, raw: object) -> Value:
     return ",".join(dict.fromkeys(found))
 
 
+def host_names(name: str, raw: object) -> Value:
+    """Names separated by commas."""
+    found = [part.strip().lower() for part in raw.split(",")] if isinstance(raw, str) else [""]
+    named = all(part.isascii() and part[:1].isalnum() and part.translate(IN_HOST_NAMES).isalnum() for part in found)
+    if not named or len(found) > HOSTS_MAX or max(map(len, found)) > HOST_CHARS_MAX:
+        limits = f"1 to {HOSTS_MAX} host names without ports or wildcards, separated by commas"
+        raise BadParameter(f"{name} is {raw!r}: must be {limits}")
+    return ",".join(dict.fromkeys(found))
+
+
 PARAMETERS = (
     Parameter("id", None, identifier, "the resource's name", where="command line"),
     Parameter("config", None, path, "configuration file (TOML)", where="command line"),
@@ -145,9 +157,19 @@ PARAMETERS = (
     # Three ports in a row are used: log, peers, clients.
     Parameter("port", 9999, whole(1, 65533), "first of three TCP ports: log, peers, clients"),
     Parameter("etcd_port", None, whole(1, 65535), "port for etcd clients, usually 2379 (default off)"),
+    Parameter(
+        "etcd_local",
+        "open",
+        choice("open", "group", "certificate"),
+        "who is served there on loopback: open (every user), group (as at client.sock), or certificate",
+    ),
+    Parameter("etcd_hosts", None, host_names, "more names that clients on loopback may call this node by"),
     Parameter("etcd_cert", None, path, "certificate of the etcd port (PEM)"),
     Parameter("etcd_key", None, path, "its key (PEM), which `user` can read"),
     Parameter("etcd_ca", None, path, "authorities that sign client certificates (PEM)"),
+    Parameter("etcd_crl", None, path, "list of the clients' certificates that were withdrawn (PEM or DER)"),
+    Parameter("etcd_tls12", False, flag, "allow TLS 1.2 at the etcd port, for clients that know no 1.3"),
+    Parameter("metrics_port", None, whole(1, 65535), "port for /metrics and the health pages, usually 2381"),
     Parameter("data_dir", None, path, "directory of the store (default /var/lib/food/ID)"),
     Parameter(
         "key_file",
@@ -285,6 +307,11 @@ def settle(
         raise BadParameter(
             f"etcd_port is {settled['etcd_port']}: food itself uses {port} to {port + 2}; choose another, usually 2379"
         )
+    if settled["metrics_port"] and settled["metrics_port"] in (*range(port, port + 3), settled["etcd_port"]):
+        raise BadParameter(f"metrics_port is {settled['metrics_port']}: food uses that port; choose another, say 2381")
+    if not any(certificates) and (settled["etcd_crl"] or settled["etcd_local"] == "certificate"):
+        which = "etcd_crl" if settled["etcd_crl"] else "etcd_local=certificate"
+        raise BadParameter(f"{which} needs certificates: set etcd_cert, etcd_key and etcd_ca")
     settled["run_dir"] = settled["run_dir"] or f"/run/food/{settled['id']}"
     settled["data_dir"] = settled["data_dir"] or f"/var/lib/food/{settled['id']}"
     if len((str(settled["run_dir"]) + LONGEST_SOCKET_NAME).encode()) > SOCKET_PATH_LIMIT_BYTES:

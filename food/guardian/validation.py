@@ -30,7 +30,8 @@ from food.guardian.store_place import check_place, path_of_note
 FIRST_FREE_PORT = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
 PRIVILEGED_PORTS = 1024  # unless that file says otherwise
 ERRORS_BYTES_MAX = 64 * 1024
-GATEWAY_OPTIONS = {"etcd_port": "--port", "etcd_cert": "--cert", "etcd_key": "--key", "etcd_ca": "--ca"}
+GATEWAY_OPTIONS = {"etcd_cert": "--cert", "etcd_key": "--key", "etcd_ca": "--ca", "etcd_crl": "--crl"}
+GATEWAY_OPTIONS |= {"etcd_local": "--local", "etcd_hosts": "--hosts", "metrics_port": "--metrics-port"}
 
 
 def check_start(settled: Mapping[str, Value]) -> Owner:
@@ -62,7 +63,7 @@ def validate(given: Mapping[str, object]) -> None:
     owner = check_start(settled)
     read_secret(settled)
     _check_address(str(settled["address"] or ""))
-    if settled["etcd_port"] or settled["etcd_cert"]:
+    if settled["etcd_port"] or settled["etcd_cert"] or settled["metrics_port"]:
         _check_gateway(settled, owner)
 
 
@@ -83,7 +84,7 @@ def unit_options(resource: str) -> str:
 
 
 def _check_ports(settled: Mapping[str, Value], owner: Owner) -> None:
-    for name in ("port", "etcd_port"):
+    for name in ("port", "etcd_port", "metrics_port"):
         port = int(settled[name] or PRIVILEGED_PORTS)
         if port < PRIVILEGED_PORTS and owner.uid and not settled["daemon"] and port < (first := _first_free_port()):
             raise BadParameter(f"{name} is {port}: user {owner.name} may listen only on ports from {first} on")
@@ -109,7 +110,10 @@ def _check_address(address: str) -> None:
 
 
 def gateway_options(settled: Mapping[str, Value]) -> list[str]:
-    return [word for name, option in GATEWAY_OPTIONS.items() if settled[name] for word in (option, str(settled[name]))]
+    words = ["--port", str(settled["etcd_port"] or 0), *(["--tls12"] if settled["etcd_tls12"] else [])]
+    for name, option in GATEWAY_OPTIONS.items():
+        words += [option, str(settled[name])] if settled[name] else []
+    return words
 
 
 def _check_gateway(settled: Mapping[str, Value], owner: Owner) -> None:

@@ -139,13 +139,16 @@ def test_a_certificate_near_its_end(by_recipes: Cluster, tmp_path: Path) -> None
     update = ("pcs", "resource", "update", RESOURCE)
     try:
         files = ("etcd_cert=/etc/node.pem", "etcd_key=/etc/node.key", "etcd_ca=/etc/new.pem")
-        cluster.operator(*update, "etcd_port=2379", *files, "--wait")
+        cluster.operator(*update, "etcd_port=2379", "etcd_local=group", *files, "--wait")
         command = the_finding(cluster, "warning certificate").command
         for node in cluster.hosts:
             cluster.operator("sh", "-ec", command.replace("NEW_FILE", "/etc/new.pem"), node=node)
         assert_mended(cluster)
+        cluster.operator(*update, "etcd_local=", "--wait")
+        cluster.operator("sh", "-ec", f"{the_finding(cluster, 'warning etcd-open').command} --wait")
+        assert_mended(cluster)
     finally:
-        cluster.operator(*update, "etcd_port=", "etcd_cert=", "etcd_key=", "etcd_ca=", "--wait")
+        cluster.operator(*update, "etcd_port=", "etcd_local=", "etcd_cert=", "etcd_key=", "etcd_ca=", "--wait")
         cluster.settle()
 
 

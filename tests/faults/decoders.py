@@ -69,6 +69,7 @@ from food.gateway.http1 import Http1
 from food.gateway.http1 import _messages as body_messages
 from food.gateway.http2 import Http2
 from food.gateway.messages import SCHEMAS, BadMessage
+from food.gateway.peer import Peer
 from food.gateway.unfinished import Unfinished
 from food.guardian import pacemaker
 from food.guardian import parameters as settings
@@ -906,7 +907,7 @@ def _heard(kind: type[Http1 | Http2], data: bytes) -> _Client:
         identity = SimpleNamespace(status=SimpleNamespace(reaches_primary=True))
         calls = {"by_path": METHODS, "by_json_path": METHODS}
         api = SimpleNamespace(**calls, metrics=None, identity=identity, unfinished=Unfinished())
-        connection = kind(cast(Any, client), cast(Any, api))
+        connection = kind(cast(Any, client), cast(Any, api), Peer(loopback=True))
         connection.receive(data[: len(data) // 2])
         if not client.closed:
             connection.receive(data[len(data) // 2 :])

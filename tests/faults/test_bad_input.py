@@ -834,7 +834,7 @@ def test_a_monotonic_clock_that_restarts_does_no_harm(node: RealNode, seed: Path
 def test_wall_clock_time_decides_nothing() -> None:
     """It can be set back or forward. food only shows it: in logs, backups, `foodctl history` and names of quarantined
     stores. The guardian takes a jump of it for a possible pause, which only makes food more careful."""
-    found, in_doctor = set(), ("certificates.py", "locations.py")
+    found, in_doctor = set(), ("x509.py", "locations.py")
     for path in [*(ROOT / "food").rglob("*.py"), AGENT]:
         for part in ast.walk(ast.parse(path.read_text())):
             if isinstance(part, ast.Attribute) and part.attr in ("time", "time_ns", "strftime", "localtime", "gmtime"):
@@ -852,9 +852,10 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("food", "time.strftime"),
         ("guardian.py", "time.strftime"),  # in the attribute food-last-failure
         ("pauses.py", "time.time"),
-        ("reading.py", "time.time"),  # for `foodctl doctor`, as the next two
-        ("installation.py", "time.gmtime"),
-        ("installation.py", "time.strftime"),
+        ("reading.py", "time.time"),  # for `foodctl doctor`
+        ("health.py", "time.time"),  # to warn of a certificate's end, as the next two
+        ("listeners.py", "time.time"),
+        ("x509.py", "datetime.fromtimestamp(end, UTC).strftime"),
         ("node_state.py", "time.astimezone(UTC).strftime"),  # Pacemaker's times, compared with one another
     }
 

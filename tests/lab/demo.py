@@ -390,7 +390,7 @@ def run(
             stack.enter_context(lab)
         demo = Demo(lab, directory, watch_s)
         measured = measure_floors(demo, events, floor_rounds) if floor_rounds else {}
-        demo.create("etcd_port=2379")
+        demo.create("etcd_port=2379", "etcd_local=group")
         demo.show()
         with demo.load():
             for event in events:

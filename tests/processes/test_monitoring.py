@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from support.certificates import issue
 from support.daemons import Cluster
 from support.gateways import Gateway, gateways
 from support.paths import ROOT
@@ -25,6 +26,7 @@ from food.guardian import locks
 RULES = ROOT / "deploy" / "monitoring" / "alerts.yml"
 DASHBOARD = ROOT / "deploy" / "monitoring" / "dashboard.json"
 PORT, LISTEN = 19_940, "127.0.0.1:23792"
+METRICS_PORT = 23_797
 
 # Metrics of a healthy primary, in the notation of promtool: a first value, its step, and how often.
 HEALTHY = {
@@ -42,6 +44,7 @@ HEALTHY = {
     "food_quota_bytes": "100x40",
     "food_full": "0x40",
     "food_epoch": "7x40",
+    "food_etcd_certificate_renewal_timestamp_seconds": "9999x40",
     "food_failures_total": "2x40",
     'food_refused_connections{reason="silent"}': "1x40",
     "food_saves_total": "0+60x40",
@@ -58,6 +61,7 @@ CAUSES = {
     "FoodNoSpace": {"food_no_space": "1x40"},
     "FoodNearlyFull": {"food_size_bytes": "80x40"},
     "FoodFull": {"food_size_bytes": "99x40", "food_full": "1x40"},
+    "FoodCertificateExpires": {"food_etcd_certificate_renewal_timestamp_seconds": "60x40"},
     "FoodSlowDisk": {"food_save_seconds_total": "0+9x40"},
     "FoodFailsOver": {"food_epoch": "7+1x40"},
     "FoodRefusesClients": {'food_refused_connections{reason="key not admitted"}': "1x40"},
@@ -100,12 +104,12 @@ def test_each_alert_fires_for_its_cause_alone(tmp_path: Path) -> None:
 
 
 @contextmanager
-def started() -> Iterator[tuple[Cluster, dict[str, Gateway]]]:
+def started(*options: str) -> Iterator[tuple[Cluster, dict[str, Gateway]]]:
     with Cluster(3, PORT) as cluster:
         cluster.promote("n1", 60)
         cluster["n1"].request("demote", timeout_ms=10_000)
         cluster.promote("n2", 60)  # so that there is a failover to tell of
-        with gateways(cluster) as doors:
+        with gateways(cluster, *options) as doors:
             yield cluster, doors
 
 
@@ -146,14 +150,17 @@ def no_failover() -> list[str]:
 
 
 def test_prometheus_reads_every_metric_and_the_dashboard_finds_them(tmp_path: Path) -> None:
-    with started() as (cluster, doors):
+    """By metrics_port, beside a closed etcd port."""
+    issue(tmp_path, "127.0.0.1")
+    files = f"--cert={tmp_path}/node.pem", f"--key={tmp_path}/node.key", f"--ca={tmp_path}/ca.pem"
+    with started("--local=group", f"--metrics-port={METRICS_PORT}", *files) as (cluster, doors):
         wait(lambda: doors["n2"].call("kv/put", key=b"a", value=b"1").get("header"), 30, "no write")
         wait(lambda: "food_promotion_unserved_seconds" in doors["n1"].get("/metrics")[1], 30, "no history")
         wait(
             lambda: re.search(r"^food_writes_total [1-9]", doors["n2"].get("/metrics")[1], re.M), 30, "no write counted"
         )
         given = set(re.findall(r"^(food_\w+)", doors["n1"].get("/metrics")[1], re.M))
-        with prometheus(tmp_path, [door.endpoint for door in doors.values()]):
+        with prometheus(tmp_path, [f"{door.address}:{METRICS_PORT}" for door in doors.values()]):
             wanted = given.union(*(re.findall(r"\bfood_\w+", path.read_text()) for path in (RULES, DASHBOARD)))
             wait(lambda: wanted <= scraped(), 60, f"Prometheus lacks some of {sorted(wanted)}")
             for panel in json.loads(DASHBOARD.read_text())["panels"]:

@@ -17,3 +17,14 @@ def issue(directory: Path, address: str) -> None:
         files = ["-keyout", f"{name}.key", "-out", f"{name}.pem"]
         argv = ["openssl", *new, "-subj", f"/CN={name}", *signed, *addresses, *files]
         subprocess.run(argv, cwd=directory, check=True, capture_output=True)
+
+
+def revoke(issued: Path, directory: Path, *names: str) -> Path:
+    """Adds these certificates of `issue` to the revocation list in `directory`, and returns that."""
+    (directory / "index").touch()
+    (directory / "ca.cnf").write_text("[ca]\ndefault_ca=it\n[it]\ndatabase=index\ndefault_md=sha256\n")
+    argv = ["openssl", "ca", "-config", "ca.cnf", "-cert", f"{issued}/ca.pem", "-keyfile", f"{issued}/ca.key"]
+    steps = [["-revoke", f"{issued}/{name}.pem"] for name in names]
+    for step in (*steps, ["-gencrl", "-crldays", "1", "-out", "crl.new"]):
+        subprocess.run([*argv, *step], cwd=directory, check=True, capture_output=True)
+    return (directory / "crl.new").replace(directory / "crl.pem")

@@ -26,6 +26,7 @@ class Food(NamedTuple):
     members: Sequence[str] = ()  # also one of two that is away; empty if nobody has told
     primary: str = ""
     certificates: Sequence[Certificates] = ()
+    open_port: str = ""  # etcd_port, if it serves every local user
 
 
 @dataclass(frozen=True)

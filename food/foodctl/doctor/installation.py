@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import re
 import shlex
-import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from food.foodctl.doctor.cib import Resource, is_true
 from food.foodctl.doctor.facts import Certificates, Facts, Food
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding, in_turn, pcs
+from food.shared import x509
 
-DAY_S = 86_400
-CERTIFICATE_WARNING_S = 30 * DAY_S
 PLAINTEXT = "PLAINTEXT"
 
 
 def examine(facts: Facts, food: Food) -> Iterator[Finding]:
     yield from _versions(facts, food)
     yield from _keys(facts, food)
+    if food.open_port:
+        yield _open_port(food)
     for certificates in food.certificates:
         yield from _certificates(certificates, facts.now)
 
@@ -84,18 +84,27 @@ def _keys(facts: Facts, food: Food) -> Iterator[Finding]:
         )
 
 
+def _open_port(food: Food) -> Finding:
+    name = food.resource.id
+    text = f"every local user of a node can read and write every key of {name}, at port {food.open_port}"
+    remedy = "Add the users of its clients to the group food on every node. Then"
+    if is_true(food.resource.parameters.get("external")):
+        remedy += f" add --etcd-local group to the options of food@{name}.service, and restart one node at a time"
+        return Finding(WARNING, "etcd-open", text, remedy)
+    command = pcs("resource", "update", name, "etcd_local=group")
+    return Finding(WARNING, "etcd-open", text, f"{remedy} close the port, which restarts food", command)
+
+
 def _certificates(file: Certificates, now: float) -> Iterator[Finding]:
     what = f"{file.path} ({file.parameter})"
     remedy, command = "Replace it on every node; food needs no restart", shlex.join(["cp", "NEW_FILE", file.path])
     if not file.ends:
         yield Finding(WARNING, "certificate", f"no certificate can be read from {what}: {file.error}", remedy, command)
         return
-    # A chain needs all its certificates. But an authority that has expired may stand beside its successor.
-    valid = [end for end in file.ends if end > now]
-    end = min(valid) if valid and file.parameter == "etcd_ca" else min(file.ends)
-    day = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(end))
+    end = x509.end_of_file(file.parameter, file.ends, now)
+    day = x509.day(end)
     if end <= now:
         text = f"a certificate in {what} expired on {day}, so clients of etcd on other machines are refused"
         yield Finding(DANGER, "certificate", text, remedy, command)
-    elif end < now + CERTIFICATE_WARNING_S:
+    elif end < now + x509.WARNING_S:
         yield Finding(WARNING, "certificate", f"a certificate in {what} expires on {day}", remedy, command)

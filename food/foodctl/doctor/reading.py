@@ -14,11 +14,12 @@ from xml.etree import ElementTree
 from food import __version__
 from food.client.client import Client
 from food.client.errors import FoodError, Unavailable
-from food.foodctl.doctor import certificates, fencing
+from food.foodctl.doctor import fencing
 from food.foodctl.doctor.cib import Cib, Resource
 from food.foodctl.doctor.facts import Certificates, Facts, Food, resources_of_food
 from food.foodctl.endpoints import whom_to_ask
 from food.foodctl.parameters import in_effect, on_command_line
+from food.shared import x509
 from food.shared.pem import CERTIFICATE, read_pem
 
 TOOL_S = 20.0
@@ -88,7 +89,7 @@ def ask_fencer(facts: Facts) -> Iterator[tuple[str, frozenset[str]]]:
 
 
 def ask_daemons(resource: Resource, timeout_s: float) -> Food:
-    food = Food(resource, {}, certificates=list(read_certificates(resource)))
+    food = Food(resource, {}, certificates=list(read_certificates(resource)), open_port=open_port(resource))
     try:
         endpoints, key_file = whom_to_ask(None, resource.id, None)
         with Client(endpoints, timeout_s=timeout_s, node_id=resource.id, key_file=key_file) as client:
@@ -111,12 +112,17 @@ def parameters_of(resource: Resource) -> dict[str, str]:
     return dict(resource.parameters)
 
 
+def open_port(resource: Resource) -> str:
+    parameters = parameters_of(resource)
+    return parameters.get("etcd_port", "") if parameters.get("etcd_local", "open").strip().lower() == "open" else ""
+
+
 def read_certificates(resource: Resource) -> Iterator[Certificates]:
     parameters = parameters_of(resource)
     for name in ("etcd_cert", "etcd_ca") if "etcd_port" in parameters else ():
         if path := parameters.get(name):
             try:
-                found = Certificates(name, path, certificates.ends(read_pem(path, CERTIFICATE)))
+                found = Certificates(name, path, x509.ends(read_pem(path, CERTIFICATE)))
             except ValueError as error:
                 found = Certificates(name, path, (), str(error))
             yield found

@@ -18,10 +18,11 @@ from support.misconfigurations import CASES, PASSWORD, VERSION, facts_of, record
 from support.paths import ROOT
 
 from food.foodctl.command_line import main
-from food.foodctl.doctor import certificates, command, reading
+from food.foodctl.doctor import command, reading
 from food.foodctl.doctor.cib import seconds
 from food.foodctl.doctor.facts import Certificates, Facts, Food
 from food.foodctl.doctor.judging import judge
+from food.shared import x509
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
 DAY_S = 86_400
@@ -203,6 +204,29 @@ def test_a_certificate_near_its_end(parameter: str, days: list[int], found: str)
     assert names(with_food(case(TWO), certificates=[file])) == found
 
 
+@pytest.mark.parametrize(
+    ("given", "found"),
+    [
+        ({}, ""),
+        ({"metrics_port": "2381"}, ""),
+        ({"etcd_port": "2379"}, "warning etcd-open"),
+        ({"etcd_port": "2379", "etcd_local": "Open"}, "warning etcd-open"),
+        ({"etcd_port": "2379", "etcd_local": "group"}, ""),
+        ({"etcd_port": "2379", "args": "--etcd-local certificate"}, ""),
+    ],
+)
+def test_an_etcd_port_that_serves_every_local_user(
+    given: dict[str, str], found: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    facts = case(TWO)
+    resource = facts.foods[0].resource
+    for name, value in given.items():
+        monkeypatch.setitem(resource.parameters, name, value)
+    facts = with_food(facts, open_port=reading.open_port(resource))
+    assert names(facts) == found
+    assert commands(facts) == (["pcs resource update food etcd_local=group"] if found else [])
+
+
 def test_certificates_end_when_openssl_says(tmp_path: Path) -> None:
     """From the year 2050 on, times have another format."""
     issue(tmp_path, "127.0.0.1")
@@ -212,11 +236,11 @@ def test_certificates_end_when_openssl_says(tmp_path: Path) -> None:
     for path in paths:
         said = subprocess.check_output(["openssl", "x509", "-noout", "-enddate", "-in", path], text=True)
         expected.append(ssl.cert_time_to_seconds(said.strip().removeprefix("notAfter=")))
-    assert certificates.ends(b"".join(path.read_bytes() for path in paths)) == expected
+    assert x509.ends(b"".join(path.read_bytes() for path in paths)) == expected
     lines = paths[0].read_bytes().splitlines(keepends=True)
     for damaged in (b"", b"".join([lines[0], lines[-1]]), b"".join([*lines[:3], lines[-1]])):
         with pytest.raises(ValueError, match=r"none in PEM|damaged"):
-            certificates.ends(damaged)
+            x509.ends(damaged)
 
 
 def test_certificates_are_found_wherever_parameters_are_set(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 import pytest
@@ -111,3 +112,15 @@ def test_status_says_first_that_pacemaker_promotes_nobody() -> None:
     status = Status(None, {A: {"node": "n2", "self": {"why": f"in sync; {why}", "unpromoted": why}}, B: None})
     assert describe(status).startswith(f"Nobody is primary: nothing can be written.\nn2 is {why}.\n\n")
     assert judge(status)[:2] == (CRITICAL, f"nobody is primary; n2: in sync; {why}")
+
+
+@pytest.mark.parametrize(
+    ("renew", "end", "level", "text"),
+    [(1, 31, 0, ""), (-1, 29, 1, "n1: etcd_cert expires on 2"), (-31, -1, 2, "n1: etcd_cert expired on 2")],
+)
+def test_a_certificate_near_its_end(renew: int, end: int, level: int, text: str) -> None:
+    times = [int(time.time()) + days * 86_400 + 3_600 for days in (renew, end)]
+    expiries = {"etcd_cert": times, "odd": [1, "2"], "far": [0, 2**60]}
+    health = judge(Status(A, {A: {**primary(ITSELF).answers[A], "expiries": expiries}}))
+    assert (health.level, health.figures["certificate_days"]) == (level, end) and text in health.text
+    assert health.line().endswith(f"certificate_days={end}")

@@ -19,6 +19,7 @@ from food.gateway.errors import NO_KEY, EtcdError
 from food.gateway.http2 import Http2, frame
 from food.gateway.kv import LARGE_KEYS
 from food.gateway.messages import SCHEMAS, Message, Schema, encode
+from food.gateway.peer import Peer
 from food.gateway.unfinished import Unfinished
 
 PUT, EVENTS = SCHEMAS["PutRequest"], SCHEMAS["WatchResponse"]
@@ -34,7 +35,7 @@ class Wire:
         self._decoder, self._encoder = Decoder(), Encoder()
         by_path = {f"/{name}": method for name, method in methods.items()}
         api = SimpleNamespace(by_path=by_path, unfinished=shared or Unfinished())
-        self.connection = Http2(cast(Any, self), cast(Api, api))
+        self.connection = Http2(cast(Any, self), cast(Api, api), Peer())
         settings = http2._SETTING.pack(http2.SETTING_WINDOW, window)
         self.connection.receive(http2.PREFACE + frame(http2.SETTINGS, 0, 0, settings))
         self.take()

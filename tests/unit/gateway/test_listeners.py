@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
-import asyncio
 import contextlib
 import http.client
 import json
@@ -14,21 +12,18 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from functools import partial
+from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from support.certificates import issue
-from support.state_daemons import StateDaemons
+from support.listening import visit
 from support.waiting import eventually
 
 from food.gateway import api, http1, listeners
-from food.gateway.api import Services
 from food.gateway.errors import STOPPED, EtcdError
 from food.gateway.http2 import PREFACE
-from food.gateway.identity import Identity
 from food.gateway.listeners import LOOPBACK, Listeners
 from food.gateway.messages import Message
 from food.gateway.serve import new_event_loop
@@ -43,36 +38,6 @@ def either_event_loop(request: pytest.FixtureRequest, monkeypatch: pytest.Monkey
         monkeypatch.setitem(sys.modules, "uvloop", None)
     with contextlib.closing(new_event_loop()) as loop:
         assert type(loop).__module__.startswith(request.param)
-
-
-def free_port() -> int:
-    with socket.create_server((LOOPBACK, 0)) as server:
-        port: int = server.getsockname()[1]
-        return port
-
-
-def visit(client: Callable[[int], Any], **options: str) -> Any:
-    """Starts a gateway, and returns what `client`, which gets the port, has found."""
-    port = free_port()
-    given = {"port": port, "addresses": LOOPBACK, "plaintext": False, "cert": None, "key": None, "ca": None, **options}
-
-    async def run() -> Any:
-        daemons = StateDaemons().as_daemons()
-        identity = Identity(daemons)
-        await identity.known()
-        async with asyncio.TaskGroup() as tasks:
-            servers, services = Listeners(argparse.Namespace(**given), tasks), Services(daemons, identity)
-            await servers.open(services)
-            renewal = tasks.create_task(servers.renew_certificates(services))
-            try:
-                return await asyncio.to_thread(client, port)
-            finally:
-                renewal.cancel()
-                servers.close()
-                await asyncio.sleep(0.05)  # until the clients' goodbyes have been read
-
-    with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        return runner.run(run())
 
 
 def ask(connection: http.client.HTTPConnection, path: str, body: str | None = None) -> tuple[int, Any]:
@@ -196,7 +161,7 @@ def test_every_request_has_an_answer(request_: bytes, status: bytes) -> None:
 
 
 def test_half_sent_bodies_take_bounded_memory_and_hinder_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(api, "Unfinished", partial(Unfinished, 1 << 20))
+    monkeypatch.setattr(api, "Unfinished", lambda *_: Unfinished(1 << 20))
     half = b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: 400000\r\n\r\n" + bytes(399_999)
 
     def client(port: int) -> None:

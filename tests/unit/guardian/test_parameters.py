@@ -112,3 +112,19 @@ def test_importing_guardian_and_settings_stays_cheap() -> None:
     code = "import sys; print(*sys.modules)"
     already = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert not (heavy & set(done.stdout.split())) - set(already.stdout.split())
+
+
+@pytest.mark.parametrize(
+    ("given", "text"),
+    [
+        ({"etcd_local": "closed"}, "must be one of open, group, certificate"),
+        ({"etcd_local": "certificate"}, "etcd_local=certificate needs certificates"),
+        ({"etcd_crl": "/etc/food/crl.pem"}, "etcd_crl needs certificates"),
+        ({"metrics_port": "10001"}, "food uses that port"),
+        ({"metrics_port": "2379", "etcd_port": "2379"}, "food uses that port"),
+        *(({"etcd_hosts": hosts}, "host names without ports") for hosts in ("a:2379", "*", "a,,b", "-a", "a b")),
+    ],
+)
+def test_who_gets_in_is_checked(given: dict[str, str], text: str) -> None:
+    with pytest.raises(BadParameter, match=text):
+        parameters.settle({"id": "food", **given}, {})

@@ -1,0 +1,30 @@
+"""What the gateway tells its guardian, in lines on standard error. guardian/gateway_process.py reads them."""
+
+from __future__ import annotations
+
+import sys
+import time
+
+TROUBLE = "trouble: "  # is shown in food-state, while it is repeated
+NOTE = "note: "  # is logged
+EXPIRES = "expires: "  # when the certificates do, in seconds since 1970: for `foodctl check`
+REASONS = ("user", "origin", "host", "revoked")
+LOG_EVERY_S = 60.0  # for each reason: anybody can cause refusals
+
+
+def tell(kind: str, text: object) -> None:
+    print(f"{kind}{text}", file=sys.stderr, flush=True)
+
+
+class Refusals:
+    """Counts the clients and requests that were turned away, and logs some."""
+
+    def __init__(self) -> None:
+        self.counts = dict.fromkeys(REASONS, 0)
+        self._quiet_until = dict.fromkeys(REASONS, 0.0)
+
+    def add(self, reason: str, text: str) -> None:
+        self.counts[reason] += 1
+        if (now := time.monotonic()) >= self._quiet_until[reason]:
+            self._quiet_until[reason] = now + LOG_EVERY_S
+            tell(NOTE, f"refused a client: {text}")

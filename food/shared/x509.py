@@ -1,0 +1,104 @@
+"""When certificates expire, and which ones a revocation list names (RFC 5280).
+
+Python's ssl tells the first only for authorities and the second not at all, and a node need not have openssl.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+
+INTEGER, UTC_TIME, GENERALIZED_TIME, SEQUENCE, VERSION = 0x02, 0x17, 0x18, 0x30, 0xA0  # tags of DER
+DAY_S = 86_400
+WARNING_S = 30 * DAY_S  # before a certificate expires
+
+
+def ends(pem: bytes) -> list[float]:
+    """For each certificate in a PEM file, in seconds since 1970. Raises ValueError."""
+    return [end for _, end in validities(pem)]
+
+
+def validities(pem: bytes) -> list[tuple[float, float]]:
+    """The same, with the time at which each begins."""
+    found = _blocks(pem, b"CERTIFICATE")
+    if not found:
+        raise ValueError("it has none in PEM format")
+    try:
+        return [_validity(base64.b64decode(text)) for text in found]
+    except (IndexError, StopIteration, ValueError):
+        raise ValueError("it is damaged") from None
+
+
+def end_of_file(parameter: str, found: Sequence[float], now: float) -> float:
+    """A chain needs all its certificates. But an authority that has expired may stand beside its successor."""
+    valid = [end for end in found if end > now]
+    return min(valid) if valid and parameter == "etcd_ca" else min(found)
+
+
+def day(end: float) -> str:
+    return datetime.fromtimestamp(end, UTC).strftime("%Y-%m-%d %H:%M UTC")
+
+
+def serial(der: bytes) -> int:
+    """Of a certificate."""
+    return int.from_bytes(_fields(der)[0], signed=True)
+
+
+def revoked_serials(data: bytes) -> frozenset[int]:
+    """Of one list in DER, or of any number in PEM. Raises ValueError."""
+    found = _blocks(data, b"X509 CRL")
+    if not found and not data.startswith(bytes([SEQUENCE])):
+        raise ValueError("it has no revocation list in PEM or DER format: make one with openssl ca -gencrl")
+    try:
+        if len(found) != data.count(b"-----BEGIN X509 CRL"):
+            raise ValueError("cut off")
+        lists = [base64.b64decode(text) for text in found] or [data]
+        return frozenset(number for der in lists for number in _revoked(der))
+    except (IndexError, StopIteration, ValueError):
+        raise ValueError("it is damaged, or no revocation list") from None
+
+
+def _blocks(pem: bytes, label: bytes) -> list[bytes]:
+    return re.findall(rb"-----BEGIN %b-----([^-]*)-----END %b-----" % (label, label), pem)
+
+
+def _revoked(der: bytes) -> list[int]:
+    """5.1: version (optional), algorithm, issuer, this update; then next update, entries, extensions, all optional."""
+    ((_, whole),) = _items(der)  # a second list behind it must not go unnoticed
+    fields = [field for field in _items(next(_items(whole))[1]) if field[0] != INTEGER]
+    if fields[2][0] not in (UTC_TIME, GENERALIZED_TIME):
+        raise ValueError("no list")
+    entries = [entry for tag, content in fields[3:] if tag == SEQUENCE for _, entry in _items(content)]
+    return [int.from_bytes(next(_items(entry))[1], signed=True) for entry in entries]
+
+
+def _fields(der: bytes) -> list[bytes]:
+    """4.1: the signed part begins with version (optional, dropped), serial number, algorithm, issuer, validity."""
+    signed = next(_items(next(_items(der))[1]))[1]
+    return [content for tag, content in _items(signed) if tag != VERSION]
+
+
+def _validity(der: bytes) -> tuple[float, float]:
+    begin, end = _items(_fields(der)[3])
+    return _time(*begin), _time(*end)
+
+
+def _time(tag: int, text: bytes) -> float:
+    century = (b"19" if text >= b"50" else b"20") if tag == UTC_TIME else b""
+    return datetime.strptime((century + text).decode(), "%Y%m%d%H%M%SZ").replace(tzinfo=UTC).timestamp()
+
+
+def _items(der: bytes) -> Iterator[tuple[int, bytes]]:
+    """The tag and the content of each element."""
+    at = 0
+    while at < len(der):
+        start, size = at + 2, der[at + 1]
+        if size & 0x80:  # the rest says how many bytes the size has
+            start += size & 0x7F
+            size = int.from_bytes(der[at + 2 : start])
+        if start + size > len(der):
+            raise ValueError("cut off")
+        yield der[at], der[start : start + size]
+        at = start + size
