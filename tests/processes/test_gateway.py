@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import signal
+import socket
 import subprocess
 import threading
 from collections.abc import Iterator
@@ -16,7 +17,6 @@ from support.daemons import Cluster, lead, level, report
 from support.gateways import PORT, Endpoint, Follower, Gateway, gateways
 from support.paths import ROOT
 from support.real_node import ADDRESS, RealNode
-from support.real_node import PORT as PORT_IN_USE
 from support.waiting import eventually, wait
 
 ENDED_S = 5.0  # promised by food/gateway/README.md
@@ -254,7 +254,9 @@ def test_the_agents_parameter_starts_it_and_food_state_tells_its_trouble(tmp_pat
             assert row and row.value == b"on"
         assert node("stop") == 0
         eventually("no process is left", lambda: not node.processes())
-        node.up(OCF_RESKEY_etcd_port=str(PORT_IN_USE))
-        eventually("the log tells why", lambda: f"cannot listen on {ADDRESS} port {PORT_IN_USE}" in node.log, 20)
+        with socket.create_server((ADDRESS, 0)) as another_program:
+            taken = another_program.getsockname()[1]
+            node.up(OCF_RESKEY_etcd_port=str(taken))
+            eventually("the log tells why", lambda: f"cannot listen on {ADDRESS} port {taken}" in node.log, 20)
     finally:
         node.close()
