@@ -127,4 +127,4 @@ def test_importing_guardian_and_settings_stays_cheap() -> None:
 )
 def test_who_gets_in_is_checked(given: dict[str, str], text: str) -> None:
     with pytest.raises(BadParameter, match=text):
-        parameters.settle({"id": "food", **given}, {})
+        settle(given)
