@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
-from cluster.operations import RESOURCE, Cluster
+from cluster.operations import CLONE, RESOURCE, Cluster
+from support.etcd_watchers import watchers
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
@@ -64,3 +66,26 @@ def test_a_gateway_that_stands_still_is_started_again_and_disturbs_nobody(served
     after = served.lab.pid_of(node, GATEWAY), served.daemon(node)
     assert before[0] != after[0] and before[1] == after[1] and served.primary() == node
     served.wait(lambda: "gateway" not in served.states()[node], "a food-state without complaints")
+
+
+@only_long
+def test_watches_and_a_mirror_go_on_while_all_nodes_restart(served: Cluster) -> None:
+    first, lab = served.hosts[0], served.lab
+
+    def start(argv: list[str], **streams: Any) -> Any:
+        return lab.popen(first, argv, env=ETCD, **streams)
+
+    with watchers(start, f"127.0.0.1:{PORT}", served.directory, "/var/cache/mirror") as watching:
+        for nodes in (served.hosts, *([node] for node in served.hosts)):
+            before = [served.daemon(node) for node in nodes]
+            if len(nodes) > 1:
+                served.operator("pcs", "resource", "disable", CLONE, "--wait=120")
+                served.operator("pcs", "resource", "enable", CLONE)
+            else:
+                served.operator("pcs", "node", "standby", *nodes, "--wait=120")
+                served.operator("pcs", "node", "unstandby", *nodes)
+            served.settle()
+            assert not {*before} & {served.daemon(node) for node in nodes}
+            wait_healthy(served, first)
+            watching.keep_busy()
+        watching.check_idle()

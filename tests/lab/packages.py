@@ -44,6 +44,7 @@ TESTS = (
     "libc6-dev",
     "libxml2-utils",
     "lintian",
+    "nginx-light",
     "patroni",
     "postgresql",
     "prometheus",

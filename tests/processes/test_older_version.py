@@ -11,7 +11,6 @@ The older versions are taken out of this repository's history.
 from __future__ import annotations
 
 import signal
-import subprocess
 import time
 from pathlib import Path
 
@@ -19,6 +18,7 @@ import pytest
 from support.daemons import Cluster, Node, client, level, recovered
 from support.load_process import Load, judge
 from support.marks import only_long
+from support.older_versions import install, source_tree
 from support.paths import ROOT, SUPPORT
 from support.waiting import wait
 
@@ -38,29 +38,9 @@ def older(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     return source_tree(getattr(request, "param", NOVEMBER), tmp_path_factory.mktemp("older"))
 
 
-def source_tree(commit: str, tree: Path) -> Path:
-    """Unpacks the food of that commit into the directory `tree`."""
-    argv = ["git", "-c", f"safe.directory={ROOT}", "archive", commit, "food", ":(glob)tests/**/small_limits.py"]
-    done = subprocess.run(argv, cwd=ROOT, capture_output=True, check=False)
-    if done.returncode:
-        pytest.fail(
-            f"this test needs commit {commit[:7]} from the repository's history, and git does not find it:"
-            f" {done.stderr.decode().strip()}. Clone the repository with its whole history (git fetch --unshallow)."
-        )
-    subprocess.run(["tar", "-x", "-C", tree], input=done.stdout, check=True)
-    return tree
-
-
 def versions(*commits: str) -> pytest.MarkDecorator:
     """Runs a test with other older versions than November's alone."""
     return pytest.mark.parametrize("older", commits, indirect=True)
-
-
-def install(node: Node, tree: Path) -> None:
-    """From its next start on, the node runs the daemon of that source tree."""
-    node.program = ["-P", "-m", "food.daemon"]  # -P: the current directory's food is today's
-    node.environment = {"PYTHONPATH": str(tree)}
-    node.released = not (tree / "food" / "core" / "proof.py").exists()
 
 
 def replace(node: Node, tree: Path) -> None:

@@ -13,6 +13,7 @@ import time
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Sequence
 from itertools import cycle
+from pathlib import Path
 from typing import Any
 
 from support.daemons import Cluster, Node
@@ -66,19 +67,19 @@ class Endpoint:
 
 
 class Gateway(Endpoint):
-    """A process. `daemons` are those that it knows, its own first."""
+    """A process. `daemons` are those that it knows, its own first. `tree` has its source."""
 
-    def __init__(self, address: str, daemons: Sequence[str], *options: str, port: int = PORT):
+    def __init__(self, address: str, daemons: Sequence[str], *options: str, port: int = PORT, tree: Path = ROOT):
         super().__init__(f"{address}:{port}")
         self.address = address
-        argv = [sys.executable, "-m", "food.gateway", "--daemons", ",".join(daemons), "--port", str(port)]
-        environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+        argv = [sys.executable, "-P", "-m", "food.gateway", "--daemons", ",".join(daemons), "--port", str(port)]
+        environment = {**os.environ, "PYTHONPATH": str(tree)}
         self.process = subprocess.Popen([*argv, "--addresses", address, *(options or ["--plaintext"])], env=environment)
 
     @classmethod
-    def beside(cls, node: Node, *options: str) -> Gateway:
+    def beside(cls, node: Node, *options: str, tree: Path = ROOT) -> Gateway:
         others = [other.endpoint for other in node.cluster if other is not node]
-        return cls(node.address, [f"{node.run_dir}/client.sock", *others], *options)
+        return cls(node.address, [f"{node.run_dir}/client.sock", *others], *options, tree=tree)
 
     def close(self) -> None:
         self.process.kill()

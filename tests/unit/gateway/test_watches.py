@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,7 +14,9 @@ from food.client.errors import Compacted, Unavailable
 from food.core import watches as core_watches
 from food.core.recent_changes import RecentChanges
 from food.gateway import watch_feed, watch_history, watch_stream
+from food.gateway.api import Api
 from food.gateway.errors import NO_SPACE, EtcdError
+from food.gateway.http1 import Http1
 from food.gateway.messages import SCHEMAS, Message, encode, to_json
 from food.gateway.watch_stream import QUEUE_BYTES_MAX, Watcher
 from food.gateway.watches import Watches
@@ -100,6 +103,27 @@ async def test_who_reads_again_after_compacted_can_watch(on: Watches, state: Sta
     assert (await anext(stream))["created"]
     await state.write("put", b"k/later", b"3")
     assert await events(stream, 1) == [(b"k/later", b"3")]
+
+
+@served
+async def test_a_json_stream_ends_with_its_only_watch(services, state):
+    """Patroni before 4.0.7 takes no notice of the cancellation, and would keep its old keys."""
+    state.state.recent = RecentChanges(revision := await state.write("put", b"k/old", b"1"))
+    sent = bytearray()
+    transport = SimpleNamespace(write=sent.extend, is_closing=lambda: False, resume_reading=lambda: None)
+    body = b'{"create_request": {"key": "ay8=", "range_end": "azA=", "start_revision": %d}}' % revision
+    connection = Http1(transport, Api(services, lambda node, address: address))
+    connection.receive(b"POST /v3/watch HTTP/1.1\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+    await until(lambda: sent.endswith(b"\r\n0\r\n\r\n"))
+    assert b'"canceled":true,"compact_revision":"%d"' % (revision + 1) in sent
+
+
+@running
+async def test_a_watch_of_one_key_from_a_revision_that_was_skipped_is_cancelled(on, state):
+    """Its client knows the key from another cluster, however old the row is here."""
+    await state.write("put", b"k", b"1")
+    await state.write("raise", 100)
+    assert await is_cancelled(watch(on, key=b"k", start_revision=50))
 
 
 @running

@@ -1,0 +1,30 @@
+"""Older versions of food, out of this repository's history."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+from support.daemons import Node
+from support.paths import ROOT
+
+
+def source_tree(commit: str, tree: Path) -> Path:
+    """Unpacks the food of that commit into the directory `tree`."""
+    argv = ["git", "-c", f"safe.directory={ROOT}", "archive", commit, "food", ":(glob)tests/**/small_limits.py"]
+    done = subprocess.run(argv, cwd=ROOT, capture_output=True, check=False)
+    if done.returncode:
+        pytest.fail(
+            f"this test needs commit {commit[:7]} from the repository's history, and git does not find it:"
+            f" {done.stderr.decode().strip()}. Clone the repository with its whole history (git fetch --unshallow)."
+        )
+    subprocess.run(["tar", "-x", "-C", tree], input=done.stdout, check=True)
+    return tree
+
+
+def install(node: Node, tree: Path) -> None:
+    """From its next start on, the node runs the daemon of that source tree."""
+    node.program = ["-P", "-m", "food.daemon"]  # -P: the current directory's food is today's
+    node.environment = {"PYTHONPATH": str(tree)}
+    node.released = not (tree / "food" / "core" / "proof.py").exists()
