@@ -55,6 +55,21 @@ class Postgres:
     def lead_store(self, node: str) -> None:
         """Moves the store's leader to the node. The fixture has seen to it that food's primary is there."""
 
+    def fill_store(self) -> None:
+        """Leaves the store above its quota, which pcs sets in the running daemons."""
+        cluster = self.cluster
+        daemons = [*map(cluster.daemon, cluster.hosts)]
+        self.lab.run(cluster.primary(), ["foodctl", "put", "ballast", "-"], input="x" * 1_100_000)
+        cluster.operator("pcs", "resource", "update", RESOURCE, "quota_mib=1")
+        cluster.wait(lambda: all(cluster.status(node)["quota"]["full"] for node in cluster.hosts), "a full store")
+        cluster.settle()
+        assert [*map(cluster.daemon, cluster.hosts)] == daemons
+        self.assert_full()
+
+    def assert_full(self) -> None:
+        done = self.lab.run(self.cluster.primary(), ["foodctl", "put", "one", "more"], check=False)
+        assert done.returncode == 6 and "its quota is 1.0 MiB, set by quota_mib" in done.stderr, done.stderr
+
     def configure(self, node: str) -> None:
         found = re.search(r"```yaml\n(.*?)```", PAGE.read_text(), re.S)
         assert found
@@ -181,6 +196,12 @@ class PostgresWithEtcd(Postgres):
         assert found, status
         self.lab.run(layout.CLIENT, [*etcdctl, "move-leader", found[1]])
 
+    def fill_store(self) -> None:
+        """A full etcd takes no lease."""
+
+    def assert_full(self) -> None:
+        """See `fill_store`."""
+
     def configure(self, node: str) -> None:
         super().configure(node)
         self.lab.run(node, ["sed", "-i", f's/^etcd3:.*/etcd3: {{hosts: "{self.endpoints}"}}/', CONFIG])
@@ -209,11 +230,14 @@ def postgres(two_nodes: Cluster, request: pytest.FixtureRequest) -> Iterator[Pos
         two_nodes.wait(found.leader, "a leader", FAILOVER_S)
     yield found
     found.stop()
-    two_nodes.operator("pcs", "resource", "update", RESOURCE, "etcd_port=")
+    two_nodes.operator("pcs", "resource", "update", RESOURCE, "etcd_port=", "quota_mib=")
 
 
 def test_postgresql_fails_over(postgres: Postgres, figures: Any) -> None:
-    """The store's leader loses its power, too. The next one gives Patroni's lease its full time again."""
+    """The store's leader loses its power, too. The next one gives Patroni's lease its full time again.
+
+    food's store is full by then.
+    """
     cluster, lab = postgres.cluster, postgres.lab
     first = postgres.wait_in_sync()
     second = next(node for node in cluster.hosts if node != first)
@@ -246,6 +270,7 @@ def test_postgresql_fails_over(postgres: Postgres, figures: Any) -> None:
         assert postgres.wait_in_sync() == second
         figures(f"Patroni with {postgres.store}, switchover: no commit", pause_ms())
         postgres.lead_store(second)
+        postgres.fill_store()
         lab.kill(second)
         cluster.wait(lambda: postgres.leader() == first, "another leader", FAILOVER_S)
         figures(f"Patroni with {postgres.store}, the leader's node loses power: no commit", pause_ms())
@@ -256,6 +281,7 @@ def test_postgresql_fails_over(postgres: Postgres, figures: Any) -> None:
         returned_ms = round((time.monotonic() - began) * 1000)
         figures(f"Patroni with {postgres.store}, that node is back: no synchronous standby", returned_ms)
         assert postgres.standbys() == {first: "f", second: "t"}
+        postgres.assert_full()
         pause_ms()
         for writer in writers:
             writer.kill()
