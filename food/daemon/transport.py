@@ -75,7 +75,7 @@ LAST_MESSAGES_MS = 100  # how long a daemon that ends waits until they have left
 # As plain numbers: a third of the time to receive a message was spent in pyzmq's enumerations.
 _NOBLOCK = int(zmq.NOBLOCK)
 _MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
-_SRCFD = int(zmq.SRCFD)
+_SRCFD, _NO_ORIGIN = int(zmq.SRCFD), zmq.Frame()
 _EVENTS, _READABLE, _WRITABLE, _RCVMORE = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.POLLOUT), int(zmq.RCVMORE)
 
 # For a LAN: an attempt to connect is given up early, so that a repaired network is used at once and not after TCP's
@@ -514,15 +514,15 @@ def receive(socket: zmq.Socket[bytes], unread: Unread | None = None) -> Iterator
         if number < POLLED_MAX and not _readable(socket):
             return
         try:
-            if unread is None:
-                frames = [recv(_NOBLOCK)]
-            else:
-                first = recv(_NOBLOCK, copy=False)
-                frames = [first.bytes]
-                reader = unread.reader(socket, frames[0])
-                reader.descriptor, reader.origin = first.get(_SRCFD), first
+            frames = [recv(_NOBLOCK)]
         except zmq.Again:
             return
+        reader = None
+        if unread is not None:
+            # The first part is the routing id, which libzmq 4.3.4 may give without its connection's properties.
+            second, reader = recv(_NOBLOCK, copy=False), unread.reader(socket, frames[0])
+            frames.append(second.bytes)
+            reader.descriptor, reader.origin = second.get(_SRCFD), second
         while get(_RCVMORE):
             if len(frames) > ROUTE_PARTS_MAX or len(frames[-1]) > ROUTE_PART_BYTES_MAX:
                 while not _skip(socket) and unread is None:
@@ -531,6 +531,8 @@ def receive(socket: zmq.Socket[bytes], unread: Unread | None = None) -> Iterator
                 return
             frames.append(recv(_NOBLOCK))
         yield frames
+        if reader:
+            reader.origin = _NO_ORIGIN  # or each client that has ever asked would keep its last request in memory
         size += len(frames[-1])
         if size >= BATCH_BYTES_MAX:
             return

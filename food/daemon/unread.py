@@ -31,7 +31,7 @@ class Reader:
     """One client's connection."""
 
     descriptor: int = -1  # ZeroMQ's
-    origin: zmq.Frame = field(default_factory=zmq.Frame)  # of its newest request: identities.py
+    origin: zmq.Frame = field(default_factory=zmq.Frame)  # of the request that is being handled: identities.py
     unmarked: int = 0  # bytes sent since the last mark
     marks: deque[tuple[zmq.MessageTracker, int]] = field(default_factory=deque)  # with the bytes that each stands for
     held: int = 0  # bytes of the marks, and of what is reserved
