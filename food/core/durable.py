@@ -320,7 +320,7 @@ class Durable:
 
         Stops early if that takes too long: `commit_target` then says how far to go on in the next turn.
         """
-        assert commit <= self.log.last.index, f"commit {commit} behind the log's end {self.log.last.index}"
+        assert commit <= self.log.last.index, f"commit {commit} beyond the log's end {self.log.last.index}"
         self.commit_target = max(self.commit_target, commit)
         results: list[tuple[int, Result]] = []
         apply, before = self.state.apply, self.state.work
@@ -377,7 +377,7 @@ class Durable:
             self._save.staged.clear()
             self.staged_only = False
         else:
-            assert self._staged == (piece.at, piece.number - 1), f"piece {piece.number} staged behind {self._staged}"
+            assert self._staged == (piece.at, piece.number - 1), f"piece {piece.number} staged after {self._staged}"
         self._save.staged.append(piece)
         self._staged = piece.at, piece.number
 

@@ -122,7 +122,7 @@ def test_advance_applies_in_order_and_answers(durable: Durable) -> None:
     assert [(index, result.status) for index, result in durable.advance(3)] == [(3, 0)]
     assert durable.commit == durable.state.applied == 3
     assert durable.advance(2) == []
-    with pytest.raises(AssertionError, match="behind the log's end"):
+    with pytest.raises(AssertionError, match="beyond the log's end"):
         durable.advance(4)
 
 
@@ -192,7 +192,7 @@ def test_staging_changes_nothing_else(durable: Durable) -> None:
 def test_staged_pieces_of_two_snapshots_never_mix(durable: Durable) -> None:
     durable.stage(Piece(Position(TWO, 9), 0, [], []))
     for other in (Piece(Position(TWO, 10), 1, [], []), Piece(Position(TWO, 9), 2, [], [])):
-        with pytest.raises(AssertionError, match="staged behind"):
+        with pytest.raises(AssertionError, match="staged after"):
             durable.stage(other)
     durable.stage(Piece(Position(TWO, 10), 0, [], []))
     durable.stage(Piece(Position(TWO, 10), 1, [], []))
