@@ -840,7 +840,7 @@ def test_wall_clock_time_decides_nothing() -> None:
             if isinstance(part, ast.Attribute) and part.attr in ("time", "time_ns", "strftime", "localtime", "gmtime"):
                 found.add((path.name, ast.unparse(part)))
             names = [alias.name for alias in part.names] if isinstance(part, ast.Import | ast.ImportFrom) else []
-            assert "datetime" not in names or path.name in ("node_state.py", "backup.py", *in_doctor)
+            assert "datetime" not in names or path.name in ("node_state.py", "backup.py", "backup_file.py", *in_doctor)
     assert found == {
         ("logger.py", "time.time"),
         ("logger.py", "time.strftime"),
@@ -852,6 +852,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("food", "time.strftime"),
         ("guardian.py", "time.strftime"),  # in the attribute food-last-failure
         ("pauses.py", "time.time"),
+        ("watch_feed.py", "asyncio.get_running_loop().time"),  # which is monotonic
         ("reading.py", "time.time"),  # for `foodctl doctor`
         ("health.py", "time.time"),  # to warn of a certificate's end, as the next two
         ("listeners.py", "time.time"),
