@@ -485,7 +485,7 @@ class State:
     def shown(
         self, keys: Iterator[bytes], rows: Mapping[bytes, Row], limit: int, keys_only: bool
     ) -> tuple[list[Any], bytes | None]:
-        found, size = shown_rows(islice(keys, min(limit, SCAN_MAX)), rows, keys_only, SCAN_BYTES_MAX)
+        found, size = shown_rows(islice(keys, max(0, min(limit, SCAN_MAX))), rows, keys_only, SCAN_BYTES_MAX)
         self.work += len(found) + (size >> 10)
         self.read_bytes += size
         return found, next(keys, None)
