@@ -305,6 +305,15 @@ def test_loopback_can_ask_for_a_certificate(address, files):
     assert visit(client, **closed(files, addresses="")) == [False, False, False, True]
 
 
+def test_at_the_nodes_own_address_even_root_needs_a_certificate(files, monkeypatch):
+    monkeypatch.setattr(listeners, "is_loopback", lambda address: address == V4)
+
+    def client(port):
+        return [served(port, context, "127.0.0.2") for context in (None, client_context(files))]
+
+    assert visit(client, **closed(files, local="group", addresses=f"{V4},127.0.0.2")) == [False, True]
+
+
 def test_both_servers_know_the_peer_and_each_requests_token(files, monkeypatch, either_loop):
     seen, answer1, answer2 = [], http1.Http1._answer, http2.Http2._answer
 
