@@ -58,6 +58,8 @@ def test_a_store_opens_whole_and_takes_writes(commit):
         assert [row[:width] for row in in_hex(rows(wire))] == expected["rows"]
         leases = [[lease, *wire.ok("r", ["lease", lease])[1:]] for lease in wire.ok("r", ["leases"])]
         assert in_hex(leases) == expected["leases"]
+        if "users" in expected:
+            assert in_hex(wire.ok("r", ["auth"])) == expected["users"]
         if "history" in expected:
             name, events = expected["history"]
             assert len(events) > 10 and in_hex(wire.ok("e", [name, b"", None, 1])[2]) == events

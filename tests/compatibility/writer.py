@@ -85,7 +85,7 @@ def freeze(sample, directories, expected):
     (sample / "expected.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
-def store(sample, size=1, history=False):
+def store(sample, size=1, history=False, users=False):
     try:
         from support.daemons import Cluster
     except ImportError:
@@ -95,6 +95,7 @@ def store(sample, size=1, history=False):
     except ImportError:
         LOG_VERSION = 1  # noqa: N806
 
+    log_version = LOG_VERSION if users else min(LOG_VERSION, 3)  # it rises to 4 only with the first user or role
     with Cluster(size, PORT) as cluster, zmq.Context() as context, context.socket(zmq.REQ) as socket:
         cluster.promote("n1", 60)
         socket.connect(f"ipc://{cluster['n1'].run_dir}/client.sock")
@@ -104,8 +105,20 @@ def store(sample, size=1, history=False):
             assert socket.poll(60_000), body
             return msgpack.unpackb(socket.recv())[1:]
 
+        def add_user(name):
+            changes = [("add_role", [name]), ("grant", [name, b"in", b"io", 2]), ("add_user", [name, b"a hash"])]
+            for change in [*changes, ("grant_role", [name, name]), ("add_key", [name, name.encode().ljust(32)])]:
+                while (code := ask("w", [0, 0, 0, "auth", *change])[0]) == "busy":  # the log's version rises
+                    time.sleep(0.1)
+                assert code == 0, change
+
         def pause():
+            if users:
+                add_user("root")
+                assert ask("w", [0, 0, 0, "auth", "enable", []])[0] == 0
             time.sleep(FLUSH_S)
+            if users:
+                add_user("in the log")
             if size == 2:
                 time.sleep(PAIRING_S)
                 cluster["n2"].kill(signal.SIGTERM)  # n1 goes on alone
@@ -114,13 +127,15 @@ def store(sample, size=1, history=False):
             time.sleep(0.1)
         expected = fill(lambda command: ask("w", command), pause, leases=LOG_VERSION > 1, compact=not history)
         status = ask("i", None)[1]
-        expected |= {"store": status["self"]["store"], "revision": status["revision"], "log_version": LOG_VERSION}
+        expected |= {"store": status["self"]["store"], "revision": status["revision"], "log_version": log_version}
         expected["state_hash"] = status["self"].get("state_hash")
         if LOG_VERSION > 1:
             expected["rows"] = ask("r", ["rows", b"", None, 100, False, 0])[1][0]
             expected["leases"] = [[lease, *ask("r", ["lease", lease])[1][1:]] for lease in ask("r", ["leases"])[1]]
         else:
             expected |= {"rows": ask("r", ["range", b"", 100])[1], "leases": []}
+        if users:
+            expected["users"] = ask("r", ["auth"])[1]
         if history:
             name = ask("e", [b"", None])[1][0]
             expected["history"] = [name, ask("e", [name, b"", None, 1])[1][2]]
@@ -134,6 +149,10 @@ def store_of_two(sample):
 
 def store_with_history(sample):
     store(sample, history=True)
+
+
+def store_with_users(sample):
+    store(sample, users=True)
 
 
 # --- Other files ---
