@@ -613,12 +613,12 @@ def founders_not_compared(original: Any, self: Candidate) -> None:
 
 @defect(Primary, "read")
 def read_joins_a_round_in_flight(
-    original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, *_: Any
+    original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, caller: bytes
 ) -> None:
     if self._reads_sent:
-        self._reads_sent[-1][1].append(Read(request, op, args, now_ms))
+        self._reads_sent[-1][1].append(Read(request, op, args, now_ms, caller))
     else:
-        original(self, request, op, args, now_ms)
+        original(self, request, op, args, now_ms, caller)
 
 
 @defect(Primary, "read")
