@@ -33,7 +33,10 @@ def default_endpoints(node_id: str | None = None, run_dir: str = RUN_DIR) -> lis
 
 def dev_run_dir() -> str:
     """Where `food dev` puts its socket."""
-    return f"{os.environ.get('XDG_RUNTIME_DIR') or f'/run/user/{os.getuid()}'}/food"
+    usual = f"/run/user/{os.getuid()}"
+    if os.getuid() != 0 and not os.path.isdir(usual):  # in a container, or after su: only root could make it
+        usual = os.path.expanduser("~/.cache")
+    return f"{os.environ.get('XDG_RUNTIME_DIR') or usual}/food"
 
 
 def listens(path: str) -> bool:
