@@ -16,6 +16,7 @@ from food.client.errors import FoodError
 from food.client.keys import Export
 from food.client.listing import Item
 from food.client.text import show
+from food.client.users import users_of
 from food.core.durable import LogTooNew
 from food.core.growth import KEY_BYTES
 from food.daemon.salvage import DiskRows, Salvage, ScratchFailed
@@ -58,7 +59,8 @@ def _salvage(data_dir: Path, path: str) -> list[str]:
         contextlib.closing(DiskRows(Path(scratch) / "keys.db")) as rows,
     ):
         store = Salvage(data_dir, rows)
-        about = write(Export(store.revision, len(rows) - store.leased_keys, _items(rows, sizes)), file, _tell)
+        keys = Export(store.revision, len(rows) - store.leased_keys, _items(rows, sizes))
+        about = write(keys, file, _tell, users_of(store.users))
     return [
         f"{about.keys:,} keys at revision {about.revision} saved in {path}",
         f"EPOCH {store.last.epoch.number}, POSITION {store.last.index}: of several nodes' files, use the highest",

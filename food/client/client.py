@@ -8,11 +8,12 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from food.client.conditions import Text
-from food.client.errors import FoodError, ProtocolError
+from food.client.errors import BadRequest, FoodError, ProtocolError, Refused
 from food.client.keys import Keys
 from food.client.leases import Lease, Locking, Queue, Term, terms
 from food.client.retry import Request
 from food.client.status import Promotion, Status, parse_history
+from food.client.users import NO_USERS, Users, users_of
 
 HISTORY_S = 1.0  # for each member's answer to `history`
 
@@ -97,6 +98,34 @@ class Client(Keys):
             case [*nodes] if all(type(node) is str for node in nodes):
                 return nodes
         raise ProtocolError("the node did not say whom it gives up")
+
+    # --- Users and roles ---
+
+    def users_on(self) -> bool:
+        """Whether users have been turned on."""
+        try:
+            return bool((self._run(Request("r", "auth", ("status",))))[0])
+        except BadRequest:  # an older food has none
+            return False
+
+    def users(self, stale: bool = False) -> Users:
+        """All users and roles. Raises PermissionDenied without the role root."""
+        try:
+            return users_of(self._run(Request("s" if stale else "r", "auth", ())))
+        except BadRequest:
+            return NO_USERS
+
+    def change_users(self, change: str, *args: Any) -> None:
+        """Makes one of the changes that food/client/WIRE.md lists. Raises PermissionDenied, Refused."""
+        try:
+            self._run(Request("w", "auth", (change, [*args])))
+        except BadRequest as error:
+            if "op one of" in str(error):
+                raise Refused("users and roles need food 0.2.0 or newer on every member: update them") from None
+            raise
+        except Refused as error:
+            if error.reason != "no_users":  # then there is nothing to change
+                raise
 
 
 def _member(member: Any) -> tuple[str, str]:

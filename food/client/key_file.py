@@ -17,12 +17,13 @@ KEY_FILE_HINT = "foodctl client-key, run on a node, makes one"
 ONLY_ON_NODES = f"{KEY_FILE_HINT} (the cluster's own secret stays there)"
 
 
-def client_file(keys: ClientKeys, comment: str) -> str:
+def client_file(keys: ClientKeys, comment: str, user: str = "") -> str:
     """The content of a key file. `comment` says where it comes from."""
     values = {"server-public": keys.server, "client-public": public_of(keys.secret), "client-secret": keys.secret}
+    right = f"is the user {user!a}" if user else "can read and write everything"
     return "\n".join(
         [
-            f"# food, a client's key ({comment}). Whoever holds it can read and write everything.",
+            f"# food, a client's key ({comment}). Whoever holds it {right}.",
             *(f"{name} {value.hex()}" for name, value in values.items()),
             "# The same keys as Z85 text, for ZeroMQ libraries that want it:",
             *(f"{name}-z85 {z85.encode(value).decode()}" for name, value in values.items()),

@@ -137,6 +137,7 @@ class Salvage(Store):
             except Exception as error:
                 raise classify(self.path, error) from error
         self.revision = self._state.revision
+        self.users = self._state.access.table.shown()
         self.leased_keys = sum(len(lease.keys) for lease in self._state.leases.values())
 
     def _read_state(self) -> None:

@@ -14,6 +14,7 @@ from food.client.client import Client
 from food.client.errors import CompareFailed, FoodError, OutcomeUnknown, Refused, Unavailable
 from food.client.keys import Export
 from food.client.retry import Outcome
+from food.client.users import NO_USERS, Users
 from food.foodctl.backup_file import About, Reader, Writer
 from food.foodctl.client_pool import ClientPool, PooledClient
 from food.foodctl.interface import STANDARD_STREAM, standard_input
@@ -44,7 +45,7 @@ def _require_hash() -> None:
 def save(client: Client, path: str, tell: Tell, stale: bool = False) -> About:
     """`stale`: without a primary, what the only node that answers has."""
     with new_file(path) as file:
-        return write(_stale(client), file, tell) if stale else _save(client, file, tell)
+        return write(_stale(client), file, tell, client.users(stale)) if stale else _save(client, file, tell)
 
 
 @contextmanager
@@ -101,17 +102,17 @@ def _stale(client: Client) -> Export:
 def _save(client: Client, file: IO[bytes], tell: Tell) -> About:
     for _ in range(TRIES_MAX - 1):
         try:
-            return write(client.export(), file, tell)
+            return write(client.export(), file, tell, client.users())
         except Refused as error:
             tell(str(error))
             file.seek(0)
             file.truncate()
-    return write(client.export(), file, tell)
+    return write(client.export(), file, tell, client.users())
 
 
-def write(snapshot: Export, file: IO[bytes], tell: Tell) -> About:
+def write(snapshot: Export, file: IO[bytes], tell: Tell, users: Users = NO_USERS) -> About:
     about = About(snapshot.revision, snapshot.keys, datetime.now(UTC).isoformat(timespec="seconds"))
-    writer, written = Writer(file, about), 0
+    writer, written = Writer(file, about, users), 0
     progress = _progress(tell, about.keys)
     for item in snapshot.items:
         writer.add(*item)
@@ -127,7 +128,7 @@ def stream(client: Client, tell: Tell, stale: bool = False) -> About:
     """Writes to standard output. That cannot be taken back, so a failure leaves a backup without its checksum."""
     _require_hash()
     try:
-        return write(_stale(client) if stale else client.export(), sys.stdout.buffer, tell)
+        return write(_stale(client) if stale else client.export(), sys.stdout.buffer, tell, client.users(stale))
     except BrokenPipeError:  # which other commands take for the normal end of `| head`
         raise FoodError("the backup is incomplete: the program that reads standard output has closed it") from None
 

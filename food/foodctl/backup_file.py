@@ -4,6 +4,9 @@ The file has one JSON object a line: first what the file is, then each key as `f
 last the checksum of all lines before. The checksum is that of the lines as foodctl writes them: UTF-8, ended by LF.
 So a file still passes after an editor or a transfer has changed its line ends, its Unicode encoding or blank lines.
 
+If there are users or roles, the file says KIND_WITH_USERS, and its second line has them: an older foodctl must not
+restore the keys without them.
+
 A file may have any size. Only one line is in memory at a time.
 """
 
@@ -20,9 +23,13 @@ from typing import IO, Any, NamedTuple
 
 from food.client.errors import FoodError
 from food.client.retry import Request, check
+from food.client.users import NO_USERS, Users, users_of
+from food.shared.codec import pack, unpack
 from food.shared.text_file import encoding_of, size_text
 
-KIND = "food backup 1"
+KIND, KIND_WITH_USERS = "food backup 1", "food backup 2"
+KINDS = KIND, KIND_WITH_USERS
+USERS_BYTES_MAX = 1024 * 1024  # twice what the servers take
 FIRST_LINE_BYTES_MAX = 1_000
 LINE_BYTES_MAX = 10 * 1024 * 1024  # JSON takes up to six bytes for each byte of a key and its value
 READ_BYTES = 64 * 1024
@@ -56,12 +63,14 @@ def _data(row: dict[str, str], name: str) -> bytes:
 
 
 class Writer:
-    def __init__(self, file: IO[bytes], about: About):
+    def __init__(self, file: IO[bytes], about: About, users: Users = NO_USERS):
         self._file = file
         self._checksum = blake2b(digest_size=16)
         # Elsewhere the text stays as it is, so that grep finds every key. A terminal would obey control characters.
         self._only_ascii = file.isatty()
-        self._write({"kind": KIND, **about._asdict()})
+        self._write({"kind": KIND if users.empty else KIND_WITH_USERS, **about._asdict()})
+        if not users.empty:
+            self._write({"users_base64": base64.b64encode(pack(users.for_loading())).decode()})
 
     def add(self, key: bytes, value: bytes, revision: int) -> None:
         self._write({**named("key", key), **named("value", value), "revision": revision})
@@ -89,8 +98,9 @@ class Reader:
         self._number = 0  # of the line that was read last
         self._line_bytes_max = FIRST_LINE_BYTES_MAX
         self._lines = self._split(file)
-        self.about = self._about(self._next())
+        kind, self.about = self._about(self._next())
         self._line_bytes_max = LINE_BYTES_MAX
+        self.users = self._users(self._next()) if kind == KIND_WITH_USERS else NO_USERS
 
     def writes(self) -> Iterator[Request]:
         """For each key, the request that restores it. The checksum is compared after the last one."""
@@ -117,22 +127,28 @@ class Reader:
             raise BadBackup(f"{self._name} cannot be restored: line {self._number:,}: {error}")
         return request
 
-    def _about(self, line: bytes) -> About:
+    def _users(self, line: bytes) -> Users:
+        try:
+            return users_of(unpack(base64.b64decode(json.loads(line)["users_base64"]), USERS_BYTES_MAX))
+        except (ValueError, LookupError, TypeError, RecursionError, FoodError):
+            raise self._damaged(f"line {self._number:,} is not the table of users and roles") from None
+
+    def _about(self, line: bytes) -> tuple[str, About]:
         if not line:
             raise BadBackup(f"{self._name} is not a backup: it is empty")
         try:
             match json.loads(line):
-                case {"kind": str(kind)} if kind != KIND and re.fullmatch(r"food backup \d+", kind):
+                case {"kind": str(kind)} if kind not in KINDS and re.fullmatch(r"food backup \d+", kind):
                     raise BadBackup(
-                        f'{self._name} has the format "{kind}", and this foodctl reads "{KIND}": use the foodctl that'
-                        " wrote it, or a newer one"
+                        f'{self._name} has the format "{kind}", and this foodctl reads up to "{KINDS[-1]}": use the'
+                        " foodctl that wrote it, or a newer one"
                     )
-                case {"kind": kind, "revision": int(revision), "keys": int(keys), "made": str(made)} if kind == KIND:
+                case {"kind": kind, "revision": int(revision), "keys": int(keys), "made": str(made)} if kind in KINDS:
                     if datetime.fromisoformat(made).tzinfo and min(revision, keys) >= 0:
-                        return About(revision, keys, made)
+                        return kind, About(revision, keys, made)
         except (ValueError, RecursionError):
             pass
-        if line.startswith(b'{"kind": "%b"' % KIND.encode()):
+        if line.startswith(tuple(b'{"kind": "%b"' % kind.encode() for kind in KINDS)):
             raise self._damaged("its first line was changed")
         raise self._no_backup()
 

@@ -14,7 +14,7 @@ from food.client.errors import CompareFailed, FoodError, OutcomeUnknown, Taken, 
 from food.client.keys import TIMEOUT_S
 from food.client.retry import VALUE_BYTES_MAX
 from food.client.text import escaped
-from food.foodctl import commands, coordination
+from food.foodctl import commands, coordination, users
 from food.foodctl.bench import CLIENTS_MAX
 from food.foodctl.interface import (
     COMPARE,
@@ -61,6 +61,7 @@ EXAMPLES = {
     "member replace": "member replace n3",
     "member found": "member found n1 n2 --yes",
     "member survive": "member survive --yes",
+    **users.EXAMPLES,
 }
 EXIT_CODES = """\
 exit codes:
@@ -71,7 +72,7 @@ exit codes:
   3   no primary answered in time; nothing was changed. doctor: the configuration cannot be read
   4   outcome unknown: the write took effect once, still may, or never will
   5   put --if-revision: the key is at another revision; txn: a condition does not hold
-  6   refused (too large, no space, malformed), or an answer that was not understood
+  6   refused (too large, no space, malformed, permission denied), or an answer that was not understood
   130 interrupted; a write in progress has an unknown outcome
 lock and elect exit with the code of the command that they run
 check uses the codes of Nagios: 0 ok, 1 warning, 2 critical (or wrong usage), 3 unknown
@@ -208,12 +209,14 @@ def parser() -> argparse.ArgumentParser:
     _member_parsers(
         command("member", commands.do_member_list, "Shows and changes the member list: the nodes that vote on writes.")
     )
+    users.add_parsers(lambda name, text: _verbs(command(name, users.do_auth_status, text), name))
     key = command(
         "client-key", commands.do_client_key, "Prints a key file for clients on other machines. Run it on a node."
     )
     key.add_argument(
         "file", nargs="?", help="write to this new file, readable only by its owner (default, or -: standard output)"
     )
+    key.add_argument("--user", help="make a new key that counts as this user, and can be withdrawn")
     report = command(
         "collect", commands.do_collect, "Gathers what a bug report needs from this node, without data or secrets."
     )

@@ -24,6 +24,7 @@ from food.client.listing import Item
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from food.client.status import Status
 from food.client.text import escaped, show
+from food.foodctl import restore_users
 from food.foodctl.backup import CLIENTS, Restore, check, checked, opened, prepare, save, stream
 from food.foodctl.backup_file import About, named
 from food.foodctl.bench import Figures, bench
@@ -47,7 +48,9 @@ from food.foodctl.interface import (
 from food.foodctl.members import WAIT_S, Done, View, change, found_cluster, meaning, survive
 from food.foodctl.messages import tell
 from food.foodctl.status_text import describe, describe_history, describe_members, in_order, table
-from food.shared.keys import INSECURE
+from food.foodctl.users import key_id
+from food.shared.curve import public_of
+from food.shared.keys import INSECURE, KEY_BYTES, ClientKeys
 
 CHECK_S = 5.0  # a monitoring system usually waits for 10 s
 WATCH_S = 1.0
@@ -193,6 +196,7 @@ def do_restore(options: argparse.Namespace) -> int:
     with checked(options.file) as reader:
         with client_of(options) as client:
             prepare(client, reader.about, options.missing)
+            has_users = not reader.users.empty and restore_users.begin(client, reader.users)
         endpoints, key_file = whom_to_ask(options.endpoints, options.id, options.key_file)
         pool = ClientPool(endpoints, CLIENTS, key_file=key_file, node_id=options.id)
         try:
@@ -201,8 +205,15 @@ def do_restore(options: argparse.Namespace) -> int:
             restore.run()
         finally:
             pool.close()
+    if has_users:
+        with client_of(options) as client:
+            restore_users.finish(client, reader.users)
+    elif not reader.users.empty:
+        tell(restore_users.KEPT)
     text = f"{restore.written:,} keys written" + (f", {restore.present:,} already existed" if restore.present else "")
     fields = {"written": restore.written, "present": restore.present}
+    if has_users:
+        text, fields = f"{text}, and the users and roles", fields | {"users": True}
     if without:
         text, fields = f"{text}, {restore.left_out:,} left out", fields | {"left_out": restore.left_out}
     say(options, text, fields)
@@ -275,11 +286,32 @@ def do_client_key(options: argparse.Namespace) -> int:
         keys = ask(context, own_socket(options.id))
     if keys is None:
         return fail(options, f"there are no encryption keys: food runs with plaintext={INSECURE}", REFUSED)
-    text = client_file(keys, f"of {options.id or 'food'}, from {os.uname().nodename}")
+    comment = f"of {options.id or 'food'}, from {os.uname().nodename}"
+    if options.user is not None:
+        keys = ClientKeys(keys.server, os.urandom(KEY_BYTES))
+        comment = f"ID {key_id(public_of(keys.secret))}, {comment}"
+    text = client_file(keys, comment, options.user or "")
     if options.output == "json" and options.file in (None, STANDARD_STREAM):
         text = json.dumps({"key_file": text}) + "\n"
-    write_out(options.file, text)
+    if options.user is None:
+        write_out(options.file, text)
+    else:
+        _add_key(options, keys, text)
     return 0
+
+
+def _add_key(options: argparse.Namespace, keys: ClientKeys, text: str) -> None:
+    """A file that cannot be written must leave no key behind that nobody has."""
+    public = public_of(keys.secret)
+    with client_of(options) as client:
+        client.change_users("add_key", options.user, public)
+        try:
+            write_out(options.file, text)
+        except OSError:
+            client.change_users("remove_key", options.user, public)
+            raise
+        if not client.users_on():
+            tell("users are off, so this key can do everything until you run foodctl auth enable")
 
 
 def do_collect(options: argparse.Namespace) -> int:

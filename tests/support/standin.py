@@ -86,7 +86,7 @@ class StandIn:
     def _drain(self, node: int, socket: zmq.Socket[bytes]) -> None:
         for _ in range(1000):
             try:
-                who, frame = socket.recv_multipart(zmq.NOBLOCK)
+                who, *_, frame = socket.recv_multipart(zmq.NOBLOCK)
             except zmq.Again:
                 return
             for reply in self._answer(node, frame):

@@ -279,7 +279,7 @@ def test_the_longest_line_that_a_backup_can_have_is_read():
 BAD_BACKUPS = {
     "it is empty": lambda: b"",
     "is compressed: unpack it with gzip -dc": lambda: gzip.compress(saved()),
-    '"food backup 2", and this foodctl reads "food backup 1"': lambda: b'{"kind": "food backup 2"}\n',
+    '"food backup 3", and this foodctl reads up to': lambda: b'{"kind": "food backup 3"}\n',
     "line 2 is not UTF-8: was it saved in another": lambda: saved().replace("ä".encode(), b"\xe4"),
     "line 2 is not a key with its value": lambda: saved().replace(b'"value"', b'"Value"'),
     "it ends after 1 of 2 keys": lambda: b"".join(saved().splitlines(keepends=True)[:2]),

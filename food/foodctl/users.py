@@ -1,0 +1,290 @@
+"""`foodctl user`, `role` and `auth`, and a user's own key. All of them need the role root."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from food.client.errors import Refused
+from food.client.text import show
+from food.client.users import KINDS, ROOT, SHARED, TO_END, Permission, User, Users, end_of_prefix
+from food.foodctl.backup_file import named
+from food.foodctl.interface import STANDARD_STREAM, client_of, say, standard_input, typed
+from food.foodctl.messages import tell
+from food.shared import passwords
+from food.shared.text_file import Unreadable, decoded, read_bytes
+
+KEY_ID_BYTES = 6
+PASSWORD_FILE_BYTES_MAX = 4 * passwords.PASSWORD_BYTES_MAX + 16  # as UTF-32, with a line end
+SHARED_IS_ROOT = (
+    f"the clients' shared key and the group food can still do everything: foodctl user revoke-role {SHARED} {ROOT}"
+    " ends that"
+)
+EXAMPLES = {
+    "user": "user list",
+    "user show": "user show patroni",
+    "user add": "user add patroni --password-file patroni.password",
+    "user delete": "user delete patroni",
+    "user passwd": "user passwd patroni",
+    "user grant-role": "user grant-role patroni patroni",
+    "user revoke-role": "user revoke-role shared root",
+    "user revoke-key": "user revoke-key billing 5f0c2a91e3b7",
+    "role": "role list",
+    "role show": "role show patroni",
+    "role add": "role add patroni",
+    "role delete": "role delete patroni",
+    "role grant": "role grant patroni readwrite /service/ --prefix",
+    "role revoke": "role revoke patroni /service/ --prefix",
+    "auth": "auth status",
+}
+
+Verb = Callable[..., argparse.ArgumentParser]
+
+
+def add_parsers(group: Callable[[str, str], Verb]) -> None:
+    """`group` adds a command, and returns the function that adds its subcommands."""
+    verb = group("user", "Manages users. They count once `foodctl auth enable` has turned them on.")
+    verb("list", do_user_list, "Prints each user with its roles.")
+    verb("show", do_user_show, "Shows a user's roles, keys and permissions.").add_argument("user")
+    for name, run, text in (
+        ("add", do_user_add, "Adds a user, and asks for its password."),
+        ("passwd", do_user_passwd, "Sets a user's password, which ends all its logins."),
+    ):
+        made = verb(name, run, text)
+        made.add_argument("user")
+        how = made.add_mutually_exclusive_group()
+        how.add_argument("--password-file", metavar="FILE", help="a file with the password; - is standard input")
+        how.add_argument("--no-password", action="store_true", help="for a user with only a key or a certificate")
+    verb("delete", _changing("delete_user", "user"), "Deletes a user, its keys and its logins.").add_argument("user")
+    for name, text in (("grant-role", "Gives a user a role."), ("revoke-role", "Takes a role from a user.")):
+        made = verb(name, _changing(name.replace("-", "_"), "user", "role"), text)
+        made.add_argument("user")
+        made.add_argument("role")
+    made = verb("revoke-key", do_user_revoke_key, "Withdraws a key that `foodctl client-key --user` has made.")
+    made.add_argument("user")
+    made.add_argument("key", help="its ID, as `foodctl user show` and the key file's first line have it")
+
+    verb = group("role", "Manages roles: what their users may read and write. The role root may do everything.")
+    verb("list", do_role_list, "Prints the names of all roles.")
+    verb("show", do_role_show, "Shows a role's permissions.").add_argument("role")
+    verb("add", _changing("add_role", "role"), "Adds a role without permissions.").add_argument("role")
+    verb("delete", _changing("delete_role", "role"), "Deletes a role, also from its users.").add_argument("role")
+    for name, run, text in (
+        ("grant", do_role_grant, "Allows a role to read or write a key, or a range of keys."),
+        ("revoke", do_role_revoke, "Withdraws a permission, and ends the watches that needed it."),
+    ):
+        made = verb(name, run, text)
+        made.add_argument("role")
+        if name == "grant":
+            made.add_argument("access", choices=KINDS)
+        made.add_argument("key")
+        how = made.add_mutually_exclusive_group()
+        how.add_argument("--prefix", action="store_true", help="all keys with the prefix KEY")
+        how.add_argument("--to", metavar="END", help="all keys from KEY on and before END")
+        how.add_argument("--from-key", action="store_true", help="all keys from KEY on")
+
+    verb = group("auth", "Turns users and roles on and off. Root on a node can always do that.")
+    verb("status", do_auth_status, "Says whether users are on.")
+    verb("enable", do_auth_enable, "Turns users on. Adds the user root, without a password, if there is none.")
+    verb("disable", do_auth_disable, "Turns users off: every client that gets in may do everything.")
+
+
+def _change(options: argparse.Namespace, change: str, *args: Any) -> int:
+    with client_of(options) as client:
+        client.change_users(change, *args)
+    say(options, "OK", {"done": True})
+    return 0
+
+
+def _changing(change: str, *names: str) -> Callable[[argparse.Namespace], int]:
+    return lambda options: _change(options, change, *(_name(getattr(options, name)) for name in names))
+
+
+def _name(text: str) -> str:
+    try:
+        text.encode()
+    except UnicodeError:
+        raise ValueError(f"{show(typed(text))} is not UTF-8, as the names of users and roles are") from None
+    return text
+
+
+def _table(options: argparse.Namespace) -> Users:
+    with client_of(options) as client:
+        return client.users()
+
+
+# --- Users ---
+
+
+def do_user_list(options: argparse.Namespace) -> int:
+    users = sorted(_table(options).users.items())
+    lines = [f"{name}  {', '.join(user.roles)}".rstrip() for name, user in users]
+    say(options, lines, {"users": [_user_fields(*user) for user in users]})
+    return 0
+
+
+def _user_fields(name: str, user: User) -> dict[str, Any]:
+    return {"user": name, "roles": user.roles, "password": bool(user.password), "keys": [*map(key_id, user.keys)]}
+
+
+def _user(table: Users, name: str) -> User:
+    if name not in table.users:
+        raise Refused(f"there is no user {name!r}: foodctl user list shows them")
+    return table.users[name]
+
+
+def do_user_show(options: argparse.Namespace) -> int:
+    table = _table(options)
+    user = _user(table, options.user)
+    fields = _user_fields(options.user, user)
+    permissions = sorted({one for role in user.roles for one in table.roles.get(role, ())})
+    may = ["everything"] if ROOT in user.roles else [*map(_permission_text, permissions)] or ["nothing"]
+    lines = [
+        f"roles     {', '.join(user.roles) or 'none'}",
+        f"password  {'yes' if user.password else 'none'}",
+        f"keys      {'the shared one' if options.user == SHARED else ', '.join(fields['keys']) or 'none'}",
+        *(f"may       {text}" for text in may),
+    ]
+    say(options, lines, fields | {"permissions": [*map(_permission_fields, permissions)]})
+    return 0
+
+
+def do_user_add(options: argparse.Namespace) -> int:
+    return _change(options, "add_user", _name(options.user), _password_hash(options))
+
+
+def do_user_passwd(options: argparse.Namespace) -> int:
+    return _change(options, "set_password", _name(options.user), _password_hash(options))
+
+
+def _password_hash(options: argparse.Namespace) -> bytes:
+    """A password is never an argument, because every local user could read it there."""
+    if options.no_password:
+        return b""
+    password = _read_password(options.password_file) if options.password_file else _ask_password(options.user)
+    if not 0 < len(data := typed(password)) <= passwords.PASSWORD_BYTES_MAX or "\n" in password:
+        raise ValueError(f"a password is one line of 1 to {passwords.PASSWORD_BYTES_MAX} bytes; or give --no-password")
+    return passwords.hashed(data)
+
+
+def _read_password(path: str) -> str:
+    try:
+        if path == STANDARD_STREAM:
+            data = standard_input().read(PASSWORD_FILE_BYTES_MAX + 1)
+        else:
+            data = read_bytes(path, PASSWORD_FILE_BYTES_MAX, pipe=True)[0]
+        return decoded(data).rstrip("\n")
+    except Unreadable as error:
+        raise ValueError(f"the password cannot be read from {path}: {error}") from None
+
+
+def _ask_password(user: str) -> str:
+    from getpass import getpass  # other commands need not load it
+
+    if not os.isatty(0):
+        raise ValueError("there is no terminal to ask for a password: give --password-file or --no-password")
+    try:
+        password = getpass(f"Password of {show(typed(user))}: ", sys.stderr)
+        if getpass("The same again: ", sys.stderr) == password:
+            return password
+    except EOFError:
+        raise ValueError("no password was typed") from None
+    raise ValueError("the two passwords differ: nothing was changed")
+
+
+def key_id(public: bytes) -> str:
+    return public[:KEY_ID_BYTES].hex()
+
+
+def do_user_revoke_key(options: argparse.Namespace) -> int:
+    keys = _user(_table(options), options.user).keys
+    wanted = [key for key in keys if options.key.lower() in (key_id(key), key.hex())]
+    if len(wanted) != 1:
+        has = ", ".join(key.hex() if wanted else key_id(key) for key in keys) or "none"
+        raise Refused(f"{options.key} does not name one key of {options.user}, whose keys are: {has}")
+    return _change(options, "remove_key", options.user, wanted[0])
+
+
+# --- Roles ---
+
+
+def do_role_list(options: argparse.Namespace) -> int:
+    names = sorted({ROOT, *_table(options).roles})
+    say(options, names, {"roles": names})
+    return 0
+
+
+def do_role_show(options: argparse.Namespace) -> int:
+    roles = {ROOT: [], **_table(options).roles}
+    if options.role not in roles:
+        raise Refused(f"there is no role {options.role!r}: foodctl role list shows them")
+    permissions = roles[options.role]
+    lines = ["everything"] if options.role == ROOT else [*map(_permission_text, permissions)] or ["nothing"]
+    say(options, lines, {"role": options.role, "permissions": [*map(_permission_fields, permissions)]})
+    return 0
+
+
+def _permission_text(permission: Permission) -> str:
+    """In the words of `foodctl role grant`."""
+    key, end, kind = permission
+    if (key, end) == (TO_END, TO_END):
+        return f"{KINDS[kind]} '' --prefix"
+    how = " --from-key" if end == TO_END else " --prefix" if end == end_of_prefix(key) else f" --to {show(end)}"
+    return f"{KINDS[kind]} {show(key)}{how if end else ''}"
+
+
+def _permission_fields(permission: Permission) -> dict[str, str]:
+    return {"access": KINDS[permission.kind], **named("key", permission.key), **named("range_end", permission[1])}
+
+
+def _range(options: argparse.Namespace) -> tuple[bytes, bytes]:
+    key = typed(options.key)
+    if options.to == "" or not (key or options.prefix or options.from_key or options.to):
+        raise ValueError("no key is empty: write '' --prefix for all keys")
+    end = end_of_prefix(key) if options.prefix else TO_END if options.from_key else typed(options.to or "")
+    return key or TO_END, end  # which is also the least key
+
+
+def do_role_grant(options: argparse.Namespace) -> int:
+    key, end = _range(options)
+    if not end and key.endswith((b"/", b"*")):
+        tell(f"this is for the one key {show(key)}: --prefix would be for all keys that begin with KEY")
+    return _change(options, "grant", _name(options.role), key, end, KINDS.index(options.access))
+
+
+def do_role_revoke(options: argparse.Namespace) -> int:
+    return _change(options, "revoke", _name(options.role), *_range(options))
+
+
+# --- On and off ---
+
+
+def do_auth_status(options: argparse.Namespace) -> int:
+    with client_of(options) as client:
+        enabled = client.users_on()
+    say(options, "users are on" if enabled else "users are off: every client may do everything", {"enabled": enabled})
+    return 0
+
+
+def do_auth_enable(options: argparse.Namespace) -> int:
+    with client_of(options) as client:
+        table = client.users()
+        if ROOT not in table.users:
+            client.change_users("add_user", ROOT, b"")
+            client.change_users("grant_role", ROOT, ROOT)
+            tell(f"added the user {ROOT} without a password: foodctl user passwd {ROOT} lets it log in by etcd's API")
+        client.change_users("enable")
+    if ROOT in table.users[SHARED].roles:
+        tell(SHARED_IS_ROOT)
+    say(options, "users are on", {"enabled": True})
+    return 0
+
+
+def do_auth_disable(options: argparse.Namespace) -> int:
+    with client_of(options) as client:
+        client.change_users("disable")
+    say(options, "users are off: every client may do everything", {"enabled": False})
+    return 0

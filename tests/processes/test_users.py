@@ -1,0 +1,127 @@
+"""foodctl's users and roles on real daemons: through a failover, a restart, a snapshot, a backup and a restore."""
+
+import io
+import json
+import os
+import shutil
+import signal
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from support.daemons import Cluster, level, report
+from support.waiting import wait
+
+from food import Client, PermissionDenied
+from food.foodctl import commands
+from food.foodctl.command_line import main
+from food.shared import passwords
+
+PORT = 21_710
+FORGETFUL = """
+import food.core.durable, food.daemon.__main__
+food.core.durable.KEEP_ENTRIES, food.core.durable.FLUSH_MS = 1, 100
+food.daemon.__main__.main()
+"""
+
+
+class Root:
+    """foodctl, run by root on a node."""
+
+    def __init__(self, cluster, capsys, monkeypatch):
+        self.cluster, self.node, self.capsys = cluster, "n2", capsys
+        os.environ.pop("FOOD_KEY_FILE", None)  # the cluster has set it, and puts back what was there
+        monkeypatch.setattr(commands, "own_socket", lambda _: self.socket)
+        monkeypatch.setattr("food.foodctl.interface.whom_to_ask", self.whom_to_ask)
+        monkeypatch.setattr(commands, "whom_to_ask", self.whom_to_ask)
+
+    @property
+    def socket(self):
+        return f"ipc://{self.cluster[self.node].run_dir}/client.sock"
+
+    def whom_to_ask(self, endpoints, _, key_file):
+        return endpoints.split(",") if endpoints else [self.socket], key_file
+
+    def __call__(self, line, code=0):
+        found = main(["--timeout", "30", *line.split()])
+        shown = self.capsys.readouterr()
+        assert code in (None, found), shown
+        return (shown.out + shown.err).strip() if code is not None else found == 0
+
+    def table(self):
+        with Client([self.socket]) as client:
+            return client.users(stale=True)
+
+
+def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
+    key, backup, other_key = tmp_path / "key", tmp_path / "backup", tmp_path / "other"
+    with Cluster(3, PORT, program=("-c", FORGETFUL)) as cluster:
+        cluster.promote("n1", 30)
+        root = Root(cluster, capsys, monkeypatch)
+        root("put secret 1")
+        assert root("auth disable").startswith("users are off") and "no user 'bob'" in root("user delete bob", 6)
+        root(f"backup {backup}")
+        assert "food backup 1" in backup.read_text(), "without users, an older foodctl can restore it"
+        backup.unlink()
+
+        wait(lambda: root("role add app", None), 30, "the primary has not heard that all members know users")
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO("\ufeffsésame\r\n".encode())))
+        for line in ("user add alice --password-file -", "role grant app readwrite app/ --prefix"):
+            assert root(line) == "OK"
+        root("role grant app read a --to c")
+        root("user grant-role alice app")
+        assert "users are off" in root(f"client-key --user alice {key}")
+        assert "exists" in root(f"client-key --user alice {key}", 6) and len(root.table().users["alice"].keys) == 1
+        assert "revoke-role shared root" in root("auth enable")
+        root("user revoke-role shared root")
+        (key_id,) = json.loads(root("user show alice --output json"))["keys"]
+        assert key_id in key.read_text() and root("role show app") == "read a --to c\nreadwrite app/ --prefix"
+        assert root("user list") == "alice  app\nroot  root\nshared"
+        shared = f"--endpoints {cluster['n1'].endpoint} --key-file {cluster.key_file}"
+        assert "the user 'shared' may not read 'secret'" in root(f"{shared} get secret", 6)
+        assert root(f"{shared} auth status") == "users are on"
+        level(cluster)
+        table = root.table()
+        assert passwords.matches("sésame".encode(), table.users["alice"].password)
+
+        with Client(cluster.endpoints, key_file=str(key), timeout_s=30) as alice:
+            alice.put("app/k", "1")
+            cluster["n3"].kill(signal.SIGTERM)
+            shutil.rmtree(cluster["n3"].data_dir)
+            cluster["n3"].data_dir.mkdir()
+            cluster["n1"].kill()
+            cluster["n1"].start()
+            cluster.promote("n2", 30)
+            cluster["n3"].start()  # the log's beginning is gone, so it needs a snapshot
+            level(cluster, within_s=60)
+            for root.node in ("n1", "n3", "n2"):
+                assert root.table() == table
+            with alice.lease(ttl_s=60) as lease, alice.lock("app/lock", lease):
+                assert [item.key for item in alice.snapshot("app/k").items] == [b"app/k"]
+            with pytest.raises(PermissionDenied, match="the user 'alice' may not write 'secret'") as refused:
+                alice.put("secret", "2")
+            assert not refused.value.maybe_executed and report(cluster["n2"])["denied"] == 1
+
+            root(f"client-key --user alice {other_key}")
+            with (
+                Client(cluster.endpoints, key_file=str(other_key), timeout_s=30) as other,
+                ThreadPoolExecutor() as pool,
+            ):
+                watch = other.watch("app/", after=other.put("app/k", "2"))
+                waiting = pool.submit(next, iter(watch))
+                root(f"user revoke-key alice {other_key.read_text().split('ID ')[1][:12]}")
+                alice.put("app/k", "after the withdrawal")
+                with pytest.raises(PermissionDenied, match="withdrawn"):
+                    waiting.result(30)
+        root(f"backup {backup}")
+        assert "food backup 2" in backup.read_text() and "sésame" not in backup.read_text()
+
+    with Cluster(1, PORT) as new:
+        new.promote("n1", 30)
+        root = Root(new, capsys, monkeypatch)
+        root.node = "n1"
+        remote = f"--endpoints {new['n1'].endpoint} --key-file {new.key_file}"
+        assert root(f"{remote} restore {backup}") == "2 keys written, and the users and roles"
+        assert root.table() == table and "may not read" in root(f"{remote} get secret", 6)
+        root("role add other")
+        assert "keeps them" in root(f"restore --missing {backup}")
