@@ -89,6 +89,8 @@ class NodeStatus:
     memory_limit_bytes: int | None = None
     # By parameter, in seconds since 1970: from when on a certificate of the etcd port should be renewed, and its end.
     expiries: Mapping[str, tuple[int, int]] = field(default_factory=dict)
+    users_on: bool | None = None
+    denied: int | None = None  # requests that this process has denied to users
 
     @property
     def failover_ready(self) -> bool | None:
@@ -141,6 +143,8 @@ def parse(answer: Any) -> NodeStatus:
         writes=_timed(fields.get("writes")),
         reads=_timed(fields.get("reads")),
         failures=_whole(fields.get("failures")),
+        users_on=users_on if type(users_on := fields.get("users_on")) is bool else None,
+        denied=_whole(fields.get("denied")),
         members=tuple(map(_member, filter(_names_a_node, _list(rows)))),
         failover=_texts(fields.get("failover")),
         unpromoted=_text(own.get("unpromoted")),

@@ -10,12 +10,14 @@ from importlib.util import find_spec
 from inspect import isasyncgenfunction
 from typing import TYPE_CHECKING, cast
 
+from food.gateway.auth import Auth
 from food.gateway.daemons import Daemons
-from food.gateway.errors import NO_AUTH, UNIMPLEMENTED, EtcdError
+from food.gateway.errors import UNIMPLEMENTED, EtcdError
 from food.gateway.identity import Identity
 from food.gateway.kv import LARGE_KEYS, Kv
 from food.gateway.leases import Leases
 from food.gateway.locks import Locks
+from food.gateway.logins import Logins
 from food.gateway.messages import SCHEMAS, Message, Schema
 from food.gateway.reports import Refusals
 from food.gateway.unfinished import Unfinished
@@ -35,9 +37,16 @@ INSTEAD = {
     "/defragment": "food uses free space again by itself",
     "leader": "`pcs resource move food-clone --promoted` moves the primary",
     "/member": "`foodctl member` changes the member list",
-    "auth/": "food has no users and roles, only certificates",
 }
 PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}  # by service
+# What a call needs while users are on. The daemons judge most of them, by the keys and leases that they name.
+BY_DAEMONS, ANYBODY, USER, ROOT = "", "anybody", "log in", "administer"
+NEEDS = {
+    **dict.fromkeys(("KV", "Watch", "Lease", "Lock", "Election", "Auth"), BY_DAEMONS),
+    **dict.fromkeys(("Cluster/MemberList", "Maintenance/Status", "Maintenance/Alarm", "Lease/LeaseTimeToLive"), USER),
+    "Auth/Authenticate": ANYBODY,
+    "Maintenance/Hash": ROOT,
+}
 PAGES_UNFINISHED_BYTES = 4 * 1024 * 1024
 
 
@@ -70,6 +79,8 @@ class Services:
         self.locks = Locks(self.kv, self.leases, self.watches)
         self.unfinished = Unfinished()
         self.refusals = Refusals()
+        self.logins = Logins(daemons, identity, self.refusals)
+        self.auth = Auth(daemons, identity, self.logins)
         self.expiries: dict[str, tuple[int, int]] = {}  # of the certificates in use, as tls.py returns them
         self.metrics: Metrics | None = None
         if find_spec("prometheus_client"):
@@ -88,8 +99,9 @@ class Api:
     def __init__(self, services: Services, url_of: Callable[[str, str], str] | None):
         self.identity = identity = services.identity
         self.metrics, self.unfinished = services.metrics, services.unfinished
+        self.begin_call = services.logins.begin_call
         self.connections = 0
-        kv, leases, watches, locks = services.kv, services.leases, services.watches, services.locks
+        kv, leases, watches, locks, auth = services.kv, services.leases, services.watches, services.locks, services.auth
         self.by_path: dict[str, Method] = {}  # gRPC's
         self.by_json_path: dict[str, Method] = {}  # without the /v3/
         if url_of is None:
@@ -111,10 +123,25 @@ class Api:
             "Maintenance/Status maintenance/status Empty StatusResponse": identity.describe,
             "Maintenance/Alarm maintenance/alarm AlarmRequest AlarmResponse": identity.alarms,
             "Maintenance/Hash maintenance/hash Empty HashResponse": identity.hash,
-            "Auth/Authenticate auth/authenticate Empty HeaderOnly": _no_auth,
-            "Auth/AuthStatus auth/status Empty AuthStatusResponse": identity.auth_status,
-            "Auth/UserList auth/user/list Empty HeaderOnly": identity.nobody,
-            "Auth/RoleList auth/role/list Empty HeaderOnly": identity.nobody,
+            "Auth/Authenticate auth/authenticate AuthenticateRequest AuthenticateResponse": (
+                services.logins.authenticate
+            ),
+            "Auth/AuthEnable auth/enable Empty HeaderOnly": auth.enable,
+            "Auth/AuthDisable auth/disable Empty HeaderOnly": auth.disable,
+            "Auth/AuthStatus auth/status Empty AuthStatusResponse": auth.status,
+            "Auth/UserAdd auth/user/add UserAddRequest HeaderOnly": auth.add_user,
+            "Auth/UserGet auth/user/get NameRequest RolesResponse": auth.get_user,
+            "Auth/UserList auth/user/list Empty UsersResponse": auth.list_users,
+            "Auth/UserDelete auth/user/delete NameRequest HeaderOnly": auth.delete_user,
+            "Auth/UserChangePassword auth/user/changepw ChangePasswordRequest HeaderOnly": auth.change_password,
+            "Auth/UserGrantRole auth/user/grant GrantRoleRequest HeaderOnly": auth.grant_role,
+            "Auth/UserRevokeRole auth/user/revoke RevokeRoleRequest HeaderOnly": auth.revoke_role,
+            "Auth/RoleAdd auth/role/add NameRequest HeaderOnly": auth.add_role,
+            "Auth/RoleGet auth/role/get RoleRequest RoleResponse": auth.get_role,
+            "Auth/RoleList auth/role/list Empty RolesResponse": auth.list_roles,
+            "Auth/RoleDelete auth/role/delete RoleRequest HeaderOnly": auth.delete_role,
+            "Auth/RoleGrantPermission auth/role/grant GrantPermissionRequest HeaderOnly": auth.grant_permission,
+            "Auth/RoleRevokePermission auth/role/revoke RevokePermissionRequest HeaderOnly": auth.revoke_permission,
             "Lock/Lock lock/lock LockRequest LockResponse": locks.lock,
             "Lock/Unlock lock/unlock UnlockRequest HeaderOnly": locks.unlock,
             "Election/Campaign election/campaign CampaignRequest CampaignResponse": locks.campaign,
@@ -127,10 +154,14 @@ class Api:
             name, json_path, request, response = line.split()
             package = PACKAGES.get(name.partition("/")[0], "etcdserverpb")
             method = Method(SCHEMAS[request], SCHEMAS[response])
+            need = NEEDS[name if name in NEEDS else name.partition("/")[0]]  # a call without a rule fails here
             if isasyncgenfunction(handler):
+                assert need == BY_DAEMONS
                 method.streaming = cast(Streaming, handler)
             else:
                 method.unary = cast(Unary, handler)
+                if need in (USER, ROOT):
+                    method.unary = partial(_checked, services.logins, need, method.unary)
                 if self.metrics:
                     method.unary = self.metrics.counted(name, method.unary)
             self.by_path[f"/{package}.{name}"] = self.by_json_path[json_path] = method
@@ -140,8 +171,9 @@ class Api:
             self.by_json_path[f"kv/lease/{name}"] = self.by_json_path[f"lease/{name}"]
 
 
-async def _no_auth(request: Message) -> Message:
-    raise EtcdError(*NO_AUTH)
+async def _checked(logins: Logins, need: str, call: Unary, request: Message) -> Message:
+    await logins.require(need)
+    return await call(request)
 
 
 def missing(path: str) -> EtcdError:

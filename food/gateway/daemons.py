@@ -1,6 +1,7 @@
 """Sends requests to food's daemons, with the client for asyncio, and translates their errors into etcd's.
 
 A write is executed once, even if it is sent again. So a client of etcd that writes during a failover just waits.
+Every read and write names the user of the running call (asker.py).
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ from food.client.channels import Settings
 from food.client.errors import FoodError
 from food.client.retry import Request
 from food.client.status import NodeStatus, parse
-from food.gateway.errors import translated
-from food.shared.claims import NOBODY
+from food.gateway.asker import ASKER, GATEWAY
+from food.gateway.errors import EtcdError, translated
 
 TIMEOUT_S = 7.0  # etcd's
 
@@ -26,11 +27,11 @@ class Daemons:
         self._channels = Channels(Settings(endpoints, None, None))
 
     def write(self, op: str, *args: Any) -> Awaitable[Any]:
-        return self._run(Request("w", op, args, claim=NOBODY))
+        return self._run(Request("w", op, args, None, ASKER.get().claim))
 
     def read(self, op: str, *args: Any, stale: bool = False) -> Awaitable[Any]:
         """With `stale`, any node answers, usually this one."""
-        return self._run(Request("s" if stale else "r", op, args, claim=NOBODY))
+        return self._run(Request("s" if stale else "r", op, args, None, ASKER.get().claim))
 
     async def _run(self, request: Request) -> Any:
         try:
@@ -38,13 +39,29 @@ class Daemons:
         except FoodError as error:
             raise translated(error) from None
 
-    async def watch(self, *args: Any, timeout_s: float) -> tuple[int, Sequence[Any]]:
-        """Returns a revision, and all events up to it. `args` are those of food/core/watches.py.
+    async def read_users(self, *args: Any, stale: bool = False) -> Any:
+        """The query `auth`. None from an older daemon, which has no users."""
+        try:
+            return await self.read("auth", *args, stale=stale)
+        except EtcdError as error:
+            if error.reason != "unknown_operation":
+                raise
+        return None
+
+    async def secret(self) -> bytes:
+        """What all gateways of the cluster know, and no client does. Empty without keys."""
+        keys = await self._run(Request("k", "", (), self._own))
+        secret: bytes = (keys or {}).get("proof", b"")
+        return secret
+
+    async def watch(self, *args: Any, timeout_s: float) -> Sequence[Any]:
+        """Returns a revision, all events up to it, and the users' hash if there ever were any. `args` are those of
+        food/core/watches.py. It asks as the gateway: watch_guard.py judges the clients.
 
         Raises Compacted, Unavailable.
         """
-        _, revision, events = await self._channels.run(Request("e", "", args, claim=NOBODY), timeout_s)
-        return revision, events
+        answer: list[Any] = await self._channels.run(Request("e", "", args, None, GATEWAY.claim), timeout_s)
+        return answer[1:]
 
     async def status(self) -> NodeStatus:
         """This node's status; all fields are empty if its daemon does not answer."""

@@ -10,7 +10,7 @@ from food.client.errors import FoodError, OutcomeUnknown, TooLarge, Unavailable
 # gRPC's status codes
 CANCELLED, UNKNOWN, INVALID_ARGUMENT, NOT_FOUND, RESOURCE_EXHAUSTED, FAILED_PRECONDITION = 1, 2, 3, 5, 8, 9
 OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE = 11, 12, 13, 14
-PERMISSION_DENIED = 7
+PERMISSION_DENIED, UNAUTHENTICATED = 7, 16
 
 
 class EtcdError(Exception):
@@ -53,6 +53,14 @@ TTL_TOO_LARGE = _known(OUT_OF_RANGE, "too large lease TTL")
 TIMED_OUT = _known(UNAVAILABLE, "request timed out")  # the outcome is unknown
 NO_LEADER = _known(UNAVAILABLE, "no leader")
 STOPPED = _known(UNAVAILABLE, "server stopped")  # for watches: at "no leader", Go's and Java's clients give them up
+LOGIN_FAILED = _known(INVALID_ARGUMENT, "authentication failed, invalid user ID or password")
+NO_PERMISSION_GIVEN = _known(INVALID_ARGUMENT, "permission not given")
+BAD_MANAGEMENT = _known(INVALID_ARGUMENT, "invalid auth management")
+# Clients log in and repeat the call after the first two, so these must mean that nothing was executed.
+NO_USER = _known(INVALID_ARGUMENT, "user name is empty")
+OLD_LOGIN = _known(UNAUTHENTICATED, "invalid auth token")
+DENIED = _known(PERMISSION_DENIED, "permission denied")
+DENIALS = {NO_USER: "InvalidArgument", OLD_LOGIN: "Unauthenticated", DENIED: "PermissionDenied"}  # with gRPC's names
 
 BY_CODE = {  # the codes of food's daemons
     "no_key": KEY_NOT_FOUND,
@@ -62,7 +70,25 @@ BY_CODE = {  # the codes of food's daemons
     "future": FUTURE,
     "no_space": NO_SPACE,
 }
-BY_REASON = {"value_size": TOO_LARGE, "duplicate_key": DUPLICATE_KEY}
+BY_REASON = {
+    "value_size": TOO_LARGE,
+    "duplicate_key": DUPLICATE_KEY,
+    "no_user": NO_USER,
+    "empty_user": NO_USER,
+    "old_login": OLD_LOGIN,
+    "permission": DENIED,
+    "root_needed": BAD_MANAGEMENT,
+    "bad_permission": BAD_MANAGEMENT,
+    "empty_role": _known(INVALID_ARGUMENT, "role name is empty"),
+    "no_root_user": _known(FAILED_PRECONDITION, "root user does not exist"),
+    "no_root_role": _known(FAILED_PRECONDITION, "root user does not have root role"),
+    "user_exists": _known(FAILED_PRECONDITION, "user name already exists"),
+    "no_such_user": _known(FAILED_PRECONDITION, "user name not found"),
+    "role_exists": _known(FAILED_PRECONDITION, "role name already exists"),
+    "no_such_role": _known(FAILED_PRECONDITION, "role name not found"),
+    "role_not_granted": _known(FAILED_PRECONDITION, "role is not granted to the user"),
+    "permission_not_granted": _known(FAILED_PRECONDITION, "permission is not granted to the role"),
+}
 # Daemons of food 0.1 give no reason, so it is found by code and text. Their gateways do the same with a newer daemon's
 # errors: these words must stay in the daemons' texts.
 REASON_BY_TEXT = (
@@ -70,6 +96,7 @@ REASON_BY_TEXT = (
     ("too_large", r"value of .*", "value_size"),
     ("too_large", r".*do it in parts", "changed_keys"),
     ("bad_request", r".* is written twice in one transaction", "duplicate_key"),
+    ("bad_request", r"a (query|command) is .*", "unknown_operation"),
 )
 
 
@@ -94,7 +121,7 @@ def translated(error: FoodError) -> EtcdError:
             return EtcdError(*NO_LEADER)
         case TooLarge():
             return EtcdError(*TOO_LARGE)
-    return EtcdError(UNKNOWN, f"food: {error}")
+    return EtcdError(UNKNOWN, f"food: {error}", reason)
 
 
 def unexpected(error: Exception) -> EtcdError:

@@ -19,6 +19,7 @@ from food.gateway.errors import (
     PERMISSION_DENIED,
     RESOURCE_EXHAUSTED,
     TOO_MANY_REQUESTS,
+    UNAUTHENTICATED,
     UNAVAILABLE,
     UNIMPLEMENTED,
     EtcdError,
@@ -28,6 +29,7 @@ from food.gateway.events import EventsResponse
 from food.gateway.identity import VERSION
 from food.gateway.messages import BadMessage, Message, Schema, from_json, to_json
 from food.gateway.peer import Peer
+from food.gateway.watch_guard import REFUSED
 from food.shared.text_file import encoding_of
 
 HEAD_BYTES_MAX = 64 * 1024
@@ -40,9 +42,9 @@ CHUNKS_MAX, CHUNK_LINE_BYTES_MAX = 2_000, 256
 VERSIONS = ("/v3/", "/v3beta/", "/v3alpha/")
 # By gRPC's code. All others are 500.
 STATUS = {INVALID_ARGUMENT: 400, NOT_FOUND: 404, RESOURCE_EXHAUSTED: 429, FAILED_PRECONDITION: 400}
-STATUS |= {OUT_OF_RANGE: 400, UNIMPLEMENTED: 501, UNAVAILABLE: 503, PERMISSION_DENIED: 403}
+STATUS |= {OUT_OF_RANGE: 400, UNIMPLEMENTED: 501, UNAVAILABLE: 503, PERMISSION_DENIED: 403, UNAUTHENTICATED: 401}
 REASONS = {200: "OK", 400: "Bad Request", 403: "Forbidden", 404: "Not Found", 405: "Method Not Allowed"}
-REASONS |= {413: "Content Too Large", 429: "Too Many Requests", 431: "Headers Too Large"}
+REASONS |= {401: "Unauthorized", 413: "Content Too Large", 429: "Too Many Requests", 431: "Headers Too Large"}
 REASONS |= {500: "Internal Server Error", 501: "Not Implemented", 503: "Service Unavailable"}
 ONLY_PAGES = NOT_FOUND, "food: metrics_port has only /metrics and the health pages: use etcd_port"
 JSON, METRICS = "application/json", "text/plain; version=0.0.4; charset=utf-8"
@@ -163,6 +165,7 @@ class Http1:
         if head.verb != "POST":
             return self._respond(405, "text/plain", b"", head.keep)
         method = self._api.by_json_path.get(head.call)
+        self._api.begin_call(head.token, self.peer.common_name)
         try:
             if method is None:
                 raise missing(head.path) if self._api.by_json_path else EtcdError(*ONLY_PAGES)
@@ -212,7 +215,8 @@ class Http1:
                         begun = True
                     shaped = response.json() if type(response) is EventsResponse else to_json(method.response, response)
                     self._write_chunk({"result": shaped})
-                    if response.get("compact_revision") and len(messages) == 1:
+                    is_over = response.get("compact_revision") or response.get("cancel_reason", "").startswith(REFUSED)
+                    if is_over and len(messages) == 1:
                         break  # nothing more can come, and Patroni before 4.0.7 would wait for it, with old keys
                     del response, shaped  # an idle stream must not keep a large one
                     await self._room.wait()

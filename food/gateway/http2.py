@@ -368,6 +368,7 @@ class Http2:
         """Returns the size of the answer."""
         method = stream.method
         assert method and method.unary
+        self._api.begin_call(stream.token, self.peer.common_name)
         try:
             sent = stream.requests[0] if stream.requests else b""
             self._release(stream)  # from here on it may be executed, so nobody may refuse it
@@ -399,6 +400,7 @@ class Http2:
     async def _stream(self, stream: Stream) -> None:
         method = stream.method
         assert method and method.streaming
+        self._api.begin_call(stream.token, self.peer.common_name)
         try:
             async with aclosing(method.streaming(self._requests(stream))) as responses:
                 async for response in responses:

@@ -101,18 +101,11 @@ class Identity:
             return {"health": "false", "reason": "ALARM NOSPACE"}
         return {"health": "true" if self.status.reaches_primary else "false"}
 
-    async def nobody(self, request: Message) -> Message:
-        """There are no users and no roles."""
-        return {"header": self.header()}
-
     async def hash(self, request: Message) -> Message:
         """Equal on all nodes that have applied the same commands."""
         status = await self._daemons.status()
         refuse(status.state_hash is None, STOPPED)
         return {"header": self.header(status.revision or 0), "hash": int(status.state_hash or "", 16) & 0xFFFF_FFFF}
-
-    async def auth_status(self, request: Message) -> Message:
-        return {"header": self.header(), "authRevision": 1}  # as etcd, where users were never switched on
 
     async def describe(self, request: Message) -> Message:
         status = await self._fresh()

@@ -14,6 +14,7 @@ from operator import itemgetter
 from typing import Any
 
 from food.gateway.answer_room import turn_for_pages
+from food.gateway.asker import GATEWAY, asking_as
 from food.gateway.daemons import Daemons
 from food.gateway.errors import (
     COMPACTED,
@@ -157,8 +158,9 @@ class Kv:
         except EtcdError as error:
             # If both the key and the lease are missing, etcd reports the lease.
             lease = request["lease"]
-            if error.args == KEY_NOT_FOUND and lease and await self._daemons.read("lease", lease) is None:
-                raise EtcdError(*NO_LEASE) from None
+            with asking_as(GATEWAY):
+                if error.args == KEY_NOT_FOUND and lease and await self._daemons.read("lease", lease) is None:
+                    raise EtcdError(*NO_LEASE) from None
             raise
 
     async def delete_range(self, request: Message) -> Message:
@@ -176,7 +178,8 @@ class Kv:
         deleted = 0
         while True:
             try:
-                _, following = await self.rest(first, end, True, 0, False, PART_KEYS)
+                with asking_as(GATEWAY):  # the user may write the whole range, or it would not have been too large
+                    _, following = await self.rest(first, end, True, 0, False, PART_KEYS)
                 part = request | {"key": first, "range_end": following or request["range_end"]}
                 found = await self.delete_range(part)
             except EtcdError:

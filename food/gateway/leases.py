@@ -8,6 +8,7 @@ import random
 from collections.abc import AsyncGenerator, AsyncIterator
 
 from food.aio.leases import now_s
+from food.gateway.asker import ASKER, GATEWAY, asking_as
 from food.gateway.daemons import Daemons
 from food.gateway.errors import TTL_TOO_LARGE, refuse
 from food.gateway.identity import Identity
@@ -69,7 +70,8 @@ class Leases:
 
     async def time_to_live(self, request: Message) -> Message:
         number = request["ID"]
-        found = await self._daemons.read("lease", number)
+        with asking_as(ASKER.get() if request["keys"] else GATEWAY):  # any user may know how long it has
+            found = await self._daemons.read("lease", number)
         if found is None:
             return {"header": self._identity.header(), "ID": number, "TTL": -1}
         remaining_ms, ttl_ms, keys = found

@@ -90,7 +90,9 @@ class Locks:
                 yield {"header": found["header"], "kv": told}
             async with aclosing(self._watch(queue(request["name"]), found["header"]["revision"])) as responses:
                 async for response in responses:
-                    refuse(response.get("canceled"), COMPACTED)
+                    if response.get("canceled"):
+                        await self._oldest(request["name"])  # which raises if the user may not read any more
+                        raise EtcdError(*COMPACTED)
                     for revision, events in groupby(response.get("events", ()), lambda event: event.revision):
                         for event in sorted(events, key=lambda event: event["kv"]["key"]):
                             if event["type"] == PUT:

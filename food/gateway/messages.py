@@ -29,6 +29,7 @@ ENUMS = {
     "CompareTarget": ("VERSION", "CREATE", "MOD", "VALUE", "LEASE"),
     "FilterType": ("NOPUT", "NODELETE"),
     "EventType": ("PUT", "DELETE"),
+    "PermissionType": ("READ", "WRITE", "READWRITE"),
     "AlarmAction": ("GET", "ACTIVATE", "DEACTIVATE"),
     "AlarmType": ("NONE", "NOSPACE", "CORRUPT"),
 }
@@ -81,10 +82,26 @@ MemberListResponse: 1 header ResponseHeader, 2 members Member*
 StatusResponse: 1 header ResponseHeader, 2 version string, 3 dbSize int64, 4 leader uint64, 5 raftIndex uint64, \
  6 raftTerm uint64, 7 raftAppliedIndex uint64, 8 errors string*, 9 dbSizeInUse int64, 10 isLearner bool
 HashResponse: 1 header ResponseHeader, 2 hash uint32
-AuthStatusResponse: 1 header ResponseHeader, 2 enabled bool, 3 authRevision uint64
 AlarmRequest: 1 action AlarmAction, 2 memberID uint64, 3 alarm AlarmType
 AlarmMember: 1 memberID uint64, 2 alarm AlarmType
 AlarmResponse: 1 header ResponseHeader, 2 alarms AlarmMember*
+
+AuthStatusResponse: 1 header ResponseHeader, 2 enabled bool, 3 authRevision uint64
+AuthenticateRequest: 1 name string, 2 password string
+AuthenticateResponse: 1 header ResponseHeader, 2 token string
+NameRequest: 1 name string
+UserAddOptions: 1 no_password bool
+UserAddRequest: 1 name string, 2 password string, 3 options UserAddOptions, 4 hashedPassword string
+ChangePasswordRequest: 1 name string, 2 password string, 3 hashedPassword string
+GrantRoleRequest: 1 user string, 2 role string
+RevokeRoleRequest: 1 name string, 2 role string
+UsersResponse: 1 header ResponseHeader, 2 users string*
+RolesResponse: 1 header ResponseHeader, 2 roles string*
+RoleRequest: 1 role string
+Permission: 1 permType PermissionType, 2 key bytes, 3 range_end bytes
+RoleResponse: 1 header ResponseHeader, 2 perm Permission*
+GrantPermissionRequest: 1 name string, 2 perm Permission
+RevokePermissionRequest: 1 role string, 2 key bytes, 3 range_end bytes
 
 LockRequest: 1 name bytes, 2 lease int64
 LockResponse: 1 header ResponseHeader, 2 key bytes
@@ -321,6 +338,8 @@ def _from_json(field: Field, value: Any, room: Room) -> Any:
         case "string" | "bool":
             if type(value) is not type(field.default) and not field.repeated:
                 raise ValueError
+            if type(value) is str:
+                value.encode()  # raises for half a surrogate pair, which JSON can express
             return value
     return _whole(value, field.kind)
 

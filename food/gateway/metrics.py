@@ -11,6 +11,7 @@ from prometheus_client import CollectorRegistry, Histogram, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from food.client.status import NodeStatus, Promotion, parse_history
+from food.gateway.asker import GATEWAY, asking_as
 from food.gateway.daemons import Daemons
 from food.gateway.errors import CANCELLED, EtcdError
 from food.gateway.identity import Identity
@@ -53,7 +54,7 @@ class Metrics:
         return count
 
     async def page(self) -> bytes:
-        with suppress(EtcdError, ValueError):
+        with suppress(EtcdError, ValueError), asking_as(GATEWAY):
             self._promotions = parse_history(await self._daemons.read("history", stale=True))
         page: bytes = generate_latest(self._registry)
         return page
@@ -109,6 +110,8 @@ def counters(status: NodeStatus) -> Iterator[Metric]:
         if timed:
             yield CounterMetricFamily(f"food_{name}s", text, timed[0])
             yield CounterMetricFamily(f"food_{name}_seconds", "How long these took together", timed[1])
+    if status.denied is not None:
+        yield CounterMetricFamily("food_denied", "Requests that this node has denied to users", status.denied)
     if status.failures is not None:
         text = "How often food has failed on this node since the machine's start, for Pacemaker to recover it"
         yield CounterMetricFamily("food_failures", text, status.failures)
@@ -131,6 +134,7 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
         "members_differing": ("Nodes whose state differs from this node's", len(status.differing)),
         "alone": ("Whether one of two nodes goes on alone, on one disk", bool(away) and len(voting) == 1),
         "failover_ready": ("Whether writes would go on after the loss of any one node", status.failover_ready),
+        "users_on": ("Whether users and roles are turned on", status.users_on),
         "lag_entries": ("How many log entries this node lacks", own.lag if own else None),
         "no_space": ("Whether the disk is nearly full, so that only deletes are taken", status.no_space is not None),
         "size_bytes": ("The store's size, as the quota counts it", usage.size if usage else None),

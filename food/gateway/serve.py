@@ -42,6 +42,8 @@ async def serve(args: argparse.Namespace) -> None:
         await identity.known()
         keep_threads_from_preempting()
         services = Services(daemons, identity)
+        await services.logins.fetch_secret()
+        tasks.create_task(services.logins.run())
         tasks.create_task(identity.run())
         tasks.create_task(services.watches.run())
         tasks.create_task(listeners.renew_certificates(services))

@@ -18,9 +18,11 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 
 from food.client.errors import Compacted
+from food.gateway.asker import ASKER
 from food.gateway.errors import EtcdError, unexpected
 from food.gateway.events import Batch
 from food.gateway.identity import Identity
+from food.gateway.messages import Message
 from food.gateway.span_index import SpanIndex
 from food.gateway.watch_history import History
 from food.gateway.watch_stream import NO_ID, Stream, Watcher
@@ -39,6 +41,8 @@ class Feed:
         self._telling = False
         self._wanted = asyncio.Event()
         self._reports: dict[Stream, int] = {}  # these have asked for their progress, when this revision was known
+        history.guard.watchers = lambda: (watcher for stream in self.streams for watcher in stream.watchers.values())
+        history.guard.cancel = lambda watcher, reason: self._cancel(watcher, {"cancel_reason": reason})
 
     # --- Watches come and go ---
 
@@ -58,6 +62,11 @@ class Feed:
             watcher.following = False
         if watcher.asking:
             watcher.asking.cancel()
+
+    def _cancel(self, watcher: Watcher, why: Message) -> None:
+        if not watcher.closed:
+            self.remove(watcher)
+            watcher.stream.put({"header": self._identity.header(), "watch_id": watcher.id, "canceled": True, **why})
 
     def end(self, stream: Stream, error: EtcdError) -> None:
         stream.end(error)
@@ -171,15 +180,16 @@ class Feed:
 
     async def _alone(self, watcher: Watcher) -> None:
         stream = watcher.stream
+        ASKER.set(stream.asker)  # this task may have been started for another client
         try:
             revision, changes = await self._history.missed(watcher.keys, watcher.after, watcher.prev_kv)
         except Compacted as compacted:
-            self.remove(watcher)
-            response = {"watch_id": watcher.id, "canceled": True, "compact_revision": compacted.revision + 1}
-            stream.put({"header": self._identity.header(), **response})
+            self._cancel(watcher, {"compact_revision": compacted.revision + 1})
         except Exception as error:
             self.end(stream, error if isinstance(error, EtcdError) else unexpected(error))
         else:
+            if watcher.closed:  # by the guard, in this very task
+                return
             batch = Batch(self._identity.header(revision), changes)
             events = watcher.news(batch)
             if not (events and stream.is_full):  # or else it asks again when there is room

@@ -10,11 +10,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from food.client.errors import Compacted, Unavailable
+from food.gateway.asker import GATEWAY, asking_as
 from food.gateway.daemons import Daemons
 from food.gateway.errors import COMPACTED, FUTURE, STOPPED, EtcdError
 from food.gateway.events import Event
 from food.gateway.identity import Identity
 from food.gateway.kv import Span, shown
+from food.gateway.watch_guard import Guard
 
 # If no daemon has answered a question for so long, all streams end. Daemons answer after 1 s at the latest, and after
 # 1.2 s another one is asked. A node that is cut off answers for another isolation_ms (1.5 s) before it refuses to.
@@ -30,11 +32,12 @@ Changes = tuple[int, Sequence[Any]]  # a revision, and [row, row before] of all 
 class History:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._daemons, self._identity = daemons, identity
+        self.guard = Guard(daemons)
 
     async def now(self) -> int:
         """The revision after which a new watch begins. Raises EtcdError."""
         try:
-            revision, _ = await self._daemons.watch(b"", None, timeout_s=FOLLOW_S)
+            revision, _ = await self._watch(b"", None)
         except Unavailable:
             raise EtcdError(*STOPPED) from None
         return max(revision, self._identity.revision)
@@ -42,13 +45,19 @@ class History:
     async def changes(self, keys: Span, after: int) -> Changes:
         """Raises Compacted, EtcdError."""
         try:
-            return await self._daemons.watch(self._identity.cluster, *keys, after, True, timeout_s=FOLLOW_S)
+            return await self._watch(self._identity.cluster, *keys, after, True)
         except Unavailable:
             raise EtcdError(*STOPPED) from None
         except Compacted as compacted:
             if not compacted.revision:  # the cluster has another name: this gateway is about to be started again
                 raise EtcdError(*STOPPED) from None
             raise
+
+    async def _watch(self, *args: Any) -> Changes:
+        revision, changes, *users = await self._daemons.watch(*args, timeout_s=FOLLOW_S)
+        if users:
+            await self.guard.on_users(users[0])
+        return revision, changes
 
     async def missed(self, keys: Span, after: int, prev_kv: bool) -> Changes:
         """As `changes`, for one watch, which is cancelled if this raises Compacted."""
@@ -84,7 +93,8 @@ class History:
         without a pause, and would be refused again until somebody writes.
         """
         try:
-            await self._daemons.write("raise", revision + 1)
+            with asking_as(GATEWAY):
+                await self._daemons.write("raise", revision + 1)
         except EtcdError:  # an older primary refuses it on a full disk
             await asyncio.sleep(RETRY_S)
 

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 
+from food.gateway.asker import ASKER
 from food.gateway.errors import EtcdError
 from food.gateway.events import EVENT_BYTES, Batch, Event, Events, EventsResponse
 from food.gateway.kv import Span
@@ -44,6 +45,7 @@ class Watcher:
 
 class Stream:
     def __init__(self, history: History):
+        self.asker = ASKER.get()
         self.watchers: dict[int, Watcher] = {}
         self.behind: dict[Watcher, None] = {}  # these catch up together, as fast as the client reads
         self.catching_up: asyncio.Task[None] | None = None

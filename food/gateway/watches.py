@@ -5,6 +5,7 @@ error, and clients go on at another gateway from the revision that they have rea
 
 watch_feed.py     takes the changes to the watches
 watch_history.py  asks the daemons
+watch_guard.py    ends watches whose users may not read their keys
 watch_stream.py   what waits for a client to read it
 events.py         the changes in etcd's form
 span_index.py     finds watches by key
@@ -18,7 +19,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from food.gateway.daemons import Daemons
 from food.gateway.errors import COMPACTED, STOPPED, EtcdError, unexpected
 from food.gateway.identity import Identity
-from food.gateway.kv import TO_END
+from food.gateway.kv import TO_END, Span, span
 from food.gateway.messages import Message
 from food.gateway.watch_feed import Feed
 from food.gateway.watch_history import History
@@ -51,7 +52,9 @@ class Watches:
             async for request in requests:
                 await stream.room()  # each request has a response
                 if create := request["create_request"]:
-                    self._create(stream, create, await self.history.now())
+                    revision = await self.history.now()
+                    denied = await self.history.guard.refusal(stream.asker, _keys(create))
+                    self._create(stream, create, revision, denied)
                 elif cancel := request["cancel_request"]:
                     if watcher := stream.watchers.get(cancel["watch_id"]):
                         self.feed.remove(watcher)
@@ -61,18 +64,18 @@ class Watches:
         except Exception as error:
             self.feed.end(stream, error if isinstance(error, EtcdError) else unexpected(error))
 
-    def _create(self, stream: Stream, request: Message, revision: int) -> None:
+    def _create(self, stream: Stream, request: Message, revision: int, denied: str) -> None:
         if stream.error:
             return
         created = {"header": self._identity.header(revision), "created": True}
-        if reason := _refusal(stream, request):
+        if reason := denied or _refusal(stream, request):
             stream.put(created | {"watch_id": NO_ID, "canceled": True, "cancel_reason": reason})
             return
-        number, key, end = request["watch_id"] or stream.free_id(), request["key"] or b"\0", request["range_end"]
+        number = request["watch_id"] or stream.free_id()
         stream.watchers[number] = Watcher(
             stream=stream,
             id=number,
-            keys=(key, None if end == TO_END else end or key + b"\0"),
+            keys=_keys(request),
             after=request["start_revision"] - 1 if request["start_revision"] else revision,
             prev_kv=request["prev_kv"],
             filters=frozenset(request["filters"]),
@@ -81,6 +84,10 @@ class Watches:
         )
         stream.put(created | {"watch_id": number})
         self.feed.add(stream.watchers[number])
+
+
+def _keys(request: Message) -> Span:
+    return span(request | {"key": request["key"] or b"\0"})
 
 
 def _refusal(stream: Stream, request: Message) -> str:

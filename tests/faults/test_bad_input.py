@@ -856,6 +856,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("reading.py", "time.time"),  # for `foodctl doctor`
         ("health.py", "time.time"),  # to warn of a certificate's end, as the next two
         ("listeners.py", "time.time"),
+        ("tokens.py", "time.time"),  # a login's end, which every gateway must be able to check
         ("x509.py", "datetime.fromtimestamp(end, UTC).strftime"),
         ("node_state.py", "time.astimezone(UTC).strftime"),  # Pacemaker's times, compared with one another
     }

@@ -91,7 +91,8 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
             cluster["n3"].data_dir.mkdir()
             cluster["n1"].kill()
             cluster["n1"].start()
-            cluster.promote("n2", 30)
+            wait(lambda: report(cluster["n1"]), 30, "n1 does not start")
+            wait(lambda: cluster["n2"].request("promote")["rc"] == 0, 60, "n2 is not promoted")
             cluster["n3"].start()  # the log's beginning is gone, so it needs a snapshot
             level(cluster, within_s=60)
             for root.node in ("n1", "n3", "n2"):

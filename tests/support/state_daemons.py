@@ -12,6 +12,7 @@ from food.client.errors import error_of
 from food.client.status import NodeStatus, parse
 from food.core.commands import LOG_VERSION, BadCommand
 from food.core.leases import LeaseClock
+from food.core.room import LARGE
 from food.core.state_machine import Result, State
 from food.core.watches import Watches
 from food.gateway.api import Services
@@ -31,7 +32,8 @@ class StateDaemons:
         self.leases = LeaseClock(self.state.leases)
         members, environment = SimpleNamespace(cluster=CLUSTER), SimpleNamespace(isolation_ms=1_000)
         durable = SimpleNamespace(log=SimpleNamespace(members=members), state=self.state, environment=environment)
-        durable.answer = self._answer
+        durable.answer, durable.refusal = self._answer, lambda *_: None  # nobody makes users here
+        durable.room = LARGE
         self._watches = Watches(cast(Any, durable))
 
     def as_daemons(self) -> Daemons:
@@ -59,6 +61,8 @@ class StateDaemons:
             return self.leases.describe(args[0], now_ms(), now_ms())
         _, *sent = unpack(pack([op, *args]), 1 << 24)
         return self._value(self.state.query(op, sent))
+
+    read_users = Daemons.read_users
 
     async def status(self) -> NodeStatus:
         node = {"node": "n1", "voting": True, "answers": True, "role": "primary", "endpoint": "127.0.0.1:1"}

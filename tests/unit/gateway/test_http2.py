@@ -34,7 +34,7 @@ class Wire:
         self.socket_bytes = 2**31  # that the socket takes before it says that it is full
         self._decoder, self._encoder = Decoder(), Encoder()
         by_path = {f"/{name}": method for name, method in methods.items()}
-        api = SimpleNamespace(by_path=by_path, unfinished=shared or Unfinished())
+        api = SimpleNamespace(by_path=by_path, unfinished=shared or Unfinished(), begin_call=lambda *_: None)
         self.connection = Http2(cast(Any, self), cast(Api, api), Peer())
         settings = http2._SETTING.pack(http2.SETTING_WINDOW, window)
         self.connection.receive(http2.PREFACE + frame(http2.SETTINGS, 0, 0, settings))

@@ -55,7 +55,7 @@ def test_json_and_grpc_share_a_port() -> None:
         status, answer = ask(plain, "/v3/kv/put", '{"lease": 1, "key": "YQ=="}')
         assert (status, answer["code"], answer["message"]) == (404, 5, "etcdserver: requested lease not found")
         assert ask(plain, "/v3/kv/put", "{")[0] == 400
-        assert ask(plain, "/v3/auth/enable", "{}")[0] == 501
+        assert ask(plain, "/v3/maintenance/defragment", "{}")[0] == 501
         plain.close()
         with socket.create_connection((LOOPBACK, port), timeout=5) as grpc:
             grpc.sendall(PREFACE[:3])
@@ -72,7 +72,6 @@ def test_a_refusal_names_what_food_has_instead() -> None:
             ("maintenance/snapshot", "foodctl backup"),
             ("maintenance/hashkv", "food-state"),
             ("cluster/member/add", "foodctl member"),
-            ("auth/user/add", "certificates"),
             ("unknown", "README.md"),
         ):
             status, answer = ask(connection, f"/v3/{path}", "{}")

@@ -1,0 +1,32 @@
+"""For whom the running task asks the daemons. Each call has its own task, and the tasks that it starts inherit this.
+
+So no part of a call, such as a later page or the clean-up of a lock, can forget its user. The default is nobody.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import NamedTuple
+
+from food.shared import claims
+
+
+class Asker(NamedTuple):
+    claim: bytes
+    name: str = ""  # the user's, if the daemons accept the claim
+
+
+NOBODY, GATEWAY = Asker(claims.NOBODY), Asker(claims.GATEWAY)
+ASKER = ContextVar("asker", default=NOBODY)
+
+
+@contextmanager
+def asking_as(asker: Asker) -> Iterator[None]:
+    """GATEWAY may do everything: only for what the client does not get to see, or has been allowed before."""
+    before = ASKER.set(asker)
+    try:
+        yield
+    finally:
+        ASKER.reset(before)
