@@ -20,13 +20,13 @@ ETCD = {"ETCDCTL_API": "3"}
 @pytest.fixture
 def served(settled: Cluster) -> Iterator[Cluster]:
     """The cluster with gateways, on loopback."""
-    settled.operator("pcs", "resource", "update", RESOURCE, f"etcd_port={PORT}")
+    settled.operator("pcs", "resource", "update", RESOURCE, f"etcd_port={PORT}", "etcd_local=group")
     settled.settle()
     for node in settled.hosts:
         wait_healthy(settled, node)
     yield settled
     settled.repair()
-    settled.operator("pcs", "resource", "update", RESOURCE, "etcd_port=")
+    settled.operator("pcs", "resource", "update", RESOURCE, "etcd_port=", "etcd_local=")
 
 
 def wait_healthy(cluster: Cluster, node: str) -> None:
@@ -40,6 +40,11 @@ def etcdctl(cluster: Cluster, node: str, *arguments: str) -> str:
 
 def test_etcdctl_watches_and_writes_while_the_primarys_node_dies(served: Cluster) -> None:
     old, (first, second) = served.primary(), served.backups()
+    for address in ("127.0.0.1", "[::1]"):
+        nobody, url = ["runuser", "-u", "nobody", "--"], f"http://{address}:{PORT}"
+        for argv in (["etcdctl", f"--endpoints={url}", "get", "a"], ["curl", "-sg", f"{url}/v3/kv/range", "-d{}"]):
+            done = served.lab.run(first, [*nobody, *argv], env=ETCD, check=False)
+            assert "user nobody is not in the group food" in done.stdout + done.stderr
     log = served.directory / "watch"
     with log.open("w") as file:
         since = served.status(first)["revision"] + 1  # the put may be faster than the watch

@@ -49,7 +49,10 @@ class Postgres:
         self.env = {**SUPERUSER, "PGHOST": addresses, "PGTARGETSESSIONATTRS": "read-write"}
 
     def prepare(self) -> None:
-        self.cluster.operator("pcs", "resource", "update", RESOURCE, "etcd_port=2379")
+        (usermod,), (update,) = (re.findall(rf"\b{tool} .*food .*\w", PAGE.read_text()) for tool in ("usermod", "pcs"))
+        for node in self.cluster.hosts:
+            self.cluster.operator(*usermod.split(), node=node)
+        self.cluster.operator(*update.split())
         self.cluster.settle()
 
     def lead_store(self, node: str) -> None:
@@ -230,7 +233,7 @@ def postgres(two_nodes: Cluster, request: pytest.FixtureRequest) -> Iterator[Pos
         two_nodes.wait(found.leader, "a leader", FAILOVER_S)
     yield found
     found.stop()
-    two_nodes.operator("pcs", "resource", "update", RESOURCE, "etcd_port=", "quota_mib=")
+    two_nodes.operator("pcs", "resource", "update", RESOURCE, "etcd_port=", "etcd_local=", "quota_mib=")
 
 
 def test_postgresql_fails_over(postgres: Postgres, figures: Any) -> None:
