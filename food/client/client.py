@@ -116,7 +116,7 @@ class Client(Keys):
             return NO_USERS
 
     def change_users(self, change: str, *args: Any) -> None:
-        """Makes one of the changes that food/client/WIRE.md lists. Raises PermissionDenied, Refused."""
+        """Makes one of the changes that deploy/handbook/users.md lists. Raises PermissionDenied, Refused."""
         try:
             self._run(Request("w", "auth", (change, [*args])))
         except BadRequest as error:

@@ -28,6 +28,7 @@ from food.client.errors import (
     CompareFailed,
     FoodError,
     OutcomeUnknown,
+    PermissionDenied,
     ProtocolError,
     SessionLost,
     TooLarge,
@@ -512,7 +513,7 @@ class Requester:
             self.session.id = 0
             self._next_call()
             return None
-        if error is None or isinstance(error, CompareFailed):
+        if error is None or isinstance(error, CompareFailed | PermissionDenied):  # these have used their seq
             self.session.used()
             self.call = self.request = None
             return outcome

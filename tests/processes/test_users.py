@@ -3,6 +3,7 @@
 import io
 import json
 import os
+import re
 import shutil
 import signal
 import sys
@@ -10,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support.daemons import Cluster, level, report
+from support.paths import ROOT
 from support.waiting import wait
 
 from food import Client, PermissionDenied
@@ -51,6 +53,21 @@ class Root:
     def table(self):
         with Client([self.socket]) as client:
             return client.users(stale=True)
+
+
+def test_the_handbooks_steps_work_as_printed(capsys, monkeypatch, tmp_path):
+    page = (ROOT / "deploy/handbook/users.md").read_text()
+    monkeypatch.chdir(tmp_path)
+    with Cluster(1, PORT) as cluster:
+        cluster.promote("n1", 30)
+        root = Root(cluster, capsys, monkeypatch)
+        root.node = "n1"
+        for line in re.findall(r"^   foodctl (.*)", page, re.M):
+            root(line)
+        assert root("--key-file billing.key put billing/a 1")
+        assert "the user 'billing' may not write 'lamp'" in root("--key-file billing.key put lamp on", 6)
+        root("role revoke billing billing/ --prefix")
+        root("--key-file billing.key get billing/a", 6)
 
 
 def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):

@@ -1,4 +1,4 @@
-"""What users may do: a second, simple table, written from the documentation. It knows the changes that worlds make."""
+"""What users may do: a second, simple table, written from the documentation. It knows the changes that tests make."""
 
 from __future__ import annotations
 
@@ -42,6 +42,11 @@ class Users:
                 new.roles[role][key, end] = kind
             case "revoke", [role, key, end] if (key, end) in new.roles.get(role, ()):
                 del new.roles[role][key, end]
+            case "revoke_role", [name, role] if role in new.users.get(name, ()):
+                new.users[name].remove(role)
+            case "delete_role", [role] if role in new.roles:
+                del new.roles[role]
+                new.users = {name: roles - {role} for name, roles in new.users.items()}
             case _:
                 return None
         return new
