@@ -254,13 +254,14 @@ class StatusQuery:
         finder = self._sockets.finder
         answers = finder.answered(self._started)
         named = {answers[endpoint].get("node") for endpoint in finder.configured if endpoint in answers}
-        for endpoint in finder.learned:
-            if answers.get(endpoint, {}).get("node") in named:  # the same node by another address
-                del answers[endpoint]
+        # The same node by another address counts neither twice nor as a node that is silent.
+        doubles = {one for one in finder.learned if one in answers and answers[one].get("node") in named}
+        answers = {endpoint: answer for endpoint, answer in answers.items() if endpoint not in doubles}
         nodes = {endpoint: parse(answer) for endpoint, answer in answers.items()}
         epochs = {e: -1 if node.epoch is None else node.epoch for e, node in nodes.items() if node.role == "primary"}
         leader = max(epochs, key=lambda endpoint: epochs[endpoint], default=None)
-        return Status(leader, {e: answers.get(e) for e in finder.endpoints}, dict(finder.failed))
+        asked = {endpoint: answers.get(endpoint) for endpoint in finder.endpoints if endpoint not in doubles}
+        return Status(leader, asked, dict(finder.failed))
 
 
 class Channels:

@@ -526,8 +526,9 @@ def test_everybodys_status_has_each_node_once(cluster: StandIn, named: int) -> N
     """Two endpoints are named by another address than the members have."""
     endpoints = [endpoint.replace("127.0.0.1", "localhost") for endpoint in cluster.endpoints[:named]]
     with Client(endpoints, timeout_s=5) as client:
-        nodes = client.status(everybody=True).nodes.values()
-    assert sorted(node.node or "" for node in nodes) == ["n1", "n2", "n3"]
+        status = client.status(everybody=True)
+    assert sorted(node.node or "" for node in status.nodes.values()) == ["n1", "n2", "n3"]
+    assert [endpoint for endpoint, answer in status.answers.items() if not answer] == []
 
 
 def test_status_also_asks_the_primary_that_a_backup_names(cluster: StandIn) -> None:
