@@ -74,7 +74,6 @@ class Head(NamedTuple):
     """What counts of a call's headers."""
 
     path: str
-    host: str
     has_origin: bool
     token: str  # the header `token` or `authorization`; "" if there is neither
 
@@ -130,7 +129,7 @@ class Http2:
         self._api = api
         self._decoder = Decoder(max_header_list_size=HEADER_BYTES_MAX)
         self._last_block: bytes | None = None
-        self._last_head = Head("", "", False, "")
+        self._last_head = Head("", False, "")
         self._rest = b""  # of what was received: the beginning of a frame
         self._begun = False
         self._streams: dict[int, Stream] = {}
@@ -250,13 +249,13 @@ class Http2:
         if not flags & END_HEADERS:
             self._headers = number, flags, block
             return None
-        path, host, has_origin, token = self._head(block)
+        path, has_origin, token = self._head(block)
         if stream := self._streams.get(number):  # trailers
             return self._on_end(stream)
         if number <= self._last or not number % 2:
             raise BadConnection(PROTOCOL_ERROR)
         self._last = number
-        refusal = self.peer.refusal(host, has_origin)
+        refusal = self.peer.refusal("", has_origin)  # no browser speaks HTTP/2 without TLS, so any name will do
         method = None if refusal else self._api.by_path.get(path)
         stream = self._streams[number] = Stream(number, self._first_window, method, token)
         if method is None:
@@ -274,7 +273,6 @@ class Http2:
             headers = dict(cast("list[tuple[bytes, bytes]]", self._decoder.decode(block, raw=True)))
             head = Head(
                 headers.get(b":path", b"").decode("ascii", "replace"),
-                (headers.get(b":authority") or headers.get(b"host", b"")).decode("latin-1"),
                 b"origin" in headers,
                 (headers.get(b"token") or headers.get(b"authorization", b"")).decode("latin-1"),
             )

@@ -15,7 +15,6 @@ from food.shared.addresses import is_numeric_address
 
 SHOWN_CHARS_MAX = 100  # of a header, in a refusal
 HOST = re.compile(r"(?:\[(.*)\]|(.*?)\.?)(?::\d*)?", re.S)
-NO_URL_HAS = "#/"  # in its host. etcd's client 3.5.0 sends "#initially=[ENDPOINTS]"
 
 
 @dataclass(slots=True)
@@ -54,6 +53,6 @@ def is_own(host: str, names: Collection[str]) -> bool:
     found = HOST.fullmatch(host.lower())
     assert found, "it matches any text"
     name = found[1] or found[2]
-    if not name or name in names or any(sign in name for sign in NO_URL_HAS):
+    if not name or name in names:
         return True
     return is_numeric_address(name.partition("%")[0] if ":" in name else name) or is_numeric_address(host)

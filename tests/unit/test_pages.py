@@ -400,7 +400,7 @@ def test_quoted_messages_are_in_the_code(page: Path, minimum: int) -> None:
     "quote",
     [
         "the daemon has gone (ROLE): …",
-        "role is A -> B in epoch N",
+        "role became A -> B in epoch N",
         "NAME is VALUE: shall be …",
         "superseded by NODE within epoch N",
         "epoch N: barrier at N, sealed",
