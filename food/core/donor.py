@@ -1,11 +1,12 @@
 """What this node sends to those who fetch: pieces of the log, or a snapshot where the log was compacted away.
 
-food/core/replica.py has checked who may ask. Three rules keep a fetch from starving:
+food/core/replica.py has checked who may ask. Four rules keep a fetch from starving:
 - One snapshot is read out at a time, for one reader. Two readers that took turns would make each other begin again.
 - The log after a snapshot is kept until its reader has fetched it. Otherwise it could be compacted away before the
   snapshot has arrived, and the reader would need another one.
 - A primary sends within a byte budget, because its time belongs to its clients first. A request beyond the budget waits
   for the next tick. A reader that would otherwise have to begin again is exempt.
+- If clients still fill the memory that is set aside for the reader faster than it reads, their large writes wait.
 """
 
 from __future__ import annotations
@@ -15,10 +16,13 @@ from food.core.messages import Fetch, FetchChunk, Member, Range
 from food.core.snapshot import ITEM_BYTES, Source
 
 RANGE_BYTES_MAX = 256 * 1024
+# A reader gets one Range a turn, in which every client may add an entry. So of large entries a Range has more bytes.
+LARGE_ENTRY_BYTES, LARGE_RANGE_ENTRIES = 4 * 1024, 64
 PACE_BYTES_PER_MS = 8 * 1024  # to all readers together; every item counts ITEM_BYTES besides its own bytes
 PACE_BURST_BYTES = 2 * 1024 * 1024  # more than clients write between two ticks, or a reader would never catch up
 READER_PATIENCE_MS = 1_000  # a reader that is silent for this long loses its turn to another
 SOURCE_IDLE_MS = 10_000  # this long after the last request, the snapshot is closed and the reader's log let go
+HELD_COMMAND_BYTES = 1024  # smaller ones are never held back: a snapshot outruns them, and failovers need them
 
 NOBODY = ("", -READER_PATIENCE_MS)
 
@@ -35,11 +39,18 @@ class Donor:
         self._budget_bytes = PACE_BURST_BYTES  # below 0 after a piece that was larger than what was left
         self._refilled_ms: int | None = None
         self._appended_bytes = durable.log.appended_bytes  # at the last refill
+        self._installing = False  # the reader has got the last piece, and is silent until it has installed them all
+        self._allowed_bytes: int | None = None  # after that: up to where clients may raise `Log.appended_bytes`
+        self._sent_bytes = 0  # of the reader's last Range
+        self._advanced: tuple[object, int] = (None, 0)  # what the reader has asked for last, and when first
+        self._now_ms = 0  # of the last tick
 
     # --- Requests ---
 
     def on_fetch(self, sender: Member, fetch: Fetch, now_ms: int) -> None:
         durable, log = self._durable, self._durable.log
+        if sender.store == self._reader:
+            self._on_readers_fetch(fetch, now_ms)
         if sender.store in self._positions:
             self._keep_log_for(sender.store, fetch.after, now_ms)
         if self._needs_snapshot(fetch.after):
@@ -48,7 +59,12 @@ class Donor:
             if not self._may_send(sender, fetch, now_ms):
                 return
             entries = log.after(fetch.after, RANGE_BYTES_MAX)
-            self._spend(sum(len(entry.data) + ITEM_BYTES for entry in entries))
+            if 0 < len(entries) < LARGE_RANGE_ENTRIES and any(len(e.data) > LARGE_ENTRY_BYTES for e in entries):
+                entries = log.after(fetch.after, durable.room.turn)[:LARGE_RANGE_ENTRIES]
+            size = sum(len(entry.data) + ITEM_BYTES for entry in entries)
+            self._spend(size)
+            if sender.store == self._reader:
+                self._sent_bytes = size
             durable.send(sender.node, Range(fetch.epoch, log.position(fetch.after), entries, durable.commit))
 
     def on_fetch_chunk(self, sender: Member, fetch: FetchChunk, now_ms: int) -> None:
@@ -83,7 +99,8 @@ class Donor:
             self._source = source = self._open()
             chunk = source.chunk(fetch.epoch, 0)
         assert chunk is not None, "piece 0 is there from the start"
-        self._read_ms = now_ms
+        self._read_ms, self._installing, self._allowed_bytes = now_ms, chunk.final, None
+        self._note_advance((chunk.at, chunk.number), now_ms)
         self._spend(source.cost)
         self._keep_log_for(sender.store, chunk.at.index, now_ms)
         self._durable.send(sender.node, chunk)
@@ -126,7 +143,39 @@ class Donor:
         self._positions[store] = (index, now_ms)
         self._durable.keep_after = min(after for after, _ in self._positions.values())
 
+    def _note_advance(self, asked: object, now_ms: int) -> bool:
+        """Whether the reader has got further, and does not merely ask again."""
+        advanced = asked != self._advanced[0]
+        if advanced:
+            self._advanced = asked, now_ms
+        return advanced
+
+    def _on_readers_fetch(self, fetch: Fetch, now_ms: int) -> None:
+        appended = self._durable.log.appended_bytes
+        advanced = self._note_advance(fetch.after, now_ms)
+        if self._installing:
+            self._installing, self._allowed_bytes = False, appended
+        elif advanced and self._allowed_bytes is not None:
+            self._allowed_bytes = max(self._allowed_bytes, appended - PACE_BURST_BYTES) + self._sent_bytes // 2
+
+    def holds_back(self, command: bytes) -> bool:
+        """Whether a write must wait for the reader of a snapshot, which would otherwise begin again for ever.
+
+        A quarter of the reader's memory may be used at once, and another half as the snapshot is read out. While it
+        fetches the log behind that, clients may write half as much as it gets.
+        """
+        if len(command) < HELD_COMMAND_BYTES or self._reader not in self._positions:
+            return False
+        source, (_, asked_ms) = self._source, self._positions[self._reader]
+        silent = self._now_ms - asked_ms > READER_PATIENCE_MS and not self._installing
+        if silent or self._now_ms - self._advanced[1] > SOURCE_IDLE_MS:
+            return False
+        if self._allowed_bytes is not None:
+            return self._durable.log.appended_bytes > self._allowed_bytes
+        return source is not None and self._used(source) > 0.25 + 0.5 * (source.sent_keys + 1) / (source.keys + 1)
+
     def tick(self, now_ms: int) -> None:
+        self._now_ms = now_ms
         if self._source and now_ms - self._read_ms > SOURCE_IDLE_MS:
             self._close()
         for store in [s for s, (_, asked_ms) in self._positions.items() if now_ms - asked_ms > SOURCE_IDLE_MS]:
@@ -162,5 +211,7 @@ class Donor:
         source = self._source
         if source is None or source.ended:
             return False
-        used = max(self._durable.memory_for_reader_used, source.kept_bytes / self._durable.room.views)
-        return used * source.keys > source.sent_keys
+        return self._used(source) * source.keys > source.sent_keys
+
+    def _used(self, source: Source) -> float:
+        return max(self._durable.memory_for_reader_used, source.kept_bytes / self._durable.room.views)

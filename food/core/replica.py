@@ -237,6 +237,8 @@ class Replica:
     def propose(self, request: object, command: bytes, caller: bytes = ROOT) -> None:
         if not self.primary:
             return self._refuse_request(request)
+        if self.donor.holds_back(command):
+            return self.durable.answer(request, Result("busy", {"text": "a node is catching up: try again"}))
         try:
             return self.primary.propose(request, command, caller)
         except NeedsVersion as needed:

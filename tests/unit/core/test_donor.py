@@ -73,6 +73,16 @@ def test_pieces_of_the_log_are_bounded(durable: Durable, donor: Donor, monkeypat
     assert len(piece.entries) == 1
 
 
+@pytest.mark.parametrize(("size", "sent"), [(100_000, 41), (10_000, 64), (1_500_000, 2)])
+def test_large_entries_are_sent_several_at_a_time(durable: Durable, donor: Donor, size: int, sent: int) -> None:
+    """Or a few clients would write faster than a backup can fetch."""
+    data = bytes(size)
+    durable.append([Entry(index, EPOCH, Kind.COMMAND, data) for index in range(23, 123)])
+    donor.on_fetch(B, Fetch(EPOCH, 22), 0)
+    ((_, piece),) = given(durable)
+    assert len(piece.entries) == sent
+
+
 def test_what_is_beyond_the_log_is_not_answered(durable: Durable, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 23), 0)
     assert not given(durable)
@@ -257,6 +267,41 @@ def test_a_reader_that_would_have_to_begin_again_is_exempt_from_the_budget(
     assert len(given(durable)) == 3
     monkeypatch.setattr(local_module, "KEEP_FOR_READER_BYTES", 2 * durable.log.size)
     assert served(durable, donor, 0) == ["n2"]
+
+
+def test_large_writes_wait_for_a_reader_that_would_have_to_begin_again(
+    durable: Durable, donor: Donor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def holds_at(percent: int) -> bool:
+        monkeypatch.setattr(local_module, "KEEP_FOR_READER_BYTES", 100 * durable.log.size // percent)
+        return donor.holds_back(bytes(2_000))
+
+    monkeypatch.setattr(local_module, "KEEP_BYTES", 0)
+    assert not holds_at(90), "nobody reads"
+    donor.on_fetch(B, Fetch(EPOCH, 0), 0)
+    assert not holds_at(20) and holds_at(40) and not donor.holds_back(b"small")
+    donor.tick(READER_PATIENCE_MS + 1)
+    assert not holds_at(90), "the reader may be dead"
+    while not (piece := given(durable)[0][1]).final:
+        donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, piece.number + 1), 2_000)
+    donor.tick(5_000)
+    assert not holds_at(70) and holds_at(80), "it installs the snapshot"
+    donor.on_fetch(B, Fetch(EPOCH, 20), 5_000)
+    assert not holds_at(80)
+    durable.append([Entry(23, EPOCH, Kind.COMMAND, bytes(9_000))])
+    donor.on_fetch(B, Fetch(EPOCH, 20), 5_000)
+    assert holds_at(10), "it has asked again, and got no further"
+    donor.on_fetch(B, Fetch(EPOCH, 22), 5_000)
+    assert holds_at(10), "half of what it has got is too little"
+    donor.on_fetch(B, Fetch(EPOCH, 23), 5_000)
+    assert not holds_at(10)
+    durable.append([Entry(24, EPOCH, Kind.COMMAND, bytes(9_000))])
+    assert holds_at(10)
+    donor.tick(5_001 + READER_PATIENCE_MS)
+    assert not holds_at(90), "it has caught up"
+    donor.on_fetch(B, Fetch(EPOCH, 23), 5_001 + SOURCE_IDLE_MS)
+    donor.tick(5_001 + SOURCE_IDLE_MS)
+    assert not holds_at(90), "no answer reaches it"
 
 
 def test_the_debt_is_bounded(durable: Durable, slow: None, monkeypatch: pytest.MonkeyPatch) -> None:

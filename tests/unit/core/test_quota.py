@@ -119,3 +119,9 @@ def test_operators_are_not_told_of_each_key_that_comes_and_goes_at_the_quota():
     for size in (99_679, 99_000, 99_679, 99_000):
         assert put(stage, b"a", size).status == 0
     assert len([line for line in stage.log if "quota" in line]) == 1 and stage.node("n1").running.quota.reached
+
+
+def test_a_write_that_is_held_back_for_a_snapshot_is_told_to_try_again(monkeypatch):
+    stage = founded(1)
+    monkeypatch.setattr(stage.node("n1").running.donor, "holds_back", lambda command: True)
+    assert put(stage, b"k", 2_000).status == "busy" and not stage.node("n1").running.durable.state.rows

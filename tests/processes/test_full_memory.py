@@ -1,0 +1,121 @@
+"""Three daemons with little memory, and writers that never stop. The limit is RLIMIT_DATA, which needs no root."""
+
+import mmap
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from support.daemons import Cluster, client, level
+from support.marks import only_long
+from support.waiting import wait
+
+from food import NoSpace, Put
+from food.core.growth import KEY_BYTES
+from food.core.room import MIB, Room
+from food.foodctl.health import CRITICAL, WARNING, judge
+
+PORT, WRITERS = 19_310, 3
+PATIENCE_S = 600
+LIMITED = """import resource, runpy
+resource.setrlimit(resource.RLIMIT_DATA, ({0}, {0}))
+runpy.run_module("food.daemon", run_name="__main__")"""
+
+
+class Writers:
+    """They add batches of keys. Whenever one is refused they overwrite an old one, which fills history and log."""
+
+    def __init__(self, cluster, value_bytes):
+        self.cluster, self.value = cluster, bytes(value_bytes)
+        self.keys = min(128, MIB // value_bytes)
+        self.batch_bytes = self.keys * (KEY_BYTES + len("0000000/000") + value_bytes)
+        self.acknowledged, self.refused, self.overwritten = [], [], 0
+        self.begun, self.pause_at, self.ending = 0, None, False
+        self._lock = threading.Lock()
+
+    def write(self, food, batch):
+        food.txn(then=[Put(f"{batch:07}/{n:03}", self.value) for n in range(self.keys)])
+
+    def run(self):
+        with client(self.cluster, timeout_s=60) as food:
+            while not self.ending:
+                with self._lock:
+                    wait(lambda: self.begun != self.pause_at or self.ending, PATIENCE_S, "the pause does not end")
+                    batch, self.begun = self.begun, self.begun + 1
+                try:
+                    self.write(food, batch)
+                    self.acknowledged.append(batch)
+                except NoSpace as refusal:
+                    self.refused.append((batch, str(refusal)))
+                    self.write(food, self.acknowledged[batch % len(self.acknowledged)])
+                    self.overwritten += 1
+
+
+def data_mib(node):
+    """0 once it is ending."""
+    return int(Path(f"/proc/{node.process.pid}/statm").read_text().split()[5]) * mmap.PAGESIZE // MIB
+
+
+CASES = [(memory, value) for memory in (150, 400, 1024) for value in (100, 2_000, MIB)]
+
+
+@pytest.mark.processor_time(900)
+@pytest.mark.parametrize(
+    ("memory_mib", "value_bytes"), [pytest.param(*c, marks=() if c == (150, MIB) else only_long) for c in CASES]
+)
+def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
+    def until(what, condition):
+        def look():
+            nonlocal peak
+            for node in cluster:
+                assert node.alive or node.name in killed, f"{node.name} has ended: {node.exiting}"
+                peak = max(peak, data_mib(node) if node.alive else 0)
+            for run in runs:
+                assert not run.done(), run.exception()
+            return condition()
+
+        wait(look, PATIENCE_S, f"never: {what}")
+        print(f"{what}: {len(writers.acknowledged)} batches, {writers.overwritten} overwritten, {peak} MiB", flush=True)
+
+    def check():
+        time.sleep(0.2)  # the daemons have enough to do
+        return judge(food.status())
+
+    room, killed, peak = Room.of(memory_mib * MIB), [], 0
+    cluster = Cluster(3, PORT, ("-c", LIMITED.format(room.memory)))
+    with ThreadPoolExecutor(WRITERS) as threads, cluster, client(cluster, timeout_s=60) as food:
+        cluster.promote("n1", 60)
+        writers = Writers(cluster, value_bytes)
+        writers.pause_at = room.quota * 8 // 10 // writers.batch_bytes + 1
+        runs = [threads.submit(writers.run) for _ in range(WRITERS)]
+        try:
+            until("four fifths of the quota", lambda: len(writers.acknowledged) == writers.pause_at)
+            until("a warning", lambda: (found := check()).level == WARNING and "nearly full" in found.text)
+            assert not writers.refused
+            killed.append("n3")
+            cluster["n3"].kill()
+            writers.pause_at = None
+            enough = (room.history + room.kept_log) * 3 // 2 // writers.batch_bytes  # n3 will need a snapshot
+            until("history and log are full", lambda: writers.overwritten > enough)
+            assert f"its quota is {room.quota // MIB}.0 MiB, set by the memory of n" in writers.refused[0][1]
+            cluster["n3"].start()
+            killed.clear()
+            until("n3 has caught up", lambda: check().figures.get("in_sync") == 3)
+            until("it is critical", lambda: (found := check()).level == CRITICAL and "FULL" in found.text)
+            full = len(writers.acknowledged)
+            assert full == room.quota // writers.batch_bytes == food.count() // writers.keys
+            writers.pause_at = writers.begun + WRITERS
+            until("the writers pause", lambda: full + writers.overwritten == writers.pause_at)
+            for batch in writers.acknowledged[:3]:
+                food.delete_all(f"{batch:07}/")
+            del writers.acknowledged[:3]
+            writers.pause_at = None
+            until("the room is used", lambda: len(writers.acknowledged) == full)
+        finally:
+            writers.ending = True
+        for run in runs:
+            run.result()
+        level(cluster, within_s=60)
+        assert food.count() == full * writers.keys and not food.count(f"{writers.refused[0][0]:07}/")
+        print(f"figure: limit {memory_mib} MiB, values of {value_bytes} B: a daemon took up to {peak} MiB")
