@@ -230,7 +230,7 @@ class Transport:
             socket.bind(f"ipc://{path}")
             os.chmod(path, mode)
         except (OSError, zmq.ZMQError) as error:
-            raise CannotListen(f"cannot listen on {path}: {error}; the run directory must be ours to write") from None
+            raise CannotListen(f"cannot listen on {path}: {error}; the run directory must be writable") from None
 
     def set_client_addresses(self, addresses: Sequence[str]) -> list[str]:
         """Listens for clients on these addresses as well, and no longer on earlier ones. Returns what went wrong.

@@ -153,7 +153,7 @@ def test_a_further_address_that_is_taken_is_named_and_delays_nothing(run_dir: Pa
 
 @pytest.mark.usefixtures("impatient")
 def test_a_run_directory_that_is_not_there_is_named(run_dir: Path) -> None:
-    with pytest.raises(CannotListen, match=r"gone/client\.sock: .*the run directory must be ours to write"):
+    with pytest.raises(CannotListen, match=r"gone/client\.sock: .*the run directory must be writable"):
         Transport(HERE, PORT, run_dir / "gone", keys=KEYS)
 
 
