@@ -62,7 +62,7 @@ CASES = [(memory, value) for memory in (150, 400, 1024) for value in (100, 2_000
 
 @pytest.mark.processor_time(900)
 @pytest.mark.parametrize(
-    ("memory_mib", "value_bytes"), [pytest.param(*c, marks=() if c == (150, MIB) else only_long) for c in CASES]
+    ("memory_mib", "value_bytes"), [pytest.param(*c, marks=() if c == (150, 2_000) else only_long) for c in CASES]
 )
 def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
     def until(what, condition):
