@@ -14,7 +14,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from food.core import callers, users
-from food.core.commands import KEY_BYTES_MAX
+from food.core.commands import KEY_BYTES_MAX, TOGETHER_MAX
 from food.core.leases import Lease
 from food.core.transaction import span
 from food.core.users import READ, WRITE, Table
@@ -202,6 +202,21 @@ def _of_transaction(compares: Sequence[Any], *branches: Sequence[Any]) -> Iterat
             assert name == "refuse", f"no rule for {name}"
 
 
+def harmless(op: str, args: Sequence[Any]) -> list[Any]:
+    """The arguments of a transaction that needs the same as this put, cas or txn, and that never changes anything."""
+    if op == "txn":
+        inner = _without_values(["txn", *args])
+    else:
+        inner = ["txn", [["revision", "=", 0, args[0]]] if op == "cas" else [], [["put", args[0], b"", 0]], []]
+    return [[], [["refuse", "the user's permissions have just changed: try again"]], [inner]]
+
+
+def _without_values(op: Sequence[Any]) -> Sequence[Any]:
+    if op[0] == "txn":
+        return [*op[:2], *([*map(_without_values, branch)] for branch in op[2:])]
+    return ["put", op[1], b"", op[3]] if op[0] == "put" else op
+
+
 def of_query(op: object, args: Sequence[Any]) -> Iterable[Need]:
     """What a read needs. Its arguments have not been checked."""
     match op, args:
@@ -213,7 +228,9 @@ def of_query(op: object, args: Sequence[Any]) -> Iterable[Need]:
             return [(READ, prefix, prefix.ljust(KEY_BYTES_MAX + 1, b"\xff"))]
         case "may", ["read" | "write" as right, bytes(first), None | bytes() as end]:
             return [(READ if right == "read" else WRITE, first, end)]
-        case "together", queries if all(type(query) is list and query and query[0] != op for query in queries):
+        case "together", queries if len(queries) <= TOGETHER_MAX and all(
+            type(query) is list and query and query[0] != op for query in queries
+        ):
             return [*ANY_USER, *chain.from_iterable(of_query(query[0], query[1:]) for query in queries)]
         case "leases", []:
             return [(LEASE_READ, None, None)]

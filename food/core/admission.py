@@ -15,7 +15,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
+from hashlib import blake2b
 from typing import Any
+
+import msgpack
 
 from food.core import growth
 from food.core.commands import decode_committed, needs_room
@@ -43,7 +46,7 @@ class Admission:
         # Keys whose room a transaction in the log has counted on, and its index. Nobody else may count on them.
         self._spent: set[bytes] = set()
         self._spenders: deque[tuple[int, set[bytes]]] = deque()
-        self._sent: dict[tuple[int, int], int] = {}  # index by session and seq, of entries up to `_looked_at`
+        self._sent: dict[bytes, int] = {}  # index by `_attempt`, of entries up to `_looked_at`
         self._looked_at = 0
 
     def refusal(self, command: bytes, op: str, args: list[Any]) -> Result | None:
@@ -110,16 +113,16 @@ class Admission:
     def _is_repeated(self, command: bytes) -> bool:
         """Whether an earlier attempt may have been executed, or still may be. Then this one changes nothing more."""
         durable = self._durable
-        number, seq, *_ = decode_committed(command)
+        number, seq, *_ = parts = decode_committed(command)
         if not number:
             return False
         session = durable.state.sessions.get(number)
         if session is None or seq <= session.seq:  # a session that is gone may have executed it
             return True
-        for index, (other, other_seq, *_) in self._commands_after(max(durable.commit, self._looked_at)):
-            self._sent[other, other_seq] = index
+        for index, other in self._commands_after(max(durable.commit, self._looked_at)):
+            self._sent[_attempt(*other)] = index
         self._looked_at = durable.log.last.index
-        return self._sent.get((number, seq), 0) > durable.commit
+        return self._sent.get(_attempt(*parts), 0) > durable.commit
 
     def _commands_after(self, index: int) -> Iterator[tuple[int, tuple[int, int, int, str, list[Any]]]]:
         durable = self._durable
@@ -128,3 +131,8 @@ class Admission:
                 durable.feed_watchdog()
             if entry.kind == COMMAND:
                 yield entry.index, decode_committed(entry.data)
+
+
+def _attempt(session: int, seq: int, done: int, op: str, args: list[Any]) -> bytes:
+    """Equal for all attempts of one write. The seq alone would let a large write pass for a small one out of order."""
+    return blake2b(msgpack.packb([session, seq, op, args]), digest_size=16).digest()

@@ -22,6 +22,7 @@ PARTS_MAX = 128  # in one list, so also the operations in one list of a transact
 RAISED_REVISION_MAX = 2**62  # leaves as many for writes
 TTL_MS_MIN, TTL_MS_MAX = 1_000, 10**13  # of a lease
 SCAN_MAX = 10_000  # keys in one page
+TOGETHER_MAX = 4  # queries in one request, which all see the same state
 
 # The newest version that this food can apply. Whatever changes the effect of a command needs a newer one, even another
 # value of a limit that `State.apply` checks: else nodes of two versions of food come to different states.

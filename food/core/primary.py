@@ -11,9 +11,12 @@ from __future__ import annotations
 from collections import deque
 from typing import Any, NamedTuple
 
+import msgpack
+
+from food.core import access
 from food.core.admission import Admission
 from food.core.callers import ROOT
-from food.core.commands import ON_DEMAND, BadCommand, NeedsVersion, revocation
+from food.core.commands import ON_DEMAND, BadCommand, NeedsVersion, decode_committed, revocation
 from food.core.durable import Durable
 from food.core.leases import LeaseClock
 from food.core.log import pack_members, pack_version
@@ -98,16 +101,29 @@ class Primary:
         except NeedsVersion:
             raise
         except BadCommand as error:
-            return durable.answer(request, Result(error.code, error.fields))
+            refused = Result(error.code, error.fields)
+            if error.fields.get("reason") == "kept_size":
+                return self._refuse_by_sizes(request, command, caller, refused)
+            return durable.answer(request, refused)
         if op == "auth" and durable.environment.plaintext and args[0] in NEED_KEYS:
             text = "without keys nobody can tell who asks: unset the parameter plaintext first"
             return durable.answer(request, Result("refused", {"text": text, "reason": "plaintext"}))
         if refusal := self._admission.refusal(command, op, args):
-            return durable.answer(request, refusal)
+            return self._refuse_by_sizes(request, command, caller, refusal)
         index = self._append(Kind.COMMAND, caller + command if durable.state.log_version >= ON_DEMAND else command)
         self.pending[index] = request
         if op == "grant":
             self._grants[args[0]] = index
+        return None
+
+    def _refuse_by_sizes(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
+        """Such a refusal tells how large keys are. Who may not write them is denied as always: by the log."""
+        state = self._durable.state
+        session, seq, done, op, args = decode_committed(command)
+        if op == "grant" or not state.access.in_use or not state.refusal(caller, access.of_command(op, args, b"")):
+            return self._durable.answer(request, refusal)
+        harmless = msgpack.packb([session, seq, done, "txn", *access.harmless(op, args)])
+        self.pending[self._append(Kind.COMMAND, caller + harmless)] = request
         return None
 
     def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:

@@ -38,6 +38,7 @@ from food.core.commands import (
     SCAN_MAX,
     SESSIONS_BY_CLUSTER,
     SINCE,
+    TOGETHER_MAX,
     TTL_MS_MAX,
     TTL_MS_MIN,
     BadCommand,
@@ -61,7 +62,6 @@ SCAN_BYTES_MAX = 1024 * 1024
 OWNER: tuple[list[type], ...] = ([], [bytes])  # the end of a packed session
 TABLE_BYTES_A_WORK = 32
 USERS = 0  # the number of their record
-TOGETHER_MAX = 4  # queries in one request, which all see the same state
 
 
 @dataclass(slots=True)

@@ -97,7 +97,7 @@ def check(state: State, args: Sequence[Any]) -> None:
     kept = _kept_bytes(state, args[1:])
     if kept > KEPT_BYTES_MAX:
         text = f"the transaction would write {kept} bytes of values anew, the limit is {KEPT_BYTES_MAX}: split it"
-        raise BadCommand("too_large", text)
+        raise BadCommand("too_large", text, "kept_size")
 
 
 def _kept_bytes(state: State, branches: Sequence[Any]) -> int:

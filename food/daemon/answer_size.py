@@ -8,7 +8,7 @@ from typing import Any
 
 from food.core.commands import BadCommand, decode
 from food.core.state_machine import State
-from food.core.transaction import READ_BYTES_MAX, READ_ROW_BYTES
+from food.core.transaction import OPS_MAX, READ_BYTES_MAX, READ_ROW_BYTES
 
 TXN, GET = b"\xa3txn", b"\xa3get"  # as msgpack writes them
 HEAD_BYTES = 40  # a command's three numbers and its operation
@@ -23,7 +23,7 @@ def expected_bytes(state: State, command: bytes) -> int:
         *_, args = decode(command)
     except BadCommand:
         return 0  # the core says what is wrong
-    return min(READ_BYTES_MAX, sum(_sizes(state, args[1:])))
+    return min(READ_BYTES_MAX, sum(islice(_sizes(state, args[1:]), OPS_MAX)))  # the core refuses more
 
 
 def _sizes(state: State, branches: list[Any]) -> Iterator[int]:

@@ -58,7 +58,11 @@ class Identities:
             proof, value = claim[len(claims.MAGIC) :][: claims.PROOF_BYTES], _value(claim)
             if type(value) is bytes and len(value) == KEY_BYTES and local:
                 return self._of_key(public_of(value))
-            return _claimed(value) if trusted or compare_digest(proof, self.proof or b"none") else callers.ANONYMOUS
+            if trusted or compare_digest(proof, self.proof or b"none"):
+                return _claimed(value)
+            # A gateway must never count as its own key. A user's key must, or a claim would undo its withdrawal.
+            if local or not peer or bytes.fromhex(peer) in self._own:
+                return callers.ANONYMOUS
         if local:
             return callers.ROOT if trusted else Caller.of(callers.SHARED)
         return self._of_key(bytes.fromhex(peer)) if peer else callers.ANONYMOUS

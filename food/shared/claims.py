@@ -4,7 +4,7 @@ A claim is a frame in front of the request: MAGIC, a proof, and one of the value
 part of the route, and sends it back. So a gateway can always send one, and is never mistaken for its own key.
 
 The proof is derived from the cluster's secret. A daemon gives it to root and to its own user on client.sock, where
-those two need none. A claim without it counts as nobody's, unless it is a key.
+those two need none. Without it a claim counts as nobody's, unless it is a key or comes with a user's.
 """
 
 from __future__ import annotations

@@ -103,10 +103,11 @@ def test_a_key_is_the_same_user_by_every_way(cluster, way):
         assert shared.may(b"app/k") == "permission"
 
 
-def test_a_claim_without_the_proof_is_nobodys(cluster):
-    with closing(Asker(cluster.endpoints, key_file(cluster, ALICE))) as alice:
+def test_a_claim_without_the_proof_gains_nothing(cluster):
+    shared = Asker(cluster.endpoints, cluster.key_file)
+    with closing(shared), closing(Asker(cluster.endpoints, key_file(cluster, ALICE))) as alice:
         for claim in (claims.ROOT, claims.GATEWAY, claims.of_user("root"), claims.of_key(cluster.keys.node), b"\xc1"):
-            assert alice.may(b"app/k", claim) == "no_user"
+            assert (shared.may(b"app/k", claim), alice.may(b"secret", claim)) == ("no_user", "permission")
 
 
 AS_ANOTHER_USER = """
@@ -140,6 +141,10 @@ def test_a_withdrawn_key_stops_working_on_an_open_connection(cluster):
             root("w", "auth", "remove_key", ["alice", public_of(secret)])
             level(cluster)
             assert bob.may(b"app/k") == "permission"
+            root("w", "auth", "disable", [])
+            level(cluster)
+            assert bob.may(b"app/k") == bob.may(b"app/k", claims.NOBODY) == "permission"
+            root("w", "auth", "enable", [])
     late = Asker(cluster.endpoints, key_file(cluster, secret))
     with closing(late), pytest.raises(Unavailable, match="does not admit this client's key"):
         late("r", "get", b"app/k", timeout_s=3.0)

@@ -100,6 +100,8 @@ class Model:
     def _execute(self, op: str, args: list[Any]) -> tuple[Any, Any]:
         if not self._may(op, args):
             return "denied", None
+        if op == "txn" and args[1] and args[1][0][0] == "refuse":
+            return "refused", None
         if op == "auth":
             if (changed := self.users.changed(*args)) is None:
                 return "refused", None
@@ -129,12 +131,12 @@ class Model:
         return 0, self._finish()
 
     def _may(self, op: str, args: list[Any]) -> bool:
-        """Users here only take leases, and put keys."""
+        """Users here only take leases, and put keys that they may also read."""
         if self._user is None:
             return True
-        puts = [put[1:] for put in args[1]] if op == "txn" else [[*args, 0]] if op == "put" else []
-        keys = [key for key, _, _ in puts]
-        keys += [key for key, row in self.rows.items() if row.lease and row.lease in [lease for _, _, lease in puts]]
+        puts = _puts([op, *args])
+        keys = [key for key, _ in puts]
+        keys += [key for key, row in self.rows.items() if row.lease and row.lease in [lease for _, lease in puts]]
         return self.users.knows(self._user) and all(self.users.allows(self._user, True, k, k + b"\0") for k in keys)
 
     def users_since(self, index: int, revision: int) -> list[Users]:
@@ -235,6 +237,13 @@ class Model:
             ],
             [self.log_version, self.compacted, sorted(self.leases.items()), self.users.shown()],
         )
+
+
+def _puts(op: list[Any]) -> list[tuple[bytes, int]]:
+    """Keys and leases, of all branches."""
+    if op[0] == "txn":
+        return [put for branch in op[2:] for inner in branch for put in _puts(inner)]
+    return [(op[1], op[3] if op[0] == "put" and len(op) > 3 else 0)] if op[0] in ("put", "cas") else []
 
 
 def fingerprint(revision: int, rows: list[list[Any]], sessions: list[list[Any]], rest: list[Any]) -> bytes:

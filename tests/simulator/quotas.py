@@ -69,10 +69,11 @@ class Quotas:
             return
         if not durable.environment.no_space:
             self._world.count("store full")
-        session, seq, *_ = msgpack.unpackb(command)
+        session, seq, _, *write = msgpack.unpackb(command)
         waiting = durable.log.between(durable.commit, last.index)
-        sent = [msgpack.unpackb(unwrapped(entry.data)[1])[:2] for entry in waiting if entry.kind == Kind.COMMAND]
-        new = not session or ([session, seq] not in sent and durable.state.sessions[session].seq < seq)
+        sent = [msgpack.unpackb(unwrapped(entry.data)[1]) for entry in waiting if entry.kind == Kind.COMMAND]
+        under_way = any(other[:2] == [session, seq] and other[3:] == write for other in sent)
+        new = not session or (not under_way and durable.state.sessions[session].seq < seq)
         must(new and durable.log.last == last, REFUSED_IS_NOT_DONE)
 
     def finish(self) -> None:

@@ -7,7 +7,7 @@ from simulator.stage import founded
 from support.commands import command
 from support.users import ALICE, ALICES_KEY, NOBODY, SHARED, WITH_ALICE, Guarded
 
-from food.core import access, callers
+from food.core import access, callers, transaction
 from food.core.access import Ranges
 from food.core.callers import GATEWAY, ROOT, UNKNOWN, Caller
 from food.core.commands import ON_DEMAND, OPS, decode_committed
@@ -75,6 +75,7 @@ READS = {
         ["get", b"drop"], ["rows", b"app/", None, 1, True, 1], ["count", b"app/", b"logs0"], ["range", b"app", 1],
         ["export"], ["history"], ["leases"], ["lease", OTHERS_LEASE], ["lease", SCATTERED_LEASE],
         ["renew", OTHERS_LEASE], ["together", ["get", b"app/k"], ["get", b"secret"]], ["together", ["together"]],
+        ["together", *[["get", b"app/k"]] * 5],
         ["may", "administer"], ["may", "read", b"drop", b"drop\0"], ["auth"], ["auth", "login", "root"], ["new one"],
     ],
 }  # fmt: skip
@@ -227,3 +228,27 @@ def test_a_withdrawn_permission_ends_a_watch():
     cluster.ask("propose", command("put", b"app/k", b"after the withdrawal"), ROOT)
     alices, gateways = map(cluster.stage.result, waiting)
     assert alices.status == "denied" and gateways.value[2] and gateways.value[3] != users_hash
+
+
+def test_no_refusal_tells_the_size_of_a_key_that_the_user_may_not_write(monkeypatch):
+    cluster = Members()
+    for key in (b"secret", b"app/k"):
+        cluster.ask("propose", command("put", key, b"x" * 100), ROOT)
+
+    def answers(key):
+        keep = txn(["txn", [], [["put", key, None, 0]], [["get", key]]])
+        asked = keep, ("put", key, b"y" * 9_000), ("cas", key, 0, b"y" * 9_000)
+        return [cluster.ask("propose", command(*one), ALICE) for one in asked]
+
+    with_room = answers(b"secret")
+    monkeypatch.setattr(transaction, "KEPT_BYTES_MAX", 99)
+    durable = cluster.primary.durable
+    durable.room = durable.room._replace(set_quota=1)
+    cluster.stage.run(200)
+    assert answers(b"secret") == with_room and {answer.status for answer in with_room} == {"denied"}
+    assert [answer.status for answer in answers(b"app/k")] == ["too_large", "no_space", "no_space"]
+
+
+def test_a_harmless_transaction_changes_nothing_if_it_is_allowed_after_all(machine):
+    assert machine.by(ALICE, "txn", *access.harmless("put", [b"app/new", b"v"])).status == "refused"
+    assert b"app/new" not in machine.state.rows

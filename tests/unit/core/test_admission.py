@@ -231,3 +231,12 @@ def test_no_order_of_writes_and_commits_takes_the_store_beyond_its_quota(store, 
             store.commit(durable.commit + 1)
             largest = max(largest, store.size)
     assert 0.9 * QUOTA < largest <= QUOTA and answers == {0, "busy", "no_space"}
+
+
+def test_a_large_write_does_not_pass_for_a_small_one_that_came_out_of_order(store):
+    store.propose("open")
+    session = store.commit()[0].value
+    store.fill()
+    for seq in (2, 1):
+        store.propose("del", b"absent", session=session, seq=seq)
+    assert store.propose("put", b"a", bytes(10_000), session=session, seq=2) == "no_space"
