@@ -66,7 +66,7 @@ def test_keys_are_salvaged_from_a_store_that_no_longer_fits(tmp_path: Path, capf
     with Cluster(1, PORT, environment={"FOOD_LOG_DIRECTORY": str(tmp_path)}) as cluster:
         node, file = cluster["n1"], str(tmp_path / "backup")
         cluster.promote("n1")
-        fill(cluster, b"/junk/", 200)
+        fill(cluster, b"/junk/", 130)
         fill(cluster, b"/dear/", 10)
         with client(cluster) as writer:
             writer.put(b"last", b"word")
@@ -80,12 +80,12 @@ def test_keys_are_salvaged_from_a_store_that_no_longer_fits(tmp_path: Path, capf
         assert "starting without history" in logged(tmp_path)
         argv = [sys.executable, *limited(80, "food"), "salvage", str(node.data_dir), file]
         done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True)
-        assert done.returncode == 0 and "211 keys" in done.stdout and "200.1 MiB  /junk/" in done.stdout, done
+        assert done.returncode == 0 and "141 keys" in done.stdout and "130.0 MiB  /junk/" in done.stdout, done
         shutil.move(node.data_dir, tmp_path / "full")
         node.data_dir.mkdir()
         node.start()
         cluster.promote("n1")
         assert main(["--endpoints", node.endpoint, "--timeout", "30", "restore", file, "--without", "/junk/"]) == 0
-        assert "11 keys written, 200 left out" in capfd.readouterr().out
+        assert "11 keys written, 130 left out" in capfd.readouterr().out
         with client(cluster) as reader:
             assert reader.get(b"last").value == b"word" and report(node)
