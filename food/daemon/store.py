@@ -37,6 +37,7 @@ from food.core.room import LARGE, Room
 from food.core.rows import Numbers
 from food.core.snapshot import Snapshot
 from food.core.state_machine import Changes, State
+from food.daemon import first_format
 from food.daemon.database import FILES, Database, checksum, verify
 from food.daemon.history_files import HistoryFiles
 from food.daemon.segments import Segments
@@ -70,6 +71,7 @@ SCHEMA = (
     SEGMENTS,
     SESSIONS,
 )
+EMPTY = {"starts": 0, "promise": NO_EPOCH, "commit": 0, "base": [START, None], "state": [0, 0, "0"]}  # in `meta`
 KIND = itemgetter(Entry._fields.index("kind"))
 PROMOTIONS = "promotions"  # in `meta`: the last ones, for operators
 SET_ASIDE = "set-aside-"  # how the directories of quarantined stores begin
@@ -156,6 +158,8 @@ class Store:
     def _load(self, node: str) -> Recovered:
         if not self._db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
             self._create()
+        if "remembers" in self._db.tables():
+            first_format.add_checksums(self._db, EMPTY, SEEN)
         found = self._get("format")
         if found not in FORMATS_READ:  # written by a newer food: the store is whole, so do not quarantine it
             newest = FORMATS_READ[-1]
@@ -180,8 +184,7 @@ class Store:
     def _create_tables(self) -> None:
         for table in SCHEMA:
             self._db.execute(f"CREATE TABLE {table}")
-        first = {"format": FORMAT, "store": uuid.uuid4().hex, "starts": 0, "promise": NO_EPOCH, "commit": 0}
-        for name, value in (first | {"base": [START, None], "state": [0, 0, "0"]}).items():
+        for name, value in {"format": FORMAT, "store": uuid.uuid4().hex, **EMPTY}.items():
             self._put(name, value)
 
     def _convert(self) -> None:

@@ -8,15 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
+from typing import Any
 
 from food.gateway.asker import Asker, asking_as
 from food.gateway.daemons import Daemons
 from food.gateway.errors import DENIALS, STOPPED, EtcdError
 from food.gateway.kv import Span
-
-if TYPE_CHECKING:
-    from food.gateway.watch_stream import Watcher
 
 AT_ONCE = 64  # questions
 REFUSED = "rpc error: code = "  # how the reason of such a watch's end begins, as in etcd
@@ -24,8 +21,9 @@ REFUSED = "rpc error: code = "  # how the reason of such a watch's end begins, a
 
 class Guard:
     def __init__(self, daemons: Daemons):
-        self.watchers: Callable[[], Iterable[Watcher]] = tuple  # the feed sets both
-        self.cancel: Callable[[Watcher, str], None] = lambda watcher, reason: None
+        # The feed sets both. They deal in watch_stream.py's Watcher, which imports this file.
+        self.watchers: Callable[[], Iterable[Any]] = tuple
+        self.cancel: Callable[[Any, str], None] = lambda watcher, reason: None
         self._daemons = daemons
         self._rounds = 0  # that have begun. None does in a cluster that never had a user
         self._judged_by: int | None = None  # the users' hash

@@ -143,6 +143,32 @@ def store(sample, size=1, history=False, users=False):
         freeze(sample, {node.name: node.data_dir for node in cluster}, expected)
 
 
+def store_without_daemon(sample):
+    """The first commit with a store had no daemon yet. This does what a primary would."""
+    from food.core.entries import pack_members
+    from food.core.message import Entry, Epoch, MemberList
+    from food.storage import Store
+
+    from food.core.ready import Save
+
+    with tempfile.TemporaryDirectory() as name, closing(Store(Path(name), "n1")) as opened:
+        member, state = opened.recovered.member, opened.recovered.state
+        epoch, members = Epoch(1, member.store), MemberList(1, "sample", (member,))
+        opened.save(Save(entries=[Entry(1, epoch, 2, pack_members(members))], promise=epoch, commit=1))
+        opened.save(Save(remembers={"another": (3, "life")}, commit=1))
+        state.skip(1)
+
+        def write(command):
+            entry = Entry(state.applied + 1, epoch, 0, msgpack.packb(command))
+            opened.save(Save(entries=[entry], commit=entry.index))
+            return state.apply(entry.index, entry.data)
+
+        expected = fill(write, lambda: opened.save(Save(changes=state.take_changes(), commit=state.applied)), False)
+        expected |= {"store": member.store, "revision": state.revision, "log_version": 1, "leases": []}
+        expected |= {"state_hash": f"{state.hash:016x}", "rows": state.query("range", [b"", 100])[1]}
+        freeze(sample, {"n1": Path(name)}, expected)
+
+
 def store_of_two(sample):
     store(sample, 2)
 
