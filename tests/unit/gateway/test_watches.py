@@ -18,6 +18,7 @@ from food.gateway.api import Api
 from food.gateway.errors import NO_SPACE, EtcdError
 from food.gateway.http1 import Http1
 from food.gateway.messages import SCHEMAS, Message, encode, to_json
+from food.gateway.peer import Peer
 from food.gateway.watch_stream import QUEUE_BYTES_MAX, Watcher
 from food.gateway.watches import Watches
 from food.guardian.parameters import BY_NAME
@@ -112,7 +113,7 @@ async def test_a_json_stream_ends_with_its_only_watch(services, state):
     sent = bytearray()
     transport = SimpleNamespace(write=sent.extend, is_closing=lambda: False, resume_reading=lambda: None)
     body = b'{"create_request": {"key": "ay8=", "range_end": "azA=", "start_revision": %d}}' % revision
-    connection = Http1(transport, Api(services, lambda node, address: address))
+    connection = Http1(transport, Api(services, lambda node, address: address), Peer())
     connection.receive(b"POST /v3/watch HTTP/1.1\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
     await until(lambda: sent.endswith(b"\r\n0\r\n\r\n"))
     assert b'"canceled":true,"compact_revision":"%d"' % (revision + 1) in sent
