@@ -16,6 +16,7 @@ from food.shared import claims
 class Asker(NamedTuple):
     claim: bytes
     name: str = ""  # the user's, if the daemons accept the claim
+    expired: bytes = b""  # the claim of a genuine token that is past its end
 
 
 NOBODY, GATEWAY = Asker(claims.NOBODY), Asker(claims.GATEWAY)

@@ -8,7 +8,7 @@ import random
 from collections.abc import AsyncGenerator, AsyncIterator
 
 from food.aio.leases import now_s
-from food.gateway.asker import ASKER, GATEWAY, asking_as
+from food.gateway.asker import ASKER, GATEWAY, Asker, asking_as
 from food.gateway.daemons import Daemons
 from food.gateway.errors import TTL_TOO_LARGE, refuse
 from food.gateway.identity import Identity
@@ -65,8 +65,14 @@ class Leases:
                     renewal.cancel()
 
     async def _renew(self, number: int) -> tuple[int, float]:
+        """An expired token will do, as it does on a stream that was opened in time. The daemons still judge its user.
+
+        Patroni 3.0 does not log in again when a renewal is refused: it would demote PostgreSQL at each token's end.
+        """
         asked_s = now_s()  # food counts from the question
-        return number, asked_s + await self._daemons.read("renew", number) / 1000
+        asker = ASKER.get()
+        with asking_as(Asker(asker.expired) if asker.expired else asker):
+            return number, asked_s + await self._daemons.read("renew", number) / 1000
 
     async def time_to_live(self, request: Message) -> Message:
         number = request["ID"]

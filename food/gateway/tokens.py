@@ -2,6 +2,7 @@
 
 Every gateway has the key, so a token outlives a failover, and a login writes nothing. The daemons check the generation:
 a new password or a deleted user ends all tokens at once. The end is a time of day, and is checked when a call begins.
+Only the renewal of a lease ignores it: see leases.py.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class Tokens:
         if not token:
             return Asker(claims.of_user(common_name), common_name) if common_name else NOBODY
         asker, ends = self._known.get(token) or self._verified(token)
-        return asker if time.time() < ends else INVALID
+        return asker if time.time() < ends else INVALID._replace(expired=asker.claim if ends else b"")
 
     def _verified(self, token: str) -> tuple[Asker, int]:
         try:
