@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from food.client.users import NO_USERS, ROOT, SHARED, TO_END, Permission, Users, users_of
+from food.client.users import NO_USERS, SHARED, Users, users_of
 from food.gateway.asker import ASKER, GATEWAY, asking_as
 from food.gateway.daemons import Daemons
 from food.gateway.errors import (
@@ -21,7 +21,6 @@ from food.gateway.logins import Logins
 from food.gateway.messages import Message
 from food.shared.passwords import PASSWORD_BYTES_MAX
 
-EVERYTHING = Permission(b"", TO_END, 2)  # as etcd shows the role root
 NO_HASHES = UNIMPLEMENTED, "food: hashedPassword is not supported: send the password"
 LONG_PASSWORD = INVALID_ARGUMENT, f"food: a password has at most {PASSWORD_BYTES_MAX} bytes"
 OLDER_PRIMARY = FAILED_PRECONDITION, "food: users and roles need food 0.2.0 or newer on every member: update them"
@@ -107,8 +106,7 @@ class Auth:
         permissions = (await self._table_for(role=request["role"])).roles.get(request["role"])
         if permissions is None:
             raise EtcdError(*BY_REASON["no_such_role"])
-        shown = [EVERYTHING] if request["role"] == ROOT else permissions
-        perm = [{"permType": kind, "key": key, "range_end": range_end} for key, range_end, kind in shown]
+        perm = [{"permType": kind, "key": key, "range_end": range_end} for key, range_end, kind in permissions]
         return {"header": self._identity.header(), "perm": perm}
 
     async def list_roles(self, request: Message) -> Message:
