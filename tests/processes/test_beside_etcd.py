@@ -2,23 +2,28 @@
 
 from __future__ import annotations
 
+import http.client
 import os
 import re
+import ssl
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from support.certificates import issue
 from support.daemons import Cluster
-from support.gateways import gateways
+from support.gateways import Gateway, gateways
 from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import eventually
 
 ETCD = "127.0.2.1:23792"
 PEER = "http://127.0.2.1:23793"
+ETCD_TLS_PORT, FOOD_TLS_PORT = 23_794, 23_795
 
 # Each line is a command, with what it reads from standard input behind `<<`. LEASE is the one that was granted last.
 COMMANDS = r"""
@@ -100,6 +105,136 @@ alarm list
 auth status
 nonsense
 """
+# ROOT and ALICE log in. CLIENT has a certificate with the common name `client`. These watches end by themselves.
+WITH_USERS = r"""
+ROOT get a
+auth disable
+auth enable
+user add root:secret
+role add root
+user grant-role root root
+user add alice:secret
+user add alice:again
+user add client --no-password
+user add bob --interactive=false << secret\n
+user add :secret
+user get nobody
+user delete nobody
+user passwd nobody --interactive=false << secret\n
+user grant-role alice nothing
+user grant-role nobody root
+user revoke-role alice root
+role add app
+role add app
+role add ""
+role get nothing
+role delete nothing
+role grant-permission nothing read a
+role grant-permission app readwrite app/ --prefix
+role grant-permission app write seen
+role grant-permission app read seen
+role grant-permission app write drop/a drop/z
+role grant-permission app read z --from-key
+role grant-permission app read b a
+role revoke-permission app b a
+role revoke-permission app absent
+role add all
+role grant-permission all read "" --prefix
+role get all
+role get app
+role get app -w json
+role get root
+role list
+user grant-role alice app
+user grant-role alice app
+user grant-role client app
+user grant-role bob all
+user get alice --detail
+user list
+auth enable
+get a
+user list
+lease grant 100
+member list
+endpoint health
+--user= watch a
+--user=alice:wrong get a
+--user=nobody:secret get a
+--user=client:secret get a
+ROOT auth status
+ROOT auth enable
+ROOT user delete root
+ROOT user revoke-role root root
+ROOT role delete root
+ROOT put seen 1
+ALICE put app/a 1
+ALICE get app/ --prefix
+ALICE get app --prefix
+ALICE put seen 2
+ALICE put drop/b 1
+ALICE put drop/b 2 --prev-kv
+ALICE del drop/b --prev-kv
+ALICE txn << value("seen") = "1"\n\nput app/a 2\n\n\n
+ALICE txn << value("seen") = "1"\n\nput app/a 3\n\nput seen 3\n\n
+ALICE watch --rev=2 --prefix app/ -- false
+ALICE watch a
+ALICE lock app/lock echo locked
+ALICE lock lock echo locked
+ALICE lease grant 100
+ALICE put app/leased 1 --lease=LEASE
+ALICE lease timetolive LEASE --keys
+ALICE lease keep-alive --once LEASE
+ROOT put leased 1 --lease=LEASE
+ALICE lease timetolive LEASE
+ALICE lease timetolive --keys LEASE
+ALICE lease keep-alive LEASE --once
+ALICE lease revoke LEASE
+ROOT lease revoke LEASE
+ALICE endpoint health
+ALICE endpoint status
+ALICE member list
+ALICE compaction 2
+ALICE auth status
+ALICE user get alice --detail
+ALICE user get root
+ALICE role get all
+ALICE user passwd alice --interactive=false << mine\n
+ALICE auth disable
+CLIENT put app/b 1
+CLIENT put b 1
+CLIENT --user=bob:secret get seen
+ROOT role revoke-permission app app/ --prefix
+CLIENT put app/b 2
+ROOT role delete all
+ROOT user get bob
+ROOT user passwd alice --interactive=false << another\n
+ALICE get seen
+--user=alice:another get seen
+ROOT user delete bob
+"""
+DENIED, NO_USER = "etcdserver: permission denied", "etcdserver: user name is empty"
+# What food prints where it differs on purpose. The gateway's page lists these.
+KEPT = {
+    "lease grant 100": NO_USER,
+    "member list": NO_USER,
+    "--user=client:secret get a": "authentication failed, invalid user ID or password",
+    "ALICE lease keep-alive LEASE --once": DENIED,
+    "ALICE compaction 2": DENIED,
+}
+KEPT_FROM_3_4 = {
+    "role grant-permission app read b a": "invalid auth management",
+    "role revoke-permission app b a": "permission is not granted to the role",
+    "ALICE lease timetolive --keys LEASE": DENIED,
+}
+# Two sides that fail alike would prove nothing.
+SAME = {
+    "--user= watch a": NO_USER,
+    "ALICE watch a": DENIED,
+    "ALICE watch --rev=2 --prefix app/ -- false": "PUT\napp/a",
+    "ALICE lock app/lock echo locked": "0\nlocked",
+    "CLIENT put app/b 1": "0\nOK",
+    "CLIENT put app/b 2": DENIED,
+}
 WATCH_S = 1.5  # a watch goes on until it is ended
 # What differs from one cluster to the next, or takes another time each time.
 DIFFERENT = (
@@ -118,19 +253,25 @@ DIFFERENT = (
 
 
 class Side:
-    def __init__(self, endpoint: str):
+    def __init__(self, endpoint: str, tls_port: int, certificates: Path):
         self.endpoint, self.lease = endpoint, ""
+        self.certificates = certificates
+        self.with_tls = f"{endpoint.partition(':')[0]}:{tls_port}"
 
     def run(self, command: str) -> str:
         """Exit code, output and errors, as far as they can be the same."""
         words, _, given = command.partition(" << ")
-        argv = ["etcdctl", f"--endpoints={self.endpoint}", *re.findall(r'""|\S+', words.replace("LEASE", self.lease))]
+        words = re.sub("ROOT|ALICE", lambda name: f"--user={name[0].lower()}:secret", words)
+        where = f"https://{self.with_tls}" if "CLIENT" in words else self.endpoint
+        words = words.replace("CLIENT", "--cacert=ca.pem --cert=client.pem --key=client.key")
+        argv = ["etcdctl", f"--endpoints={where}", *re.findall(r'""|\S+', words.replace("LEASE", self.lease))]
         argv = ["" if word == '""' else word for word in argv]
         if argv[2] in ("watch", "elect"):
             argv = ["timeout", "-s", "INT", str(WATCH_S), *argv]
-        environment = {**os.environ, "ETCDCTL_API": "3"}
+        environment = {**os.environ, "ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "20s"}  # which bounds a login, too
+        given = given.replace(r"\n", "\n")
         done = subprocess.run(
-            argv, input=given.replace(r"\n", "\n"), capture_output=True, text=True, env=environment, check=False
+            argv, input=given, capture_output=True, text=True, env=environment, cwd=self.certificates, check=False
         )
         text = f"{done.returncode}\n{done.stdout}{done.stderr}"
         if granted := re.search(r"lease (\w+) granted", text):
@@ -139,18 +280,30 @@ class Side:
             text = re.sub(pattern, same, text, flags=re.MULTILINE)
         return text
 
-    def run_all(self) -> list[tuple[str, str]]:
+    def run_all(self, commands: str) -> list[tuple[str, str]]:
         """Each command with what it printed. Some commands occur twice."""
-        return [(command, self.run(command)) for command in COMMANDS.strip().split("\n")]
+        return [(command, self.run(command)) for command in commands.strip().split("\n")]
+
+    def request(self, verb: str, path: str, body: str | None = None) -> tuple[int, str]:
+        """By JSON, with the certificate of `client`."""
+        tls = ssl.create_default_context(cafile=self.certificates / "ca.pem")
+        tls.load_cert_chain(self.certificates / "client.pem", self.certificates / "client.key")
+        with closing(http.client.HTTPSConnection(self.with_tls, timeout=30, context=tls)) as connection:
+            connection.request(verb, path, body)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
 
 
 @pytest.fixture
 def etcd(tmp_path: Path) -> Iterator[Side]:
-    urls = [f"--listen-client-urls=http://{ETCD}", f"--advertise-client-urls=http://{ETCD}"]
+    side = Side(ETCD, ETCD_TLS_PORT, tmp_path)
+    issue(tmp_path, ETCD.partition(":")[0])
+    options = ["--cert-file=node.pem", "--key-file=node.key", "--trusted-ca-file=ca.pem", "--client-cert-auth"]
+    urls = [f"--listen-client-urls=http://{ETCD},https://{side.with_tls}", f"--advertise-client-urls=http://{ETCD}"]
     urls += [f"--listen-peer-urls={PEER}", f"--initial-advertise-peer-urls={PEER}", f"--initial-cluster=n1={PEER}"]
     with (tmp_path / "log").open("w") as log:
-        server = subprocess.Popen(["etcd", "--name=n1", f"--data-dir={tmp_path}/etcd", *urls], stdout=log, stderr=log)
-        side = Side(ETCD)
+        argv = ["etcd", "--name=n1", "--data-dir=etcd", "--bcrypt-cost=4", *options, *urls]
+        server = subprocess.Popen(argv, stdout=log, stderr=log, cwd=tmp_path)
         eventually("etcd is healthy", lambda: side.run("endpoint health").startswith("0"), 30)
         yield side
         server.kill()
@@ -158,19 +311,55 @@ def etcd(tmp_path: Path) -> Iterator[Side]:
 
 
 @pytest.fixture
-def food() -> Iterator[Side]:
+def cluster() -> Iterator[Cluster]:
     with Cluster(1, 19_990) as cluster:
+        del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
         cluster.promote("n1", 60)
-        with gateways(cluster) as opened:
-            yield Side(opened["n1"].endpoint)
+        yield cluster
+
+
+@pytest.fixture
+def food(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Side]:
+    with gateways(cluster) as opened:
+        yield Side(opened["n1"].endpoint, FOOD_TLS_PORT, tmp_path_factory.mktemp("food"))
+
+
+@pytest.fixture
+def food_with_tls(cluster: Cluster, food: Side) -> Iterator[Side]:
+    node, files = cluster["n1"], food.certificates
+    issue(files, node.address)
+    options = [f"--cert={files}/node.pem", f"--key={files}/node.key", f"--ca={files}/ca.pem", "--local=certificate"]
+    with closing(Gateway(node.address, [f"{node.run_dir}/client.sock"], *options, port=FOOD_TLS_PORT)):
+        eventually("the port with TLS", lambda: food.run("CLIENT endpoint health").startswith("0"), 30)
+        yield food
+
+
+def compare(food: Side, etcd: Side, commands: str, kept: Collection[str] = ()) -> dict[str, str]:
+    """Both must print the same, except for the commands in `kept`. Returns what food printed last for each command."""
+    with ThreadPoolExecutor() as threads:
+        ours, theirs = threads.map(lambda side: side.run_all(commands), (food, etcd))
+    pairs = (pair for pair in zip(ours, theirs, strict=True) if pair[0][0] not in kept)
+    different = [f"{name}\n--- food {our}\n--- etcd {their}" for (name, our), (_, their) in pairs if our != their]
+    assert not different, "\n".join(different)
+    return dict(ours)
 
 
 def test_etcdctl_prints_the_same(etcd: Side, food: Side) -> None:
-    with ThreadPoolExecutor() as threads:
-        ours, theirs = threads.map(Side.run_all, (food, etcd))
-    pairs = zip(ours, theirs, strict=True)
-    different = [f"{name}\n--- food {our}\n--- etcd {their}" for (name, our), (_, their) in pairs if our != their]
-    assert not different, "\n".join(different)
+    compare(food, etcd, COMMANDS)
+
+
+@only_long  # each login costs a hash
+def test_etcdctl_prints_the_same_with_users(etcd: Side, food_with_tls: Side) -> None:
+    food = food_with_tls
+    is_3_4 = '"etcdserver":"3.4.' in etcd.request("GET", "/version")[1]  # whose etcdctl has no `auth status`
+    kept = KEPT | (KEPT_FROM_3_4 if is_3_4 else {"ALICE auth status": "Authentication Status: true"})
+    printed = compare(food, etcd, WITH_USERS, kept)
+    for command, text in (kept | SAME).items():
+        assert text in printed[command], command
+    body = '{"key": "c2Vlbg=="}'  # seen, which `client` may only read
+    assert [food.request("POST", f"/v3/kv/{call}", body)[0] for call in ("range", "put")] == [200, 403]
+    status, text = etcd.request("POST", "/v3/kv/range", body)
+    assert status == 400 and "CommonName of client" in text
 
 
 @only_long  # tests/run installs tooz only then
