@@ -1,4 +1,4 @@
-"""Patroni keeps PostgreSQL available on two nodes. food is in etcd's place, the configuration is the gateway's page's.
+"""Patroni keeps PostgreSQL available on two nodes. food is in etcd's place, with users on, as the handbook says.
 
 A transaction counts as committed once psql has said so. None of them may be missing after a failover. The long form
 does the same with a real etcd, to compare the times.
@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import datetime
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -23,6 +24,8 @@ from lab import layout
 from support.marks import only_long
 from support.paths import ROOT
 
+from food.gateway.tokens import TOKEN_S
+
 pytestmark = pytest.mark.cluster
 
 PAGE = ROOT / "deploy" / "handbook" / "patroni.md"
@@ -30,7 +33,9 @@ CONFIG, DATA = "/etc/patroni/config.yml", "/var/lib/postgresql"
 DISK = "/var/cache"  # the node's own, while DATA is the machine's
 SUPERUSER = {"PGPASSWORD": "SECRET", "PGUSER": "postgres", "PGCONNECT_TIMEOUT": "3"}
 FAILOVER_S = 90.0
+BOOTSTRAP_S = 240.0  # initdb and the first copy are slow on a busy machine
 ROUNDS_MIN = 20
+UNDO = "auth disable", "user grant-role shared root", "user delete patroni", "role delete patroni", "del / --prefix"
 # Inserts every other number from $1 on, and writes down what was committed, and when. After an error it goes on.
 WRITER = """for ((i = $1; ; i += 2)); do
     psql -qc "INSERT INTO t VALUES ($i)" && echo $i $EPOCHREALTIME || sleep 0.1
@@ -44,6 +49,7 @@ class Postgres:
 
     def __init__(self, cluster: Cluster):
         self.cluster, self.lab = cluster, cluster.lab
+        self.disk = f"{DISK}/postgresql-{time.time_ns()}"  # each test begins without a database
         addresses = ",".join(map(self.lab.address, cluster.hosts))
         self.processes: list[subprocess.Popen[Any]] = []
         self.env = {**SUPERUSER, "PGHOST": addresses, "PGTARGETSESSIONATTRS": "read-write"}
@@ -54,6 +60,14 @@ class Postgres:
             self.cluster.operator(*usermod.split(), node=node)
         self.cluster.operator(*update.split())
         self.cluster.settle()
+        (commands,) = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.S)
+        self.cluster.operator("sh", "-ec", f"mkdir -p /etc/patroni; echo SECRET >/etc/patroni/password\n{commands}")
+
+    def clean_up(self) -> None:
+        self.cluster.operator("pcs", "resource", "update", RESOURCE, "etcd_port=", "etcd_local=", "quota_mib=")
+        self.cluster.settle()
+        for words in UNDO:
+            self.cluster.operator("foodctl", *words.split())
 
     def lead_store(self, node: str) -> None:
         """Moves the store's leader to the node. The fixture has seen to it that food's primary is there."""
@@ -74,21 +88,29 @@ class Postgres:
         assert done.returncode == 6 and "its quota is 1.0 MiB, set by quota_mib" in done.stderr, done.stderr
 
     def configure(self, node: str) -> None:
-        found = re.search(r"```yaml\n(.*?)```", PAGE.read_text(), re.S)
-        assert found
+        whole, login = re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), re.S)
+        text = re.sub(r"etcd3: .*\n", login, whole)
         (version,) = (path.parent.name for path in Path("/usr/lib/postgresql").glob("*/bin"))
         address = self.lab.address(node)
-        text = found[1].replace("n1", node).replace("10.0.0.1", address).replace("/15/", f"/{version}/")
+        text = text.replace("n1", node).replace("10.0.0.1", address).replace("/15/", f"/{version}/")
         self.lab.run(node, ["sh", "-c", f"mkdir -p /etc/patroni; cat >{CONFIG}"], input=text)
 
     def start(self, node: str) -> None:
         """What systemd does at a node's start."""
-        disk = f"{DISK}/postgresql-{self.store}"
-        prepare = f"mkdir -p {disk} && chown postgres: {disk} && mount --bind {disk} {DATA}"
+        prepare = f"mkdir -p {self.disk} && chown postgres: {self.disk} && mount --bind {self.disk} {DATA}"
         self.lab.run(node, ["sh", "-c", f"{prepare}; install -d -o postgres /run/postgresql"])
         as_postgres = ["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups"]
-        with (self.cluster.directory / f"patroni-{node}.log").open("a") as log:
+        with self.log(node).open("a") as log:
             self.processes.append(self.lab.popen(node, [*as_postgres, "patroni", CONFIG], stdout=log, stderr=log))
+
+    def log(self, node: str) -> Path:
+        return self.cluster.directory / f"patroni-{node}-{Path(self.disk).name}.log"
+
+    def page(self, node: str, path: str) -> Any:
+        """One of Patroni's own pages, which show the keys as its watch has told them. None without an answer."""
+        url = f"http://{self.lab.address(node)}:8008/{path}"
+        done = self.lab.run(layout.CLIENT, ["curl", "--silent", "--max-time", "3", url], check=False)
+        return json.loads(done.stdout) if done.stdout.startswith("{") else None
 
     def stop(self) -> None:
         """PostgreSQL ends with its Patroni."""
@@ -98,12 +120,9 @@ class Postgres:
             process.wait(FAILOVER_S)
 
     def members(self) -> dict[str, dict[str, Any]]:
-        """As Patroni's own page /cluster shows them."""
         for node in self.cluster.on():
-            url = f"http://{self.lab.address(node)}:8008/cluster"
-            done = self.lab.run(layout.CLIENT, ["curl", "--silent", "--max-time", "3", url], check=False)
-            if done.stdout.startswith("{"):
-                return {member["name"]: member for member in json.loads(done.stdout)["members"]}
+            if found := self.page(node, "cluster"):
+                return {member["name"]: member for member in found["members"]}
         return {}
 
     def roles(self) -> dict[str, str]:
@@ -119,7 +138,7 @@ class Postgres:
             roles = sorted(self.roles().values())
             return len(roles) == 2 and roles[0] == "leader, running" and roles[1].startswith("sync_standby, ")
 
-        self.cluster.wait(in_sync, "a leader and a synchronous standby", FAILOVER_S)
+        self.cluster.wait(in_sync, "a leader and a synchronous standby", BOOTSTRAP_S)
         return self.leader()
 
     def sql(self, statement: str) -> str:
@@ -182,6 +201,9 @@ class PostgresWithEtcd(Postgres):
 
         self.cluster.wait(knows_its_version, "three members of etcd")
 
+    def clean_up(self) -> None:
+        """food was not used."""
+
     def start_etcd(self, host: str) -> subprocess.Popen[Any]:
         peers = {name: f"http://{address}:2380" for name, address in self.addresses.items()}
         client = f"http://{self.addresses[host]}:2379"
@@ -230,10 +252,56 @@ def postgres(two_nodes: Cluster, request: pytest.FixtureRequest) -> Iterator[Pos
     for node in (*two_nodes.backups(), two_nodes.primary()):
         found.configure(node)
         found.start(node)
-        two_nodes.wait(found.leader, "a leader", FAILOVER_S)
+        two_nodes.wait(found.leader, "a leader", BOOTSTRAP_S)
     yield found
     found.stop()
-    two_nodes.operator("pcs", "resource", "update", RESOURCE, "etcd_port=", "etcd_local=", "quota_mib=")
+    found.clean_up()
+
+
+@only_long
+@pytest.mark.timeout(TOKEN_S + 900)
+@pytest.mark.parametrize("postgres", [Postgres], ids=["food"], indirect=True)
+def test_patroni_keeps_its_leader_through_a_failover_of_food_and_its_tokens_end(postgres: Postgres) -> None:
+    cluster = postgres.cluster
+    leader = postgres.wait_in_sync()
+    log = postgres.log(leader)
+    (login, *_) = re.findall(r"^(.*),\d+ INFO: Trying to authenticate", log.read_text(), re.M)
+    expired = datetime.fromisoformat(login).timestamp() + TOKEN_S + 10  # a login takes less than Patroni's timeout
+
+    def configure(number: int) -> None:
+        config = json.loads(cluster.operator("foodctl", "get", "/service/main/config"))
+        cluster.operator("foodctl", "put", "/service/main/config", json.dumps(config | {"mark": number}))
+
+    def wait_seen(number: int) -> None:
+        for node in cluster.hosts:
+            cluster.wait(lambda node=node: (postgres.page(node, "config") or {}).get("mark") == number, "the change")
+
+    old = cluster.primary()
+    assert old != leader
+    postgres.lab.run(old, ["kill", "-KILL", str(cluster.daemon(old))])
+    assert cluster.wait_primary_not(old) == leader
+    cluster.repair()
+    configure(1)
+    wait_seen(1)
+
+    time.sleep(max(0, expired - time.time()))
+    rounds = log.read_text().count("the leader with the lock")
+    cluster.wait(lambda: log.read_text().count("the leader with the lock") > rounds, "a renewal of the lease")
+    postgres.sql("CREATE TABLE t (n int)")  # Patroni writes the new position in the WAL to the store
+    cluster.wait(lambda: "Invalid auth token" in log.read_text(), "a write with the expired token")
+    configure(2)
+    wait_seen(2)
+    assert postgres.wait_in_sync() == leader and postgres.page(leader, "patroni")["timeline"] == 1
+    assert not re.search(r"(?i)demot|failed to update leader lock", log.read_text())
+
+    # Without its watch, Patroni shows no keys rather than old ones. It then finds the change that it was not told.
+    cluster.operator("foodctl", "user", "revoke-role", "patroni", "patroni")
+    configure(3)
+    for node in cluster.hosts:
+        cluster.wait(lambda node=node: not postgres.page(node, "cluster"), "the end of the watch")
+    cluster.operator("foodctl", "user", "grant-role", "patroni", "patroni")
+    wait_seen(3)
+    postgres.wait_in_sync()
 
 
 def test_postgresql_fails_over(postgres: Postgres, figures: Any) -> None:
