@@ -100,8 +100,10 @@ class Postgres:
         prepare = f"mkdir -p {self.disk} && chown postgres: {self.disk} && mount --bind {self.disk} {DATA}"
         self.lab.run(node, ["sh", "-c", f"{prepare}; install -d -o postgres /run/postgresql"])
         as_postgres = ["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups"]
+        waits = re.findall(r"^ExecStartPre=(.*)", PAGE.read_text(), re.M) if self.store == "food" else []
+        argv = [*as_postgres, "sh", "-c", " && ".join([*waits, f"exec patroni {CONFIG}"])]
         with self.log(node).open("a") as log:
-            self.processes.append(self.lab.popen(node, [*as_postgres, "patroni", CONFIG], stdout=log, stderr=log))
+            self.processes.append(self.lab.popen(node, argv, stdout=log, stderr=log))
 
     def log(self, node: str) -> Path:
         return self.cluster.directory / f"patroni-{node}-{Path(self.disk).name}.log"
