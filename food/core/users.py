@@ -89,8 +89,9 @@ class Table:
                     table._take_role(role)
                 for user in users:
                     table._take_user(user)
-                if len({key for user in table.users.values() for key in user.keys}) == table._keys:
-                    return table
+                if len({key for user in table.users.values() for key in user.keys}) < table._keys:
+                    raise ValueError("not a table of users and roles: a key is there twice")
+                return table
         raise ValueError("not a table of users and roles")
 
     def _take_role(self, role: Any) -> None:

@@ -57,7 +57,7 @@ SHOWN: dict[str, Shown] = {
     "acknowledged_before_the_save": Shown(0, None, "Violation: the promise is durable before anything that "),
     "replayed_past_the_commit": Shown(0, None, "Violation: after a restart the state is replayed up to "),
     "sessions_outside_the_snapshot": Shown(0, None, "Violation: a snapshot is the fold of the log up to its "),
-    "pieces_of_snapshots_mixed": Shown(28, None, "Violation: pieces of two snapshots never mix"),
+    "pieces_of_snapshots_mixed": Shown(3, None, "Violation: pieces of two snapshots never mix"),
     "results_outside_the_snapshot": Shown(0, None, "Violation: a snapshot is the fold of the log up to its "),
     "revision_outside_the_snapshot": Shown(0, None, "Violation: the state is the fold of the log up to appli"),
     "list_outside_the_snapshot": Shown(38, None, "Violation: a snapshot carries its member list"),

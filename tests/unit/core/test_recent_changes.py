@@ -180,6 +180,12 @@ def test_the_store_is_told_of_changes_that_it_never_got(machine: Machine) -> Non
     recent = machine.state.recent
     recent.skip_unsaved()
     assert [recent.take_unsaved(5, 1).follows for _ in range(2)] == [False, True]
+    recent.resize(CHANGE_BYTES * 6)
+    machine("put", b"k", b"saved before it is dropped")
+    assert recent.take_unsaved(6, 1).follows
+    recent.resize(1)
+    recent.tick()
+    assert recent.since == 6 and recent.take_unsaved(6, 1).follows
     recent.resize(0)
     machine("put", b"k", b"lost at once")
-    assert recent.take_unsaved(6, 1) == (6, False, [], [], 6)
+    assert recent.take_unsaved(7, 1) == (7, False, [], [], 7)

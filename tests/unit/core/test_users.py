@@ -88,6 +88,7 @@ def test_everything_can_be_taken_back(machine):
     machine.auth("grant", "app", b"drop", b"", READ)
     assert machine.table[3] == [["app", [[b"app/", b"app0", 2], [b"drop", b"", READ], [b"logs/", b"logs0", READ]]]]
     for change in [
+        ("grant_role", "root", "app"), ("revoke_role", "root", "app"),
         ("revoke", "app", b"drop", b""), ("remove_key", "alice", ALICES_KEY), ("disable",), ("add_role", "root"),
         ("delete_role", "root"), ("delete_role", "app"),
     ]:  # fmt: skip
