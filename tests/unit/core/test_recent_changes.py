@@ -180,7 +180,7 @@ def test_the_store_is_told_of_changes_that_it_never_got(machine: Machine) -> Non
     recent = machine.state.recent
     recent.skip_unsaved()
     assert [recent.take_unsaved(5, 1).follows for _ in range(2)] == [False, True]
-    recent.resize(CHANGE_BYTES * 6)
+    recent.resize(CHANGE_BYTES * 16)
     machine("put", b"k", b"saved before it is dropped")
     assert recent.take_unsaved(6, 1).follows
     recent.resize(1)
