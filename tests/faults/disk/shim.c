@@ -6,7 +6,7 @@
  * variables: SHIM_ROOT is the directory, and SHIM_SWITCH a file in which the test may write a fault at any time, as
  * "KINDS ERROR" (shim.py).
  *
- * The shim assumes one writing thread, no duplicated descriptors, no O_APPEND and no writes through mmap. Every test
+ * The shim assumes one writing thread, no duplicated descriptors and no writes through mmap. Every test
  * checks that no call was missed: the recording, played back, must give the files that are there.
  */
 #define _GNU_SOURCE
@@ -37,7 +37,7 @@ struct entry {  /* of the recording; `size` bytes of data follow */
 
 static char root[PATH_MAX], switch_path[PATH_MAX];
 static size_t root_size;
-static unsigned char watched[FILES_MAX];
+static unsigned char watched[FILES_MAX];  /* 0, or where `write` writes: SEEK_CUR or SEEK_END */
 static int recording = -1;
 static int kinds, fault, lasting;
 static long at, count;
@@ -119,8 +119,8 @@ static int fault_of(int kind) {
 
 static int opened(int fd, const char *path, int flags) {
     if (fd < 0) return fd;
-    if (fd >= FILES_MAX || flags & O_APPEND) abort();
-    watched[fd] = 1;
+    if (fd >= FILES_MAX) abort();
+    watched[fd] = flags & O_APPEND ? SEEK_END : SEEK_CUR;
     record('o', fd, flags & O_TRUNC ? 1 : 0, path, strlen(path));
     return fd;
 }
@@ -232,7 +232,7 @@ ssize_t pwrite64(int fd, const void *data, size_t size, off64_t offset) {
 ssize_t write(int fd, const void *data, size_t size) {
     REAL(write);
     if (!is_watched(fd)) return real(fd, data, size);
-    off_t offset = lseek(fd, 0, SEEK_CUR);
+    off_t offset = lseek(fd, 0, watched[fd]);
     ssize_t done = pwrite64(fd, data, size, offset);
     if (done > 0) lseek(fd, done, SEEK_CUR);
     return done;
@@ -244,6 +244,17 @@ int ftruncate64(int fd, off64_t size) {
     FAIL_IF_DUE(WRITE, -1);
     int done = real(fd, size);
     if (!done) record('t', fd, size, "", 0);
+    return done;
+}
+
+int truncate64(const char *path, off64_t size) {
+    REAL(truncate64);
+    if (!is_below_root(path)) return real(path, size);
+    int fd = open64(path, O_WRONLY | O_CLOEXEC);  /* the recording knows files by descriptor */
+    if (fd < 0) return -1;
+    int done = ftruncate64(fd, size), error = errno;
+    close(fd);
+    errno = error;
     return done;
 }
 
