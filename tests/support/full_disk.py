@@ -11,8 +11,8 @@ from food.daemon.store import Store
 _open = Store.__init__
 
 
-def _open_nearly_full(self: Store, *arguments: Any) -> None:
-    _open(self, *arguments)
+def _open_nearly_full(self: Store, *arguments: Any, **named: Any) -> None:
+    _open(self, *arguments, **named)
     self._db.execute("PRAGMA max_page_count=100")
 
 

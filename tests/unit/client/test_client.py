@@ -17,6 +17,7 @@ from support.standin import StandIn
 
 from food.client.channels import Channel
 from food.client.client import Client
+from food.client.discovery import PrimaryFinder
 from food.client.endpoints import default_endpoints
 from food.client.errors import (
     BadRequest,
@@ -496,10 +497,12 @@ def test_no_node_is_probed_while_the_primary_answers(
     for name in ("LATE_AFTER_S", "LATE_AFTER_S_MIN"):  # a busy machine is no reason to probe here
         monkeypatch.setattr(f"food.client.retry.{name}", 60)
     client.put(b"k", b"v")
-    before = cluster.probes
+    sent = []  # counted at the client: those of the beginning may reach the nodes at any time
+    probe_frame = PrimaryFinder.probe_frame
+    monkeypatch.setattr(PrimaryFinder, "probe_frame", lambda finder: sent.append(1) or probe_frame(finder))
     for _ in range(200):
         client.put(b"k", b"v")
-    assert cluster.probes - before <= 3  # those of the beginning, still under way
+    assert len(sent) <= len(cluster.endpoints)  # one round may have been due at the first answer
 
 
 def test_a_waiting_client_probes_ten_times_a_second(cluster: StandIn) -> None:

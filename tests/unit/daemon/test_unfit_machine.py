@@ -20,7 +20,7 @@ from support.stores import applied, reopen, save_and_reopen
 from food.core import leases, rows, state_machine
 from food.daemon.store import Store, last_set_aside, quarantine
 from food.daemon.store_errors import StoreBroken, StoreCorrupt, classify, is_damage
-from food.foodctl import backup
+from food.foodctl import backup_file
 from food.foodctl.command_line import main
 
 KEYS = 49
@@ -144,7 +144,7 @@ for limit in range(400_000, 0, -2_000):
 
 @pytest.mark.parametrize(
     ("module", "error", "words"),
-    [(hashlib, TypeError("no such keyword"), "turn FIPS mode off"), (backup, MemoryError(), "was not checked")],
+    [(hashlib, TypeError("no such keyword"), "turn FIPS mode off"), (backup_file, MemoryError(), "was not checked")],
 )
 @pytest.mark.parametrize("command", ["check-backup", "restore"])
 def test_a_backup_that_cannot_be_checked_is_not_called_damaged(

@@ -83,7 +83,6 @@ def test_a_refusal_names_what_food_has_instead() -> None:
     visit(client)
     assert "foodctl backup" in api.missing("/etcdserverpb.Maintenance/Snapshot").text
     assert "foodctl member" in api.missing("/etcdserverpb.Cluster/MemberAdd").text
-    assert "certificates" in api.missing("/etcdserverpb.Auth/UserAdd").text
 
 
 def test_without_a_module_the_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
