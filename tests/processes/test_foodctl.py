@@ -140,6 +140,23 @@ ASKED = {
     "client-key": "",
     "collect": "",
     "bench": "--clients 1 --seconds 0.1",
+    "role add": "app",
+    "role grant": "app read k",
+    "role show": "app",
+    "role list": "",
+    "user add": "app --no-password",
+    "user passwd": "app --no-password",
+    "user grant-role": "app app",
+    "user show": "app",
+    "user list": "",
+    "auth enable": "",
+    "auth status": "",
+    "auth disable": "",
+    "user revoke-key": "app 070707070707",
+    "user revoke-role": "app app",
+    "user delete": "app",
+    "role revoke": "app k",
+    "role delete": "app",
     "member list": "",
     "member add": "n3",
     "member replace": "n3",
@@ -164,6 +181,9 @@ def test_every_command_prints_json(
         assert code == (6 if name == REFUSED else 0), found
         if name == "lease grant":
             given |= found
+        if name == "user add":
+            with client(cluster) as food:
+                food.change_users("add_key", "app", b"\7" * 32)
 
 
 # --- history ---
