@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from faults.disk import shim
 from support.fake_tools import FakeTools, write_secret
 from support.paths import ROOT, SUPPORT
 from support.waiting import ended, eventually
@@ -384,9 +385,11 @@ def test_the_daemon_is_told_the_reloaded_parameters(guarded: Guarded) -> None:
 def test_a_configuration_file_on_a_disk_that_hangs_holds_nothing_up(guarded: Guarded) -> None:
     config = guarded.directory / "food.toml"
     config.touch()
+    switch = guarded.directory / "switch"
+    guarded.environment |= {"LD_PRELOAD": str(shim.build(guarded.directory)), "SHIM_SWITCH": str(switch)}
+    guarded.environment["SHIM_ROOT"] = str(config)
     guarded.up("backup", 100, "--config", str(config))
-    config.unlink()
-    os.mkfifo(config)  # whoever opens it to read waits for a writer
+    switch.write_text(f"{shim.ALL} {shim.HANG}")
 
     guarded.say({"reload": {"key_file": str(guarded.secret)}})
     eventually("settings", lambda: [p for p in guarded.heard() if "settings" in p])
@@ -395,13 +398,14 @@ def test_a_configuration_file_on_a_disk_that_hangs_holds_nothing_up(guarded: Gua
     assert guarded.stop() == 0
     assert guarded.pid(locks.GUARDIAN_LOCK) is None and guarded.pid(locks.DAEMON_LOCK) is None
 
-    def is_read() -> bool:
+    def is_left(environment):
         with contextlib.suppress(OSError):
-            os.close(os.open(config, os.O_WRONLY | os.O_NONBLOCK))
-            return True
-        return False
+            return bytes(switch) in environment.read_bytes()
 
-    eventually("a process still waits for the file", is_read)
+    left = [*filter(is_left, Path("/proc").glob("[0-9]*/environ"))]
+    switch.unlink()
+    assert left, "no process waited for the file"
+    eventually("their end", lambda: not any(map(is_left, left)))
 
 
 # Keys
