@@ -901,11 +901,13 @@ METHODS = {
 
 def _heard(kind: type[Http1 | Http2], data: bytes) -> _Client:
     """What a client hears that sends `data` in two pieces."""
+    raised: list[dict[str, Any]] = []  # in tasks that nobody waits for
 
     async def run() -> _Client:
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: raised.append(context))
         client = _Client()
         identity = SimpleNamespace(status=SimpleNamespace(reaches_primary=True))
-        calls = {"by_path": METHODS, "by_json_path": METHODS}
+        calls = {"by_path": METHODS, "by_json_path": METHODS, "begin_call": lambda token, name: None}
         api = SimpleNamespace(**calls, metrics=None, identity=identity, unfinished=Unfinished())
         connection = kind(cast(Any, client), cast(Any, api), Peer(loopback=True))
         connection.receive(data[: len(data) // 2])
@@ -919,6 +921,7 @@ def _heard(kind: type[Http1 | Http2], data: bytes) -> _Client:
         return client
 
     client = asyncio.run(run())
+    assert not raised, raised
     assert b"please report it" not in client.sent, bytes(client.sent)
     return client
 

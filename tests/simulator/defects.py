@@ -810,13 +810,13 @@ def no_full_time_from_a_new_primary(original: Any, self: LeaseClock, now_ms: int
 
 @defect(Primary, "read")
 def renewed_without_a_round(
-    original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, *_: Any
+    original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, caller: bytes
 ) -> None:
     if op == "renew" and self.serving:
         self.leases.on_renewal(args[0], now_ms)
-        self._durable.answer(request, self._query(Read(request, op, args, now_ms), now_ms))
+        self._durable.answer(request, self._query(Read(request, op, args, now_ms, caller), now_ms))
     else:
-        original(self, request, op, args, now_ms)
+        original(self, request, op, args, now_ms, caller)
 
 
 @defect(LeaseClock, "tick")
