@@ -20,11 +20,13 @@ from typing import Any, NamedTuple
 from lab import LabError, layout, packages
 from lab.clone import CLONE, RESOURCE, Operator
 from support import load
+from support.long import LONG
 
 AGENT = "/usr/lib/ocf/resource.d/food/food"
 PACEMAKER_LOG = "/var/log/pacemaker/pacemaker.log"
 FOOD_LOG = f"/var/log/food/{RESOURCE}.log"
 FIRST_ACKS, FIRST_ACKS_S = 50, 60.0
+RATE = 50 if LONG else 20  # requests of each client in a second; at 50, a cluster takes half a processor
 BEFORE_S = 1.2  # the search for an event's write gap begins 1 s before the event
 WAIT_S = 60.0
 LOAD_S_MAX = 7 * 24 * 3600  # the test ends its load, and a soak may take many hours
@@ -120,7 +122,7 @@ class Cluster(Operator):
         nodes: Sequence[str] = (),
         writers: int = 4,
         readers: int = 2,
-        rate: int = 50,
+        rate: int = RATE,
         at: str = "",
     ) -> Iterator[Load]:
         """Exactly-once writes and linearizable reads while the body runs, which begins after the first of them.

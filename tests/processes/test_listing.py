@@ -8,6 +8,7 @@ import threading
 import pytest
 from support.daemons import Cluster, ask, client, level
 
+from food.client.transaction import Put
 from food.foodctl.command_line import main as foodctl
 
 PORT = 20_080
@@ -54,8 +55,8 @@ def test_what_is_not_touched_is_listed_once_while_others_write(cluster: Cluster)
                     other.delete(b"%05d" % (number - 250))
 
     with client(cluster) as reader:
-        for key in kept:
-            reader.put(key, b"v")
+        for at in range(0, len(kept), 100):
+            reader.txn(then=[Put(key, b"v") for key in kept[at : at + 100]])
         thread = threading.Thread(target=disturb)
         thread.start()
         try:
