@@ -54,8 +54,10 @@ class World:
             self.doors[name] = stack.enter_context(closing(Channels(Settings(cluster.endpoints, None, str(path)))))
         self.change("grant_role", "root", "root")
         self.change("enable")
-        self.tokens = {name: self.post("", "auth/authenticate", {"name": name})["token"] for name in USERS}
         self.revision = self.locks = 1
+
+    def log_in(self):
+        self.tokens = {name: self.post("", "auth/authenticate", {"name": name})["token"] for name in USERS}
 
     def root(self, kind, op, *args):
         return self.doors[None].run(Request(kind, op, args), 30)
@@ -252,6 +254,9 @@ def test_both_doors_allow_what_the_model_allows():
         world = World(cluster, stack.enter_context(gateways(cluster))["n1"], stack)
         world.cluster = world.root("e", "", b"", None)[0]
         for number in range(REQUESTS):
+            if number % 5_000 == 0:  # a token lasts for five minutes
+                world.log_in()
+                print(f"{number} of {REQUESTS}", flush=True)
             if number % 25 == 0:
                 world.shuffle_permissions()
             user, requests = world.rng.choice(USERS), world.etcd_requests() if number % 2 else world.own_requests()
