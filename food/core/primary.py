@@ -21,7 +21,7 @@ from food.core.durable import Durable
 from food.core.leases import LeaseClock
 from food.core.log import pack_members, pack_version
 from food.core.membership import IN_SYNC_ENTRIES
-from food.core.messages import Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
+from food.core.messages import COMMAND, Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
 from food.core.quota import Quota
 from food.core.state_machine import Result
 
@@ -94,7 +94,7 @@ class Primary:
         if not self.serving or self.draining:
             return self._refuse(request, "not_primary", "the primary is changing: ask again")
         durable = self._durable
-        if len(self.pending) >= PENDING_MAX or durable.log.size >= min(LOG_BYTES_MAX, durable.room.log):
+        if len(self.pending) >= PENDING_MAX or (size := durable.log.size) >= LOG_BYTES_MAX or size >= durable.room.log:
             return self._refuse(request, "busy", f"{len(self.pending)} writes are already waiting: try again")
         try:
             op, args = durable.state.check(command)
@@ -110,7 +110,7 @@ class Primary:
             return durable.answer(request, Result("refused", {"text": text, "reason": "plaintext"}))
         if refusal := self._admission.refusal(command, op, args):
             return self._refuse_by_sizes(request, command, caller, refusal)
-        index = self._append(Kind.COMMAND, caller + command if durable.state.log_version >= ON_DEMAND else command)
+        index = self._append(COMMAND, caller + command if durable.state.log_version >= ON_DEMAND else command)
         self.pending[index] = request
         if op == "grant":
             self._grants[args[0]] = index
@@ -123,7 +123,7 @@ class Primary:
         if op == "grant" or not state.access.in_use or not state.refusal(caller, access.of_command(op, args, b"")):
             return self._durable.answer(request, refusal)
         harmless = msgpack.packb([session, seq, done, "txn", *access.harmless(op, args)])
-        self.pending[self._append(Kind.COMMAND, caller + harmless)] = request
+        self.pending[self._append(COMMAND, caller + harmless)] = request
         return None
 
     def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
@@ -192,7 +192,7 @@ class Primary:
 
     # --- Publishing ---
 
-    def _append(self, kind: Kind, data: bytes) -> int:
+    def _append(self, kind: int, data: bytes) -> int:
         index = self._durable.log.last.index + 1
         self._durable.append([Entry(index, self.epoch, kind, data)])
         return index

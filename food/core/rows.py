@@ -16,6 +16,8 @@ _HASH, _HASH_AND_META = Struct(">Q"), Struct(">QQQQQ")  # unpack_from is faster 
 VALUE_AT = HASH_BYTES + _META.size
 VIEW_STRIDE_KEYS = 1_000
 KEPT_BYTES = 200  # of memory that a view takes for a row that it keeps, besides the row and its key
+# For every write, which would feel the cost of a property. The numbers are the hash and those of `_META`.
+HASH_OF_ROW, NUMBERS_OF_ROW = _HASH.unpack_from, _HASH_AND_META.unpack_from
 
 # Sessions and leases are kept alike: packed, by number. A lease's number is negated. The users have 0.
 Records = dict[int, bytes]
@@ -47,11 +49,6 @@ class Row(bytes):
     def hash(self) -> int:
         number: int = _HASH.unpack_from(self)[0]
         return number
-
-    @property
-    def numbers(self) -> tuple[int, ...]:
-        """Hash, revision, created, version and lease at once, for speed."""
-        return _HASH_AND_META.unpack_from(self)
 
     @property
     def revision(self) -> int:

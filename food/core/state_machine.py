@@ -50,7 +50,7 @@ from food.core.commands import (
 from food.core.leases import Lease
 from food.core.recent_changes import RecentChanges
 from food.core.result import Result as Result
-from food.core.rows import Draft, Numbers, Records, Row, View, shown_rows
+from food.core.rows import HASH_OF_ROW, NUMBERS_OF_ROW, Draft, Numbers, Records, Row, View, shown_rows
 from food.shared.unpack import NUMBER_MAX, is_whole, unpacked
 
 SESSIONS_MAX = 10_000
@@ -244,6 +244,9 @@ class State:
         return rights.free or rights.sender == NODE
 
     def _execute_as(self, rights: Rights, index: int, op: str, args: list[Any]) -> Result:
+        if op == "put" and rights.ranges and rights.ranges[users.WRITE].cover(args[0], args[0] + b"\0"):
+            self.put(args[0], args[1])  # the commonest command, by its rule in `access.of_command`
+            return Result(0, self._finish())
         if not rights.free and (refusal := self._refusal(rights, access.of_command(op, args, rights.sender))):
             return refusal
         closed = self.sessions.get(args[0]) if op == "close" else None
@@ -336,7 +339,7 @@ class State:
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
         revision, old = self.revision + 1, self.rows.get(key)
-        old_hash, _, created, version, old_lease = old.numbers if old else (0, 0, revision, 0, 0)
+        old_hash, _, created, version, old_lease = NUMBERS_OF_ROW(old) if old else (0, 0, revision, 0, 0)
         if self.log_version < 2:
             row = Row.of(key, value, revision)
         else:
@@ -344,7 +347,7 @@ class State:
             row = Row.of(key, value, revision, created, version, lease)
         self._note_change(key, old, row)
         self.rows[key] = row
-        self.hash ^= old_hash ^ row.hash
+        self.hash ^= old_hash ^ HASH_OF_ROW(row)[0]
         if old:
             self.bytes += len(row) - len(old)
         else:
