@@ -137,7 +137,7 @@ _BY_CODE: dict[str, type[FoodError]] = {
 
 def error_of(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> FoodError:
     """The exception for a reply that ends a request. `fields` come from the server, so they may hold anything."""
-    error = _error_of(code, text, fields, endpoint)
+    error = _error_of(code, text or f"{endpoint} answered {shown(code)}, without a reason", fields, endpoint)
     error.code = code if isinstance(code, str) else ""
     error.reason = reason if isinstance(reason := fields.get("reason"), str) else ""
     return error

@@ -172,7 +172,9 @@ class Store:
         starts = self._get("starts") + 1
         self._put("starts", starts)
         self._format = FORMAT
-        recovered = self._recover(Member(node, self._get("store")), starts)
+        if type(store := self._get("store")) is not str:
+            raise ValueError("the store's id is no text")
+        recovered = self._recover(Member(node, store), starts)
         self._put("format", self._format)  # after the lists were read
         return recovered
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgpack
 import pytest
-from faults.decoders import DECODERS, Decoder, pack, parts
+from faults.decoders import DECODERS, Decoder, _disk, pack, parts
 from faults.fuzzing import INSERTS, Fuzzer, limited, mutated, outcome, within
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -159,3 +159,12 @@ def test_the_fuzzer_keeps_inputs_that_take_a_new_path(tmp_path: Path) -> None:
     assert fuzzer.corpus == [b""]
     fuzzer.look(DECODERS["members"].seeds()[0])
     assert len(fuzzer.corpus) == 2
+
+
+def test_a_store_whose_id_is_no_text_is_refused():
+    rows = [pack([0, 2]) if key == "store" else data for _, _, key, data in _disk().rows]
+    assert DECODERS["store"].run(pack(rows)) is False
+
+
+def test_a_refusal_without_a_text_still_says_something():
+    DECODERS["replies"].run(pack([pack([1, "refused", {"text": ""}])]))  # it asserts that
