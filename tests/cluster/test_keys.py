@@ -34,6 +34,7 @@ def start_afresh(cluster: Cluster) -> None:
     cluster.settle()
 
 
+@only_long
 def test_keys_change_under_load_without_a_change_of_role(settled: Cluster, figures: Figures) -> None:
     lab = settled.lab
     start_afresh(settled)

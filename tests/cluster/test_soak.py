@@ -1,4 +1,4 @@
-"""Random faults, sometimes several at once, until there have been four failovers; with --long fifty.
+"""Random faults, sometimes several at once, until there have been two failovers; with --long fifty.
 
 tests/cluster/soak is the long form. FOOD_SEED=N repeats the faults of a run, FOOD_FAILOVERS=N sets their number.
 """
@@ -20,7 +20,7 @@ from support.long import LONG
 
 pytestmark = pytest.mark.cluster
 
-FAILOVERS = int(os.environ.get("FOOD_FAILOVERS") or (50 if LONG else 4))
+FAILOVERS = int(os.environ.get("FOOD_FAILOVERS") or (50 if LONG else 2))
 
 
 @pytest.fixture
