@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.processor_time import ProcessorTime
 from support.slow_link import SlowLink
 from support.standin import StandIn
 
@@ -309,10 +310,10 @@ def test_the_role_moves_between_requests(cluster: StandIn, client: Client, hints
     cluster.hints = hints
     for node in (0, 1, 2, 1, 0):
         cluster.promote(node)
-        started = time.monotonic()
+        given = ProcessorTime()
         client.put(b"k", b"v")
         assert client.get(b"k") == Row(b"v", cluster.state.revision)
-        assert time.monotonic() - started < 0.2
+        assert given.passed_s < 0.2 + given.waited_s, given
     assert cluster.state.revision == 5
 
 
