@@ -23,7 +23,7 @@ import sys
 for name in sys.argv[1:]:
     try:
         print(name, __import__(name).__file__ or 1 / 0)  # without a file, it is a folder that cannot be read
-    except Exception:
+    except Exception:  # whatever the cause, a module that is not printed counts as missing
         pass
 """
 

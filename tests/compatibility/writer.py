@@ -93,7 +93,7 @@ def store(sample, size=1, history=False, users=False):
     try:
         from food.core.commands import LOG_VERSION
     except ImportError:
-        LOG_VERSION = 1  # noqa: N806
+        LOG_VERSION = 1  # noqa: N806  # the first release has no such constant
 
     log_version = LOG_VERSION if users else min(LOG_VERSION, 3)  # it rises to 4 only with the first user or role
     with Cluster(size, PORT) as cluster, zmq.Context() as context, context.socket(zmq.REQ) as socket:
