@@ -1,0 +1,121 @@
+"""How far long work has got, and how long the rest will take, on standard error.
+
+    with Progress("saved", keys) as progress:
+        for piece in pieces:
+            progress.add(len(piece))
+
+A terminal gets one line, which is rewritten and in the end erased. A file, a pipe or the journal gets a line from time
+to time. Short work shows nothing. Nor does a job of cron, which would mail it, unless its output goes to a log file.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from collections import deque
+from contextlib import suppress
+from time import monotonic
+from typing import Self
+
+from food.foodctl.messages import tell
+
+TERMINAL_AFTER_S, TERMINAL_EVERY_S = 1.0, 0.25
+LOG_EVERY_S, LOG_EVERY_S_MAX = 5.0, 60.0  # between these, a tenth of the time so far
+RATE_REPORTS = 40  # the time left follows from the pace since so many reports ago
+MAILERS = ("cron", "crond", "anacron", "atd")
+ANCESTORS_MAX = 32
+ERASE = "\r\x1b[K"
+MIB = 1024 * 1024
+
+
+class Progress:
+    """Say nothing else on standard error within its block: a terminal's line is not ended."""
+
+    def __init__(self, verb: str, total: int | None, unit: str = "keys", done: int = 0):
+        """`total` is None if nobody knows it. The unit "bytes" is shown in MiB. `done`: by an earlier run."""
+        self.done = done
+        self._verb, self._total, self._unit = verb, total, unit
+        self._live = _is_terminal()
+        self._drawn = False
+        self._began_s = monotonic()
+        self._next_s = self._began_s + (TERMINAL_AFTER_S if self._live else LOG_EVERY_S)
+        self._reports = deque([(self._began_s, done)], RATE_REPORTS)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._drawn:
+            _draw("")
+
+    def add(self, more: int) -> None:
+        """Call it with 0 while you wait, so that the time left grows."""
+        self.done += more
+        now_s = monotonic()
+        if now_s < self._next_s:
+            return
+        text = self._text(now_s)
+        self._reports.append((now_s, self.done))
+        if self._live:
+            self._next_s, self._drawn = now_s + TERMINAL_EVERY_S, True
+            _draw(f"foodctl: {text}")
+        else:
+            self._next_s = now_s + min(max(LOG_EVERY_S, (now_s - self._began_s) / 10), LOG_EVERY_S_MAX)
+            if not _is_mailed():
+                tell(text)
+
+    def _text(self, now_s: float) -> str:
+        unit, size = ("MiB", MIB) if self._unit == "bytes" else (self._unit, 1)
+        if not self._total:
+            return f"{self._verb} {self.done // size:,} {unit}"
+        percent = 100 * self.done // self._total
+        text = f"{self._verb} {self.done // size:,} of {self._total // size:,} {unit} ({percent} %)"
+        then_s, then = self._reports[0]
+        if then < self.done < self._total:
+            text += f", about {duration((self._total - self.done) * (now_s - then_s) / (self.done - then))} left"
+        return text
+
+
+def duration(seconds: float) -> str:
+    """No more exact than an estimate is."""
+    if seconds < 100:
+        return f"{max(1, round(seconds))} s"
+    minutes = round(seconds / 60)
+    return f"{minutes} min" if minutes < 100 else f"{minutes // 60} h {minutes % 60} min"
+
+
+def _is_terminal() -> bool:
+    return sys.stderr is not None and sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
+
+
+def _draw(text: str) -> None:
+    with suppress(OSError):  # the work goes on without its terminal
+        descriptor = sys.stderr.fileno()
+        if _is_in_background(descriptor):  # the line is the shell's
+            return
+        columns = os.get_terminal_size(descriptor).columns or 80
+        print(ERASE + text[: columns - 1], end="", file=sys.stderr, flush=True)  # a wrapped line cannot be erased
+
+
+def _is_in_background(terminal: int) -> bool:
+    try:
+        return os.tcgetpgrp(terminal) != os.getpgrp()
+    except OSError:  # it is not the controlling terminal
+        return False
+
+
+def _is_mailed() -> bool:
+    """Cron collects a job's output in a pipe, or in a file without a name. It sets no variable that would tell."""
+    with suppress(OSError, ValueError, AttributeError):
+        found = os.fstat(sys.stderr.fileno())
+        if stat.S_ISREG(found.st_mode) and found.st_nlink:
+            return False
+        pid = os.getppid()
+        for _ in range(ANCESTORS_MAX):
+            with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:  # there is no process 0
+                name, rest = file.read().partition("(")[2].rsplit(")", 1)
+            if name.lower() in MAILERS:
+                return True
+            pid = int(rest.split()[1])
+    return False
