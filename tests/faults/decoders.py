@@ -32,6 +32,7 @@ import msgpack
 import zmq
 from simulator.node import Node
 from simulator.world import OLD_LOGS, Simulation
+from support.etcd_snapshots import SAMPLES, sample_bytes
 
 from food.client import key_file, keyring
 from food.client.discovery import PrimaryFinder, address
@@ -60,6 +61,8 @@ from food.daemon.guardian_orders import GuardianOrders
 from food.daemon.store import Store, Timed
 from food.daemon.store_errors import StoreBroken
 from food.daemon.unread import Unread
+from food.etcd_snapshot import pages as bolt_pages
+from food.etcd_snapshot import reader as snapshot_reader
 from food.foodctl import members as member
 from food.foodctl.command_line import parser as foodctl_parser
 from food.foodctl.status_text import describe
@@ -857,6 +860,46 @@ def foodctl(data: bytes) -> bool:
         assert error.code == 2 and said.getvalue()
         return False
     assert callable(options.run)
+    return True
+
+
+# --- Snapshots of etcd ---
+
+PAGE_BYTES, PAGES_MAX = 4096, 64
+
+
+def _snapshot_pages() -> list[bytes]:
+    files = [sample_bytes(name) for name in SAMPLES]
+    pages = [[file[at : at + PAGE_BYTES] for at in range(0, len(file) - PAGE_BYTES + 1, PAGE_BYTES)] for file in files]
+    return [pack([page.rstrip(b"\0") for page in found]) for found in pages]
+
+
+def _bolt_file(pages: list[bytes]) -> bytes:
+    """With the checksums that a hostile file would have right, too."""
+    file = bytearray(b"".join(page[:PAGE_BYTES].ljust(PAGE_BYTES, b"\0") for page in pages[:PAGES_MAX]))
+    for at in range(bolt_pages.HEAD.size, min(len(file), 2 * PAGE_BYTES), PAGE_BYTES):
+        meta = bolt_pages.Meta(*struct.unpack_from("<IIIIQQQQQ", file, at))
+        file[at : at + bolt_pages.META_BYTES] = meta.pack()
+    return bytes(file)
+
+
+@decoder(more=_snapshot_pages)
+def etcd_snapshot(data: bytes) -> bool:
+    """A list of pages without their zeros, which changes would mostly hit; or else a file. It needs no hash."""
+    with tempfile.TemporaryFile(dir=IN_MEMORY) as file:
+        file.write(_bolt_file(parts(data)) or data)
+        file.seek(0)
+        try:
+            found = snapshot_reader.read(file, "etcd.db", need_hash=False)
+        except snapshot_reader.BadSnapshot as error:
+            return refused(error)
+        rows = list(found.rows())
+    assert [(row[0], len(row[1]), row[5]) for row in rows] == list(found.sizes())
+    assert [row[0] for row in rows] == sorted({row[0] for row in rows if row[0]})
+    for _, _, revision, created, version, lease in rows:
+        assert 1 <= created <= revision <= found.revision < 2**63 and 1 <= version < 2**63
+        assert not lease or lease in found.leases
+    pack([list(found.leases.items()), list(found.users.items()), list(found.roles.items())])
     return True
 
 

@@ -22,9 +22,10 @@ MAY_IMPORT = {
     "guardian": {"guardian", "shared"},
     "client": {"client", "shared"},
     "aio": {"aio", "client", "shared"},
-    "foodctl": {"foodctl", "client", "shared"},
+    "etcd_snapshot": {"etcd_snapshot"},
+    "foodctl": {"foodctl", "etcd_snapshot", "client", "shared"},
     "install": {"install"},
-    "gateway": {"gateway", "aio", "client", "shared"},
+    "gateway": {"gateway", "etcd_snapshot", "aio", "client", "shared"},
 }
 
 # Nothing here reads a clock, opens a file or a socket, starts a thread or draws a random number.

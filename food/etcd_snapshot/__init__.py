@@ -1,0 +1,1 @@
+"""etcd's snapshot files, read (reader.py) and written (writer.py). FORMAT.md describes them."""

@@ -1,0 +1,254 @@
+"""Reads a snapshot of etcd 3.4 to 3.6. It is a file from outside: nothing in it is believed before it is checked.
+
+The file has every change since etcd's last compaction, oldest first. `read` goes through them once, and remembers where
+each key's last value is. Values stay in the file. This module knows none of food's limits.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from hashlib import sha256
+from struct import Struct
+from typing import IO, NamedTuple
+from zlib import crc32
+
+from food.etcd_snapshot import records
+from food.etcd_snapshot.bolt_reader import Bolt, Element, newest_meta
+from food.etcd_snapshot.pages import HASH_BYTES, HEAD, MAGIC, Damaged, Meta
+from food.etcd_snapshot.records import PLACE, Row, as_bytes, as_number, fields
+
+FILE_BYTES_MAX = 128 * 1024**3  # etcd advises 8 GiB at most
+INDEX_BYTES_MAX = 4 * 1024**3  # of memory for the keys: about 17 million short ones
+KEY_BYTES = 200  # that a key takes there besides its own
+LEASES_MAX = 1_000_000
+AUTH_BYTES_MAX = 4 * 1024 * 1024  # of all users, and of all roles
+READ_BYTES = 1024 * 1024
+PROGRESS_RECORDS = 4_096
+CHANGED = "it was changed while it was read"
+
+_BUCKETS = records.KEYS, records.LEASES, records.MARKS, records.AUTH, records.USERS, records.ROLES
+_ENTRY = Struct("=QIIqqqq")  # the value's position, size and CRC; revision, created, version, lease
+
+Progress = Callable[[int, int], None]  # done, and all that there is to do
+
+
+class BadSnapshot(ValueError):
+    """The file is not a snapshot of etcd, or a damaged one."""
+
+
+class NoHash(BadSnapshot):
+    """The file looks whole, but most damage to it would go unnoticed."""
+
+
+class User(NamedTuple):
+    password: bytes  # as bcrypt hashes it; empty if there is none
+    roles: list[bytes]
+
+
+class Permission(NamedTuple):
+    kind: int  # 0: read, 1: write, 2: both
+    key: bytes
+    end: bytes  # empty: only that key; b"\0": up to the last key
+
+
+class _File:
+    """Read by position, and not mapped: a file that shrinks meanwhile must not kill the process."""
+
+    def __init__(self, file: IO[bytes], name: str):
+        self.name, self._file, self._start = name, file, file.tell()
+        self.stamp = self.stamp_now()
+        self.size = self.stamp[0] - self._start
+
+    def stamp_now(self) -> tuple[int, int]:
+        status = os.fstat(self._file.fileno())
+        return status.st_size, status.st_mtime_ns
+
+    def some(self, at: int, size: int) -> bytes:
+        return os.pread(self._file.fileno(), size, self._start + at)
+
+    def exactly(self, at: int, size: int) -> bytes:
+        if len(data := self.some(at, size)) != size:
+            raise Damaged(CHANGED)
+        return data
+
+
+@dataclass
+class Snapshot:
+    """What etcd would serve after a restore. The file must stay open."""
+
+    revision: int
+    digest: bytes  # SHA-256, also of a file that lacks it
+    has_hash: bool
+    leases: dict[int, int]  # seconds to live, by number
+    auth_enabled: bool
+    users: dict[bytes, User]
+    roles: dict[bytes, list[Permission]]
+    _file: _File = field(repr=False)
+    _index: dict[bytes, bytes] = field(repr=False)  # an _ENTRY for each key
+
+    def __post_init__(self) -> None:
+        self._keys = sorted(self._index)
+
+    @property
+    def keys(self) -> int:
+        return len(self._keys)
+
+    def sizes(self) -> Iterator[tuple[bytes, int, int]]:
+        """Each key in order, with its value's size and its lease. It does not read the file."""
+        for key in self._keys:
+            _, size, _, _, _, _, lease = _ENTRY.unpack(self._index[key])
+            yield key, size, lease
+
+    def rows(self) -> Iterator[Row]:
+        """In the order of keys. Raises BadSnapshot if the file has changed."""
+        for key in self._keys:
+            at, size, crc, revision, created, version, lease = _ENTRY.unpack(self._index[key])
+            value = self._file.some(at, size)
+            if len(value) != size or crc32(value) != crc:
+                raise _damaged(self._file.name, CHANGED)
+            yield key, value, revision, created, version, lease
+
+
+def looks_like(beginning: bytes) -> bool:
+    """Whether a file that begins with these bytes, 20 or more, is meant to be a snapshot."""
+    return beginning[HEAD.size : HEAD.size + 4] == MAGIC.to_bytes(4, "little")
+
+
+def read(file: IO[bytes], name: str, need_hash: bool = True, progress: Progress | None = None) -> Snapshot:
+    """Checks all of a regular file, from where it stands. Raises BadSnapshot, whose text begins with `name`."""
+    source = _File(file, name)
+    if not looks_like(source.some(0, HEAD.size + 4)):
+        raise BadSnapshot(f"{name} is not a snapshot of etcd: `etcdctl snapshot save` makes one")
+    if source.size > FILE_BYTES_MAX:
+        raise BadSnapshot(f"{name} is larger than the limit of {FILE_BYTES_MAX // 2**30} GiB: compact and defragment")
+    try:
+        return _read(source, need_hash, progress or (lambda done, total: None))
+    except Damaged as error:
+        raise _damaged(name, str(error)) from None
+
+
+def _damaged(name: str, how: str) -> BadSnapshot:
+    return BadSnapshot(f"{name} is damaged or incomplete: {how}")
+
+
+def _read(file: _File, need_hash: bool, progress: Progress) -> Snapshot:
+    meta = newest_meta(file.some)
+    has_hash = _has_hash(file.size, meta)
+    if need_hash and not has_hash:
+        raise NoHash(
+            f"{file.name} has no SHA-256 at its end: it is cut off, or a copy of etcd's member/snap/db, which may lack"
+            " the last writes. `etcdctl snapshot save` makes a whole snapshot"
+        )
+    # Both passes read about the whole file. The second takes longer, but how much depends on the size of the values.
+    digest = _digest(file, has_hash, lambda done: progress(done // 10, file.size))
+    bolt = Bolt(file.exactly, meta, _BUCKETS)
+    if not {records.KEYS, records.MARKS} <= bolt.buckets.keys():
+        raise BadSnapshot(f"{file.name} is not a snapshot of etcd: it is the bbolt file of another program")
+    leases = _leases(bolt.take(records.LEASES), file.name)
+    revision, index = _keys(
+        bolt.take(records.KEYS), leases, file.name, lambda done: progress((file.size + 9 * done) // 10, file.size)
+    )
+    marks = [_revision(value) for _, key, value, _ in bolt.take(records.MARKS) if key in records.COMPACTED]
+    enabled = [value for _, key, value, _ in bolt.take(records.AUTH) if key == records.AUTH_ENABLED]
+    if enabled not in ([], [b"\0"], [b"\1"]):
+        raise Damaged("it does not say whether users must log in")
+    users = {name: _user(found) for name, found in _named(bolt.take(records.USERS), "users", file.name)}
+    roles = {name: _role(found) for name, found in _named(bolt.take(records.ROLES), "roles", file.name)}
+    if file.stamp_now() != file.stamp:
+        raise Damaged(CHANGED)
+    # A compaction removes a deletion even if it is the last change. Then only the marks have the revision.
+    return Snapshot(max(1, revision, *marks), digest, has_hash, leases, enabled == [b"\1"], users, roles, file, index)
+
+
+def _has_hash(size: int, meta: Meta) -> bool:
+    """etcd's own file may be longer than its pages, but only by whole ones."""
+    if size < meta.pages * meta.page_bytes:
+        raise Damaged(f"it ends after {size:,} of {meta.pages * meta.page_bytes:,} bytes")
+    if size % meta.page_bytes not in (0, HASH_BYTES):
+        raise Damaged("its SHA-256 is cut off, or something was appended")
+    return size % meta.page_bytes == HASH_BYTES
+
+
+def _digest(file: _File, has_hash: bool, progress: Callable[[int], None]) -> bytes:
+    digest, end = sha256(), file.size - HASH_BYTES * has_hash
+    for at in range(0, end, READ_BYTES):
+        digest.update(file.exactly(at, min(READ_BYTES, end - at)))
+        progress(at)
+    if has_hash and file.exactly(end, HASH_BYTES) != digest.digest():
+        raise Damaged("its SHA-256 does not match")
+    return digest.digest()
+
+
+def _revision(place: bytes) -> int:
+    if len(place) == PLACE.size:
+        revision, between, _ = PLACE.unpack(place)
+        if revision >= 0 and between == b"_":
+            return int(revision)
+    raise Damaged("a revision is unreadable")
+
+
+def _keys(
+    changes: Iterator[Element], leases: dict[int, int], name: str, progress: Callable[[int], None]
+) -> tuple[int, dict[bytes, bytes]]:
+    """The last change's revision, and an _ENTRY for each key that exists after it."""
+    index: dict[bytes, bytes] = {}
+    revision = index_bytes = done = 0
+    for count, (_, place, record, at) in enumerate(changes):
+        revision = _revision(place[: PLACE.size] if place[PLACE.size :] == records.DELETION else place)
+        key, (start, end), changed, created, version, lease = records.change_of(record)
+        if len(place) > PLACE.size:
+            if index.pop(key, None):
+                index_bytes -= KEY_BYTES + len(key)
+        elif record:  # `snapshot restore --bump-revision` leaves an empty one
+            if not (key and 1 <= created <= changed == revision and version >= 1):
+                raise Damaged(f"the change of revision {revision} contradicts itself")
+            if key not in index and (index_bytes := index_bytes + KEY_BYTES + len(key)) > INDEX_BYTES_MAX:
+                raise BadSnapshot(
+                    f"{name} has too many keys: more than {len(index):,} of them exceed the limit of"
+                    f" {INDEX_BYTES_MAX // 2**30} GiB of memory. Delete some in etcd, and compact"
+                )
+            lease = lease if lease in leases else 0  # etcd, too, keeps a key whose lease it does not find
+            index[key] = _ENTRY.pack(
+                at + start, end - start, crc32(record[start:end]), revision, created, version, lease
+            )
+        done += len(record)
+        if not count % PROGRESS_RECORDS:
+            progress(done)
+    return revision, index
+
+
+def _leases(found: Iterator[Element], name: str) -> dict[int, int]:
+    leases: dict[int, int] = {}
+    for _, key, record, _ in found:
+        lease = dict(fields(record))
+        number = as_number(lease.get(1, 0))
+        if not number or key != records.LEASE_NUMBER.pack(number):
+            raise Damaged("a lease has a wrong number")
+        if len(leases) == LEASES_MAX:
+            raise BadSnapshot(f"{name} has more than {LEASES_MAX:,} leases, far more than food takes: revoke some")
+        leases[number] = as_number(lease.get(2, 0))
+    return leases
+
+
+def _named(found: Iterator[Element], what: str, name: str) -> Iterator[tuple[bytes, list[records.Field]]]:
+    size = 0
+    for _, key, record, _ in found:
+        size += KEY_BYTES + len(key) + len(record)
+        if size > AUTH_BYTES_MAX:
+            raise BadSnapshot(f"{name} has more than {AUTH_BYTES_MAX // 2**20} MiB of {what}: delete some in etcd")
+        yield key, fields(record, AUTH_BYTES_MAX // 16)
+
+
+def _user(found: list[records.Field]) -> User:
+    return User(as_bytes(dict(found).get(2, b"")), [as_bytes(role) for number, role in found if number == 3])
+
+
+def _role(found: list[records.Field]) -> list[Permission]:
+    permissions = []
+    for one in (dict(fields(as_bytes(record))) for number, record in found if number == 2):
+        if (kind := as_number(one.get(1, 0))) not in (0, 1, 2):
+            raise Damaged("a permission is neither to read nor to write")
+        permissions.append(Permission(kind, as_bytes(one.get(2, b"")), as_bytes(one.get(3, b""))))
+    return permissions

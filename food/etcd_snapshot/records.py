@@ -1,0 +1,111 @@
+"""What etcd keeps in its buckets: their names, revisions as keys, and records in protobuf."""
+
+from __future__ import annotations
+
+from struct import Struct
+
+from food.etcd_snapshot.pages import Damaged
+
+KEYS, LEASES, MARKS, AUTH, USERS, ROLES = b"key", b"lease", b"meta", b"auth", b"authUsers", b"authRoles"
+COMPACTED = b"finishedCompactRev", b"scheduledCompactRev"  # in MARKS
+AUTH_ENABLED = b"authEnabled"  # in AUTH
+PLACE = Struct(">qcq")  # a record's key in KEYS: the revision, "_", and a number within the revision
+DELETION = b"t"  # after a place
+LEASE_NUMBER = Struct(">q")  # a record's key in LEASES
+
+Row = tuple[bytes, bytes, int, int, int, int]  # key, value, revision, created, version, lease
+Field = tuple[int, int | bytes]
+Span = tuple[int, int]  # where some bytes of a record begin and end
+
+FIELDS_MAX = 15  # of a record without lists
+
+_NUMBER, _BYTES = 0, 2  # protobuf's wire types. etcd's records have no others
+_NOT_PROTOBUF = "a record is not what etcd writes"
+
+
+def _fields(record: bytes, count_max: int) -> list[tuple[int, int | Span]]:
+    found: list[tuple[int, int | Span]] = []
+    at, end = 0, len(record)
+    try:
+        while at < end:
+            tag, number = record[at], record[at + 1]
+            if tag > 127 or len(found) == count_max:  # no record has a field beyond the 15th
+                raise Damaged(_NOT_PROTOBUF)
+            at += 2
+            if number > 127:
+                number, shift = number & 127, 7
+                while (byte := record[at]) > 127 and shift < 63:
+                    number |= (byte & 127) << shift
+                    at, shift = at + 1, shift + 7
+                number |= byte << shift
+                at += 1
+                if number >> 64:
+                    raise Damaged(_NOT_PROTOBUF)
+            if tag & 7 == _NUMBER:
+                found.append((tag >> 3, number - (number >> 63 << 64)))
+            elif tag & 7 == _BYTES and number <= end - at:
+                found.append((tag >> 3, (at, at + number)))
+                at += number
+            else:
+                raise Damaged(_NOT_PROTOBUF)
+    except IndexError:
+        raise Damaged(_NOT_PROTOBUF) from None
+    return found
+
+
+def fields(record: bytes, count_max: int = FIELDS_MAX) -> list[Field]:
+    """Each field's number and value. Numbers are signed, of 64 bits. Raises Damaged."""
+    found = _fields(record, count_max)
+    return [(number, value if isinstance(value, int) else record[value[0] : value[1]]) for number, value in found]
+
+
+def as_bytes(value: int | bytes) -> bytes:
+    if not isinstance(value, bytes):
+        raise Damaged(_NOT_PROTOBUF)
+    return value
+
+
+def as_number(value: object) -> int:
+    if not isinstance(value, int):
+        raise Damaged(_NOT_PROTOBUF)
+    return value
+
+
+def change_of(record: bytes) -> tuple[bytes, Span, int, int, int, int]:
+    """A KeyValue as a `Row`, but with the value's place. That of a deletion has only the key. Raises Damaged."""
+    get = dict(_fields(record, FIELDS_MAX)).get
+    key, value, revision, created = get(1, (0, 0)), get(5, (0, 0)), get(3, 0), get(2, 0)
+    version, lease = get(4, 0), get(6, 0)
+    if type(key) is not tuple or type(value) is not tuple:
+        raise Damaged(_NOT_PROTOBUF)
+    return record[key[0] : key[1]], value, as_number(revision), as_number(created), as_number(version), as_number(lease)
+
+
+def pack_row(key: bytes, value: bytes, revision: int, created: int, version: int, lease: int) -> bytes:
+    """Byte for byte as etcd does it, which leaves out what is empty or 0."""
+    return b"\x0a%b%b\x10%b\x18%b\x20%b%b%b%b" % (
+        _varint(len(key)),
+        key,
+        _varint(created),
+        _varint(revision),
+        _varint(version),
+        b"\x2a" + _varint(len(value)) if value else b"",
+        value,
+        b"\x30" + _varint(lease) if lease else b"",
+    )
+
+
+def pack_lease(number: int, ttl_s: int) -> bytes:
+    return b"\x08%b\x10%b" % (_varint(number), _varint(ttl_s))
+
+
+def _varint(number: int) -> bytes:
+    if 0 <= number < 128:
+        return number.to_bytes()
+    number %= 2**64
+    found = bytearray()
+    while number > 127:
+        found.append(number & 127 | 128)
+        number >>= 7
+    found.append(number)
+    return bytes(found)

@@ -1,0 +1,88 @@
+"""Writes a snapshot that etcd 3.4 to 3.6 restores: the keys and leases of one revision, without history and users.
+
+etcd will be one revision further, which changes nothing, and will have compacted all before. So a watcher that has seen
+everything goes on, and every other one is told "compacted". At the revision itself, one could miss its deletions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from hashlib import sha256
+from typing import IO, Any
+
+from food.etcd_snapshot import records
+from food.etcd_snapshot.bolt_writer import PAGE_BYTES, Buckets, Item, count_pages, make_pages
+from food.etcd_snapshot.pages import HASH_BYTES
+from food.etcd_snapshot.records import LEASE_NUMBER, PLACE
+from food.etcd_snapshot.spool import Spool
+
+CHUNK_BYTES = 256 * 1024
+# etcd expects these, too. There is no storageVersion: etcd 3.6 takes such a file for one of 3.5, and upgrades it.
+EMPTY_BUCKETS = b"alarm", records.AUTH, records.ROLES, records.USERS, b"cluster", b"members", b"members_removed"
+
+
+class Writer:
+    """First `add` all rows, then take the `chunks`, then `close`. Raises NoRoom (spool.py)."""
+
+    def __init__(self, revision: int, leases: Mapping[int, int]):
+        """`leases`: seconds to live, by number."""
+        self.revision = revision + 1  # the file's
+        self.keys = 0
+        self._leases = leases
+        self._spool = Spool()
+        self._pages = 0
+
+    def close(self) -> None:
+        self._spool.close()
+
+    def add(self, rows: Iterable[Sequence[Any]]) -> None:
+        """Each is a `records.Row`. They may come in any order."""
+        assert not self._pages, "the file was measured already"
+        for key, value, revision, created, version, lease in rows:
+            assert 1 <= created <= revision < self.revision and version >= 1 and key
+            assert not lease or lease in self._leases
+            self._spool.add(revision, records.pack_row(key, value, revision, created, version, lease))
+            self.keys += 1
+
+    def size(self) -> int:
+        """Of the file, in bytes."""
+        self._pages = self._pages or count_pages(self._buckets())
+        return self._pages * PAGE_BYTES + HASH_BYTES
+
+    def chunks(self) -> Iterator[bytes]:
+        """The file. The last chunk is its hash."""
+        self.size()
+        digest, chunk = sha256(), bytearray()
+        for page in make_pages(self._buckets(), self._spool.fetch, self._pages):
+            if len(chunk) >= CHUNK_BYTES:
+                yield bytes(chunk)
+                chunk.clear()
+            digest.update(page)
+            chunk += page
+        yield bytes(chunk)
+        yield digest.digest()
+
+    def _buckets(self) -> Buckets:
+        mark = PLACE.pack(self.revision, b"_", 0)
+        leases = [(LEASE_NUMBER.pack(number), records.pack_lease(number, s)) for number, s in self._leases.items()]
+        return {
+            **dict.fromkeys(EMPTY_BUCKETS, ()),
+            records.KEYS: self._changes(mark),
+            records.LEASES: [(key, len(record), record) for key, record in sorted(leases)],
+            records.MARKS: [(name, len(mark), mark) for name in records.COMPACTED],
+        }
+
+    def _changes(self, mark: bytes) -> Iterator[Item]:
+        last = number = 0
+        for revision, at, size in self._spool.places():
+            last, number = revision, number + 1 if revision == last else 0
+            yield PLACE.pack(revision, b"_", number), size, at
+        # `snapshot status` and --bump-revision look only at the last record. No watcher sees a deletion without a key.
+        yield mark + records.DELETION, 0, b""
+
+
+def write(file: IO[bytes], revision: int, rows: Iterable[Sequence[Any]], leases: Mapping[int, int]) -> None:
+    with closing(Writer(revision, leases)) as writer:
+        writer.add(rows)
+        file.writelines(writer.chunks())
