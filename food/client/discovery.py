@@ -118,7 +118,7 @@ class PrimaryFinder:
 
     def probe_frame(self) -> bytes:
         self._probes += 1
-        frame: bytes = pack([PROBE_BIT | self._probes, "i", None])
+        frame: bytes = pack([PROBE_BIT | self._probes, "i", 1])  # 1: say so again if you become primary
         return frame
 
     def on_info(self, endpoint: str, info: Any, now: float) -> None:

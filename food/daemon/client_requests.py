@@ -10,6 +10,7 @@ answer can be replaced by it at the last moment, whereas a write must reserve ro
 from __future__ import annotations
 
 import time
+from collections import deque
 from typing import Any, NamedTuple
 
 import zmq
@@ -34,9 +35,11 @@ from food.shared.curve import client_keys
 
 WRONG_FORM = (
     "a request's kind and body are w and bytes, r or s and [op, args…], e and [from, to] or [cluster, from, to, after],"
-    " m and [op, list, node, store, force], [found, nodes] or [survive], or i or k and nil"
+    " m and [op, list, node, store, force], [found, nodes] or [survive], i and nil or 1, or k and nil"
 )
 SMALL_BYTES = 1_024  # an answer of this size is worth no refusal, and a request no reservation
+# A client that looks for the primary asks every 100 ms. A node that becomes primary tells it without that delay.
+SEEKING, SEEKING_MS, SEEKERS_MAX = 1, 150, 1_000
 REPEATABLE = frozenset("rse")  # the kinds that change nothing
 UNREAD = Result("busy", {"text": "too many answers wait at this node until their clients read them: try again"})
 
@@ -65,6 +68,7 @@ class ClientRequests:
         self._dropped = dropped
         self._answered = {"w": Timed(), "r": Timed()}  # by kind, without what was refused
         self._received_s = self._answering_s = 0.0
+        self._seekers: deque[tuple[int, ClientRequest]] = deque(maxlen=SEEKERS_MAX)  # and when they asked
         self.expiries: object = None  # of the etcd port's certificates, as the gateway tells them
         self.failures = 0  # of food on this node, as the guardian counts them
         self._handlers = {
@@ -153,6 +157,20 @@ class ClientRequests:
                 raise BadFrame(WRONG_FORM)
 
     def _report_status(self, request: ClientRequest, body: Any, now_ms: int) -> None:
+        if body == SEEKING and self._replica.role != "primary":
+            self._seekers.append((now_ms, request))
+        self.answer(request, self._status(now_ms))
+
+    def tell_seekers(self, now_ms: int) -> None:
+        """Call it every tick, and when the role has changed."""
+        while self._seekers and now_ms - self._seekers[0][0] > SEEKING_MS:
+            self._seekers.popleft()
+        if self._seekers and self._replica.role == "primary":
+            status = self._status(now_ms)
+            while self._seekers:
+                self.answer(self._seekers.popleft()[1], status)
+
+    def _status(self, now_ms: int) -> Result:
         found = report(self._replica, self._transport, now_ms)
         timed = {"saves": self._saves, "writes": self._answered["w"], "reads": self._answered["r"]}
         found |= {name: [each.number, each.seconds] for name, each in timed.items()}
@@ -161,7 +179,7 @@ class ClientRequests:
             found["had_store"] = bool(self._replica.environment.way_back)
         if self.expiries:
             found["expiries"] = self.expiries
-        self.answer(request, Result(0, found | {"failures": self.failures, "denied": self.denials.total}))
+        return Result(0, found | {"failures": self.failures, "denied": self.denials.total})
 
     def _give_keys(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         """Only local clients get the keys, which make them the same user at other nodes as they are here."""

@@ -161,6 +161,7 @@ class Daemon:
             if replica.durable.log.members is not self._members:
                 self._update_addresses()
             if ticking or self._orders.role != replica.role:
+                self._client_requests.tell_seekers(now_ms)
                 self._orders.order_changes(now_ms, acting=agent_requests.busy)
                 agent_requests.answer_finished(now_ms)
             self._store.checkpoint_if_due()

@@ -135,6 +135,20 @@ def test_answered_writes_and_reads_are_counted_with_their_time(node: Node, monke
     assert (found["writes"], found["reads"]) == ([2, 4.5 + 3.5], [1, 1.5])
 
 
+def test_a_new_primary_tells_those_who_have_just_looked_for_one(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client_requests, "report", lambda replica, *_: {"role": replica.role})
+    for number, body, now_ms in ((1, 1, 0), (2, None, 100), (3, 1, 100)):
+        node.requests.handle(node.clients, [b"route", pack([number, "i", body])], now_ms)
+    node.requests.tell_seekers(110)
+    assert [(number, found["role"]) for number, _, found in node.answers] == [(n, "backup") for n in (1, 2, 3)]
+    node.answers.clear()
+    monkeypatch.setattr(Replica, "role", "primary")
+    node.requests.handle(node.clients, [b"route", pack([4, "i", 1])], 160)
+    node.requests.tell_seekers(160)
+    node.requests.tell_seekers(170)
+    assert [(number, found["role"]) for number, _, found in node.answers] == [(4, "primary"), (3, "primary")]
+
+
 def test_an_answer_that_nobody_takes_is_counted(node: Node) -> None:
     node.reads = False
     node.requests.answer(ClientRequest(node.clients, [b"route"], 1), Result(0, None))
