@@ -11,15 +11,16 @@ from typing import Any, NamedTuple, Protocol
 from sortedcontainers import SortedList
 
 HASH_BYTES = 8
-_META = Struct(">QQQQ")  # revision, created, version, lease
-_HASH, _HASH_AND_META = Struct(">Q"), Struct(">QQQQQ")  # unpack_from is faster than slicing
+_META = Struct(">QQQq")  # revision, created, version, lease
+_HASH, _HASH_AND_META = Struct(">Q"), Struct(">QQQQq")  # unpack_from is faster than slicing
 VALUE_AT = HASH_BYTES + _META.size
 VIEW_STRIDE_KEYS = 1_000
 KEPT_BYTES = 200  # of memory that a view takes for a row that it keeps, besides the row and its key
 # For every write, which would feel the cost of a property. The numbers are the hash and those of `_META`.
 HASH_OF_ROW, NUMBERS_OF_ROW = _HASH.unpack_from, _HASH_AND_META.unpack_from
 
-# Sessions and leases are kept alike: packed, by number. A lease's number is negated. The users have 0.
+# Sessions and leases are kept alike: packed, by number. Leases are below 0 (food/core/leases.py). The users have
+# 0, and an import has the greatest number.
 Records = dict[int, bytes]
 
 
@@ -69,7 +70,7 @@ class Row(bytes):
     @property
     def lease(self) -> int:
         """The lease that the key goes with; 0 if none."""
-        return int.from_bytes(self[32:40], "big")
+        return int.from_bytes(self[32:40], "big", signed=True)
 
     @property
     def value(self) -> bytes:

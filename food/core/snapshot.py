@@ -16,7 +16,7 @@ from food.core.log import pack_members, unpack_members
 from food.core.messages import Chunk, Epoch, MemberList, Position
 from food.core.rows import Draft, Numbers, View
 from food.core.state_machine import State
-from food.shared.unpack import is_whole, unpacked, unpacked_all
+from food.shared.unpack import is_signed, is_whole, unpacked, unpacked_all
 
 CHUNK_BYTES_MAX = 256 * 1024
 ITEM_PARTS_MAX = 8
@@ -154,14 +154,15 @@ class Assembly:
         for item in unpacked_all(chunk.data, ITEM_PARTS_MAX):
             match item:
                 case [bytes(key), bytes(value), *numbers] if (
-                    key > self._last and len(numbers) in (1, 4) and all(map(is_whole, numbers))
+                    key > self._last
+                    and len(numbers) in (1, 4)
+                    and all(map(is_whole, numbers[:3]))
+                    and is_signed(numbers[-1])
                 ):
                     self._last = key
                     self._draft.add(key, value, *numbers)
                     piece.rows.append((key, value, *numbers))
-                case [int(number), bytes(packed)] if (
-                    is_whole(max(number, -number)) and number not in self._draft.records
-                ):
+                case [int(number), bytes(packed)] if is_signed(number) and number not in self._draft.records:
                     self._draft.records[number] = packed
                     piece.records.append((number, packed))
                 case _:

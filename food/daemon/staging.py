@@ -53,6 +53,12 @@ class Staging:
         installed, self._segments = self._segments, Segments(self._db, "staged_segments")
         return installed
 
+    def empty_segments(self) -> Segments:
+        """Puts an empty table in place of the state's."""
+        self._discard_table("segments")
+        self._db.execute(f"CREATE TABLE {SEGMENTS}")
+        return Segments(self._db)
+
     # --- Former tables ---
 
     def discard(self) -> None:

@@ -99,3 +99,8 @@ def _count_leak(data: bytes) -> None:
 def is_whole(value: Any) -> TypeGuard[int]:
     """Whether `value` is a whole number that the store can keep. A bool is none."""
     return type(value) is int and 0 <= value <= NUMBER_MAX
+
+
+def is_signed(value: Any) -> TypeGuard[int]:
+    """As `is_whole`, but it may be below 0, as a lease's number may."""
+    return type(value) is int and -NUMBER_MAX - 1 <= value <= NUMBER_MAX
