@@ -33,6 +33,7 @@ PACKET_BYTES_MAX = 64 * 1024
 PROMOTE_MS = 10_000
 ISOLATION_MS = 1_500
 SIZES = ("quota_mib", "history_mib")
+PROGRESS = BY_NAME["etcd_progress_s"]
 
 
 def main(argv: Sequence[str]) -> int:
@@ -47,6 +48,7 @@ def main(argv: Sequence[str]) -> int:
         "--etcd-local", choices=("open", "group"), default="open", help="group: only you, your group and root use it"
     )
     parser.add_argument("--etcd-hosts", metavar="NAMES", help=BY_NAME["etcd_hosts"].text)
+    parser.add_argument("--etcd-progress-s", default=PROGRESS.default, metavar="SECONDS", help=PROGRESS.text)
     parser.add_argument("--metrics-port", type=int, help=BY_NAME["metrics_port"].text)
     for name in SIZES:
         parser.add_argument(BY_NAME[name].option(), metavar="MIB", help=BY_NAME[name].text)
@@ -54,6 +56,7 @@ def main(argv: Sequence[str]) -> int:
     try:
         sizes = {name: BY_NAME[name].check(name, raw) for name in SIZES if (raw := getattr(args, name)) is not None}
         hosts = BY_NAME["etcd_hosts"].check("--etcd-hosts", args.etcd_hosts) if args.etcd_hosts else ""
+        progress_s = PROGRESS.check(PROGRESS.option(), args.etcd_progress_s)
     except BadParameter as error:
         parser.error(str(error))
     for option, port in (("--etcd-port", args.etcd_port), ("--metrics-port", args.metrics_port)):
@@ -86,6 +89,7 @@ def main(argv: Sequence[str]) -> int:
     if args.etcd_port or args.metrics_port:
         argv = [*PYTHON, "-m", "food.gateway", "--daemons", f"{run_dir}/client.sock", f"--port={args.etcd_port or 0}"]
         argv += [f"--metrics-port={args.metrics_port or 0}", f"--local={args.etcd_local}", f"--hosts={hosts}"]
+        argv += [f"--progress-s={progress_s}"]
         children.append(subprocess.Popen(argv, env=environment, start_new_session=True))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:

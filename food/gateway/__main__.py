@@ -20,6 +20,7 @@ def options() -> argparse.ArgumentParser:
         "--local", choices=("open", "group", "certificate"), default="open", help="who is served on loopback"
     )
     parser.add_argument("--hosts", default="", help="more names of this node on loopback, separated by commas")
+    parser.add_argument("--progress-s", type=int, help="between progress reports to quiet watches (default 600)")
     parser.add_argument("--cert", help="certificate (PEM)")
     parser.add_argument("--key", help="its key (PEM)")
     parser.add_argument("--ca", help="the authority that signs the clients' certificates (PEM)")

@@ -42,6 +42,8 @@ async def serve(args: argparse.Namespace) -> None:
         await identity.known()
         keep_threads_from_preempting()
         services = Services(daemons, identity)
+        if args.progress_s:
+            services.watches.feed.progress_s = args.progress_s
         await services.logins.fetch_secret()
         tasks.create_task(services.logins.run())
         tasks.create_task(identity.run())

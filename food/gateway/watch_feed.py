@@ -27,7 +27,7 @@ from food.gateway.span_index import SpanIndex
 from food.gateway.watch_history import History
 from food.gateway.watch_stream import NO_ID, Stream, Watcher
 
-PROGRESS_S = 600.0  # etcd's
+PROGRESS_S = 600.0  # etcd's default
 WORK_MAX = 5_000  # watches and events that are told at a time: about 10 ms
 ALL_KEYS = b"", None
 
@@ -36,6 +36,7 @@ class Feed:
     def __init__(self, history: History, identity: Identity):
         self.streams: dict[Stream, None] = {}
         self.after = 0  # those that follow were told all changes up to this revision, or are being told
+        self.progress_s = PROGRESS_S  # between reports to quiet watches; they come up to a second later
         self._history, self._identity = history, identity
         self._following = SpanIndex[Watcher]()
         self._telling = False
@@ -115,7 +116,7 @@ class Feed:
 
     async def run(self) -> None:
         clock = asyncio.get_running_loop().time
-        notify_at = clock() + PROGRESS_S
+        notify_at = clock() + self.progress_s
         while True:
             while not self._following:
                 self._wanted.clear()
@@ -123,7 +124,7 @@ class Feed:
             await self._step(self.after)
             self._send_reports()
             if clock() >= notify_at:
-                notify_at = clock() + PROGRESS_S
+                notify_at = clock() + self.progress_s
                 self._notify()
 
     async def _step(self, told: int) -> None:

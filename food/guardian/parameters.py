@@ -169,6 +169,7 @@ PARAMETERS = (
     Parameter("etcd_ca", None, path, "authorities that sign client certificates (PEM)"),
     Parameter("etcd_crl", None, path, "list of the clients' certificates that were withdrawn (PEM or DER)"),
     Parameter("etcd_tls12", False, flag, "allow TLS 1.2 at the etcd port, for clients that know no 1.3"),
+    Parameter("etcd_progress_s", 600, whole(1, 86_400, "s"), "time between progress reports to quiet watches"),
     Parameter("metrics_port", None, whole(1, 65535), "port for /metrics and the health pages, usually 2381"),
     Parameter("data_dir", None, path, "directory of the store (default /var/lib/food/ID)"),
     Parameter(

@@ -32,6 +32,7 @@ PRIVILEGED_PORTS = 1024  # unless that file says otherwise
 ERRORS_BYTES_MAX = 64 * 1024
 GATEWAY_OPTIONS = {"etcd_cert": "--cert", "etcd_key": "--key", "etcd_ca": "--ca", "etcd_crl": "--crl"}
 GATEWAY_OPTIONS |= {"etcd_local": "--local", "etcd_hosts": "--hosts", "metrics_port": "--metrics-port"}
+GATEWAY_OPTIONS |= {"etcd_progress_s": "--progress-s"}
 
 
 def check_start(settled: Mapping[str, Value]) -> Owner:

@@ -9,6 +9,8 @@ import socket
 import subprocess
 import threading
 from collections.abc import Iterator
+from contextlib import closing
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -241,7 +243,7 @@ def test_clients_on_other_machines_use_tls_as_the_page_says(tmp_path: Path) -> N
 def test_the_agents_parameter_starts_it_and_food_state_tells_its_trouble(tmp_path: Path) -> None:
     node = RealNode(tmp_path)
     try:
-        node.up(OCF_RESKEY_etcd_port="23793")
+        node.up(OCF_RESKEY_etcd_port="23793", OCF_RESKEY_etcd_progress_s="1")
         argv = ["etcdctl", "--endpoints", f"{ADDRESS}:23793", "put", "lamp", "on"]
         environment = os.environ | {"ETCDCTL_API": "3"}
 
@@ -252,6 +254,9 @@ def test_the_agents_parameter_starts_it_and_food_state_tells_its_trouble(tmp_pat
         with node.client() as client:
             row = client.get("lamp")
             assert row and row.value == b"on"
+        with closing(Endpoint(f"{ADDRESS}:23793").watch(key=b"quiet", progress_notify=True)) as responses:
+            created, *reports = (response["result"] for response in islice(responses, 3))
+        assert created["created"] and [int(one["header"]["revision"]) for one in reports] == [row.revision] * 2
         assert node("stop") == 0
         eventually("no process is left", lambda: not node.processes())
         with socket.create_server((ADDRESS, 0)) as another_program:

@@ -45,6 +45,8 @@ def test_an_empty_value_counts_as_unset() -> None:
         ("port", "9" * 5000, "whole number"),
         ("watchdog_ms", "299", "from 300 to 600000 ms"),
         ("quota_mib", "0", "from 1 to 16777216 MiB"),
+        ("etcd_progress_s", "0", "from 1 to 86400 s"),
+        ("etcd_progress_s", "5s", "from 1 to 86400 s"),
         ("history_mib", "7", "from 8 to 16777216 MiB"),
         ("watchdog_ms", "-1", "whole number"),
         ("degraded", "maybe", "true or false"),
