@@ -24,7 +24,7 @@ from food.core import growth
 from food.core.commands import decode_committed, needs_room
 from food.core.durable import Durable
 from food.core.messages import COMMAND
-from food.core.quota import Quota
+from food.core.quota import Quota, in_mib
 from food.core.state_machine import Result
 
 SMALL_BYTES = 4 * 1024  # of growth that may use the reserve
@@ -59,6 +59,17 @@ class Admission:
             self._most = self._full_at = most
             return None
         return None if most == self._most else self._look_closely(command, op, args)
+
+    def import_refusal(self, args: list[Any]) -> Result | None:
+        """None if all that an import announces has room now. Its rows are admitted one command at a time, too."""
+        wanted, limit = growth.of_import(args), self._quota.limit
+        if no_space := self._durable.environment.no_space:
+            return Result("no_space", {"text": no_space})
+        if wanted <= limit.bytes:
+            return None
+        remedy = f"give {limit.node} more memory" if limit.node else "raise quota_mib"
+        text = f"the import needs {in_mib(wanted)}, and the quota is {in_mib(limit.bytes)}, {limit.reason}"
+        return Result("no_space", {"text": f"{text}: {remedy}, or leave keys out with --without"})
 
     def _look_closely(self, command: bytes, op: str, args: list[Any]) -> Result | None:
         state, limit = self._durable.state, self._quota.limit.bytes
@@ -105,7 +116,7 @@ class Admission:
         longest: dict[bytes, int] = {}
         self._most = growth.size(state)
         for _, (_, _, _, op, args) in self._commands_after(durable.commit):
-            self._most += growth.LEASE_BYTES * (op == "grant")
+            self._most += growth.LEASE_BYTES * growth.new_leases(state, op, args)
             for key, value, _ in growth.puts(op, args):
                 longest[key] = max(longest.get(key, 0), len(value))
         self._most += sum(max(0, growth.of_put(state, key, size)) for key, size in longest.items())

@@ -30,8 +30,11 @@ LOG_VERSION = 4
 # The primary raises the log to this version only for a command that needs it. Until then a node can go back.
 ON_DEMAND = 4
 SESSIONS_BY_CLUSTER = 3  # from this version on, a session's number depends on the cluster, too
-SINCE = {"txn": 2, "grant": 2, "revoke": 2, "compact": 2, "raise": 2, "auth": 4}  # the others are as old as version 1
-NEED_NO_ROOM = ("open", "close", "del", "revoke", "compact", "raise", "auth")  # the table of users has its own bound
+IMPORT_OPS = ("import_begin", "import_rows", "import_end", "import_give_up")  # food/core/imports.py
+# The others are as old as version 1.
+SINCE = {"txn": 2, "grant": 2, "revoke": 2, "compact": 2, "raise": 2, "auth": 4, **dict.fromkeys(IMPORT_OPS, 4)}
+# The table of users has its own bound.
+NEED_NO_ROOM = ("open", "close", "del", "revoke", "compact", "raise", "auth", "import_end", "import_give_up")
 
 # The types of each operation's arguments.
 OPS: dict[str, list[type]] = {
@@ -46,6 +49,10 @@ OPS: dict[str, list[type]] = {
     "compact": [int],
     "raise": [int],
     "auth": [str, list],  # food/core/users.py
+    "import_begin": [str, int, int, int, int, bytes],
+    "import_rows": [str, bytes, bytes],
+    "import_end": [str],
+    "import_give_up": [],
 }
 
 # The types of all parts of a well-formed command: one comparison checks them together.

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from food.core import access, quorum
+from food.core import access, imports, quorum
 from food.core.environment import Environment
 from food.core.exports import Exports
 from food.core.history import Promotion, with_barrier
@@ -300,9 +300,12 @@ class Durable:
 
     def refusal(self, caller: bytes, op: object, args: list[Any]) -> Result | None:
         """None if the caller may have this read answered now."""
-        if not self.state.access.in_use:
+        state = self.state
+        if state.importing and op not in imports.KEYLESS_READS:
+            return imports.UNDER_WAY
+        if not state.access.in_use:
             return None
-        return self.state.refusal(caller, access.of_query(op, self.exports.as_begun(args) if op == "export" else args))
+        return state.refusal(caller, access.of_query(op, self.exports.as_begun(args) if op == "export" else args))
 
     def query(self, op: object, args: list[Any]) -> Result:
         """Answers a read of what is here, old or not."""

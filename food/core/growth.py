@@ -10,6 +10,9 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Any, NamedTuple
 
+import msgpack
+
+from food.core import imports
 from food.core.state_machine import State
 from food.core.transaction import span
 
@@ -41,6 +44,21 @@ def puts(op: str, args: Sequence[Any]) -> Iterator[Put]:
         yield Put(args[0], args[2])
     elif op == "put" and args[1] is not None:
         yield Put(*args)
+    elif op == imports.ROWS:
+        yield from (Put(row[0], row[1]) for row in msgpack.unpackb(args[2]))
+
+
+def new_leases(state: State, op: str, args: Sequence[Any]) -> int:
+    """How many a checked command may add."""
+    if op == imports.ROWS:
+        return sum(number not in state.leases for number, _ in msgpack.unpackb(args[1]))
+    return op == "grant"
+
+
+def of_import(args: Sequence[Any]) -> int:
+    """The size of the state once the import that these arguments announce has ended."""
+    _, keys, leases, data_bytes, *_ = args
+    return int(data_bytes + KEY_BYTES * keys + LEASE_BYTES * leases)
 
 
 def at_most(op: str, args: Sequence[Any]) -> int:
@@ -49,7 +67,8 @@ def at_most(op: str, args: Sequence[Any]) -> int:
         return KEY_BYTES + len(args[0]) + len(args[1])
     if op == "grant":
         return LEASE_BYTES
-    return sum(KEY_BYTES + len(key) + len(value) for key, value, _ in puts(op, args))
+    leases = len(msgpack.unpackb(args[1])) if op == imports.ROWS else 0
+    return LEASE_BYTES * leases + sum(KEY_BYTES + len(key) + len(value) for key, value, _ in puts(op, args))
 
 
 def of_put(state: State, key: bytes, value_bytes: int) -> int:
@@ -63,7 +82,7 @@ def of_command(state: State, op: str, args: Sequence[Any]) -> Growth:
     if op == "txn":
         then, otherwise = _of_branch(state, args[1]), _of_branch(state, args[2])
         return Growth(max(then.size, otherwise.size), then.offset_by + otherwise.offset_by)
-    return Growth(LEASE_BYTES if op == "grant" else _added(state, op, args), [])
+    return Growth(LEASE_BYTES * new_leases(state, op, args) + _added(state, op, args), [])
 
 
 def _added(state: State, op: str, args: Sequence[Any]) -> int:

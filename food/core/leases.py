@@ -19,8 +19,9 @@ import msgpack
 
 from food.core.environment import TURN_MS_MAX
 from food.core.rows import HASH_BYTES
-from food.shared.unpack import is_whole, unpacked
+from food.shared.unpack import is_signed, is_whole, unpacked
 
+LEASES_MAX = 16_000  # one answer lists them all
 LOOK_MS = 100  # how often the primary looks for leases that have ended
 LEASES_PER_MS = 100  # it looks at all of them, so with more than 10,000 leases it looks more rarely
 # One look ends leases with about so many keys, because every node deletes them in one turn. Besides its keys, a lease
@@ -33,23 +34,37 @@ class Lease:
     ttl_ms: int
     keys: set[bytes] = field(default_factory=set)
 
-    def pack(self) -> bytes:
-        """Without the keys, whose rows name the lease."""
-        packed: bytes = msgpack.packb(self.ttl_ms)
-        return packed
-
-    @classmethod
-    def unpack(cls, data: bytes, keys: set[bytes]) -> Lease:
-        """Raises ValueError."""
-        ttl_ms = unpacked(data, 1)
-        if not is_whole(ttl_ms):
-            raise ValueError("not a lease")
-        return cls(ttl_ms, keys)
-
     def hash(self, number: int) -> int:
         """Its part of the state's hash."""
         digest = blake2b(b"lease %d %d" % (number, self.ttl_ms), digest_size=HASH_BYTES).digest()
         return int.from_bytes(digest, "big")
+
+
+def record_of(number: int) -> int:
+    """The leases n and -n share the record -n: those above 0 are the sessions'."""
+    return -abs(number)
+
+
+def pack_record(leases: Mapping[int, Lease], record: int) -> bytes | None:
+    """The time to live of lease n, or [n's or nil, that of -n]; None if there is neither. Rows name their leases."""
+    above, below = leases.get(-record), leases.get(record)
+    ttl_ms = above and above.ttl_ms
+    packed: bytes = msgpack.packb([ttl_ms, below.ttl_ms] if below else ttl_ms)
+    return packed if above or below else None
+
+
+def unpack_record(record: int, data: bytes) -> dict[int, int]:
+    """The times to live, by lease. Raises ValueError."""
+    match unpacked(data, 2):
+        case [None, below]:
+            found = {record: below}
+        case [above, below]:
+            found = {-record: above, record: below}
+        case above:
+            found = {-record: above}
+    if not all(is_signed(number) and is_whole(ttl_ms) for number, ttl_ms in found.items()):
+        raise ValueError("not a lease")
+    return found
 
 
 @dataclass(slots=True)

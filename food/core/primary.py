@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from food.core import access
+from food.core import access, imports
 from food.core.admission import Admission
 from food.core.callers import ROOT
-from food.core.commands import ON_DEMAND, BadCommand, NeedsVersion, decode_committed, revocation
+from food.core.commands import IMPORT_OPS, ON_DEMAND, BadCommand, NeedsVersion, decode_committed, revocation
 from food.core.durable import Durable
 from food.core.leases import LeaseClock
 from food.core.log import pack_members, pack_version
@@ -33,6 +33,10 @@ PENDING_MAX = 20_000
 LOG_BYTES_MAX = 1024 * 1024 * 1024
 READ_MS_MAX = 2_000
 NEED_KEYS = ("enable", "load", "add_key")  # changes of users
+PLAINTEXT = Result(
+    "refused",
+    {"text": "without keys nobody can tell who asks: unset the parameter plaintext first", "reason": "plaintext"},
+)
 
 
 class Read(NamedTuple):
@@ -67,6 +71,7 @@ class Primary:
         self._admission = Admission(durable, quota or Quota(durable))
         self.leases = LeaseClock(durable.state.leases)
         self._grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
+        self._import_begins = 0  # index of the newest command that may begin one
         self.log_version = durable.state.log_version  # once everything in the log is applied
         self.taken_in = (0, 0)  # index of the list with which it took a member back in, and when
         self.barrier = durable.log.last.index + 1  # index of this epoch's first entry, of whichever kind
@@ -99,6 +104,8 @@ class Primary:
         try:
             op, args = durable.state.check(command)
         except NeedsVersion:
+            if refusal := self._import_refusal(*decode_committed(command)[3:]):
+                return durable.answer(request, refusal)
             raise
         except BadCommand as error:
             refused = Result(error.code, error.fields)
@@ -106,15 +113,24 @@ class Primary:
                 return self._refuse_by_sizes(request, command, caller, refused)
             return durable.answer(request, refused)
         if op == "auth" and durable.environment.plaintext and args[0] in NEED_KEYS:
-            text = "without keys nobody can tell who asks: unset the parameter plaintext first"
-            return durable.answer(request, Result("refused", {"text": text, "reason": "plaintext"}))
+            return durable.answer(request, PLAINTEXT)
+        if op == imports.BEGIN and (refusal := self._import_refusal(op, args)):
+            return self._refuse_by_sizes(request, command, caller, refusal)
         if refusal := self._admission.refusal(command, op, args):
             return self._refuse_by_sizes(request, command, caller, refusal)
         index = self._append(COMMAND, caller + command if durable.state.log_version >= ON_DEMAND else command)
         self.pending[index] = request
         if op == "grant":
             self._grants[args[0]] = index
+        elif op == imports.BEGIN:
+            self._import_begins = index
         return None
+
+    def _import_refusal(self, op: str, args: list[Any]) -> Result | None:
+        """Why an import could not be finished here, if this command begins one."""
+        if op != imports.BEGIN:
+            return None
+        return PLAINTEXT if args[-1] and self._durable.environment.plaintext else self._admission.import_refusal(args)
 
     def _refuse_by_sizes(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
         """Such a refusal tells how large keys are. Who may not write them is denied as always: by the log."""
@@ -122,8 +138,8 @@ class Primary:
         session, seq, done, op, args = decode_committed(command)
         if op == "grant" or not state.access.in_use or not state.refusal(caller, access.of_command(op, args, b"")):
             return self._durable.answer(request, refusal)
-        harmless = msgpack.packb([session, seq, done, "txn", *access.harmless(op, args)])
-        self.pending[self._append(COMMAND, caller + harmless)] = request
+        harmless = [imports.END, ""] if op in IMPORT_OPS else ["txn", *access.harmless(op, args)]
+        self.pending[self._append(COMMAND, caller + msgpack.packb([session, seq, done, *harmless]))] = request
         return None
 
     def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
@@ -173,6 +189,8 @@ class Primary:
         self.log_version = version
 
     def revoke_ended_leases(self, now_ms: int) -> None:
+        if self._durable.state.importing or self._import_begins > self._durable.commit:
+            return  # nobody could renew them. Their time begins with the first look after the import
         self._grants = {number: index for number, index in self._grants.items() if index > self._durable.commit}
         for number in self.leases.tick(now_ms, self._grants):
             self._append(Kind.COMMAND, revocation(number))

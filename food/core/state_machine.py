@@ -12,6 +12,7 @@ recent_changes.py  the history, for watches and for readers of an older revision
 past.py            the keys as they were at such a revision
 users.py           users and roles
 access.py          who may do what
+imports.py         another store's keys, with their revisions
 """
 
 from __future__ import annotations
@@ -27,10 +28,11 @@ from typing import Any, NamedTuple
 import msgpack
 from sortedcontainers import SortedList
 
-from food.core import access, past, transaction, users
+from food.core import access, imports, past, transaction, users
 from food.core.access import Access, Rights
 from food.core.callers import MARK, NODE
 from food.core.commands import (
+    IMPORT_OPS,
     KEY_BYTES_MAX,
     ON_DEMAND,
     PARTS_MAX,
@@ -47,21 +49,21 @@ from food.core.commands import (
     check_value,
     decode,
 )
-from food.core.leases import Lease
+from food.core.imports import NO_IMPORT, Import
+from food.core.leases import LEASES_MAX, Lease, pack_record, record_of, unpack_record
 from food.core.recent_changes import RecentChanges
 from food.core.result import Result as Result
 from food.core.rows import HASH_OF_ROW, NUMBERS_OF_ROW, Draft, Numbers, Records, Row, View, shown_rows
-from food.shared.unpack import NUMBER_MAX, is_whole, unpacked
+from food.shared.unpack import NUMBER_MAX, is_signed, is_whole, unpacked
 
 SESSIONS_MAX = 10_000
 SESSION_RESULTS_MAX = 256
 RESULT_BYTES_MAX = 1024  # of a transaction's answers that are kept for a client that repeats it
-LEASES_MAX = 16_000  # one answer lists them all
 SESSION_BASE_MAX = 2**52  # JavaScript's numbers are exact up to 2^53
 SCAN_BYTES_MAX = 1024 * 1024
 OWNER: tuple[list[type], ...] = ([], [bytes])  # the end of a packed session
 TABLE_BYTES_A_WORK = 32
-USERS = 0  # the number of their record
+USERS, IMPORT = 0, NUMBER_MAX  # the numbers of their records
 
 
 @dataclass(slots=True)
@@ -116,13 +118,14 @@ class Changes(NamedTuple):
     records: dict[int, bytes | None]  # as in `Records`
     live: Mapping[bytes, Row]
     live_bytes: int
+    emptied: bool = False  # the state has been without keys since, so `rows` has all of them
 
 
 class State:
     """Invariants: `revision` rises by one for each command that changes a key, and jumps only with `raise`, with a new
-    identity of the cluster and with log version 2; `keys` are those of `rows`, sorted; `bytes` is the size of all keys
-    and values; a lease's keys are those whose rows name it; `hash` is the exclusive-or of the hashes of rows, leases
-    and users, so it does not depend on the order of writes."""
+    identity of the cluster, with log version 2 and at the end of an import; `keys` are those of `rows`, sorted; `bytes`
+    is the size of all keys and values; a lease's keys are those whose rows name it; `hash` is the exclusive-or of the
+    hashes of rows, leases, users and the import, so it does not depend on the order of writes."""
 
     def __init__(self) -> None:
         self.applied = 0
@@ -137,6 +140,8 @@ class State:
         self.session_base = 0  # see `number_sessions_for`
         self.leases: dict[int, Lease] = {}
         self.access = Access(users.Table())
+        self.imported = NO_IMPORT
+        self.importing = False  # as `imported` says: every request looks at it
         self.recent = RecentChanges(0)
         self.views: list[View] = []  # those that are being read out
         # So far: one for each key that was read, listed or changed, and for each KiB of values. A measure of time.
@@ -145,6 +150,7 @@ class State:
         self._has_written = False  # the command that is being executed
         self._changed_rows: dict[bytes, Row | None] = {}
         self._changed_records: set[int] = set()
+        self._emptied = False
 
     @property
     def numbers(self) -> Numbers:
@@ -164,18 +170,26 @@ class State:
                 check_value(args[-1])
         elif op == "auth":
             self._check_auth(*args)
+        elif op in IMPORT_OPS:
+            imports.check(self, op, args)
         elif SINCE.get(op, 1) > self.log_version:
             raise BadCommand("refused", f"{op} is possible once every member runs a food that knows it: update them")
         elif op == "txn":
             transaction.check(self, args)
-        elif op == "grant" and not (0 < args[0] <= NUMBER_MAX and TTL_MS_MIN <= args[1] <= TTL_MS_MAX):
-            text = f"a lease has a number above 0 and below 2^63, and {TTL_MS_MIN} to {TTL_MS_MAX} ms to live"
-            raise BadCommand("bad_request", text)
+        elif op == "grant":
+            self._check_grant(*args)
         elif op == "raise" and not 0 <= args[0] <= RAISED_REVISION_MAX:
             raise BadCommand("bad_request", f"a revision can be raised to {RAISED_REVISION_MAX} at most")
         if session and not (0 <= done < seq):
             raise BadCommand("bad_request", f"seq {seq} with done {done}: seq counts from 1, done stays below it")
         return op, args
+
+    def _check_grant(self, number: int, ttl_ms: int) -> None:
+        if not (number and is_signed(number) and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX):
+            text = f"a lease has a signed 64-bit number other than 0, and {TTL_MS_MIN} to {TTL_MS_MAX} ms to live"
+            raise BadCommand("bad_request", text)
+        if number < 0 and self.log_version < ON_DEMAND:
+            raise NeedsVersion("leases with a number below 0")
 
     def _check_auth(self, change: str, args: list[Any]) -> None:
         users.check(change, args)
@@ -245,6 +259,8 @@ class State:
 
     def _execute_as(self, rights: Rights, index: int, op: str, args: list[Any]) -> Result:
         if op == "put" and rights.ranges and rights.ranges[users.WRITE].cover(args[0], args[0] + b"\0"):
+            if self.importing:
+                return imports.UNDER_WAY
             self.put(args[0], args[1])  # the commonest command, by its rule in `access.of_command`
             return Result(0, self._finish())
         if not rights.free and (refusal := self._refusal(rights, access.of_command(op, args, rights.sender))):
@@ -268,6 +284,9 @@ class State:
         return Result(*found) if found else None
 
     def _execute(self, index: int, op: str, args: list[Any]) -> Result:
+        # Refused here, and not before the log: a write that is repeated may have been executed before the import.
+        if self.importing and not imports.allows(self.imported, op):
+            return imports.UNDER_WAY
         if op == "put":
             self.put(args[0], args[1])
             return Result(0, self._finish())
@@ -309,7 +328,7 @@ class State:
                 self.revision = max(self.revision, revision)
                 return Result(0, self.revision)
             case "auth", [change, more]:
-                self._change_users(index, change, more)
+                self.change_users(index, change, more)
                 return Result(0, self.revision)
             case "open", []:
                 if len(self.sessions) >= SESSIONS_MAX:
@@ -318,11 +337,13 @@ class State:
                 self.sessions[number] = Session(used=index)
                 self._changed_records.add(number)
                 return Result(0, number)
+        if op in IMPORT_OPS:
+            return Result(0, imports.run(self, index, op, args))
         assert op == "close", op
         self._drop_session(args[0])
         return Result(0, None)
 
-    def _change_users(self, index: int, change: str, args: list[Any]) -> None:
+    def change_users(self, index: int, change: str, args: list[Any]) -> None:
         former = self.access
         self.work += len(former.packed or b"") // TABLE_BYTES_A_WORK
         table = former.table.changed(index, change, args)
@@ -385,6 +406,52 @@ class State:
             self._has_written = False
         return self.revision
 
+    # --- For imports.py, whose `State` says what these do ---
+
+    def note_import(self, imported: Import) -> None:
+        self.hash ^= self.imported.hash ^ imported.hash
+        self.imported, self.importing = imported, bool(imported.phase)
+        self._changed_records.add(IMPORT)
+
+    def begin_history(self, since: int) -> None:
+        self.recent = RecentChanges(since, self.recent.bytes_max)
+
+    def note_empty(self) -> None:
+        assert not self.rows
+        self._emptied = True
+
+    def place(self, key: bytes, row: Row | None) -> None:
+        assert self.importing and (key in self.rows) == (row is None)
+        self._note_placed(key, row)
+        if row is None:
+            row = self.rows.pop(key)
+            self.keys.remove(key)
+            self.bytes -= len(key) + row.size
+        else:
+            self.rows[key] = row
+            self.keys.add(key)
+            self.bytes += len(key) + row.size
+        row_hash, _, _, _, lease = NUMBERS_OF_ROW(row)
+        self.hash ^= row_hash
+        if lease:
+            self.leases[lease].keys ^= {key}
+        self.work += 1 + (len(row) >> 10)
+
+    def _note_placed(self, key: bytes, row: Row | None) -> None:
+        """As `_note_change`, but watches hear nothing."""
+        for view in self.views:
+            view.keep(key)
+        self._changed_rows[key] = row
+
+    def place_lease(self, number: int, lease: Lease | None) -> None:
+        if lease is None:
+            lease = self.leases.pop(number)
+        else:
+            self.leases[number] = lease
+        assert not lease.keys
+        self.hash ^= lease.hash(number)
+        self._changed_records.add(record_of(number))
+
     # --- Leases and compaction ---
 
     def check_lease(self, number: int, puts: int) -> None:
@@ -400,9 +467,7 @@ class State:
             return Result("lease_exists", {"text": f"lease {number} exists already"})
         if len(self.leases) >= LEASES_MAX:
             return Result("too_large", {"text": f"there are {LEASES_MAX} leases already: revoke some"})
-        lease = self.leases[number] = Lease(ttl_ms)
-        self.hash ^= lease.hash(number)
-        self._changed_records.add(-number)
+        self.place_lease(number, Lease(ttl_ms))
         return Result(0, ttl_ms)
 
     def _revoke(self, number: int) -> Result:
@@ -410,8 +475,7 @@ class State:
         self.check_lease(number, 0)
         for key in sorted(self.leases[number].keys):
             self.delete(key)
-        self.hash ^= self.leases.pop(number).hash(number)
-        self._changed_records.add(-number)
+        self.place_lease(number, None)
         return Result(0, self._finish())
 
     def _compact(self, revision: int) -> Result:
@@ -497,14 +561,14 @@ class State:
         """Passes over revisions that a lost store may have given out. It may have given earlier ones to other changes,
         too, so nobody may go on from any of them."""
         self.revision += revisions
-        self.recent = RecentChanges(self.revision, self.recent.bytes_max)
+        self.begin_history(self.revision)
 
     # --- Snapshots and the store ---
 
     def pack_records(self) -> Records:
         sessions = {number: session.pack() for number, session in self.sessions.items()}
-        table = {USERS: self.access.packed} if self.access.packed else {}
-        return sessions | {-number: lease.pack() for number, lease in self.leases.items()} | table
+        others = (*map(record_of, self.leases), USERS, IMPORT)
+        return sessions | {number: packed for number in others if (packed := self._packed(number))}
 
     def open_view(self, records: bool = True, start: bytes = b"", end: bytes | None = None) -> View:
         """Starts reading the state out, with sessions and leases or without. The caller closes the view."""
@@ -515,10 +579,13 @@ class State:
     def restore(self, applied: int, numbers: Numbers, draft: Draft) -> None:
         """Replaces everything. Takes the draft's rows over. Raises ValueError if the hash does not fit them."""
         records = sorted(draft.records.items())
-        leases = {-n: Lease.unpack(data, draft.leased.pop(-n, set())) for n, data in records if n < 0}
+        times = (item for record, data in records if record < 0 for item in unpack_record(record, data).items())
+        leases = {number: Lease(ttl_ms, draft.leased.pop(number, set())) for number, ttl_ms in times}
+        imported = Import.unpack(draft.records[IMPORT]) if IMPORT in draft.records else NO_IMPORT
         packed = draft.records.get(USERS)
         judge = Access(users.Table() if packed is None else users.Table.unpack(packed), packed)
-        found = reduce(xor, (lease.hash(number) for number, lease in leases.items()), draft.hash ^ judge.hash)
+        found = draft.hash ^ judge.hash ^ imported.hash
+        found = reduce(xor, (lease.hash(number) for number, lease in leases.items()), found)
         if found != numbers.hash:
             raise ValueError(f"state hash {found:016x} of {draft.added} rows, expected {numbers.hash:016x}")
         if draft.added != len(draft.rows):
@@ -526,26 +593,32 @@ class State:
         if draft.leased:
             raise ValueError(f"there are keys of leases that do not exist: {sorted(draft.leased)[:3]}")
         self.applied, self.access = applied, judge
+        self.imported, self.importing = imported, bool(imported.phase)
         self.revision, self.hash, self.log_version, self.compacted = numbers
         self.rows, self.bytes, self.views, self.leases = draft.rows, draft.bytes, [], leases
         self.keys = SortedList(draft.rows)  # fast if the rows are in order
-        sessions = ((number, Session.unpack(data)) for number, data in records if number > 0)
+        sessions = ((number, Session.unpack(data)) for number, data in records if 0 < number < IMPORT)
         self.sessions = dict(sorted(sessions, key=lambda item: (item[1].used, item[0])))
         self.recent = RecentChanges(self.revision)
         self._changed_rows.clear()
         self._changed_records.clear()
+        self._emptied = False
 
     def take_changes(self) -> Changes:
         """What the store's tables lack. The caller must save it in one transaction, or end the process."""
-        rows = self._changed_rows
+        rows, emptied = self._changed_rows, self._emptied
         records = {number: self._packed(number) for number in self._changed_records}
-        self._changed_rows, self._changed_records = {}, set()
-        return Changes(self.applied, self.numbers, rows, records, self.rows, self.bytes)
+        self._changed_rows, self._changed_records, self._emptied = {}, set(), False
+        return Changes(self.applied, self.numbers, rows, records, self.rows, self.bytes, emptied)
 
     def _packed(self, number: int) -> bytes | None:
         if number == USERS:
             return self.access.packed
-        found = self.sessions.get(number) if number > 0 else self.leases.get(-number)
+        if number == IMPORT:
+            return None if self.imported == NO_IMPORT else self.imported.pack()
+        if number < 0:
+            return pack_record(self.leases, number)
+        found = self.sessions.get(number)
         return found.pack() if found else None
 
 

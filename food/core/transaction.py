@@ -26,7 +26,7 @@ from sortedcontainers import SortedList
 
 from food.core.commands import PARTS_MAX, SCAN_MAX, BadCommand, check_key, check_value
 from food.core.rows import Row
-from food.shared.unpack import is_whole
+from food.shared.unpack import is_signed, is_whole
 
 OPS_MAX = 1_000  # of all lists together
 CHANGED_KEYS_MAX = 10_000  # by one command; more would keep every node busy for longer than its watchdog waits
@@ -133,7 +133,7 @@ def _check_compare(compare: Any) -> None:
         case ["value", str(relation), bytes(), *keys] if relation in RELATIONS:
             return _check_keys(keys)
         case [str(target), str(relation), operand, *keys] if (
-            target in NUMBERS and relation in RELATIONS and is_whole(operand)
+            target in NUMBERS and relation in RELATIONS and (is_signed if target == "lease" else is_whole)(operand)
         ):
             return _check_keys(keys)
     raise BadCommand("bad_request", "a compare is [target, relation, operand, key], or with from and to instead of key")
@@ -141,7 +141,7 @@ def _check_compare(compare: Any) -> None:
 
 def _check_op(op: Any, left: int) -> int:
     match op:
-        case ["put", bytes(key), value, lease] if lease is None or is_whole(lease):
+        case ["put", bytes(key), value, lease] if lease is None or is_signed(lease):
             check_key(key)
             if value is not None and type(value) is not bytes:
                 raise BadCommand("bad_request", "put takes bytes as the value, or nil to keep the one that is there")

@@ -70,6 +70,11 @@ class Table:
     users: dict[str, User] = field(default_factory=lambda: {SHARED: User(b"", 0, [ROOT])})
     roles: dict[str, list[Permission]] = field(default_factory=dict)
 
+    @property
+    def has_own(self) -> bool:
+        """Whether it has anything that a new cluster's has not."""
+        return self != Table(revision=self.revision)
+
     def shown(self) -> list[Any]:
         users = [[name, one.password, one.generation, one.roles, one.keys] for name, one in sorted(self.users.items())]
         roles = [[name, [*map(list, permissions)]] for name, permissions in sorted(self.roles.items())]

@@ -22,6 +22,7 @@ from typing import Any
 from food.core.callers import GATEWAY, ROOT
 from food.core.change_block import Change
 from food.core.durable import Durable
+from food.core.imports import UNDER_WAY
 from food.core.state_machine import Result
 from food.core.transaction import Span, holds
 from food.shared.unpack import is_whole
@@ -88,6 +89,8 @@ class Watches:
         """`args` are [cluster, from, to, after], and True if events shall have the rows before them; or [from, to],
         which is answered at once with the revision to begin with."""
         match args:
+            case [bytes(), _] if self._durable.state.importing:  # one that has begun waits, and is told "compacted"
+                result = UNDER_WAY
             case [bytes(), end] if end is None or type(end) is bytes:
                 result = self._for(caller, (args[0], end), Result(0, [self._cluster, self._durable.state.revision, []]))
             case [str(cluster), bytes(first), end, after, *more] if (
@@ -222,6 +225,9 @@ class Watches:
     def _compacted(self, after: int) -> Result | None:
         """The answer, if this node cannot tell all that has changed for somebody who knows this revision."""
         recent = self._durable.state.recent
+        if after < self._durable.state.imported.since:  # a key may have gone back to an older revision
+            text = f"the keys were imported after revision {after}: read them again"
+            return Result("compacted", {"text": text, "revision": recent.since, "everywhere": 1})
         if jump := recent.passed_over(after):
             text = f"this cluster never had revision {after}: read the keys again"
             # An older food does not notice it, so the client must not ask on.

@@ -114,6 +114,9 @@ class _DiskState(State):
     def _note_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
         self._has_written = True
 
+    def _note_placed(self, key: bytes, row: Row | None) -> None:
+        pass
+
 
 class Salvage(Store):
     """After it is made, `rows` has all keys as they are at `revision`, after the log's `last` entry."""
@@ -136,6 +139,8 @@ class Salvage(Store):
                 raise
             except Exception as error:
                 raise classify(self.path, error) from error
+        if self._state.importing:
+            raise StoreBroken(f"{self.path} holds only a part of an import: restore that etcd snapshot instead")
         self.revision = self._state.revision
         self.users = self._state.access.table.shown()
         self.leased_keys = sum(len(lease.keys) for lease in self._state.leases.values())
@@ -151,6 +156,7 @@ class Salvage(Store):
             row = None if value is None else Row.of(key, value, *numbers)
             if self.rows.add_first(key, row) and row:
                 draft.hash ^= row.hash
+                draft.bytes += len(key) + row.size
                 if row.lease:
                     draft.leased.setdefault(row.lease, set()).add(key)
         self.rows.drop_deleted()

@@ -36,7 +36,7 @@ from food.core.ready import Save
 from food.core.room import LARGE, Room
 from food.core.rows import Numbers
 from food.core.snapshot import Snapshot
-from food.core.state_machine import Changes, State
+from food.core.state_machine import IMPORT, Changes, State
 from food.daemon import first_format
 from food.daemon.database import FILES, Database, checksum, verify
 from food.daemon.history_files import HistoryFiles
@@ -354,6 +354,8 @@ class Store:
 
     def _flush(self, changes: Changes) -> None:
         """The state's tables catch up with the log."""
+        if changes.emptied:  # an import brings old revisions, by which a sweep would take a former row for current
+            self._segments = self._staging.empty_segments()
         self._segments.flush(changes, self.written_bytes - self._flushed_bytes)
         closed = ((number,) for number, data in changes.records.items() if data is None)
         self._db.execute_many("DELETE FROM sessions WHERE id = ?", closed)
@@ -503,6 +505,8 @@ def last_set_aside(directory: Path) -> Path | None:
 
 
 def _record_name(number: int) -> str:
+    if number == IMPORT:
+        return "the import"
     return f"client session {number}" if number > 0 else f"lease {-number}" if number else "the table of users"
 
 

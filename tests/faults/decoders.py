@@ -49,7 +49,7 @@ from food.core.log import pack_members, unpack_members
 from food.core.messages import Answer, Chunk, Entry, Epoch, Kind, Member, MemberList, Message, Position
 from food.core.replica import Replica, StoreUnusable
 from food.core.snapshot import Source
-from food.core.state_machine import Session, State
+from food.core.state_machine import IMPORT, Session, State
 from food.core.watches import WAIT_MS
 from food.daemon import sqlite_wal, wire
 from food.daemon.agent_requests import AgentRequests
@@ -195,6 +195,9 @@ def wire_(data: bytes) -> bool:
     return True
 
 
+IMPORT_BEGIN = ["import_begin", "a", 2, 1, 3, 9, b""]
+
+
 def _commands() -> list[bytes]:
     ops: list[list[Any]] = [
         ["open"],
@@ -208,6 +211,8 @@ def _commands() -> list[bytes]:
     compares: list[Any] = [["value", "=", b"v", b"k"], ["version", "<", 2, b"", None]]
     reads: list[Any] = [["get", b"k"], ["get", b"", None, 9, True], ["txn", [], [["del", b"", b"k"]], []]]
     ops += [["txn", compares, [["put", b"k", b"w", 1], ["put", b"l", b"", 0], *reads], [["put", b"k", None, None]]]]
+    rows = pack([[b"k", b"v", 3, 2, 2, -1], [b"l", b"", 4, 4, 1, 0]])
+    ops += [IMPORT_BEGIN, ["import_rows", "a", pack([[-1, 5_000]]), rows], ["import_end", "a"], ["import_give_up"]]
     return [pack([session, session, 0, *op]) for op in ops for session in (0, 1)]
 
 
@@ -216,7 +221,7 @@ def command(data: bytes) -> bool:
     state = State()
     state.raise_log_version(1, LOG_VERSION)
     before: list[list[Any]] = [["open"], ["put", b"k", b"v"], ["grant", 1, 5_000]]
-    for index, op in enumerate(before, 2):
+    for index, op in enumerate([["open"], IMPORT_BEGIN] if b"import_" in data else before, 2):
         state.apply(index, pack([0, 0, 0, *op]))
     try:
         state.check(data)
@@ -226,7 +231,7 @@ def command(data: bytes) -> bool:
     result = state.apply(5, data)  # a command that was checked can be applied
     codec.pack([1, *result])
     for number, saved in state.take_changes().records.items():
-        if saved and number > 0:
+        if saved and 0 < number < IMPORT:
             assert Session.unpack(saved).pack() == saved
     return True
 

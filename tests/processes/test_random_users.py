@@ -150,6 +150,10 @@ class World:
             "compact": lambda: (("w", "compact", max(1, self.revision - 50)), only_root),
             "raise": lambda: (("w", "raise", 1), only_root),
             "auth": lambda: (("w", "auth", "enable", []), only_root),
+            "import_begin": lambda: (("w", "import_begin", "a", 0, 0, 0, 9, b""), only_root),  # there are leases
+            "import_rows": lambda: (("w", "import_rows", "a", b"\x90", b"\x90"), only_root),
+            "import_end": lambda: (("w", "import_end", "a"), only_root),
+            "import_give_up": lambda: (("w", "import_give_up"), only_root),
             "get": lambda: ((self.rng.choice("rs"), "get", key), [(READ, one(key))]),
             "scan": lambda: (("r", "scan", *keys, 3, True), reads),
             "rows": lambda: ((self.rng.choice("rs"), "rows", *keys, 3, False, max(1, self.revision - 3)), reads),

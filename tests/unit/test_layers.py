@@ -64,6 +64,7 @@ CORE_ORDER = (
     "transaction",
     "users",
     "access",
+    "imports",
     "state_machine",
     "growth",
     "snapshot",

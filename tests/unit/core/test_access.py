@@ -39,6 +39,8 @@ ALLOWED = [
 DENIED = [
     ("put", b"logs/k", b""), ("put", b"drop\0", b""), ("del", b"app0"), ("cas", b"drop", 0, b""),
     ("revoke", OTHERS_LEASE), ("compact", 1), ("raise", 99), ("auth", "grant_role", ["alice", "root"]),
+    ("import_begin", "a", 0, 0, 0, 9, b""), ("import_rows", "a", b"\x90", b"\x90"), ("import_end", "a"),
+    ("import_give_up",),
     txn(["del", b"app/", None]), txn(["get", b"drop"], ["put", b"drop", b"", 0]),
     txn(compares=[["value", ">", b"", b"secret"]]), txn(otherwise=[["put", b"secret", b"", 0]]),
     txn(["txn", [], [], [["txn", [], [["get", b"secret"]], []]]]), txn(["put", b"app/k", b"", OTHERS_LEASE]),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgpack
 import pytest
 from support.commands import Machine
 
@@ -48,10 +49,10 @@ def test_a_lease_that_is_gone_cannot_be_revoked(machine: Machine) -> None:
     assert machine("revoke", 7).status == "no_lease"
 
 
-@pytest.mark.parametrize("args", [(0, TTL_MS), (-1, TTL_MS), (2**63, TTL_MS), (8, 999), (8, 10**13 + 1)])
+@pytest.mark.parametrize("args", [(0, TTL_MS), (-(2**63), 999), (2**63, TTL_MS), (8, 999), (8, 10**13 + 1)])
 def test_a_lease_has_a_number_and_some_time(machine: Machine, args: tuple[int, int]) -> None:
     """SQLite has no number above 2^63 - 1: every node would end as it saves the lease, and after each restart again."""
-    with pytest.raises(BadCommand, match="a lease has a number above 0"):
+    with pytest.raises(BadCommand, match="a lease has a signed 64-bit number other than 0"):
         machine("grant", *args)
 
 
@@ -66,7 +67,7 @@ def test_the_number_of_leases_and_of_their_keys_is_bounded(machine: Machine, mon
 
 def test_leases_are_part_of_what_is_saved_and_of_the_hash(machine: Machine) -> None:
     changes = machine.state.take_changes()
-    assert changes.records == {-7: machine.state.leases[7].pack()}
+    assert changes.records == {-7: msgpack.packb(TTL_MS)}
     draft, again = Draft(), State()
     for key, row in machine.state.rows.items():
         draft.add(key, *row.stored)

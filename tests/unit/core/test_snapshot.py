@@ -145,7 +145,7 @@ def test_items_out_of_order_are_refused() -> None:
 
 # The last numbers are too large for the store.
 NO_ITEMS = [[1, 2], [b"k", b"v"], "text", [b"k", "v", 1], [1, b"s", 3]]
-NO_ITEMS += [[b"k", b"v", 2**63], [b"k", b"v", -1], [2**63, b"s"], [-(2**63), b"s"]]
+NO_ITEMS += [[b"k", b"v", 2**63], [b"k", b"v", -1], [2**63, b"s"], [b"k", b"v", 1, 1, 1, 2**63]]
 
 
 @pytest.mark.parametrize("item", NO_ITEMS)

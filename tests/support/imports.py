@@ -1,0 +1,62 @@
+"""What is imported in tests: random content, the commands that bring it, and snapshot files."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import NamedTuple
+
+import msgpack
+
+from food.etcd_snapshot.writer import write
+
+RAISED = 10**10
+NONE = msgpack.packb([])
+
+
+class Content(NamedTuple):
+    name: str
+    rows: list[list]  # as Row.shown, in order
+    leases: dict[int, int]  # ms to live
+    users: bytes = b""
+
+    def begin(self, revision=RAISED):
+        size = sum(len(key) + len(value) for key, value, *_ in self.rows)
+        return "import_begin", self.name, len(self.rows), len(self.leases), size, revision, self.users
+
+    def pieces(self, rows=7):
+        yield "import_rows", self.name, msgpack.packb([*self.leases.items()]), NONE
+        for at in range(0, len(self.rows), rows):
+            yield "import_rows", self.name, NONE, msgpack.packb(self.rows[at : at + rows])
+
+    def end(self):
+        return "import_end", self.name
+
+    def commands(self):
+        return [self.begin(), *self.pieces(), self.end()]
+
+    def save(self, path):
+        """As a snapshot of etcd."""
+        with path.open("wb") as file:
+            revision = max((row[2] for row in self.rows), default=1)
+            write(file, revision, map(tuple, self.rows), {n: ttl_ms // 1000 for n, ttl_ms in self.leases.items()})
+        return path
+
+
+def content(seed, keys=20, value_bytes=50, ttl_ms=3_600_000):
+    """Of any two seeds, a key has the same revision and another value."""
+    dice = Random(seed)
+    leases = dict.fromkeys((5, -5, -7, 2**63 - 1, -(2**63)), ttl_ms)
+    rows = [
+        [b"k/%06d" % n, dice.randbytes(value_bytes), n + 2, dice.randint(1, n + 2), dice.randint(1, 9), lease]
+        for n in range(keys)
+        for lease in dice.choices([0, *leases], [20, 1, 1, 1, 1, 1])
+    ]
+    return Content(f"content {seed}", rows, leases)
+
+
+def shown(state):
+    """Rows and leases, as in Content."""
+    rows = [state.rows[key].shown(key) for key in state.keys]
+    for number, lease in state.leases.items():
+        assert lease.keys == {row[0] for row in rows if row[5] == number}
+    return rows, {number: lease.ttl_ms for number, lease in state.leases.items()}
