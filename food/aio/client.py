@@ -77,6 +77,15 @@ class Client(Keys):
         """Raises the store's revision to at least this one. Returns the store's revision."""
         return await self._revision(Request("w", "raise", (revision,)))
 
+    async def import_step(self, step: str, *args: Any) -> int:
+        """For `foodctl restore`: begin, rows, end or give_up, as food/client/WIRE.md describes them. Raises Refused."""
+        try:
+            return await self._revision(Request("w", f"import_{step}", args))
+        except BadRequest as error:
+            if "op one of" in str(error):
+                raise Refused("imports need food 0.2.0 or newer on every member: update them") from None
+            raise
+
     async def change_members(self, number: int, op: str, node: str, store: str, force: bool = False) -> Members:
         """Adds or removes a store if the current member list has this number, so repeating it is harmless.
 

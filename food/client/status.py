@@ -54,6 +54,14 @@ class Usage(NamedTuple):
         return 100 * self.size // self.quota if self.quota > 0 else 100
 
 
+class Importing(NamedTuple):
+    """An import from an etcd snapshot that is unfinished. Until it is, no key is served."""
+
+    keys: int  # that are there
+    announced: int
+    giving_up: bool
+
+
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
     """One node's answer."""
@@ -91,6 +99,7 @@ class NodeStatus:
     expiries: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     users_on: bool | None = None
     denied: int | None = None  # requests that this process has denied to users
+    importing: Importing | None = None
 
     @property
     def failover_ready(self) -> bool | None:
@@ -152,7 +161,15 @@ def parse(answer: Any) -> NodeStatus:
         resident_bytes=_whole(_map(own.get("memory")).get("resident")),
         memory_limit_bytes=_whole(_map(own.get("memory")).get("limit")),
         expiries=_expiries(_map(fields.get("expiries"))),
+        importing=_importing(fields.get("import")),
     )
+
+
+def _importing(told: Any) -> Importing | None:
+    match told:
+        case {"keys": int(keys), "announced": int(announced), "giving_up": bool(giving_up)}:
+            return Importing(keys, announced, giving_up)
+    return None
 
 
 def _expiries(told: dict[Any, Any]) -> dict[str, tuple[int, int]]:

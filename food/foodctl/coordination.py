@@ -88,7 +88,9 @@ def _condition(text: str) -> Condition:
             return Condition(typed(key), "revision", ">", 0)
         case [key, "value" as target, "=" | "!=" | "<" | ">" as relation, operand]:
             return Condition(typed(key), cast(Any, target), cast(Any, relation), typed(operand))
-        case [key, target, "=" | "!=" | "<" | ">" as relation, operand] if target in TARGETS and operand.isdecimal():
+        case [key, target, "=" | "!=" | "<" | ">" as relation, operand] if (
+            target in TARGETS and operand.removeprefix("-" * (target == "lease")).isdecimal()
+        ):
             return Condition(typed(key), cast(Any, target), cast(Any, relation), int(operand))
     raise ValueError(f"--if {text!r}: {CONDITION}")
 
@@ -97,7 +99,7 @@ def _operation(text: str) -> Operation:
     match words(text):
         case ["put", key, value]:
             return Put(typed(key), typed(value))
-        case ["put", key, value, lease] if lease.isdecimal():
+        case ["put", key, value, lease] if lease.removeprefix("-").isdecimal():
             return Put(typed(key), typed(value), int(lease))
         case ["del", key]:
             return Delete(typed(key))

@@ -8,10 +8,10 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from food.client.client import Client
-from food.client.errors import FoodError, Unavailable
+from food.client.errors import FoodError, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
-from food.foodctl.status_text import failover_obstacles, lack_of_room, members_of
+from food.foodctl.status_text import failover_obstacles, lack_of_room, members_of, unfinished_import
 from food.shared.x509 import DAY_S, day
 
 OK, WARNING, CRITICAL, UNKNOWN = range(4)  # the exit codes that Nagios and its successors expect
@@ -43,6 +43,10 @@ def probe(connect: Callable[[], Client]) -> Health:
             try:
                 client.get(READ_KEY)
             except Unavailable as error:
+                unserved = str(error)
+            except Refused as error:
+                if error.reason != "importing":
+                    raise
                 unserved = str(error)
             read_s = round(time.monotonic() - began, 4)
             health = judge(client.status())
@@ -86,7 +90,8 @@ def judge(status: Status) -> Health:
         text = "; ".join(filter(None, [text, tight]))
     certificates = _certificates(status, time.time())
     text, figures = "; ".join(filter(None, [text, certificates.text])), {**figures, **certificates.figures}
-    if primary.no_space or (usage and usage.full):
+    text = "; ".join(filter(None, [text, unfinished_import(primary)]))
+    if primary.no_space or (usage and usage.full) or primary.importing:
         return Health(CRITICAL, text, figures)
     return Health(max(WARNING if late or away or full or obstacles or tight else OK, certificates.level), text, figures)
 
@@ -126,6 +131,7 @@ def summary(status: Status) -> dict[str, Any]:
         "size": usage.size if usage else None,
         "quota": usage.quota if usage else None,
         "full": usage.full if usage else None,
+        "importing": bool(status.best_informed and status.best_informed.importing),
     }
 
 

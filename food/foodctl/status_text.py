@@ -35,6 +35,8 @@ def describe(status: Status) -> str:
     if members := members_of(status):
         head = ["NODE", "ROLE", "EPOCH", "POSITION", "LAG", "SCORE", "SINCE", "STATE"]
         parts.append(table(head, [_member_row(member) for member in members]))
+    if unfinished := unfinished_import(status.best_informed):
+        parts.append(f"Import: {unfinished}.")
     parts.append(_size(status.best_informed))
     parts.append(_failover(status.primary))
     parts.append("\n".join(_unanswered(status)))
@@ -130,6 +132,18 @@ def failover_obstacles(primary: NodeStatus) -> list[str]:
         if why:
             nodes.setdefault(printable(why, OBSTACLE_CHARS_MAX), []).append(_name(node))
     return [f"losing {' or '.join(names)} would stop writes: {why}" for why, names in nodes.items()]
+
+
+def unfinished_import(node: NodeStatus | None) -> str:
+    if node is None or node.importing is None:
+        return ""
+    keys, announced, giving_up = node.importing
+    if giving_up:
+        return f"an import is being given up, {keys:,} keys are left, and none is served: run foodctl restore --give-up"
+    return (
+        f"an import is UNFINISHED at {keys:,} of {announced:,} keys, and none is served: if foodctl restore has ended,"
+        " run it again, or foodctl restore --give-up"
+    )
 
 
 def lack_of_room(usage: Usage) -> str:

@@ -62,6 +62,8 @@ OLD_LOGIN = _known(UNAUTHENTICATED, "invalid auth token")
 DENIED = _known(PERMISSION_DENIED, "permission denied")
 DENIALS = {NO_USER: "InvalidArgument", OLD_LOGIN: "Unauthenticated", DENIED: "PermissionDenied"}  # with gRPC's names
 
+IMPORTING = "importing"  # the reason of a daemon that serves no keys until an import has ended
+
 BY_CODE = {  # the codes of food's daemons
     "no_key": KEY_NOT_FOUND,
     "no_lease": NO_LEASE,
@@ -112,6 +114,8 @@ def translated(error: FoodError) -> EtcdError:
         return EtcdError(*BY_REASON[reason])
     if error.code == "too_large" or reason == "key_size":
         return EtcdError(INVALID_ARGUMENT, f"food: {error}", reason)  # a limit that etcd does not have
+    if reason == IMPORTING:  # as in a failover, clients may try again
+        return EtcdError(UNAVAILABLE, f"food: {error}", reason)
     if error.code in BY_CODE:
         return EtcdError(*BY_CODE[error.code])
     match error:

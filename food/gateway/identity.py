@@ -99,6 +99,8 @@ class Identity:
         """The page /health. `excluded` are the alarms that the client does not care about."""
         if lacks_space(self.status) and "NOSPACE" not in excluded:
             return {"health": "false", "reason": "ALARM NOSPACE"}
+        if self.status.importing:
+            return {"health": "false", "reason": "an import from an etcd snapshot is unfinished"}
         return {"health": "true" if self.status.reaches_primary else "false"}
 
     async def hash(self, request: Message) -> Message:

@@ -110,7 +110,10 @@ class Logins:
         return user
 
     async def _matches(self, password: bytes, user: Any) -> bool:
-        return await self._in_turn(passwords.matches, password, user[0] if user else b"")
+        try:
+            return await self._in_turn(passwords.matches, password, user[0] if user else b"")
+        except OSError as error:
+            raise EtcdError(UNAVAILABLE, f"food: {error}") from None
 
     def _failed(self, name: str, user: Any) -> EtcdError:
         """An unknown name is not logged: it may be a password that was typed in the wrong place."""

@@ -9,10 +9,10 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
-from food.client.errors import Compacted, Unavailable
+from food.client.errors import Compacted, Refused, Unavailable
 from food.gateway.asker import GATEWAY, asking_as
 from food.gateway.daemons import Daemons
-from food.gateway.errors import COMPACTED, FUTURE, STOPPED, EtcdError
+from food.gateway.errors import COMPACTED, FUTURE, STOPPED, EtcdError, translated
 from food.gateway.events import Event
 from food.gateway.identity import Identity
 from food.gateway.kv import Span, shown
@@ -34,12 +34,19 @@ class History:
         self._daemons, self._identity = daemons, identity
         self.guard = Guard(daemons)
 
-    async def now(self) -> int:
-        """The revision after which a new watch begins. Raises EtcdError."""
+    async def now(self, resumed: bool = False) -> int:
+        """The revision after which a new watch begins. Raises EtcdError.
+
+        During an import none does. But one that is `resumed` at a revision waits, to be told "compacted" at the end.
+        """
         try:
             revision, _ = await self._watch(b"", None)
         except Unavailable:
             raise EtcdError(*STOPPED) from None
+        except Refused as error:
+            if not resumed:
+                raise translated(error) from None
+            revision = 0
         return max(revision, self._identity.revision)
 
     async def changes(self, keys: Span, after: int) -> Changes:

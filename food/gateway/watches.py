@@ -52,7 +52,7 @@ class Watches:
             async for request in requests:
                 await stream.room()  # each request has a response
                 if create := request["create_request"]:
-                    revision = await self.history.now()
+                    revision = await self.history.now(resumed=bool(create["start_revision"]))
                     denied = await self.history.guard.refusal(stream.asker, _keys(create))
                     self._create(stream, create, revision, denied)
                 elif cancel := request["cancel_request"]:

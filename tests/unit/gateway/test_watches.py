@@ -388,7 +388,7 @@ async def test_a_new_watch_at_a_node_that_lags_misses_nothing(on: Watches, state
     await asyncio.sleep(0.01)  # until it waits for what comes behind this revision
     await first.aclose()
 
-    async def now() -> int:
+    async def now(resumed: bool) -> int:
         return revision - 1
 
     on.history.now = now  # type: ignore[method-assign]  # replaced

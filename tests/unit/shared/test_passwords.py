@@ -3,7 +3,9 @@
 import hashlib
 
 import pytest
+from support.etcd_snapshots import sample
 
+from food.etcd_snapshot.reader import read
 from food.shared import passwords
 
 
@@ -20,3 +22,22 @@ def test_only_the_password_matches_its_salted_hash(scrypt, monkeypatch):
 @pytest.mark.parametrize("stored", [b"", b"$scrypt-30-8-1$00$00"])
 def test_nothing_matches_without_a_known_hash(stored):
     assert not passwords.matches(b"", stored)
+
+
+@pytest.fixture
+def from_etcd(tmp_path):
+    """Of the password rootpw."""
+    with sample("history-auth-3.5", tmp_path)[0].open("rb") as file:
+        return read(file, "it").users[b"root"].password
+
+
+def test_a_hash_of_bcrypt_matches_its_password(from_etcd):
+    assert passwords.matches(b"rootpw", from_etcd)
+    assert not any(passwords.matches(wrong, from_etcd) for wrong in (b"rootpw\0", b"rootpw" * 170))
+    assert not passwords.matches(b"rootpw", b"$2a$31" + from_etcd[6:]), "that would take days"
+
+
+def test_a_machine_without_bcrypt_says_so(from_etcd, monkeypatch):
+    monkeypatch.setattr(passwords, "LIBCRYPT", ["libnothing.so"])
+    with pytest.raises(OSError, match="install libxcrypt"):
+        passwords.matches(b"rootpw", from_etcd)
