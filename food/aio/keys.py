@@ -28,6 +28,8 @@ from food.client.errors import (
 from food.client.listing import (
     OLDER_LIST_KEYS,
     PAGE_KEYS,
+    ROW,
+    WHOLE_ROW,
     Changes,
     Event,
     Item,
@@ -37,11 +39,11 @@ from food.client.listing import (
     Row,
     Snapshot,
     changes_of,
-    items_of,
     lease_info,
     older_list,
     page_of,
     row_of,
+    rows_of,
     span,
 )
 from food.client.retry import WATCH_S, Request
@@ -60,6 +62,17 @@ class Export(NamedTuple):
     revision: int
     keys: int
     items: AsyncIterator[Item]
+
+
+class Pieces(NamedTuple):
+    """An export as the servers send it. A row is [key, value, revision]; in a whole one, created, version and lease
+    follow."""
+
+    revision: int
+    keys: int
+    pieces: AsyncIterator[list[list[Any]]]
+    leases: Sequence[Sequence[int]] = ()  # of a whole one: [number, ttl_ms]
+    name: str = ""
 
 
 class Keys:
@@ -195,14 +208,32 @@ class Keys:
         """
         match await self._list("export", keys, stale):
             case [str(name), int(revision), int(count)]:
-                return Export(revision, count, self._pieces(name, stale))
+                return Export(revision, count, self._exported_items(name, stale))
         raise ProtocolError("export was answered without a name, a revision and a number of keys")
 
-    async def _pieces(self, name: str, stale: bool) -> AsyncIterator[Item]:
+    async def _exported_items(self, name: str, stale: bool) -> AsyncIterator[Item]:
+        async for rows in self._pieces(name, stale, ROW):
+            for key, value, revision in rows:
+                yield Item(key, value, revision)
+
+    async def export_pieces(self, stale: bool = False, whole: bool = False) -> Pieces:
+        """As `export`, for backups: many rows at a time. `whole` adds the leases, their keys, and all fields."""
+        match await self._list("export", ("whole",) if whole else (), stale):
+            case [str(name), int(revision), int(count)] if not whole:
+                return Pieces(revision, count, self._pieces(name, stale, ROW), (), name)
+            case [str(name), int(revision), int(count), leases] if whole:
+                return Pieces(revision, count, self._pieces(name, stale, WHOLE_ROW), rows_of(leases, (int, int)), name)
+        raise ProtocolError("export was answered without a name, a revision and a number of keys")
+
+    async def keep_export(self, name: str, stale: bool = False) -> None:
+        """Gives you 10 s more until the next piece of `export_pieces`."""
+        with suppress(Refused):  # there is no piece 0
+            await self._list("export", (name, 0), stale)
+
+    async def _pieces(self, name: str, stale: bool, types: Sequence[type]) -> AsyncIterator[list[list[Any]]]:
         number = 1
-        while items := items_of(await self._list("export", (name, number), stale)):
-            for item in items:
-                yield item
+        while rows := rows_of(await self._list("export", (name, number), stale), types):
+            yield rows
             number += 1
 
     def items(
@@ -361,9 +392,9 @@ class Keys:
 
     # --- Leases. food/aio/leases.py keeps them alive. ---
 
-    async def grant(self, ttl_s: float) -> int:
-        """Creates a lease and returns its number. It expires after `ttl_s` unless it is renewed."""
-        number = random.getrandbits(62) + 1
+    async def grant(self, ttl_s: float, *, number: int = 0) -> int:
+        """Creates a lease and returns its number, by default a random one. It expires after `ttl_s` unless renewed."""
+        number = number or random.getrandbits(62) + 1
         await self._run(Request("w", "grant", (number, round(ttl_s * 1000))))
         return number
 

@@ -6,6 +6,7 @@ whether there is more.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -16,6 +17,7 @@ from food.shared.codec import shown
 
 PAGE_KEYS = 1_000  # the servers would give 10,000, but a primary serves nobody else while it collects a page
 OLDER_LIST_KEYS, OLDER_LIST_BYTES = 10_000, 1024 * 1024  # where older nodes cut a list without saying so
+ROW, WHOLE_ROW = (bytes, bytes, int), (bytes, bytes, int, int, int, int)  # of an export
 
 
 class Row(NamedTuple):
@@ -151,6 +153,17 @@ def item_of(row: Any) -> Item:
         case [bytes(key), bytes(value), int(revision), *_]:
             return Item(key, value, revision)
     raise ProtocolError("a list of keys holds something other than [key, value, revision]")
+
+
+def rows_of(rows: Any, types: Sequence[type]) -> list[list[Any]]:
+    """Checks a column at a time, which is many times as fast as row by row. Cuts off fields that a newer food adds."""
+    if type(rows) is list and {*map(type, rows)} <= {list}:
+        found: list[list[Any]] = rows
+        if max(map(len, found), default=0) > len(types):
+            found = [row[: len(types)] for row in found]
+        if not found or [{*map(type, column)} for column in zip(*found, strict=False)] == [{kind} for kind in types]:
+            return found
+    raise ProtocolError("an export was answered with something other than rows")
 
 
 class LeaseInfo(NamedTuple):

@@ -1,7 +1,8 @@
 """Exports: keys as they were at one revision, which a client reads piece by piece while writes go on.
 
 `foodctl backup` takes all keys, but those with a lease are left out: whoever held it is gone when a backup is restored,
-so a lock would stay taken for ever. A client's `snapshot` takes all keys of a range.
+so a lock would stay taken for ever. A client's `snapshot` takes all keys of a range. A whole export, from which
+etcd's snapshots are made, has all keys with all their fields, and the leases.
 
 A client begins an export, gets its name, and asks for piece 1, 2, 3… An empty piece ends it. The last piece is kept, so
 that a client whose answer was lost can ask again. Only the node that began an export knows it.
@@ -11,13 +12,19 @@ from __future__ import annotations
 
 from typing import Any
 
+from food.core.rows import NUMBERS_OF_ROW, VALUE_AT, Row
 from food.core.state_machine import Result, State
 
 EXPORTS_MAX = 4  # each keeps the rows that change before it has read them
 IDLE_MS = 10_000  # this long after the last request, an export is given up
-PIECE_BYTES = 64 * 1024  # smaller than a snapshot's: clients' writes wait while a piece is put together
+PIECE_BYTES, GROWTH_MAX = 64 * 1024, 16  # the smallest piece, and how many times as large the largest one is
 ROW_BYTES = 100  # handling a row takes as long as this many more bytes
 PASSED_MAX = 30_000  # keys with a lease, and new ones, that one request passes over
+BYTES_A_WORK = 16 * 1024  # of a piece take about as long as one small request
+ROUND_TRIP_MS = 20  # of a reader that takes longer, what others did within so much of that time counts
+SLOW_READER_MS = 250
+ALONE_AFTER_MS = 1_000
+WHOLE = ["whole"]
 GONE = Result(
     "refused",
     {"text": "the export cannot go on: the primary has changed, or nobody read on for 10 s: begin again"},
@@ -29,13 +36,37 @@ GIVEN_UP = Result(
 NOTHING_YET = Result("busy", {"text": "so far there were only keys with a lease, and new ones: ask again"})
 
 
+class Pace:
+    """How large an export's next piece is. Other clients wait while a piece is put together.
+
+    So it takes no longer than what they asked of this node since the last one: a single client hardly feels it, and a
+    crowd, which makes every round trip long, gets few large pieces in between. If nobody else is there, pieces grow to
+    their limit. They stay small for a slow reader, whose request would time out on a narrow link.
+    """
+
+    def __init__(self, work: int, now_ms: int):
+        self._work, self._at_ms = work, now_ms  # `State.work` and the time, at the last piece
+        self._alone_from_ms = now_ms
+        self._bytes = 0
+
+    def next_bytes(self, work: int, now_ms: int) -> int:
+        others, took_ms = work - self._work, now_ms - self._at_ms
+        self._work, self._at_ms = work, now_ms
+        if others:
+            self._alone_from_ms = now_ms + ALONE_AFTER_MS
+        wanted = min(GROWTH_MAX * PIECE_BYTES, self._bytes // 2 if took_ms > SLOW_READER_MS else 2 * self._bytes)
+        if now_ms < self._alone_from_ms:
+            wanted = min(wanted, BYTES_A_WORK * others * ROUND_TRIP_MS // max(ROUND_TRIP_MS, took_ms))
+        self._bytes = max(PIECE_BYTES, wanted)
+        return self._bytes
+
+
 class Export:
-    def __init__(self, state: State, start: bytes, end: bytes | None, leased: bool):
-        self.view = state.open_view(False, start, end)
-        self.asked: list[Any] = [start, end] if leased else []  # the arguments that began it
-        self._leased = leased  # whether keys with a lease are shown
+    def __init__(self, state: State, asked: list[Any], now_ms: int):
+        self.asked = asked  # the arguments that began it: none, WHOLE, or a range
+        self.view = state.open_view(False, *([] if asked == WHOLE else asked))
         self.idle_since_ms: int | None = None  # None: it was read since the last tick
-        self._rows = self.view.rows()
+        self._pace = Pace(state.work, now_ms)
         self._number = 0
         self._piece: list[Any] | None = None  # none was read yet
 
@@ -44,51 +75,65 @@ class Export:
         """Whether the empty piece at the end was read, or never will be."""
         return self._piece == [] or self.view.given_up
 
-    def piece(self, number: int) -> Result:
-        """There are only the last piece and the next."""
+    def piece(self, number: int, work: int, now_ms: int) -> Result:
+        """There are only the last piece and the next. To ask for another one still keeps the export open."""
         if self.view.given_up:
             return GIVEN_UP
         self.idle_since_ms = None
         if number == self._number + 1:
-            piece = self._next()
+            piece = self._next(self._pace.next_bytes(work, now_ms))
             if piece is None:
                 return NOTHING_YET
             self._number, self._piece = number, piece
         return GONE if self._piece is None or number != self._number else Result(0, self._piece)
 
-    def _next(self) -> list[Any] | None:
+    def _next(self, bytes_max: int) -> list[Any] | None:
         """None if there is nothing to show yet: an empty piece would mean the end."""
         piece: list[Any] = []
-        size = passed = 0
-        for key, row in self._rows:
-            if row is None or (row.lease and not self._leased):
-                passed += 1
-            else:
-                piece.append([key, row.value, row.revision])
-                size += len(key) + row.size + ROW_BYTES
-            if size >= PIECE_BYTES or passed >= PASSED_MAX:
-                return piece or None
+        passed = 0
+        while bytes_max > 0 and passed < PASSED_MAX and not self.view.read_out:
+            keys, rows, size = self.view.take(bytes_max, ROW_BYTES)
+            shown = self._shown(keys, rows)
+            piece += shown
+            passed += len(keys) - len(shown)
+            bytes_max -= size if shown else 0
+        if not self.view.read_out:
+            return piece or None
         self.view.close()
         return piece
+
+    def _shown(self, keys: list[bytes], rows: list[Row | None]) -> list[Any]:
+        pairs = zip(keys, rows, strict=True)
+        if self.asked == WHOLE:
+            return [row.shown(key) for key, row in pairs if row]
+        leased = bool(self.asked)  # whether keys with a lease are shown
+        return [
+            [key, row[VALUE_AT:], numbers[1]]
+            for key, row in pairs
+            if row and (not (numbers := NUMBERS_OF_ROW(row))[4] or leased)
+        ]
 
 
 class Exports:
     def __init__(self, incarnation: str):
         self._incarnation = incarnation  # makes names unique: another node must not continue this one's export
         self._begun = 0
+        self._now_ms = 0  # at the last tick
         self._exports: dict[str, Export] = {}
 
     def query(self, state: State, args: list[Any]) -> Result:
-        """Answers [] and [from, to] with [name, revision, keys] of a new export, and [name, number] with a piece."""
+        """Answers [] and [from, to] with [name, revision, keys] of a new export, ["whole"] with the leases besides, and
+        [name, number] with a piece."""
         match args:
-            case []:
-                return self._begin(state, b"", None, leased=False)
-            case [bytes(start), None | bytes() as end]:
-                return self._begin(state, start, end, leased=True)
+            case [] | ["whole"]:
+                return self._begin(state, args, EXPORTS_MAX)
+            case [bytes(), None | bytes()]:
+                return self._begin(state, args, EXPORTS_MAX - 1)  # a backup must not wait for applications
             case [str(name), int(number)]:
                 export = self._exports.get(name)
-                return export.piece(number) if export else GONE
-        return Result("bad_request", {"text": "export takes nothing, [from, to], or its name and a piece's number"})
+                return export.piece(number, state.work, self._now_ms) if export else GONE
+        text = "export takes nothing, the word whole, [from, to], or its name and a piece's number"
+        return Result("bad_request", {"text": text})
 
     def as_begun(self, args: list[Any]) -> list[Any]:
         """A piece needs the same rights as the query that began its export. One that is gone tells nothing."""
@@ -97,8 +142,7 @@ class Exports:
                 return self._exports[name].asked if name in self._exports else [b"", b""]
         return args
 
-    def _begin(self, state: State, start: bytes, end: bytes | None, leased: bool) -> Result:
-        most = EXPORTS_MAX - leased  # a backup must not wait for applications that read ranges
+    def _begin(self, state: State, asked: list[Any], most: int) -> Result:
         if len(self._exports) >= most:
             ended = next((name for name, export in self._exports.items() if export.ended), None)
             if ended is None:
@@ -106,11 +150,15 @@ class Exports:
             del self._exports[ended]
         self._begun += 1
         name = f"{self._incarnation} {self._begun}"
-        export = self._exports[name] = Export(state, start, end, leased)
-        hidden = 0 if leased else sum(len(lease.keys) for lease in state.leases.values())
-        return Result(0, [name, state.revision, export.view.size[1] - hidden])
+        export = self._exports[name] = Export(state, asked, self._now_ms)
+        hidden = 0 if asked else sum(len(lease.keys) for lease in state.leases.values())
+        answer = [name, state.revision, export.view.size[1] - hidden]
+        if asked == WHOLE:
+            answer.append([[number, lease.ttl_ms] for number, lease in state.leases.items()])
+        return Result(0, answer)
 
     def tick(self, now_ms: int) -> None:
+        self._now_ms = now_ms
         for name, export in list(self._exports.items()):
             if export.idle_since_ms is None:
                 export.idle_since_ms = now_ms

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from hashlib import blake2b
-from itertools import islice
+from itertools import accumulate, islice
+from operator import add, length_hint
 from struct import Struct
 from typing import Any, NamedTuple, Protocol
 
@@ -129,9 +131,10 @@ class Draft:
     def add(self, key: bytes, value: bytes, *numbers: int) -> None:
         """The arguments are those of `Row.of`."""
         row = self.rows[key] = Row.of(key, value, *numbers)
-        if len(numbers) > 1 and row.lease:
-            self.leased.setdefault(row.lease, set()).add(key)
-        self.hash ^= row.hash
+        row_hash, _, _, _, lease = NUMBERS_OF_ROW(row)
+        if lease:
+            self.leased.setdefault(lease, set()).add(key)
+        self.hash ^= row_hash
         self.bytes += len(key) + len(value)
         self.added += 1
 
@@ -174,6 +177,8 @@ class View:
         self.numbers = state.numbers
         self._records = state.pack_records() if records else {}
         self.size = len(self._records), state.count(start, end)  # how many items of both kinds there are
+        self._left = self.size[1]  # keys that were not read out yet
+        self._mean_bytes = 0  # of the rows that were taken last
         self.is_export = not records
         self.kept_bytes = 0
         self.given_up = False  # it must not be read any more
@@ -182,6 +187,11 @@ class View:
         self._next, self._end = start, end  # the keys between these were not read out yet
         self._kept: dict[bytes, Row | None] = {}  # rows as they were; None: there was none
         self._kept_keys = SortedList()  # of the rows in `_kept`: they may be deleted from `_keys` by now
+
+    @property
+    def read_out(self) -> bool:
+        """Whether all its keys were taken."""
+        return not self._left
 
     def close(self) -> None:
         """Nobody reads on, so no row needs to be kept any more."""
@@ -212,25 +222,51 @@ class View:
 
     def rows(self) -> Iterator[tuple[bytes, Row | None]]:
         """The keys in order. None stands for one that is new since: passing over many of them takes time, too."""
-        _, left = self.size
-        while left and (stride := self._stride()):
+        while self._left and (stride := self._stride(VIEW_STRIDE_KEYS)):
             for key in stride:
                 self._next = key + b"\0"
-                if key in self._kept:
-                    row = self._kept.pop(key)
-                    self.kept_bytes -= KEPT_BYTES + len(key) + len(row or b"")
-                    if row:
-                        self._kept_keys.remove(key)
-                else:
-                    row = self._rows[key]
-                left -= row is not None
+                row = self._release(key) if key in self._kept else self._rows[key]
+                self._left -= row is not None
                 yield key, row
 
-    def _stride(self) -> list[bytes]:
+    def take(self, bytes_max: int, row_bytes: int) -> tuple[list[bytes], list[Row | None], int]:
+        """The next keys, their rows as in `rows`, and the size of their keys and values with `row_bytes` more for each.
+
+        It ends with the key that takes the size to `bytes_max`, or earlier. No line here runs for each key.
+        """
+        assert self._left and not self.given_up, "there is nothing to take"
+        assert bytes_max > 0 and row_bytes >= VALUE_AT, "sizes must rise from key to key"
+        keys = self._stride(min(VIEW_STRIDE_KEYS, bytes_max // max(self._mean_bytes, row_bytes) + 1))
+        rows = [*map(self._rows.get, keys)]
+        changed = self._kept.keys() & keys if self._kept else set()
+        if changed:
+            rows = [*map(self._kept.get, keys, rows)]
+        ends: list[int] = [*accumulate(map(add, map(len, keys), map(length_hint, rows)))]  # the hint for None is 0
+
+        def size_to(at: int) -> int:
+            return ends[at] + (at + 1) * (row_bytes - VALUE_AT)
+
+        last = min(len(keys) - 1, bisect_left(range(len(keys)), bytes_max, key=size_to))
+        del keys[last + 1 :], rows[last + 1 :]
+        new = [self._release(key) for key in changed if key <= keys[last]].count(None)
+        self._next, self._left = keys[last] + b"\0", self._left - len(keys) + new
+        self._mean_bytes = size_to(last) // len(keys)
+        return keys, rows, size_to(last)
+
+    def _release(self, key: bytes) -> Row | None:
+        """The row that was kept for this key."""
+        row = self._kept.pop(key)
+        self.kept_bytes -= KEPT_BYTES + len(key) + len(row or b"")
+        if row:
+            self._kept_keys.remove(key)
+        return row
+
+    def _stride(self, count: int) -> list[bytes]:
         """The next keys, deleted ones included."""
-        found = [
-            list(islice(keys.irange(self._next, self._end, inclusive=(True, False)), VIEW_STRIDE_KEYS))
+        present, kept = (
+            [*islice(keys.irange(self._next, self._end, inclusive=(True, False)), count)]
             for keys in (self._keys, self._kept_keys)
-        ]
-        to = min((keys[-1] for keys in found if len(keys) == VIEW_STRIDE_KEYS), default=None)
-        return sorted({key for keys in found for key in keys if to is None or key <= to})
+        )
+        to = min((keys[-1] for keys in (present, kept) if len(keys) == count), default=None)
+        found = sorted(present + [key for key in kept if key not in self._rows])  # two runs: it only merges them
+        return found if to is None else found[: bisect_right(found, to)]

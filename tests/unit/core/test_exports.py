@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 import msgpack
@@ -10,7 +11,7 @@ from support.commands import Machine
 
 import food.core.rows
 from food.core import exports as module
-from food.core.exports import EXPORTS_MAX, IDLE_MS, Exports
+from food.core.exports import EXPORTS_MAX, IDLE_MS, PIECE_BYTES, Exports, Pace
 from food.core.state_machine import State
 
 
@@ -25,6 +26,7 @@ def state() -> State:
 @pytest.fixture
 def exports(monkeypatch: pytest.MonkeyPatch) -> Exports:
     monkeypatch.setattr(module, "PIECE_BYTES", 2 * (module.ROW_BYTES + 4))
+    monkeypatch.setattr(module, "GROWTH_MAX", 1)
     return Exports("this process")
 
 
@@ -128,3 +130,66 @@ def test_a_backup_that_was_read_to_its_end_makes_room_at_once(exports: Exports) 
     for _ in range(2 * EXPORTS_MAX):
         name = exports.query(empty, []).value[0]
         assert exports.query(empty, [name, 1]).value == []
+
+
+def test_a_whole_export_has_all_fields_and_the_leases_of_its_moment(exports: Exports) -> None:
+    machine = Machine(log_version=2)
+    machine("grant", 7, 5_000)
+    machine("put", b"a", b"1")
+    machine("txn", [], [["put", b"a", b"2", 7], ["put", b"c", b"3", 0]], [])
+    name, *begun = exports.query(machine.state, ["whole"]).value
+    assert begun == [3, 2, [[7, 5_000]]]
+    machine("revoke", 7)
+    machine("put", b"b", b"new")
+    assert exports.as_begun([name, 1]) == ["whole"], "so its pieces need the role root, too"
+    pieces = [exports.query(machine.state, [name, number]).value for number in (1, 2, 3)]
+    assert [row for piece in pieces for row in piece] == [[b"a", b"2", 3, 2, 2, 7], [b"c", b"3", 3, 3, 1, 0]]
+
+
+def test_asking_for_piece_0_keeps_an_export_open(state: State, exports: Exports) -> None:
+    name = exports.query(state, []).value[0]
+    for number in range(5):
+        exports.tick(number * 2 * IDLE_MS)
+        assert exports.query(state, [name, 0]).status == "refused"
+    assert exports.query(state, [name, 1]).value == rows(0, 1)
+
+
+@pytest.mark.parametrize("stride", [1, 3, 1_000])
+def test_pieces_of_any_size_show_one_moment_whatever_changes_between_them(
+    stride: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(food.core.rows, "VIEW_STRIDE_KEYS", stride)
+    monkeypatch.setattr(module, "PIECE_BYTES", 150)
+    machine, chance, exports = Machine(log_version=2), random.Random(stride), Exports("this process")
+    keys = [b"%02d" % number for number in range(40)]
+    for _ in range(40):
+        for key in chance.sample(keys, 20):
+            machine("put", key, bytes(chance.choice([0, 10, 700])))
+        wanted = [[key, row.value, row.revision] for key, row in sorted(machine.state.rows.items())]
+        name, found, number = exports.query(machine.state, []).value[0], [], 1
+        (view,) = machine.state.views
+        while piece := exports.query(machine.state, [name, number]).value:
+            found, number = found + piece, number + 1
+            assert sum(len(key + value) + module.ROW_BYTES for key, value, _ in piece[:-1]) < 150 * module.GROWTH_MAX
+            assert all(key > piece[-1][0] for key in view._kept if view._kept[key]), "what was read is not kept"
+            for key in chance.sample(keys, 8):
+                machine(*chance.choice([("put", key, b"new"), ("del", key)]))
+        assert found == wanted
+
+
+def sizes(pace: Pace, steps: list[tuple[int, int]]) -> list[float]:
+    """In smallest pieces, after each (work of other clients, ms)."""
+    found = []
+    for work, took_ms in steps:
+        found.append(pace.next_bytes(pace._work + work, pace._at_ms + took_ms) / PIECE_BYTES)
+    return found
+
+
+def test_pieces_are_as_large_as_other_clients_and_the_reader_allow() -> None:
+    pace = Pace(0, 0)
+    assert sizes(pace, [(0, 5)] * 6) == [1, 2, 4, 8, 16, 16], "nobody else is there"
+    assert sizes(pace, [(1, 5), (0, 5), (2, 5)]) == [1, 1, 1], "one client, which may pause"
+    assert sizes(pace, [(32, 10)] * 4) == [2, 4, 8, 8], "a crowd"
+    assert sizes(pace, [(32, 160)]) == [1], "one client, while the reader took long"
+    assert sizes(pace, [(0, 200)] * 8) == [1, 1, 1, 1, 2, 4, 8, 16], "they have gone"
+    assert sizes(pace, [(0, 300)] * 5) == [8, 4, 2, 1, 1], "a narrow link"
