@@ -15,6 +15,7 @@ from support.waiting import eventually
 from food import Client
 from food.core.commands import LOG_VERSION
 from food.daemon.store import FORMATS_READ, Store
+from food.foodctl.backup_file import KINDS
 from food.foodctl.command_line import main as foodctl
 from food.guardian import last_good, store_place
 from food.guardian.parameters import BadParameter
@@ -40,6 +41,7 @@ def test_every_format_and_log_version_has_a_sample():
     """A new one needs a line in make-samples, once it is committed."""
     assert {expected["format"] for expected in EXPECTED.values()} == {*FORMATS_READ}
     assert {expected["log_version"] for expected in EXPECTED.values()} == {*range(1, LOG_VERSION + 1)}
+    assert {json.loads(path.read_bytes().splitlines()[0])["kind"] for path in SAMPLES.glob("*/food.backup")} == {*KINDS}
 
 
 @pytest.mark.parametrize("commit", EXPECTED)
@@ -111,6 +113,19 @@ def test_key_files_and_a_backup_work_with_a_node_that_starts_from_last_good_valu
         found = client.range(b"")
     assert in_hex([item[:2] for item in found]) == expected["rows"]
     assert min(item.revision for item in found) > expected["revision"]
+
+
+def test_a_backup_with_users_is_restored():
+    sample = SAMPLES / "926642c"
+    expected = json.loads((sample / "backup.json").read_text())
+    with Cluster(1, PORT) as cluster:
+        cluster.promote("n1", 30)
+        socket = str(cluster["n1"].run_dir / "client.sock")
+        with Client([socket], 60) as client:
+            eventually("the log's version rises", client.revision, 60)
+            assert foodctl(["--endpoints", socket, "--timeout", "60", "restore", str(sample / "food.backup")]) == 0
+            assert in_hex([item[:2] for item in client.range(b"")]) == expected["rows"]
+            assert client.users_on() and in_hex(client.users().for_loading()) == expected["users"]
 
 
 def test_the_note_of_the_stores_place_keeps_food_from_beginning_elsewhere(tmp_path, monkeypatch):

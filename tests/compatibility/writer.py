@@ -229,6 +229,32 @@ def files(sample):
         shutil.copy(Path(name, "data.parameters"), sample / "food.parameters")
 
 
+def backup_with_users(sample):
+    from support.daemons import Cluster
+
+    from food import Client
+
+    with Cluster(1, PORT) as cluster:
+        cluster.promote("n1", 60)
+        socket = str(cluster["n1"].run_dir / "client.sock")
+        rows = [[b"empty", b""], [b"lamp", "größe\n".encode()], [b"\xff\x00", bytes(range(256))]]
+        with Client([socket], 60) as client:
+            while not client.revision():  # until the log's version has risen
+                time.sleep(0.1)
+            revision = [client.put(key, value) for key, value in rows][-1]
+            for name in ("root", "billing"):
+                client.change_users("add_role", name)
+                client.change_users("add_user", name, b"a hash")
+                client.change_users("grant_role", name, name)
+            client.change_users("grant", "billing", b"lamp", b"lamq", 2)
+            client.change_users("add_key", "billing", b"billing".ljust(32))
+            client.change_users("enable")
+            expected = {"revision": revision, "rows": rows, "users": client.users().for_loading()}
+        (sample / "backup.json").write_text(json.dumps(expected, default=bytes.hex) + "\n")
+        foodctl = [sys.executable, "-m", "food.foodctl", "--endpoints", socket]
+        subprocess.run([*foodctl, "backup", sample / "food.backup"], check=True)
+
+
 def interface(sample):
     """What programs and scripts call."""
     import food
