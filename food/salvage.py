@@ -11,10 +11,10 @@ import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 from food.client.errors import FoodError
-from food.client.keys import Export
-from food.client.listing import Item
+from food.client.keys import Pieces
 from food.client.text import show
 from food.client.users import users_of
 from food.core.durable import LogTooNew
@@ -59,7 +59,7 @@ def _salvage(data_dir: Path, path: str) -> list[str]:
         contextlib.closing(DiskRows(Path(scratch) / "keys.db")) as rows,
     ):
         store = Salvage(data_dir, rows)
-        keys = Export(store.revision, len(rows) - store.leased_keys, _items(rows, sizes))
+        keys = Pieces(store.revision, len(rows) - store.leased_keys, _pieces(rows, sizes))
         about = write(keys, file, _tell, users_of(store.users))
     return [
         f"{about.keys:,} keys at revision {about.revision} saved in {path}",
@@ -69,8 +69,8 @@ def _salvage(data_dir: Path, path: str) -> list[str]:
     ]
 
 
-def _items(rows: DiskRows, sizes: dict[bytes, int]) -> Iterator[Item]:
-    """Adds to `sizes`. A key without a slash is its own prefix."""
+def _pieces(rows: DiskRows, sizes: dict[bytes, int]) -> Iterator[list[list[Any]]]:
+    """One key each, since memory is short. Adds to `sizes`. A key without a slash is its own prefix."""
     for key in rows:
         if not (row := rows[key]).lease:
             prefix = found[0] if (found := PREFIX.match(key)) else key
@@ -78,7 +78,7 @@ def _items(rows: DiskRows, sizes: dict[bytes, int]) -> Iterator[Item]:
                 for small in _largest(sizes, PREFIXES_MAX)[PREFIXES_MAX // 2 :]:
                     del sizes[small]
             sizes[prefix] = sizes.get(prefix, 0) + KEY_BYTES + len(key) + row.size
-            yield Item(key, row.value, row.revision)
+            yield [[key, row.value, row.revision]]
 
 
 def _largest(sizes: dict[bytes, int], count: int) -> list[bytes]:

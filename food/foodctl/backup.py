@@ -1,34 +1,27 @@
-"""`foodctl backup`, `check-backup` and `restore`: all keys at one revision, in a file (backup_file.py)."""
+"""`foodctl backup` and `check-backup`: all keys at one revision, in a file (backup_file.py)."""
 
 from __future__ import annotations
 
 import os
 import sys
-import time
-from collections.abc import Callable, Iterator, Sequence
+import threading
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
-from typing import IO
+from typing import IO, Any
 
 from food.client.client import Client
-from food.client.errors import CompareFailed, FoodError, OutcomeUnknown, Refused, Unavailable
-from food.client.keys import Export
-from food.client.retry import Outcome
+from food.client.errors import FoodError, Refused, Unavailable
+from food.client.keys import Pieces
 from food.client.users import NO_USERS, Users
 from food.foodctl.backup_file import About, Reader, Writer
-from food.foodctl.client_pool import ClientPool, PooledClient
 from food.foodctl.interface import STANDARD_STREAM, standard_input
+from food.foodctl.progress import Progress
 from food.shared.hashing import hash_refusal
 
 TRIES_MAX = 3  # a backup begins again if the primary changes
-CLIENTS = 64  # that write during a restore
-SENDING_BYTES_MAX = 4 * 1024 * 1024  # by all of them together: a small node has no room for 64 large values
-PROGRESS_S = 5.0  # between two reports of it
-CLOSE_WAIT_S = 5.0
-# A restored cluster's revisions begin above all that clients may have seen since the backup: WRITES_S_MAX for each
-# second, and RAISED_BY for what an operator's command `survive` added. So no client sees a revision twice, even if the
-# same backup is restored again.
-WRITES_S_MAX, RAISED_BY = 100_000, 10**10
+# While the output takes nothing, the export is kept open so often and so many times: ten minutes. A node has only four.
+KEEP_EVERY_S, KEEPS_MAX = 2.0, 300
 
 Tell = Callable[[str], None]
 
@@ -45,7 +38,16 @@ def _require_hash() -> None:
 def save(client: Client, path: str, tell: Tell, stale: bool = False) -> About:
     """`stale`: without a primary, what the only node that answers has."""
     with new_file(path) as file:
-        return write(_stale(client), file, tell, client.users(stale)) if stale else _save(client, file, tell)
+        for _ in range(0 if stale else TRIES_MAX - 1):
+            try:
+                return _save(client, file, tell, stale)
+            except Refused as error:
+                if error.reason == "importing":  # that takes longer
+                    raise
+                tell(str(error))
+                file.seek(0)
+                file.truncate()
+        return _save(client, file, tell, stale)
 
 
 @contextmanager
@@ -90,36 +92,58 @@ def _sync_directory(path: str) -> None:
         os.close(directory)
 
 
-def _stale(client: Client) -> Export:
+def require_one_node(client: Client) -> None:
     nodes = [node for node in client.status(everybody=True).nodes.values() if node.revision is not None]
     if not nodes:
         raise Unavailable("no node answers: food must run on the node whose keys are to be saved")
     if len(nodes) > 1:
         raise Refused(f"{len(nodes)} nodes answer, and may have different keys: stop food on all but one")
-    return client.export(stale=True)
 
 
-def _save(client: Client, file: IO[bytes], tell: Tell) -> About:
-    for _ in range(TRIES_MAX - 1):
-        try:
-            return write(client.export(), file, tell, client.users())
-        except Refused as error:
-            tell(str(error))
-            file.seek(0)
-            file.truncate()
-    return write(client.export(), file, tell, client.users())
+@contextmanager
+def exported(client: Client, stale: bool = False, whole: bool = False) -> Iterator[Pieces]:
+    """An export that stays open while the output stalls: ssh may ask for a password, or an upload be tried again."""
+    if stale:
+        require_one_node(client)
+    export, ended, keeps = client.export_pieces(stale, whole), threading.Event(), 0
+
+    def pieces() -> Iterator[list[list[Any]]]:
+        nonlocal keeps
+        for piece in export.pieces:
+            keeps = 0
+            yield piece
+
+    def keep_open() -> None:
+        nonlocal keeps
+        while not ended.wait(KEEP_EVERY_S):
+            keeps += 1
+            if 1 < keeps <= KEEPS_MAX:
+                with suppress(FoodError):  # the next piece fails, too, and says why
+                    client.keep_export(export.name, stale)
+
+    keeper = threading.Thread(target=keep_open, daemon=True)
+    keeper.start()
+    try:
+        yield export._replace(pieces=pieces())
+    finally:
+        ended.set()
+        keeper.join()
 
 
-def write(snapshot: Export, file: IO[bytes], tell: Tell, users: Users = NO_USERS) -> About:
-    about = About(snapshot.revision, snapshot.keys, datetime.now(UTC).isoformat(timespec="seconds"))
-    writer, written = Writer(file, about, users), 0
-    progress = _progress(tell, about.keys)
-    for item in snapshot.items:
-        writer.add(*item)
-        written += 1
-        progress(written)
-    if written != about.keys:
-        raise FoodError(f"the primary sent {written} keys, but had announced {about.keys}")
+def _save(client: Client, file: IO[bytes], tell: Tell, stale: bool) -> About:
+    with exported(client, stale) as export:
+        return write(export, file, tell, client.users(stale))
+
+
+def write(export: Pieces, file: IO[bytes], tell: Tell, users: Users = NO_USERS) -> About:
+    about = About(export.revision, export.keys, datetime.now(UTC).isoformat(timespec="seconds"))
+    writer = Writer(file, about, users)
+    with Progress("saved", about.keys, tell=tell, shown=not file.isatty()) as progress:
+        for piece in export.pieces:
+            writer.add(piece)
+            progress.add(len(piece))
+    if progress.done != about.keys:
+        raise FoodError(f"the primary sent {progress.done} keys, but had announced {about.keys}")
     writer.finish()
     return about
 
@@ -128,7 +152,7 @@ def stream(client: Client, tell: Tell, stale: bool = False) -> About:
     """Writes to standard output. That cannot be taken back, so a failure leaves a backup without its checksum."""
     _require_hash()
     try:
-        return write(_stale(client) if stale else client.export(), sys.stdout.buffer, tell, client.users(stale))
+        return _save(client, sys.stdout.buffer, tell, stale)
     except BrokenPipeError:  # which other commands take for the normal end of `| head`
         raise FoodError("the backup is incomplete: the program that reads standard output has closed it") from None
 
@@ -153,15 +177,16 @@ def check(file: IO[bytes], name: str, copy: IO[bytes] | None = None) -> About:
     _require_hash()
     try:
         reader = Reader(file, name, copy)
-        for _ in reader.writes():
-            pass
+        with Progress("checked", reader.about.keys) as progress:
+            for piece in reader.pieces():
+                progress.add(len(piece))
     except MemoryError:
         raise Unavailable(f"out of memory: {name} was not checked: free memory, and try again") from None
     return reader.about
 
 
 @contextmanager
-def checked(path: str) -> Iterator[Reader]:
+def checked(file: IO[bytes], name: str) -> Iterator[Reader]:
     """Checks the whole backup, and then reads it again: nothing of a damaged one may be restored.
 
     It is opened once, so that what is restored is what was checked. A pipe is copied to a temporary file meanwhile.
@@ -169,7 +194,6 @@ def checked(path: str) -> Iterator[Reader]:
     from tempfile import TemporaryFile  # takes 5 ms, which other commands need not spend
 
     with ExitStack() as stack:
-        file, name = stack.enter_context(opened(path))
         copy = None if file.seekable() else stack.enter_context(TemporaryFile())
         start = 0 if copy else file.tell()
         try:
@@ -182,98 +206,3 @@ def checked(path: str) -> Iterator[Reader]:
                 copy.close()
             raise OSError(f"{name} cannot be copied to a temporary file: {error.strerror}; set TMPDIR") from None
         yield Reader(copy or file, name)
-
-
-# --- Restore ---
-
-
-def prepare(client: Client, about: About, missing: bool) -> None:
-    """Makes sure that the cluster is empty, unless only what is missing is to be added. Raises its revision."""
-    keys = client.count()
-    if keys and not missing:
-        raise Refused(
-            f"the cluster has {keys} keys: a backup is restored into an empty one. To add only the missing keys, "
-            "or to finish an interrupted restore, use --missing"
-        )
-    since_s = (datetime.now(UTC) - datetime.fromisoformat(about.made)).total_seconds()
-    client.raise_revision(about.revision + RAISED_BY + WRITES_S_MAX * max(0, round(since_s)))
-
-
-class Restore:
-    """Writes the keys of a backup with many clients at once. A key that exists is left as it is."""
-
-    def __init__(self, pool: ClientPool, reader: Reader, timeout_s: float, tell: Tell, without: Sequence[bytes] = ()):
-        """`without`: prefixes of keys that are left out."""
-        self.written = self.present = self.left_out = 0
-        self._without = tuple(without)
-        self._sending: dict[PooledClient, int] = {}  # bytes of the values under way
-        self._idle: list[PooledClient] = []
-        self._pool = pool
-        self._requests = reader.writes()
-        self._timeout_s = timeout_s
-        self._progress = _progress(tell, reader.about.keys)
-        self._error: FoodError | None = None
-        self._working = 0  # clients with a request under way
-
-    def run(self) -> None:
-        """Raises the first error, after the other clients' writes have ended."""
-        clients = [self._pool.add(self._done) for _ in range(CLIENTS)]
-        self._idle = clients[::-1]
-        self._submit(time.monotonic())
-        while self._working:
-            self._pool.round(0.1)
-            self._progress(self.written + self.present + self.left_out)
-        if isinstance(self._error, Unavailable) and self.written:  # which would mean that nothing was changed
-            raise OutcomeUnknown(f"{self._error}; {self.written:,} keys were written: continue with --missing")
-        if self._error:
-            raise self._error
-        self._close_sessions(clients)
-
-    def _close_sessions(self, clients: list[PooledClient]) -> None:
-        now = time.monotonic()
-        for client in clients:
-            client.done = self._closed
-            self._working += client.finish(now, CLOSE_WAIT_S)
-        while self._working:
-            self._pool.round(0.1)
-
-    def _closed(self, client: PooledClient, outcome: Outcome, now: float) -> None:
-        self._working -= 1
-
-    def _submit(self, now: float) -> None:
-        while self._idle and not self._error and sum(self._sending.values()) < SENDING_BYTES_MAX:
-            if (request := next(self._requests, None)) is None:
-                return
-            key, _, value = request.args
-            if key.startswith(self._without):
-                self.left_out += 1
-                continue
-            client = self._idle.pop()
-            self._working += 1
-            self._sending[client] = len(value)
-            client.submit(request, now, self._timeout_s)
-
-    def _done(self, client: PooledClient, outcome: Outcome, now: float) -> None:
-        self._working -= 1
-        if outcome.error is None:
-            self.written += 1
-        elif isinstance(outcome.error, CompareFailed):
-            self.present += 1
-        elif self._error is None or outcome.error.executed:  # rather one that leaves the outcome open
-            self._error = outcome.error
-        del self._sending[client]
-        self._idle.append(client)
-        self._submit(now)
-
-
-def _progress(tell: Tell, keys: int) -> Callable[[int], None]:
-    """Returns a function that tells from time to time how far the work has got."""
-    next_s = time.monotonic() + PROGRESS_S
-
-    def progress(done: int) -> None:
-        nonlocal next_s
-        if time.monotonic() >= next_s:
-            next_s = time.monotonic() + PROGRESS_S
-            tell(f"{done:,} of {keys:,} keys")
-
-    return progress

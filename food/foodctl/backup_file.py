@@ -7,7 +7,7 @@ So a file still passes after an editor or a transfer has changed its line ends, 
 If there are users or roles, the file says KIND_WITH_USERS, and its second line has them: an older foodctl must not
 restore the keys without them.
 
-A file may have any size. Only one line is in memory at a time.
+A file may have any size. It is written and read a piece at a time.
 """
 
 from __future__ import annotations
@@ -16,13 +16,15 @@ import base64
 import codecs
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 from hashlib import blake2b
+from itertools import islice
+from json.encoder import encode_basestring, encode_basestring_ascii
 from typing import IO, Any, NamedTuple
 
 from food.client.errors import FoodError
-from food.client.retry import Request, check
+from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX, Request, check
 from food.client.users import NO_USERS, Users, users_of
 from food.shared.codec import pack, unpack
 from food.shared.text_file import encoding_of, size_text
@@ -35,6 +37,8 @@ LINE_BYTES_MAX = 10 * 1024 * 1024  # JSON takes up to six bytes for each byte of
 READ_BYTES = 64 * 1024
 BLANKS = b" \t"
 UNPACKERS = {b"\x1f\x8b": "gzip", b"\xfd7zXZ": "xz", b"\x28\xb5\x2f\xfd": "zstd", b"BZh": "bzip2"}  # by magic number
+
+Pair = tuple[bytes, bytes]  # a key and its value
 
 
 class BadBackup(FoodError):
@@ -67,21 +71,39 @@ class Writer:
         self._file = file
         self._checksum = blake2b(digest_size=16)
         # Elsewhere the text stays as it is, so that grep finds every key. A terminal would obey control characters.
-        self._only_ascii = file.isatty()
-        self._write({"kind": KIND if users.empty else KIND_WITH_USERS, **about._asdict()})
+        self._quoted = encode_basestring_ascii if file.isatty() else encode_basestring
+        self._write(json.dumps({"kind": KIND if users.empty else KIND_WITH_USERS, **about._asdict()}) + "\n")
         if not users.empty:
-            self._write({"users_base64": base64.b64encode(pack(users.for_loading())).decode()})
+            self._write(json.dumps({"users_base64": base64.b64encode(pack(users.for_loading())).decode()}) + "\n")
 
-    def add(self, key: bytes, value: bytes, revision: int) -> None:
-        self._write({**named("key", key), **named("value", value), "revision": revision})
+    def add(self, rows: Sequence[Sequence[Any]]) -> None:
+        """Each is a key, its value and its revision. json.dumps gives the same lines, in five times the time."""
+        quoted, field = self._quoted, self._field
+        try:
+            lines = [
+                f'{{"key": {quoted(key.decode())}, "value": {quoted(value.decode())}, "revision": {revision}}}\n'
+                for key, value, revision in rows
+            ]
+        except UnicodeDecodeError:
+            lines = [
+                f'{{{field("key", key)}, {field("value", value)}, "revision": {revision}}}\n'
+                for key, value, revision in rows
+            ]
+        self._write("".join(lines))
 
     def finish(self) -> None:
         self._file.write(_last_line(self._checksum.hexdigest()))
         self._file.flush()
 
-    def _write(self, line: dict[str, Any]) -> None:
-        data = json.dumps(line, ensure_ascii=self._only_ascii).encode() + b"\n"
-        self._checksum.update(data)
+    def _field(self, name: str, data: bytes) -> str:
+        """`named`, as JSON."""
+        try:
+            return f'"{name}": {self._quoted(data.decode())}'
+        except UnicodeDecodeError:
+            return f'"{name}_base64": "{base64.b64encode(data).decode()}"'
+
+    def _write(self, lines: str) -> None:
+        self._checksum.update(data := lines.encode())
         self._file.write(data)
 
 
@@ -97,35 +119,48 @@ class Reader:
         self._checksum = blake2b(digest_size=16)
         self._number = 0  # of the line that was read last
         self._line_bytes_max = FIRST_LINE_BYTES_MAX
-        self._lines = self._split(file)
+        self._chunks = self._split(file)
+        self._unread: Iterator[bytes] = iter(())  # lines of the last chunk
         kind, self.about = self._about(self._next())
         self._line_bytes_max = LINE_BYTES_MAX
         self.users = self._users(self._next()) if kind == KIND_WITH_USERS else NO_USERS
 
-    def writes(self) -> Iterator[Request]:
-        """For each key, the request that restores it. The checksum is compared after the last one."""
-        for done in range(self.about.keys):
-            line = self._next()
-            if not line:
+    def pieces(self) -> Iterator[list[Pair]]:
+        """The keys, as many at a time as one read brings. The checksum is compared after the last one."""
+        done = 0
+        while done < self.about.keys:
+            lines = self._take(self.about.keys - done)
+            if not lines:
                 raise self._damaged(f"it ends after {done:,} of {self.about.keys:,} keys")
-            yield self._write(line)
+            piece = self._pairs(lines)
+            done += len(piece)
+            yield piece
         expected = _last_line(self._checksum.hexdigest())
         if (last := self._next()) != expected:
             raise self._damaged("its checksum does not match" if last else "its last line, the checksum, is missing")
         if self._next():
             raise self._damaged(f"line {self._number:,} comes after the checksum")
 
-    def _write(self, line: bytes) -> Request:
-        try:
-            row = json.loads(line.decode())
-            request = Request("w", "cas", (_data(row, "key"), 0, _data(row, "value")))
-        except UnicodeDecodeError:
-            raise self._damaged(f"line {self._number:,} is not UTF-8: was it saved in another encoding?") from None
-        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
-            raise self._damaged(f"line {self._number:,} is not a key with its value") from None
-        if error := check(request):
-            raise BadBackup(f"{self._name} cannot be restored: line {self._number:,}: {error}")
-        return request
+    def _pairs(self, lines: list[bytes]) -> list[Pair]:
+        """Of the lines that were taken last."""
+        piece, decode = [], json.JSONDecoder().raw_decode
+        for number, line in enumerate(lines, self._number - len(lines) + 1):
+            if not line:
+                continue
+            try:
+                row, end = decode(text := line.decode())
+                key, value = pair = _data(row, "key"), _data(row, "value")
+            except UnicodeDecodeError:
+                raise self._damaged(f"line {number:,} is not UTF-8: was it saved in another encoding?") from None
+            except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+                raise self._damaged(f"line {number:,} is not a key with its value") from None
+            if end < len(text):
+                raise self._damaged(f"line {number:,} is not a key with its value")
+            if not 0 < len(key) <= KEY_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
+                error = check(Request("w", "put", pair))
+                raise BadBackup(f"{self._name} cannot be restored: line {number:,}: {error}")
+            piece.append(pair)
+        return piece
 
     def _users(self, line: bytes) -> Users:
         try:
@@ -154,30 +189,41 @@ class Reader:
 
     def _next(self) -> bytes:
         """The next line that is not blank, as foodctl has written it; empty at the end."""
-        line = next(self._lines, b"")
-        self._checksum.update(line)
-        if self._copy:
-            self._copy.write(line)
-        return line
+        while lines := self._take(1):
+            if lines[0]:
+                return lines[0] + b"\n"
+        return b""
 
-    def _split(self, file: IO[bytes]) -> Iterator[bytes]:
-        """JSON has no raw CR or LF within a value, so each of them ends a line."""
+    def _take(self, most: int) -> list[bytes]:
+        """The next lines without their ends, blank ones included. Empty at the end."""
+        lines = [*islice(self._unread, min(most, READ_BYTES))]
+        if not lines:
+            self._unread = iter(next(self._chunks, ()))
+            lines = [*islice(self._unread, min(most, READ_BYTES))]
+        if lines and len(lines[0]) >= self._line_bytes_max:  # only the first one can have come in several reads
+            raise self._too_long()
+        self._number += len(lines)
+        lines = [line.strip(BLANKS) for line in lines]
+        clean = b"\n".join([*filter(None, lines), b""])
+        self._checksum.update(clean)
+        if self._copy:
+            self._copy.write(clean)
+        return lines
+
+    def _split(self, file: IO[bytes]) -> Iterator[list[bytes]]:
+        """The lines that each read completes. JSON has no raw CR or LF within a value, so each of them ends a line."""
         begun, after_cr = bytearray(), False
         for chunk in self._as_utf8(file):
-            lines = (chunk.removeprefix(b"\n") if after_cr else chunk).splitlines(keepends=True)
+            rest = chunk.removeprefix(b"\n") if after_cr else chunk
             after_cr = chunk.endswith(b"\r")
-            for line in lines:
-                begun += line
-                if len(begun) > self._line_bytes_max:
-                    raise self._too_long()
-                if line.endswith((b"\n", b"\r")):
-                    self._number += 1
-                    clean, begun = bytes(begun.strip(BLANKS + b"\r\n")), bytearray()
-                    if clean:
-                        yield clean + b"\n"
-        self._number += 1
-        if clean := bytes(begun.strip(BLANKS)):
-            yield clean + b"\n"
+            if end := max(rest.rfind(b"\n"), rest.rfind(b"\r")) + 1:
+                lines, begun = b"".join([begun, rest[:end]]).splitlines(), bytearray()
+                yield lines
+            begun += rest[end:]
+            if len(begun) > self._line_bytes_max:
+                raise self._too_long()
+        if begun:
+            yield [bytes(begun)]
 
     def _as_utf8(self, file: IO[bytes]) -> Iterator[bytes]:
         chunk = file.read(READ_BYTES)

@@ -1,5 +1,5 @@
-"""The command line of foodctl: arguments, --help, exit codes. What each command does is in food/foodctl/commands.py
-and coordination.py."""
+"""The command line of foodctl: arguments, --help, exit codes. What each command does is in food/foodctl/commands.py,
+backup_commands.py and coordination.py."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from food.client.errors import CompareFailed, FoodError, OutcomeUnknown, Taken, 
 from food.client.keys import TIMEOUT_S
 from food.client.retry import VALUE_BYTES_MAX
 from food.client.text import escaped
-from food.foodctl import commands, coordination, users
+from food.foodctl import backup_commands, commands, coordination, users
 from food.foodctl.bench import CLIENTS_MAX
 from food.foodctl.interface import (
     COMPARE,
@@ -165,14 +165,16 @@ def parser() -> argparse.ArgumentParser:
         "--stale", action="store_true", help="read from any node, even without a primary; the result may be out of date"
     )
     _coordination_parsers(command)
-    saving = command("backup", commands.do_backup, "Writes a consistent snapshot of all keys to a new file.")
+    saving = command("backup", backup_commands.do_backup, "Writes a consistent snapshot of all keys to a new file.")
     saving.add_argument("file", help="must not exist yet; - writes to standard output")
     saving.add_argument(
         "--stale", action="store_true", help="if there is no primary: back up the only node that answers"
     )
-    checking = command("check-backup", commands.do_check_backup, "Checks that a backup is complete and undamaged.")
+    checking = command(
+        "check-backup", backup_commands.do_check_backup, "Checks that a backup is complete and undamaged."
+    )
     checking.add_argument("file", help="- reads from standard input")
-    restoring = command("restore", commands.do_restore, "Writes the keys of a backup into a new, empty cluster.")
+    restoring = command("restore", backup_commands.do_restore, "Writes the keys of a backup into a new, empty cluster.")
     restoring.add_argument("file", help="- reads from standard input; a pipe is copied to TMPDIR first")
     restoring.add_argument(
         "--missing", action="store_true", help="restore into a cluster that has keys, adding only the missing ones"

@@ -24,11 +24,8 @@ from food.client.listing import Item
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from food.client.status import Status
 from food.client.text import escaped, show
-from food.foodctl import restore_users
-from food.foodctl.backup import CLIENTS, Restore, check, checked, opened, prepare, save, stream
-from food.foodctl.backup_file import About, named
+from food.foodctl.backup_file import named
 from food.foodctl.bench import Figures, bench
-from food.foodctl.client_pool import ClientPool
 from food.foodctl.collect import collect
 from food.foodctl.endpoints import whom_to_ask
 from food.foodctl.health import WORDS, judge, probe, summary
@@ -167,57 +164,6 @@ def _print_json_items(items: Iterable[Item], keys_only: bool) -> None:
         print(before + json.dumps({**named("key", item.key), **value, "revision": item.revision}), end="")
         before = ",\n "
     print("[]" if before == "[" else "]")
-
-
-def do_backup(options: argparse.Namespace) -> int:
-    if options.file == STANDARD_STREAM:
-        options.output = "text"  # so that an error goes to standard error, and not into the backup
-        with client_of(options) as client:
-            tell(_summary(stream(client, _progress_line(), options.stale)))
-        return 0
-    with client_of(options) as client:
-        about = save(client, options.file, _progress_line(), options.stale)
-    say(options, _summary(about), about._asdict())
-    return 0
-
-
-def do_check_backup(options: argparse.Namespace) -> int:
-    with opened(options.file) as (file, name):
-        about = check(file, name)
-    say(options, _summary(about), about._asdict())
-    return 0
-
-
-def _summary(about: About) -> str:
-    return f"{about.keys:,} keys at revision {about.revision}, saved {about.made}"
-
-
-def do_restore(options: argparse.Namespace) -> int:
-    with checked(options.file) as reader:
-        with client_of(options) as client:
-            prepare(client, reader.about, options.missing)
-            has_users = not reader.users.empty and restore_users.begin(client, reader.users)
-        endpoints, key_file = whom_to_ask(options.endpoints, options.id, options.key_file)
-        pool = ClientPool(endpoints, CLIENTS, key_file=key_file, node_id=options.id)
-        try:
-            without = [*map(typed, options.without)]
-            restore = Restore(pool, reader, options.timeout or TIMEOUT_S, _progress_line(), without)
-            restore.run()
-        finally:
-            pool.close()
-    if has_users:
-        with client_of(options) as client:
-            restore_users.finish(client, reader.users)
-    elif not reader.users.empty:
-        tell(restore_users.KEPT)
-    text = f"{restore.written:,} keys written" + (f", {restore.present:,} already existed" if restore.present else "")
-    fields = {"written": restore.written, "present": restore.present}
-    if has_users:
-        text, fields = f"{text}, and the users and roles", fields | {"users": True}
-    if without:
-        text, fields = f"{text}, {restore.left_out:,} left out", fields | {"left_out": restore.left_out}
-    say(options, text, fields)
-    return 0
 
 
 def do_status(options: argparse.Namespace) -> int:

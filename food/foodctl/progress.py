@@ -14,6 +14,7 @@ import os
 import stat
 import sys
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from time import monotonic
 from typing import Self
@@ -32,8 +33,18 @@ MIB = 1024 * 1024
 class Progress:
     """Say nothing else on standard error within its block: a terminal's line is not ended."""
 
-    def __init__(self, verb: str, total: int | None, unit: str = "keys", done: int = 0):
+    def __init__(
+        self,
+        verb: str,
+        total: int | None,
+        unit: str = "keys",
+        done: int = 0,
+        *,
+        tell: Callable[[str], None] = tell,
+        shown: bool = True,
+    ):
         """`total` is None if nobody knows it. The unit "bytes" is shown in MiB. `done`: by an earlier run."""
+        self._tell, self._shown = tell, shown
         self.done = done
         self._verb, self._total, self._unit = verb, total, unit
         self._live = _is_terminal()
@@ -53,17 +64,17 @@ class Progress:
         """Call it with 0 while you wait, so that the time left grows."""
         self.done += more
         now_s = monotonic()
-        if now_s < self._next_s:
+        if now_s < self._next_s or not self._shown:
             return
         text = self._text(now_s)
         self._reports.append((now_s, self.done))
         if self._live:
             self._next_s, self._drawn = now_s + TERMINAL_EVERY_S, True
-            _draw(f"foodctl: {text}")
+            _draw(text)
         else:
             self._next_s = now_s + min(max(LOG_EVERY_S, (now_s - self._began_s) / 10), LOG_EVERY_S_MAX)
             if not _is_mailed():
-                tell(text)
+                self._tell(text)
 
     def _text(self, now_s: float) -> str:
         unit, size = ("MiB", MIB) if self._unit == "bytes" else (self._unit, 1)

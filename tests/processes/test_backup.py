@@ -3,20 +3,29 @@
 from __future__ import annotations
 
 import json
+import shlex
 import signal
+import subprocess
+import sys
 import threading
 from pathlib import Path
 
 import pytest
-from support.daemons import Cluster, Node, client, level, recovered, report
-from support.paths import SUPPORT
+from support.daemons import Cluster, Node, client, lead, level, recovered, report
+from support.marks import only_long
+from support.older_versions import install, source_tree
+from support.paths import ROOT, SUPPORT
+from support.waiting import wait
 
+from food.client.client import Client
+from food.client.transaction import Put
 from food.foodctl.backup import check
 from food.foodctl.backup_file import About
 from food.foodctl.command_line import main
 
 PORT = 20_100
 KEYS = 1_000
+RELEASED = "6071b96"
 
 
 def foodctl(node: Node, *words: str) -> int:
@@ -127,3 +136,87 @@ def test_a_lost_cluster_is_restored_and_no_revision_is_seen_twice(
             assert newest > max(item.revision for item in found)
         level(new)
         assert {report(node)["revision"] for node in new} == {newest}
+
+
+def ready(cluster: Cluster, keys: int = 0) -> dict[bytes, bytes]:
+    """Promotes n1, and writes so many keys."""
+    cluster.promote("n1", 60)
+    wait(lambda: report(cluster["n1"]).get("revision"), 60, "the log's version does not rise")
+    rows = [(b"%06d" % number, b"\xff" * (number % 2) + b'"value" %d' % number * 10) for number in range(keys)]
+    with Client(cluster.endpoints, 60, key_file=str(cluster.key_file)) as writer:  # there may be two clusters
+        for first in range(0, keys, 100):
+            writer.txn(then=[Put(*row) for row in rows[first : first + 100]])
+    return dict(rows)
+
+
+def keys_in(cluster: Cluster) -> dict[bytes, bytes]:
+    with client(cluster, timeout_s=60) as reader:
+        return {item.key: item.value for item in reader.export().items}
+
+
+def command(cluster: Cluster, tree: Path = ROOT) -> str:
+    words = ["env", f"PYTHONPATH={tree}", sys.executable, "-P", "-m", "food.foodctl", "--timeout", "60"]
+    return shlex.join([*words, "--endpoints", ",".join(cluster.endpoints), "--key-file", str(cluster.key_file)])
+
+
+def shell(line: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(["bash", "-o", "pipefail", "-c", line], capture_output=True, text=True, check=False)
+
+
+def test_a_backup_goes_through_pipes_into_another_cluster_unless_it_is_cut() -> None:
+    with Cluster(1, PORT) as old, Cluster(1, PORT + 10) as new:
+        rows = ready(old, 3_000)
+        ready(new)
+        cut = shell(f"{command(old)} backup - | head -n 101 | {command(new)} restore -")
+        assert cut.returncode == 6 and "standard input is damaged or incomplete: it ends after 100 of" in cut.stderr
+        assert "the backup is incomplete" in cut.stderr and report(new["n1"])["revision"] == 1
+        whole = shell(f"{command(old)} backup - | gzip | gzip -dc | {command(new)} restore -")
+        assert (whole.returncode, whole.stdout) == (0, "3,000 keys written\n"), whole.stderr
+        assert keys_in(new) == rows
+
+
+@only_long
+def test_backups_go_both_ways_between_the_release_and_today(tmp_path: Path) -> None:
+    older = source_tree(RELEASED, tmp_path)
+    for daemons, tool in ((older, ROOT), (ROOT, older)):
+        source, target = Cluster(1, PORT), Cluster(1, PORT + 10)
+        for cluster in (source, target):
+            install(cluster["n1"], daemons)
+        with source:
+            rows = ready(source, 12_000)
+            saved = shell(f"{command(source, tool)} backup {tmp_path / tool.name}.backup")
+            assert saved.returncode == 0, saved.stderr
+        with target:
+            ready(target)
+            other = ROOT if tool is older else older
+            assert shell(f"{command(target, other)} check-backup {tmp_path / tool.name}.backup").returncode == 0
+            for words, said in (("", "12,000 keys written"), ("--missing", "0 keys written, 12,000 already existed")):
+                done = shell(f"{command(target, tool)} restore {words} {tmp_path / tool.name}.backup")
+                assert done.stdout == f"{said}\n", done.stderr
+            assert keys_in(target) == rows
+
+
+@only_long
+def test_a_restore_outlasts_a_failover_and_is_finished_after_it_was_killed(tmp_path: Path) -> None:
+    with Cluster(1, PORT) as old:
+        rows = ready(old, 40_000)
+        assert shell(f"{command(old)} backup {tmp_path / 'backup'}").returncode == 0
+    with Cluster(3, PORT) as new, client(new, timeout_s=60) as reader:
+        ready(new)
+        line = f"{command(new)} restore {tmp_path / 'backup'}"
+        with subprocess.Popen(shlex.split(line)) as first:
+            wait(lambda: reader.count() > 1_000, 60, "it does not begin")
+            first.kill()
+        before = reader.count()
+        assert before < len(rows) - 10_000
+        rows[b"000000"] = b"newer"
+        reader.put(b"000000", b"newer")
+        with subprocess.Popen(shlex.split(f"{line} --output json"), stdout=subprocess.PIPE) as second:
+            wait(lambda: reader.count() > before + 2_000, 120, "it does not go on")
+            new["n1"].kill()
+            assert second.poll() is None
+            lead(new)
+            done = json.loads(second.communicate()[0])
+        assert second.returncode == 0 and done["written"] + done["present"] == len(rows) and done["present"] >= before
+        assert keys_in(new) == rows and not reader.leases()
+        assert shell(line).returncode == 6, "it has ended"

@@ -43,7 +43,7 @@ import sys
 from food.foodctl.backup_file import About, Writer
 writer = Writer(sys.stdout.buffer, About(1, 300, "2026-01-01T00:00:00+00:00"))
 for number in range(300):
-    writer.add(b"%d" % number, b"x" * 2**20, 1)
+    writer.add([(b"%d" % number, b"x" * 2**20, 1)])
 writer.finish()
 """
     done = capped(f"{shlex.join([sys.executable, '-c', program])} | {FOODCTL} check-backup -")

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import errno
-import json
+import io
 import os
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -18,7 +19,7 @@ from support.standin import StandIn
 from food.client.client import Client
 from food.client.errors import Refused
 from food.core import exports
-from food.foodctl import backup
+from food.foodctl import backup, progress
 from food.foodctl.backup_file import BadBackup
 from food.foodctl.command_line import main
 
@@ -53,42 +54,12 @@ def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(
         assert capsys.readouterr().out == "4 keys written\n"
         assert {key: row.value for key, row in new.state.rows.items()} == KEYS
         first = {row.revision for row in new.state.rows.values()}
-        assert min(first) > 10**9 and not new.state.sessions
+        assert min(first) > 10**9 and not new.state.sessions and not new.state.leases
     time.sleep(1.0)
     with StandIn() as newer:
         newer.state.log_version = 2
         assert foodctl(newer, "restore", file) == 0
         assert min(row.revision for row in newer.state.rows.values()) > max(first), "a client may remember those"
-
-
-def test_a_restore_leaves_prefixes_out_and_sends_few_large_values_at_a_time(
-    cluster: StandIn, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    file = str(tmp_path / "backup")
-    assert foodctl(cluster, "backup", file) == 0
-    monkeypatch.setattr(backup, "SENDING_BYTES_MAX", 1)
-    with StandIn() as new:
-        new.state.log_version = 2
-        assert foodctl(new, "restore", file, "--without", "lar", "--without", "ä") == 0
-        assert capsys.readouterr().out.endswith("2 keys written, 2 left out\n")
-        assert {*new.state.rows} == {b"a", b"\xff"}
-
-
-def test_an_interrupted_restore_goes_on_and_leaves_newer_values_alone(
-    cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    file = str(tmp_path / "backup")
-    assert foodctl(cluster, "backup", file) == 0
-    with StandIn() as new:
-        new.state.log_version = 2  # since it allows a raise of the revision
-        with Client(new.endpoints) as client:
-            client.put(b"a", b"newer")
-        capsys.readouterr()
-        assert foodctl(new, "restore", "--missing", file, "--output", "json") == 0
-        assert json.loads(capsys.readouterr().out) == {"written": 3, "present": 1}
-        assert {key: row.value for key, row in new.state.rows.items()} == KEYS | {b"a": b"newer"}
-        new.faults.extend(["ok", "ok", "ok", "ok", "too_large"])
-        assert foodctl(new, "restore", "--missing", file) == 6
 
 
 def test_a_backup_begins_again_when_the_primary_has_changed(
@@ -146,12 +117,14 @@ def test_a_backup_needs_no_links(cluster: StandIn, tmp_path: Path, monkeypatch: 
 def test_backup_and_restore_tell_how_far_they_are(
     cluster: StandIn, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(backup, "PROGRESS_S", 0.0)
+    monkeypatch.setattr(progress, "LOG_EVERY_S_MAX", 0.0)
+    monkeypatch.setattr(progress, "LOG_EVERY_S", 0.0)
     cluster.state.log_version = 2  # since it allows a raise of the revision
     assert foodctl(cluster, "backup", str(tmp_path / "backup")) == 0
-    assert "foodctl: 3 of 4 keys\n" in capsys.readouterr().err
+    assert "foodctl: saved 2 of 4 keys (50 %), about " in capsys.readouterr().err
     assert foodctl(cluster, "restore", "--missing", str(tmp_path / "backup")) == 0
-    assert "foodctl: 4 of 4 keys\n" in capsys.readouterr().err
+    told = capsys.readouterr().err
+    assert "foodctl: checked 4 of 4 keys (100 %)\n" in told and "foodctl: restored 4 of 4 keys (100 %)\n" in told
 
 
 def test_a_restore_that_nobody_watches_any_more_goes_on(
@@ -159,7 +132,8 @@ def test_a_restore_that_nobody_watches_any_more_goes_on(
 ) -> None:
     """Its messages go to a pipe whose reader has ended, as with `2>&1 | head`."""
     file = str(tmp_path / "backup")
-    monkeypatch.setattr(backup, "PROGRESS_S", 0.0)
+    monkeypatch.setattr(progress, "LOG_EVERY_S_MAX", 0.0)
+    monkeypatch.setattr(progress, "LOG_EVERY_S", 0.0)
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "w") as nobody, StandIn() as new:
@@ -171,6 +145,24 @@ def test_a_restore_that_nobody_watches_any_more_goes_on(
         monkeypatch.undo()
         with suppress(BrokenPipeError):
             nobody.close()
+
+
+def test_a_backup_outlasts_an_output_that_stalls(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backup, "KEEP_EVERY_S", 0.01)
+    monkeypatch.setattr(backup, "KEEPS_MAX", 6)
+    asked, keep = threading.Semaphore(0), Client.keep_export
+
+    def keep_and_let_time_pass(*args: object) -> None:
+        keep(*args)
+        cluster.exports.tick(next(times_ms))
+        asked.release()
+
+    times_ms = iter(range(0, 10**9, 2 * exports.IDLE_MS))
+    monkeypatch.setattr(Client, "keep_export", keep_and_let_time_pass)
+    with Client(cluster.endpoints) as client, backup.exported(client) as export:
+        assert all(asked.acquire(timeout=60) for _ in range(5))
+        assert not asked.acquire(timeout=0.1), "not for ever"
+        assert backup.write(export, io.BytesIO(), print).keys == len(KEYS)
 
 
 def test_a_restore_reads_a_pipe(cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -254,14 +254,13 @@ ROWS = {"ä\u2028\x85".encode(): b"two\r\nlines ", b"\xff": b""}
 def saved(rows=ROWS, made="2026-01-01T00:00:00+00:00"):
     file = io.BytesIO()
     writer = backup_file.Writer(file, backup_file.About(7, len(rows), made))
-    for key, value in rows.items():
-        writer.add(key, value, 7)
+    writer.add([(key, value, 7) for key, value in rows.items()])
     writer.finish()
     return file.getvalue()
 
 
 def restored(data):
-    return {write.args[0]: write.args[2] for write in backup_file.Reader(io.BytesIO(data), "F").writes()}
+    return dict(pair for piece in backup_file.Reader(io.BytesIO(data), "F").pieces() for pair in piece)
 
 
 @pytest.mark.parametrize("read_bytes", [5, backup_file.READ_BYTES])
@@ -269,6 +268,19 @@ def restored(data):
 def test_a_backup_is_read_however_it_was_saved(form, read_bytes, monkeypatch):
     monkeypatch.setattr(backup_file, "READ_BYTES", read_bytes)
     assert restored(FORMS[form](saved().decode())) == ROWS
+
+
+@pytest.mark.parametrize("terminal", [False, True])
+def test_the_lines_of_a_backup_are_what_json_makes_of_its_rows(terminal):
+    """Released versions wrote them so, and the checksum covers every byte."""
+    texts = [b"plain", b"", bytes(range(128)), "ä\u2028\U0001f600".encode()]
+    for values in (texts, [*texts, b"\xff", b"\xed\xa0\x80"]):
+        rows, file = [(key, value, 2**62) for key in values for value in values], io.BytesIO()
+        file.isatty = lambda: terminal
+        backup_file.Writer(file, backup_file.About(7, len(rows), "")).add(rows)
+        named = backup_file.named
+        wanted = [{**named("key", key), **named("value", value), "revision": at} for key, value, at in rows]
+        assert file.getvalue().splitlines()[1:] == [json.dumps(row, ensure_ascii=terminal).encode() for row in wanted]
 
 
 def test_the_longest_line_that_a_backup_can_have_is_read():
@@ -282,6 +294,8 @@ BAD_BACKUPS = {
     '"food backup 3", and this foodctl reads up to': lambda: b'{"kind": "food backup 3"}\n',
     "line 2 is not UTF-8: was it saved in another": lambda: saved().replace("ä".encode(), b"\xe4"),
     "line 2 is not a key with its value": lambda: saved().replace(b'"value"', b'"Value"'),
+    "line 5 is not a key with its value": lambda: saved().replace(b'7}\n{"key_', b'7}\r\n\r \n{}{"key_'),
+    "line 3 is not a key with its value": lambda: saved().replace(b'"", "revision": 7}', b'"", "revision": 7}{}'),
     "it ends after 1 of 2 keys": lambda: b"".join(saved().splitlines(keepends=True)[:2]),
     "its last line, the checksum, is missing": lambda: b"".join(saved().splitlines(keepends=True)[:3]),
     "its checksum does not match": lambda: saved().replace(b"two", b"too"),

@@ -1,0 +1,132 @@
+#!/usr/bin/env python3
+"""How restore, backup and catch-up grow with the store, and what writers feel meanwhile. Real daemons on loopback.
+
+tests/bench/bulk.py [--keys N,N] [--value-bytes N] [--clients N] [--rate N]
+
+For each size, a new cluster of three takes a backup file by `foodctl restore`, is saved by `foodctl backup`, and one
+member comes back with an empty disk. Clients write all the time; each step's p99 is compared with that of the quiet
+seconds before it. With `--clients 0` nobody writes, and only the times are measured.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.path[:0] = [str(ROOT), str(ROOT / "tests")]
+
+from bench.scale import Writers, percentile_ms, puts, value_of
+from support.daemons import Cluster, client, level, report
+from support.waiting import wait
+
+from food.foodctl.backup import check
+from food.foodctl.backup_file import About, Writer
+
+PORT = 19_970
+WRITTEN_KEYS = 1_000  # by the clients, again and again
+SETTLE_S = 1.5  # the daemons go on saving for a second after a step
+POLL_S, PATIENCE_S = 0.1, 900.0
+PIECE_KEYS = 1_000
+
+
+def make_backup(path: Path, keys: int, value_bytes: int) -> None:
+    with open(path, "wb") as file:
+        writer = Writer(file, About(keys, keys, datetime.now(UTC).isoformat(timespec="seconds")))
+        for first in range(0, keys, PIECE_KEYS):
+            numbers = range(first, min(keys, first + PIECE_KEYS))
+            writer.add([(b"bulk/%012d" % number, value_of(number, value_bytes), number + 1) for number in numbers])
+        writer.finish()
+
+
+def steps(cluster: Cluster, keys: int, value_bytes: int) -> Iterator[tuple[str, Callable[[], None]]]:
+    """Each is checked when the next one is asked for, so that checking is not measured."""
+    given, saved, wiped = cluster.directory / "given", cluster.directory / "saved", cluster["n3"]
+
+    def foodctl(*words: str | Path) -> None:
+        argv = [sys.executable, "-m", "food.foodctl", "--endpoints", ",".join(cluster.endpoints), *words]
+        subprocess.run(argv, cwd=ROOT, check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE_S)
+
+    def catch_up() -> None:
+        revision, deadline = report(cluster["n1"])["revision"], time.monotonic() + PATIENCE_S
+        wiped.start()
+        while report(wiped).get("revision", 0) < revision:
+            assert wiped.alive and time.monotonic() < deadline, f"n3 does not catch up: {wiped.exiting}"
+            time.sleep(POLL_S)
+
+    make_backup(given, keys, value_bytes)
+    yield "restore", lambda: foodctl("restore", "--missing", given)
+    with client(cluster) as reader:
+        assert reader.count("bulk/") == keys
+    yield "backup", lambda: foodctl("backup", saved)
+    with open(saved, "rb") as file:
+        assert check(file, "the backup").keys >= keys
+    wiped.kill()
+    shutil.rmtree(wiped.data_dir)
+    wiped.data_dir.mkdir()
+    yield "catch-up", catch_up
+
+
+def measure(keys: int, options: argparse.Namespace) -> dict[str, float]:
+    """Prints a line for each step, and returns their seconds."""
+    took = {}
+    with Cluster(3, PORT, log_level="error") as cluster:
+        cluster.promote("n1", 60)
+        wait(lambda: report(cluster["n1"]).get("revision"), 60, "the log's version does not rise")
+        writers = (
+            Writers(cluster, options.clients, puts(1 << 40, WRITTEN_KEYS, 100), options.rate)
+            if options.clients
+            else None
+        )
+        try:
+            for name, step in steps(cluster, keys, options.value_bytes):
+                time.sleep(SETTLE_S)
+                quiet = time.monotonic()
+                time.sleep(options.quiet_s if writers else 0)
+                began = time.monotonic()
+                step()
+                ended = time.monotonic()
+                took[name] = ended - began
+                print(f"{keys:>11,} keys  {name:<9}{took[name]:7.2f} s{felt(writers, quiet, began, ended)}", flush=True)
+        finally:
+            if writers:
+                writers.end()
+        assert not (writers and writers.errors), writers.errors[:3]
+        level(cluster, within_s=PATIENCE_S)
+    return took
+
+
+def felt(writers: Writers | None, quiet: float, began: float, ended: float) -> str:
+    if writers is None:
+        return ""
+    before, during = writers.sorted_s(quiet, began), writers.sorted_s(began, ended)
+    usual, p99 = percentile_ms(before, 0.99), percentile_ms(during, 0.99)
+    rates = f"{len(before) / (began - quiet):,.0f} -> {len(during) / (ended - began):,.0f} writes/s"
+    medians = f"p50 {percentile_ms(before, 0.5):.1f} -> {percentile_ms(during, 0.5):.1f} ms"
+    worst = f"worst {during[-1] * 1000:.0f} ms"
+    return f"   p99 {usual:.1f} -> {p99:.1f} ms (x {p99 / usual:.2f})   {medians}   {worst}   {rates}"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--keys", default="100000,1000000", help="the sizes (default: 100000,1000000)")
+    parser.add_argument("--value-bytes", type=int, default=100)
+    parser.add_argument("--clients", type=int, default=32, help="each with one write under way (default: 32)")
+    parser.add_argument("--rate", type=float, default=0, help="writes a second of all clients; 0: as many as they can")
+    parser.add_argument("--quiet-s", type=float, default=4.0, help="measured before each step (default: 4)")
+    options = parser.parse_args()
+    sizes = [*map(int, options.keys.split(","))]
+    first, *others = [measure(keys, options) for keys in sizes]
+    for keys, took in zip(sizes[1:], others, strict=True):
+        ratios = ", ".join(f"{name} x {took[name] / first[name]:.1f}" for name in took)
+        print(f"{keys:,} keys beside {sizes[0]:,}: {ratios}")
+
+
+if __name__ == "__main__":
+    main()
