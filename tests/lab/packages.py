@@ -55,6 +55,7 @@ TESTS = (
     "strace",
     "systemd",
 )
+OTHER_STACKS = ("haproxy", "nghttp2-client", "nodejs", "python3-grpcio")  # their test installs them, with --long
 PYTHON = "/usr/bin/python3"  # the one that the packages in FOOD belong to
 TOOLS = {
     "corosync": "corosync",
