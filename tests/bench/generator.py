@@ -29,7 +29,10 @@ from typing import BinaryIO, NamedTuple
 
 import msgpack
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+ROOT = Path(__file__).resolve().parents[2]
+sys.path[:0] = [str(ROOT), str(ROOT / "tests")]
+
+from bench.go_headers import GoHeaders
 
 from food.foodctl.bench import Figures
 
@@ -45,7 +48,6 @@ ZMTP_READY = b"\4\x1c\5READY\x0bSocket-Type\0\0\0\6DEALER"
 ZMTP_PING = b"\4\7\4PING\0\0"
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, SETTINGS, WINDOW_UPDATE = 0, 1, 4, 8
-GRPC_HEADERS = b"\x5f\x10application/grpc", b"\x7a\x0egrpc-go/1.26.0", b"\x40\x02te\x08trailers"
 WINDOW = (2**30).to_bytes(4)  # how much the server may send in one connection
 
 
@@ -120,14 +122,14 @@ def _holds(body: bytes | None, expected: bytes) -> bool:
 
 
 def grpc(connection: socket.socket, key: bytes, value: bytes) -> tuple[Request, Request]:
-    """etcd's own protocol. Each request is a stream of its own, with the next odd number."""
+    """etcd's own protocol. Each request is a stream of its own, with the next odd number, and has a deadline."""
     connection.sendall(HTTP2_PREFACE + _http2(SETTINGS, 0, 0, b"") + _http2(WINDOW_UPDATE, 0, 0, WINDOW))
     with connection.makefile("rb") as stream:
         stream.read(int.from_bytes(stream.read(9)[:3]))  # the server's settings
     connection.sendall(_http2(SETTINGS, 1, 0, b""))
-    streams, known = count(1, 2), list[bytes]()
-    puts = (_call(b"Put", _field(1, key) + _field(2, value), stream, known) for stream in streams)
-    gets = (_call(b"Range", _field(1, key), stream, known) for stream in streams)
+    streams, headers = count(1, 2), GoHeaders()
+    puts = _calls(b"/etcdserverpb.KV/Put", _field(1, key) + _field(2, value), streams, headers)
+    gets = _calls(b"/etcdserverpb.KV/Range", _field(1, key), streams, headers)
     return (
         Request(puts, lambda data: answer_by_grpc(data) is not None),
         Request(gets, lambda data: _holds(answer_by_grpc(data), value)),
@@ -142,18 +144,10 @@ def _field(number: int, value: bytes) -> bytes:
     )
 
 
-def _call(name: bytes, message: bytes, stream: int, known: list[bytes]) -> bytes:
-    """As etcd's own client sends it. `known`: the connection's table of headers, which HPACK numbers from 62 on."""
-    path = b"/etcdserverpb.KV/" + name
-    headers = b"\x83\x86"  # POST, http
-    for header in (b"\x44%c%b" % (len(path), path), *GRPC_HEADERS):
-        if header in known:
-            headers += bytes([0x80 | 62 + known.index(header)])
-        else:
-            headers += header
-            known.insert(0, header)
+def _calls(path: bytes, message: bytes, streams: Iterator[int], headers: GoHeaders) -> Iterator[bytes]:
     body = b"\0" + len(message).to_bytes(4) + message
-    return _http2(HEADERS, 4, stream, headers) + _http2(DATA, 1, stream, body)
+    for stream in streams:
+        yield _http2(HEADERS, 4, stream, headers.block(path)) + _http2(DATA, 1, stream, body)
 
 
 def _http2(kind: int, flags: int, stream: int, payload: bytes) -> bytes:

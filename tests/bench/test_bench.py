@@ -14,11 +14,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
+import hpack
 import msgpack
 import pytest
 import zmq
 from bench import failover, generator, redis_writer, throughput, timeline
 from bench.generator import Refused
+from bench.go_headers import GoHeaders
 from bench.systems import SYSTEMS
 from bench.throughput import Row
 from support.load import read_history, write_gap_ms
@@ -123,6 +125,19 @@ def test_a_read_of_another_value_is_refused() -> None:
     assert etcd.answered(http(b'{"kvs":[{"value":"dmFsdWU="}]}'))
     with pytest.raises(Refused):
         etcd.answered(http(b'{"header":{}}'))  # no such key
+
+
+def test_each_call_by_grpc_has_another_deadline_that_enters_the_table() -> None:
+    headers, decoder, deadlines, sizes = GoHeaders(), hpack.Decoder(), set(), set()
+    for path in ["/Put"] + ["/Range"] * 400:
+        block = headers.block(path.encode())
+        found = dict(decoder.decode(block))
+        assert (found[":path"], found["te"], found["client-api-version"], len(found)) == (path, "trailers", "3.5", 9)
+        assert 29_999_000 < int(found["grpc-timeout"].removesuffix("u")) <= 30_000_000
+        deadlines.add(found["grpc-timeout"])
+        sizes.add(len(block))
+    assert len(deadlines) == 401
+    assert min(sizes) < 20 and len(decoder.header_table.dynamic_entries) > 70
 
 
 def test_an_answer_by_grpc_is_a_message_and_then_the_end_of_the_stream() -> None:

@@ -9,6 +9,7 @@ JSON. That takes 20 minutes; with --systems there is one table, of these alone.
 In each round the systems run one after another, never two at once, in an order that turns from round to round. Ratios
 are taken pair by pair within a round; what is printed are medians of the rounds. Raw sockets load plaintext food, etcd
 and Redis alike, so that the servers are compared and not their clients; food with keys is loaded by its own client.
+Each call by gRPC has a deadline, and its headers are encoded as Go's clients do it.
 etcd and Redis come from Debian's packages, which are installed when they are missing (as root; no service is started);
 food runs with this Python if it has pyzmq, else with Debian's. Everything is on loopback, so the load and all servers
 share the processors.
