@@ -39,12 +39,19 @@ class State(Protocol):
         """A page of these keys, and the next key if there are more."""
 
 
+def present_keys(state: State, start: bytes, end: bytes | None) -> Iterator[bytes]:
+    if end == start + b"\0":  # one key needs no search
+        return iter([start] if start in state.rows else [])
+    found: Iterator[bytes] = state.keys.irange(start, end, inclusive=(True, False))
+    return found
+
+
 def rows_at(state: State, revision: int, start: bytes, end: bytes | None, limit: int, keys_only: bool) -> Result:
     """A page as it was at one revision, and that revision: the next pages can show the same moment.
 
     If much has changed since, the page may end early, even before it has found a key.
     """
-    present = state.keys.irange(start, end, inclusive=(True, False))
+    present = present_keys(state, start, end)
     if revision == state.revision:
         return Result(0, [*state.shown(present, state.rows, limit, keys_only), revision])
     most = min(SCAN_MAX, max(limit, PAGE_KEYS_MIN))
@@ -68,8 +75,8 @@ def count_at(state: State, revision: int, start: bytes, end: bytes | None) -> Re
     return Result(0, state.count(start, end) - sum(index.growth(start, end) for index in indexes))
 
 
-def _indexes(state: State, revision: int, start: bytes, end: bytes | None) -> list[Index] | Result:
-    """Of the changes since that revision, or why it cannot be read."""
+def refusal(state: State, revision: int) -> Result | None:
+    """Why that revision cannot be read."""
     recent = state.recent
     if revision > state.revision:
         return Result("future", {"text": f"revision {revision} is still to come: this node is at {state.revision}"})
@@ -79,6 +86,14 @@ def _indexes(state: State, revision: int, start: bytes, end: bytes | None) -> li
         return Result("compacted", {"text": text, "revision": oldest})
     if jump := recent.passed_over(revision):
         return Result("compacted", {"text": f"this cluster never had revision {revision}", "revision": jump.end})
+    return None
+
+
+def _indexes(state: State, revision: int, start: bytes, end: bytes | None) -> list[Index] | Result:
+    """Of the changes since that revision, or why it cannot be read."""
+    if refused := refusal(state, revision):
+        return refused
+    recent = state.recent
     before = recent.work
     indexes = recent.indexes(revision, start, end)
     state.work += recent.work - before

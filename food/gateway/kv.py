@@ -57,6 +57,7 @@ COLUMNS = (0, 4, 3, 2, 1)  # of a row, by SortTarget
 NONE, ASCEND, DESCEND = 0, 1, 2  # SortOrder
 KEY, VALUE = 0, 4  # SortTarget
 BOUNDS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
+BEYOND_A_GET = itemgetter("range_end", "revision", "keys_only", "count_only", *BOUNDS)
 
 
 def span(request: Message) -> Span:
@@ -76,6 +77,10 @@ class Kv:
 
     async def range(self, request: Message) -> Message:
         check(request, "request_range")
+        if not any(BEYOND_A_GET(request)):  # most reads: one key as it is now, so neither limit nor order matters
+            key = request["key"]
+            rows, _, at = await self._daemons.read("rows", key, key + b"\0", 1, False, 0, stale=request["serializable"])
+            return {"header": self._identity.header(at), "kvs": [*map(shown, rows)], "more": False, "count": len(rows)}
         return await self._at_one_moment(request["revision"], lambda: self._range(request))
 
     async def _at_one_moment(self, revision: int, read: Callable[[], Awaitable[Message]]) -> Message:
