@@ -219,7 +219,7 @@ def _begin(state: State, announced: Import) -> int:
     else:
         _require_empty(state, announced.name)
     if announced.users and state.access.table.has_own:
-        raise _refusal("has_users", "the cluster has users or roles of its own: restore with --without-users")
+        raise _refusal("has_users", "the cluster has users or roles of its own: restore with --no-users")
     if not former.phase:
         state.begin_history(state.revision)  # its changes would not fit the rows that come
         state.note_empty()

@@ -140,7 +140,7 @@ def parser() -> argparse.ArgumentParser:
         help="only if the key is at this revision (0: only if it does not exist)",
     )
     put.add_argument(
-        "--lease", type=_count, default=0, metavar="N", help="delete the key when this lease expires or is revoked"
+        "--lease", type=_lease, default=0, metavar="N", help="delete the key when this lease expires or is revoked"
     )
     get = command("get", commands.do_get, "Prints the value of a key.")
     get.add_argument("key")
@@ -171,11 +171,17 @@ def parser() -> argparse.ArgumentParser:
         "--stale", action="store_true", help="if there is no primary: back up the only node that answers"
     )
     checking = command(
-        "check-backup", backup_commands.do_check_backup, "Checks that a backup is complete and undamaged."
+        "check-backup",
+        backup_commands.do_check_backup,
+        "Checks that a backup is complete and undamaged; of a snapshot of etcd, also that food can take it.",
     )
     checking.add_argument("file", help="- reads from standard input")
-    restoring = command("restore", backup_commands.do_restore, "Writes the keys of a backup into a new, empty cluster.")
-    restoring.add_argument("file", help="- reads from standard input; a pipe is copied to TMPDIR first")
+    restoring = command(
+        "restore",
+        backup_commands.do_restore,
+        "Writes the keys of a backup, or of a snapshot of etcd, into a new, empty cluster.",
+    )
+    restoring.add_argument("file", nargs="?", help="- reads from standard input; a pipe is copied to TMPDIR first")
     restoring.add_argument(
         "--missing", action="store_true", help="restore into a cluster that has keys, adding only the missing ones"
     )
@@ -185,6 +191,17 @@ def parser() -> argparse.ArgumentParser:
         default=[],
         metavar="PREFIX",
         help="leave out the keys with this prefix; may be given several times",
+    )
+    checking.add_argument(
+        "--without", action="append", default=[], metavar="PREFIX", help="of a snapshot of etcd: as for restore"
+    )
+    for made in (checking, restoring):
+        made.add_argument("--no-users", action="store_true", help="of a snapshot of etcd: leave out users and roles")
+        made.add_argument(
+            "--no-hash", action="store_true", help="accept a copy of etcd's member/snap/db, which has no SHA-256"
+        )
+    restoring.add_argument(
+        "--give-up", action="store_true", help="delete what an unfinished import of a snapshot of etcd has brought"
     )
     status = command(
         "status", commands.do_status, "Shows every member: role, epoch, position, lag, score, time in role."
@@ -355,7 +372,7 @@ def _lease_parsers(lease: argparse.ArgumentParser) -> None:
         ("revoke", coordination.do_lease_revoke, "Revokes a lease and deletes its keys."),
         ("show", coordination.do_lease_show, "Shows a lease's remaining time and its keys."),
     ):
-        verb(name, run, text).add_argument("lease", type=_count)
+        verb(name, run, text).add_argument("lease", type=_lease)
 
 
 def _member_parsers(member: argparse.ArgumentParser) -> None:
@@ -416,20 +433,20 @@ def _duration(most: int, zero: bool = False) -> Callable[[str], float]:
 _positive, _seconds, _ttl = _duration(WAIT_S_MAX), _duration(WAIT_S_MAX, zero=True), _duration(TTL_S_MAX)
 
 
-def _whole(most: int) -> Callable[[str], int]:
+def _whole(most: int, least: int = 0) -> Callable[[str], int]:
     def number(text: str) -> int:
         try:
             value = int(text)
         except ValueError:
-            value = -1
-        if not 0 <= value <= most:
-            raise argparse.ArgumentTypeError(f"{text}: expected a whole number from 0 to {most}")
+            value = least - 1
+        if not least <= value <= most:
+            raise argparse.ArgumentTypeError(f"{text}: expected a whole number from {least} to {most}")
         return value
 
     return number
 
 
-_count = _whole(NUMBER_MAX)
+_count, _lease = _whole(NUMBER_MAX), _whole(NUMBER_MAX, -NUMBER_MAX - 1)
 
 
 def _counts(text: str) -> list[int]:
