@@ -10,6 +10,7 @@ from importlib.util import find_spec
 from inspect import isasyncgenfunction
 from typing import TYPE_CHECKING, cast
 
+from food.gateway import health
 from food.gateway.auth import Auth
 from food.gateway.daemons import Daemons
 from food.gateway.errors import UNIMPLEMENTED, EtcdError
@@ -47,6 +48,7 @@ NEEDS = {
     "Auth/Authenticate": ANYBODY,
     "Maintenance/Hash": ROOT,
 }
+BOTH_WAYS = ("Watch/Watch", "Lease/LeaseKeepAlive")  # streams of requests, too
 PAGES_UNFINISHED_BYTES = 4 * 1024 * 1024
 
 
@@ -56,6 +58,7 @@ class Method:
     response: Schema
     unary: Unary | None = None
     streaming: Streaming | None = None
+    one_request: bool = False  # only its responses are a stream
 
 
 async def converted(convert: Callable[[Schema, Message], bytes], schema: Schema, response: Message) -> bytes:
@@ -157,7 +160,7 @@ class Api:
             need = NEEDS[name if name in NEEDS else name.partition("/")[0]]  # a call without a rule fails here
             if isasyncgenfunction(handler):
                 assert need == BY_DAEMONS
-                method.streaming = cast(Streaming, handler)
+                method.streaming, method.one_request = cast(Streaming, handler), name not in BOTH_WAYS
             else:
                 method.unary = cast(Unary, handler)
                 if need in (USER, ROOT):
@@ -165,8 +168,9 @@ class Api:
                 if self.metrics:
                     method.unary = self.metrics.counted(name, method.unary)
             self.by_path[f"/{package}.{name}"] = self.by_json_path[json_path] = method
-        health = Method(SCHEMAS["Empty"], SCHEMAS["HealthCheckResponse"], identity.health)
-        self.by_path["/grpc.health.v1.Health/Check"] = health  # load balancers ask it
+        checks = partial(Method, SCHEMAS["HealthCheckRequest"], SCHEMAS["HealthCheckResponse"])  # of load balancers
+        self.by_path["/grpc.health.v1.Health/Check"] = checks(partial(health.check, identity))
+        self.by_path["/grpc.health.v1.Health/Watch"] = checks(None, partial(health.watch, identity), one_request=True)
         for name in ("revoke", "timetolive", "leases"):  # etcd has these twice
             self.by_json_path[f"kv/lease/{name}"] = self.by_json_path[f"lease/{name}"]
 

@@ -7,20 +7,26 @@ unknown fields are ignored, as protobuf and etcd's JSON do.
 
 from __future__ import annotations
 
+import re
 from binascii import Error as Base64Error
 from binascii import a2b_base64, b2a_base64
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from dataclasses import dataclass
+from decimal import Decimal
 from functools import lru_cache, partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from food.gateway.key_values import KeyValues
 
 Message = dict[str, Any]
 
-ITEMS_MAX = 100_000  # in the lists of one message: each takes time, and may have hardly any bytes
+ITEMS_MAX = 100_000  # fields and items of lists in one message: each takes time, and may have hardly any bytes
 VARINTS_KEPT = 1_000  # every answer has the numbers of the cluster and the node, which take long to encode
 RANGES = {"int64": range(-(2**63), 2**63), "uint64": range(2**64), "uint32": range(2**32)}
+RANGES["int32"] = range(-(2**31), 2**31)
 FLOAT_EXACT_MAX = 2**53
+FIELD_NUMBER_MAX = 2**29 - 1
+DIGITS, DECIMAL = re.compile(r"-?[0-9]+"), re.compile(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 URL_SAFE = bytes.maketrans(b"-_", b"+/")
 ENUMS = {
     "SortOrder": ("NONE", "ASCEND", "DESCEND"),
@@ -42,6 +48,7 @@ KeyValue: 1 key bytes, 2 create_revision int64, 3 mod_revision int64, 4 version 
 Event: 1 type EventType, 2 kv KeyValue, 3 prev_kv KeyValue
 ResponseHeader: 1 cluster_id uint64, 2 member_id uint64, 3 revision int64, 4 raft_term uint64
 HeaderOnly: 1 header ResponseHeader
+HealthCheckRequest: 1 service string
 HealthCheckResponse: 1 status uint32
 
 RangeRequest: 1 key bytes, 2 range_end bytes, 3 limit int64, 4 revision int64, 5 sort_order SortOrder, \
@@ -118,14 +125,18 @@ LeaderResponse: 1 header ResponseHeader, 2 kv KeyValue
 ResignRequest: 1 leader LeaderKey
 """
 
-VARINT, FIXED64, BYTES, FIXED32 = 0, 1, 2, 5  # protobuf's wire types
+# A message has only one of these fields, by their numbers.
+ONEOFS = {"RequestOp": range(1, 5), "WatchRequest": range(1, 4), "Compare": range(4, 9)}
+
+VARINT, FIXED64, BYTES, GROUP, GROUP_END, FIXED32 = range(6)  # protobuf's wire types
 
 
 class BadMessage(ValueError):
     """The client's message cannot be decoded."""
 
 
-class Field(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Field:
     name: str
     kind: str  # a name in DEFAULTS, in ENUMS, or of a message
     repeated: bool
@@ -133,15 +144,19 @@ class Field(NamedTuple):
     schema: Schema | None  # of a message
     default: Any
     shape: Callable[[Any], Any]  # makes JSON of one value
+    number_of: Callable[[int], Any]  # makes its value of a varint
+    oneof: Message | None  # the defaults of all fields that exclude each other, if it is one of them
 
 
 class Schema:
     def __init__(self, name: str):
         self.name = name
         self.by_tag: dict[int, Field] = {}
+        self.by_number: dict[int, Field] = {}
         self.by_name: dict[str, Field] = {}
         self.by_json_name: dict[str, Field] = {}
         self.defaults: Message = {}
+        self._oneof: Message = {}
 
     def add(self, number: int, name: str, kind: str) -> None:
         repeated, kind = kind.endswith("*"), kind.removesuffix("*")
@@ -150,8 +165,11 @@ class Schema:
         tag = number << 3 | (BYTES if length_first else VARINT)
         default = () if repeated else None if schema else DEFAULTS.get(kind, 0)
         shape = partial(to_json, schema) if schema else JSON_SHAPES.get(kind) or ENUMS[kind].__getitem__
-        field = Field(name, kind, repeated, _varint(tag), schema, default, shape)
-        self.by_tag[tag] = self.by_name[name] = self.by_json_name[name] = field
+        oneof = self._oneof if number in ONEOFS.get(self.name, ()) else None
+        if oneof is not None:
+            oneof[name] = default
+        field = Field(name, kind, repeated, _varint(tag), schema, default, shape, NUMBERS.get(kind, _int32), oneof)
+        self.by_tag[tag] = self.by_number[number] = self.by_name[name] = self.by_json_name[name] = field
         first, *others = name.split("_")
         self.by_json_name["".join([first, *map(str.capitalize, others)])] = field
         self.defaults[name] = default
@@ -167,8 +185,7 @@ def _schema(name: str) -> Schema:
 class Room:
     """How many items a message may still have. They would keep the gateway busy until its guardian kills it."""
 
-    def __init__(self) -> None:
-        self.left = ITEMS_MAX
+    left = ITEMS_MAX
 
     def take(self, items: int) -> None:
         self.left -= items
@@ -195,46 +212,90 @@ def _varint(number: int) -> bytes:
 SMALL = [bytes([number]) for number in range(0x80)]
 
 
-def decode(schema: Schema, data: bytes) -> Message:
+def decode(schema: Schema, data: bytes, begin: int = 0) -> Message:
     """Raises BadMessage."""
     try:
-        return _decode(schema, data, Room())
+        return _decode(schema, data, begin, len(data), Room(), None)
     except (IndexError, UnicodeDecodeError, RecursionError):
         raise BadMessage(f"{schema.name} cannot be decoded") from None
 
 
-def _decode(schema: Schema, data: bytes, room: Room) -> Message:
-    message, by_tag, at, end = schema.defaults.copy(), schema.by_tag, 0, len(data)
+def _decode(schema: Schema, data: bytes, at: int, end: int, room: Room, message: Message | None) -> Message:
+    """Reads in place: a copy for each level of nesting could take gigabytes. `message` is an earlier part of it."""
+    message, by_tag = message or schema.defaults.copy(), schema.by_tag
     while at < end:
-        tag, at = _read_varint(data, at)
-        wire_type = tag & 7
-        value: Any
-        if wire_type == VARINT:
-            value, at = _read_varint(data, at)
-        elif wire_type == BYTES:
-            size, at = _read_varint(data, at)
-            value, at = data[at : at + size], at + size
-        elif wire_type in (FIXED64, FIXED32):  # no message here has such fields
-            at += 8 if wire_type == FIXED64 else 4
-            continue
-        else:
-            raise IndexError
-        if at > end:
-            raise IndexError
+        room.left -= 1
+        if room.left < 0:
+            room.take(0)
+        tag = data[at]
+        at += 1
+        if tag >= 0x80:
+            tag, at = _read_varint(data, at - 1)
         field = by_tag.get(tag)
         if field is None:
-            field = by_tag.get(tag & ~7)
-            if field is None or not field.repeated or wire_type != BYTES:
-                continue
-            message[field.name] = values = message[field.name] or []
-            values.extend(_packed(field, value, room))
-        elif field.repeated:
-            message[field.name] = values = message[field.name] or []
-            values.append(_value(field, value, room))
-            room.take(1)
+            at = _other_field(schema, tag, data, at, room, message)
+            continue
+        value: Any = data[at]  # a number, or the length of what follows
+        at += 1
+        if value >= 0x80:
+            value, at = _read_varint(data, at - 1)
+        if tag & 7 == VARINT:
+            value = field.number_of(value)
         else:
-            message[field.name] = _value(field, value, room)
+            begin, at = at, at + value
+            if at > end:
+                raise IndexError
+            if field.schema:
+                value = _decode(field.schema, data, begin, at, room, None if field.repeated else message[field.name])
+            else:
+                value = data[begin:at] if field.kind == "bytes" else data[begin:at].decode()
+        if field.repeated:
+            message[field.name] = values = message[field.name] or []
+            values.append(value)
+        else:
+            if field.oneof:  # the last one counts
+                message.update(field.oneof)
+            message[field.name] = value
+    if at > end:
+        raise IndexError
     return message
+
+
+def _other_field(schema: Schema, tag: int, data: bytes, at: int, room: Room, message: Message) -> int:
+    """Reads a packed list of numbers, or passes over an unknown field. Returns where it ends."""
+    field = schema.by_number.get(tag >> 3)
+    if field is None:
+        return _skip(tag, data, at, room)
+    if tag & 7 != BYTES or not field.repeated:  # as in etcd. To ignore it would execute another request than was meant
+        raise BadMessage(f"{schema.name}: {field.name} has the wrong wire type")
+    size, at = _read_varint(data, at)
+    end = at + size
+    message[field.name] = values = message[field.name] or []
+    while at < end:
+        room.take(1)
+        value, at = _read_varint(data, at)
+        values.append(field.number_of(value))
+    if at > end:
+        raise IndexError
+    return end
+
+
+def _skip(tag: int, data: bytes, at: int, room: Room) -> int:
+    wire_type = tag & 7
+    if not 0 < tag >> 3 <= FIELD_NUMBER_MAX:
+        raise IndexError
+    if wire_type in (VARINT, BYTES):
+        value, at = _read_varint(data, at)
+        return at + value if wire_type == BYTES else at
+    if wire_type in (FIXED64, FIXED32):
+        return at + (8 if wire_type == FIXED64 else 4)
+    while wire_type == GROUP:
+        room.take(1)
+        inner, at = _read_varint(data, at)
+        if inner == tag - GROUP + GROUP_END:
+            return at
+        at = _skip(inner, data, at, room)
+    raise IndexError
 
 
 def _read_varint(data: bytes, at: int) -> tuple[int, int]:
@@ -253,51 +314,43 @@ def _read_varint(data: bytes, at: int) -> tuple[int, int]:
             raise IndexError
 
 
-def _value(field: Field, value: Any, room: Room) -> Any:
-    if field.schema:
-        return _decode(field.schema, value, room)
-    match field.kind:
-        case "int64":
-            return value if value < 2**63 else value - 2**64
-        case "bool":
-            return bool(value)
-        case "string":
-            return value.decode()
-    return value
+def _int32(value: int) -> int:
+    return (value + 2**31) % 2**32 - 2**31
 
 
-def _packed(field: Field, data: bytes, room: Room) -> Sequence[Any]:
-    found, at = [], 0
-    while at < len(data):
-        room.take(1)
-        value, at = _read_varint(data, at)
-        found.append(_value(field, value, room))
-    return found
+NUMBERS: dict[str, Callable[[int], Any]] = {  # by kind, from a varint. An enum is an int32
+    "int64": lambda value: value if value < 2**63 else value - 2**64,
+    "uint64": int,
+    "uint32": lambda value: value % 2**32,
+    "bool": bool,
+}
 
 
 def encode(schema: Schema, message: Message) -> bytes:
-    return b"".join(_parts(schema, message))
-
-
-def _parts(schema: Schema, message: Message) -> list[bytes]:
     parts: list[bytes] = []
+    by_name = schema.by_name
     for name, value in message.items():
-        if not value and type(value) is not dict:
+        kind = type(value)
+        if not value and kind is not dict:
             continue  # defaults are not sent
-        field = schema.by_name[name]
-        if type(value) is KeyValues:
+        field = by_name[name]
+        if kind is int:
+            parts += field.tag, _varint(value)
+        elif kind is bytes:
+            parts += field.tag, _varint(len(value)), value
+        elif kind is KeyValues:
             parts += value.encoded(field.tag)
-            continue
-        for one in value if field.repeated else (value,):
-            if field.schema:
-                one = b"".join(_parts(field.schema, one))
-            elif field.kind == "string":
-                one = one.encode()
-            if type(one) is bytes:
-                parts += field.tag, _varint(len(one)), one
-            else:
-                parts += field.tag, _varint(one)
-    return parts
+        else:
+            for one in value if field.repeated else (value,):
+                if field.schema:
+                    one = encode(field.schema, one)
+                elif field.kind == "string":
+                    one = one.encode()
+                if type(one) is bytes:
+                    parts += field.tag, _varint(len(one)), one
+                else:
+                    parts += field.tag, _varint(one)
+    return b"".join(parts)
 
 
 # --- JSON, as etcd's gateway has it: bytes as base64, 64-bit numbers as strings, no defaults ---
@@ -313,6 +366,9 @@ def from_json(schema: Schema, given: Any, room: Room | None = None) -> Message:
         field = schema.by_json_name.get(name)
         if field is None or value is None:
             continue
+        # Of several operations, only one would be executed. A comparison's target says which of its operands counts.
+        if field.oneof and field.schema and any(message[other] is not None for other in field.oneof):
+            raise BadMessage(f"{schema.name}: only one of {', '.join(field.oneof)} may be given")
         try:
             if not field.repeated:
                 message[field.name] = _from_json(field, value, room)
@@ -323,7 +379,7 @@ def from_json(schema: Schema, given: Any, room: Room | None = None) -> Message:
                 raise BadMessage(f"{schema.name}: {name} must be a list")
         except RecursionError:
             raise BadMessage(f"{schema.name}: {name} is nested too deeply") from None
-        except (TypeError, ValueError) as error:
+        except (TypeError, ValueError, ArithmeticError) as error:
             if isinstance(error, BadMessage):
                 raise
             raise BadMessage(f"{schema.name}: {name} must be {_expected(field)}") from None
@@ -334,12 +390,12 @@ def _from_json(field: Field, value: Any, room: Room) -> Any:
     if field.schema:
         return from_json(field.schema, value, room)
     if field.kind in ENUMS:
-        return ENUMS[field.kind].index(value) if type(value) is str else _whole(value, "int64")
+        return ENUMS[field.kind].index(value) if type(value) is str else _whole(value, "int32")
     match field.kind:
         case "bytes":
             return _from_base64(value)
         case "string" | "bool":
-            if type(value) is not type(field.default) and not field.repeated:
+            if type(value) is not type(DEFAULTS[field.kind]):
                 raise ValueError
             if type(value) is str:
                 value.encode()  # raises for half a surrogate pair, which JSON can express
@@ -357,13 +413,14 @@ def _from_base64(text: str) -> bytes:
 
 
 def _whole(value: Any, kind: str) -> int:
-    """A number with a point or an exponent has become a float. A large one has lost digits then: another lease's ID."""
-    if type(value) is bool or (type(value) is float and not (value.is_integer() and abs(value) < FLOAT_EXACT_MAX)):
+    """A number with a point or an exponent was a float. A large one has lost digits then: another lease's ID."""
+    if type(value) is str and DECIMAL.fullmatch(value):  # `int` would also take spaces, underscores and Arabic digits
+        value = int(value) if DIGITS.fullmatch(value) else Decimal(value)
+    if type(value) in (float, Decimal) and -FLOAT_EXACT_MAX < value < FLOAT_EXACT_MAX and value == round(value):
+        value = round(value)
+    if type(value) is not int or value not in RANGES[kind]:
         raise ValueError
-    number = int(value)
-    if number not in RANGES[kind]:
-        raise ValueError
-    return number
+    return value
 
 
 def _expected(field: Field) -> str:

@@ -29,9 +29,8 @@ def context(cert: str, key: str, ca: str, tls12: bool = False) -> ssl.SSLContext
     found.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION  # a connection keeps the certificate that it began with
     found.num_tickets = 0
     found.verify_mode = ssl.CERT_REQUIRED
-    # The first one that the client supports is used. gRPC's clients support h2 only; those that support both, such as
-    # curl and Prometheus, want JSON or /metrics.
-    found.set_alpn_protocols(["http/1.1", "h2"])
+    # The first one that the client supports is used. A proxy that offers both may carry gRPC, which needs h2.
+    found.set_alpn_protocols(["h2", "http/1.1"])
     try:
         found.load_cert_chain(cert, key, password="")  # without one, OpenSSL would ask at the terminal
     except OSError as error:  # an SSLError is one

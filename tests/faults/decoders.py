@@ -66,11 +66,12 @@ from food.etcd_snapshot import reader as snapshot_reader
 from food.foodctl import members as member
 from food.foodctl.command_line import parser as foodctl_parser
 from food.foodctl.status_text import describe
-from food.gateway import http2, messages
+from food.gateway import frames, messages
 from food.gateway.api import Method
+from food.gateway.header_blocks import literal
 from food.gateway.http1 import Http1
-from food.gateway.http1 import _messages as body_messages
 from food.gateway.http2 import Http2
+from food.gateway.json_api import messages_of
 from food.gateway.messages import SCHEMAS, BadMessage
 from food.gateway.peer import Peer
 from food.gateway.unfinished import Unfinished
@@ -954,8 +955,9 @@ def _heard(kind: type[Http1 | Http2], data: bytes) -> _Client:
     async def run() -> _Client:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: raised.append(context))
         client = _Client()
-        identity = SimpleNamespace(status=SimpleNamespace(reaches_primary=True))
-        calls = {"by_path": METHODS, "by_json_path": METHODS, "begin_call": lambda token, name: None}
+        identity = SimpleNamespace(status=SimpleNamespace(node="n1", reaches_primary=True, no_space=None, usage=None))
+        calls = {"by_json_path": METHODS, "begin_call": lambda token, name: None}
+        calls["by_path"] = {f"/{name}": method for name, method in METHODS.items()}
         api = SimpleNamespace(**calls, metrics=None, identity=identity, unfinished=Unfinished())
         connection = kind(cast(Any, client), cast(Any, api), Peer(loopback=True))
         connection.receive(data[: len(data) // 2])
@@ -994,20 +996,23 @@ def http1(data: bytes) -> bool:
 def _http2_calls() -> list[bytes]:
     found = []
     for path, message in (("kv/put", b"\x0a\x01k\x12\x01v"), ("watch", b"\x0a\x03\x0a\x01k")):
-        headers = http2.literal(b":method", b"POST") + http2.literal(b":path", path.encode())
-        call = http2.frame(http2.HEADERS, http2.END_HEADERS, 1, headers)
-        call += http2.frame(http2.DATA, http2.END_STREAM, 1, b"\0" + struct.pack(">L", len(message)) + message)
-        found.append(http2.frame(http2.SETTINGS, 0, 0, struct.pack(">HL", 4, 99)) + call)
-    more = http2.frame(http2.WINDOW_UPDATE, 0, 0, struct.pack(">L", 9)) + http2.frame(http2.PING, 0, 0, bytes(8))
-    parted = http2.frame(http2.HEADERS, 0, 3, headers[:9]) + http2.frame(http2.CONTINUATION, 4, 3, headers[9:])
-    return [*found, found[0] + more + parted + http2.frame(http2.RST_STREAM, 0, 3, bytes(4))]
+        headers = b"\x83\x86" + literal(b":path", b"/" + path.encode()) + literal(b"content-type", b"application/grpc")
+        headers += b"\x40\x0cgrpc-timeout\x025S\xbe" + literal(b"grpc-encoding", b"gzip")
+        call = frames.frame(frames.HEADERS, frames.END_HEADERS, 1, headers)
+        call += frames.frame(frames.DATA, frames.END_STREAM, 1, b"\0" + struct.pack(">L", len(message)) + message)
+        found.append(frames.frame(frames.SETTINGS, 0, 0, struct.pack(">HL", 4, 99)) + call)
+    more = frames.frame(frames.WINDOW_UPDATE, 0, 0, struct.pack(">L", 9)) + frames.frame(frames.PING, 0, 0, bytes(8))
+    parted = frames.frame(frames.HEADERS, 0, 3, headers[:9]) + frames.frame(frames.CONTINUATION, 4, 3, headers[9:])
+    by_json = frames.frame(frames.HEADERS, frames.END_HEADERS, 1, b"\x83\x86" + literal(b":path", b"/v3/watch"))
+    by_json += frames.frame(frames.DATA, frames.END_STREAM, 1, b'{"create_request": {}}')
+    return [*found, by_json, found[0] + more + parted + frames.frame(frames.RST_STREAM, 0, 3, bytes(4))]
 
 
 @decoder(more=_http2_calls)
 def grpc(data: bytes) -> bool:
     """Frames of HTTP/2. A connection is closed only with a reason."""
-    client = _heard(Http2, http2.PREFACE + data)
-    assert not client.closed or http2.frame(http2.GOAWAY, 0, 0, bytes(8))[:9] in client.sent
+    client = _heard(Http2, frames.PREFACE + frames.frame(frames.SETTINGS, 0, 0) + data)
+    assert not client.closed or b"food: " in client.sent.rpartition(frames.frame(frames.GOAWAY, 0, 0)[3:])[2]
     return not client.closed
 
 
@@ -1024,7 +1029,7 @@ def etcd_json(data: bytes) -> bool:
     """The body of a request. What is accepted is also a message of gRPC's."""
     for schema in REQUESTS:
         try:
-            found = body_messages(Method(schema, schema), data)
+            found = messages_of(Method(schema, schema, streaming=_watch), data)
         except BadMessage as error:
             return refused(error)
         for message in found:
@@ -1035,7 +1040,9 @@ def etcd_json(data: bytes) -> bool:
 def _etcd_requests() -> list[bytes]:
     bodies = zip(REQUESTS, BODIES, strict=True)
     return [
-        messages.encode(schema, one) for schema, body in bodies for one in body_messages(Method(schema, schema), body)
+        messages.encode(schema, one)
+        for schema, body in bodies
+        for one in messages_of(Method(schema, schema, streaming=_watch), body)
     ]
 
 

@@ -17,12 +17,14 @@ import zmq
 from hpack import Encoder
 from support.daemons import Cluster, Node, client, level, report
 from support.gateways import Gateway
+from support.http2_wire import grpc_fields
 from support.marks import only_long
 from support.memory import MIB, Growth, limited
 from support.waiting import wait
 
 from food import aio
-from food.gateway import http2
+from food.gateway import frames as http2
+from food.gateway.grpc_calls import PREFIX, SUCCESS
 from food.gateway.messages import SCHEMAS, encode
 from food.shared.codec import pack, unpack
 
@@ -200,12 +202,12 @@ def gateway(node: Node) -> Iterator[Gateway]:
 def grpc_calls(path: str, message: bytes, count: int, window: int, first: int = 1) -> bytes:
     encoder, frames = Encoder(), []
     if first == 1:
-        frames = [http2.PREFACE, http2.frame(http2.SETTINGS, 0, 0, http2._SETTING.pack(http2.SETTING_WINDOW, window))]
+        frames = [http2.PREFACE, http2.frame(http2.SETTINGS, 0, 0, http2.SETTING.pack(http2.SETTING_WINDOW, window))]
         frames.append(http2.frame(http2.WINDOW_UPDATE, 0, 0, max(1, window - 65_535).to_bytes(4, "big")))
     for stream in range(first, first + 2 * count, 2):
-        block = encoder.encode([(":method", "POST", True), (":path", f"/etcdserverpb.KV/{path}", True)])
+        block = encoder.encode([(*field, True) for field in grpc_fields(f"/etcdserverpb.KV/{path}")])
         frames.append(http2.frame(http2.HEADERS, http2.END_HEADERS, stream, block))
-        frames.append(http2.frame(http2.DATA, http2.END_STREAM, stream, http2._PREFIX.pack(0, len(message)) + message))
+        frames.append(http2.frame(http2.DATA, http2.END_STREAM, stream, PREFIX.pack(0, len(message)) + message))
     return b"".join(frames)
 
 
@@ -213,11 +215,11 @@ def read_answers(connection: socket.socket, count: int) -> int:
     """Reads until so many calls have ended. Returns the bytes of their answers."""
     size, file = 0, connection.makefile("rb")
     while count:
-        high, low, kind, flags, _ = http2._HEAD.unpack(file.read(9))
+        high, low, kind, flags, _ = http2.HEAD.unpack(file.read(9))
         payload = file.read(high << 8 | low)
         size += len(payload) if kind == http2.DATA else 0
         if kind == http2.HEADERS and flags & http2.END_STREAM:
-            assert payload == http2.SUCCESS
+            assert payload == SUCCESS
             count -= 1
     return size
 

@@ -20,11 +20,13 @@ from pathlib import Path
 import pytest
 from hpack import Decoder, Encoder
 from support.certificates import issue, revoke
+from support.http2_wire import grpc_fields
 from support.listening import free_port, visit
 from support.waiting import eventually
 
-from food.gateway import api, connection, http1, http2, listeners, local_users, tls
-from food.gateway.http2 import frame
+from food.gateway import api, connection, frames, heads, listeners, local_users, tls
+from food.gateway.frames import frame
+from food.gateway.logins import Logins
 from food.gateway.peer import is_own
 from food.shared import x509
 
@@ -72,15 +74,15 @@ def once(client, *args, **headers):
 
 def grpc(client, *headers, path=PUT):
     """The trailers of a put of the key a."""
-    block, decoder = Encoder().encode([(":method", "POST"), (":path", path), *headers]), Decoder()
-    call = frame(http2.HEADERS, http2.END_HEADERS, 1, block) + frame(http2.DATA, 1, 1, b"\0\0\0\0\3\n\1a")
+    block, decoder = Encoder().encode(sorted([*grpc_fields(path), *headers])), Decoder()
+    call = frame(frames.HEADERS, frames.END_HEADERS, 1, block) + frame(frames.DATA, 1, 1, b"\0\0\0\0\3\n\1a")
     with client, client.makefile("rb") as stream:
-        client.sendall(http2.PREFACE + call)
+        client.sendall(frames.PREFACE + frame(frames.SETTINGS, 0, 0) + call)
         while True:
             high, low, kind, flags, _ = struct.unpack(">HBBBL", stream.read(9))
             payload = stream.read(high << 8 | low)
-            found = dict(decoder.decode(payload)) if kind == http2.HEADERS else {}
-            if found and flags & http2.END_STREAM:
+            found = dict(decoder.decode(payload)) if kind == frames.HEADERS else {}
+            if found and flags & frames.END_STREAM:
                 return found
 
 
@@ -248,13 +250,13 @@ def test_no_call_at_the_metrics_port_reaches_a_key(monkeypatch):
         calls = {path for one in apis for path in one.by_json_path}
         assert len(calls) > 25
         with connect(metrics) as kept:
-            for path in (version + call for version in http1.VERSIONS for call in calls):
+            for path in (version + call for version in heads.VERSIONS for call in calls):
                 assert ask(kept, path)[0] == ask(kept, path, "")[0] == 404
             assert "use etcd_port" in ask(kept)[1]
             for page in ("/metrics", "/health", "/livez", "/readyz", "/version"):
                 assert ask(kept, page, "")[0] == 200
         with connect(metrics) as other:
-            other.sendall(http2.PREFACE)
+            other.sendall(frames.PREFACE)
             assert other.recv(1000).startswith(b"HTTP/1.1 400")
         assert once(connect(metrics), "/metrics", "", Host="page.example")[0] == 403
         assert nothing_written(port)
@@ -311,15 +313,8 @@ def test_at_the_nodes_own_address_even_root_needs_a_certificate(files, monkeypat
 
 
 def test_both_servers_know_the_peer_and_each_requests_token(files, monkeypatch, either_loop):
-    seen, answer1, answer2 = [], http1.Http1._answer, http2.Http2._answer
-
-    def noting(answer):
-        return lambda self, request, *more: (
-            seen.append((self.peer.common_name, self.peer.loopback, request.token)) or answer(self, request, *more)
-        )
-
-    monkeypatch.setattr(http1.Http1, "_answer", noting(answer1))
-    monkeypatch.setattr(http2.Http2, "_answer", noting(answer2))
+    seen = []
+    monkeypatch.setattr(Logins, "begin_call", lambda self, token, common_name: seen.append((common_name, token)))
 
     def client(port, wrap):
         once(wrap(connect(port)), Authorization="one")
@@ -327,7 +322,7 @@ def test_both_servers_know_the_peer_and_each_requests_token(files, monkeypatch, 
 
     visit(lambda port: client(port, client_context(files).wrap_socket), **closed(files))
     visit(lambda port: client(port, lambda plain: plain))
-    assert seen == [(name, True, token) for name in ("client", None) for token in ("one", "two")]
+    assert seen == [(name, token) for name in ("client", None) for token in ("one", "two")]
 
 
 @pytest.mark.parametrize("allowed", [False, True])

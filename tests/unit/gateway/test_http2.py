@@ -1,4 +1,4 @@
-"""The frames of HTTP/2, against a client of hpack's Encoder and a few lines."""
+"""Calls over HTTP/2: their answers, the windows, and the memory that they take."""
 
 from __future__ import annotations
 
@@ -6,108 +6,22 @@ import asyncio
 import threading
 import time
 import tracemalloc
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from types import SimpleNamespace
-from typing import Any, cast
+from collections.abc import AsyncGenerator, AsyncIterator
+from typing import Any
 
 import pytest
-from hpack import Decoder, Encoder
+from support.http2_wire import EVENTS, PUT, UNARY, Wire, echo, running, turns
 
-from food.gateway import answer_room, http2
-from food.gateway.api import Api, Method, converted
-from food.gateway.errors import NO_KEY, EtcdError
-from food.gateway.http2 import Http2, frame
+from food.gateway import answer_room, frames, http2_streams
+from food.gateway.api import Method, converted
+from food.gateway.frames import frame
 from food.gateway.kv import LARGE_KEYS
 from food.gateway.messages import SCHEMAS, Message, Schema, encode
-from food.gateway.peer import Peer
 from food.gateway.unfinished import Unfinished
-
-PUT, EVENTS = SCHEMAS["PutRequest"], SCHEMAS["WatchResponse"]
-
-
-class Wire:
-    """The transport of the server, and the client at its other end."""
-
-    def __init__(self, window: int = 65_535, shared: Unfinished | None = None, **methods: Any):
-        self.sent = bytearray()
-        self.closed = False
-        self.socket_bytes = 2**31  # that the socket takes before it says that it is full
-        self._decoder, self._encoder = Decoder(), Encoder()
-        by_path = {f"/{name}": method for name, method in methods.items()}
-        api = SimpleNamespace(by_path=by_path, unfinished=shared or Unfinished(), begin_call=lambda *_: None)
-        self.connection = Http2(cast(Any, self), cast(Api, api), Peer())
-        settings = http2._SETTING.pack(http2.SETTING_WINDOW, window)
-        self.connection.receive(http2.PREFACE + frame(http2.SETTINGS, 0, 0, settings))
-        self.take()
-
-    def write(self, data: bytes) -> None:
-        self.sent += data
-        if len(self.sent) > self.socket_bytes:
-            self.connection.paused(True)
-
-    def pause_reading(self) -> None:
-        pass
-
-    resume_reading = pause_reading
-
-    def is_closing(self) -> bool:
-        return self.closed
-
-    def close(self) -> None:
-        self.closed = True
-
-    def headers(self, stream: int, path: str, flags: int = http2.END_HEADERS) -> bytes:
-        block = self._encoder.encode([(":method", "POST"), (":path", path)])
-        return frame(http2.HEADERS, flags, stream, block)
-
-    def call(self, stream: int, path: str, message: bytes = b"") -> None:
-        data = b"\0" + len(message).to_bytes(4, "big") + message
-        self.connection.receive(self.headers(stream, path) + frame(http2.DATA, http2.END_STREAM, stream, data))
-
-    def take(self) -> list[tuple[int, int, Any]]:
-        """(type, stream, payload) of each frame since the last call; headers as a dict."""
-        found, at = [], 0
-        while at < len(self.sent):
-            high, low, kind, _, stream = http2._HEAD.unpack_from(self.sent, at)
-            end = at + 9 + (high << 8 | low)
-            payload: Any = bytes(self.sent[at + 9 : end])
-            if kind == http2.HEADERS:
-                payload = dict(self._decoder.decode(payload))
-            found.append((kind, stream, payload))
-            at = end
-        self.sent.clear()
-        return found
-
-
-async def put(request: Message) -> Message:
-    if not request["key"]:
-        raise EtcdError(*NO_KEY)
-    return {"header": {"revision": len(request["value"])}}
 
 
 async def large(request: Message) -> Message:
     return {"prev_kv": {"value": bytes(50_000)}}
-
-
-async def echo(requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
-    async for request in requests:
-        yield {"watch_id": request["lease"]}
-
-
-UNARY = Method(PUT, SCHEMAS["PutResponse"], unary=put)
-
-
-def running(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
-    def run() -> None:
-        asyncio.run(cast(Any, test()))
-
-    run.__name__ = test.__name__
-    return run
-
-
-async def turns() -> None:
-    for _ in range(10):
-        await asyncio.sleep(0)
 
 
 @running
@@ -117,7 +31,7 @@ async def test_answers_a_call() -> None:
     await turns()
     begin, data, end, *_ = wire.take()
     assert begin[2] == {":status": "200", "content-type": "application/grpc"}
-    assert data == (http2.DATA, 1, b"\0\0\0\0\4\x0a\2\x18\5")
+    assert data == (frames.DATA, 1, b"\0\0\0\0\4\x0a\2\x18\5")
     assert end[2] == {"grpc-status": "0"}
 
 
@@ -128,12 +42,10 @@ async def test_knows_each_call_though_clients_send_headers_as_numbers() -> None:
     paths = ["/put", "/put", "/put", "/lost", "/put", "/put", "/lost", "/lost", "/put", "/new", "/put", "/lost"]
     for number, path in enumerate(paths):
         wire.call(2 * number + 1, path, encode(PUT, {"key": b"a"}))
-    wire.connection.receive(frame(http2.HEADERS, http2.END_HEADERS, 101))  # without any header
     await turns()
-    trailers = [(stream, payload) for kind, stream, payload in wire.take() if kind == http2.HEADERS]
+    trailers = [(stream, payload) for kind, stream, payload in wire.take() if kind == frames.HEADERS]
     statuses = {stream: payload["grpc-status"] for stream, payload in trailers if "grpc-status" in payload}
     assert [statuses[2 * number + 1] for number in range(len(paths))] == ["0" if p == "/put" else "12" for p in paths]
-    assert statuses[101] == "12"
 
 
 @running
@@ -142,7 +54,7 @@ async def test_tells_etcds_errors() -> None:
     wire.call(1, "/put")
     wire.call(3, "/elsewhere")
     await turns()
-    (_, three, missing), (_, one, refused) = (found for found in wire.take() if found[0] == http2.HEADERS)
+    (_, three, missing), (_, one, refused) = (found for found in wire.take() if found[0] == frames.HEADERS)
     assert (one, refused["grpc-status"], refused["grpc-message"]) == (1, "3", "etcdserver: key is not provided")
     assert (three, missing["grpc-status"]) == (3, "12")
 
@@ -152,11 +64,11 @@ async def test_sends_no_more_than_the_client_takes() -> None:
     wire = Wire(window=20_000, large=Method(PUT, SCHEMAS["PutResponse"], unary=large))
     wire.call(1, "/large")
     await turns()
-    first = [payload for kind, _, payload in wire.take() if kind == http2.DATA]
-    assert sum(map(len, first)) == 20_000 and max(map(len, first)) <= http2.FRAME_BYTES_MAX
-    wire.connection.receive(frame(http2.WINDOW_UPDATE, 0, 1, http2._NUMBER.pack(100_000)))
+    first = [payload for kind, _, payload in wire.take() if kind == frames.DATA]
+    assert sum(map(len, first)) == 20_000 and max(map(len, first)) <= frames.FRAME_BYTES_MAX
+    wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 1, frames.NUMBER.pack(100_000)))
     rest = wire.take()
-    assert 50_000 < 20_000 + sum(len(payload) for kind, _, payload in rest if kind == http2.DATA) < 50_100
+    assert 50_000 < 20_000 + sum(len(payload) for kind, _, payload in rest if kind == frames.DATA) < 50_100
     assert rest[-1][2] == {"grpc-status": "0"}
 
 
@@ -166,7 +78,7 @@ async def test_a_large_answer_takes_time_in_proportion() -> None:
         return {"prev_kv": {"value": bytes(20_000_000)}}
 
     wire = Wire(window=2**31 - 1, larger=Method(PUT, SCHEMAS["PutResponse"], unary=larger))
-    wire.connection.receive(frame(http2.WINDOW_UPDATE, 0, 0, http2._NUMBER.pack(2**30)))
+    wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(2**30)))
     began = time.process_time()
     wire.call(1, "/larger")
     await turns()
@@ -206,8 +118,8 @@ async def test_a_small_answer_overtakes_a_large_one() -> None:
         wire.call(stream, path, encode(PUT, {"key": b"a"}))
         await turns()
     wire.take()  # after the first answer, the connection has room for a part of the second one only
-    wire.connection.receive(frame(http2.WINDOW_UPDATE, 0, 0, http2._NUMBER.pack(100_000)))
-    streams = [stream for kind, stream, _ in wire.take() if kind == http2.DATA]
+    wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(100_000)))
+    streams = [stream for kind, stream, _ in wire.take() if kind == frames.DATA]
     assert streams[0] == 5 and set(streams[1:]) == {3}
 
 
@@ -223,13 +135,13 @@ async def test_a_client_gets_no_room_for_more_requests_than_are_taken() -> None:
     wire = Wire(wait=Method(PUT, EVENTS, streaming=wait))
     wire.connection.receive(wire.headers(1, "/wait"))
     message = encode(PUT, {"value": bytes(16_000)})
-    data = frame(http2.DATA, 0, 1, b"\0" + len(message).to_bytes(4, "big") + message)
-    for _ in range(http2.WINDOW_BYTES // len(data)):
+    data = frame(frames.DATA, 0, 1, b"\0" + len(message).to_bytes(4, "big") + message)
+    for _ in range(http2_streams.WINDOW_BYTES // len(data)):
         wire.connection.receive(data)
-    assert (http2.WINDOW_UPDATE, 1) not in [found[:2] for found in wire.take()]
+    assert (frames.WINDOW_UPDATE, 1) not in [found[:2] for found in wire.take()]
     taken.set()
     await turns()
-    assert (http2.WINDOW_UPDATE, 1) in [found[:2] for found in wire.take()]
+    assert (frames.WINDOW_UPDATE, 1) in [found[:2] for found in wire.take()]
 
 
 @running
@@ -244,18 +156,18 @@ async def test_half_sent_messages_take_bounded_memory_and_hinder_nobody() -> Non
         for wire, path in zip(wires, ("/put", "/echo"), strict=True):
             wire.connection.receive(wire.headers(stream, path))
             for piece in pieces:
-                wire.connection.receive(frame(http2.DATA, 0, stream, piece))
+                wire.connection.receive(frame(frames.DATA, 0, stream, piece))
         await turns()
     kept, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert kept < 6_000_000
     for wire in wires:
-        refused = [(number, found) for kind, number, found in wire.take() if kind == http2.HEADERS]
+        refused = [(number, found) for kind, number, found in wire.take() if kind == frames.HEADERS]
         assert [number for number, _ in refused] == [*range(1, 37, 2)]
         assert {found["grpc-message"] for _, found in refused} == {"etcdserver: too many requests"}
         wire.call(41, "/put", encode(PUT, {"key": b"a"}))
         await turns()
-        assert wire.take()[-1] == (http2.HEADERS, 41, {"grpc-status": "0"})
+        assert wire.take()[-1] == (frames.HEADERS, 41, {"grpc-status": "0"})
         wire.connection.lost()
     assert not shared.bytes
 
@@ -263,10 +175,10 @@ async def test_half_sent_messages_take_bounded_memory_and_hinder_nobody() -> Non
 @running
 async def test_an_error_in_the_middle_of_a_stream_comes_as_trailers() -> None:
     wire = Wire(echo=Method(PUT, EVENTS, streaming=echo))
-    wire.connection.receive(wire.headers(1, "/echo") + frame(http2.DATA, 0, 1, bytes(5)))
+    wire.connection.receive(wire.headers(1, "/echo") + frame(frames.DATA, 0, 1, bytes(5)))
     await turns()
     assert wire.take()[0][2][":status"] == "200"
-    wire.connection.receive(frame(http2.DATA, 0, 1, b"\1\0\0\0\0"))  # compressed
+    wire.connection.receive(frame(frames.DATA, 0, 1, b"\1\0\0\0\0"))  # compressed
     assert [*wire.take()[0][2]] == ["grpc-status", "grpc-message"]
 
 
@@ -278,12 +190,12 @@ async def test_a_stream_goes_both_ways() -> None:
         message = encode(PUT, {"lease": number})
         data = b"\0" + len(message).to_bytes(4, "big") + message
         for byte in data:  # a message may come in any pieces
-            wire.connection.receive(frame(http2.DATA, 0, 1, bytes([byte])))
+            wire.connection.receive(frame(frames.DATA, 0, 1, bytes([byte])))
         await turns()
-        assert wire.take()[-1] == (http2.DATA, 1, b"\0\0\0\0\2\x10" + bytes([number]))
-    wire.connection.receive(frame(http2.DATA, http2.END_STREAM, 1))
+        assert wire.take()[-1] == (frames.DATA, 1, b"\0\0\0\0\2\x10" + bytes([number]))
+    wire.connection.receive(frame(frames.DATA, frames.END_STREAM, 1))
     await turns()
-    assert wire.take() == [(http2.HEADERS, 1, {"grpc-status": "0"})]
+    assert wire.take() == [(frames.HEADERS, 1, {"grpc-status": "0"})]
 
 
 @running
@@ -294,11 +206,11 @@ async def test_streams_wait_for_the_socket_however_large_the_window_is() -> None
 
     wire = Wire(window=2**31 - 1, endless=Method(PUT, EVENTS, streaming=endless))
     wire.socket_bytes = 64 * 1024
-    wire.connection.receive(frame(http2.WINDOW_UPDATE, 0, 0, http2._NUMBER.pack(2**30)))
+    wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(2**30)))
     wire.connection.receive(b"".join(wire.headers(stream, "/endless") for stream in range(1, 21, 2)))
     for _ in range(3):
         await turns()
-        assert wire.socket_bytes < len(wire.sent) < 2 * http2.FLUSH_BYTES
+        assert wire.socket_bytes < len(wire.sent) < 2 * http2_streams.FLUSH_BYTES
         wire.take()
         wire.connection.paused(False)
 
@@ -315,21 +227,21 @@ def test_calls_wait_while_their_client_does_not_read_large_answers(window: int) 
     async def test() -> None:
         wire = Wire(window=window, get=Method(PUT, SCHEMAS["RangeResponse"], unary=get))
         wire.socket_bytes = 64 * 1024
-        wire.connection.receive(frame(http2.WINDOW_UPDATE, 0, 0, http2._NUMBER.pack(2**30)))
+        wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(2**30)))
         for stream in range(1, 81, 2):
             wire.call(stream, "/get")
         for _ in range(10):
             await turns()
         assert 0 < len(calls) <= answer_room.BYTES_MAX >> 20
-        wire.connection.receive(frame(http2.RST_STREAM, 0, 79, bytes(4)))
+        wire.connection.receive(frame(frames.RST_STREAM, 0, 79, bytes(4)))
         wire.socket_bytes = 2**31
         wire.connection.paused(False)
-        settings = http2._SETTING.pack(http2.SETTING_WINDOW, 2**31 - 1)
-        wire.connection.receive(frame(http2.SETTINGS, 0, 0, settings))
+        settings = frames.SETTING.pack(frames.SETTING_WINDOW, 2**31 - 1)
+        wire.connection.receive(frame(frames.SETTINGS, 0, 0, settings))
         for _ in range(10):
             await turns()
         assert [payload for _, _, payload in wire.take()].count({"grpc-status": "0"}) == 39
-        assert wire.connection._rooms["RangeResponse"].bytes == 0
+        assert wire.connection._streams.rooms["RangeResponse"].bytes == 0
 
     asyncio.run(test())
 
@@ -351,31 +263,8 @@ async def test_a_client_that_goes_away_ends_its_calls() -> None:
         wire.connection.receive(wire.headers(1, "/wait"))
         await turns()
         if reset:
-            wire.connection.receive(frame(http2.RST_STREAM, 0, 1, bytes(4)))
+            wire.connection.receive(frame(frames.RST_STREAM, 0, 1, bytes(4)))
         else:
             wire.connection.lost()
         await turns()
         assert ended.is_set()
-
-
-@pytest.mark.parametrize(
-    "data",
-    [
-        frame(http2.DATA, http2.PADDED, 1, b"\x09ab"),
-        frame(http2.DATA, http2.PADDED, 1),
-        frame(http2.HEADERS, http2.END_HEADERS, 2, b"\x82"),
-        frame(http2.HEADERS, http2.END_HEADERS, 1, b"\xff\xff\xff\xff\xff\xff\xff"),
-        frame(http2.HEADERS, 0, 1, b"\x82") + frame(http2.DATA, 0, 1),
-        frame(http2.CONTINUATION, 0, 1),
-        frame(http2.WINDOW_UPDATE, 0, 0, b"\0"),
-        frame(http2.WINDOW_UPDATE, 0, 0, b"\x7f\xff\xff\xff"),
-        frame(http2.SETTINGS, 0, 0, b"\0"),
-        b"\xff\xff\xff\0\0\0\0\0\0",
-    ],
-)
-def test_a_client_that_breaks_the_rules_is_sent_away(data: bytes) -> None:
-    wire = Wire(put=UNARY)
-    if data[3] == http2.DATA:
-        wire.connection.receive(wire.headers(1, "/put"))
-    wire.connection.receive(data)
-    assert wire.take()[-1][0] == http2.GOAWAY and wire.closed

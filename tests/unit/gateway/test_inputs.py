@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import ssl
 import subprocess
 from types import SimpleNamespace
@@ -17,14 +16,14 @@ from food.client.retry import Request, check
 from food.core import transaction
 from food.core.commands import VALUE_BYTES_MAX, BadCommand, decode
 from food.core.state_machine import Session
-from food.gateway import http1
+from food.gateway import json_api
 from food.gateway.errors import DUPLICATE_KEY, INVALID_ARGUMENT, TOO_LARGE, reason_of, translated
-from food.gateway.messages import SCHEMAS, BadMessage, from_json
+from food.gateway.messages import SCHEMAS, BadMessage
 from food.gateway.tls import context
 
 
 def read(name, text):
-    return from_json(SCHEMAS[name], json.loads(text))
+    return json_api.messages_of(SimpleNamespace(request=SCHEMAS[name], streaming=None), text.encode())[0]
 
 
 @pytest.mark.parametrize("text", ["+/8=", "+/8", "-_8=", "-_8", r"+/8=\n", r"+/\r\n8=\r\n"])
@@ -32,7 +31,7 @@ def test_base64_may_have_either_alphabet_no_padding_and_line_ends(text):
     assert read("PutRequest", f'{{"key": "{text}"}}')["key"] == b"\xfb\xff"
 
 
-@pytest.mark.parametrize("text", ["7", '"7"', "7.0", "0.7e1"])
+@pytest.mark.parametrize("text", ["7", '"7"', "7.0", "0.7e1", '"7.0"', '"70e-1"'])
 def test_a_whole_number_may_have_any_exact_form(text):
     assert read("PutRequest", f'{{"lease": {text}}}')["lease"] == 7
 
@@ -46,6 +45,17 @@ def test_a_whole_number_may_have_any_exact_form(text):
             ("PutRequest", f'{{"lease": {number}}}', r"lease must be a whole number \(int64\)")
             for number in ("1.5", "true", "7.587869753155677e18", 2**63, f'"{2**63}"', "NaN", "1e999")
         ),
+        *(
+            ("PutRequest", f'{{"lease": {number}}}', "lease must be a whole number")
+            for number in ("7.0000000000000000001", "1e-999", '" 7"', '"7\\n"', '"1_0"', '"٧"', '"+7"', '""', "[7]")
+        ),
+        ("PutRequest", '{"lease": 1e99999999999999999999}', "exponent"),
+        ("PutRequest", '{"lease": "1e99999999999999999999"}', "whole number"),
+        ("PutRequest", '{"key": 1e10}', "base64"),
+        ("PutRequest", '{"key": "YQ=="} {"key": "Yg=="}', "more messages than the 1"),
+        ("RequestOp", '{"request_range": {}, "requestPut": {}}', "only one of request_range, request_put"),
+        ("WatchRequest", '{"progress_request": {}, "create_request": {}}', "only one of"),
+        ("RangeRequest", '{"sort_order": 4294967297}', "must be one of"),
         ("RangeRequest", '{"sort_order": "descend"}', "must be one of NONE, ASCEND, DESCEND"),
         ("RangeRequest", '{"sort_order": 1.5}', "must be one of"),
         ("RangeRequest", '{"keys_only": "true"}', "must be true or false"),
@@ -58,18 +68,18 @@ def test_json_that_would_be_misread_is_refused_with_the_cause(name, text, words)
         read(name, text)
 
 
-PUT_METHOD = SimpleNamespace(request=SCHEMAS["PutRequest"])
+PUT_METHOD = SimpleNamespace(request=SCHEMAS["PutRequest"], streaming=None)
 
 
 @pytest.mark.parametrize("form", FORMS)
 def test_a_body_is_read_however_its_file_was_saved(form):
-    (message,) = http1._messages(PUT_METHOD, FORMS[form]('{\n"key": "aw=="\n}\n'))
+    (message,) = json_api.messages_of(PUT_METHOD, FORMS[form]('{\n"key": "aw=="\n}\n'))
     assert message["key"] == b"k"
 
 
 def test_nesting_is_called_nesting():
     with pytest.raises(BadMessage, match="nested too deeply"):
-        http1._messages(PUT_METHOD, b"[" * 100_000)
+        json_api.messages_of(PUT_METHOD, b"[" * 100_000)
     with pytest.raises(BadCommand, match="nested too deeply"):
         decode(b"\x91" * 100_000)
     with pytest.raises(BadCommand, match="nested transactions share 128"):

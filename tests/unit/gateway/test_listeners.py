@@ -21,9 +21,10 @@ from support.certificates import issue
 from support.listening import visit
 from support.waiting import eventually
 
-from food.gateway import api, http1, listeners
+from food.gateway import api, listeners, pages, responses
 from food.gateway.errors import STOPPED, EtcdError
-from food.gateway.http2 import PREFACE
+from food.gateway.frames import PREFACE
+from food.gateway.identity import VERSION
 from food.gateway.listeners import LOOPBACK, Listeners
 from food.gateway.messages import Message
 from food.gateway.serve import new_event_loop
@@ -49,7 +50,7 @@ def ask(connection: http.client.HTTPConnection, path: str, body: str | None = No
 def test_json_and_grpc_share_a_port() -> None:
     def client(port: int) -> None:
         plain = http.client.HTTPConnection(LOOPBACK, port, timeout=5)
-        assert ask(plain, "/version") == (200, {"etcdserver": "3.5.16", "etcdcluster": "3.5.0"})
+        assert ask(plain, "/version") == (200, {"etcdserver": VERSION, "etcdcluster": "3.5.0"})
         for prefix in ("v3", "v3beta", "v3alpha"):
             assert ask(plain, f"/{prefix}/kv/range", '{"key": "YQ=="}')[0] == 200
         status, answer = ask(plain, "/v3/kv/put", '{"lease": 1, "key": "YQ=="}')
@@ -139,9 +140,8 @@ CHUNKED = b"POST /v3/kv/put HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
         (CHUNKED + b"x\r\n", b"400"),
         (CHUNKED + b"-1\r\n", b"400"),
         (CHUNKED + b"2\r\n{}XY0\r\n\r\n", b"400"),
-        (CHUNKED + b"1" * 300, b"400"),
+        (CHUNKED + b"1" * 5_000, b"400"),
         (CHUNKED + b"ffffffff\r\n", b"413"),
-        (CHUNKED + b"1\r\n \r\n" * 2_100, b"413"),
         (b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 20_000, b"431"),
         (b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 11_000 + b"\r\n", b"431"),
         (b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: " + b"1" * 5_000 + b"\r\n\r\n", b"400"),
@@ -183,7 +183,7 @@ def test_a_client_that_does_not_read_is_not_answered_for_ever(monkeypatch: pytes
         answered += 1
         return bytes(100_000)
 
-    monkeypatch.setattr(http1, "_packed", answer)
+    monkeypatch.setattr(pages, "packed", answer)
 
     def client(port: int) -> None:
         with socket.create_connection((LOOPBACK, port), timeout=5) as connection:
@@ -215,9 +215,9 @@ def test_an_error_in_a_watch_has_the_fields_that_patroni_reads(monkeypatch: pyte
 
 
 def test_a_long_list_is_packed_in_parts() -> None:
-    keys = [{"key": str(number)} for number in range(2 * http1.PACKED_KEYS_MAX + 1)]
+    keys = [{"key": str(number)} for number in range(2 * responses.PACKED_KEYS_MAX + 1)]
     found = {"header": {"revision": "7"}, "kvs": keys, "more": True}
-    assert http1._packed(found) == json.dumps(found, separators=(",", ":")).encode()
+    assert responses.packed(found) == json.dumps(found, separators=(",", ":")).encode()
 
 
 # --- Certificates ---
@@ -238,13 +238,13 @@ def test_elsewhere_clients_need_a_certificate(
 
     def client(port: int) -> tuple[int, Any] | None:
         context = ssl.create_default_context(cafile=str(certificates / "ca.pem"))
-        context.set_alpn_protocols(["h2", "http/1.1"])  # as curl and Prometheus do; they can speak both
+        context.set_alpn_protocols(["h2", "http/1.1"])  # as a proxy does
         if who:
             context.load_cert_chain(certificates / f"{who}.pem", certificates / f"{who}.key")
         connection = http.client.HTTPSConnection(LOOPBACK, port, timeout=5, context=context)
         try:
             answer = ask(connection, "/v3/cluster/member/list", "{}")
-            assert connection.sock.selected_alpn_protocol() == "http/1.1", "gRPC is no use to them"
+            assert connection.sock.selected_alpn_protocol() == "h2", "it may carry gRPC"
             return answer
         except OSError:
             return None

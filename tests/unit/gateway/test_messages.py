@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import tracemalloc
 from random import Random
 from typing import Any
 
@@ -11,7 +12,19 @@ from hypothesis import strategies as st
 
 from food.gateway.errors import EtcdError
 from food.gateway.kv import compare_of
-from food.gateway.messages import ENUMS, SCHEMAS, BadMessage, Field, Message, Schema, decode, encode, from_json, to_json
+from food.gateway.messages import (
+    ENUMS,
+    SCHEMAS,
+    BadMessage,
+    Field,
+    Message,
+    Room,
+    Schema,
+    decode,
+    encode,
+    from_json,
+    to_json,
+)
 
 PUT = SCHEMAS["PutRequest"]
 
@@ -59,6 +72,7 @@ def some_message(r: Random, schema: Schema, depth: int = 4) -> Message:
     found = schema.defaults.copy()
     for name, field in schema.by_name.items():
         if r.random() < 0.5 and (depth or not field.schema):
+            found |= field.oneof or {}
             found[name] = (
                 [some(r, field, depth) for _ in range(r.randrange(1, 4))] if field.repeated else some(r, field, depth)
             )
@@ -87,6 +101,62 @@ def test_a_message_that_nests_too_deep_is_refused() -> None:
         data = b"\x12" + _length(b"\x22" + _length(data))
     with pytest.raises(BadMessage):
         decode(SCHEMAS["TxnRequest"], data)
+
+
+@pytest.mark.parametrize(
+    ("name", "data", "fields"),
+    [
+        ("RequestOp", "12030a0161 1203120162", {"request_put": PUT.defaults | {"key": b"a", "value": b"b"}}),  # merged
+        ("RequestOp", "0a030a0161 1200", {"request_put": PUT.defaults}),  # of a oneof, the last one counts
+        ("Compare", "2005 3a0176", {"value": b"v"}),
+        ("PutRequest", "0a0161 0a0162", {"key": b"b"}),
+        ("PutRequest", "7801 790000000000000000 7a0100 7d00000000 0a0161", {"key": b"a"}),  # unknown fields
+        ("PutRequest", "7b 0a0162 7b7c 7c 120161", {"value": b"a"}),  # an unknown group
+        ("WatchCreateRequest", "2801 2a020001", {"filters": [1, 0, 1]}),
+        ("RangeRequest", "28ffffffffffffffffff01 308180808010", {"sort_order": -1, "sort_target": 1}),
+    ],
+)
+def test_protobufs_rules_for_what_few_encoders_write(name, data, fields):
+    assert decode(SCHEMAS[name], bytes.fromhex(data)) == SCHEMAS[name].defaults | fields
+
+
+@pytest.mark.parametrize(
+    ("name", "data"),
+    [
+        *(("PutRequest", cut) for cut in ("0a0261", "18", "1880", "7900", "7d00", "7a05", "7b0801")),
+        ("PutRequest", "0001"),  # there is no field 0
+        ("PutRequest", "7c"),  # the end of a group that has not begun
+        ("PutRequest", "7e"),
+        ("PutRequest", "1a0107"),  # the lease as bytes: the key would be stored without it
+        ("PutRequest", "0801"),
+        ("RequestOp", "1201 1807"),  # the number lies behind the end of its message
+        ("RequestOp", "1202 0a0161"),
+        ("WatchCreateRequest", "2a0180 01"),
+        ("NameRequest", "0a01ff"),
+    ],
+)
+def test_broken_protobuf_is_refused(name, data):
+    with pytest.raises(BadMessage):
+        decode(SCHEMAS[name], bytes.fromhex(data))
+
+
+@pytest.mark.parametrize("field", ["1801", "7801", "7b7c"])
+def test_every_field_counts_against_the_limit(field, monkeypatch):
+    monkeypatch.setattr(Room, "left", 100)
+    decode(PUT, bytes.fromhex(field) * 50)
+    with pytest.raises(BadMessage, match="at most"):
+        decode(PUT, bytes.fromhex(field) * 101)
+
+
+def test_nesting_does_not_multiply_the_memory():
+    data = b"\x7a" + _length(bytes(1 << 20))
+    for _ in range(50):
+        data = b"\x12" + _length(b"\x22" + _length(data))
+    tracemalloc.start()
+    decode(SCHEMAS["TxnRequest"], data)
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak < 1 << 20
 
 
 def _length(data: bytes) -> bytes:

@@ -1,0 +1,81 @@
+"""HTTP/2's frames, and the rules for them that depend on no state. Numbers of sections are those of RFC 9113."""
+
+from __future__ import annotations
+
+from struct import Struct
+
+PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
+END_STREAM = ACK = 0x1
+END_HEADERS, PADDED, PRIORITY_GIVEN = 0x4, 0x8, 0x20
+SETTING_TABLE, SETTING_PUSH, SETTING_STREAMS, SETTING_WINDOW, SETTING_FRAME, SETTING_HEADERS = range(1, 7)
+# Error codes
+NO_ERROR, PROTOCOL_ERROR, FLOW_CONTROL_ERROR, STREAM_CLOSED, FRAME_SIZE_ERROR = 0, 1, 3, 5, 6
+REFUSED_STREAM, CANCEL, COMPRESSION_ERROR, ENHANCE_YOUR_CALM = 7, 8, 9, 11
+
+FRAME_BYTES_MAX = 16_384  # that we accept; clients may accept more
+FIRST_WINDOW, WINDOW_LIMIT = 65_535, 2**31 - 1
+LOW_31_BITS = 2**31 - 1  # the highest bit of a stream's number, or of a window's increment, is reserved
+
+HEAD = Struct(">HBBBL")  # a frame's length (16 + 8 bits), type, flags, stream
+SETTING = Struct(">HL")
+NUMBER = Struct(">L")
+
+SIZES = {PRIORITY: 5, RST_STREAM: 4, PING: 8, WINDOW_UPDATE: 4}
+SETTING_RANGES = {
+    SETTING_PUSH: range(2),
+    SETTING_WINDOW: range(WINDOW_LIMIT + 1),
+    SETTING_FRAME: range(FRAME_BYTES_MAX, 2**24),
+}
+
+
+class BadConnection(Exception):
+    """The client breaks the protocol. args: the error code for GOAWAY, and the cause in words."""
+
+
+def frame(kind: int, flags: int, stream: int, payload: bytes | memoryview = b"") -> bytes:
+    return HEAD.pack(len(payload) >> 8, len(payload) & 0xFF, kind, flags, stream) + payload
+
+
+def check_control(kind: int, flags: int, stream: int, payload: bytes) -> None:
+    """Section 6, for all types but DATA and HEADERS. Unknown types pass. Raises BadConnection."""
+    size = len(payload)
+    if kind in (PUSH_PROMISE, CONTINUATION):
+        raise BadConnection(PROTOCOL_ERROR, "PUSH_PROMISE, or CONTINUATION without HEADERS")
+    if kind in ((SETTINGS, PING, GOAWAY) if stream else (PRIORITY, RST_STREAM)):
+        raise BadConnection(PROTOCOL_ERROR, f"a frame of type {kind} on stream {stream}")
+    bad_settings = kind == SETTINGS and (size if flags & ACK else size % SETTING.size)
+    if size != SIZES.get(kind, size) or bad_settings or (kind == GOAWAY and size < 8):
+        raise BadConnection(FRAME_SIZE_ERROR, f"a frame of type {kind} with {size} bytes")
+    if kind == PRIORITY:
+        _check_priority(stream, payload)
+
+
+def _check_priority(stream: int, priority: bytes) -> None:
+    if NUMBER.unpack_from(priority)[0] & LOW_31_BITS == stream:
+        raise BadConnection(PROTOCOL_ERROR, f"stream {stream} depends on itself")
+
+
+def settings_of(payload: bytes) -> dict[int, int]:
+    """Raises BadConnection."""
+    found = {}
+    for name, value in SETTING.iter_unpack(payload):
+        if name in SETTING_RANGES and value not in SETTING_RANGES[name]:
+            code = FLOW_CONTROL_ERROR if name == SETTING_WINDOW else PROTOCOL_ERROR
+            raise BadConnection(code, f"setting {name} cannot be {value}")
+        found[name] = value
+    return found
+
+
+def content(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    """Of DATA or HEADERS, without padding and priority. Raises BadConnection."""
+    padded, prioritized = bool(flags & PADDED), kind == HEADERS and bool(flags & PRIORITY_GIVEN)
+    begin = padded + SIZES[PRIORITY] * prioritized
+    if len(payload) < begin:
+        raise BadConnection(FRAME_SIZE_ERROR, "a frame is too short for what its flags announce")
+    end = len(payload) - (payload[0] if padded else 0)
+    if end < begin:
+        raise BadConnection(PROTOCOL_ERROR, "the padding is longer than its frame")
+    if prioritized:
+        _check_priority(stream, payload[padded:begin])
+    return payload[begin:end]

@@ -1,0 +1,159 @@
+"""The gateway's HTTP servers without sockets, with a few calls, and a client made of python3-hpack."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from types import SimpleNamespace
+
+from hpack import Decoder, Encoder
+
+from food.gateway import frames
+from food.gateway.api import Method
+from food.gateway.errors import NO_KEY, EtcdError
+from food.gateway.frames import frame
+from food.gateway.http2 import Http2
+from food.gateway.messages import SCHEMAS
+from food.gateway.peer import Peer
+from food.gateway.unfinished import Unfinished
+
+PUT, EVENTS = SCHEMAS["PutRequest"], SCHEMAS["WatchResponse"]
+
+
+def grpc_fields(path):
+    return [(":method", "POST"), (":scheme", "http"), (":path", path), ("content-type", "application/grpc")]
+
+
+def prefixed(message, compressed=0):
+    return bytes([compressed]) + len(message).to_bytes(4, "big") + message
+
+
+def api_of(methods, shared=None):
+    """Each method is /NAME for gRPC, and /v3/NAME for JSON."""
+    by_path = {f"/{name}": method for name, method in methods.items()}
+    unfinished = shared or Unfinished()
+    return SimpleNamespace(by_path=by_path, by_json_path=methods, unfinished=unfinished, begin_call=lambda *_: None)
+
+
+class Socket:
+    """The transport of a server."""
+
+    def __init__(self):
+        self.connection = None
+        self.sent = bytearray()
+        self.closed = False
+        self.socket_bytes = 2**31  # that the socket takes before it says that it is full
+
+    def write(self, data):
+        self.sent += data
+        if len(self.sent) > self.socket_bytes:
+            self.connection.paused(True)
+
+    def pause_reading(self):
+        pass
+
+    resume_reading = pause_reading
+
+    def is_closing(self):
+        return self.closed
+
+    def close(self):
+        self.closed = True
+
+
+class Wire(Socket):
+    """With the server of HTTP/2, and the client at the other end."""
+
+    def __init__(self, window=65_535, shared=None, api=None, **methods):
+        super().__init__()
+        self.decoder, self.encoder = Decoder(), Encoder()
+        self.connection = Http2(self, api or api_of(methods, shared), Peer(loopback=True, hosts=["localhost"]))
+        settings = frames.SETTING.pack(frames.SETTING_WINDOW, window)
+        self.connection.receive(frames.PREFACE + frame(frames.SETTINGS, 0, 0, settings))
+        self.take()
+
+    def block(self, stream, fields, flags=frames.END_HEADERS):
+        return frame(frames.HEADERS, flags, stream, self.encoder.encode(fields))
+
+    def headers(self, stream, path, *more):
+        return self.block(stream, [*grpc_fields(path), *more])
+
+    def send(self, stream, fields, body):
+        """A whole request."""
+        size = frames.FRAME_BYTES_MAX
+        *pieces, last = [body[at : at + size] for at in range(0, len(body) or 1, size)]
+        self.connection.receive(self.block(stream, fields))
+        for piece in pieces:
+            self.connection.receive(frame(frames.DATA, 0, stream, piece))
+        self.connection.receive(frame(frames.DATA, frames.END_STREAM, stream, last))
+
+    def call(self, stream, path, message=b"", *more):
+        self.send(stream, [*grpc_fields(path), *more], prefixed(message))
+
+    def take(self):
+        """(type, stream, payload) of each frame since the last call; headers as a dict."""
+        found, at = [], 0
+        while at < len(self.sent):
+            high, low, kind, _, stream = frames.HEAD.unpack_from(self.sent, at)
+            end = at + 9 + (high << 8 | low)
+            payload = bytes(self.sent[at + 9 : end])
+            found.append((kind, stream, dict(self.decoder.decode(payload)) if kind == frames.HEADERS else payload))
+            at = end
+        self.sent.clear()
+        return found
+
+    async def answer(self, last="grpc-status"):
+        """Waits for this header. Returns all headers until then, and the DATA as "body"."""
+        found = {"body": b""}
+        async with asyncio.timeout(20):
+            while last not in found:
+                await asyncio.sleep(0)
+                for kind, _, payload in self.take():
+                    found |= payload if kind == frames.HEADERS else {}
+                    found["body"] += payload if kind == frames.DATA else b""
+        return found
+
+
+async def put(request):
+    if not request["key"]:
+        raise EtcdError(*NO_KEY)
+    return {"header": {"revision": len(request["value"])}}
+
+
+async def echo(requests):
+    async for request in requests:
+        yield {"watch_id": request["lease"]}
+
+
+UNARY = Method(PUT, SCHEMAS["PutResponse"], unary=put)
+ECHO = Method(PUT, EVENTS, streaming=echo)
+
+
+class Waiter:
+    """A call that never answers, as a Lock may."""
+
+    def __init__(self):
+        self.begun = self.cancelled = 0
+        self.method = Method(PUT, SCHEMAS["PutResponse"], unary=self._wait)
+        self.stream = Method(PUT, EVENTS, streaming=self._answer_once)
+
+    async def _wait(self, request):
+        self.begun += 1
+        try:
+            await asyncio.Event().wait()
+        finally:
+            self.cancelled += 1
+
+    async def _answer_once(self, requests):
+        yield {"created": True}
+        await self._wait(None)
+
+
+def running(test):
+    """Makes a test of a coroutine."""
+    return functools.wraps(test)(lambda **given: asyncio.run(test(**given)))
+
+
+async def turns():
+    for _ in range(10):
+        await asyncio.sleep(0)
