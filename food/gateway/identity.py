@@ -19,7 +19,9 @@ NO_SPACE = 1  # AlarmType
 ACTIVATE = 1  # AlarmAction
 NO_ALARM_BY_HAND = UNIMPLEMENTED, "food: only a lack of space raises an alarm; to stop writes, disable the clone"
 SERVING, NOT_SERVING = 1, 2  # gRPC's health service
-VERSION = "3.5.16"  # of etcd, whose behaviour this gateway has
+# Of etcd, whose behaviour this gateway has. kubeadm demands 3.5.24. tests/unit/gateway/test_version.py lists what the
+# number promises.
+VERSION = "3.5.30"
 
 
 class ClusterChanged(Exception):
