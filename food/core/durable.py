@@ -38,6 +38,7 @@ from food.core.state_machine import Result, State
 
 FLUSH_ENTRIES = 2_000  # the state tables trail the log by at most about this much: a start replays the rest
 FLUSH_BYTES = 8 * 1024 * 1024  # of entries. All rows that they changed are written in one transaction
+FLUSH_KEYS = 500  # more changed keys than entries. Clients wait for a flush, and a restore changes 50,000 a second
 FLUSH_MS = 1_000
 HISTORY_SAVE_BYTES = 16 * 1024 * 1024  # in one turn, and as much as new entries have. A deletion may hold far more
 KEEP_ENTRIES = 20_000  # entries that the state has already, kept for backups that fell behind
@@ -474,6 +475,7 @@ class Durable:
         """Now and then the state tables catch up with the log; then old entries can be removed."""
         behind, appended = self.state.applied - self._flushed_index, self.log.appended_bytes
         few = behind < FLUSH_ENTRIES and appended - self._flushed_bytes < min(FLUSH_BYTES, self.room.answers)
+        few = few and self.state.changed_keys < behind + FLUSH_KEYS
         if now_ms - self._flushed_ms < (1 if self._postponed else FLUSH_MS if few else 0):
             return
         written_bytes = appended - self._flushed_bytes

@@ -604,6 +604,11 @@ class State:
         self._changed_records.clear()
         self._emptied = False
 
+    @property
+    def changed_keys(self) -> int:
+        """How many the next `take_changes` has."""
+        return len(self._changed_rows)
+
     def take_changes(self) -> Changes:
         """What the store's tables lack. The caller must save it in one transaction, or end the process."""
         rows, emptied = self._changed_rows, self._emptied

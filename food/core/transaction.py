@@ -177,6 +177,9 @@ def _written(ops: Sequence[Any]) -> Written:
     puts: set[bytes] = set()
     deletions: list[Span] = []
     for op in ops:
+        if op[0] == "put" and not deletions and op[1] not in puts:  # a restore has little else
+            puts.add(op[1])
+            continue
         match op:
             case ["put", key, *_]:
                 more = Written({key}, [])
@@ -256,6 +259,7 @@ def check_chosen(state: State, chosen: Chosen) -> None:
     changed = put_bytes = 0
     refusal = None
     leased: dict[int, int] = {}  # new keys by lease
+    gets = []
     for op in chosen.steps():
         if op[0] == "put":
             _, key, value, lease = op
@@ -269,14 +273,16 @@ def check_chosen(state: State, chosen: Chosen) -> None:
             put_bytes += len(value or b"")
         elif op[0] == "del":
             changed += state.count(*span(op[1:]))
-        elif op[0] == "refuse":
+        elif op[0] == "get":
+            gets.append(op[1:])
+        else:
             refusal = refusal or BadCommand("refused", op[1])
     if refusal:
         raise refusal
     if changed > CHANGED_KEYS_MAX:
         text = f"the transaction would change {changed} keys, the limit is {CHANGED_KEYS_MAX}: do it in parts"
         raise BadCommand("too_large", text, "changed_keys")
-    _check_reads(state, [op[1:] for op in chosen.steps() if op[0] == "get"], put_bytes)
+    _check_reads(state, gets, put_bytes)
 
 
 def _check_reads(state: State, gets: Sequence[Any], put_bytes: int) -> None:
@@ -295,17 +301,17 @@ def _check_reads(state: State, gets: Sequence[Any], put_bytes: int) -> None:
 
 def run(state: State, chosen: Chosen) -> list[Any]:
     """Returns each operation's answer. A get sees what the operations before it have written."""
-    return [[op.succeeded, run(state, op)] if isinstance(op, Chosen) else _run(state, *op) for op in chosen.ops]
+    return [[op.succeeded, run(state, op)] if isinstance(op, Chosen) else _run(state, op) for op in chosen.ops]
 
 
-def _run(state: State, name: str, *args: Any) -> Any:
-    if name == "put":
-        key, value, lease = args
-        old = state.rows.get(key)
+def _run(state: State, op: Sequence[Any]) -> Any:
+    if op[0] == "put":
+        _, key, value, lease = op
         if value is None or lease is None:
-            assert old is not None, "check_chosen has looked"
+            old = state.rows[key]  # check_chosen has looked
             value, lease = old.value if value is None else value, old.lease if lease is None else lease
         return state.put(key, value, lease)
+    name, *args = op
     if name == "del":
         found = list(_keys(state, span(args)))
         for key in found:

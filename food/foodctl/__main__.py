@@ -1,8 +1,10 @@
 """Starts foodctl. If a Python package is missing, this says which one to install instead of printing a traceback."""
 
+import gc
 import sys
 
 EXIT_UNAVAILABLE = 3  # "nothing was changed", as for a cluster that does not answer
+GC_THRESHOLD = 20_000  # a piece of a backup has up to 10,000 rows, which need not be searched for cycles
 PACKAGES = {"zmq": ("python3-zmq", "pyzmq"), "msgpack": ("python3-msgpack", "msgpack")}
 
 
@@ -10,6 +12,7 @@ def main() -> int:
     if sys.platform != "linux":
         print(f"foodctl needs Linux, and this is {sys.platform}: run it on a node, or in a container", file=sys.stderr)
         return EXIT_UNAVAILABLE
+    gc.set_threshold(GC_THRESHOLD)
     try:
         from food.foodctl.command_line import main as run
     except MemoryError:
@@ -26,6 +29,7 @@ def main() -> int:
             file=sys.stderr,
         )
         return EXIT_UNAVAILABLE
+    gc.freeze()  # else the exit takes as long as a short command
     return run()
 
 

@@ -19,7 +19,7 @@ import re
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from hashlib import blake2b
-from itertools import islice
+from itertools import chain, islice
 from json.encoder import encode_basestring, encode_basestring_ascii
 from typing import IO, Any, NamedTuple
 
@@ -35,6 +35,8 @@ USERS_BYTES_MAX = 1024 * 1024  # twice what the servers take
 FIRST_LINE_BYTES_MAX = 1_000
 LINE_BYTES_MAX = 10 * 1024 * 1024  # JSON takes up to six bytes for each byte of a key and its value
 READ_BYTES = 64 * 1024
+LINE = b'{"key": "%b", "value": "%b", "revision": %d}\n'
+PLAIN = bytes(range(32, 127)).translate(None, b'"\\')  # what JSON does not escape
 BLANKS = b" \t"
 UNPACKERS = {b"\x1f\x8b": "gzip", b"\xfd7zXZ": "xz", b"\x28\xb5\x2f\xfd": "zstd", b"BZh": "bzip2"}  # by magic number
 
@@ -72,24 +74,20 @@ class Writer:
         self._checksum = blake2b(digest_size=16)
         # Elsewhere the text stays as it is, so that grep finds every key. A terminal would obey control characters.
         self._quoted = encode_basestring_ascii if file.isatty() else encode_basestring
-        self._write(json.dumps({"kind": KIND if users.empty else KIND_WITH_USERS, **about._asdict()}) + "\n")
+        self._write(_line({"kind": KIND if users.empty else KIND_WITH_USERS, **about._asdict()}))
         if not users.empty:
-            self._write(json.dumps({"users_base64": base64.b64encode(pack(users.for_loading())).decode()}) + "\n")
+            self._write(_line({"users_base64": base64.b64encode(pack(users.for_loading())).decode()}))
 
     def add(self, rows: Sequence[Sequence[Any]]) -> None:
-        """Each is a key, its value and its revision. json.dumps gives the same lines, in five times the time."""
-        quoted, field = self._quoted, self._field
-        try:
-            lines = [
-                f'{{"key": {quoted(key.decode())}, "value": {quoted(value.decode())}, "revision": {revision}}}\n'
-                for key, value, revision in rows
-            ]
-        except UnicodeDecodeError:
-            lines = [
-                f'{{{field("key", key)}, {field("value", value)}, "revision": {revision}}}\n'
-                for key, value, revision in rows
-            ]
-        self._write("".join(lines))
+        """Each is a key, its value and its revision. json.dumps gives the same lines, in many times the time."""
+        parts = [*chain.from_iterable(rows)]
+        if rows and (keys := _escaped(parts[::3])) and (values := _escaped(parts[1::3])):
+            parts[::3], parts[1::3] = keys, values
+            self._write(LINE * len(rows) % tuple(parts))
+        else:
+            field = self._field
+            lines = [f'{{{field("key", key)}, {field("value", value)}, "revision": {at}}}\n' for key, value, at in rows]
+            self._write("".join(lines).encode())
 
     def finish(self) -> None:
         self._file.write(_last_line(self._checksum.hexdigest()))
@@ -102,13 +100,28 @@ class Writer:
         except UnicodeDecodeError:
             return f'"{name}_base64": "{base64.b64encode(data).decode()}"'
 
-    def _write(self, lines: str) -> None:
-        self._checksum.update(data := lines.encode())
-        self._file.write(data)
+    def _write(self, lines: bytes) -> None:
+        self._checksum.update(lines)
+        self._file.write(lines)
+
+
+def _escaped(texts: list[bytes]) -> list[bytes] | None:
+    """As they stand in JSON's strings, all at once. None unless they are lines of printable ASCII, as most are."""
+    joined = b"\0".join(texts)
+    special = joined.translate(None, PLAIN)
+    if len(special) < len(texts):  # only what joins them
+        return texts
+    if special.translate(None, b'"\\\n') != bytes(len(texts) - 1):
+        return None
+    return joined.replace(b"\\", b"\\\\").replace(b'"', b'\\"').replace(b"\n", b"\\n").split(b"\0")
+
+
+def _line(fields: dict[str, Any]) -> bytes:
+    return json.dumps(fields).encode() + b"\n"
 
 
 def _last_line(checksum: str) -> bytes:
-    return json.dumps({"checksum": checksum}).encode() + b"\n"
+    return _line({"checksum": checksum})
 
 
 class Reader:

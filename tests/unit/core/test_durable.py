@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgpack
 import pytest
 from support.commands import put, put_entry
 
@@ -327,3 +328,15 @@ def test_before_the_founding_nobody_votes() -> None:
     assert own.voters == ()
     assert not own.listed
     assert own.promise == NO_EPOCH
+
+
+def test_transactions_of_many_keys_are_flushed_early(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A second of a restore would hold every client up for a tenth of a second."""
+    monkeypatch.setattr(local_module, "FLUSH_KEYS", 4)
+    assert saved(durable, 10_000).changes
+    durable.advance(3)
+    for index, flushed in ((4, False), (5, True)):
+        puts = [["put", b"%d %d" % (index, number), b"", 0] for number in range(3)]
+        durable.append([put_entry(index)._replace(data=msgpack.packb([0, 0, 0, "txn", [], puts, []]))])
+        durable.advance(index)
+        assert bool(saved(durable, 10_000 + index).changes) is flushed

@@ -273,8 +273,13 @@ def test_a_backup_is_read_however_it_was_saved(form, read_bytes, monkeypatch):
 @pytest.mark.parametrize("terminal", [False, True])
 def test_the_lines_of_a_backup_are_what_json_makes_of_its_rows(terminal):
     """Released versions wrote them so, and the checksum covers every byte."""
-    texts = [b"plain", b"", bytes(range(128)), "ä\u2028\U0001f600".encode()]
-    for values in (texts, [*texts, b"\xff", b"\xed\xa0\x80"]):
+    odd = [
+        *(bytes([number]) for number in range(129)),
+        b'{"a": "\\n"}\n',
+        "ä\u2028\U0001f600".encode(),
+        b"\xed\xa0\x80",
+    ]
+    for values in ([], odd[-9:], *([b"plain %d", b"", one] for one in odd)):
         rows, file = [(key, value, 2**62) for key in values for value in values], io.BytesIO()
         file.isatty = lambda: terminal
         backup_file.Writer(file, backup_file.About(7, len(rows), "")).add(rows)
