@@ -9,6 +9,7 @@ from __future__ import annotations
 from food.core.durable import Durable
 from food.core.fetcher import Fetcher
 from food.core.messages import Ack, Append, Chunk, Epoch, Heartbeat, Member, Position, Range
+from food.core.snapshot import Progress
 
 
 class Backup:
@@ -32,7 +33,7 @@ class Backup:
         return max(0, self.primary_last.index - self.matched)
 
     @property
-    def received_keys(self) -> tuple[int, int] | None:
+    def received_keys(self) -> Progress | None:
         return self._fetcher.received_keys
 
     def on_append(self, message: Append | Range, now_ms: int) -> None:

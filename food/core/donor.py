@@ -4,8 +4,8 @@ food/core/replica.py has checked who may ask. Four rules keep a fetch from starv
 - One snapshot is read out at a time, for one reader. Two readers that took turns would make each other begin again.
 - The log after a snapshot is kept until its reader has fetched it. Otherwise it could be compacted away before the
   snapshot has arrived, and the reader would need another one.
-- A primary sends within a byte budget, because its time belongs to its clients first. A request beyond the budget waits
-  for the next tick. A reader that would otherwise have to begin again is exempt.
+- A primary sends within a byte budget (pace.py), and a request beyond it waits for the next tick.
+  A reader that would otherwise have to begin again is exempt.
 - If clients still fill the memory that is set aside for the reader faster than it reads, their large writes wait.
 """
 
@@ -13,14 +13,15 @@ from __future__ import annotations
 
 from food.core.durable import Durable
 from food.core.messages import Fetch, FetchChunk, Member, Range
-from food.core.snapshot import ITEM_BYTES, Source
+from food.core.pace import BURST_BYTES, Link, Pace
+from food.core.snapshot import ITEM_BYTES, Progress, Source
 
 RANGE_BYTES_MAX = 256 * 1024
 # A reader gets one Range a turn, in which every client may add an entry. So of large entries a Range has more bytes.
 LARGE_ENTRY_BYTES, LARGE_RANGE_ENTRIES = 4 * 1024, 64
-PACE_BYTES_PER_MS = 8 * 1024  # to all readers together; every item counts ITEM_BYTES besides its own bytes
-PACE_BURST_BYTES = 2 * 1024 * 1024  # more than clients write between two ticks, or a reader would never catch up
 READER_PATIENCE_MS = 1_000  # a reader that is silent for this long loses its turn to another
+HOLD_PATIENCE_MS = 5_000  # and after this long, writes no longer wait for it: its turns can be long
+CAUGHT_UP_MS = 700  # a reader that lacks something asks again sooner, whenever it hears from the primary
 SOURCE_IDLE_MS = 10_000  # this long after the last request, the snapshot is closed and the reader's log let go
 HELD_COMMAND_BYTES = 1024  # smaller ones are never held back: a snapshot outruns them, and failovers need them
 
@@ -32,14 +33,14 @@ class Donor:
         self._durable = durable
         self._source: Source | None = None  # the snapshot that is being read out
         self._reader = ""  # the store that it is for
-        self._read_ms = 0
+        self._opened_ms = self._read_ms = 0
         self._next = NOBODY  # the store that was turned away first, and when it asked
         self._positions: dict[str, tuple[int, int]] = {}  # by reader: where its log ends, and when it last asked
         self._waiting: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
-        self._budget_bytes = PACE_BURST_BYTES  # below 0 after a piece that was larger than what was left
-        self._refilled_ms: int | None = None
-        self._appended_bytes = durable.log.appended_bytes  # at the last refill
-        self._installing = False  # the reader has got the last piece, and is silent until it has installed them all
+        self.pace = Pace(durable)
+        self._links: dict[str, Link] = {}  # by store
+        self._holding = False  # writes may have to wait for the reader
+        self._installing: int | None = None  # the snapshot's index, from its last piece until the reader has that
         self._allowed_bytes: int | None = None  # after that: up to where clients may raise `Log.appended_bytes`
         self._sent_bytes = 0  # of the reader's last Range
         self._advanced: tuple[object, int] = (None, 0)  # what the reader has asked for last, and when first
@@ -58,11 +59,14 @@ class Donor:
         elif fetch.after <= log.last.index:
             if not self._may_send(sender, fetch, now_ms):
                 return
+            link = self._links[sender.store]
             entries = log.after(fetch.after, RANGE_BYTES_MAX)
             if 0 < len(entries) < LARGE_RANGE_ENTRIES and any(len(e.data) > LARGE_ENTRY_BYTES for e in entries):
-                entries = log.after(fetch.after, durable.room.turn)[:LARGE_RANGE_ENTRIES]
+                bytes_max = min(durable.room.turn, link.piece_bytes(now_ms, gentle=False))
+                entries = log.after(fetch.after, bytes_max)[:LARGE_RANGE_ENTRIES]
             size = sum(len(entry.data) + ITEM_BYTES for entry in entries)
-            self._spend(size)
+            self.pace.spend(size)
+            link.sent(fetch, size, now_ms)
             if sender.store == self._reader:
                 self._sent_bytes = size
             durable.send(sender.node, Range(fetch.epoch, log.position(fetch.after), entries, durable.commit))
@@ -70,6 +74,15 @@ class Donor:
     def on_fetch_chunk(self, sender: Member, fetch: FetchChunk, now_ms: int) -> None:
         if self._needs_snapshot(0):
             self._send_chunk(sender, fetch, fetch, now_ms)
+
+    def on_ack(self, store: str, matched: int, now_ms: int) -> None:
+        if not self._holding or store != self._reader:
+            return
+        if self._installing is not None and matched >= self._installing:
+            self._end_installing()
+        if self._allowed_bytes is not None:
+            _, asked_ms = self._positions[store]
+            self._holding = matched < self._durable.log.last.index and now_ms - asked_ms <= CAUGHT_UP_MS
 
     def _needs_snapshot(self, after: int) -> bool:
         """Whether the log after that index was compacted away, or would mislead a new store.
@@ -91,24 +104,34 @@ class Donor:
         """Sends the piece that is wanted, or the first piece of a new snapshot if that one is no longer read out."""
         if not self._is_its_turn(sender.store, now_ms) or not self._may_send(sender, fetch, now_ms):
             return  # it asks again, or its request waits
-        source, chunk = self._source, None
+        source, chunk, link = self._source, None, self._links[sender.store]
         if source and wanted and wanted.at == source.at:
-            chunk = source.chunk(fetch.epoch, wanted.number)
+            gentle = self.pace.has_clients(now_ms) and not self._is_urgent(sender, fetch)
+            chunk = source.chunk(fetch.epoch, wanted.number, link.piece_bytes(now_ms, gentle))
         if source is None or chunk is None:
             self._close()
             self._source = source = self._open()
-            chunk = source.chunk(fetch.epoch, 0)
+            self._opened_ms, chunk = now_ms, source.chunk(fetch.epoch, 0)
         assert chunk is not None, "piece 0 is there from the start"
-        self._read_ms, self._installing, self._allowed_bytes = now_ms, chunk.final, None
+        self._read_ms, self._holding, self._allowed_bytes = now_ms, True, None
+        self._installing = chunk.at.index if chunk.final else None
         self._note_advance((chunk.at, chunk.number), now_ms)
-        self._spend(source.cost)
+        self.pace.spend(source.cost)
+        link.sent(fetch, source.cost, now_ms)
         self._keep_log_for(sender.store, chunk.at.index, now_ms)
         self._durable.send(sender.node, chunk)
 
-    def sent_keys(self, store: str) -> tuple[int, int] | None:
-        """How many keys of how many were sent of a snapshot to that store, if it is receiving one."""
+    def sent_keys(self, store: str) -> Progress | None:
+        """How much was sent of a snapshot to that store, if it is receiving one."""
         source = self._source
-        return (source.sent_keys, source.keys) if source and not source.ended and store == self._reader else None
+        if source is None or source.ended or store != self._reader:
+            return None
+        return Progress(source.sent_keys, source.keys, self._opened_ms)
+
+    def fetched_ms(self, store: str) -> int | None:
+        """When that store last asked for a piece, if it did so lately."""
+        link = self._links.get(store)
+        return link.asked_ms if link else None
 
     def _is_its_turn(self, store: str, now_ms: int) -> bool:
         """One reader at a time; the one that was turned away first comes next."""
@@ -123,7 +146,7 @@ class Donor:
             return False
         if store != self._reader:
             self._close()
-            self._reader, self._next = store, NOBODY
+            self._reader, self._next, self._holding = store, NOBODY, False
         return True
 
     def _open(self) -> Source:
@@ -153,10 +176,15 @@ class Donor:
     def _on_readers_fetch(self, fetch: Fetch, now_ms: int) -> None:
         appended = self._durable.log.appended_bytes
         advanced = self._note_advance(fetch.after, now_ms)
-        if self._installing:
-            self._installing, self._allowed_bytes = False, appended
+        if fetch.after == self._installing:  # a reminder while it loads the snapshot, which may take long
+            self._advanced, self._read_ms = (fetch.after, now_ms), now_ms
+        elif self._installing is not None:
+            self._end_installing()
         elif advanced and self._allowed_bytes is not None:
-            self._allowed_bytes = max(self._allowed_bytes, appended - PACE_BURST_BYTES) + self._sent_bytes // 2
+            self._allowed_bytes = max(self._allowed_bytes, appended - BURST_BYTES) + self._sent_bytes // 2
+
+    def _end_installing(self) -> None:
+        self._installing, self._allowed_bytes = None, self._durable.log.appended_bytes
 
     def holds_back(self, command: bytes) -> bool:
         """Whether a write must wait for the reader of a snapshot, which would otherwise begin again for ever.
@@ -164,11 +192,10 @@ class Donor:
         A quarter of the reader's memory may be used at once, and another half as the snapshot is read out. While it
         fetches the log behind that, clients may write half as much as it gets.
         """
-        if len(command) < HELD_COMMAND_BYTES or self._reader not in self._positions:
+        if not self._holding or len(command) < HELD_COMMAND_BYTES:
             return False
         source, (_, asked_ms) = self._source, self._positions[self._reader]
-        silent = self._now_ms - asked_ms > READER_PATIENCE_MS and not self._installing
-        if silent or self._now_ms - self._advanced[1] > SOURCE_IDLE_MS:
+        if self._now_ms - asked_ms > HOLD_PATIENCE_MS or self._now_ms - self._advanced[1] > SOURCE_IDLE_MS:
             return False
         if self._allowed_bytes is not None:
             return self._durable.log.appended_bytes > self._allowed_bytes
@@ -176,35 +203,31 @@ class Donor:
 
     def tick(self, now_ms: int) -> None:
         self._now_ms = now_ms
+        self.pace.tick(now_ms)
+        for store in [s for s, link in self._links.items() if now_ms - link.sent_ms > SOURCE_IDLE_MS]:
+            del self._links[store]
         if self._source and now_ms - self._read_ms > SOURCE_IDLE_MS:
             self._close()
         for store in [s for s, (_, asked_ms) in self._positions.items() if now_ms - asked_ms > SOURCE_IDLE_MS]:
             del self._positions[store]
+            self._holding &= store != self._reader
             self._durable.keep_after = min((after for after, _ in self._positions.values()), default=None)
 
     # --- Byte budget ---
 
     def _may_send(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> bool:
-        """Whether the budget allows an answer now; if not, the request waits. A donor of a candidate has no clients."""
+        """Whether to answer now. A request beyond the budget waits."""
         self._waiting.pop(sender.store, None)
-        if sender.store == fetch.epoch.candidate or self._falling_behind():
+        if self._links.setdefault(sender.store, Link(self._durable, now_ms)).is_on_its_way(fetch, now_ms):
+            return False
+        if self._is_urgent(sender, fetch) or self.pace.allows(now_ms):
             return True
-        self._refill(now_ms)
-        if self._budget_bytes <= 0:
-            self._waiting[sender.store] = (sender, fetch)
-        return self._budget_bytes > 0
+        self._waiting[sender.store] = (sender, fetch)
+        return False
 
-    def _refill(self, now_ms: int) -> None:
-        """Adds what was appended since the last refill as well, or a reader would never catch up with a fast writer."""
-        passed_ms = now_ms - (now_ms if self._refilled_ms is None else self._refilled_ms)
-        appended_bytes = self._durable.log.appended_bytes
-        more = passed_ms * PACE_BYTES_PER_MS + appended_bytes - self._appended_bytes
-        self._budget_bytes = min(PACE_BURST_BYTES, self._budget_bytes + more)
-        self._refilled_ms, self._appended_bytes = now_ms, appended_bytes
-
-    def _spend(self, size: int) -> None:
-        """The debt is bounded: what was sent without regard to the budget need not be waited for afterwards."""
-        self._budget_bytes = max(self._budget_bytes - size, -PACE_BURST_BYTES)
+    def _is_urgent(self, sender: Member, fetch: Fetch | FetchChunk) -> bool:
+        """A donor of a candidate has no clients."""
+        return sender.store == fetch.epoch.candidate or self._falling_behind()
 
     def _falling_behind(self) -> bool:
         """Whether the memory for the log after the snapshot, or for its old rows, fills faster than it is read out."""

@@ -8,9 +8,10 @@ from __future__ import annotations
 from food.core import growth
 from food.core.durable import Durable
 from food.core.messages import Chunk, Epoch, Fetch, FetchChunk, Member, Position
-from food.core.snapshot import Assembly
+from food.core.snapshot import Assembly, Progress
 
 FETCH_RETRY_MS = 300
+OVERLAP_BYTES = 32 * 1024  # while a piece of this size is saved, the donor puts the next one together
 
 
 class Fetcher:
@@ -22,12 +23,14 @@ class Fetcher:
         self.source = source
         self._requested_ms: int | None = None  # None while no answer is awaited
         self._assembly: Assembly | None = None  # the snapshot that is being received
+        self._began_ms = now_ms  # when its first piece came
         self.progress_ms = now_ms  # when an answer last came
 
     @property
-    def received_keys(self) -> tuple[int, int] | None:
-        """How many keys of how many have arrived of a snapshot, if one is being received."""
-        return (self._assembly.received_keys, self._assembly.snapshot.keys) if self._assembly else None
+    def received_keys(self) -> Progress | None:
+        """How much has arrived of a snapshot, if one is being received."""
+        assembly = self._assembly
+        return Progress(assembly.received_keys, assembly.snapshot.keys, self._began_ms) if assembly else None
 
     def request(self, after: int, now_ms: int) -> None:
         """Asks for the entries after that index, or for the snapshot's next piece, unless an answer is awaited."""
@@ -50,7 +53,7 @@ class Fetcher:
             return None  # too late, or too early: then it is requested again
         try:
             if chunk.number == 0:  # also when the source no longer had the snapshot and began another
-                self._assembly = Assembly(chunk.at, chunk.data)
+                self._assembly, self._began_ms = Assembly(chunk.at, chunk.data), now_ms
                 durable.require_version(self._assembly.snapshot.numbers.log_version)
                 durable.stage(self._assembly.begin())
                 durable.log_line(f"catch-up: receiving a snapshot at {chunk.at.index} from {self.source.node}")
@@ -70,8 +73,17 @@ class Fetcher:
             self._assembly = None
             return None
         self._requested_ms, self.progress_ms = None, now_ms
-        self.request(0, now_ms)
+        if len(chunk.data) < OVERLAP_BYTES:
+            self.request(0, now_ms)
+        else:
+            self._request_before_save(FetchChunk(self._epoch, chunk.at, chunk.number + 1), now_ms)
         return None
+
+    def _request_before_save(self, request: FetchChunk, now_ms: int) -> None:
+        """It must not overtake a repeated request for the last piece: that would make the donor begin again."""
+        ready, self._requested_ms = self._durable.ready, now_ms
+        ready.send = [(node, message) for node, message in ready.send if not isinstance(message, FetchChunk)]
+        ready.fetch.append((self.source.node, request))
 
     def _make_room(self, assembly: Assembly) -> None:
         """Once the snapshot no longer fits beside the state, its rows are only checked and staged."""

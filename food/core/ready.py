@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from food.core.history import Promotion
-from food.core.messages import Entry, Epoch, MemberList, Message, Position
+from food.core.messages import Entry, Epoch, FetchChunk, MemberList, Message, Position
 from food.core.recent_changes import Unsaved
 from food.core.snapshot import Piece, Snapshot
 from food.core.state_machine import Changes, Result
@@ -61,9 +61,10 @@ class Save:
 
 @dataclass(slots=True)
 class Ready:
-    """What one turn of the core wants. Nothing but `publish` may leave the node before `save` is durable."""
+    """What one turn of the core wants. Only `publish` and `fetch` may leave the node before `save` is durable."""
 
     publish: list[Message] = field(default_factory=list)  # to all nodes; may leave before the save
+    fetch: list[tuple[str, FetchChunk]] = field(default_factory=list)  # so may these: they speak of nothing saved
     save: Save | None = None
     publish_saved: list[Message] = field(default_factory=list)  # to all nodes, after the save
     send: list[tuple[str, Message]] = field(default_factory=list)  # (node, message), after the save

@@ -367,6 +367,7 @@ class Replica:
             case Ack():
                 if self.primary and message.epoch == self.primary.epoch:
                     self.primary.on_ack(sender, message, now_ms)
+                    self.donor.on_ack(sender.store, message.matched, now_ms)
             case _:  # Fetch or FetchChunk
                 self._on_fetch(sender, message, now_ms)
         if self.candidate:
@@ -737,6 +738,7 @@ class Replica:
         self.watches.answer_due(now_ms, self._followed_ms)
         if self.primary:
             self.primary.publish(now_ms)
+            self.donor.pace.note_turn(now_ms)
         if self.backup and not self.divergence.reason:
             self.backup.acknowledge()
         self._refused.clear()

@@ -16,10 +16,11 @@ from food.core.log import pack_members, unpack_members
 from food.core.messages import Chunk, Epoch, MemberList, Position
 from food.core.rows import Draft, Numbers, View
 from food.core.state_machine import State
-from food.shared.unpack import is_signed, is_whole, unpacked, unpacked_all
+from food.shared.unpack import NUMBER_MAX, is_signed, is_whole, unpacked, unpacked_all
 
-CHUNK_BYTES_MAX = 256 * 1024
+CHUNK_BYTES_MAX = 1024 * 1024
 ITEM_PARTS_MAX = 8
+ROW_TYPES = (bytes, bytes, int, int, int, int), (bytes, bytes, int)
 ITEM_BYTES = 100  # handling an item takes as long as this many more bytes
 PASSED_BYTES = 10  # and passing over a key that does not belong to the snapshot, as long as these
 
@@ -43,6 +44,14 @@ class Piece(NamedTuple):
     rows: list[tuple[Any, ...]]  # the arguments of `Row.of`
 
 
+class Progress(NamedTuple):
+    """Of a snapshot on its way."""
+
+    keys: int
+    total: int
+    began_ms: int
+
+
 class Source:
     """A snapshot that is read out for one receiver. Keeps the last piece, in case its message was lost."""
 
@@ -59,34 +68,36 @@ class Source:
         self.cost = 0  # of the last piece, in bytes
         self.sent_keys, self.keys = 0, view.size[1]
 
-    def chunk(self, epoch: Epoch, number: int) -> Chunk | None:
-        """Piece `number`; None if it is neither the last one nor the next."""
+    def chunk(self, epoch: Epoch, number: int, bytes_max: int = CHUNK_BYTES_MAX) -> Chunk | None:
+        """Piece `number`; None if it is neither the last one nor the next. One item may go beyond `bytes_max`."""
         if self._view.given_up:
             return None
         if number == self._number + 1 and not self._final:
-            self._number, (self._data, self._final) = number, self._next()
+            self._number, (self._data, self._final) = number, self._next(min(bytes_max, CHUNK_BYTES_MAX))
         if number != self._number:
             return None
         return Chunk(epoch, self.at, number, self._final, self._data)
 
-    def _next(self) -> tuple[bytes, bool]:
+    def _next(self, bytes_max: int) -> tuple[bytes, bool]:
         """The next items, and whether they are the last. A piece may be empty."""
-        size, final = 0, True
+        size, keys, final, pack = 0, 0, True, self._packer.pack
         for item in self._items:
             if item:
-                self._packer.pack(item)
-                self.sent_keys += type(item[0]) is bytes
-                size += ITEM_BYTES + sum(len(field) for field in item if type(field) is bytes)
+                pack(item)
+                size += ITEM_BYTES + len(item[1])
+                if type(item[0]) is bytes:
+                    keys += 1
+                    size += len(item[0])
             else:
                 size += PASSED_BYTES
-            if size >= CHUNK_BYTES_MAX:
+            if size >= bytes_max:
                 final = False
                 break
         if final:
             self.close()
         data = self._packer.bytes()
         self._packer.reset()
-        self.cost = size
+        self.cost, self.sent_keys = size, self.sent_keys + keys
         return data, final
 
     @property
@@ -152,16 +163,15 @@ class Assembly:
         self.next += 1
         piece = Piece(self.at, chunk.number, [], [])
         for item in unpacked_all(chunk.data, ITEM_PARTS_MAX):
+            if type(item) is list and tuple(map(type, item)) in ROW_TYPES:  # `match` takes three times as long
+                unsigned = item[2:5]  # all numbers but the lease
+                if item[0] <= self._last or min(unsigned) < 0 or max(item[2:]) > NUMBER_MAX:
+                    raise ValueError("not the next item of a snapshot")
+                self._last = item[0]
+                self._draft.add(*item)
+                piece.rows.append(tuple(item))
+                continue
             match item:
-                case [bytes(key), bytes(value), *numbers] if (
-                    key > self._last
-                    and len(numbers) in (1, 4)
-                    and all(map(is_whole, numbers[:3]))
-                    and is_signed(numbers[-1])
-                ):
-                    self._last = key
-                    self._draft.add(key, value, *numbers)
-                    piece.rows.append((key, value, *numbers))
                 case [int(number), bytes(packed)] if is_signed(number) and number not in self._draft.records:
                     self._draft.records[number] = packed
                     piece.records.append((number, packed))

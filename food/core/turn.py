@@ -53,6 +53,8 @@ def finish_turn(replica: Replica, shell: Shell, now_ms: int) -> None:
         readies.append(ready)
         for message in ready.publish:
             shell.publish(message)
+        for node, fetch in ready.fetch:
+            shell.send(node, fetch)
         if ready.save is None:
             break
         shell.save(ready.save)

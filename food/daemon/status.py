@@ -16,11 +16,13 @@ from food.core.peers import Peer
 from food.core.promotion_score import ISOLATED
 from food.core.quota import Quota
 from food.core.replica import Replica
+from food.core.snapshot import Progress
 from food.daemon import memory
 from food.daemon.failover import obstacles
 from food.daemon.transport import Transport
 from food.shared.keys import DaemonKeys
 
+ESTIMATE_AFTER_MS = 1_000  # of a snapshot; before that its speed says little
 WRITES_WAIT = "writes wait"  # how the reason begins while one of two members waits for the other's end to be proven
 
 
@@ -227,7 +229,7 @@ def _this_node(replica: Replica, transport: Transport, now_ms: int) -> dict[str,
         "epoch": durable.promise.number,
         "last": durable.log.last.index,
         "lag": backup.behind if backup else 0,
-        "state": _with_snapshot(replica.desired_score.why, backup.received_keys if backup else None),
+        "state": _with_snapshot(replica.desired_score.why, backup.received_keys if backup else None, now_ms),
         "score": replica.desired_score.score,
         "since_s": (now_ms - replica.role_since_ms) // 1000,
     }
@@ -236,11 +238,13 @@ def _this_node(replica: Replica, transport: Transport, now_ms: int) -> dict[str,
 def _other_node(replica: Replica, peer: Peer, now_ms: int) -> dict[str, Any]:
     answer = peer.answer
     age_ms = now_ms - peer.asked_ms
+    if (fetched_ms := replica.donor.fetched_ms(peer.member.store)) is not None:
+        age_ms = min(age_ms, now_ms - fetched_ms)  # on a slow link, our questions wait behind the pieces
     lag = max(0, replica.durable.log.last.index - answer.last.index)
     if replica.primary:  # since that answer, thousands of writes may have been acknowledged
         lag = min(lag, replica.primary.behind(peer.member.store))
     state = "in sync" if answer.matched else "catching up"
-    state = _with_snapshot(state, replica.donor.sent_keys(peer.member.store))
+    state = _with_snapshot(state, replica.donor.sent_keys(peer.member.store), now_ms)
     if differs := _differs(replica, peer.member):
         state = f"the state differs at entry {differs['entry']}: {differs['there']}, here {differs['here']}"
     on_disk = {"epoch": answer.promise.number, "last": answer.last.index, "lag": lag}
@@ -263,7 +267,12 @@ def _differs(replica: Replica, member: Member) -> dict[str, Any] | None:
     return {"entry": found.index, "here": f"{found.here:016x}", "there": f"{found.there:016x}"} if found else None
 
 
-def _with_snapshot(state: str, keys: tuple[int, int] | None) -> str:
-    if not keys:
+def _with_snapshot(state: str, progress: Progress | None, now_ms: int) -> str:
+    if not progress:
         return state
-    return f"{state}: snapshot, {keys[0]:,} of {keys[1]:,} keys ({100 * keys[0] // max(1, keys[1])} %)"
+    keys, total, began_ms = progress
+    text = f"{state}: snapshot, {keys:,} of {total:,} keys ({100 * keys // max(1, total)} %)"
+    if not keys or now_ms - began_ms < ESTIMATE_AFTER_MS:
+        return text
+    left_s = (now_ms - began_ms) * (total - keys) // keys // 1000 + 1
+    return f"{text}, about {f'{left_s} s' if left_s < 120 else f'{left_s // 60} min'} left"

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, contextmanager
 from types import ModuleType
 from typing import NamedTuple
 
-from food.core import donor, durable, primary, snapshot, watches
+from food.core import donor, durable, pace, primary, snapshot, watches
 from food.core import state_machine as state
 
 SMALL = {
@@ -21,8 +21,9 @@ SMALL = {
     (durable, "HASH_EVERY_ENTRIES"): 4,
     (snapshot, "CHUNK_BYTES_MAX"): 250,
     (donor, "RANGE_BYTES_MAX"): 40,
-    (donor, "PACE_BYTES_PER_MS"): 200,
-    (donor, "PACE_BURST_BYTES"): 1_000,
+    (pace, "BYTES_PER_MS"): 200,
+    (pace, "BURST_BYTES"): 1_000,
+    (pace, "SPEEDUP_MAX"): 1,  # a catch-up takes long, so that faults hit it
     (primary, "APPEND_BYTES_MAX"): 120,
     (state, "SESSIONS_MAX"): 4,
     (state, "SESSION_RESULTS_MAX"): 3,

@@ -6,8 +6,8 @@ import os
 import sys
 
 import food.core.backup
-import food.core.donor
 import food.core.durable
+import food.core.pace
 import food.core.replica
 import food.core.snapshot
 import food.daemon.database
@@ -19,7 +19,7 @@ food.core.durable.KEEP_ENTRIES = 40
 food.core.snapshot.CHUNK_BYTES_MAX = 2_000
 food.daemon.database.CHECKPOINT_BYTES = 256 * 1024
 if pace := os.environ.get("PACE_BYTES_PER_MS"):
-    food.core.donor.PACE_BYTES_PER_MS = int(pace)
-    food.core.donor.PACE_BURST_BYTES = food.core.snapshot.CHUNK_BYTES_MAX  # so each piece must be waited for
+    food.core.pace.BYTES_PER_MS, food.core.pace.SPEEDUP_MAX = int(pace), 1
+    food.core.pace.BURST_BYTES = food.core.snapshot.CHUNK_BYTES_MAX  # so each piece must be waited for
 
 sys.exit(main())

@@ -77,6 +77,7 @@ CORE_ORDER = (
     "membership",
     "quota",
     "admission",
+    "pace",
     "donor",
     "peers",
     "proof",

@@ -172,11 +172,22 @@ def test_pieces_are_asked_for_one_by_one_and_installed_whole(
         backup.on_chunk(chunk, 1)
         assert sent(durable) == [FetchChunk(TWO, chunk.at, chunk.number + 1)]
         assert durable.commit == 1
-        assert backup.received_keys == (chunk.number, 8), "a key a piece, the header before"
+        assert backup.received_keys[:2] == (chunk.number, 8), "a key a piece, the header before"
     backup.on_chunk(pieces[-1], 2)
     assert backup.received_keys is None
     assert durable.commit == backup.matched == 9
     assert len(durable.state.rows) == 8
+
+
+def test_after_a_large_piece_the_next_is_asked_for_before_the_save(durable, backup, pieces, monkeypatch) -> None:
+    backup.on_chunk(pieces[0], 1)
+    sent(durable)
+    monkeypatch.setattr("food.core.fetcher.OVERLAP_BYTES", 1)
+    backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 9), 9, 0), 1 + FETCH_RETRY_MS)  # it asks again
+    backup.on_chunk(pieces[1], 1 + FETCH_RETRY_MS)
+    backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 9), 9, 0), 2 * FETCH_RETRY_MS)
+    ready = durable.take_ready(0)
+    assert [fetch for _, fetch in ready.fetch] == [FetchChunk(TWO, pieces[1].at, 2)] and not ready.send
 
 
 def test_a_piece_that_comes_twice_or_early_is_ignored(durable: Durable, backup: Backup, pieces: list[Chunk]) -> None:

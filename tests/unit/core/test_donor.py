@@ -9,8 +9,9 @@ import pytest
 
 from food.core import donor as donor_module
 from food.core import durable as local_module
+from food.core import pace
 from food.core import snapshot as snapshot_module
-from food.core.donor import READER_PATIENCE_MS, SOURCE_IDLE_MS, Donor
+from food.core.donor import CAUGHT_UP_MS, HOLD_PATIENCE_MS, READER_PATIENCE_MS, SOURCE_IDLE_MS, Donor
 from food.core.durable import Durable, blank
 from food.core.environment import Environment
 from food.core.log import pack_members
@@ -77,6 +78,8 @@ def test_pieces_of_the_log_are_bounded(durable: Durable, donor: Donor, monkeypat
 def test_large_entries_are_sent_several_at_a_time(durable: Durable, donor: Donor, size: int, sent: int) -> None:
     """Or a few clients would write faster than a backup can fetch."""
     data = bytes(size)
+    donor.on_fetch(B, Fetch(EPOCH, 21), 0)
+    given(durable)
     durable.append([Entry(index, EPOCH, Kind.COMMAND, data) for index in range(23, 123)])
     donor.on_fetch(B, Fetch(EPOCH, 22), 0)
     ((_, piece),) = given(durable)
@@ -191,8 +194,9 @@ def test_the_log_is_kept_for_the_slowest_reader(durable: Durable, donor: Donor) 
 
 @pytest.fixture
 def slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(donor_module, "PACE_BYTES_PER_MS", 10)
-    monkeypatch.setattr(donor_module, "PACE_BURST_BYTES", 100)
+    monkeypatch.setattr(pace, "BYTES_PER_MS", 10)
+    monkeypatch.setattr(pace, "SPEEDUP_MAX", 1)
+    monkeypatch.setattr(pace, "BURST_BYTES", 100)
 
 
 def served(durable: Durable, donor: Donor, now_ms: int) -> list[str]:
@@ -269,39 +273,89 @@ def test_a_reader_that_would_have_to_begin_again_is_exempt_from_the_budget(
     assert served(durable, donor, 0) == ["n2"]
 
 
-def test_large_writes_wait_for_a_reader_that_would_have_to_begin_again(
-    durable: Durable, donor: Donor, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def holds_at(percent: int) -> bool:
+@pytest.fixture
+def holds_at(durable: Durable, donor: Donor, monkeypatch: pytest.MonkeyPatch):
+    """Whether a large write waits while so much of the reader's memory is used."""
+
+    def holds(percent: int) -> bool:
         monkeypatch.setattr(local_module, "KEEP_FOR_READER_BYTES", 100 * durable.log.size // percent)
         return donor.holds_back(bytes(2_000))
 
     monkeypatch.setattr(local_module, "KEEP_BYTES", 0)
+    return holds
+
+
+def send_all(durable: Durable, donor: Donor, now_ms: int) -> None:
+    donor.on_fetch(B, Fetch(EPOCH, 0), now_ms)
+    while not (piece := given(durable)[-1][1]).final:
+        donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, piece.number + 1), now_ms)
+
+
+def test_large_writes_wait_for_a_reader_that_would_have_to_begin_again(durable, donor, holds_at) -> None:
     assert not holds_at(90), "nobody reads"
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     assert not holds_at(20) and holds_at(40) and not donor.holds_back(b"small")
-    donor.tick(READER_PATIENCE_MS + 1)
+    donor.on_ack("b", 0, HOLD_PATIENCE_MS)
+    donor.tick(HOLD_PATIENCE_MS)
+    assert holds_at(40), "a turn of the reader may be long"
+    donor.tick(HOLD_PATIENCE_MS + 1)
     assert not holds_at(90), "the reader may be dead"
-    while not (piece := given(durable)[0][1]).final:
-        donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, piece.number + 1), 2_000)
-    donor.tick(5_000)
+    send_all(durable, donor, 6_000)
+    donor.tick(9_000)
     assert not holds_at(70) and holds_at(80), "it installs the snapshot"
-    donor.on_fetch(B, Fetch(EPOCH, 20), 5_000)
+    donor.on_ack("b", 20, 9_000)
+    assert not holds_at(80), "it had asked for nothing since, and so lacks nothing"
+
+
+def test_large_writes_wait_as_long_as_a_reader_loads_its_snapshot(durable, donor, holds_at) -> None:
+    send_all(durable, donor, 0)
+    for now_ms in range(0, 3 * SOURCE_IDLE_MS, 3_000):
+        donor.on_fetch(B, Fetch(EPOCH, 20), now_ms)
+        donor.tick(now_ms + 3_000)
+        assert holds_at(80) and not holds_at(70)
+
+
+@pytest.mark.parametrize("end", ["has all", "asks no more", "gets no answer", "dies"])
+def test_after_its_snapshot_a_reader_gains_on_the_writers(durable, donor, holds_at, end) -> None:
+    send_all(durable, donor, 0)
+    donor.on_fetch(B, Fetch(EPOCH, 20), 0)
+    donor.on_ack("b", 20, 0)
+    donor.on_ack("c", 22, 0)
     assert not holds_at(80)
     durable.append([Entry(23, EPOCH, Kind.COMMAND, bytes(9_000))])
-    donor.on_fetch(B, Fetch(EPOCH, 20), 5_000)
+    donor.on_fetch(B, Fetch(EPOCH, 20), 0)
     assert holds_at(10), "it has asked again, and got no further"
-    donor.on_fetch(B, Fetch(EPOCH, 22), 5_000)
+    donor.on_fetch(B, Fetch(EPOCH, 22), 0)
     assert holds_at(10), "half of what it has got is too little"
-    donor.on_fetch(B, Fetch(EPOCH, 23), 5_000)
+    donor.on_fetch(B, Fetch(EPOCH, 23), 0)
     assert not holds_at(10)
     durable.append([Entry(24, EPOCH, Kind.COMMAND, bytes(9_000))])
+    donor.on_ack("b", 23, CAUGHT_UP_MS)
     assert holds_at(10)
-    donor.tick(5_001 + READER_PATIENCE_MS)
-    assert not holds_at(90), "it has caught up"
-    donor.on_fetch(B, Fetch(EPOCH, 23), 5_001 + SOURCE_IDLE_MS)
-    donor.tick(5_001 + SOURCE_IDLE_MS)
-    assert not holds_at(90), "no answer reaches it"
+    if end == "has all":
+        donor.on_ack("b", 24, CAUGHT_UP_MS)
+    elif end == "asks no more":
+        donor.on_ack("b", 23, CAUGHT_UP_MS + 1)
+    else:
+        if end == "gets no answer":
+            donor.on_fetch(B, Fetch(EPOCH, 23), SOURCE_IDLE_MS)
+        donor.tick(SOURCE_IDLE_MS + 1)
+    assert not holds_at(90)
+
+
+def test_a_reader_that_fetches_beyond_its_snapshot_has_installed_it(durable, donor, holds_at) -> None:
+    send_all(durable, donor, 0)
+    assert holds_at(80)
+    donor.on_fetch(B, Fetch(EPOCH, 21), 0)
+    assert not holds_at(80)
+
+
+def test_a_large_piece_is_not_sent_again_while_it_may_be_on_its_way(durable: Durable, donor: Donor) -> None:
+    durable.append([Entry(23, EPOCH, Kind.COMMAND, bytes(1024 * 1024))])
+    for now_ms, copies in ((0, 1), (300, 0), (1_800, 0), (2_100, 1)):
+        donor.on_fetch(B, Fetch(EPOCH, 22), now_ms)
+        assert len(given(durable)) == copies
+        assert (donor.fetched_ms("b"), donor.fetched_ms("c")) == (now_ms, None)
 
 
 def test_the_debt_is_bounded(durable: Durable, slow: None, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -327,9 +381,9 @@ def test_a_candidate_is_exempt_from_the_budget(durable: Durable, slow: None) -> 
 
 def test_how_much_of_a_snapshot_was_sent(durable: Durable, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
-    assert donor.sent_keys("b") == (0, 19)
+    assert donor.sent_keys("b") == (0, 19, 0)
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), 0)
-    assert donor.sent_keys("b") == (1, 19)
+    assert donor.sent_keys("b") == (1, 19, 0)
     assert donor.sent_keys("c") is None
     given(durable)
     read_to_the_end(durable, donor, B, 0)

@@ -22,6 +22,7 @@ from food.core.messages import (
     Ask,
     Entry,
     Epoch,
+    FetchChunk,
     Heartbeat,
     Kind,
     Member,
@@ -219,3 +220,12 @@ def test_the_disk_of_the_simulator_reads_back_what_was_saved() -> None:
     assert after.log.last == before.log.last
     assert after.promise == before.promise
     assert after.starts == before.starts + 1
+
+
+def test_the_next_piece_of_a_snapshot_may_be_asked_for_before_the_save() -> None:
+    replica, shell = alone()
+    shell.take()
+    replica.durable.ready.fetch.append(("n2", FetchChunk(replica.durable.promise, replica.durable.log.last, 1)))
+    replica.durable.remember("b", 1, "incarnation")
+    finish_turn(replica, shell, 1)
+    assert shell.take() == ["send FetchChunk", "save"]

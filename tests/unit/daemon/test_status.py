@@ -175,6 +175,9 @@ def test_the_report_says_how_much_of_a_snapshot_has_arrived(
         replica.step(N2, chunk, 300)
     (own,) = (row for row in report(replica, transport, 300)["members"] if row["node"] == "n1")
     assert own["state"].endswith(": snapshot, 3 of 8 keys (37 %)") and own["lag"] == 8
+    for now_ms, left in ((3_300, "6 s"), (300_300, "8 min")):
+        (own,) = (row for row in report(replica, transport, now_ms)["members"] if row["node"] == "n1")
+        assert own["state"].endswith(f"(37 %), about {left} left")
 
 
 def test_a_primary_says_how_much_of_a_snapshot_it_has_sent(

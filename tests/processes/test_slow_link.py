@@ -1,0 +1,69 @@
+"""A node catches up over 10 Mbit/s with 50 ms of delay each way, while a client writes."""
+
+import os
+import time
+
+import pytest
+from support.daemons import Cluster, client, level, report
+from support.marks import only_long
+from support.slow_link import SlowLink
+from support.waiting import wait
+
+from food import Put
+from food.client.retry import VALUE_BYTES_MAX
+
+PORT = 19_340
+SHORT_LOG = """import food.core.durable as durable, runpy
+durable.KEEP_ENTRIES, durable.FLUSH_MS = {}, 50
+runpy.run_module("food.daemon", run_name="__main__")"""
+ROUTES = {
+    (f"127.0.2.{node}", port): ((f"127.0.1.{node}", port), node == 3) for node in (1, 2, 3) for port in (PORT, PORT + 1)
+}
+
+
+@pytest.mark.parametrize(
+    ("by", "keys", "value_bytes"),
+    [
+        ("snapshot", 60, 50_000),
+        pytest.param("snapshot", 10_000, 1_000, marks=only_long),
+        pytest.param("snapshot", 8, VALUE_BYTES_MAX, marks=only_long),
+        pytest.param("log", 8, VALUE_BYTES_MAX, marks=only_long),
+    ],
+)
+def test_a_catch_up_over_a_slow_link_ends_and_alarms_nobody(by, keys, value_bytes, tmp_path):
+    program = "-c", SHORT_LOG.format(2 if by == "snapshot" else 20_000)
+    cluster = Cluster(3, PORT, program, {"FOOD_LOG_DIRECTORY": str(tmp_path)})
+    cluster.addresses["n3"] = "127.0.2.3"
+    with SlowLink(ROUTES, 10e6, 0.05) as link, cluster, client(cluster, "n1") as food:
+        cluster.promote("n1", 60)
+        level(cluster, within_s=60)
+        cluster["n3"].kill()
+        batch = max(1, 100_000 // value_bytes)
+        for first in range(0, keys, batch):
+            food.txn(then=[Put(f"key/{first + n}", os.urandom(value_bytes)) for n in range(batch)])
+        wait(lambda: n3_seen_by(cluster["n1"])["answers"] is False, 60, "n1 does not miss n3")
+        cluster.addresses = {"n1": "127.0.2.1", "n2": "127.0.2.2", "n3": "127.0.1.3"}
+        logged = len((tmp_path / "food.log").read_text())
+        began, carried_bytes, states = time.monotonic(), link.outward.carried_bytes, []
+        cluster["n3"].start()
+        wait(lambda: n3_seen_by(cluster["n1"])["answers"], 60, "n3 does not answer")
+
+        def caught_up():
+            food.put("beside", "it")
+            time.sleep(0.1)
+            states.append(n3_seen_by(cluster["n1"])["state"])
+            return states[-1] == "in sync"
+
+        wait(caught_up, 90, "n3 does not catch up")
+        took_s, share = time.monotonic() - began, (link.outward.carried_bytes - carried_bytes) / (keys * value_bytes)
+        level(cluster, within_s=60)
+        log = (tmp_path / "food.log").read_text()[logged:]
+    assert not [state for state in states[:-1] if not state.startswith("catching up")]
+    assert log.count("receiving a snapshot") == (by == "snapshot")
+    assert not [line for line in log.splitlines() if "warning" in line or "error" in line or "lost the" in line]
+    assert share < 1.5, "pieces were sent twice"
+    print(f"figure: {keys:,} values of {value_bytes:,} B by {by}: {took_s:.1f} s, {share:.2f} times their bytes")
+
+
+def n3_seen_by(node):
+    return next(row for row in report(node)["members"] if row["node"] == "n3")
