@@ -12,7 +12,6 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Any
 
@@ -21,6 +20,7 @@ from food.client.errors import FoodError, LeaseLost, OutcomeUnknown, ProtocolErr
 from food.client.retry import TXN_PARTS_MAX, Outcome, Request
 from food.foodctl.backup_file import About, Pair, Reader
 from food.foodctl.client_pool import ClientPool, PooledClient
+from food.foodctl.messages import tell
 from food.foodctl.progress import Progress
 from food.foodctl.restore_pace import KEY_BYTES, Pace
 
@@ -50,8 +50,7 @@ def prepare(client: Client, about: About, missing: bool) -> bool:
             f"the cluster has {keys} keys: a backup is restored into an empty one. To add only the missing keys, "
             "use --missing"
         )
-    since_s = (datetime.now(UTC) - datetime.fromisoformat(about.made)).total_seconds()
-    client.raise_revision(about.revision + RAISED_BY + WRITES_S_MAX * max(0, round(since_s)))
+    client.raise_revision(about.revision + RAISED_BY + WRITES_S_MAX * about.age_s)
     if not (missing or marked):
         client.grant(MARK_TTL_MS / 1000, number=mark_of(about))
     return marked or not missing
@@ -85,22 +84,25 @@ class Restore:
 
     def run(self) -> None:
         """Raises a round's error once all its transactions have ended."""
-        with Progress("restored", self._keys) as progress:
-            try:
+        try:
+            with Progress("restored", self._keys) as progress:
                 while batches := self._next_batches():
                     self._round(batches)
                     progress.add(self.written + self.present + self.left_out - progress.done)
-            except Unavailable as error:
-                if not self.written:
-                    raise
-                raise self._unfinished(error) from None  # Unavailable would mean that nothing was changed
-            except OutcomeUnknown as error:
-                raise self._unfinished(error) from None
+        except (Unavailable, OutcomeUnknown) as error:
+            if self.written or error.executed:  # Unavailable would mean that nothing was changed
+                raise OutcomeUnknown(f"{error}; {self._remedy}") from None
+            raise
+        except (FoodError, KeyboardInterrupt):
+            if self.written:
+                tell(self._remedy)
+            raise
         now_s = time.monotonic()
         self._wait(sum(client.finish(now_s, CLOSE_WAIT_S) for client in self._clients))
 
-    def _unfinished(self, error: FoodError) -> OutcomeUnknown:
-        return OutcomeUnknown(f"{error}; {self.written:,} keys were written: run the same command again to finish")
+    @property
+    def _remedy(self) -> str:
+        return f"{self.written:,} keys were written: run the same command again to finish"
 
     # --- From the file ---
 

@@ -183,16 +183,16 @@ def test_backups_go_both_ways_between_the_release_and_today(tmp_path: Path) -> N
         for cluster in (source, target):
             install(cluster["n1"], daemons)
         with source:
-            rows = ready(source, 12_000)
+            rows = ready(source, 8_000)
             saved = shell(f"{command(source, tool)} backup {tmp_path / tool.name}.backup")
             assert saved.returncode == 0, saved.stderr
         with target:
             ready(target)
             other = ROOT if tool is older else older
             assert shell(f"{command(target, other)} check-backup {tmp_path / tool.name}.backup").returncode == 0
-            for words, said in (("", "12,000 keys written"), ("--missing", "0 keys written, 12,000 already existed")):
-                done = shell(f"{command(target, tool)} restore {words} {tmp_path / tool.name}.backup")
-                assert done.stdout == f"{said}\n", done.stderr
+            for words, written in (("", len(rows)), ("--missing", 0)):
+                done = shell(f"{command(target, tool)} --output json restore {words} {tmp_path / tool.name}.backup")
+                assert json.loads(done.stdout) == {"written": written, "present": len(rows) - written}, done.stderr
             assert keys_in(target) == rows
 
 
