@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import select
 import time
@@ -12,11 +13,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from food.client.channels import CLOSE_WAIT_S, ROUND_MS, Settings, Sockets, StatusQuery
+import zmq
+
+from food.client.channels import CLOSE_WAIT_S, EVENTS, POLLIN, ROUND_MS, Settings, Sockets, StatusQuery
 from food.client.connection import Connection
 from food.client.errors import FoodError, OutcomeUnknown
 from food.client.retry import REQUESTER_SHIFT, Outcome, Reply, Request, Requester, read_reply
 from food.client.status import Status
+
+SIGNALS_MAX = 16  # at a time. The event loop reports the others next
+ROUND_S = ROUND_MS / 1000
 
 
 class WatchedSockets(Sockets):
@@ -28,20 +34,43 @@ class WatchedSockets(Sockets):
     def __init__(self, settings: Settings):
         super().__init__(settings)
         self.epoll = select.epoll()
+        self._by_descriptor: dict[int, zmq.Socket[bytes]] = {}
+        self._used: set[zmq.Socket[bytes]] = set()  # any call on a socket may swallow its descriptor's signal
+
+    def readable(self) -> list[tuple[Any, int]]:
+        """The sockets that may have messages. `poller.poll` takes system calls for each, also the other nodes'."""
+        if self._used:  # the event loop reports the others
+            used, self._used = self._used, set()
+            return [(socket, POLLIN) for socket in used if int(socket.get(EVENTS)) & POLLIN]
+        return [(self._by_descriptor[descriptor], POLLIN) for descriptor, _ in self.epoll.poll(0, SIGNALS_MAX)]
 
     def close(self) -> None:
         self.epoll.close()
         super().close()
 
+    def _send(self, endpoint: str, frame: bytes, claim: bytes | None = None) -> bool:
+        sent = super()._send(endpoint, frame, claim)
+        if connection := self._connections.get(endpoint):
+            self._used.add(connection.socket)
+        return sent
+
+    def _check(self, connection: Connection, now: float) -> None:
+        self._used.add(connection.socket)
+        super()._check(connection, now)
+
     def _open(self, endpoint: str) -> Connection | None:
         connection = super()._open(endpoint)
         for socket in connection.sockets if connection else ():
             self.epoll.register(int(socket.FD), select.EPOLLIN)
+            self._by_descriptor[int(socket.FD)] = socket
+            self._used.add(socket)
         return connection
 
     def _close(self, connection: Connection) -> None:
         for socket in connection.sockets:
             self.epoll.unregister(int(socket.FD))
+            del self._by_descriptor[int(socket.FD)]
+            self._used.discard(socket)
         super()._close(connection)
 
 
@@ -87,7 +116,8 @@ class Channels:
         self._outcomes: dict[Requester, asyncio.Future[Outcome]] = {}  # of the requests under way
         self._loop: asyncio.AbstractEventLoop | None = None
         self._due: list[Requester] = []  # those that have something to send in the next `_exchange`
-        self._ticking = False  # whether `_tick` is going to be called
+        self._ticking: asyncio.TimerHandle | None = None  # calls `_tick`, at this time:
+        self._tick_at = math.inf
         self._closed = False
         self._release = _Release(self._sockets)
         # Not in __del__: if a client is collected as part of a cycle, ZeroMQ's context has forgotten its sockets by
@@ -105,6 +135,7 @@ class Channels:
         try:
             outcome = requester.submit(request, time.monotonic(), timeout_s) or await self._outcome(requester)
         finally:
+            self._outcomes.pop(requester, None)
             requester.interrupt()  # matters only if the task was cancelled: otherwise the request has ended
             self._idle.append(requester)
         if outcome.error:
@@ -115,7 +146,7 @@ class Channels:
         self._begin()
         look = StatusQuery(self._sockets, timeout_s, everybody)
         while look.goes_on():
-            await asyncio.sleep(ROUND_MS / 1000)
+            await asyncio.sleep(ROUND_S)
             self._begin()  # raises FoodError if the client was closed meanwhile
             self._receive()
         return look.status()
@@ -130,11 +161,12 @@ class Channels:
         for requester in self._requesters:
             requester.interrupt()
             requester.session.abandon()
+        closer = self._new_requester()
         try:
-            closer = self._new_requester()
             if self._loop is asyncio.get_running_loop() and closer.finish(time.monotonic(), CLOSE_WAIT_S):
                 await self._outcome(closer)
         finally:
+            self._outcomes.pop(closer, None)
             self._release.now()
 
     # --- Inside ---
@@ -153,18 +185,13 @@ class Channels:
         self._requesters.append(Requester(self._sockets.finder, self._abandoned, len(self._requesters)))
         return self._requesters[-1]
 
-    async def _outcome(self, requester: Requester) -> Outcome:
+    def _outcome(self, requester: Requester) -> asyncio.Future[Outcome]:
+        """The caller removes it from `_outcomes` in the end."""
         assert self._loop
         outcome: asyncio.Future[Outcome] = self._loop.create_future()
         self._outcomes[requester] = outcome
         self._send_soon(requester)
-        if not self._ticking:
-            self._ticking = True
-            self._tick()
-        try:
-            return await outcome
-        finally:
-            del self._outcomes[requester]
+        return outcome
 
     def _end(self, requester: Requester, outcome: Outcome) -> None:
         waiting = self._outcomes[requester]
@@ -172,19 +199,26 @@ class Channels:
             waiting.set_result(outcome)
 
     def _tick(self) -> None:
-        """Asks the retry rules from time to time, as long as there are requests."""
-        assert self._loop
-        self._ticking = bool(self._outcomes)
-        if not self._ticking:
+        """Asks the retry rules each round, as long as there are requests. Watches that merely wait need no rounds."""
+        self._ticking, self._tick_at = None, math.inf
+        if not self._outcomes or self._sockets.closed:
             return
         now = time.monotonic()
         for requester in self._outcomes:
             if outcome := requester.expire(now):
                 self._end(requester, outcome)
         self._sockets.send_probes(now)
-        self._due = [*self._outcomes]
-        self._exchange()
-        self._loop.call_later(ROUND_MS / 1000, self._tick)
+        for requester in self._outcomes:
+            self._sockets.send_due(requester, now)
+        self._take_all(self._sockets.poller.poll(0), now)
+        self._tick_by(max(now + ROUND_S, min(requester.rests_until for requester in self._outcomes)), now)
+
+    def _tick_by(self, at: float, now: float) -> None:
+        assert self._loop
+        if at < self._tick_at:
+            if self._ticking:
+                self._ticking.cancel()
+            self._ticking, self._tick_at = self._loop.call_later(at - now, self._tick), at
 
     def _send_soon(self, requester: Requester) -> None:
         """Together with the others of this turn of the event loop: then ZeroMQ's thread is woken less often."""
@@ -200,17 +234,26 @@ class Channels:
         due, self._due, now = self._due, [], time.monotonic()
         for requester in due:
             self._sockets.send_due(requester, now)
+        if self._sockets.finder.wanted:
+            self._sockets.send_probes(now)
         self._receive()
 
     def _receive(self) -> None:
         if self._sockets.closed:
             return
-        for endpoint, frame in self._sockets.receive(self._sockets.poller.poll(0)):
-            if reply := read_reply(frame):
-                self._take(endpoint, reply)
+        now = time.monotonic()
+        if ready := self._sockets.readable():
+            self._take_all(ready, now)
+        if self._outcomes:
+            self._tick_by(now + ROUND_S, now)
 
-    def _take(self, endpoint: str, reply: Reply) -> None:
-        number, now = reply.attempt >> REQUESTER_SHIFT, time.monotonic()
+    def _take_all(self, ready: list[tuple[Any, int]], now: float) -> None:
+        for endpoint, frame in self._sockets.receive(ready):
+            if reply := read_reply(frame):
+                self._take(endpoint, reply, now)
+
+    def _take(self, endpoint: str, reply: Reply, now: float) -> None:
+        number = reply.attempt >> REQUESTER_SHIFT
         # An answer that belongs to no requester is a node's status, which any of them understands.
         requester = self._requesters[number if number < len(self._requesters) else 0]
         outcome = requester.take(endpoint, reply, now)

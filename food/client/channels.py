@@ -32,7 +32,7 @@ IDLE_S = 60.0  # then a channel is closed if another thread still uses the clien
 CLOSE_WAIT_S = 0.5  # for closing the sessions; if that fails, the servers drop them themselves in time
 
 # Plain integers: with pyzmq's enumerations every `&` takes as long as the rest of the line.
-POLLIN, POLLOUT, NOBLOCK = int(zmq.POLLIN), int(zmq.POLLOUT), int(zmq.NOBLOCK)
+POLLIN, POLLOUT, NOBLOCK, EVENTS = int(zmq.POLLIN), int(zmq.POLLOUT), int(zmq.NOBLOCK), int(zmq.EVENTS)
 
 
 class Settings(NamedTuple):
@@ -125,14 +125,19 @@ class Sockets:
                 continue
             if event & POLLOUT:
                 self.poller.register(socket, POLLIN)
-            with suppress(zmq.Again):
-                for _ in range(BATCH_MAX if event & POLLIN else 0):
-                    yield connection.endpoint, socket.recv(NOBLOCK)
+            for number in range(BATCH_MAX if event & POLLIN else 0):
+                if number == 1 and not int(socket.get(EVENTS)) & POLLIN:
+                    break  # mostly there is one message, and to ask costs less than the exception
+                try:
+                    frame = socket.recv(NOBLOCK)
+                except zmq.Again:
+                    break
+                yield connection.endpoint, frame
         self._fetch_keys_early()
 
     def _fetch_keys_early(self) -> None:
         """The other members are reached with keys. This machine's daemon gives them, and may be down later."""
-        if self.finder.others or self.finder.learned:
+        if not self.keyring.loaded and (self.finder.others or self.finder.learned):
             with suppress(zmq.ZMQError):  # this process has no file descriptor left
                 self.keyring.keys(self._context)
 

@@ -40,7 +40,7 @@ class Keyring:
         self._path = key_file or os.environ.get("FOOD_KEY_FILE") or None
         self._local_socket = local_socket
         self._keys = read_client_file(self._path) if self._path else None
-        self._loaded = self._path is not None
+        self.loaded = self._path is not None
         self._renewed_at = 0.0
 
     @property
@@ -49,9 +49,9 @@ class Keyring:
 
     def keys(self, context: zmq.Context[zmq.Socket[bytes]]) -> ClientKeys | None:
         """None if there are none: then the client connects in plaintext."""
-        if not self._loaded:
+        if not self.loaded:
             self._keys = self._load(context)
-            self._loaded = True
+            self.loaded = True
         return self._keys
 
     def renew(self, now: float, context: zmq.Context[zmq.Socket[bytes]]) -> bool:

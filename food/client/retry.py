@@ -388,6 +388,14 @@ class Requester:
     def busy(self) -> bool:
         return self.call is not None
 
+    @property
+    def rests_until(self) -> float:
+        """Before this time `due` and `expire` have nothing new to say, unless a frame arrives. 0 but for a watch."""
+        call = self.call
+        if not call or call.kind != "e" or call.sent_to is None or self.finder.wanted:
+            return 0.0
+        return 0.0 if call.endpoint or call.compacted or call.denied else min(call.late_at, self.deadline)
+
     def submit(self, request: Request, now: float, timeout_s: float) -> Outcome | None:
         """Starts a request. Returns an Outcome at once if the request's arguments are wrong."""
         assert self.call is None, "one request at a time"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -14,7 +15,7 @@ from food import FoodError, Unavailable, aio
 from food.client import channels
 from food.client.keyring import Keyring
 from food.client.listing import Row
-from food.client.retry import Requester
+from food.client.retry import Request, Requester
 
 
 @pytest.fixture
@@ -162,3 +163,32 @@ def test_a_client_of_another_event_loop_says_so(cluster: StandIn) -> None:
         asyncio.run(food.get("k"))
     asyncio.run(food.close())
     assert food._channels._sockets.closed
+
+
+def test_a_watch_that_waits_needs_no_rounds_and_delays_nobody(cluster, monkeypatch) -> None:
+    """Only the third node answers watches here, as if the others stood still."""
+    answer, rounds = cluster._answer, []
+    monkeypatch.setattr(
+        cluster, "_answer", lambda node, frame: [] if node < 2 and b"\xa1e" in frame else answer(node, frame)
+    )
+    expire = Requester.expire
+    monkeypatch.setattr(Requester, "expire", lambda requester, now: rounds.append(now) or expire(requester, now))
+    monkeypatch.setattr("food.client.retry.WATCH_S", 60)
+
+    async def main() -> None:
+        async with aio.Client(cluster.endpoints) as food, asyncio.timeout(30):
+            await food.put("k", "v")
+            await food.status()
+            watch = asyncio.create_task(food._channels.run(Request("e", "", (b"", None)), 120))
+            while food._channels._tick_at < time.monotonic() + 30 or not food._channels._ticking:
+                await asyncio.sleep(0.01)
+            rounds.clear()
+            await asyncio.sleep(0.2)
+            assert not rounds and not watch.done()
+            cluster.faults.append("ignore")  # only a round sends it again
+            assert await food.put("k", "w") == 2
+            watch.cancel()
+            monkeypatch.setattr("food.client.retry.WATCH_S", 0.1)
+            assert await food._channels.run(Request("e", "", (b"", None)), 120) == ["c", 2, []]
+
+    asyncio.run(main())
