@@ -32,6 +32,7 @@ from food.gateway.errors import (
     EtcdError,
     refuse,
 )
+from food.gateway.gets import Gets
 from food.gateway.identity import Identity
 from food.gateway.key_values import KeyValues, Row
 from food.gateway.key_values import shown as shown
@@ -71,6 +72,7 @@ def span(request: Message) -> Span:
 class Kv:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._daemons, self._identity = daemons, identity
+        self._gets = Gets(daemons)
         self._background: set[asyncio.Task[None]] = set()
 
     # --- Reading ---
@@ -78,8 +80,7 @@ class Kv:
     async def range(self, request: Message) -> Message:
         check(request, "request_range")
         if not any(BEYOND_A_GET(request)):  # most reads: one key as it is now, so neither limit nor order matters
-            key = request["key"]
-            rows, _, at = await self._daemons.read("rows", key, key + b"\0", 1, False, 0, stale=request["serializable"])
+            rows, _, at = await self._gets.get(request["key"], request["serializable"])
             return {"header": self._identity.header(at), "kvs": [*map(shown, rows)], "more": False, "count": len(rows)}
         return await self._at_one_moment(request["revision"], lambda: self._range(request))
 
