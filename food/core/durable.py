@@ -200,7 +200,9 @@ class Durable:
     def reached(self, values: Mapping[str, int]) -> int:
         """The greatest value that enough members have reached."""
         found = quorum.reached(self.voters, values)
-        return min([found, *(values.get(store, 0) for store in self.needed_besides)])
+        for store in self.needed_besides:
+            found = min(found, values.get(store, 0))
+        return found
 
     @property
     def founding_nodes(self) -> tuple[str, ...]:

@@ -234,7 +234,8 @@ class Primary:
 
     def _publish_entries(self) -> None:
         log, ready = self._durable.log, self._durable.ready
-        while entries := log.after(self._published.index, APPEND_BYTES_MAX):
+        while self._published.index < log.last.index:
+            entries = log.after(self._published.index, APPEND_BYTES_MAX)
             append = Append(self.epoch, self._published, entries, self._durable.commit)
             # A member list must be saved before it is published, because it rules here from its append on.
             after_save = ready.publish_saved or any(entry.kind == Kind.MEMBERS for entry in entries)
@@ -257,7 +258,8 @@ class Primary:
         self._matched[store] = max(self._matched.get(store, 0), ack.matched)
         self._echoed[store] = max(self._echoed.get(store, 0), ack.round)
         self._heard_ms[store] = now_ms
-        self.maybe_commit()
+        if self._durable.commit < self._durable.log.last.index:
+            self.maybe_commit()
         return self._serve_reads(now_ms)
 
     def maybe_commit(self) -> None:

@@ -340,7 +340,13 @@ class Replica:
         if sender.store == self.durable.store:
             self._on_same_store(sender, message, now_ms)
             return
-        match message:
+        match message:  # first those that clients wait for: each case that does not fit takes time
+            case Ack():
+                if self.primary and message.epoch == self.primary.epoch:
+                    self.primary.on_ack(sender, message, now_ms)
+                    self.donor.on_ack(sender.store, message.matched, now_ms)
+            case Heartbeat() | Append():
+                self._on_published(sender, message, now_ms)
             case Ask():
                 self._on_ask(sender, message, now_ms)
             case Answer():
@@ -358,16 +364,10 @@ class Replica:
                     self.candidate.on_sealed(sender, message, now_ms)
             case Refused():
                 self._on_refused(sender, message, now_ms)
-            case Append() | Heartbeat():
-                self._on_published(sender, message, now_ms)
             case Chunk(final=True) if self.durable.staged_only:
                 self._last_piece = sender, message  # after it there is no state until the save is done
             case Range() | Chunk():
                 self._on_fetched(sender, message, now_ms)
-            case Ack():
-                if self.primary and message.epoch == self.primary.epoch:
-                    self.primary.on_ack(sender, message, now_ms)
-                    self.donor.on_ack(sender.store, message.matched, now_ms)
             case _:  # Fetch or FetchChunk
                 self._on_fetch(sender, message, now_ms)
         if self.candidate:

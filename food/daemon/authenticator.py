@@ -123,6 +123,8 @@ class Authenticator:
 
     def handle(self, ready: Set[object]) -> Set[object]:
         """Handles what arrived at the authenticator's own sockets, and returns those of `ready` that are its own."""
+        if self.zap not in ready and ready.isdisjoint(self.listeners):
+            return frozenset()
         own = {socket for socket in (self.zap, *self.listeners) if socket in ready}
         if self.zap in own:
             self._answer_requests()

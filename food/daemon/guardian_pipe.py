@@ -95,7 +95,8 @@ class GuardianPipe:
 
     def feed_watchdog(self, now_ms: int) -> None:
         """Tells the guardian's watchdog that the loop goes on. To be called often; sends only when one is due."""
-        self._flush()
+        if self._unsent:
+            self._flush()
         if now_ms - self._heartbeat_ms >= HEARTBEAT_MS and not self._unsent:
             self._heartbeat_ms = now_ms
             self._heartbeats += 1

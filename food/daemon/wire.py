@@ -41,7 +41,7 @@ from food.core.messages import (
     Supports,
 )
 from food.shared.codec import BadFrame, pack, shown, unpack
-from food.shared.unpack import is_whole
+from food.shared.unpack import NUMBER_MAX
 
 WIRE_VERSION = 1
 LENIENT = "+"
@@ -62,7 +62,7 @@ class Envelope(NamedTuple):
 def encode(cluster: str, sender: Member, message: Message) -> bytes:
     code = _CODES[type(message)]
     fields: Iterable[Any] = message
-    if isinstance(message, Append | Range):
+    if isinstance(message, (Append, Range)):
         fields = (message.epoch, message.prev, pack_runs(message.entries), message.commit)
     elif isinstance(message, Answer) and not message.incarnation.endswith(LENIENT):
         fields = message[:ANSWER_FIELDS_FIRST]
@@ -71,10 +71,12 @@ def encode(cluster: str, sender: Member, message: Message) -> bytes:
 
 def decode(frame: bytes) -> Envelope:
     """Raises BadFrame, whose text says what is wrong."""
-    match unpack(frame, PEER_FRAME_BYTES_MAX, PEER_ITEMS_MAX):
-        case [int(version), *_] if version != WIRE_VERSION:
+    match unpack(frame, PEER_FRAME_BYTES_MAX, PEER_ITEMS_MAX):  # patterns such as `str(node)` would double the time
+        case [version, *_] if isinstance(version, int) and version != WIRE_VERSION:
             raise BadFrame(f"protocol version {version}, this node speaks {WIRE_VERSION}: update the older one")
-        case [_, str(cluster), str(node), str(store), int(code), *fields] if code in _DECODERS:
+        case [_, cluster, node, store, code, *fields] if (
+            type(cluster) is type(node) is type(store) is str and isinstance(code, int) and code in _DECODERS
+        ):
             try:
                 return Envelope(cluster, Member(node, store), _DECODERS[code](fields))
             except (ValueError, TypeError, LookupError) as error:
@@ -109,7 +111,7 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
 
 
 def _int(value: Any) -> int:
-    if not is_whole(value):
+    if type(value) is not int or not 0 <= value <= NUMBER_MAX:
         raise ValueError(f"{shown(value)} where a whole number belongs")
     return value
 
@@ -178,6 +180,17 @@ def _append(fields: list[Any]) -> Append:
     return Append(epoch, position, entries, _int(commit))
 
 
+def _heartbeat(fields: list[Any]) -> Heartbeat:
+    """This and `_ack` are written out, because every read waits for both."""
+    epoch, last, commit, round_, *_ = fields
+    return Heartbeat(_epoch(epoch), _position(last), _int(commit), _int(round_))
+
+
+def _ack(fields: list[Any]) -> Ack:
+    epoch, matched, round_, *_ = fields
+    return Ack(_epoch(epoch), _int(matched), _int(round_))
+
+
 def _range(fields: list[Any]) -> Range:
     return Range(*_append(fields))
 
@@ -224,8 +237,8 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
     (4, Sealed, _decoder(Sealed, _epoch, _position, _int, _texts)),
     (5, Refused, _decoder(Refused, _epoch, _bool)),
     (6, Append, _append),
-    (7, Heartbeat, _decoder(Heartbeat, _epoch, _position, _int, _int)),
-    (8, Ack, _decoder(Ack, _epoch, _int, _int)),
+    (7, Heartbeat, _heartbeat),
+    (8, Ack, _ack),
     (9, Fetch, _decoder(Fetch, _epoch, _int)),
     (10, Range, _range),
     (11, FetchChunk, _decoder(FetchChunk, _epoch, _position, _int)),

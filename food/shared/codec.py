@@ -20,6 +20,8 @@ FRAME_BYTES_MAX = 2 * 1024 * 1024  # of a request by a client or by the agent, a
 # to a thousand such headers: without these limits a frame of 2 MiB kept Debian's msgpack 1.0.3 busy for five seconds.
 REQUEST_ITEMS_MAX = 1_000
 ITEMS_MAX = 16 * 1024  # in a reply: more than a range has rows
+PACKER_BYTES_MAX = 64 * 1024  # a Packer keeps its buffer, so it is not used again after a larger frame
+_idle_packers: list[Any] = []  # to make one takes twice as long as to pack a small frame
 _SHORT = reprlib.Repr()
 _SHORT.maxlevel = 2
 
@@ -31,9 +33,15 @@ class BadFrame(ValueError):
 def pack(value: Any) -> bytes:
     """Raises BadFrame if msgpack cannot represent the value (an int of more than 64 bits, a set, …)."""
     try:
-        packed: bytes = msgpack.packb(value)
+        packer = _idle_packers.pop()
+    except IndexError:  # there are as many as threads have packed at the same time
+        packer = msgpack.Packer()
+    try:
+        packed: bytes = packer.pack(value)
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
         raise BadFrame(f"cannot be packed: {cause_of(error)}") from None
+    if len(packed) <= PACKER_BYTES_MAX:
+        _idle_packers.append(packer)
     return packed
 
 

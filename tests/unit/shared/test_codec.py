@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from food.shared import codec
 from food.shared.codec import BadFrame, pack, unpack
 
 VALUES: list[Any] = [
@@ -68,3 +69,12 @@ def test_a_malformed_frame_is_refused_with_a_reason(frame: bytes) -> None:
 def test_a_value_that_msgpack_cannot_carry_is_refused_with_a_reason(value: Any) -> None:
     with pytest.raises(BadFrame, match="cannot be packed: "):
         pack(value)
+
+
+def test_a_frame_has_nothing_of_one_that_failed_and_no_large_buffer_is_kept() -> None:
+    with pytest.raises(BadFrame):
+        pack([b"half", {1, 2}])
+    assert pack([1]) == b"\x91\x01"
+    kept = len(codec._idle_packers)
+    pack(bytes(codec.PACKER_BYTES_MAX))
+    assert len(codec._idle_packers) == kept - 1
