@@ -36,17 +36,18 @@ from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.status import keys_text
 from food.daemon.store import Store, quarantine
 from food.daemon.store_errors import StoreBroken, StoreCorrupt
-from food.daemon.transport import Transport, receive
+from food.daemon.ticks import LIMIT_MS_MIN, Ticks
+from food.daemon.transport import Transport
 from food.daemon.wire import LENIENT, decode, encode
 from food.shared.codec import BadFrame
 from food.shared.keys import DaemonKeys
 from food.shared.logger import Logger
 
 BEAT_EVERY = 16  # requests or answers of clients; each may take a millisecond
-TICK_MS = 20  # how often the core is told the time
 REMIND_MS = 3_000  # well within a donor's SOURCE_IDLE_MS
 MIB = 1024 * 1024
 SPACE_CHECK_MS, SPACE_CHECK_BYTES = 200, MIB  # free space is measured after this time, or this much of writing
+SPACE_CHECK_IDLE_MS = 1_000  # if nothing was written
 
 
 class Daemon:
@@ -87,6 +88,7 @@ class Daemon:
         durable = Durable(recovered, secrets.token_hex(8) + LENIENT, environment, self._store.room)
         self._members = durable.log.members  # the list that `_addresses` was made for
         self.replica = Replica(durable, now_ms)
+        self._ticks = Ticks(self.replica, now_ms)
         durable.feed_watchdog = self._feed_watchdog  # not while it replays the log: that is part of the start
         self._transport.authenticator.is_users_key = lambda key: key in durable.state.access.by_key
         external = bool(self._settings.get("external"))
@@ -138,37 +140,42 @@ class Daemon:
 
     def run(self) -> None:
         """Runs until SIGTERM."""
-        transport, replica, agent_requests = self._transport, self.replica, self._agent_requests
+        transport, replica, agent_requests, ticks = self._transport, self.replica, self._agent_requests, self._ticks
         signal.signal(signal.SIGTERM, self._stop)
-        now_ms = next_tick_ms = 0
-        urgent = (transport.agent, self._pipe.fileno())
+        urgent = {transport.agent, self._pipe.fileno()}
         while not self._stopping:
             cut_short = replica.durable.cut_short or replica.watches.cut_short
-            ready = transport.wait(0 if cut_short else (next_tick_ms - now_ms) / 1000)
+            ready = transport.wait(0 if cut_short else ticks.sleep_s)
             now_ms = self._clock.read()
+            ticks.begin_turn(now_ms)
+            if ticks.calm:  # after its long sleep, a save that is slow must have the watchdog's whole time
+                self._feed_watchdog()
             self._client_requests.begin_turn()
             self._receive(ready, now_ms)
             # A loaded daemon has a thousand turns a second, and most need no tick. The agent's actions do not wait.
-            ticking = now_ms >= next_tick_ms or agent_requests.busy or not ready.isdisjoint(urgent)
+            ticking = ticks.due or agent_requests.busy or not ready.isdisjoint(urgent)
             if ticking:
-                next_tick_ms = now_ms + TICK_MS
                 replica.tick(now_ms)
                 transport.reconnect_failed(now_ms)
                 if stalled := transport.disconnect_stalled():
                     self._logger.warning(f"disconnected {stalled} local clients that do not read their answers")
             turn.finish_turn(replica, self, now_ms)
-            self._former.report(replica, self._pipe, self._logger.error)
             if replica.durable.log.members is not self._members:
                 self._update_addresses()
             if ticking or self._orders.role != replica.role:
+                self._former.report(replica, self._pipe, self._logger.error)
                 self._client_requests.tell_seekers(now_ms)
                 self._orders.order_changes(now_ms, acting=agent_requests.busy)
                 agent_requests.answer_finished(now_ms)
             self._store.checkpoint_if_due()
             self._feed_watchdog()
             self._check_space(now_ms)
-            self._dropped.log(self._logger.warning, transport.authenticator.refused, now_ms)
-            self._client_requests.denials.log(self._logger.warning, now_ms)
+            if ticking:
+                self._dropped.log(self._logger.warning, transport.authenticator.refused, now_ms)
+                self._client_requests.denials.log(self._logger.warning, now_ms)
+                if agent_requests.busy:
+                    ticks.stir()
+                ticks.ticked()
         self.say_last_words()
 
     def say_last_words(self) -> None:
@@ -181,18 +188,18 @@ class Daemon:
         if self._pipe.fileno() in ready:
             self._receive_from_guardian(now_ms)
         if transport.published in ready:
-            for frames in receive(transport.published):
+            for frames in transport.receive(transport.published):
                 self._step(frames[0], now_ms)
         if transport.peers in ready:
-            for frames in receive(transport.peers):
+            for frames in transport.receive(transport.peers):
                 self._step(frames[-1], now_ms)
         for socket in (transport.clients, transport.local_clients):
             if socket in ready:
-                for frames in receive(socket, transport.unread):
+                for frames in transport.receive(socket, transport.unread):
                     self._client_requests.handle(socket, frames, now_ms)
                     self._count_handled()
         if transport.agent in ready:
-            for frames in receive(transport.agent):
+            for frames in transport.receive(transport.agent):
                 self._handle_agent_request(frames, now_ms)
 
     def _stop(self, *_: object) -> None:
@@ -225,6 +232,7 @@ class Daemon:
             self._dropped.count(f"from {envelope.sender.node!r:.40}, which belongs to another cluster")
             self.replica.peers.on_stranger(envelope.sender.node, envelope.cluster, now_ms)
             return
+        self._ticks.on_message(envelope.message)
         self.replica.step(envelope.sender, envelope.message, now_ms)
 
     def _handle_agent_request(self, frames: list[bytes], now_ms: int) -> None:
@@ -275,6 +283,7 @@ class Daemon:
         """Applies the settings that can change in a running daemon. Returns what went wrong."""
         self._logger.set_level(self._settings["log_level"])
         self.replica.environment = self.replica.environment._replace(isolation_ms=self._settings["isolation_ms"])
+        self._ticks.watchdog_ms = self._settings.get("watchdog_ms") or LIMIT_MS_MIN
         self._limits = memory.limits()
         room = self._share_memory()
         if room.quota > room.default_quota:
@@ -312,10 +321,9 @@ class Daemon:
     def _check_space(self, now_ms: int) -> None:
         """Every node checks its own disk. A primary with little space left takes only writes that free some."""
         written_bytes = self._store.written_bytes
-        if (
-            now_ms - self._space_checked_ms < SPACE_CHECK_MS
-            and written_bytes - self._space_checked_bytes < SPACE_CHECK_BYTES
-        ):
+        more_bytes = written_bytes - self._space_checked_bytes
+        every_ms = SPACE_CHECK_MS if more_bytes or not self._ticks.calm else SPACE_CHECK_IDLE_MS
+        if now_ms - self._space_checked_ms < every_ms and more_bytes < SPACE_CHECK_BYTES:
             return
         self._space_checked_ms, self._space_checked_bytes = now_ms, written_bytes
         self._share_memory()
@@ -347,6 +355,7 @@ class Daemon:
     # --- Shell: what the core wants done ---
 
     def publish(self, message: Message) -> None:
+        self._ticks.on_sent(message)
         self._transport.publish(self._encode(message))
 
     def save(self, save: Save) -> None:
@@ -367,15 +376,19 @@ class Daemon:
         return self._store.load_state(between_segments)
 
     def send(self, node: str, message: Message) -> None:
+        self._ticks.on_sent(message)
         if address := self._transport.send(node, self._encode(message)):
             self._logger.notice(f"lost the connection to {node}: using another link, {address}")
 
     def answer(self, request: object, result: Result) -> None:
         assert isinstance(request, ClientRequest)  # the core does not know what it passes back
+        if result.status == "busy":  # ticks may have to make room, or sort the history
+            self._ticks.stir()
         self._client_requests.answer(request, result)
         self._count_handled()
 
     def log_line(self, text: str) -> None:
+        self._ticks.stir()
         self._logger.notice(text)
 
     def _encode(self, message: Message) -> bytes:

@@ -24,7 +24,7 @@ import select
 import socket as sockets
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import zmq
@@ -58,6 +58,10 @@ BACKLOG = 1024
 # Under load the loop polls this long before it sleeps. Waking a processor that went idle between two steps of a write
 # costs more than the step, above all in a virtual machine. Other processes go first (sched_yield).
 SPIN_S = 0.000_2
+LOADED_WAITS, SHORT_WAIT_S = 8, 0.001  # load is so many short waits in a row: a heartbeat and its answers are none
+# A message wakes a process that sleeps, but one that has yielded waits for the end of the other's time slice.
+SPIN_PAUSE_S = 0.25
+EVENTS_MAX = 32  # from epoll at a time: more than there are descriptors
 RECONNECT_MS = 1_000  # how often failed handshakes are looked for; ZeroMQ does not repeat them
 
 # The handshakes of all clients at once take this long on a busy machine. With a shorter limit all would be given up and
@@ -109,7 +113,8 @@ class Transport:
         self._fetched: dict[str, list[zmq.MessageTracker]] = {}  # by node: the large messages that have not left
         self._local_path = str(run_dir / "client.sock")
         self._epoll = select.epoll()
-        self._busy = False  # whether the last `wait` found something
+        self._short_waits = 0  # in a row
+        self._spins_from_s = 0.0
         self._watched: dict[int, zmq.Socket[bytes] | int] = {}
         self._unchecked: set[zmq.Socket[bytes]] = set()  # sockets that may hold messages without a signal (`wait`)
         self._links = address.split(",")  # this node's address on each link
@@ -239,6 +244,7 @@ class Transport:
         """
         port, errors = self._port + 2, []
         wanted = set(addresses) - set(self._own_addresses)
+        self._unchecked.add(self.clients)
         for address in sorted(self._client_addresses - wanted):
             self.clients.setsockopt(zmq.IPV6, int(":" in address))  # else ZeroMQ knows an address by one spelling only
             self.clients.unbind(f"tcp://{_bracketed(address)}:{port}")
@@ -327,6 +333,7 @@ class Transport:
             if f"tcp://{_bracketed(address)}:{self._port}" in failed:
                 self._unsubscribe(address)
                 self._subscribe(address)
+                self._unchecked.add(self.published)
 
     def client_endpoint(self, node: str) -> str | None:
         """Where clients reach `node`, if its address is known.
@@ -368,19 +375,31 @@ class Transport:
         price: a socket's descriptor signals new messages only once, and any call on the socket may swallow the signal.
         So every socket that was used since the last call is asked before the sleep.
         """
-        found: set[zmq.Socket[bytes] | int] = {socket for socket in self._unchecked if _readable(socket)}
-        events = self._poll(0 if found else wait_s)
-        found.update(self._watched[descriptor] for descriptor, _ in events)
-        self._busy = bool(found)
-        self._unchecked = {one for one in found if not isinstance(one, int)}
+        unchecked = self._unchecked = {*filter(_readable, self._unchecked)}
+        found: set[zmq.Socket[bytes] | int] = {*unchecked}
+        for descriptor, _ in self._poll(0 if found else wait_s):
+            found.add(one := self._watched[descriptor])
+            if not isinstance(one, int):
+                unchecked.add(one)
         return found - self.authenticator.handle(found)
+
+    def receive(self, socket: zmq.Socket[bytes], unread: Unread | None = None) -> Iterator[list[bytes]]:
+        """As the function. A socket that was found empty will signal its next message, so `wait` need not ask it."""
+        if (yield from receive(socket, unread)):
+            self._unchecked.discard(socket)
 
     def _poll(self, wait_s: float) -> list[tuple[int, int]]:
         """epoll's events. Under load it polls for a moment before it sleeps."""
-        spin_until_s = time.monotonic() + (min(SPIN_S, wait_s) if self._busy else 0.0)
-        while not (events := self._epoll.poll(0)) and time.monotonic() < spin_until_s:
-            os.sched_yield()
-        return events or (self._epoll.poll(wait_s) if wait_s else events)
+        poll, began_s, events = self._epoll.poll, time.monotonic(), []
+        if self._short_waits >= LOADED_WAITS and began_s >= self._spins_from_s:
+            spin_until_s = began_s + min(SPIN_S, wait_s)
+            while not (events := poll(0, EVENTS_MAX)) and time.monotonic() < spin_until_s:
+                os.sched_yield()
+            if time.monotonic() - began_s > SHORT_WAIT_S:  # another program has taken the processor, and kept it
+                self._spins_from_s = began_s + SPIN_PAUSE_S
+        events = events or poll(wait_s, EVENTS_MAX)
+        self._short_waits = self._short_waits + 1 if time.monotonic() - began_s < SHORT_WAIT_S else 0
+        return events
 
     # --- Sending: never waits ---
 
@@ -485,38 +504,37 @@ def _send(socket: zmq.Socket[bytes], frames: list[bytes | zmq.Frame]) -> bool:
     Sends part by part, which costs half as much as send_multipart. Only the first part can find no room. If a later one
     ever did, the next message would go to the wrong client: that error is not caught, and ends the process.
     """
-    first, *rest = frames
+    last = len(frames) - 1
     try:
-        socket.send(first, _MORE if rest else _NOBLOCK)
+        socket.send(frames[0], _MORE if last else _NOBLOCK)
     except zmq.ZMQError as error:
         if error.errno not in (zmq.EAGAIN, zmq.EHOSTUNREACH):
             raise
         return False
-    for part in rest[:-1]:
-        socket.send(part, _MORE)
-    if rest:
-        socket.send(rest[-1], _NOBLOCK)
+    for number in range(1, last + 1):
+        socket.send(frames[number], _MORE if number < last else _NOBLOCK)
     return True
 
 
-def receive(socket: zmq.Socket[bytes], unread: Unread | None = None) -> Iterator[list[bytes]]:
+def receive(socket: zmq.Socket[bytes], unread: Unread | None = None) -> Generator[list[bytes], None, bool]:
     """The messages that have arrived, up to a batch. One with too long a route is dropped, and yielded as [b""].
 
     ZeroMQ has all parts of such a message in memory before it shows the first. `unread` learns clients' connections.
+    Returns whether the socket is empty.
     """
     recv, get = socket.recv, socket.getsockopt
     size = 0
     if get(_RCVMORE) and not _skip(socket):  # the last turn did not get to its end
-        return
+        return False
     for number in range(BATCH_MAX):
         # Receiving from an empty socket raises an exception, which costs as much as asking a few times. So a socket
         # that holds one or two messages is asked after each.
-        if number < POLLED_MAX and not _readable(socket):
-            return
+        if 0 < number < POLLED_MAX and not _readable(socket):
+            return True
         try:
             frames = [recv(_NOBLOCK)]
         except zmq.Again:
-            return
+            return True
         reader = None
         if unread is not None:
             # The first part is the routing id, which libzmq 4.3.4 may give without its connection's properties.
@@ -528,14 +546,15 @@ def receive(socket: zmq.Socket[bytes], unread: Unread | None = None) -> Iterator
                 while not _skip(socket) and unread is None:
                     pass  # ZeroMQ aborts if we close a connection in the middle of a message, as we do with peers'
                 yield [b""]
-                return
+                return False
             frames.append(recv(_NOBLOCK))
         yield frames
         if reader:
             reader.origin = _NO_ORIGIN  # or each client that has ever asked would keep its last request in memory
         size += len(frames[-1])
         if size >= BATCH_BYTES_MAX:
-            return
+            break
+    return False
 
 
 def _skip(socket: zmq.Socket[bytes]) -> bool:

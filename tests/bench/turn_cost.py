@@ -30,8 +30,8 @@ from food.core.ready import Save
 from food.core.replica import Replica
 from food.core.state_machine import Result
 from food.daemon.__main__ import GC_THRESHOLD
-from food.daemon.pace import TICK_MS
 from food.daemon.store import Store
+from food.daemon.ticks import TICK_MS
 from food.daemon.wire import decode, encode
 from food.shared.codec import pack, unpack
 

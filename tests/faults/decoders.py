@@ -60,6 +60,7 @@ from food.daemon.dropped_frames import DroppedFrames
 from food.daemon.guardian_orders import GuardianOrders
 from food.daemon.store import Store, Timed
 from food.daemon.store_errors import StoreBroken
+from food.daemon.ticks import Ticks
 from food.daemon.unread import Unread
 from food.etcd_snapshot import pages as bolt_pages
 from food.etcd_snapshot import reader as snapshot_reader
@@ -392,6 +393,7 @@ class _Shell:
             replica=replica,
             _member=ALL[0],
             _dropped=self.dropped,
+            _ticks=Ticks(replica, NOW_MS),
         )
         self.requests = ClientRequests(replica, transport, Timed(), self.dropped)
         vars(self.requests).update(answer=lambda request, result: self.answers.append((request, result)))

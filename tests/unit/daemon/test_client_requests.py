@@ -14,7 +14,6 @@ from food.core.messages import Epoch, Heartbeat, Member, MemberList, Position
 from food.core.replica import Replica
 from food.core.state_machine import Result
 from food.daemon import client_requests
-from food.daemon import daemon as daemon_module
 from food.daemon.client_requests import ClientRequest, ClientRequests
 from food.daemon.daemon import Daemon
 from food.daemon.dropped_frames import DroppedFrames
@@ -155,12 +154,11 @@ def test_an_answer_that_nobody_takes_is_counted(node: Node) -> None:
     assert node.dropped.counts == {"for a client that is gone or does not read": 1}
 
 
-def test_many_requests_in_one_turn_do_not_look_like_a_hang(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_requests_in_one_turn_do_not_look_like_a_hang(node: Node) -> None:
     """The daemon sends heartbeats between them, and between the answers."""
     beats: list[int] = []
     requests = [[b"route", pack([number, "s", ["get", b"k"]])] for number in range(100)]
-    monkeypatch.setattr(daemon_module, "receive", lambda socket, unread: requests)
-    sockets = {"clients": node.clients, "local_clients": node.local_clients}
+    sockets = {"clients": node.clients, "local_clients": node.local_clients, "receive": lambda socket, unread: requests}
     daemon = Daemon.__new__(Daemon)
     vars(daemon).update(
         _pipe=SimpleNamespace(fileno=lambda: -1, feed_watchdog=beats.append),

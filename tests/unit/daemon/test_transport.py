@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import socket
@@ -11,6 +12,7 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -442,3 +444,47 @@ def test_a_slow_handshake_succeeds(run_dir: Path) -> None:
         assert arrives(node, node.clients, 8.0)
         assert link.accepted == 1, "the first connection was closed"
     node.close()
+
+
+def test_a_socket_that_was_emptied_signals_its_next_message(sockets: tuple[Transport, Transport]) -> None:
+    one, _ = sockets
+    with zmq.Context() as context, client(context, f"tcp://{one.endpoint}") as asking:
+        asking.setsockopt(zmq.SNDHWM, 0)
+        for count in (1, 1, 2, 3, 4, 5, BATCH_MAX, BATCH_MAX + 1, 1):
+            for _ in range(count):
+                asking.send(b"small")
+            while count:
+                began, ready = time.monotonic(), one.wait(30)
+                assert time.monotonic() - began < 30, f"{count} messages lie unnoticed"
+                count -= len([*one.receive(one.clients)]) if one.clients in ready else 0
+
+
+def test_it_spins_only_under_load_and_while_no_other_program_wants_the_processor(run_dir, monkeypatch) -> None:
+    now_s, yields, gap_s, yield_s = 1.0, 0, 0.0, 0.000_05
+
+    def poll(wait_s, _):
+        nonlocal now_s
+        now_s += gap_s if wait_s else 0
+        return [(0, 1)] if wait_s else []
+
+    def sched_yield():
+        nonlocal now_s, yields
+        now_s, yields = now_s + yield_s, yields + 1
+
+    def spins(gaps_s):
+        nonlocal gap_s, yields
+        yields = 0
+        for gap_s in gaps_s:  # noqa: B007  # `poll` reads it
+            one._poll(0.1)
+        return yields
+
+    with contextlib.closing(Transport(HERE, PORT, run_dir, keys=None)) as one, monkeypatch.context() as patch:
+        patch.setattr(one, "_epoll", SimpleNamespace(poll=poll))
+        patch.setattr(transport, "time", SimpleNamespace(monotonic=lambda: now_s))
+        patch.setattr(transport, "os", SimpleNamespace(sched_yield=sched_yield))
+        assert not spins([0.1, 0.000_2, 0.000_1] * 20), "heartbeats and their answers"
+        assert spins([0.000_3] * 20)
+        yield_s = 0.003
+        assert spins([0.000_3] * 500) == 1
+        yield_s = 0.000_05
+        assert spins([0.000_3] * 1_000)

@@ -1,0 +1,82 @@
+"""When the loop tells the core the time. Ticks are most of what an idle daemon costs, so it has few while all is calm.
+
+Calm is a member that leads or follows, hears the others, and has seen only routine for a while. Whatever a failover
+waits for begins with a message or an order, which ends the calm at once, or with a silence far longer than HEARD_MS.
+Heartbeats and questions leave on time in any case.
+"""
+
+from __future__ import annotations
+
+from food.core.messages import Ack, Answer, Append, Ask, Digest, Heartbeat, Message, Supports
+from food.core.peers import ASK_MS
+from food.core.primary import HEARTBEAT_MS
+from food.core.replica import Replica
+
+TICK_MS = 20
+# While calm, a turn that happens anyway has a tick after the first of these. The second lets a heartbeat come first.
+CALM_TICK_MS, CALM_SLEEP_MS = 80, HEARTBEAT_MS + TICK_MS
+CALM_AFTER_MS = 1_000
+HEARD_MS = 2 * HEARTBEAT_MS
+LIMIT_MS_MIN = 1_000  # with a shorter watchdog_ms or isolation_ms it is never calm
+ROUTINE = frozenset({Ask, Answer, Digest, Supports, Append, Heartbeat, Ack})
+
+
+class Ticks:
+    def __init__(self, replica: Replica, now_ms: int):
+        self.watchdog_ms = LIMIT_MS_MIN
+        self.calm = False  # at the last tick
+        self._replica = replica
+        self._now_ms = self._stirred_ms = now_ms
+        self._tick_ms = self._wake_ms = now_ms  # from when on a turn has a tick, and when one is made for it
+        self._ask_ms = self._heartbeat_ms = now_ms  # when the next ones are due; in the past if this node sends none
+
+    @property
+    def sleep_s(self) -> float:
+        """For how long the loop may wait after this turn."""
+        beats = self._now_ms < self._heartbeat_ms < self._wake_ms
+        return max(0, (self._heartbeat_ms if beats else self._wake_ms) - self._now_ms) / 1000
+
+    def begin_turn(self, now_ms: int) -> None:
+        self._now_ms = now_ms
+
+    @property
+    def due(self) -> bool:
+        return self._now_ms >= self._tick_ms
+
+    def stir(self) -> None:
+        """Something has happened that is not routine, and may need ticks to go on."""
+        self._stirred_ms = self._now_ms
+        self._tick_ms = self._wake_ms = min(self._tick_ms, self._now_ms + TICK_MS)
+
+    def on_message(self, message: Message) -> None:
+        """Of this node or of another."""
+        if type(message) not in ROUTINE:
+            self.stir()
+
+    def on_sent(self, message: Message) -> None:
+        if type(message) is Heartbeat:
+            self._heartbeat_ms = self._now_ms + HEARTBEAT_MS
+        elif type(message) is Ask:
+            self._ask_ms = self._now_ms + ASK_MS
+        else:
+            self.on_message(message)
+
+    def ticked(self) -> None:
+        """At the end of a turn that had a tick."""
+        now_ms = self._now_ms
+        self.calm = self._is_calm()
+        tick_ms, sleep_ms = (CALM_TICK_MS, CALM_SLEEP_MS) if self.calm else (TICK_MS, TICK_MS)
+        if now_ms < self._ask_ms < now_ms + sleep_ms:
+            tick_ms = sleep_ms = self._ask_ms - now_ms
+        self._tick_ms, self._wake_ms = now_ms + tick_ms, now_ms + sleep_ms
+
+    def _is_calm(self) -> bool:
+        replica, now_ms = self._replica, self._now_ms
+        limit_ms = min(self.watchdog_ms, replica.environment.isolation_ms)
+        if now_ms - self._stirred_ms < CALM_AFTER_MS or limit_ms < LIMIT_MS_MIN or replica.candidate:
+            return False
+        if primary := replica.primary:
+            all_follow = len(primary.in_sync(now_ms - HEARD_MS)) == len(replica.durable.voters)
+            return primary.serving and not primary.draining and all_follow
+        backup = replica.backup
+        return backup is not None and not backup.behind and now_ms - backup.received_ms < HEARD_MS

@@ -1,0 +1,85 @@
+"""An idle daemon has few ticks, and neither a heartbeat, a question nor a failover comes later for that."""
+
+from __future__ import annotations
+
+import pytest
+from simulator.stage import founded
+
+from food.core.messages import NO_EPOCH, START, Ack, Ask, Fetch, Heartbeat
+from food.core.peers import ASK_MS
+from food.core.primary import HEARTBEAT_MS
+from food.daemon.ticks import CALM_AFTER_MS, CALM_SLEEP_MS, CALM_TICK_MS, HEARD_MS, LIMIT_MS_MIN, TICK_MS, Ticks
+
+
+def ticked(stage, name, watchdog_ms=1_500):
+    """The ticks of a node that has seen only routine for long, after a tick."""
+    node = stage.node(name)
+    ticks = Ticks(node.running, node.now - CALM_AFTER_MS)
+    ticks.watchdog_ms = watchdog_ms
+    ticks.begin_turn(node.now)
+    ticks.ticked()
+    return ticks
+
+
+def sleep_ms(ticks):
+    return round(ticks.sleep_s * 1000)
+
+
+@pytest.mark.parametrize(("size", "name"), [(1, "n1"), (2, "n1"), (2, "n2"), (3, "n1"), (3, "n3")])
+def test_a_member_that_hears_the_others_sleeps_long(size, name):
+    stage = founded(size)
+    ticks, now_ms = ticked(stage, name), stage.node(name).now
+    assert sleep_ms(ticks) == CALM_SLEEP_MS
+    ticks.begin_turn(now_ms + CALM_TICK_MS - 1)
+    ticks.on_message(Ack(NO_EPOCH, 0, 0))
+    assert not ticks.due
+    ticks.begin_turn(now_ms + CALM_TICK_MS)
+    assert ticks.due
+
+
+@pytest.mark.parametrize(("silent", "name"), [("n1", "n2"), ("n3", "n1")])
+def test_a_silent_member_ends_the_calm(silent, name):
+    stage = founded(3)
+    stage.run(HEARD_MS + 50, *{*stage.names} - {silent})
+    assert sleep_ms(ticked(stage, name)) == TICK_MS
+
+
+def test_there_is_no_calm_without_a_primary_or_with_a_short_watchdog():
+    stage = founded(3)
+    assert sleep_ms(ticked(stage, "n1", LIMIT_MS_MIN - 1)) == TICK_MS
+    stage.demote("n1")
+    assert sleep_ms(ticked(stage, "n1")) == TICK_MS
+    stage.node("n2").running.promote(stage.now, stage.now + 5_000)
+    assert sleep_ms(ticked(stage, "n2")) == TICK_MS
+
+
+def test_anything_but_routine_ends_the_calm_at_once_and_for_a_while():
+    stage = founded(1)
+    ticks, began_ms = ticked(stage, "n1"), stage.node("n1").now
+    ticks.on_message(Fetch(NO_EPOCH, 0))
+    assert sleep_ms(ticks) == TICK_MS
+    for later_ms, expected_ms in ((CALM_AFTER_MS - 1, TICK_MS), (CALM_AFTER_MS, CALM_SLEEP_MS)):
+        ticks.begin_turn(began_ms + later_ms)
+        ticks.ticked()
+        assert sleep_ms(ticks) == expected_ms
+
+
+def test_heartbeats_and_questions_leave_on_time():
+    stage = founded(1)
+    ticks, now_ms = ticked(stage, "n1"), stage.node("n1").now
+    began_ms, heartbeats, questions = now_ms, [now_ms - HEARTBEAT_MS], [now_ms - ASK_MS]
+    while now_ms < began_ms + 5_000:  # the core's part: heartbeats in any turn, questions only in a tick
+        ticks.begin_turn(now_ms)
+        ticking = ticks.due or now_ms == began_ms
+        if ticking and now_ms - questions[-1] >= ASK_MS:
+            questions.append(now_ms)
+            ticks.on_sent(Ask("", 0))
+        if now_ms - heartbeats[-1] >= HEARTBEAT_MS:
+            heartbeats.append(now_ms)
+            ticks.on_sent(Heartbeat(NO_EPOCH, START, 0, 0))
+        if ticking:
+            ticks.ticked()
+        assert ticks.calm and sleep_ms(ticks) > 0
+        now_ms += sleep_ms(ticks)
+    assert heartbeats[1:] == [*range(began_ms, began_ms + 5_000, HEARTBEAT_MS)]
+    assert questions[1:] == [*range(began_ms, began_ms + 5_000, ASK_MS)]
