@@ -5,12 +5,11 @@ All answer from the daemon's last status, so a check costs the daemon nothing, a
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from urllib.parse import parse_qs
 
 from food.gateway.errors import NOT_FOUND, refuse
-from food.gateway.identity import ASK_EVERY_S, Identity, lacks_space
+from food.gateway.identity import Identity, lacks_space
 from food.gateway.messages import Message
 from food.gateway.responses import JSON, Response, packed, text
 
@@ -65,7 +64,7 @@ async def watch(identity: Identity, requests: AsyncIterator[Message]) -> AsyncGe
     while True:
         state = SERVICE_UNKNOWN if request["service"] else _state(identity)
         if state == told:
-            await asyncio.sleep(ASK_EVERY_S / 4)
+            await identity.health_changed.wait()
         else:
             told = state
             yield {"status": state}

@@ -18,7 +18,6 @@ FRESH_S = 0.2  # a status takes longer only if a node is down
 NO_SPACE = 1  # AlarmType
 ACTIVATE = 1  # AlarmAction
 NO_ALARM_BY_HAND = UNIMPLEMENTED, "food: only a lack of space raises an alarm; to stop writes, disable the clone"
-SERVING, NOT_SERVING = 1, 2  # gRPC's health service
 # Of etcd, whose behaviour this gateway has. kubeadm demands 3.5.24. tests/unit/gateway/test_version.py lists what the
 # number promises.
 VERSION = "3.5.30"
@@ -48,6 +47,7 @@ class Identity:
         self.epoch = 0
         self.revision = 1  # the newest that this gateway knows
         self._fixed: Message = {}
+        self.health_changed = asyncio.Event()  # wakes those who wait; it is never left set
 
     def header(self, revision: int = 0) -> Message:
         """`revision` defaults to the newest known one. Neither this nor the term ever falls: clients rely on that."""
@@ -56,7 +56,11 @@ class Identity:
 
     async def ask(self) -> None:
         """Asks the daemon for its status. Raises ClusterChanged."""
-        self.status = status = await self._daemons.status()
+        status = await self._daemons.status()
+        if status.reaches_primary != self.status.reaches_primary:
+            self.health_changed.set()
+            self.health_changed.clear()
+        self.status = status
         if not status.cluster:
             return
         if status.cluster != self.cluster and self.cluster:
@@ -93,17 +97,6 @@ class Identity:
                 urls = [url] if url else []
                 found.append({"ID": number_of(member.node), "name": member.node, "peerURLs": urls, "clientURLs": urls})
         return {"header": self.header(), "members": found}
-
-    async def health(self, request: Message) -> Message:
-        return {"status": SERVING if self.status.reaches_primary else NOT_SERVING}
-
-    def health_page(self, excluded: Sequence[str]) -> Message:
-        """The page /health. `excluded` are the alarms that the client does not care about."""
-        if lacks_space(self.status) and "NOSPACE" not in excluded:
-            return {"health": "false", "reason": "ALARM NOSPACE"}
-        if self.status.importing:
-            return {"health": "false", "reason": "an import from an etcd snapshot is unfinished"}
-        return {"health": "true" if self.status.reaches_primary else "false"}
 
     async def hash(self, request: Message) -> Message:
         """Equal on all nodes that have applied the same commands."""

@@ -207,7 +207,7 @@ async def test_grpcs_health_service_follows_the_daemon():
     assert (await wire.answer(":status"))["body"] == prefixed(b"\x08\1")
     for number, (status, told) in enumerate([(good, b""), (parse(None), b"\x08\2"), (good, b"\x08\1")]):
         await report(api, state, status)
-        await (until(lambda: wire.sent) if told else turns())
+        await turns()
         assert wire.take() == ([(DATA, 5, prefixed(told))] if told else [])
         wire.call(7 + 2 * number, CHECK)
         assert (await wire.answer())["body"] == prefixed(told or b"\x08\1")
