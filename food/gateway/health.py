@@ -9,13 +9,14 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from urllib.parse import parse_qs
 
 from food.gateway.errors import NOT_FOUND, refuse
-from food.gateway.identity import Identity, lacks_space
+from food.gateway.identity import Identity, is_ready, lacks_space
 from food.gateway.messages import Message
 from food.gateway.responses import JSON, Response, packed, text
 
 SERVING, NOT_SERVING, SERVICE_UNKNOWN = 1, 2, 3
 NO_SERVICE = NOT_FOUND, "unknown service"  # as in etcd, only the server as a whole has a state; its name is ""
 NO_DAEMON, NO_PRIMARY = "this node's daemon does not answer", "this node reaches no primary"
+IMPORTING = "an import from an etcd snapshot is unfinished"
 LOCAL, CLUSTER = "serializable_read", "linearizable_read"  # etcd's names
 CHECKS = {"/livez": (LOCAL,), "/readyz": (LOCAL, CLUSTER)}
 CHECKS |= {f"{path}/{name}": (name,) for path, names in CHECKS.items() for name in names}
@@ -29,7 +30,9 @@ def is_alive(identity: Identity) -> bool:
 def _fault(identity: Identity, check: str) -> str:
     if not is_alive(identity):
         return NO_DAEMON
-    return NO_PRIMARY if check == CLUSTER and not identity.status.reaches_primary else ""
+    if check == LOCAL or is_ready(identity.status):
+        return ""
+    return IMPORTING if identity.status.importing else NO_PRIMARY
 
 
 def page(identity: Identity, path: str, query: str) -> Response:

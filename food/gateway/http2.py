@@ -26,7 +26,6 @@ from food.gateway.frames import (
     HEAD,
     HEADERS,
     LOW_31_BITS,
-    NO_ERROR,
     NUMBER,
     PADDED,
     PING,
@@ -201,13 +200,13 @@ class Http2:
         if status != 431:
             return self._streams.reset(number, PROTOCOL_ERROR)
         self._streams.write_headers(number, END_HEADERS | END_STREAM, literal(b":status", b"431"))
-        return None if flags & END_STREAM else self._streams.reset(number, NO_ERROR)
+        return None if flags & END_STREAM else self._streams.linger(number)
 
     def _on_trailers(self, flags: int, number: int, block: bytes) -> None:
         self._repeatable, streams = None, self._streams
         fields, _ = self._decoder.decode(block)  # even if they are dropped, they change the table
         if (stream := streams.open.get(number)) is None:
-            if number in streams.were_reset:
+            if streams.ignores(number, True):
                 return None
             code = STREAM_CLOSED if number and number == self._last else PROTOCOL_ERROR
             raise BadConnection(code, f"a new stream needs an odd number above {self._last}")
@@ -230,7 +229,7 @@ class Http2:
         stream = streams.open.get(number)
         if stream is None or stream.ended:
             self._check_was_opened(number)
-            return None if number in streams.were_reset else streams.reset(number, STREAM_CLOSED)
+            return None if streams.ignores(number, bool(flags & END_STREAM)) else streams.reset(number, STREAM_CLOSED)
         stream.unread += size
         if stream.unread > WINDOW_BYTES:
             return streams.reset(number, FLOW_CONTROL_ERROR)
@@ -254,6 +253,8 @@ class Http2:
             self._check_was_opened(number)
             if stream := self._streams.open.get(number):
                 self._streams.forget(stream)
+            else:
+                self._streams.ignores(number, True)
         elif kind == SETTINGS and not flags & ACK:
             self._on_settings(settings_of(payload))
 

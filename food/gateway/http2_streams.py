@@ -32,7 +32,10 @@ from food.gateway.unfinished import Unfinished
 MESSAGE_BYTES_MAX = 4 * 1024 * 1024  # of gRPC's
 WINDOW_BYTES = MESSAGE_BYTES_MAX + 1024  # of each stream, so a whole message fits without an update
 FLUSH_BYTES = 256 * 1024  # of streams' responses that are sent together
-RESETS_KEPT = 1_000
+DROPPED_KEPT = 1_000
+# A client that is answered before it has sent everything is told to stop only after so long. If RST_STREAM follows at
+# once, curl and haproxy throw the answer away.
+LINGER_S = 1.0
 
 
 class Stream:
@@ -79,7 +82,8 @@ class Stream:
 class Streams:
     def __init__(self, transport: asyncio.Transport, unfinished: Unfinished):
         self.open: dict[int, Stream] = {}
-        self.were_reset: dict[int, None] = {}  # the latest ones, by us. Frames for them may still be on their way
+        # The latest ones that we have ended, so that their frames may still come; and whether the client may go on.
+        self.dropped: dict[int, bool] = {}
         self.window = self.first_window = FIRST_WINDOW  # how many bytes the client accepts: in all, on a new stream
         self.frame_max = FRAME_BYTES_MAX
         self.must_resize = False  # the client has shrunk its table of headers, and waits for us to confirm it
@@ -121,9 +125,27 @@ class Streams:
 
     def reset(self, number: int, code: int) -> None:
         self.write(frame(RST_STREAM, 0, number, NUMBER.pack(code)))
-        self.were_reset[number] = None
-        if len(self.were_reset) > RESETS_KEPT:
-            del self.were_reset[next(iter(self.were_reset))]
+        self._drop(number, False)
+
+    def linger(self, number: int) -> None:
+        """The response is whole, and the request is not."""
+        self._drop(number, True)
+        asyncio.get_running_loop().call_later(LINGER_S, self._end_lingering, number)
+
+    def _end_lingering(self, number: int) -> None:
+        if self.dropped.get(number, True):
+            self.reset(number, NO_ERROR)
+
+    def ignores(self, number: int, is_last: bool) -> bool:
+        """Whether a frame for a stream that is not open is expected. `is_last`: the client ends the stream with it."""
+        if is_last and number in self.dropped:
+            self.dropped[number] = False
+        return number in self.dropped
+
+    def _drop(self, number: int, goes_on: bool) -> None:
+        self.dropped[number] = goes_on
+        if len(self.dropped) > DROPPED_KEPT:
+            del self.dropped[next(iter(self.dropped))]
         if stream := self.open.get(number):
             self.forget(stream)
 
@@ -233,8 +255,8 @@ class Streams:
         if flags & END_STREAM:
             if stream.ended:
                 self.forget(stream)
-            else:  # tell the client to send no more
-                self.reset(stream.id, NO_ERROR)
+            else:
+                self.linger(stream.id)
 
     def write_headers(self, number: int, flags: int, block: bytes | memoryview) -> None:
         if self.must_resize:  # RFC 7541, 4.2

@@ -37,6 +37,10 @@ def lacks_space(status: NodeStatus) -> bool:
     return bool(status.no_space or (status.usage and status.usage.full))
 
 
+def is_ready(status: NodeStatus) -> bool:
+    return status.reaches_primary and not status.importing
+
+
 class Identity:
     def __init__(self, daemons: Daemons):
         self._daemons = daemons
@@ -57,7 +61,7 @@ class Identity:
     async def ask(self) -> None:
         """Asks the daemon for its status. Raises ClusterChanged."""
         status = await self._daemons.status()
-        if status.reaches_primary != self.status.reaches_primary:
+        if is_ready(status) != is_ready(self.status):
             self.health_changed.set()
             self.health_changed.clear()
         self.status = status

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from random import Random
 
 import pytest
 from hpack import Encoder
 from support.http2_wire import ECHO, UNARY, Socket, Waiter, Wire, api_of, grpc_fields, prefixed, running, turns
 
-from food.gateway import http2
+from food.gateway import http2, http2_streams
 from food.gateway.frames import (
     ACK,
     COMPRESSION_ERROR,
@@ -214,9 +215,22 @@ async def test_frames_that_cross_a_refusal_are_dropped_but_change_the_table():
     wire = Wire(put=UNARY)
     wire.connection.receive(wire.headers(1, "/lost") + frame(DATA, 0, 1, KEY))
     wire.connection.receive(wire.block(1, [("a", "b")], END_HEADERS | END_STREAM))
-    assert [kind for kind, _, _ in wire.take()] == [HEADERS, RST_STREAM]
+    assert [kind for kind, _, _ in wire.take()] == [HEADERS]
     wire.call(3, "/put", b"\n\1a")
     assert (await wire.answer())["grpc-status"] == "0"
+
+
+@running
+async def test_a_client_that_goes_on_after_its_answer_is_stopped_only_later(monkeypatch):
+    monkeypatch.setattr(http2_streams, "LINGER_S", 0.001)
+    wire = Wire()
+    wire.connection.receive(b"".join(wire.headers(stream, "/lost") for stream in (1, 3, 5)))
+    wire.connection.receive(CANCELLED + frame(DATA, END_STREAM, 3, KEY) + frame(DATA, 0, 5, KEY))
+    assert [kind for kind, _, _ in wire.take()] == [HEADERS] * 3
+    async with asyncio.timeout(20):
+        while not wire.sent:
+            await asyncio.sleep(0.001)
+    assert wire.take() == [(RST_STREAM, 5, bytes(4))]
 
 
 @running

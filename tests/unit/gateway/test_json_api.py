@@ -183,6 +183,7 @@ async def test_the_health_pages_follow_the_daemon(ask):
         (good, "+++++++ +"),
         (replace(good, no_space="the disk is full"), "-++++++ +"),
         (replace(good, members=()), "--+--++ +"),  # it reaches no primary
+        (replace(good, importing=True), "--+--++ +"),
         (parse(None), "------- -"),  # it does not answer
     ):
         await report(api, state, status)

@@ -1,0 +1,386 @@
+"""The gateway's own HTTP servers, against stacks that we did not write.
+
+The same requests go to food and to etcd 3.5 from grpcio, grpc-js, nghttp and curl: directly, with TLS, and through
+nginx and haproxy. The outcome must be the same, or a difference that the gateway's page lists. Whether the request's
+key was stored is part of the outcome, and food may report a success only if it was.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gzip
+import json
+import os
+import re
+import signal
+from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import unquote
+
+import pytest
+from lab import packages
+from support import stacks
+from support.certificates import issue
+from support.daemons import Cluster, lead
+from support.gateways import Endpoint, Gateway
+from support.http2_wire import prefixed
+from support.marks import only_long
+from support.paths import ROOT
+from support.stacks import Route
+from support.waiting import eventually
+
+from food.gateway.messages import SCHEMAS, decode, encode, to_json
+
+pytestmark = only_long  # it needs more packages, and starts thousands of clients
+ROUTES = "direct", "tls", "nginx", "haproxy"
+PAGE = ROOT / "food" / "gateway" / "HTTP.md"
+ROUNDS = count(1_000)
+
+
+class Side(NamedTuple):
+    routes: dict[str, Route]
+    directory: Path
+    process: object  # the daemon's, or etcd's
+
+    def call(self, path, **fields):
+        return Endpoint(self.routes["direct"].http1).call(path, **fields)
+
+    def has(self, key):
+        return "kvs" in self.call("kv/range", key=key, keys_only=True)
+
+
+def routes_of(host, directory):
+    issue(directory, host)
+    return Route(*[f"{host}:23804"] * 2), Route(*[f"{host}:23805"] * 2, directory)
+
+
+def behind_proxies(stack, directory, direct, tls, process):
+    host = direct.http1.partition(":")[0]
+    checks = {
+        "default": ("option httpchk", direct.http1),
+        "http1": ("option httpchk GET /health", direct.http1),
+        "http2": ("option httpchk GET /health", "TLS check-alpn h2"),
+        "ready": ("option httpchk GET /readyz", "TLS check-alpn h2"),
+    }
+    eventually("the server is healthy", Endpoint(direct.http1).ready, stacks.WAIT_S)
+    nginx = stack.enter_context(stacks.nginx(directory, host, direct))
+    haproxy = stack.enter_context(stacks.haproxy(directory, host, tls, checks))
+    return Side(dict(zip(ROUTES, (direct, tls, nginx, haproxy), strict=True)), directory, process)
+
+
+@pytest.fixture(scope="module")
+def food(tmp_path_factory):
+    packages.ensure(packages.OTHER_STACKS)
+    directory = tmp_path_factory.mktemp("food")
+    with Cluster(1, 20_740) as cluster, contextlib.ExitStack() as stack:
+        node = lead(cluster)
+        del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
+        direct, tls = routes_of(node.address, directory)
+        files = f"--cert={directory}/node.pem", f"--key={directory}/node.key", f"--ca={directory}/ca.pem"
+        for port, options in ((23_804, ()), (23_805, (*files, "--local=certificate"))):
+            stack.enter_context(
+                contextlib.closing(Gateway(node.address, [f"{node.run_dir}/client.sock"], *options, port=port))
+            )
+        eventually("TLS", lambda: stacks.curl(tls, directory, "GET", "/health", None, {})[0] == 200, stacks.WAIT_S)
+        yield behind_proxies(stack, directory, direct, tls, node.process)
+
+
+@pytest.fixture(scope="module")
+def etcd(tmp_path_factory, pytestconfig):
+    packages.ensure(packages.OTHER_STACKS)
+    directory, peer = tmp_path_factory.mktemp("etcd"), "http://127.0.2.1:23806"
+    direct, tls = routes_of("127.0.2.1", directory)
+    argv = [stacks.etcd_program(pytestconfig.cache.mkdir("programs") / "etcd"), "--name=n1", "--data-dir=data"]
+    argv += ["--cert-file=node.pem", "--key-file=node.key", "--trusted-ca-file=ca.pem", "--client-cert-auth"]
+    argv += [f"--listen-client-urls=http://{direct.http1},https://{tls.http1}", f"--listen-peer-urls={peer}"]
+    argv += [f"--advertise-client-urls=http://{direct.http1}", f"--initial-advertise-peer-urls={peer}"]
+    with contextlib.ExitStack() as stack:
+        process = stack.enter_context(stacks.server([*argv, f"--initial-cluster=n1={peer}"], directory, tls.http1))
+        yield behind_proxies(stack, directory, direct, tls, process)
+
+
+class Outcome(NamedTuple):
+    status: object  # of HTTP, or ("grpc", code)
+    content: object  # the answers, or etcd's words for the error
+    stored: bool | None  # None: the request is no write
+
+
+def plain(found):
+    """Without what differs between two clusters, and between two rounds."""
+    if type(found) is dict:
+        varying = "cluster_id", "member_id", "raft_term", "revision", "create_revision", "mod_revision", "reason"
+        return {name: plain(value) for name, value in found.items() if name not in varying}
+    return [*map(plain, found)] if type(found) is list else found
+
+
+def words(text):
+    """Clients compare these errors' texts. All others only tell people what is wrong."""
+    return text if re.match("etcdserver: |election: |unknown service$", text) else ""
+
+
+def compare(food, etcd, outcomes_of, differences):
+    """`differences`: by request, food's status and the words with which the page lists it."""
+    number = next(ROUNDS)
+    for side in (food, etcd):  # for a lock that is held
+        for lease in (number, number + 1_000):
+            assert "ID" in side.call("lease/grant", ID=lease, TTL=600)
+        assert "key" in side.call("lock/lock", name=b"lock%d" % number, lease=number)
+    with ThreadPoolExecutor() as threads:
+        ours, theirs = threads.map(lambda side: outcomes_of(side, number), (food, etcd))
+    faults, page = [], " ".join(PAGE.read_text().split())
+    for name, our in ours.items():
+        succeeded = our.status in (200, ("grpc", 0))
+        status, listed = differences.get(name, (None, None))
+        as_listed = our.status == status and listed in page
+        if our.stored not in (None, succeeded) or not (our == theirs[name] or as_listed):
+            faults.append(f"{name}\n  food {our!s:.300}\n  etcd {theirs[name]!s:.300}")
+    assert not faults, "\n".join(faults)
+    return ours
+
+
+# --- gRPC's libraries ---
+
+
+class Call(NamedTuple):
+    path: str
+    schemas: str  # of the requests and the responses
+    messages: list  # dicts, or bytes
+    take: int | None = None  # responses of a stream
+    compression: str = ""
+    timeout_s: float = stacks.WAIT_S
+    writes: bytes = b""
+
+    def sent(self):
+        schema = SCHEMAS[self.schemas.split()[0]]
+        return [one if type(one) is bytes else encode(schema, one) for one in self.messages]
+
+    def read(self, messages):
+        schema = SCHEMAS[self.schemas.split()[1]]
+        return plain([to_json(schema, decode(schema, message)) for message in messages])
+
+
+def grpc_calls(number):
+    keys = (b"%d/%d" % (number, at) for at in count(100))
+    first, some = b"%d/100" % number, {"key": b"%d/" % number, "range_end": b"%d/104" % number}
+
+    def put(more=b"", times=1, compression="", **fields):
+        key = next(keys)
+        sent = encode(SCHEMAS["PutRequest"], {"key": key, **fields}) + more
+        take = None if times == 1 else 9
+        return Call("/etcdserverpb.KV/Put", "PutRequest PutResponse", [sent] * times, take, compression, writes=key)
+
+    kv, lease, election = "/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/v3electionpb.Election/"
+    health = partial(Call, schemas="HealthCheckRequest HealthCheckResponse")
+    watch = partial(Call, "/etcdserverpb.Watch/Watch", "WatchRequest WatchResponse")
+    leader = {"leader": {"name": b"none", "key": b"none/1", "rev": 1, "lease": 1}}
+    lock = {"name": b"lock%d" % number, "lease": number + 1_000}
+    return {
+        "put": put(value=b"v"),
+        "put 1 MB": put(value=bytes(range(256)) * 4_000),
+        "put with gzip": put(value=b"v", compression="gzip"),
+        "put 1 MB with gzip": put(value=bytes(1_000_000), compression="gzip"),
+        "put with deflate": put(value=bytes(1_000), compression="deflate"),
+        "put 1.7 MB": put(value=bytes(1_700_000)),
+        "put 3 MB": put(value=bytes(3_000_000)),
+        "put 5 MB with gzip": put(value=bytes(5_000_000), compression="gzip"),
+        "put without its lease": put(lease=7),
+        "put with unknown fields": put(bytes.fromhex("7801 7a0161 7d00000000 7b08017c")),
+        "put with a wrong wire type": put(bytes.fromhex("1a0107")),
+        "put that is cut off": put(bytes.fromhex("1205")),
+        "put without a message": put(times=0),
+        "put with two messages": put(times=2),
+        "range": Call(kv + "Range", "RangeRequest RangeResponse", [some | {"limit": 3}]),
+        "range without a key": Call(kv + "Range", "RangeRequest RangeResponse", [{}]),
+        "range in the future": Call(kv + "Range", "RangeRequest RangeResponse", [{"key": first, "revision": 2**40}]),
+        "txn": Call(kv + "Txn", "TxnRequest TxnResponse", [{"success": [{"request_range": {"key": first}}]}]),
+        "watch": watch([{"create_request": {"key": first, "start_revision": 1}}], 2),
+        "watch with gzip": watch([{"create_request": {"key": first, "start_revision": 1}}], 2, "gzip"),
+        "watch until the deadline": watch([{"create_request": {"key": b"quiet"}}], 2, timeout_s=0.3),
+        "keep alive": Call(lease + "LeaseKeepAlive", "LeaseRequest LeaseKeepAliveResponse", [{"ID": number}] * 3, 3),
+        "lease twice": Call(lease + "LeaseGrant", "LeaseGrantRequest HeaderOnly", [{"ID": number, "TTL": 9}]),
+        "lock until the deadline": Call("/v3lockpb.Lock/Lock", "LockRequest LockResponse", [lock], timeout_s=0.3),
+        "resign without leading": Call(election + "Resign", "ResignRequest HeaderOnly", [leader]),
+        "proclaim without leading": Call(election + "Proclaim", "ProclaimRequest HeaderOnly", [leader]),
+        "health": health("/grpc.health.v1.Health/Check", messages=[{}]),
+        "health of a service": health("/grpc.health.v1.Health/Check", messages=[{"service": "a"}]),
+        "health watch": health("/grpc.health.v1.Health/Watch", messages=[{}], take=1),
+        "health watch of a service": health("/grpc.health.v1.Health/Watch", messages=[{"service": "a"}], take=1),
+        "unknown call": Call(kv + "Unknown", "Empty Empty", [{}]),
+    }
+
+
+GRPC_DIFFERENCES = {
+    "put 3 MB": (("grpc", 3), "request of 2 to 4 MiB"),
+    "put without a message": (("grpc", 12), "call without a message"),
+    "put with two messages": (("grpc", 12), "two messages for a call that takes one"),
+}
+
+
+@pytest.mark.parametrize("route", ROUTES)
+@pytest.mark.parametrize("library", ["grpcio", "grpc-js"])
+def test_grpcs_libraries(food, etcd, library, route, pytestconfig):
+    client = stacks.grpcio
+    if library == "grpc-js":
+        client = partial(stacks.grpc_js, stacks.install_grpc_js(pytestconfig.cache.mkdir("programs")))
+
+    def outcomes_of(side, number):
+        calls, found = grpc_calls(number), {}
+        listed = [
+            call._asdict() | {"messages": [one.hex() for one in call.sent()], "writes": ""} for call in calls.values()
+        ]
+        answers = client(side.routes[route], json.dumps(listed).encode())
+        for (name, call), (code, text, messages) in zip(calls.items(), answers, strict=True):
+            content = words(text) if code else call.read(map(bytes.fromhex, messages))
+            found[name] = Outcome(("grpc", code), content, side.has(call.writes) if call.writes else None)
+        return found
+
+    ours = compare(food, etcd, outcomes_of, GRPC_DIFFERENCES)
+    assert ours["put 1 MB with gzip"].stored and len(ours["watch"].content) == 2  # two that fail alike prove nothing
+
+
+# --- Programs for HTTP ---
+
+
+class Request(NamedTuple):
+    verb: str
+    path: str
+    body: bytes | None = None
+    headers: dict = {}  # noqa: RUF012 - nobody changes it
+    writes: bytes = b""
+    shown: bool = True  # its answer is compared, and not only the status
+
+
+def http_requests(number, version):
+    keys = (b"%d/%d?>" % (number, at) for at in count(100))
+
+    def put(more="", shape=bytes.decode, verb="POST", path="/v3/kv/put", headers=None):
+        key = next(keys)
+        return Request(verb, path, f'{{"key": "{shape(b64encode(key))}"{more}}}'.encode(), headers or {}, key)
+
+    def by_grpc(shape=prefixed, verb="POST", **headers):
+        key, headers = next(keys), {name.replace("_", "-"): value for name, value in headers.items()}
+        headers = {"content-type": "application/grpc", "te": "trailers"} | headers
+        return Request(
+            verb, "/etcdserverpb.KV/Put", shape(encode(SCHEMAS["PutRequest"], {"key": key})), headers, key, False
+        )
+
+    first, soon = b64encode(b"%d/101?>" % number), {"grpc-timeout": "300m"}
+    lock = b'{"name": "%b", "lease": %d}' % (b64encode(b"lock%d" % number), number + 1_000)
+    found = {
+        "put": put(),
+        "put 100 kB": put(f', "value": "{"AAAA" * 33_000}"'),
+        "put with a deadline": put(headers={"grpc-timeout": "1M"}),
+        "put with a broken deadline": put(headers={"grpc-timeout": "soon"}),
+        "put after 100 Continue": put(headers={"expect": "100-continue"}),
+        "put by PUT": put(verb="PUT"),
+        "put at another path": put(path="/kv/put"),
+        "put at /v3beta": put(path="/v3beta/kv/put"),
+        "put from a web page": put(headers={"origin": "https://page.example"}),
+        "put in URL-safe base64": put(shape=lambda text: text.decode().replace("/", "_").replace("+", "-").strip("=")),
+        "put with unknown fields": put(', "colour": 1, "prevKv": true'),
+        "put with an exponent": put(f', "lease": {number}0e-1'),
+        **{f"put with the lease {given}": put(f', "lease": {given}') for given in (7, 0.5, "true", 2**63, '"0_0"')},
+        "put that is no JSON": put(","),
+        "put of two messages": put('} {"key": "YQ=="'),
+        "range": Request("POST", "/v3/kv/range", b'{"key": "%b"}' % first),
+        "range with an unknown order": Request("POST", "/v3/kv/range", b'{"key": "bm8=", "sort_order": "down"}'),
+        "range by GET": Request("GET", "/v3/kv/range"),
+        "range without a body": Request("POST", "/v3/kv/range", b""),
+        "txn with two operations in one": Request(
+            "POST", "/v3/kv/txn", b'{"success": [{"request_range": {"key": "YQ=="}, "request_txn": {}}]}'
+        ),
+        "lease twice": Request("POST", "/v3/lease/grant", b'{"ID": %d, "TTL": 9}' % number),
+        "keep alive": Request("POST", "/v3/lease/keepalive", b'{"ID": %d}' % number * 2),
+        "lock until the deadline": Request("POST", "/v3/lock/lock", lock, soon),
+        "unknown call": Request("POST", "/v3/kv/unknown", b"{}"),
+        "WebSocket": Request("GET", "/v3/watch", None, WEBSOCKET),
+        **{
+            page: Request("GET", page) for page in ("/health", "/health?serializable=true", "/livez?verbose", "/readyz")
+        },
+        **{
+            page: Request("GET", page, shown=False) for page in ("/version", "/metrics", "/", "/readyz/data_corruption")
+        },
+        **{f"{verb} /health": Request(verb, "/health") for verb in ("OPTIONS", "HEAD", "DELETE")},
+        "gRPC": by_grpc(),
+    }
+    if version == 1:
+        return found | {"put in chunks": put(headers={"transfer-encoding": "chunked"})}
+    del found["WebSocket"]
+    return found | {
+        "gRPC with gzip": by_grpc(lambda message: prefixed(gzip.compress(message), 1), grpc_encoding="gzip"),
+        "gRPC with broken gzip": by_grpc(partial(prefixed, compressed=1), grpc_encoding="gzip"),
+        "gRPC with an unnamed compression": by_grpc(partial(prefixed, compressed=1)),
+        "gRPC with snappy": by_grpc(partial(prefixed, compressed=1), grpc_encoding="snappy"),
+        "gRPC that is cut off": by_grpc(lambda message: prefixed(message + b"\x20\1")[:-2]),
+        "gRPC with a broken deadline": by_grpc(grpc_timeout="soon"),
+        "gRPC with +proto": by_grpc(content_type="application/grpc+proto"),
+        "gRPC with another content type": by_grpc(content_type="text/plain"),
+    }
+
+
+WEBSOCKET = {"connection": "upgrade", "upgrade": "websocket", "sec-websocket-version": "13"}
+HTTP_DIFFERENCES = {
+    "put by PUT": (405, "a call with another method than POST"),
+    "range by GET": (405, "a call with another method than POST"),
+    "put from a web page": (403, "with the header `Origin`"),
+    "put of two messages": (400, "two messages for a call that takes one"),
+    "unknown call": (501, "an unknown call"),
+    "range with an unknown order": (400, "an unknown name of an enum's value"),
+    "WebSocket": (405, "WebSocket"),
+    "HEAD /health": (200, "`HEAD`"),
+    "/readyz/data_corruption": (404, "`/readyz/data_corruption`"),
+    "gRPC": (415, "a path of gRPC's over HTTP/1"),
+    "gRPC with another content type": (415, "or with another content type"),
+    "gRPC that is cut off": (("grpc", 13), "a message that is cut off"),
+}
+CLIENTS = {"curl": (stacks.curl, 1), "curl-http2": (stacks.curl_http2, 2), "nghttp": (stacks.nghttp, 2)}
+
+
+def outcome_of(request, status, headers, body):
+    if "grpc-status" in headers:
+        return ("grpc", int(headers["grpc-status"])), words(unquote(headers.get("grpc-message", "")))
+    if not request.shown:
+        return status, ""
+    lines = [json.loads(line) if line.startswith(b"{") else line for line in body.splitlines()]
+    if status == 200:
+        return status, plain(lines)
+    return status, words(lines[0].get("message", "")) if lines and type(lines[0]) is dict else ""
+
+
+@pytest.mark.parametrize("route", ROUTES)
+@pytest.mark.parametrize("program", CLIENTS)
+def test_programs_for_http(food, etcd, program, route):
+    client, version = CLIENTS[program]
+
+    def outcomes_of(side, number):
+        found = {}
+        for name, request in http_requests(number, version).items():
+            # Without TLS, etcd takes only gRPC by HTTP/2. So there food must answer as etcd does with TLS.
+            way = "tls" if (side, route, version) == (etcd, "direct", 2) and "gRPC" not in name else route
+            answer = client(side.routes[way], side.directory, *request[:4])
+            found[name] = Outcome(*outcome_of(request, *answer), side.has(request.writes) if request.writes else None)
+        return found
+
+    ours = compare(food, etcd, outcomes_of, HTTP_DIFFERENCES)
+    assert ours["put"].stored and ours["lock until the deadline"].status == 504
+    assert len(ours["range"].content[0]["kvs"][0]["value"]) == 132_000
+
+
+def test_haproxy_takes_a_node_out_while_its_daemon_stands_still(food, etcd):
+    def says(side, status):
+        eventually(
+            f"the status {status}", lambda: [*stacks.haproxy_checks(side.directory).values()] == [status] * 4, 60
+        )
+
+    says(etcd, "200")
+    says(food, "200")
+    food.process.send_signal(signal.SIGSTOP)
+    try:
+        says(food, "503")
+    finally:
+        food.process.send_signal(signal.SIGCONT)
+    says(food, "200")
