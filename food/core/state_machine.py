@@ -28,7 +28,7 @@ from typing import Any, NamedTuple
 import msgpack
 from sortedcontainers import SortedList
 
-from food.core import access, imports, past, transaction, users
+from food.core import access, imports, key_hash, past, transaction, users
 from food.core.access import Access, Rights
 from food.core.callers import MARK, NODE
 from food.core.commands import (
@@ -511,6 +511,8 @@ class State:
                 return Result(0, self.count(start, end))
             case "count", [bytes(start), None | bytes() as end, revision] if is_whole(revision):
                 return past.count_at(self, revision or self.revision, start, end)
+            case "hash", _:
+                return key_hash.query(self, args)
             case "leases", []:
                 self.work += len(self.leases) // 4
                 return Result(0, sorted(self.leases))

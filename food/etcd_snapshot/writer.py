@@ -7,7 +7,7 @@ everything goes on, and every other one is told "compacted". At the revision its
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from hashlib import sha256
 from typing import IO, Any
 
@@ -29,7 +29,7 @@ class Writer:
         """`leases`: seconds to live, by number."""
         self.revision = revision + 1  # the file's
         self.keys = 0
-        self._leases = leases
+        self.leases = leases
         self._spool = Spool()
         self._pages = 0
 
@@ -41,7 +41,7 @@ class Writer:
         assert not self._pages, "the file was measured already"
         for key, value, revision, created, version, lease in rows:
             assert 1 <= created <= revision < self.revision and version >= 1 and key
-            assert not lease or lease in self._leases
+            assert not lease or lease in self.leases
             self._spool.add(revision, records.pack_row(key, value, revision, created, version, lease))
             self.keys += 1
 
@@ -65,7 +65,7 @@ class Writer:
 
     def _buckets(self) -> Buckets:
         mark = PLACE.pack(self.revision, b"_", 0)
-        leases = [(LEASE_NUMBER.pack(number), records.pack_lease(number, s)) for number, s in self._leases.items()]
+        leases = [(LEASE_NUMBER.pack(number), records.pack_lease(number, s)) for number, s in self.leases.items()]
         return {
             **dict.fromkeys(EMPTY_BUCKETS, ()),
             records.KEYS: self._changes(mark),
@@ -80,6 +80,17 @@ class Writer:
             yield PLACE.pack(revision, b"_", number), size, at
         # `snapshot status` and --bump-revision look only at the last record. No watcher sees a deletion without a key.
         yield mark + records.DELETION, 0, b""
+
+
+def filled(revision: int, keys: int, leases: Iterable[Sequence[int]], pieces: Iterable[Iterable[Any]]) -> Writer:
+    """With all of one of food's exports, which has so many keys, and leases as [number, ms]. The caller closes it."""
+    with ExitStack() as stack:
+        writer = stack.enter_context(closing(Writer(revision, {number: -(-ms // 1000) for number, ms in leases})))
+        for rows in pieces:
+            writer.add(rows)
+        assert writer.keys == keys, f"the export had {writer.keys} keys, but had announced {keys}"
+        stack.pop_all()
+    return writer
 
 
 def write(file: IO[bytes], revision: int, rows: Iterable[Sequence[Any]], leases: Mapping[int, int]) -> None:

@@ -17,6 +17,10 @@ from food.foodctl.messages import tell
 
 
 def do_backup(options: argparse.Namespace) -> int:
+    if options.format == "etcd":
+        from food.foodctl.etcd_backup import do_etcd_backup  # other commands need not load its modules
+
+        return do_etcd_backup(options)
     if options.file == STANDARD_STREAM:
         options.output = "text"  # so that an error goes to standard error, and not into the backup
         with client_of(options) as client:

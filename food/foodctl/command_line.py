@@ -170,6 +170,12 @@ def parser() -> argparse.ArgumentParser:
     saving.add_argument(
         "--stale", action="store_true", help="if there is no primary: back up the only node that answers"
     )
+    saving.add_argument(
+        "--format",
+        choices=("food", "etcd"),
+        default="food",
+        help="etcd: a snapshot that etcd restores, with leases but without users; needs room in TMPDIR, or /var/tmp",
+    )
     checking = command(
         "check-backup",
         backup_commands.do_check_backup,

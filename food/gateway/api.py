@@ -19,8 +19,10 @@ from food.gateway.kv import LARGE_KEYS, Kv
 from food.gateway.leases import Leases
 from food.gateway.locks import Locks
 from food.gateway.logins import Logins
+from food.gateway.maintenance import Maintenance
 from food.gateway.messages import SCHEMAS, Message, Schema
 from food.gateway.reports import Refusals
+from food.gateway.snapshots import Snapshots
 from food.gateway.unfinished import Unfinished
 from food.gateway.watches import Watches
 
@@ -33,9 +35,6 @@ Handler = Unary | Streaming
 
 # What food has instead of a call, by a part of its path in gRPC or JSON.
 INSTEAD = {
-    "/snapshot": "`foodctl backup` writes all keys to a file",
-    "/hashkv": "the nodes compare their states all the time, and food-state names one that differs",
-    "/defragment": "food uses free space again by itself",
     "leader": "`pcs resource move food-clone --promoted` moves the primary",
     "/member": "`foodctl member` changes the member list",
 }
@@ -46,7 +45,8 @@ NEEDS = {
     **dict.fromkeys(("KV", "Watch", "Lease", "Lock", "Election", "Auth"), BY_DAEMONS),
     **dict.fromkeys(("Cluster/MemberList", "Maintenance/Status", "Maintenance/Alarm", "Lease/LeaseTimeToLive"), USER),
     "Auth/Authenticate": ANYBODY,
-    "Maintenance/Hash": ROOT,
+    **dict.fromkeys(("Maintenance/Hash", "Maintenance/Defragment"), ROOT),
+    **dict.fromkeys(("Maintenance/HashKV", "Maintenance/Snapshot"), BY_DAEMONS),
 }
 BOTH_WAYS = ("Watch/Watch", "Lease/LeaseKeepAlive")  # streams of requests, too
 PAGES_UNFINISHED_BYTES = 4 * 1024 * 1024
@@ -80,6 +80,8 @@ class Services:
         self.leases = Leases(daemons, identity)
         self.watches = Watches(daemons, identity)
         self.locks = Locks(self.kv, self.leases, self.watches)
+        self.maintenance = Maintenance(daemons, identity)
+        self.snapshots = Snapshots(daemons, identity)
         self.unfinished = Unfinished()
         self.refusals = Refusals()
         self.logins = Logins(daemons, identity, self.refusals)
@@ -126,6 +128,9 @@ class Api:
             "Maintenance/Status maintenance/status Empty StatusResponse": identity.describe,
             "Maintenance/Alarm maintenance/alarm AlarmRequest AlarmResponse": identity.alarms,
             "Maintenance/Hash maintenance/hash Empty HashResponse": identity.hash,
+            "Maintenance/HashKV maintenance/hashkv HashKVRequest HashKVResponse": services.maintenance.hash_kv,
+            "Maintenance/Defragment maintenance/defragment Empty HeaderOnly": services.maintenance.defragment,
+            "Maintenance/Snapshot maintenance/snapshot Empty SnapshotResponse": services.snapshots.snapshot,
             "Auth/Authenticate auth/authenticate AuthenticateRequest AuthenticateResponse": (
                 services.logins.authenticate
             ),

@@ -23,7 +23,7 @@ TIMEOUT_S = 7.0  # etcd's
 class Daemons:
     def __init__(self, endpoints: Sequence[str]):
         """The first one is this node's own."""
-        self._own = endpoints[0]
+        self.endpoints, self._own = endpoints, endpoints[0]
         self._channels = Channels(Settings(endpoints, None, None))
 
     def write(self, op: str, *args: Any) -> Awaitable[Any]:
@@ -32,6 +32,10 @@ class Daemons:
     def read(self, op: str, *args: Any, stale: bool = False) -> Awaitable[Any]:
         """With `stale`, any node answers, usually this one."""
         return self._run(Request("s" if stale else "r", op, args, None, ASKER.get().claim))
+
+    def read_own(self, op: str, *args: Any) -> Awaitable[Any]:
+        """Only this node's daemon answers."""
+        return self._run(Request("s", op, args, self._own, ASKER.get().claim))
 
     async def _run(self, request: Request) -> Any:
         try:

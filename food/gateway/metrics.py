@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
@@ -14,7 +15,7 @@ from food.client.status import NodeStatus, Promotion, parse_history
 from food.gateway.asker import GATEWAY, asking_as
 from food.gateway.daemons import Daemons
 from food.gateway.errors import CANCELLED, EtcdError
-from food.gateway.identity import Identity
+from food.gateway.identity import FRESH_S, Identity
 from food.gateway.messages import Message
 
 Unary = Callable[[Message], Awaitable[Message]]
@@ -27,6 +28,7 @@ class Metrics:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._daemons, self._identity = daemons, identity
         self._promotions: list[Promotion] = []
+        self._resident_bytes: int | None = None
         self.refusals: Mapping[str, int] = {}  # by reason
         self.expiries: Mapping[str, tuple[int, int]] = {}
         self._registry = CollectorRegistry()
@@ -56,6 +58,9 @@ class Metrics:
     async def page(self) -> bytes:
         with suppress(EtcdError, ValueError), asking_as(GATEWAY):
             self._promotions = parse_history(await self._daemons.read("history", stale=True))
+        self._resident_bytes = self._identity.status.resident_bytes
+        with suppress(TimeoutError):  # `etcdctl check datascale` reads it right before and after its writes
+            self._resident_bytes = (await asyncio.wait_for(self._daemons.status(), FRESH_S)).resident_bytes
         page: bytes = generate_latest(self._registry)
         return page
 
@@ -68,7 +73,7 @@ class Metrics:
             if type(count) is int:
                 refused.add_metric([str(reason)], count)
         yield refused
-        if (resident := self._identity.status.resident_bytes) is not None:
+        if (resident := self._resident_bytes) is not None:
             # Prometheus's usual name, which dashboards for etcd ask for. The daemon is the process that holds the data.
             yield GaugeMetricFamily("process_resident_memory_bytes", "Memory that this node's daemon takes", resident)
         yield from admission(self.refusals, self.expiries)

@@ -64,6 +64,7 @@ CORE_ORDER = (
     "transaction",
     "users",
     "access",
+    "key_hash",
     "imports",
     "state_machine",
     "growth",

@@ -56,7 +56,7 @@ def test_json_and_grpc_share_a_port() -> None:
         status, answer = ask(plain, "/v3/kv/put", '{"lease": 1, "key": "YQ=="}')
         assert (status, answer["code"], answer["message"]) == (404, 5, "etcdserver: requested lease not found")
         assert ask(plain, "/v3/kv/put", "{")[0] == 400
-        assert ask(plain, "/v3/maintenance/defragment", "{}")[0] == 501
+        assert ask(plain, "/v3/maintenance/downgrade", "{}")[0] == 501
         plain.close()
         with socket.create_connection((LOOPBACK, port), timeout=5) as grpc:
             grpc.sendall(PREFACE[:3])
@@ -70,8 +70,7 @@ def test_a_refusal_names_what_food_has_instead() -> None:
     def client(port: int) -> None:
         connection = http.client.HTTPConnection(LOOPBACK, port, timeout=5)
         for path, instead in (
-            ("maintenance/snapshot", "foodctl backup"),
-            ("maintenance/hashkv", "food-state"),
+            ("maintenance/transfer-leadership", "pcs resource move"),
             ("cluster/member/add", "foodctl member"),
             ("unknown", "README.md"),
         ):
@@ -82,7 +81,7 @@ def test_a_refusal_names_what_food_has_instead() -> None:
         connection.close()
 
     visit(client)
-    assert "foodctl backup" in api.missing("/etcdserverpb.Maintenance/Snapshot").text
+    assert "pcs resource move" in api.missing("/etcdserverpb.Maintenance/MoveLeader").text
     assert "foodctl member" in api.missing("/etcdserverpb.Cluster/MemberAdd").text
 
 

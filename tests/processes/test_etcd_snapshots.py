@@ -1,0 +1,322 @@
+"""Snapshots for etcd, from a gateway and from foodctl, and the other maintenance calls: with the etcd in PATH."""
+
+import http.client
+import json
+import os
+import random
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from base64 import b64decode
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+from support.daemons import Cluster, client, level
+from support.gateways import Endpoint, Gateway, gateways
+from support.marks import only_long
+from support.memory import Growth, mib
+from support.paths import ROOT
+from support.waiting import eventually
+
+from food import Put
+from food.etcd_snapshot.reader import read
+from food.gateway.snapshots import AT_ONCE_MAX, UNREAD_S_MAX
+
+ETCD, PEER = "127.0.2.1:23792", "http://127.0.2.1:23793"
+MEMBER = "--name=n1", "--data-dir=etcd", f"--initial-cluster=n1={PEER}", f"--initial-advertise-peer-urls={PEER}"
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+
+
+def etcdctl(*words, at=None, fails=False, cwd=None):
+    argv = ["etcdctl", *([f"--endpoints={at.endpoint}"] if at else []), *map(str, words)]
+    environment = {**os.environ, "ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "30s"}
+    done = subprocess.run(argv, env=environment, cwd=cwd, capture_output=True, text=True, errors="replace", timeout=200)
+    assert bool(done.returncode) == fails, done.stdout + done.stderr
+    return done.stderr if fails else done.stdout
+
+
+def foodctl(node, *words, **environment):
+    argv = [sys.executable, "-m", "food.foodctl", "--endpoints", f"{node.run_dir}/client.sock", *map(str, words)]
+    return subprocess.run(argv, cwd=ROOT, env=os.environ | environment, capture_output=True, timeout=120)
+
+
+@contextmanager
+def running(size):
+    with Cluster(size) as cluster:
+        del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
+        cluster.promote("n1", 60)
+        with gateways(cluster) as opened:
+            os.environ["FOOD_KEY_FILE"] = str(cluster.key_file)
+            yield cluster, *opened.values()
+
+
+@pytest.fixture(scope="module")
+def shared():
+    """Two nodes with a store of every kind of key. Tests may add to it."""
+    with running(2) as (cluster, first, second):
+        rng = random.Random(1)
+        for number, ttl_s in ((7, 600), (2**63 - 1, 3_600), (8, 900)):
+            first.call("lease/grant", ID=number, TTL=ttl_s)
+        with client(cluster) as food:
+            for _ in range(12):  # more than 102 leaves, so two levels of branches
+                keys = rng.sample(range(900), 100)
+                food.txn(then=[Put(b"\xff%d" % key, rng.randbytes(rng.choice((0, 50, 2_000)))) for key in keys])
+            food.put("large", rng.randbytes(1_400_000))
+            food.put("leased", "1", lease=7)
+            food.put("k" * 1024, "1", lease=2**63 - 1)
+            food.put("gone", "1")
+            food.delete("gone")
+        yield cluster, first, second
+
+
+@pytest.fixture
+def alone():
+    """One node, with 24 MB: more than sockets hold. It has other addresses than `shared`."""
+    with Cluster(1, 19_970) as cluster:
+        cluster.promote("n1", 60)
+        with client(cluster) as food:
+            for number in range(24):
+                food.put(f"large/{number}", bytes(1_000_000))
+        del os.environ["FOOD_KEY_FILE"]
+        with beside(cluster["n1"]) as gateway:
+            yield cluster, gateway
+
+
+@contextmanager
+def beside(node, port=23_796):
+    with closing(Gateway(node.address, [f"{node.run_dir}/client.sock"], port=port)) as gateway:
+        eventually("the gateway", gateway.ready, 30)
+        yield gateway
+
+
+@contextmanager
+def restored(file, directory):
+    etcdctl("snapshot", "restore", file, *MEMBER, cwd=directory)
+    urls = f"--listen-client-urls=http://{ETCD}", f"--advertise-client-urls=http://{ETCD}", f"--listen-peer-urls={PEER}"
+    fast = "--heartbeat-interval=10", "--election-timeout=100"
+    with (directory / "log").open("w") as log:
+        server = subprocess.Popen(["etcd", *MEMBER, *urls, *fast], stdout=log, stderr=log, cwd=directory)
+    try:
+        eventually("etcd is healthy", Endpoint(ETCD).ready, 60)
+        yield Endpoint(ETCD)
+        assert server.poll() is None, (directory / "log").read_text()
+    finally:
+        server.kill()
+        server.wait()
+
+
+def content(store):
+    """The revision, all keys with all their fields, and the leases with their TTL."""
+    found = store.call("kv/range", **EVERYTHING)
+    numbers = [lease["ID"] for lease in store.call("lease/leases").get("leases", ())]
+    leases = {number: store.call("lease/timetolive", ID=number)["grantedTTL"] for number in numbers}
+    return int(found["header"]["revision"]), found.get("kvs", []), leases
+
+
+def rows_in(path):
+    with open(path, "rb") as file:
+        return list(read(file, "it").rows())
+
+
+def makers(gateway):
+    return Path(f"/proc/{gateway.process.pid}/task/{gateway.process.pid}/children").read_text().split()
+
+
+@contextmanager
+def unread_snapshot(gateway):
+    """One that has begun to arrive, by JSON."""
+    with closing(http.client.HTTPConnection(gateway.endpoint, timeout=120)) as connection:
+        connection.connect()
+        connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+        connection.request("POST", "/v3/maintenance/snapshot", "{}")
+        with connection.getresponse() as response:
+            assert response.status == 200, response.read()
+            yield response
+
+
+def test_etcd_restores_a_snapshot_from_a_backup_node_and_goes_on(shared, tmp_path):
+    _, primary, backup = shared
+    revision, keys, leases = content(primary)
+    etcdctl("snapshot", "save", tmp_path / "food.db", at=backup)
+    assert json.loads(etcdctl("snapshot", "status", tmp_path / "food.db", "-w", "json"))["revision"] == revision + 1
+    with restored(tmp_path / "food.db", tmp_path) as etcd:
+        assert content(etcd) == (revision + 1, keys, leases)
+        with closing(etcd.watch(**EVERYTHING, start_revision=revision)) as missed:
+            assert any(next(missed)["result"].get("compact_revision") for _ in range(2))
+        etcd.call("lease/revoke", ID=7)
+        with closing(etcd.watch(**EVERYTHING, start_revision=revision + 1)) as goes_on:
+            events = next(filter(None, (response["result"].get("events") for response in goes_on)))
+        assert [(event["type"], b64decode(event["kv"]["key"])) for event in events] == [("DELETE", b"leased")]
+        etcd.call("kv/deleterange", key=b"\xff1", range_end=b"\xff9")
+        newest, *left = content(etcd)
+        etcdctl("compaction", "--physical", newest, at=etcd)
+        etcdctl("defrag", "--command-timeout=60s", at=etcd)
+        assert content(etcd) == (newest, *left) and 0 < len(left[0]) < len(keys) / 2
+
+
+def test_foodctl_and_json_give_the_same_file(shared, tmp_path):
+    cluster, _, backup = shared
+    with unread_snapshot(backup) as response:
+        lines = [json.loads(line)["result"] for line in response]
+    blobs = [b64decode(line["blob"]) for line in lines]
+    assert [int(line.get("remaining_bytes", 0)) for line in lines[:-1]] == [
+        sum(map(len, blobs[at + 1 : -1])) for at in range(len(blobs) - 1)
+    ]
+    assert len(blobs[-1]) == 32
+    done = foodctl(cluster["n2"], "backup", "--format", "etcd", tmp_path / "food.db", "--output", "json")
+    assert json.loads(done.stdout)["keys"] == len(rows_in(tmp_path / "food.db")) and not done.stderr
+    assert (tmp_path / "food.db").stat().st_mode & 0o777 == 0o600
+    piped = foodctl(cluster["n1"], "backup", "--format", "etcd", "-")
+    assert (tmp_path / "food.db").read_bytes() == piped.stdout == b"".join(blobs)
+    assert b"and 3 leases at revision" in piped.stderr
+
+
+def test_without_room_there_is_no_file_and_the_place_is_named(shared, tmp_path, monkeypatch):
+    node = shared[0]["n1"]
+    done = foodctl(node, "backup", "--format", "etcd", tmp_path / "food.db", TMPDIR="/nowhere")
+    assert done.returncode and b"temporary file in /nowhere cannot be written" in done.stderr
+    monkeypatch.setenv("TMPDIR", "/nowhere")
+    monkeypatch.delenv("FOOD_KEY_FILE")
+    with beside(node) as gateway:
+        said = etcdctl("snapshot", "save", tmp_path / "food.db", at=gateway, fails=True)
+    assert "ResourceExhausted" in said and "temporary file in /nowhere cannot be written" in said
+    assert not (tmp_path / "food.db").exists()
+
+
+def test_hashkv_and_defrag(shared):
+    cluster, primary, backup = shared
+
+    def hashes(*words):
+        level(cluster)
+        found = [etcdctl("endpoint", "hashkv", "-w", "json", *words, at=gateway) for gateway in (primary, backup)]
+        first, second = (json.loads(text)[0]["HashKV"] for text in found)
+        assert first["hash"] == second["hash"] and first["header"]["member_id"] != second["header"]["member_id"]
+        return first["header"]["revision"], first["hash"], first["compact_revision"]
+
+    revision, before, compacted = hashes()
+    primary.call("kv/put", key=b"one more")
+    assert compacted == -1 and hashes()[1] != before == hashes(f"--rev={revision}")[1]
+    assert "future revision" in primary.call("maintenance/hashkv", revision=revision + 2)["message"]
+    primary.call("kv/compaction", revision=revision + 1)
+    assert "has been compacted" in primary.call("maintenance/hashkv", revision=revision)["message"]
+    assert primary.call("maintenance/hashkv")["compact_revision"] == str(revision + 1)
+    assert "Finished defragmenting" in etcdctl("defrag", at=backup)
+    assert "pcs resource move" in etcdctl("move-leader", "1", at=primary, fails=True)
+
+
+def test_clients_that_do_not_read_take_little_and_leave_nothing(alone, tmp_path):
+    _, gateway = alone
+    growth = Growth(gateway.process.pid)
+    with unread_snapshot(gateway) as first, unread_snapshot(gateway):
+        assert len(makers(gateway)) == AT_ONCE_MAX
+        assert "making 2 snapshots already" in gateway.call("maintenance/snapshot")["message"]
+        assert "header" in gateway.call("kv/put", key=b"k")
+        os.kill(int(makers(gateway)[0]), signal.SIGKILL)
+        *_, last = first
+        assert "was killed by signal 9" in json.loads(last)["error"]["message"]
+    eventually("the processes end", lambda: not makers(gateway), 30)
+    with unread_snapshot(gateway):
+        assert growth.mib < 16
+        (maker,) = makers(gateway)
+        gateway.close()
+        eventually("it ends with its gateway", lambda: not is_running(maker), 30)
+
+
+def is_running(pid):
+    with suppress(OSError):
+        return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
+    return False
+
+
+@only_long
+def test_a_client_that_never_reads_loses_its_place(alone):
+    _, gateway = alone
+    with unread_snapshot(gateway) as first, unread_snapshot(gateway):
+        eventually("the processes end", lambda: not makers(gateway), UNREAD_S_MAX + 30)
+        with unread_snapshot(gateway):
+            *_, last = first
+    assert "its client read nothing" in json.loads(last)["error"]["message"]
+
+
+def test_with_users_on_it_needs_the_role_root(shared, tmp_path):
+    cluster, primary, backup = shared
+    for name in ("root", "alice"):
+        primary.call("auth/user/add", name=name, password="secret")
+    primary.call("auth/user/grant", user="root", role="root")
+    primary.call("auth/role/add", name="all")
+    primary.call("auth/role/grant", name="all", perm={"permType": "READWRITE", "key": "AA==", "range_end": "AA=="})
+    primary.call("auth/user/grant", user="alice", role="all")
+    assert "header" in primary.call("auth/enable")
+    try:
+        level(cluster)
+        for call in ("snapshot", "hashkv", "defragment"):
+            assert backup.call(f"maintenance/{call}")["message"] == "etcdserver: user name is empty"
+        for words in (["snapshot", "save", tmp_path / "food.db"], ["endpoint", "hashkv"], ["defrag"]):
+            assert "permission denied" in etcdctl("--user=alice:secret", *words, at=backup, fails=True)
+        etcdctl("--user=root:secret", "snapshot", "save", tmp_path / "food.db", at=backup)
+        done = foodctl(cluster["n1"], "backup", "--format", "etcd", "-")
+        assert done.stdout == (tmp_path / "food.db").read_bytes() and b"the file has no users" in done.stderr
+    finally:
+        assert foodctl(cluster["n1"], "auth", "disable").returncode == 0
+
+
+@only_long
+def test_an_empty_store_and_one_without_a_primary(tmp_path):
+    with Cluster(1, 19_970) as cluster:
+        del os.environ["FOOD_KEY_FILE"]
+        cluster.promote("n1", 60)
+        with beside(cluster["n1"]) as gateway:
+            etcdctl("snapshot", "save", tmp_path / "empty.db", at=gateway)
+            with restored(tmp_path / "empty.db", tmp_path) as etcd:
+                assert content(etcd) == (2, [], {})
+            gateway.call("kv/put", key=b"k")
+            assert cluster["n1"].request("demote")["rc"] == 0
+            assert "backup --stale" in etcdctl("snapshot", "save", tmp_path / "food.db", at=gateway, fails=True)
+        assert foodctl(cluster["n1"], "backup", "--stale", "--format", "etcd", tmp_path / "food.db").returncode == 0
+    assert rows_in(tmp_path / "food.db") == [(b"k", b"", 2, 2, 1, 0)]
+
+
+@only_long
+def test_check_datascale_measures_the_daemon(alone):
+    cluster, gateway = alone
+    said = etcdctl("check", "datascale", "--load=s", "--auto-compact", "--auto-defrag", at=gateway)
+    used_mib = float(said.partition("PASS: Approximate system memory used : ")[2].split()[0])
+    assert 10 < used_mib < mib(cluster["n1"].process.pid, "VmHWM") and "Defragmented" in said
+
+
+@only_long
+def test_a_large_store_under_writes(alone, tmp_path):
+    """FOOD_KEYS sets the number of keys."""
+    cluster, gateway = alone
+    count = int(os.environ.get("FOOD_KEYS", "100000"))
+    os.environ["FOOD_KEY_FILE"] = str(cluster.key_file)
+    with client(cluster, timeout_s=60) as food:
+        for first in range(0, count, 100):
+            food.txn(then=[Put(b"%031d" % (n * 7919 % count), bytes(256)) for n in range(first, first + 100)])
+    written, peaks, ended = {}, [], threading.Event()
+
+    def write():
+        while not ended.is_set():
+            key = b"~%d" % len(written)
+            written[key] = int(gateway.call("kv/put", key=key)["header"]["revision"])
+            with suppress(OSError, AssertionError):  # it has ended
+                peaks.extend(mib(int(pid), "VmHWM") for pid in makers(gateway))
+            time.sleep(0.01)
+
+    growth, writer, began = Growth(gateway.process.pid), threading.Thread(target=write), time.monotonic()
+    writer.start()
+    try:
+        etcdctl("snapshot", "save", tmp_path / "food.db", at=gateway)
+    finally:
+        ended.set()
+        writer.join()
+    print(f"{time.monotonic() - began:.1f} s; gateway +{growth.mib:.0f} MiB, its process {max(peaks):.0f} MiB")
+    assert growth.mib < 16 and max(peaks) < 80
+    with restored(tmp_path / "food.db", tmp_path) as etcd:
+        found = etcd.call("kv/range", **EVERYTHING, count_only=True)
+        before = [key for key, revision in written.items() if revision < int(found["header"]["revision"])]
+        assert int(found["count"]) == count + 24 + len(before) and len(before) < len(written)
