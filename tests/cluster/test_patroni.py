@@ -11,7 +11,7 @@ import re
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from itertools import pairwise
@@ -29,6 +29,7 @@ from food.gateway.tokens import TOKEN_S
 pytestmark = pytest.mark.cluster
 
 PAGE = ROOT / "deploy" / "handbook" / "patroni.md"
+MOVES = ROOT / "deploy" / "handbook" / "etcd.md"
 CONFIG, DATA = "/etc/patroni/config.yml", "/var/lib/postgresql"
 DISK = "/var/cache"  # the node's own, while DATA is the machine's
 SUPERUSER = {"PGPASSWORD": "SECRET", "PGUSER": "postgres", "PGCONNECT_TIMEOUT": "3"}
@@ -185,6 +186,7 @@ class PostgresWithEtcd(Postgres):
     """The same with etcd. The client's host is the third machine that it needs."""
 
     store = "etcd"
+    etcd_command: Sequence[str] = "etcd", "--data-dir", f"{DISK}/etcd"
 
     def __init__(self, cluster: Cluster):
         super().__init__(cluster)
@@ -209,7 +211,7 @@ class PostgresWithEtcd(Postgres):
     def start_etcd(self, host: str) -> subprocess.Popen[Any]:
         peers = {name: f"http://{address}:2380" for name, address in self.addresses.items()}
         client = f"http://{self.addresses[host]}:2379"
-        argv = ["etcd", "--name", host, "--data-dir", f"{DISK}/etcd"]
+        argv = [*self.etcd_command, "--name", host]
         argv += ["--initial-cluster", ",".join(f"{name}={url}" for name, url in peers.items())]
         argv += ["--listen-peer-urls", peers[host], "--initial-advertise-peer-urls", peers[host]]
         argv += ["--listen-client-urls", client, "--advertise-client-urls", client]
@@ -243,6 +245,85 @@ class PostgresWithEtcd(Postgres):
         for process in self.etcd.values():
             process.kill()
             process.wait()
+
+
+class Moving(PostgresWithEtcd):
+    """Begins with etcd, and follows the page about moving. The client's host is its n3.
+
+    The lab has no systemd, so `systemctl` is done here as Debian's units would do it.
+    """
+
+    etcd_command = (
+        "setpriv",
+        "--reuid=etcd",
+        "--regid=etcd",
+        "--init-groups",
+        "etcd",
+        "--data-dir=/var/lib/etcd/default",
+    )
+
+    def prepare(self) -> None:
+        for host in self.addresses:
+            for path, owner in (("/var/lib/etcd", "etcd"), ("/var/backups", "root")):  # else they are the machine's
+                own = f"{self.disk}-{host}-{owner}"
+                self.lab.run(host, ["sh", "-c", f"install -d -o {owner} {own} && mount --bind {own} {path}"])
+        self.patronis: dict[str, subprocess.Popen[Any]] = {}
+        super().prepare()
+
+    def start(self, node: str) -> None:
+        Postgres.start(self, node)
+        self.patronis[node] = self.processes[-1]
+
+    def clean_up(self) -> None:
+        self.cluster.operator("pcs", "resource", "update", RESOURCE, "etcd_port=", "etcd_local=")
+        self.cluster.settle()
+        self.cluster.operator("foodctl", "del", "/service/", "--prefix")
+
+    def follow(self, heading: str) -> None:
+        """Does all that a section of the page prints."""
+        section = MOVES.read_text().partition(f"## {heading}\n")[2].partition("\n## ")[0]
+        hosts = {"n1": ["n1"], "db": self.cluster.hosts, "etcd": [*self.addresses]}
+        variables = dict.fromkeys(self.addresses, "")
+        blocks = re.findall(r"```(\w*)\n(.*?) *```", section, re.S)
+        assert blocks
+        for language, block in blocks:
+            if language == "yaml":
+                for node in self.cluster.hosts:
+                    self.lab.run(node, ["sed", "-i", f"s/^etcd3:.*/{self.here(block.strip())}/", CONFIG])
+                continue
+            if "NAME=" in block:
+                self.copy("/var/backups/from-food.db")
+            for prompt, _, command in (line.strip().partition("# ") for line in block.splitlines()):
+                for host in hosts[prompt]:
+                    if command.startswith("systemctl "):
+                        self.systemctl(host, command.removeprefix("systemctl "))
+                    elif command.startswith("NAME="):
+                        variables[host] += f"NAME={host} ADDRESS={self.addresses[host]}\n"
+                    elif command.startswith("MEMBERS="):
+                        variables[host] += f"{self.here(command)}\n"
+                    else:
+                        self.lab.run(host, ["sh", "-ec", variables[host] + self.here(command)], timeout_s=BOOTSTRAP_S)
+
+    def here(self, text: str) -> str:
+        """With the lab's names and addresses."""
+        addresses = [*self.addresses.values()]
+        text = re.sub(r"10\.0\.0\.(\d)", lambda found: addresses[int(found[1]) - 1], text)
+        return text.replace("n3=", f"{layout.CLIENT}=")
+
+    def copy(self, path: str) -> None:
+        data = self.lab.run("n1", ["base64", path]).stdout
+        for host in self.addresses:
+            self.lab.run(host, ["sh", "-c", f"base64 -d >{path}"], input=data)
+
+    def systemctl(self, host: str, words: str) -> None:
+        if words == "enable --now --no-block etcd":
+            self.etcd[host] = self.start_etcd(host)
+            return
+        process = {"disable --now etcd": self.etcd, "restart patroni": self.patronis}[words][host]
+        process.terminate()  # KillMode=process
+        process.wait(FAILOVER_S)
+        if words == "restart patroni":
+            self.start(host)
 
 
 @pytest.fixture(params=[Postgres, pytest.param(PostgresWithEtcd, marks=only_long)], ids=lambda kind: kind.store)
@@ -362,3 +443,47 @@ def test_postgresql_fails_over(postgres: Postgres, figures: Any) -> None:
     found = {*postgres.sql("SELECT n FROM t").split()}
     lost = [number for number, _ in commits() if number not in found]
     assert found and not lost, f"committed, but lost: {lost}"
+
+
+@only_long
+@pytest.mark.parametrize("postgres", [Moving], ids=["page"], indirect=True)
+def test_patroni_moves_from_etcd_to_food_and_back(postgres: Moving, figures: Any) -> None:
+    """One connection writes from the first step to the last, and ends at its first error."""
+    cluster, lab = postgres.cluster, postgres.lab
+    leader = postgres.wait_in_sync()
+    postgres.sql("CREATE TABLE t (at timestamptz)")
+
+    def servers() -> list[str]:
+        return [lab.run(node, ["head", "-3", f"{DATA}/main/postmaster.pid"]).stdout for node in cluster.hosts]
+
+    def goes_on(mark: int) -> None:
+        """Patroni is in charge again, reads and writes its new store, and has touched nothing."""
+        edit = ["patronictl", "-c", CONFIG, "edit-config", "--force", "--set", f"mark={mark}"]
+        lab.run("n2", edit, timeout_s=FAILOVER_S)
+        for node in cluster.hosts:
+            cluster.wait(lambda node=node: (postgres.page(node, "config") or {}).get("mark") == mark, "the change")
+            assert not postgres.page(node, "config").get("pause")
+        log = postgres.log(leader)
+        rounds = log.read_text().count("INFO: no action")  # four of them outlast the leases from the other store
+        cluster.wait(lambda: log.read_text().count("INFO: no action") > rounds + 4, "Patroni's rounds", BOOTSTRAP_S)
+        assert postgres.wait_in_sync() == leader and postgres.page(leader, "patroni")["timeline"] == 1
+        assert servers() == before and writer.poll() is None
+
+    before = servers()
+    script = "(echo 'INSERT INTO t VALUES (clock_timestamp()) \\watch 0.1') | psql -q -v ON_ERROR_STOP=1 postgres"
+    writer = lab.popen(layout.CLIENT, ["sh", "-c", script], env=postgres.env, stdout=subprocess.DEVNULL)
+    cluster.wait(lambda: postgres.sql("SELECT 1 FROM t LIMIT 1"), "the first write")
+    postgres.follow("From etcd to food")
+    goes_on(1)
+    assert cluster.operator("foodctl", "get", "/service/main/leader") == leader
+    assert all(process.poll() is not None for process in postgres.etcd.values())
+    postgres.follow("From food to etcd")
+    goes_on(2)
+    assert json.loads(cluster.operator("foodctl", "get", "/service/main/config"))["mark"] == 1
+    times = "SELECT at FROM t UNION SELECT clock_timestamp()"
+    gaps = f"SELECT extract(epoch FROM at - lag(at) OVER (ORDER BY at)) AS s FROM ({times}) AS times"
+    pause_s = float(postgres.sql(f"SELECT max(s) FROM ({gaps}) AS gaps"))
+    figures("Patroni moves to food and back: longest time without a commit", round(1000 * pause_s))
+    assert pause_s < 10, "that is a round of Patroni's, and more than any load explains"
+    postgres.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE 'INSERT%'")
+    writer.wait(FAILOVER_S)
