@@ -957,7 +957,7 @@ def _heard(kind: type[Http1 | Http2], data: bytes) -> _Client:
     async def run() -> _Client:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: raised.append(context))
         client = _Client()
-        identity = SimpleNamespace(status=SimpleNamespace(node="n1", reaches_primary=True, no_space=None, usage=None))
+        identity = SimpleNamespace(status=parse(None))
         calls = {"by_json_path": METHODS, "begin_call": lambda token, name: None}
         calls["by_path"] = {f"/{name}": method for name, method in METHODS.items()}
         api = SimpleNamespace(**calls, metrics=None, identity=identity, unfinished=Unfinished())

@@ -853,6 +853,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("guardian.py", "time.strftime"),  # in the attribute food-last-failure
         ("pauses.py", "time.time"),
         ("watch_feed.py", "asyncio.get_running_loop().time"),  # which is monotonic
+        ("responses.py", "time.time"),  # HTTP's header Date
         ("reading.py", "time.time"),  # for `foodctl doctor`
         ("health.py", "time.time"),  # to warn of a certificate's end, as the next two
         ("listeners.py", "time.time"),

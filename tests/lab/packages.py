@@ -41,21 +41,23 @@ TESTS = (
     "etcd-server",
     "gcc",
     "git",
+    "haproxy",
     "libc6-dev",
     "libxml2-utils",
     "lintian",
+    "nghttp2-client",
     "nginx-light",
     "patroni",
     "postgresql",
     "prometheus",
     "python3-etcd",
     "python3-etcd3",
+    "python3-grpcio",
     "python3-venv",
     "rpm",
     "strace",
     "systemd",
 )
-OTHER_STACKS = ("haproxy", "nghttp2-client", "nodejs", "python3-grpcio")  # their test installs them, with --long
 PYTHON = "/usr/bin/python3"  # the one that the packages in FOOD belong to
 TOOLS = {
     "corosync": "corosync",
