@@ -10,6 +10,7 @@ from typing import Any
 from food import __version__
 from food.core import growth
 from food.core.durable import Durable
+from food.core.imports import GIVING_UP
 from food.core.membership import admission_command
 from food.core.messages import Member
 from food.core.peers import Peer
@@ -17,6 +18,7 @@ from food.core.promotion_score import ISOLATED
 from food.core.quota import Quota
 from food.core.replica import Replica
 from food.core.snapshot import Progress
+from food.core.state_machine import State
 from food.daemon import memory
 from food.daemon.failover import obstacles
 from food.daemon.transport import Transport
@@ -33,6 +35,8 @@ def summary(replica: Replica, now_ms: int) -> str:
         text += f"; the state of {', '.join(sorted(divergence.differing))} differs"
     if replica.primary and replica.quota.reached:
         text += ", at its quota"
+    if replica.primary and replica.durable.state.importing:
+        text += ", import unfinished"
     return text + (", no space" if replica.environment.no_space else "")
 
 
@@ -142,6 +146,7 @@ def report(replica: Replica, transport: Transport, now_ms: int) -> dict[str, Any
         "quota": _quota(replica.quota),
         "members": [_member(replica, transport, member, now_ms) for member in _nodes(replica)],
         "failover": obstacles(replica, now_ms),
+        **_import(durable.state),
         "self": {
             "version": __version__,
             "store": durable.store,
@@ -159,6 +164,13 @@ def report(replica: Replica, transport: Transport, now_ms: int) -> dict[str, Any
             "refused": dict(transport.authenticator.lately),
         },
     }
+
+
+def _import(state: State) -> dict[str, Any]:
+    if not state.importing:
+        return {}
+    announced = state.imported
+    return {"import": {"keys": len(state.rows), "announced": announced.keys, "giving_up": announced.phase == GIVING_UP}}
 
 
 def _quota(quota: Quota) -> dict[str, Any]:

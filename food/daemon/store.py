@@ -123,7 +123,8 @@ class Store:
         self.recovered = self._open(node)
         self.history = HistoryFiles(directory, self.recovered.member.store)
         self.recovered.state.recent.resize(self.room.history)
-        self.history.recover(self.recovered.state, load=not lean)
+        # An import has no history. Files from before it may have outlived a snapshot, and would not fit its rows.
+        self.history.recover(self.recovered.state, load=not lean and not self.recovered.state.importing)
         # Not while it opens: the guardian takes the first heartbeat for the end of the start.
         self._db.feed_watchdog = feed_watchdog
 

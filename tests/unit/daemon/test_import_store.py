@@ -35,6 +35,7 @@ class World:
         self.leader.advance(2)
         self.served = {0: ([], {}), 2: ([], {})}  # by index: all that a reader may get there; None: nothing
         self.source = self.store = None
+        self.disturbances = [*[self.follow] * 6, self.restart, *[self.take_snapshot] * 2, *[lambda: None] * 3]
         self.restart()
 
     def write(self, *args, served):
@@ -45,7 +46,7 @@ class World:
         self.leader.take_ready(self.now)
         assert result.status == 0, result
         self.served[index] = shown(self.leader.state) if served is True else served
-        self.dice.choices([self.follow, self.restart, self.take_snapshot, lambda: None], [6, 1, 2, 3])[0]()
+        self.dice.choice(self.disturbances)()
         return result.value
 
     def restart(self):
@@ -58,7 +59,8 @@ class World:
             self.follower.promise_epoch(ONE)
         self.save()
 
-    def follow(self):
+    def follow(self, after_ms=0):
+        self.now += after_ms
         self.follower.append(self.log[self.follower.log.last.index :])
         self.follower.advance(len(self.log))
         self.save()
@@ -131,6 +133,22 @@ def test_a_store_serves_all_of_an_import_or_nothing(tmp_path, seed):
         world.one_import()
     world.restart()
     assert world.salvaged(tmp_path / "scratch") == shown(world.leader.state)[0]
+
+
+def test_a_sweep_does_not_bring_back_a_former_row_with_the_same_revision(tmp_path):
+    world = World(tmp_path, Random(0))
+    world.disturbances = [lambda: None]
+    for step in content(0).commands()[:-1]:
+        world.write(*step, served=None)
+    world.follow(FLUSH_MS)
+    while world.write("import_give_up", served=True):
+        pass
+    for step in content(1).commands():
+        world.write(*step, served=True)
+    for number in range(50):
+        world.write("put", b"overwritten", b"%0500d" % number, served=True)
+        world.follow(FLUSH_MS)
+    world.restart()
 
 
 def test_a_part_is_not_salvaged(tmp_path):

@@ -1,0 +1,252 @@
+"""`foodctl restore etcd.db` on real daemons: what arrives, what clients see meanwhile, and interruptions."""
+
+import json
+import os
+import subprocess
+import sys
+import threading
+from collections import Counter
+from contextlib import closing, contextmanager, suppress
+from itertools import count
+
+import pytest
+from support.daemons import Cluster, ask, client, lead, level, recovered, report
+from support.etcd_snapshots import expected_rows, sample
+from support.gateways import Gateway
+from support.imports import content, shown
+from support.marks import only_long
+from support.older_versions import install, source_tree
+from support.paths import ROOT, SUPPORT
+from support.waiting import eventually, wait
+
+from food.client.client import Client
+from food.client.errors import Refused, Unavailable
+from food.core.commands import LOG_VERSION
+from food.core.durable import Durable
+from food.core.environment import Environment
+from food.foodctl import etcd_import
+from food.foodctl.command_line import main
+
+PORT = 21_860
+RELEASE = "6071b96"
+PIECES = 10
+STEPS = 1 + 1 + PIECES + 1  # begin, the leases, the rows, end
+
+
+def foodctl(cluster, *words, timeout_s=30):
+    return main(["--endpoints", ",".join(cluster.endpoints), "--timeout", str(timeout_s), *map(str, words)])
+
+
+def on_disks(cluster):
+    """Stops the daemons. Returns the rows and leases, which all of them must have alike."""
+    level(cluster, within_s=30)
+    found = []
+    for node in cluster:
+        node.kill()
+        durable = Durable(recovered(node), "", Environment((), 0, log_version=LOG_VERSION))
+        durable.advance(durable.log.last.index)
+        found.append(shown(durable.state))
+    assert all(one == found[0] for one in found)
+    return found[0]
+
+
+@contextmanager
+def gateway_of(node):
+    with closing(Gateway.beside(node)) as gateway:
+        wait(gateway.ready, 30, "the gateway does not become healthy")
+        yield gateway
+
+
+@contextmanager
+def before_step(number, action):
+    """Has foodctl do that before its step with this number, from 0 on."""
+    steps, real = count(), Client.import_step
+
+    def step(self, *args):
+        if next(steps) == number:
+            action()
+        return real(self, *args)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Client, "import_step", step)
+        yield
+
+
+def interrupt():
+    raise KeyboardInterrupt
+
+
+@pytest.fixture
+def wanted(tmp_path, monkeypatch):
+    """In tmp_path / "etcd.db"."""
+    monkeypatch.setattr(etcd_import, "PIECE_ITEMS", 100)
+    made = content(0, keys=100 * PIECES)
+    made.save(tmp_path / "etcd.db")
+    return made
+
+
+def test_a_sample_with_users_comes_through_a_pipe(tmp_path, capsys):
+    path, said = sample("history-auth-3.5", tmp_path)
+    with Cluster(1, PORT) as cluster:
+        cluster.promote("n1", 30)
+        argv = [sys.executable, "-m", "food.foodctl", "--endpoints", cluster["n1"].endpoint, "--timeout", "30"]
+        done = subprocess.run([*argv, "restore", "-"], input=path.read_bytes(), capture_output=True, cwd=ROOT)
+        assert done.stdout == b"117 keys and 2 leases imported, and the users and roles\n", done.stderr
+        assert b"revoke-role shared root" in done.stderr and b"open" not in done.stderr
+        assert foodctl(cluster, "restore", path) == 0 and "an earlier run had brought 117" in capsys.readouterr().out
+        del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
+        with gateway_of(cluster["n1"]) as gateway:
+            assert gateway.call("kv/range", key=b"/app/one")["message"] == "etcdserver: user name is empty"
+            for name, password in (("root", "apppw"), ("cert", ""), ("app", "apppw"), ("root", "rootpw")):
+                answer = gateway.call("auth/authenticate", name=name, password=password)
+                assert ("token" in answer) == (password == said["users"][name]["password"]), answer
+        _, _, (enabled, _, users, roles) = ask(cluster["n1"], [1, "r", ["auth"]])
+        assert enabled and {name: held for name, _, _, held, _ in users if name != "shared"} == {
+            name: user["roles"] for name, user in said["users"].items()
+        }
+        assert {
+            name: [[kind, key.decode(), end.decode()] for key, end, kind in given] for name, given in roles
+        } == said["roles"]
+        leases = {int(number): 1000 * ttl_s for number, ttl_s in said["leases"].items()}
+        assert on_disks(cluster) == ([*map(list, expected_rows(said))], leases)
+
+
+def outcome_of(watch):
+    """A watch's first response after the one that creates it."""
+    with closing(watch):
+        return next(found["result"] for found in watch if not found["result"].get("created"))
+
+
+def test_what_clients_and_operators_see(tmp_path, wanted, capsys):
+    path, (key, _, revision, *_) = tmp_path / "etcd.db", wanted.rows[0]
+    with Cluster(1, PORT, plaintext=True) as cluster:
+        cluster.promote("n1", 30)
+        with gateway_of(cluster["n1"]) as gateway, client(cluster, timeout_s=30) as food:
+            food.put("in the way", "")
+            assert foodctl(cluster, "restore", path) == 6 and "has 1 keys and 0 leases" in capsys.readouterr().err
+            food.delete("in the way")
+            # One client has watched all along. The others come from etcd, where the key has changed again.
+            watches = [gateway.watch(key=key), gateway.watch(key=key, start_revision=revision + 5_000)]
+            assert all(next(watch)["result"]["created"] for watch in watches)
+            for giving_up in (True, False):
+                with before_step(5, interrupt):
+                    assert foodctl(cluster, "restore", path) == 130
+                assert "run the same command again, or foodctl restore --give-up" in capsys.readouterr().err
+                if giving_up:
+                    assert foodctl(cluster, "restore", "--give-up") == 0 == food.count() == len(food.leases())
+                    assert foodctl(cluster, "restore", "--give-up") == 6
+            for words in (["get", "k"], ["put", "k", "v"], ["watch"], ["backup", tmp_path / "backup"]):
+                assert foodctl(cluster, *words) == 6 and "import from an etcd snapshot" in capsys.readouterr().err
+            assert (foodctl(cluster, "status"), foodctl(cluster, "check")) == (0, 2)
+            assert capsys.readouterr().out.count("UNFINISHED at 300 of 1,000 keys") == 2
+            for call, fields in (("kv/range", {"key": key}), ("kv/put", {"key": key}), ("lease/timetolive", {"ID": 5})):
+                answer = gateway.call(call, **fields)
+                assert answer["code"] == 14 and "--give-up" in answer["message"]
+            assert "--give-up" in json.dumps([*gateway.watch(key=key)])
+            wait(lambda: not gateway.ready(), 30, "the gateway calls itself healthy")
+            watches.append(gateway.watch(key=key, start_revision=revision + 500))
+            assert next(watches[-1])["result"]["created"]
+
+            assert foodctl(cluster, "restore", path) == 0 and "the cluster is open" in capsys.readouterr().err
+            watches.append(gateway.watch(key=key, start_revision=revision + 1))
+            assert [int(outcome_of(watch)["compact_revision"]) for watch in watches] == [food.revision()] * 4
+            assert foodctl(cluster, "check") == 0
+
+            assert gateway.call("lease/grant", ID=-9, TTL=600)["ID"] == "-9"
+            assert foodctl(cluster, "put", "a", "", "--lease", "-9") == 0 == foodctl(cluster, "lease", "renew", "-9")
+            assert foodctl(cluster, "txn", "--if", "a lease = -9", "--then", "put b v -9") == 0
+            assert gateway.call("kv/range", key=b"b")["kvs"][0]["lease"] == "-9"
+            assert gateway.call("lease/timetolive", ID=-9, keys=True)["keys"] == ["YQ==", "Yg=="]
+            assert "header" in gateway.call("lease/revoke", ID=-9)
+        assert on_disks(cluster) == (wanted.rows, wanted.leases)
+
+
+@contextmanager
+def counting(cluster):
+    """Clients that count the keys all the time, at the primary and at each node. Yields what they were told."""
+    seen, ended = Counter(), threading.Event()
+
+    def look(names, stale):
+        with client(cluster, *names, timeout_s=0.5) as food:
+            while not ended.wait(0.05):
+                try:
+                    seen[food.count(stale=stale)] += 1
+                except Refused as error:
+                    seen[error.reason] += 1
+                except Unavailable:
+                    pass
+
+    threads = [threading.Thread(target=look, args=one) for one in (((), False), *(((n,), True) for n in cluster.nodes))]
+    for thread in threads:
+        thread.start()
+    try:
+        yield seen
+    finally:
+        ended.set()
+        for thread in threads:
+            thread.join()
+
+
+# Before a step, or so many seconds into it.
+POINTS = [(0, 0.002), (1, None), (1, 0.001), (2, 0.002), (6, None), (7, 0.003), (STEPS - 2, 0.002), (STEPS - 1, None)]
+POINTS += [(STEPS - 1, 0.0005), (STEPS - 1, 0.003)]
+
+
+@pytest.mark.parametrize(
+    ("step", "delay_s"), [one if one == (6, None) else pytest.param(*one, marks=only_long) for one in POINTS]
+)
+def test_the_primary_is_killed(tmp_path, wanted, step, delay_s):
+    """The next one is promoted too late for the command. The former one returns after a snapshot has become due."""
+    with Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")]) as cluster:
+        cluster.promote("n1", 30)
+        killer = threading.Timer(delay_s or 0, cluster["n1"].kill)
+
+        def kill():
+            killer.start()
+            if delay_s is None:
+                killer.join()
+
+        with counting(cluster) as seen:
+            with before_step(step, kill):
+                while not killer.ident:  # on a busy machine the command may time out earlier
+                    code = foodctl(cluster, "restore", tmp_path / "etcd.db", timeout_s=1)
+            killer.join()
+            assert code in (3, 4) or (delay_s and step == STEPS - 1)
+            primary = lead(cluster)
+            if 0 < step < STEPS - 1:
+                eventually("a client is refused", lambda: seen["importing"], 30)
+                with client(cluster, timeout_s=30) as food:
+                    while report(primary)["last"] < 120:
+                        with suppress(Refused):
+                            food.put("refused", "")
+            cluster["n1"].start()
+            level(cluster, within_s=30)
+            assert primary.request("demote")["rc"] == 0
+            cluster.promote("n1", 30)
+            assert foodctl(cluster, "restore", tmp_path / "etcd.db") == 0
+            eventually("a client sees the keys", lambda: seen[len(wanted.rows)], 30)
+        assert {*seen} <= {0, "importing", len(wanted.rows)}
+        assert on_disks(cluster) == (wanted.rows, wanted.leases)
+
+
+@only_long
+def test_an_older_member_keeps_imports_and_leases_below_0_out(tmp_path, wanted, capsys):
+    cluster, path = Cluster(3, PORT, plaintext=True), tmp_path / "etcd.db"
+    (tmp_path / "older").mkdir()
+    install(cluster["n3"], source_tree(RELEASE, tmp_path / "older"))
+    with cluster:
+        cluster.promote("n3", 30)
+        assert foodctl(cluster, "restore", path) == 6 and "on every member: update" in capsys.readouterr().err
+        assert cluster["n3"].request("demote")["rc"] == 0
+        cluster.promote("n1", 30)
+        assert foodctl(cluster, "restore", path) == 6 and "update or start n3" in capsys.readouterr().err
+        with gateway_of(cluster["n1"]) as gateway:
+            assert "update or start n3" in gateway.call("lease/grant", ID=-9, TTL=600)["message"]
+            assert gateway.call("kv/put", key=b"k", lease=-9)["message"] == "etcdserver: requested lease not found"
+            assert gateway.call("lease/revoke", ID=-9)["message"] == "etcdserver: requested lease not found"
+        level(cluster, within_s=30)
+        cluster["n3"].kill()
+        install(cluster["n3"], ROOT)
+        cluster["n3"].start()
+        wait(lambda: foodctl(cluster, "restore", path) == 0, 30, "the import is still refused")
+        assert on_disks(cluster) == (wanted.rows, wanted.leases)
