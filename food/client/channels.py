@@ -249,11 +249,13 @@ class StatusQuery:
     def goes_on(self) -> bool:
         """Whether to receive more answers. Asks again if it is time to."""
         finder, now = self._sockets.finder, time.monotonic()
-        finder.wanted = True
         if self._everybody:
             finder.learn_others(now)
+        if len(finder.answered(self._started)) >= len(finder.endpoints):
+            return False
+        finder.wanted = True
         self._sockets.send_probes(now)
-        return now < self._deadline and len(finder.answered(self._started)) < len(finder.endpoints)
+        return now < self._deadline
 
     def status(self) -> Status:
         finder = self._sockets.finder

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
+from operator import attrgetter
 from typing import Any
 
 import msgpack
@@ -22,6 +23,7 @@ from food.core.rows import HASH_BYTES
 from food.shared.unpack import is_signed, is_whole, unpacked
 
 LEASES_MAX = 16_000  # one answer lists them all
+ENDS = attrgetter("ends_ms")
 LOOK_MS = 100  # how often the primary looks for leases that have ended
 LEASES_PER_MS = 100  # it looks at all of them, so with more than 10,000 leases it looks more rarely
 # One look ends leases with about so many keys, because every node deletes them in one turn. Besides its keys, a lease
@@ -84,6 +86,7 @@ class LeaseClock:
         self._leases = leases
         self._countdowns: dict[int, Countdown] = {}  # by the lease's number
         self._look_ms: int | None = None  # when to look next
+        self._first_end_ms: int | None = None  # at the last look. Renewals can only put it off
 
     def _countdown(self, number: int, lease: Lease, now_ms: int) -> Countdown:
         """A lease that was not seen before has its full time. Its number may have been another one's."""
@@ -113,7 +116,13 @@ class LeaseClock:
                 countdown.revoked = True
                 ended.append(number)
                 keys += LEASE_KEYS + len(lease.keys)
+        self._first_end_ms = min(map(ENDS, self._countdowns.values()), default=None)
         return ended
+
+    def needs_tick(self, now_ms: int) -> bool:
+        """Whether a lease may have ended, or a new one waits for its time to be counted."""
+        is_over = self._first_end_ms is not None and self._first_end_ms <= now_ms
+        return is_over or len(self._leases) > len(self._countdowns)
 
     def on_renewal(self, number: int, now_ms: int) -> None:
         """A client asks for the full time again.

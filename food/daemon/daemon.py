@@ -48,6 +48,7 @@ REMIND_MS = 3_000  # well within a donor's SOURCE_IDLE_MS
 MIB = 1024 * 1024
 SPACE_CHECK_MS, SPACE_CHECK_BYTES = 200, MIB  # free space is measured after this time, or this much of writing
 SPACE_CHECK_IDLE_MS = 1_000  # if nothing was written
+CALM_BYTES_MAX = 64 * 1024  # of writing between two measurements. Beyond it, ticks keep the quota up to date
 
 
 class Daemon:
@@ -153,7 +154,7 @@ class Daemon:
             self._client_requests.begin_turn()
             self._receive(ready, now_ms)
             # A loaded daemon has a thousand turns a second, and most need no tick. The agent's actions do not wait.
-            ticking = ticks.due or agent_requests.busy or not ready.isdisjoint(urgent)
+            ticking = ticks.is_due() or agent_requests.busy or not ready.isdisjoint(urgent)
             if ticking:
                 replica.tick(now_ms)
                 transport.reconnect_failed(now_ms)
@@ -340,6 +341,8 @@ class Daemon:
         no_space = f"no space: {text}: make room there, or delete keys" if space.low else ""
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
         self._check_memory()
+        if more_bytes > CALM_BYTES_MAX or self._ceiling.size is not None:
+            self._ticks.stir()
 
     def _check_memory(self) -> None:
         durable, left = self.replica.durable, self._limits.left(memory.use())

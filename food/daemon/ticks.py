@@ -2,7 +2,7 @@
 
 Calm is a member that leads or follows, hears the others, and has seen only routine for a while. Whatever a failover
 waits for begins with a message or an order, which ends the calm at once, or with a silence far longer than HEARD_MS.
-Heartbeats and questions leave on time in any case.
+Heartbeats and questions leave on time in any case, and leases end on time.
 """
 
 from __future__ import annotations
@@ -13,8 +13,10 @@ from food.core.primary import HEARTBEAT_MS
 from food.core.replica import Replica
 
 TICK_MS = 20
-# While calm, a turn that happens anyway has a tick after the first of these. The second lets a heartbeat come first.
-CALM_TICK_MS, CALM_SLEEP_MS = 80, HEARTBEAT_MS + TICK_MS
+CALM_TICK_MS = ASK_MS
+# Between such ticks it looks whether one is needed: in a turn that happens anyway after the first of these times, and
+# after the second at the latest, which lets a heartbeat come first.
+LOOK_MS, LOOK_MS_MAX = 80, HEARTBEAT_MS + TICK_MS
 CALM_AFTER_MS = 1_000
 HEARD_MS = 2 * HEARTBEAT_MS
 LIMIT_MS_MIN = 1_000  # with a shorter watchdog_ms or isolation_ms it is never calm
@@ -26,27 +28,34 @@ class Ticks:
         self.watchdog_ms = LIMIT_MS_MIN
         self.calm = False  # at the last tick
         self._replica = replica
-        self._now_ms = self._stirred_ms = now_ms
-        self._tick_ms = self._wake_ms = now_ms  # from when on a turn has a tick, and when one is made for it
+        self._now_ms = self._stirred_ms = self._looked_ms = self._tick_ms = now_ms
         self._ask_ms = self._heartbeat_ms = now_ms  # when the next ones are due; in the past if this node sends none
 
     @property
     def sleep_s(self) -> float:
         """For how long the loop may wait after this turn."""
-        beats = self._now_ms < self._heartbeat_ms < self._wake_ms
-        return max(0, (self._heartbeat_ms if beats else self._wake_ms) - self._now_ms) / 1000
+        wake_ms = min(self._tick_ms, self._looked_ms + LOOK_MS_MAX)
+        if self._now_ms < self._heartbeat_ms < wake_ms:
+            wake_ms = self._heartbeat_ms
+        return max(0, wake_ms - self._now_ms) / 1000
 
     def begin_turn(self, now_ms: int) -> None:
         self._now_ms = now_ms
 
-    @property
-    def due(self) -> bool:
-        return self._now_ms >= self._tick_ms
+    def is_due(self) -> bool:
+        """Whether this turn has a tick. To be asked after its messages."""
+        now_ms = self._now_ms
+        if now_ms >= self._tick_ms:
+            return True
+        if now_ms - self._looked_ms < LOOK_MS:
+            return False
+        self._looked_ms, primary = now_ms, self._replica.primary
+        return not self._is_calm() or (primary is not None and primary.leases.needs_tick(now_ms))
 
     def stir(self) -> None:
         """Something has happened that is not routine, and may need ticks to go on."""
         self._stirred_ms = self._now_ms
-        self._tick_ms = self._wake_ms = min(self._tick_ms, self._now_ms + TICK_MS)
+        self._tick_ms = min(self._tick_ms, self._now_ms + TICK_MS)
 
     def on_message(self, message: Message) -> None:
         """Of this node or of another."""
@@ -63,12 +72,10 @@ class Ticks:
 
     def ticked(self) -> None:
         """At the end of a turn that had a tick."""
-        now_ms = self._now_ms
-        self.calm = self._is_calm()
-        tick_ms, sleep_ms = (CALM_TICK_MS, CALM_SLEEP_MS) if self.calm else (TICK_MS, TICK_MS)
-        if now_ms < self._ask_ms < now_ms + sleep_ms:
-            tick_ms = sleep_ms = self._ask_ms - now_ms
-        self._tick_ms, self._wake_ms = now_ms + tick_ms, now_ms + sleep_ms
+        self.calm, self._looked_ms = self._is_calm(), self._now_ms
+        self._tick_ms = self._now_ms + (CALM_TICK_MS if self.calm else TICK_MS)
+        if self._now_ms < self._ask_ms < self._tick_ms:
+            self._tick_ms = self._ask_ms
 
     def _is_calm(self) -> bool:
         replica, now_ms = self._replica, self._now_ms

@@ -70,4 +70,4 @@ class Daemons:
     async def status(self) -> NodeStatus:
         """This node's status; all fields are empty if its daemon does not answer."""
         found = await self._channels.status(TIMEOUT_S)
-        return found.nodes.get(self._own) or parse(None)
+        return parse(found.answers.get(self._own))

@@ -97,6 +97,16 @@ def test_a_lease_ends_when_its_time_is_over_and_only_once(clock: LeaseClock) -> 
     assert clock.tick(TTL_MS + 2 * LOOK_MS) == []
 
 
+def test_it_needs_a_tick_only_for_a_new_lease_and_for_one_that_has_ended() -> None:
+    leases: dict[int, Lease] = {}
+    clock = LeaseClock(leases)
+    assert not clock.needs_tick(0)
+    leases[7], leases[8] = Lease(TTL_MS), Lease(2 * TTL_MS)
+    assert clock.needs_tick(0)
+    assert clock.tick(0) == [] and not clock.needs_tick(TTL_MS - 1)
+    assert clock.needs_tick(TTL_MS)
+
+
 def test_a_renewal_counts_from_the_question_on(clock: LeaseClock) -> None:
     clock.on_renewal(7, 1_000)
     assert clock.renewed(7, 1_000, 1_005) == TTL_MS

@@ -8,11 +8,11 @@ from simulator.stage import founded
 from food.core.messages import NO_EPOCH, START, Ack, Ask, Fetch, Heartbeat
 from food.core.peers import ASK_MS
 from food.core.primary import HEARTBEAT_MS
-from food.daemon.ticks import CALM_AFTER_MS, CALM_SLEEP_MS, CALM_TICK_MS, HEARD_MS, LIMIT_MS_MIN, TICK_MS, Ticks
+from food.daemon.ticks import CALM_AFTER_MS, CALM_TICK_MS, HEARD_MS, LIMIT_MS_MIN, LOOK_MS, LOOK_MS_MAX, TICK_MS, Ticks
 
 
 def ticked(stage, name, watchdog_ms=1_500):
-    """The ticks of a node that has seen only routine for long, after a tick."""
+    """A node's Ticks, which has seen only routine for long, after a tick."""
     node = stage.node(name)
     ticks = Ticks(node.running, node.now - CALM_AFTER_MS)
     ticks.watchdog_ms = watchdog_ms
@@ -29,18 +29,29 @@ def sleep_ms(ticks):
 def test_a_member_that_hears_the_others_sleeps_long(size, name):
     stage = founded(size)
     ticks, now_ms = ticked(stage, name), stage.node(name).now
-    assert sleep_ms(ticks) == CALM_SLEEP_MS
-    ticks.begin_turn(now_ms + CALM_TICK_MS - 1)
-    ticks.on_message(Ack(NO_EPOCH, 0, 0))
-    assert not ticks.due
-    ticks.begin_turn(now_ms + CALM_TICK_MS)
-    assert ticks.due
+    assert sleep_ms(ticks) == LOOK_MS_MAX
+    for later_ms in (LOOK_MS, 2 * LOOK_MS, CALM_TICK_MS - 1, CALM_TICK_MS):
+        stage.run(100)
+        ticks.begin_turn(now_ms + later_ms)
+        ticks.on_message(Ack(NO_EPOCH, 0, 0))
+        assert ticks.is_due() == (later_ms == CALM_TICK_MS)
+
+
+def test_a_lease_has_its_ticks():
+    stage = founded(1, log_version=2)
+    ticks, now_ms = ticked(stage, "n1"), stage.node("n1").now
+    stage.send("n1", "grant", 7, 1_000)
+    ticks.begin_turn(now_ms + LOOK_MS)
+    assert ticks.is_due()
 
 
 @pytest.mark.parametrize(("silent", "name"), [("n1", "n2"), ("n3", "n1")])
 def test_a_silent_member_ends_the_calm(silent, name):
     stage = founded(3)
+    ticks, now_ms = ticked(stage, name), stage.node(name).now
     stage.run(HEARD_MS + 50, *{*stage.names} - {silent})
+    ticks.begin_turn(now_ms + HEARD_MS + 1)
+    assert ticks.is_due()
     assert sleep_ms(ticked(stage, name)) == TICK_MS
 
 
@@ -58,7 +69,7 @@ def test_anything_but_routine_ends_the_calm_at_once_and_for_a_while():
     ticks, began_ms = ticked(stage, "n1"), stage.node("n1").now
     ticks.on_message(Fetch(NO_EPOCH, 0))
     assert sleep_ms(ticks) == TICK_MS
-    for later_ms, expected_ms in ((CALM_AFTER_MS - 1, TICK_MS), (CALM_AFTER_MS, CALM_SLEEP_MS)):
+    for later_ms, expected_ms in ((CALM_AFTER_MS - 1, TICK_MS), (CALM_AFTER_MS, LOOK_MS_MAX)):
         ticks.begin_turn(began_ms + later_ms)
         ticks.ticked()
         assert sleep_ms(ticks) == expected_ms
@@ -70,7 +81,7 @@ def test_heartbeats_and_questions_leave_on_time():
     began_ms, heartbeats, questions = now_ms, [now_ms - HEARTBEAT_MS], [now_ms - ASK_MS]
     while now_ms < began_ms + 5_000:  # the core's part: heartbeats in any turn, questions only in a tick
         ticks.begin_turn(now_ms)
-        ticking = ticks.due or now_ms == began_ms
+        ticking = ticks.is_due() or now_ms == began_ms
         if ticking and now_ms - questions[-1] >= ASK_MS:
             questions.append(now_ms)
             ticks.on_sent(Ask("", 0))
