@@ -477,6 +477,9 @@ def test_patroni_moves_from_etcd_to_food_and_back(postgres: Moving, figures: Any
     goes_on(1)
     assert cluster.operator("foodctl", "get", "/service/main/leader") == leader
     assert all(process.poll() is not None for process in postgres.etcd.values())
+    for node in cluster.hosts:  # a job of cron from etcd's time, against a gateway that its guardian has started
+        save = "ETCDCTL_API=3 etcdctl snapshot save /var/backups/cron.db && foodctl check-backup /var/backups/cron.db"
+        lab.run(node, ["sh", "-c", save], timeout_s=FAILOVER_S)
     postgres.follow("From food to etcd")
     goes_on(2)
     assert json.loads(cluster.operator("foodctl", "get", "/service/main/config"))["mark"] == 1

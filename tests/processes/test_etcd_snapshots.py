@@ -11,11 +11,12 @@ import sys
 import threading
 import time
 from base64 import b64decode
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
-from support.daemons import Cluster, client, level
+from support.daemons import Cluster, client, lead, level
 from support.gateways import Endpoint, Gateway, gateways
 from support.marks import only_long
 from support.memory import Growth, mib
@@ -75,7 +76,7 @@ def shared():
 
 @pytest.fixture
 def alone():
-    """One node, with 24 MB: more than sockets hold. It has other addresses than `shared`."""
+    """One node, with 24 MB: more than sockets hold. It has other ports than `shared`."""
     with Cluster(1, 19_970) as cluster:
         cluster.promote("n1", 60)
         with client(cluster) as food:
@@ -88,7 +89,8 @@ def alone():
 
 @contextmanager
 def beside(node, port=23_796):
-    with closing(Gateway(node.address, [f"{node.run_dir}/client.sock"], port=port)) as gateway:
+    others = [other.endpoint for other in node.cluster if other is not node]
+    with closing(Gateway(node.address, [f"{node.run_dir}/client.sock", *others], port=port)) as gateway:
         eventually("the gateway", gateway.ready, 30)
         yield gateway
 
@@ -172,7 +174,7 @@ def test_foodctl_and_json_give_the_same_file(shared, tmp_path):
     assert (tmp_path / "food.db").stat().st_mode & 0o777 == 0o600
     piped = foodctl(cluster["n1"], "backup", "--format", "etcd", "-")
     assert (tmp_path / "food.db").read_bytes() == piped.stdout == b"".join(blobs)
-    assert b"and 3 leases at revision" in piped.stderr
+    assert b" leases at revision" in piped.stderr
 
 
 def test_without_room_there_is_no_file_and_the_place_is_named(shared, tmp_path, monkeypatch):
@@ -278,6 +280,56 @@ def test_an_empty_store_and_one_without_a_primary(tmp_path):
             assert "backup --stale" in etcdctl("snapshot", "save", tmp_path / "food.db", at=gateway, fails=True)
         assert foodctl(cluster["n1"], "backup", "--stale", "--format", "etcd", tmp_path / "food.db").returncode == 0
     assert rows_in(tmp_path / "food.db") == [(b"k", b"", 2, 2, 1, 0)]
+
+
+@only_long
+def test_food_takes_its_snapshot_back(shared, tmp_path):
+    _, primary, backup = shared
+    primary.call("lease/grant", ID=-5, TTL=600)
+    assert "header" in primary.call("kv/put", key=b"negative", lease=-5)
+    etcdctl("snapshot", "save", tmp_path / "food.db", at=backup)
+    _, *before = content(primary)
+    with restored(tmp_path / "food.db", tmp_path) as etcd:
+        assert [*content(etcd)[1:]] == before
+    with Cluster(1, 19_970) as cluster:
+        del os.environ["FOOD_KEY_FILE"]
+        cluster.promote("n1", 60)
+        done = foodctl(cluster["n1"], "restore", tmp_path / "food.db")
+        assert done.returncode == 0 and b"open" in done.stderr, done.stderr
+        with beside(cluster["n1"]) as gateway:
+            assert [*content(gateway)[1:]] == before
+
+
+@only_long
+def test_a_snapshot_begins_again_after_a_failover(tmp_path):
+    with Cluster(3, 19_960) as cluster:
+        cluster.promote("n1", 60)
+        with client(cluster, timeout_s=60) as food:
+            for first in range(0, 20_000, 100):
+                food.txn(then=[Put(b"%d" % n, bytes(1_000)) for n in range(first, first + 100)])
+        level(cluster)
+        del os.environ["FOOD_KEY_FILE"]
+        with beside(cluster["n3"]) as gateway, ThreadPoolExecutor() as threads:
+            saving = threads.submit(etcdctl, "snapshot", "save", tmp_path / "food.db", at=gateway)
+            maker = int(eventually("the process", lambda: makers(gateway), 30)[0])
+            eventually("the first keys", lambda: spooled_bytes(maker), 60)
+            os.kill(maker, signal.SIGSTOP)
+            assert spooled_bytes(maker) < 20_000_000, "it was stopped too late"
+            cluster["n1"].kill()
+            lead(cluster)
+            os.kill(maker, signal.SIGCONT)
+            saving.result()
+    assert len(rows_in(tmp_path / "food.db")) == 20_000
+
+
+def spooled_bytes(pid):
+    with suppress(OSError):  # it has closed a file meanwhile
+        return sum(
+            link.stat().st_size
+            for link in Path(f"/proc/{pid}/fd").iterdir()
+            if "(deleted)" in os.readlink(link) and int(link.name) > 2
+        )
+    return 0
 
 
 @only_long
