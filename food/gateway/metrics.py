@@ -3,25 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from functools import cache
 
-from prometheus_client import CollectorRegistry, Histogram, generate_latest
+from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from food.client.status import NodeStatus, Promotion, parse_history
 from food.gateway.asker import GATEWAY, asking_as
+from food.gateway.call_times import CallTimes
 from food.gateway.daemons import Daemons
-from food.gateway.errors import CANCELLED, EtcdError
+from food.gateway.errors import EtcdError
 from food.gateway.identity import FRESH_S, Identity
-from food.gateway.messages import Message
-
-Unary = Callable[[Message], Awaitable[Message]]
 
 WRONG_KEYS = ("made for another key", "key not admitted")  # of food/daemon/authenticator.py; there is an alert for them
-BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5, 10)
 
 
 class Metrics:
@@ -32,28 +27,9 @@ class Metrics:
         self.refusals: Mapping[str, int] = {}  # by reason
         self.expiries: Mapping[str, tuple[int, int]] = {}
         self._registry = CollectorRegistry()
-        text = "Calls of clients of etcd by gRPC's status code, without streams"
-        self._calls = Histogram(
-            "food_etcd_call_seconds", text, ("call", "code"), buckets=BUCKETS_S, registry=self._registry
-        )
+        self._calls = CallTimes()
+        self.counted = self._calls.counted
         self._registry.register(self)
-
-    def counted(self, name: str, call: Unary) -> Unary:
-        observe = cache(lambda code: self._calls.labels(name, code).observe)  # `labels` takes as long as `observe`
-
-        async def count(request: Message) -> Message:
-            began, code = time.monotonic(), CANCELLED  # unless it ends
-            try:
-                response = await call(request)
-                code = 0
-                return response
-            except EtcdError as error:
-                code = error.code
-                raise
-            finally:
-                observe(code)(time.monotonic() - began)
-
-        return count
 
     async def page(self) -> bytes:
         with suppress(EtcdError, ValueError), asking_as(GATEWAY):
@@ -66,6 +42,7 @@ class Metrics:
 
     def collect(self) -> Iterator[Metric]:
         """Called by the registry."""
+        yield self._calls.histogram()
         for name, (text, value) in gauges(self._identity.status, self._promotions).items():
             yield GaugeMetricFamily(f"food_{name}", text, value)
         refused = GaugeMetricFamily("food_refused_connections", "Connections refused lately", labels=["reason"])

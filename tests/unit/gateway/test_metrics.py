@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import tempfile
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from prometheus_client import CollectorRegistry, Histogram
 from simulator.stage import paired
 from support.state_daemons import StateDaemons
 
@@ -21,6 +24,9 @@ from food.core.state_machine import State
 from food.daemon import authenticator
 from food.daemon.status import report
 from food.daemon.transport import Transport
+from food.gateway import call_times
+from food.gateway.call_times import CallTimes
+from food.gateway.errors import EtcdError, refuse
 from food.gateway.identity import Identity
 from food.gateway.metrics import Metrics
 from food.shared.codec import pack, unpack
@@ -109,3 +115,25 @@ def test_another_node_with_a_state_that_differs(transport: Transport) -> None:
 def test_a_client_with_a_wrong_key(transport: Transport, reason: str, name: str) -> None:
     transport.authenticator._count(getattr(authenticator, reason), "from 10.0.0.7 on the clients' port")
     assert page(one_of_two(BOTH), transport)[name] == 1
+
+
+def test_the_calls_histogram_is_what_the_library_would_make(monkeypatch: pytest.MonkeyPatch) -> None:
+    now_s, times, registry = 0.0, CallTimes(), CollectorRegistry()
+    monkeypatch.setattr(call_times, "time", SimpleNamespace(monotonic=lambda: now_s, time=lambda: 0))
+    theirs = Histogram(call_times.NAME, "", ("call", "code"), buckets=call_times.BUCKETS_S, registry=registry)
+
+    async def call(request):
+        nonlocal now_s
+        now_s = request["took_s"]
+        refuse(request["code"], (request["code"], "no"))
+
+    for took_s, code in ((0.0, 0), (0.001, 0), (0.0011, 0), (0.3, 3), (10.0, 0), (11.0, 0)):
+        now_s = 0.0
+        with suppress(EtcdError):
+            asyncio.run(times.counted("KV/Put", call)({"took_s": took_s, "code": code}))
+        theirs.labels("KV/Put", code).observe(took_s)
+    ours, expected = (
+        [(name, labels, "_created" in name or value) for name, labels, value, *_ in metric.samples]
+        for metric in (times.histogram(), *registry.collect())
+    )
+    assert ours == expected
