@@ -459,6 +459,7 @@ class Durable:
     def take_ready(self, now_ms: int) -> Ready:
         """Everything wanted since the last call."""
         self._work_before_readers = self.state.work
+        self.exports.on_turn(self.state.work)
         if not self.unloaded:
             self._flush(now_ms)
         if self._staged and self._staged[0].index <= self.commit:

@@ -21,8 +21,8 @@ PIECE_BYTES, GROWTH_MAX = 64 * 1024, 16  # the smallest piece, and how many time
 ROW_BYTES = 100  # handling a row takes as long as this many more bytes
 PASSED_MAX = 30_000  # keys with a lease, and new ones, that one request passes over
 BYTES_A_WORK = 16 * 1024  # of a piece take about as long as one small request
-ROUND_TRIP_MS = 20  # of a reader that takes longer, what others did within so much of that time counts
-SLOW_READER_MS = 250
+KEPT_PERCENT = 90  # of what other clients could bear at the last piece: turns differ much
+SLOW_READER_MS = 400  # for a piece. After 500 ms a client sends its request again
 ALONE_AFTER_MS = 1_000
 WHOLE = ["whole"]
 GONE = Result(
@@ -39,25 +39,29 @@ NOTHING_YET = Result("busy", {"text": "so far there were only keys with a lease,
 class Pace:
     """How large an export's next piece is. Other clients wait while a piece is put together.
 
-    So it takes no longer than what they asked of this node since the last one: a single client hardly feels it, and a
-    crowd, which makes every round trip long, gets few large pieces in between. If nobody else is there, pieces grow to
-    their limit. They stay small for a slow reader, whose request would time out on a narrow link.
+    So it takes about as long as the most that they have lately asked in one turn, which they wait for anyway: a single
+    client hardly feels it, and a crowd, which makes every round trip long, gets few large pieces in between. If nobody
+    else is there, pieces grow to their limit. They stay small for a slow reader, whose request would time out on a
+    narrow link.
     """
 
     def __init__(self, work: int, now_ms: int):
-        self._work, self._at_ms = work, now_ms  # `State.work` and the time, at the last piece
-        self._alone_from_ms = now_ms
-        self._bytes = 0
+        self._work = work  # `State.work` at the last turn's end
+        self._most = 0  # work in one turn, since the last piece
+        self._at_ms = self._alone_from_ms = now_ms
+        self._bytes = self._bearable = 0
 
-    def next_bytes(self, work: int, now_ms: int) -> int:
-        others, took_ms = work - self._work, now_ms - self._at_ms
-        self._work, self._at_ms = work, now_ms
-        if others:
+    def on_turn(self, work: int) -> None:
+        self._most, self._work = max(self._most, work - self._work), work
+
+    def next_bytes(self, now_ms: int) -> int:
+        if self._most:
             self._alone_from_ms = now_ms + ALONE_AFTER_MS
-        wanted = min(GROWTH_MAX * PIECE_BYTES, self._bytes // 2 if took_ms > SLOW_READER_MS else 2 * self._bytes)
-        if now_ms < self._alone_from_ms:
-            wanted = min(wanted, BYTES_A_WORK * others * ROUND_TRIP_MS // max(ROUND_TRIP_MS, took_ms))
-        self._bytes = max(PIECE_BYTES, wanted)
+        self._bearable = max(BYTES_A_WORK * self._most, min(self._bearable, self._bytes) * KEPT_PERCENT // 100)
+        is_slow = now_ms - self._at_ms > SLOW_READER_MS
+        wanted = min(GROWTH_MAX * PIECE_BYTES, self._bytes // 2 if is_slow else 2 * self._bytes)
+        self._bytes = max(PIECE_BYTES, wanted if now_ms >= self._alone_from_ms else min(wanted, self._bearable))
+        self._most, self._at_ms = 0, now_ms
         return self._bytes
 
 
@@ -66,7 +70,7 @@ class Export:
         self.asked = asked  # the arguments that began it: none, WHOLE, or a range
         self.view = state.open_view(False, *([] if asked == WHOLE else asked))
         self.idle_since_ms: int | None = None  # None: it was read since the last tick
-        self._pace = Pace(state.work, now_ms)
+        self.pace = Pace(state.work, now_ms)
         self._number = 0
         self._piece: list[Any] | None = None  # none was read yet
 
@@ -75,13 +79,13 @@ class Export:
         """Whether the empty piece at the end was read, or never will be."""
         return self._piece == [] or self.view.given_up
 
-    def piece(self, number: int, work: int, now_ms: int) -> Result:
+    def piece(self, number: int, now_ms: int) -> Result:
         """There are only the last piece and the next. To ask for another one still keeps the export open."""
         if self.view.given_up:
             return GIVEN_UP
         self.idle_since_ms = None
         if number == self._number + 1:
-            piece = self._next(self._pace.next_bytes(work, now_ms))
+            piece = self._next(self.pace.next_bytes(now_ms))
             if piece is None:
                 return NOTHING_YET
             self._number, self._piece = number, piece
@@ -131,7 +135,7 @@ class Exports:
                 return self._begin(state, args, EXPORTS_MAX - 1)  # a backup must not wait for applications
             case [str(name), int(number)]:
                 export = self._exports.get(name)
-                return export.piece(number, state.work, self._now_ms) if export else GONE
+                return export.piece(number, self._now_ms) if export else GONE
         text = "export takes nothing, the word whole, [from, to], or its name and a piece's number"
         return Result("bad_request", {"text": text})
 
@@ -156,6 +160,10 @@ class Exports:
         if asked == WHOLE:
             answer.append([[number, lease.ttl_ms] for number, lease in state.leases.items()])
         return Result(0, answer)
+
+    def on_turn(self, work: int) -> None:
+        for export in self._exports.values():
+            export.pace.on_turn(work)
 
     def tick(self, now_ms: int) -> None:
         self._now_ms = now_ms

@@ -177,19 +177,32 @@ def test_pieces_of_any_size_show_one_moment_whatever_changes_between_them(
         assert found == wanted
 
 
-def sizes(pace: Pace, steps: list[tuple[int, int]]) -> list[float]:
-    """In smallest pieces, after each (work of other clients, ms)."""
+def sizes(pace: Pace, pieces: int, turns: list[int], took_ms: int) -> list[int]:
+    """In smallest pieces. Before each, other clients bring so much work in these turns."""
     found = []
-    for work, took_ms in steps:
-        found.append(pace.next_bytes(pace._work + work, pace._at_ms + took_ms) / PIECE_BYTES)
+    for _ in range(pieces):
+        for work in turns:
+            pace.on_turn(pace._work + work)
+        found.append(pace.next_bytes(pace._at_ms + took_ms) // PIECE_BYTES)
     return found
 
 
 def test_pieces_are_as_large_as_other_clients_and_the_reader_allow() -> None:
     pace = Pace(0, 0)
-    assert sizes(pace, [(0, 5)] * 6) == [1, 2, 4, 8, 16, 16], "nobody else is there"
-    assert sizes(pace, [(1, 5), (0, 5), (2, 5)]) == [1, 1, 1], "one client, which may pause"
-    assert sizes(pace, [(32, 10)] * 4) == [2, 4, 8, 8], "a crowd"
-    assert sizes(pace, [(32, 160)]) == [1], "one client, while the reader took long"
-    assert sizes(pace, [(0, 200)] * 8) == [1, 1, 1, 1, 2, 4, 8, 16], "they have gone"
-    assert sizes(pace, [(0, 300)] * 5) == [8, 4, 2, 1, 1], "a narrow link"
+    assert sizes(pace, 6, [0], 5) == [1, 2, 4, 8, 16, 16], "nobody else is there"
+    assert sizes(pace, 1, [1], 5) + sizes(pace, 2, [], 5) == [1, 1, 1], "one client, which may pause"
+    assert sizes(pace, 2, [1] * 200, 200) == [1, 1], "one client, however often it asks"
+    assert sizes(pace, 4, [5, 32, 0], 100) + sizes(pace, 2, [5], 100) == [2, 4, 8, 8, 7, 6], "a crowd"
+    assert sizes(pace, 7, [], 200) == [5, 5, 4, 4, 8, 16, 16], "they have gone"
+    assert sizes(pace, 5, [], 500) == [8, 4, 2, 1, 1], "a narrow link"
+
+
+def test_every_export_hears_of_other_clients_work(state: State, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "PIECE_BYTES", module.ROW_BYTES)
+    monkeypatch.setattr(module, "BYTES_A_WORK", 1)
+    exports = Exports("this process")
+    for others, wanted in ((0, rows(1, 2)), (1, rows(1))):
+        name = exports.query(state, []).value[0]
+        assert exports.query(state, [name, 1]).value == rows(0)
+        exports.on_turn(state.work + others)
+        assert exports.query(state, [name, 2]).value == wanted
