@@ -19,7 +19,7 @@ class Watchdog:
         self.limit_ms = limit_ms
         self.start_limit_s = START_LIMIT_S
         self._started_at = now
-        self._last_beat: float | None = None  # the daemon's loop sends one every 50 ms
+        self._last_beat: float | None = None  # the daemon's loop sends one every 50 ms, or 100 if idle
         self._overslept = False  # since the last beat
         self._stalled = False  # since the last beat
         self.patient = False  # a kill would let no other node go on (stall_keeper.py)
