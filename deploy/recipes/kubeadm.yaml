@@ -1,0 +1,31 @@
+# kubeadm with food as its external etcd. Replace the version, and the addresses: 192.0.2.1 and 192.0.2.2 are the two
+# nodes, and 192.0.2.100 is the one in kubernetes.pcs.sh. Add what your network plugin needs.
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: InitConfiguration
+localAPIEndpoint:
+  advertiseAddress: 192.0.2.1  # the node that reads this file
+nodeRegistration:
+  taints: []  # with two machines, the control plane's nodes run the pods, too
+---
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: ClusterConfiguration
+kubernetesVersion: v1.34.3
+controlPlaneEndpoint: 192.0.2.100:6443
+etcd:
+  external:
+    # Both, so that an API server outlives the food on its own node.
+    endpoints:
+      - https://192.0.2.1:2379
+      - https://192.0.2.2:2379
+    caFile: /etc/food/kubernetes/ca.pem
+    certFile: /etc/food/kubernetes/client.pem
+    keyFile: /etc/food/kubernetes/client.key
+# A leader exits if it cannot renew its lease in time. The default of 10 s is shorter than a fencing.
+controllerManager:
+  extraArgs:
+    - {name: leader-elect-lease-duration, value: 60s}
+    - {name: leader-elect-renew-deadline, value: 50s}
+scheduler:
+  extraArgs:
+    - {name: leader-elect-lease-duration, value: 60s}
+    - {name: leader-elect-renew-deadline, value: 50s}

@@ -1,0 +1,156 @@
+"""Clients of the API servers, each in threads of its own: a writer of objects, a watcher, and a kubelet's probe."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, NamedTuple
+
+from support.kubernetes_api import NO_ANSWER, Api, Refused, named, versions
+
+EVERY_S = 0.25  # a writer begins another object, whether or not its earlier writes have ended
+OBJECTS_MAX = 200  # that a writer has under way
+RETRY_S = 0.5
+GONE = 410
+ABSENT = "absent"
+
+
+class Write(NamedTuple):
+    """Times are the wall clock's, as in Pacemaker's log."""
+
+    began: float
+    ended: float
+    acknowledged: bool
+
+
+@contextlib.contextmanager
+def repeated(step: Callable[[], object], every_s: float, interrupt: Callable[[], object] = bool) -> Iterator[None]:
+    """Runs `step` again and again in a thread while the body runs. What it raises is raised at the end."""
+    ended = threading.Event()
+
+    def repeat() -> None:
+        step()
+        while not ended.wait(every_s):
+            step()
+
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            ended.set()
+            while not running.done():
+                interrupt()
+                time.sleep(0.05)
+        running.result()
+
+
+class Writer:
+    """Creates ConfigMaps, changes each one once, and deletes every other one."""
+
+    def __init__(self, name: str, api: Api, path: str):
+        self.writes: list[Write] = []
+        self.allowed: dict[str, set[str]] = {}  # by object: its acknowledged state, and that of a write that failed
+        self._api, self._path = api, path
+        self._names = (f"{name}-{number}" for number in itertools.count())
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        """All writes have ended afterwards."""
+        begun: list[Future[None]] = []
+        with (
+            ThreadPoolExecutor(OBJECTS_MAX) as pool,
+            repeated(lambda: begun.append(pool.submit(self._write, next(self._names), len(begun) % 2 == 1)), EVERY_S),
+        ):
+            yield
+        for one in begun:
+            one.result()
+
+    def _write(self, name: str, deleted: bool) -> None:
+        steps = [("POST", self._path, "created"), ("PUT", f"{self._path}/{name}", "changed")]
+        self.allowed[name] = {ABSENT}
+        for verb, path, state in [*steps, ("DELETE", f"{self._path}/{name}", ABSENT)] if deleted else steps:
+            self.allowed[name].add(state)
+            began = time.time()
+            try:
+                self._api.text(verb, path, None if state == ABSENT else named(name, data={"state": state}))
+            except (Refused, *NO_ANSWER) as error:
+                self.writes.append(Write(began, time.time(), False))
+                # "Not found" would deny an acknowledged create; "exists" would mean that one was executed twice.
+                assert getattr(error, "status", 500) not in (404, 409), f"{verb} {name}: {error}"
+                return
+            self.writes.append(Write(began, time.time(), True))
+            self.allowed[name] = {state}
+
+    def acknowledged(self, since: float) -> list[float]:
+        return sorted(write.ended for write in self.writes if write.acknowledged and write.ended >= since)
+
+    def wrong(self, objects: list[Any]) -> dict[str, str]:
+        """The objects whose state is not what was acknowledged."""
+        found = {one["metadata"]["name"]: one.get("data", {}).get("state") for one in objects}
+        return {
+            name: state for name, allowed in self.allowed.items() if (state := found.get(name, ABSENT)) not in allowed
+        }
+
+
+class Watcher:
+    """Keeps a picture as Kubernetes' informers do: it lists once, and again only if its watch is told "gone"."""
+
+    def __init__(self, api: Api, path: str):
+        self.picture: dict[str, int] = {}  # each object's resourceVersion
+        self.lists = self.streams = 0
+        self._api, self._path = api, path
+        self._after = ""
+        self._socket: socket.socket | None = None
+
+    def running(self) -> contextlib.AbstractContextManager[None]:
+        return repeated(self._follow, RETRY_S, self._interrupt)
+
+    def _follow(self) -> None:
+        try:
+            if not self._after:
+                listed = self._api.get(self._path)
+                self.picture, self._after = versions(listed["items"]), listed["metadata"]["resourceVersion"]
+                self.lists += 1
+            for event in self._api.watch(self._path, self._after, self._opened):
+                self._take(event["type"], event["object"])
+        except Refused as refused:
+            if refused.status == GONE:
+                self._after = ""
+        except NO_ANSWER:
+            pass
+
+    def _take(self, kind: str, one: Any) -> None:
+        if kind == "ERROR":
+            raise Refused(one["code"], one["message"])
+        name, version = one["metadata"]["name"], one["metadata"]["resourceVersion"]
+        assert int(version) > int(self._after), f"{name} at {version} came after {self._after}"
+        assert (kind == "ADDED") == (name not in self.picture), f"{kind} {name} at {version}: an event is missing"
+        if kind == "DELETED":
+            del self.picture[name]
+        else:
+            self.picture[name] = int(version)
+        self._after = version
+
+    def _opened(self, opened: socket.socket) -> None:
+        self._socket = opened
+        self.streams += 1
+
+    def _interrupt(self) -> None:
+        with contextlib.suppress(OSError):
+            if self._socket:
+                socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # below TLS, which the other thread is using
+
+
+@contextlib.contextmanager
+def stays_live(api: Api, probe: Any) -> Iterator[None]:
+    """Fails if a kubelet would have restarted the API server. `probe` is the livenessProbe of its manifest."""
+    results: list[str] = []
+    with repeated(lambda: results.append("." if api.has(probe["httpGet"]["path"]) else "x"), probe["periodSeconds"]):
+        yield
+    assert "x" * probe["failureThreshold"] not in "".join(results)
