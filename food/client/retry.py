@@ -136,9 +136,16 @@ def _check_parts(request: Request) -> FoodError | None:
         case "txn", [_, *branches]:
             if (longest := max(map(len, request.args))) > TXN_PARTS_MAX:
                 return TooLarge(f"txn: a list has {longest} parts, the limit is {TXN_PARTS_MAX}: do it in several")
-            parts = (Request("w", part, tuple(args)) for branch in branches for part, *args in branch)
+            parts = (Request("w", op[0], tuple(op[1:])) for branch in branches for op in branch if not _is_plain(op))
             return next(filter(None, map(_check_parts, parts)), None)
     return None
+
+
+def _is_plain(op: Any) -> bool:
+    """Whether it is a put with nothing wrong: a transaction may have a hundred."""
+    if op[0] != "put" or len(op) < 3 or type(op[1]) is not bytes or type(op[2]) is not bytes:
+        return False
+    return 0 < len(op[1]) <= KEY_BYTES_MAX and len(op[2]) <= VALUE_BYTES_MAX
 
 
 def _check_value(op: str, key: bytes, value: object) -> FoodError | None:

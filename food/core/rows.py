@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping
+from functools import reduce
 from hashlib import blake2b
 from itertools import accumulate, islice
-from operator import add, length_hint
-from struct import Struct
+from operator import add, length_hint, xor
+from struct import Struct, unpack
 from typing import Any, NamedTuple, Protocol
 
 from sortedcontainers import SortedList
@@ -97,6 +98,27 @@ class Row(bytes):
         """For clients: [key, value, revision, created, version, lease]."""
         revision, created, version, lease = _META.unpack_from(self, HASH_BYTES)
         return [key, b"" if keys_only else self.value, revision, created, version or 1, lease]
+
+
+def first_rows(values: Mapping[bytes, bytes], revision: int) -> tuple[dict[bytes, Row], int]:
+    """`Row.of` for keys without a lease that this revision creates, and the exclusive-or of their hashes."""
+    meta, rows, digests = _META.pack(revision, revision, 1, 0), {}, []
+    for key, value in values.items():
+        digests.append(digest := blake2b(b"%d %b%b%b" % (len(key), meta, key, value), digest_size=HASH_BYTES).digest())
+        rows[key] = Row(digest + meta + value)
+    return rows, reduce(xor, unpack(f">{len(digests)}Q", b"".join(digests)), 0)
+
+
+def stored_rows(rows: Mapping[bytes, Row | None]) -> Iterator[tuple[Any, ...]]:
+    """(key, *row.stored), or (key, None, 0) without a row. Written out, as `shown_rows` is."""
+    numbers = _META.unpack_from
+    for key, row in rows.items():
+        if row is None:
+            yield key, None, 0
+        else:
+            revision, created, version, lease = numbers(row, HASH_BYTES)
+            value = row[VALUE_AT:]
+            yield (key, value, revision, created, version, lease) if version else (key, value, revision)
 
 
 def shown_rows(
@@ -267,6 +289,8 @@ class View:
             [*islice(keys.irange(self._next, self._end, inclusive=(True, False)), count)]
             for keys in (self._keys, self._kept_keys)
         )
+        if not kept:
+            return present
         to = min((keys[-1] for keys in (present, kept) if len(keys) == count), default=None)
         found = sorted(present + [key for key in kept if key not in self._rows])  # two runs: it only merges them
         return found if to is None else found[: bisect_right(found, to)]

@@ -53,7 +53,7 @@ from food.core.imports import NO_IMPORT, Import
 from food.core.leases import LEASES_MAX, Lease, pack_record, record_of, unpack_record
 from food.core.recent_changes import RecentChanges
 from food.core.result import Result as Result
-from food.core.rows import HASH_OF_ROW, NUMBERS_OF_ROW, Draft, Numbers, Records, Row, View, shown_rows
+from food.core.rows import HASH_OF_ROW, NUMBERS_OF_ROW, Draft, Numbers, Records, Row, View, first_rows, shown_rows
 from food.shared.unpack import NUMBER_MAX, is_signed, is_whole, unpacked
 
 SESSIONS_MAX = 10_000
@@ -314,8 +314,11 @@ class State:
             case "txn", [compares, then, otherwise]:
                 self.work += transaction.check_compares(self, compares, then, otherwise)
                 chosen = transaction.choose(self, compares, then, otherwise)
-                transaction.check_chosen(self, chosen)
-                answers = transaction.run(self, chosen)
+                if self.log_version >= 2 and (values := transaction.creations(self, chosen)):
+                    answers = [self._create(values)] * len(values)
+                else:
+                    transaction.check_chosen(self, chosen)
+                    answers = transaction.run(self, chosen)
                 return Result(0, [self._finish(), chosen.succeeded, answers])
             case "grant", [number, ttl_ms]:
                 return self._grant(number, ttl_ms)
@@ -378,6 +381,25 @@ class State:
             self.leases[old_lease].keys.discard(key)
         if lease:
             self.leases[lease].keys.add(key)
+        return revision
+
+    def _create(self, values: dict[bytes, bytes]) -> int:
+        """Has the same effect as `put` for each of these keys, none of which exists, in half the time."""
+        revision = self.revision + 1
+        rows, hashes = first_rows(values, revision)
+        for view in self.views:
+            for key in rows:
+                view.keep(key)
+        note, add = self.recent.add, self.keys.add
+        for key, row in rows.items():
+            note(revision, key, row, None)
+            add(key)
+        self.rows.update(rows)
+        self._changed_rows.update(rows)
+        self.hash ^= hashes
+        self.bytes += sum(map(len, values)) + sum(map(len, values.values()))
+        self.work += len(rows) + sum([len(row) >> 10 for row in rows.values()])
+        self._has_written = True
         return revision
 
     def delete(self, key: bytes) -> None:

@@ -36,6 +36,7 @@ READ_BYTES_MAX = 4 * 1024 * 1024  # of all that a transaction reads, so that a c
 READ_ROW_BYTES = 60  # of a row besides its key and value
 KEPT_BYTES_MAX = 8 * 1024 * 1024  # of values that puts keep: each is copied and hashed again, on every node
 TEXT_CHARS_MAX = 200
+CREATIONS_MIN = 8  # fewer are no faster together
 RELATIONS = {"=": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operator.gt}
 NUMBERS = ("revision", "created", "version", "lease")
 
@@ -251,6 +252,15 @@ def _keys(state: State, keys: Span) -> Iterator[bytes]:
         return iter([first] if first in state.rows else [])
     found: Iterator[bytes] = state.keys.irange(first, end, inclusive=(True, False))
     return found
+
+
+def creations(state: State, chosen: Chosen) -> dict[bytes, bytes]:
+    """The values by key, if all that runs is many puts of new keys without a lease, as in a restore. None can fail."""
+    ops = chosen.ops
+    if len(ops) < CREATIONS_MIN:
+        return {}
+    values = {op[1]: op[2] for op in ops if op[0] == "put" and op[2] is not None and op[3] == 0}
+    return values if len(values) == len(ops) and state.rows.keys().isdisjoint(values) else {}
 
 
 def check_chosen(state: State, chosen: Chosen) -> None:

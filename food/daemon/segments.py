@@ -14,7 +14,7 @@ from typing import Any
 
 import msgpack
 
-from food.core.rows import Draft
+from food.core.rows import Draft, stored_rows
 from food.core.state_machine import Changes
 from food.daemon.database import Database, checksum, verify
 
@@ -67,8 +67,7 @@ class Segments:
     def flush(self, changes: Changes, log_bytes: int) -> None:
         """Appends the changed keys. `log_bytes`: the size of the log entries that changed them."""
         swept = self._sweep(changes, log_bytes)
-        changed = ((key, *row.stored) if row else (key, None, 0) for key, row in changes.rows.items())
-        self.append(chain(swept, changed))
+        self.append(chain(swept, stored_rows(changes.rows)))
 
     def append(self, rows: Iterable[StateRow]) -> None:
         total = 0

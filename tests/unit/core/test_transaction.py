@@ -5,6 +5,7 @@ That they do what etcd's do is shown in test_like_etcd.py.
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ from support.commands import Machine
 
 from food.core import transaction
 from food.core.commands import KEY_BYTES_MAX, PARTS_MAX, VALUE_BYTES_MAX, BadCommand, has_put, needs_room
+from food.core.rows import stored_rows
 from food.core.state_machine import RESULT_BYTES_MAX, Session
 
 GET = ["get", b"k"]
@@ -169,3 +171,31 @@ def test_a_full_disk_refuses_what_puts() -> None:
     assert not needs_room("txn", [[["version", "=", 0, b"k"]], [["del", b"k"]], [GET]])
     assert not has_put([[], []])
     assert needs_room("grant", [1, 5_000]) and not needs_room("revoke", [1])
+
+
+def test_new_keys_that_are_put_together_have_the_same_effect_as_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nodes of an older version know only the second way, and members compare their hashes."""
+    outcomes, together = [], []
+    for least in (1, PARTS_MAX + 1):
+        monkeypatch.setattr(transaction, "CREATIONS_MIN", least)
+        machine, chance, results, views = Machine(log_version=2), random.Random(1), [], []
+        state, create = machine.state, machine.state._create
+        monkeypatch.setattr(state, "_create", lambda values, create=create: together.append(values) or create(values))
+        machine("grant", 7, 5_000)
+        for number in range(150):
+            keys = [b"%d" % key for key in chance.sample(range(3_000), 5)]
+            ops = [["put", key, bytes(chance.choice([0, 5, 990, 3_000])), 0] for key in keys]
+            odd = [["put", b"a", b"", 7], ["put", b"a", None, 0], ["put", b"a", b"", None], ["del", b"a"], GET]
+            ops += chance.sample([*odd, ["txn", [], [], []]], number % 2)
+            results.append(machine("txn", [["version", "=", 0, b"a"]], ops, ops[::-1]))
+            if number % 50 == 0:
+                views.append(state.open_view())
+        changes = state.take_changes()
+        assert [*stored_rows(changes.rows)] == [
+            (key, *row.stored) if row else (key, None, 0) for key, row in changes.rows.items()
+        ]
+        kept = [(view._kept, view.kept_bytes) for view in views]
+        outcomes.append(
+            [results, changes, [*state.keys], [*state.recent.after(1)], state.recent.size, state.work, kept]
+        )
+    assert outcomes[0] == outcomes[1] and 20 < len(together) < 75

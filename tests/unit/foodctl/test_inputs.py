@@ -301,6 +301,7 @@ BAD_BACKUPS = {
     "line 2 is not a key with its value": lambda: saved().replace(b'"value"', b'"Value"'),
     "line 5 is not a key with its value": lambda: saved().replace(b'7}\n{"key_', b'7}\r\n\r \n{}{"key_'),
     "line 3 is not a key with its value": lambda: saved().replace(b'"", "revision": 7}', b'"", "revision": 7}{}'),
+    "line 2 is not a key with its val": lambda: saved().replace(b'7}\n{"key_', b'7},{"key_'),
     "it ends after 1 of 2 keys": lambda: b"".join(saved().splitlines(keepends=True)[:2]),
     "its last line, the checksum, is missing": lambda: b"".join(saved().splitlines(keepends=True)[:3]),
     "its checksum does not match": lambda: saved().replace(b"two", b"too"),
