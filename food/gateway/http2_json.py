@@ -8,7 +8,7 @@ from food.gateway import json_api
 from food.gateway.answer_room import READS_MAX, AnswerRoom
 from food.gateway.api import Api
 from food.gateway.errors import TOO_MANY_REQUESTS, EtcdError
-from food.gateway.frames import DATA, END_HEADERS, END_STREAM, HEADERS
+from food.gateway.frames import CANCEL, DATA, END_HEADERS, END_STREAM, HEADERS
 from food.gateway.header_blocks import literal
 from food.gateway.http2_streams import Stream, Streams
 from food.gateway.peer import Peer
@@ -22,6 +22,11 @@ class JsonCalls:
 
     def begin(self, stream: Stream) -> bool:
         """The headers are there. Returns False if the request was refused."""
+        if error := self._peer.refusal(stream.head.host, stream.head.has_origin):
+            Reply(self._streams, stream).whole(refusal(error))
+            if stream in self._streams.blocked:  # a stranger's streams take no memory, even if it does not read
+                self._streams.reset(stream.id, CANCEL)
+            return False
         if (stream.head.length or 0) > BODY_BYTES_MAX:
             Reply(self._streams, stream).whole(text(*BODY_TOO_LARGE))
             return False

@@ -15,7 +15,8 @@ from typing import NamedTuple
 from lab import packages
 from support.waiting import eventually
 
-ETCD_VERSION, GRPC_JS = "3.5", "@grpc/grpc-js@1.14"
+ETCD = os.environ.get("FOOD_ETCD", "etcd")  # Debian 13 has 3.5, and Debian 12 has 3.4
+GRPC_JS = "@grpc/grpc-js@1.14"
 WAIT_S = 60
 
 
@@ -60,16 +61,6 @@ def server(argv, directory, *endpoints):
         process.wait()
 
 
-def etcd_program(cache):
-    """The one that FOOD_ETCD names, or Debian 13's. Debian 12 has 3.4: then conda-forge's, by micromamba."""
-    for program in (os.environ.get("FOOD_ETCD"), shutil.which("etcd"), shutil.which(cache / "bin/etcd")):
-        if program and f"Version: {ETCD_VERSION}.".encode() in run(program, "--version").stdout:
-            return program
-    assert shutil.which("micromamba"), f"etcd {ETCD_VERSION} is needed: name it in FOOD_ETCD, or install micromamba"
-    run("micromamba", "create", "-y", "-p", cache, "-c", "conda-forge", f"etcd={ETCD_VERSION}")
-    return str(cache / "bin/etcd")
-
-
 def install_grpc_js(directory):
     if not (directory / "node_modules/@grpc/grpc-js").exists():
         if not shutil.which("npm"):
@@ -101,6 +92,7 @@ global
 defaults
     mode http
     timeout connect 60s
+    timeout check 60s
     timeout client 60s
     timeout server 60s
 """
@@ -124,7 +116,7 @@ def haproxy(directory, host, behind, checks=None):
     tls = f"{behind.http2} ssl ca-file {ca} crt both.pem verify required alpn h2,http/1.1"
     sections = [f"listen etcd\n bind {route.http1}\n server one {tls}\n"]
     for name, (option, where) in (checks or {}).items():
-        sections.append(f"backend {name}\n {option}\n server one {where.replace('TLS', tls)} check inter 200 fall 1\n")
+        sections.append(f"backend {name}\n {option}\n server one {where.replace('TLS', tls)} check inter 1000 fall 1\n")
     (directory / "haproxy.cfg").write_text(HAPROXY + "".join(sections))
     with server(["/usr/sbin/haproxy", "-db", "-f", "haproxy.cfg"], directory, route.http1):
         yield route

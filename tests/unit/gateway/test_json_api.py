@@ -157,6 +157,15 @@ async def test_a_refused_body_is_not_executed_while_the_refusal_waits():
     assert wire.take() == [(DATA, 1, b"a body has at most 6291456 bytes\n")]
 
 
+@pytest.mark.parametrize("window", [0, 65_535])
+@running
+async def test_nothing_is_kept_of_a_strangers_streams(window):
+    wire = Wire(window=window, put=UNARY)
+    wire.connection.peer.unwelcome = "not in the group"
+    wire.connection.receive(wire.block(1, grpc_fields("/v3/put")[:3]) + frame(DATA, 0, 1, KEY))
+    assert wire.take()[0][2][":status"] == "403" and not wire.connection._streams.open
+
+
 @running
 async def test_http2_says_when_to_continue():
     wire = Wire(put=UNARY)

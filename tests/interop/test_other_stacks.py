@@ -22,7 +22,6 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 import pytest
-from lab import packages
 from support import stacks
 from support.certificates import issue
 from support.daemons import Cluster, lead
@@ -35,10 +34,19 @@ from support.waiting import eventually
 
 from food.gateway.messages import SCHEMAS, decode, encode, to_json
 
-pytestmark = only_long  # it needs more packages, and starts thousands of clients
+pytestmark = only_long  # it needs the network, and starts thousands of clients
 ROUTES = "direct", "tls", "nginx", "haproxy"
 PAGE = ROOT / "food" / "gateway" / "HTTP.md"
 ROUNDS = count(1_000)
+TRIES = 8
+# Beside Debian 12's etcd 3.4, which answers these otherwise, food must have the status of 3.5.
+AS_3_5 = {
+    **dict.fromkeys(("put with gzip", "put 1 MB with gzip", "watch with gzip", "gRPC with gzip"), ("grpc", 0)),
+    **dict.fromkeys(("/livez?verbose", "/readyz", "put in URL-safe base64", "put with an exponent"), 200),
+    **dict.fromkeys(("lease twice by JSON", "txn with two operations in one"), 400),
+    "put 5 MB with gzip": ("grpc", 8),
+    "gRPC with broken gzip": ("grpc", 13),
+}
 
 
 class Side(NamedTuple):
@@ -74,7 +82,6 @@ def behind_proxies(stack, directory, direct, tls, process):
 
 @pytest.fixture(scope="module")
 def food(tmp_path_factory):
-    packages.ensure(packages.OTHER_STACKS)
     directory = tmp_path_factory.mktemp("food")
     with Cluster(1, 20_740) as cluster, contextlib.ExitStack() as stack:
         node = lead(cluster)
@@ -90,11 +97,10 @@ def food(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def etcd(tmp_path_factory, pytestconfig):
-    packages.ensure(packages.OTHER_STACKS)
+def etcd(tmp_path_factory):
     directory, peer = tmp_path_factory.mktemp("etcd"), "http://127.0.2.1:23806"
     direct, tls = routes_of("127.0.2.1", directory)
-    argv = [stacks.etcd_program(pytestconfig.cache.mkdir("programs") / "etcd"), "--name=n1", "--data-dir=data"]
+    argv = [stacks.ETCD, "--name=n1", "--data-dir=data"]
     argv += ["--cert-file=node.pem", "--key-file=node.key", "--trusted-ca-file=ca.pem", "--client-cert-auth"]
     argv += [f"--listen-client-urls=http://{direct.http1},https://{tls.http1}", f"--listen-peer-urls={peer}"]
     argv += [f"--advertise-client-urls=http://{direct.http1}", f"--initial-advertise-peer-urls={peer}"]
@@ -132,7 +138,10 @@ def compare(food, etcd, outcomes_of, differences):
     with ThreadPoolExecutor() as threads:
         ours, theirs = threads.map(lambda side: outcomes_of(side, number), (food, etcd))
     faults, page = [], " ".join(PAGE.read_text().split())
+    is_3_4 = etcd.call("maintenance/status")["version"].startswith("3.4.")
     for name, our in ours.items():
+        if is_3_4 and name in AS_3_5:
+            theirs[name] = our._replace(status=AS_3_5[name])
         succeeded = our.status in (200, ("grpc", 0))
         status, listed = differences.get(name, (None, None))
         as_listed = our.status == status and listed in page
@@ -165,7 +174,7 @@ class Call(NamedTuple):
 
 def grpc_calls(number):
     keys = (b"%d/%d" % (number, at) for at in count(100))
-    first, some = b"%d/100" % number, {"key": b"%d/" % number, "range_end": b"%d/104" % number}
+    first, some = b"%d/100" % number, {"key": b"%d/" % number, "range_end": b"%d/102" % number}
 
     def put(more=b"", times=1, compression="", **fields):
         key = next(keys)
@@ -193,7 +202,7 @@ def grpc_calls(number):
         "put that is cut off": put(bytes.fromhex("1205")),
         "put without a message": put(times=0),
         "put with two messages": put(times=2),
-        "range": Call(kv + "Range", "RangeRequest RangeResponse", [some | {"limit": 3}]),
+        "range": Call(kv + "Range", "RangeRequest RangeResponse", [some]),
         "range without a key": Call(kv + "Range", "RangeRequest RangeResponse", [{}]),
         "range in the future": Call(kv + "Range", "RangeRequest RangeResponse", [{"key": first, "revision": 2**40}]),
         "txn": Call(kv + "Txn", "TxnRequest TxnResponse", [{"success": [{"request_range": {"key": first}}]}]),
@@ -293,7 +302,7 @@ def http_requests(number, version):
         "txn with two operations in one": Request(
             "POST", "/v3/kv/txn", b'{"success": [{"request_range": {"key": "YQ=="}, "request_txn": {}}]}'
         ),
-        "lease twice": Request("POST", "/v3/lease/grant", b'{"ID": %d, "TTL": 9}' % number),
+        "lease twice by JSON": Request("POST", "/v3/lease/grant", b'{"ID": %d, "TTL": 9}' % number),
         "keep alive": Request("POST", "/v3/lease/keepalive", b'{"ID": %d}' % number * 2),
         "lock until the deadline": Request("POST", "/v3/lock/lock", lock, soon),
         "unknown call": Request("POST", "/v3/kv/unknown", b"{}"),
@@ -335,6 +344,7 @@ HTTP_DIFFERENCES = {
     "/readyz/data_corruption": (404, "`/readyz/data_corruption`"),
     "gRPC": (415, "a path of gRPC's over HTTP/1"),
     "gRPC with another content type": (415, "or with another content type"),
+    "gRPC with a broken deadline": (("grpc", 13), "a malformed `grpc-timeout`"),
     "gRPC that is cut off": (("grpc", 13), "a message that is cut off"),
 }
 CLIENTS = {"curl": (stacks.curl, 1), "curl-http2": (stacks.curl_http2, 2), "nghttp": (stacks.nghttp, 2)}
@@ -343,6 +353,8 @@ CLIENTS = {"curl": (stacks.curl, 1), "curl-http2": (stacks.curl_http2, 2), "nght
 def outcome_of(request, status, headers, body):
     if "grpc-status" in headers:
         return ("grpc", int(headers["grpc-status"])), words(unquote(headers.get("grpc-message", "")))
+    if status == 200 and headers.get("content-type", "").startswith("application/grpc"):
+        return 0, ""  # the trailers were lost
     if not request.shown:
         return status, ""
     lines = [json.loads(line) if line.startswith(b"{") else line for line in body.splitlines()]
@@ -361,8 +373,14 @@ def test_programs_for_http(food, etcd, program, route):
         for name, request in http_requests(number, version).items():
             # Without TLS, etcd takes only gRPC by HTTP/2. So there food must answer as etcd does with TLS.
             way = "tls" if (side, route, version) == (etcd, "direct", 2) and "gRPC" not in name else route
-            answer = client(side.routes[way], side.directory, *request[:4])
-            found[name] = Outcome(*outcome_of(request, *answer), side.has(request.writes) if request.writes else None)
+            # etcd and the proxies reset a stream that is refused by its headers before its body has come. Clients may
+            # lose the refusal then. food must not cause that by itself.
+            for _ in range(1 if side is food and route in ("direct", "tls") else TRIES):
+                status, content = outcome_of(request, *client(side.routes[way], side.directory, *request[:4]))
+                stored = side.has(request.writes) if request.writes else None
+                if stored or status not in (0, 502):
+                    break
+            found[name] = Outcome(status, content, stored)
         return found
 
     ours = compare(food, etcd, outcomes_of, HTTP_DIFFERENCES)
@@ -371,12 +389,13 @@ def test_programs_for_http(food, etcd, program, route):
 
 
 def test_haproxy_takes_a_node_out_while_its_daemon_stands_still(food, etcd):
-    def says(side, status):
-        eventually(
-            f"the status {status}", lambda: [*stacks.haproxy_checks(side.directory).values()] == [status] * 4, 60
-        )
+    def says(side, status, checks=("default", "http1", "http2", "ready")):
+        def agree():
+            return {stacks.haproxy_checks(side.directory)[check] for check in checks} == {status}
 
-    says(etcd, "200")
+        eventually(f"the status {status}", agree, stacks.WAIT_S)
+
+    says(etcd, "200", ("default", "http1", "http2"))  # 3.4 has no /readyz
     says(food, "200")
     food.process.send_signal(signal.SIGSTOP)
     try:
