@@ -6,12 +6,11 @@ import argparse
 from contextlib import closing
 
 from food.client.keys import TIMEOUT_S
-from food.foodctl import etcd_import, restore, restore_users
+from food.foodctl import restore, restore_users
 from food.foodctl.backup import check, checked, opened, save, stream
 from food.foodctl.backup_file import About, Reader
 from food.foodctl.client_pool import ClientPool
 from food.foodctl.endpoints import whom_to_ask
-from food.foodctl.file_kind import sniffed
 from food.foodctl.interface import STANDARD_STREAM, client_of, say, typed
 from food.foodctl.messages import tell
 
@@ -33,8 +32,10 @@ def do_backup(options: argparse.Namespace) -> int:
 
 
 def do_check_backup(options: argparse.Namespace) -> int:
+    from food.foodctl import etcd_import, file_kind  # other commands need not load their modules
+
     with opened(options.file) as (file, name):
-        file, is_etcd = sniffed(file)
+        file, is_etcd = file_kind.sniffed(file)
         if is_etcd:
             return etcd_import.check(options, file, name)
         about = check(file, name)
@@ -47,12 +48,14 @@ def _summary(about: About) -> str:
 
 
 def do_restore(options: argparse.Namespace) -> int:
+    from food.foodctl import etcd_import, file_kind  # other commands need not load their modules
+
     if options.give_up:
         return etcd_import.give_up(options)
     if options.file is None:
         raise ValueError("restore needs a file, or - for standard input")
     with opened(options.file) as (file, name):
-        file, is_etcd = sniffed(file)
+        file, is_etcd = file_kind.sniffed(file)
         if is_etcd:
             return etcd_import.restore(options, file, name)
         if options.no_users:

@@ -835,12 +835,13 @@ def test_wall_clock_time_decides_nothing() -> None:
     """It can be set back or forward. food only shows it: in logs, backups, `foodctl history` and names of quarantined
     stores. The guardian takes a jump of it for a possible pause, which only makes food more careful."""
     found, in_doctor = set(), ("x509.py", "locations.py")
+    in_backups = "backup.py", "backup_file.py", "etcd_backup.py"
     for path in [*(ROOT / "food").rglob("*.py"), AGENT]:
         for part in ast.walk(ast.parse(path.read_text())):
             if isinstance(part, ast.Attribute) and part.attr in ("time", "time_ns", "strftime", "localtime", "gmtime"):
                 found.add((path.name, ast.unparse(part)))
             names = [alias.name for alias in part.names] if isinstance(part, ast.Import | ast.ImportFrom) else []
-            assert "datetime" not in names or path.name in ("node_state.py", "backup.py", "backup_file.py", *in_doctor)
+            assert "datetime" not in names or path.name in ("node_state.py", *in_backups, *in_doctor)
     assert found == {
         ("logger.py", "time.time"),
         ("logger.py", "time.strftime"),
@@ -853,6 +854,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("guardian.py", "time.strftime"),  # in the attribute food-last-failure
         ("pauses.py", "time.time"),
         ("watch_feed.py", "asyncio.get_running_loop().time"),  # which is monotonic
+        ("etcd_import.py", "time.time"),  # how far an import raises the revision, beyond a fixed least
         ("responses.py", "time.time"),  # HTTP's header Date
         ("reading.py", "time.time"),  # for `foodctl doctor`
         ("health.py", "time.time"),  # to warn of a certificate's end, as the next two
