@@ -177,6 +177,7 @@ def test_foodctl_and_json_give_the_same_file(shared, tmp_path):
     assert b" leases at revision" in piped.stderr
 
 
+@only_long
 def test_without_room_there_is_no_file_and_the_place_is_named(shared, tmp_path, monkeypatch):
     node = shared[0]["n1"]
     done = foodctl(node, "backup", "--format", "etcd", tmp_path / "food.db", TMPDIR="/nowhere")
