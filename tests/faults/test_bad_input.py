@@ -853,6 +853,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("food", "time.strftime"),
         ("guardian.py", "time.strftime"),  # in the attribute food-last-failure
         ("pauses.py", "time.time"),
+        ("call_times.py", "time.time"),  # Prometheus shows when a series began
         ("watch_feed.py", "asyncio.get_running_loop().time"),  # which is monotonic
         ("etcd_import.py", "time.time"),  # how far an import raises the revision, beyond a fixed least
         ("responses.py", "time.time"),  # HTTP's header Date

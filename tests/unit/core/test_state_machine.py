@@ -393,3 +393,19 @@ def test_the_revision_can_be_raised_but_not_lowered() -> None:
     for wrong in (-1, 2**62 + 1):
         with pytest.raises(BadCommand, match="can be raised to"):
             machine("raise", wrong)
+
+
+def test_a_range_of_one_key_has_that_key_or_nothing() -> None:
+    machine = Machine(LOG_VERSION)
+    for key in (b"a", b"b", b"b\0", b"c"):
+        machine("put", key, b"old")
+    former = machine.state.revision
+    machine("del", b"a"), machine("put", b"b", b"new"), machine("put", b"bb", b"new")
+
+    def values(key: bytes, revision: int) -> list[bytes]:
+        rows, following, _ = machine.state.query("rows", [key, key + b"\0", 1, False, revision]).value
+        assert following is None
+        return [row[1] for row in rows]
+
+    assert [values(key, 0) for key in (b"a", b"b", b"bb")] == [[], [b"new"], [b"new"]]
+    assert [values(key, former) for key in (b"a", b"b", b"bb")] == [[b"old"], [b"old"], []]
