@@ -138,7 +138,7 @@ def test_a_socket_that_is_gone_is_not_taken_for_roots(address, end):
     with contextlib.ExitStack() as stack:
         server = stack.enter_context(socket.create_server((address, 0), family=family))
         target = server.getsockname()[:2]
-        client = connect(target[1], address, NOBODY)
+        client = connect(target[1], address, NOBODY, (address, 0))  # connect() may share a port, bind() does not
         source, ours = client.getsockname()[:2], stack.enter_context(server.accept()[0])
         assert local_users.owner_of_peer(ours) == NOBODY
         if end != "closed":
@@ -155,7 +155,7 @@ def test_a_socket_that_is_gone_is_not_taken_for_roots(address, end):
 @as_root
 def test_a_port_that_changes_hands_during_the_question_is_not_trusted(monkeypatch):
     owner = local_users.owner
-    with socket.create_server((V4, 0)) as server, connect(server.getsockname()[1], uid=NOBODY) as client:
+    with socket.create_server((V4, 0)) as server, connect(server.getsockname()[1], V4, NOBODY, (V4, 0)) as client:
 
         def late(family, source, target):
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
