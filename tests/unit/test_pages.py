@@ -381,7 +381,7 @@ def is_in_the_code(quote: str) -> bool:
 
 
 def quotes(text: str) -> list[str]:
-    heads = ("reason", "line", "a connection was refused because", "`food-state` says", "the reason says")
+    heads = ("reason", "line", "message", "a connection was refused because", "`food-state` says", "the reason says")
     return [quote for head in heads for row in table(text, head) for quote in INLINE.findall(row[0])]
 
 
