@@ -387,15 +387,11 @@ class State:
         """Has the same effect as `put` for each of these keys, none of which exists, in half the time."""
         revision = self.revision + 1
         rows, hashes = first_rows(values, revision)
-        for view in self.views:
-            for key in rows:
-                view.keep(key)
-        note, add = self.recent.add, self.keys.add
-        for key, row in rows.items():
-            note(revision, key, row, None)
+        self._note_created(rows)
+        add = self.keys.add
+        for key in rows:
             add(key)
         self.rows.update(rows)
-        self._changed_rows.update(rows)
         self.hash ^= hashes
         self.bytes += sum(map(len, values)) + sum(map(len, values.values()))
         self.work += len(rows) + sum([len(row) >> 10 for row in rows.values()])
@@ -420,6 +416,16 @@ class State:
         self.recent.add(self.revision + 1, key, row, old)
         self.work += 1 + (len(row or old or b"") >> 10)
         self._has_written = True
+
+    def _note_created(self, rows: dict[bytes, Row]) -> None:
+        """Tells those that `_note_change` tells."""
+        for view in self.views:
+            for key in rows:
+                view.keep(key)
+        self._changed_rows.update(rows)
+        note, revision = self.recent.add, self.revision + 1
+        for key, row in rows.items():
+            note(revision, key, row, None)
 
     def _finish(self) -> int:
         """Ends a command that may have written. Returns the state's revision."""

@@ -114,6 +114,9 @@ class _DiskState(State):
     def _note_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
         self._has_written = True
 
+    def _note_created(self, rows: dict[bytes, Row]) -> None:
+        pass
+
     def _note_placed(self, key: bytes, row: Row | None) -> None:
         pass
 

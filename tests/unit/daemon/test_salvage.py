@@ -21,6 +21,7 @@ from food.core.messages import Entry, Kind
 from food.core.room import LARGE
 from food.core.state_machine import State
 from food.daemon.lean_start import noted_start
+from food.daemon.salvage import DiskRows, _DiskState
 from food.daemon.store import Store
 from food.daemon.store_errors import NO_MEMORY, StoreBroken
 from food.foodctl.backup import check
@@ -121,3 +122,15 @@ def test_a_start_is_lean_after_one_that_lacked_memory(tmp_path: Path, error: Exc
         pass
     with noted_start(tmp_path) as third:
         assert (first, second, third) == (False, lean, False)
+
+
+def test_a_transaction_of_new_keys_is_not_kept_in_memory(tmp_path: Path) -> None:
+    puts = [["put", b"%03d" % number, b"v", 0] for number in range(100)]
+    usual, state = State(), _DiskState()
+    with closing(DiskRows(tmp_path / "keys.db")) as rows:
+        state.use(rows)
+        for one in (usual, state):
+            one.raise_log_version(1, LOG_VERSION)
+            one.apply(2, msgpack.packb([0, 0, 0, "txn", [], puts, []]))
+        assert (dict(rows), state.numbers) == (usual.rows, usual.numbers)
+    assert not state.changed_keys and not [*state.recent.after(0)]
