@@ -40,6 +40,10 @@ OPEN = (
     "users are off, so the cluster is open: every client that gets in can read and write every key."
     " foodctl auth enable turns them on"
 )
+IMPORTED_WITHOUT_USERS = (
+    "this snapshot has been imported already, but without its users and roles, so the cluster is open: add them with"
+    " foodctl user and foodctl role, or delete all keys and leases and restore again"
+)
 SHARED_IS_ROOT = (
     "users are on. The clients' shared key and the group food may still do everything:"
     " foodctl user revoke-role shared root ends that"
@@ -179,6 +183,8 @@ def _import(client: Client, contents: Contents, revision: int, with_users: bool)
         raise OutcomeUnknown(f"{error}: run the same command again") from None
     except Refused as error:
         if error.reason == "imported":
+            if with_users and client.users().empty:
+                raise Refused(IMPORTED_WITHOUT_USERS) from None
             return contents.keys
         raise Refused(f"{error}, or use --no-users") if error.reason == "plaintext" else error from None
     with _telling(UNFINISHED):

@@ -3,7 +3,9 @@
 import io
 import json
 import os
+from contextlib import nullcontext
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from support.etcd_snapshots import sample
@@ -134,3 +136,23 @@ def test_a_pipe_loses_no_byte_to_the_look_at_it(size):
     os.close(writing)
     with open(reading, "rb") as pipe:
         assert [sniffed(file)[0].read() for file in (pipe, io.BytesIO(data))] == [data, data]
+
+
+@pytest.mark.parametrize("came_meanwhile", [False, True])
+def test_an_import_that_was_done_without_users_does_not_claim_them(
+    tmp_path, capsys, monkeypatch, snapshot, came_meanwhile
+):
+    """`came_meanwhile`: the end of an interrupted run is applied only after this one has looked at the users."""
+    tables = iter([NO_USERS, Contents(snapshot, [], True, True).users if came_meanwhile else NO_USERS])
+
+    def import_step(*_):
+        error = etcd_import.Refused("imported completely")
+        error.reason = "imported"
+        raise error
+
+    client = SimpleNamespace(users=lambda: next(tables), import_step=import_step)
+    monkeypatch.setattr(etcd_import, "client_of", lambda _: nullcontext(client))
+    code = main(["restore", str(sample("history-auth-3.5", tmp_path)[0])])
+    said = "".join(capsys.readouterr())
+    assert code == (0 if came_meanwhile else 6)
+    assert ("users are on" in said, "the cluster is open" in said) == (came_meanwhile, not came_meanwhile)
