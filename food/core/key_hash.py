@@ -1,7 +1,7 @@
 """A hash of the keys as they are, or were at an older revision, for etcd's HashKV: it is equal on all nodes.
 
-The state's own hash will not do: leases and users change it without a new revision. A hash of an older revision is
-today's, with all changes since taken back. They may be millions, so the reader fetches them in parts.
+The state's own hash will not do: leases, users and imports change it without a new revision. A hash of an older
+revision is today's, with all changes since taken back. They may be millions, so the reader fetches them in parts.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 from food.core import past
 from food.core.access import Access
+from food.core.imports import Import
 from food.core.leases import Lease
 from food.core.result import Result
 from food.shared.unpack import is_whole
@@ -23,6 +24,7 @@ class State(past.State, Protocol):
     hash: int
     leases: dict[int, Lease]
     access: Access
+    imported: Import
 
 
 def query(state: State, args: list[Any]) -> Result:
@@ -31,7 +33,8 @@ def query(state: State, args: list[Any]) -> Result:
         case []:
             state.work += len(state.leases)
             others = (lease.hash(number) for number, lease in state.leases.items())
-            return Result(0, [state.revision, reduce(xor, others, state.hash ^ state.access.hash), state.compacted])
+            of_keys = reduce(xor, others, state.hash ^ state.access.hash ^ state.imported.hash)
+            return Result(0, [state.revision, of_keys, state.compacted])
         case [after, to] if is_whole(after) and is_whole(to):
             return past.refusal(state, max(after, to)) or past.refusal(state, after) or _changes(state, after, to)
     return Result("bad_request", {"text": "hash takes nothing, or two revisions"})

@@ -335,3 +335,10 @@ def test_a_lease_below_0_is_another_one_than_its_opposite(node):
     assert shown(copy_of(node.state)) == ([[b"below", b"", 2, 2, 1, -5]], {-5: 6_000})
     node.run([("revoke", -5)])
     assert node.state.hash == 0 and not node.state.pack_records()
+
+
+def test_an_import_that_was_given_up_leaves_the_hash_of_the_keys(node):
+    """Nodes compare it by revision, and one of them may not have seen the import yet."""
+    before = node.read("hash")
+    node.run([*SOME.commands()[:-1], ("import_give_up",)])
+    assert before.status == 0 and node.read("hash") == before
