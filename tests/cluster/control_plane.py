@@ -158,14 +158,15 @@ class ControlPlane:
         }
         return {held.get(name, "").partition("_")[0] for name in ELECTED}
 
-    def lists_of_store(self, node: str) -> dict[str, int]:
-        """How often this API server has filled each of its caches. It does so again if food cancels a watch."""
+    def refilled_caches(self, node: str) -> dict[str, int]:
+        """The caches that this API server has filled more than once, as it does if food cancels a watch. That of a
+        custom resource is first filled when somebody asks for it. ServiceAccounts count two from the start."""
         page = self.apis[node].text("GET", "/metrics")
         found = re.findall(r"^apiserver_watch_cache_initializations_total(\S+) (\d+)$", page, re.M)
         # Every five to ten minutes, it also compares them with the store.
         assert not re.findall(r'^apiserver_storage_consistency_checks_total.*"failure".*', page, re.M)
         assert len(found) > 40, "does the metric have another name?"
-        return {labels: int(count) for labels, count in found}
+        return {labels: int(count) for labels, count in found if int(count) > 1}
 
     # --- In the kubelet's place ---
 

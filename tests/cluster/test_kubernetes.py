@@ -99,7 +99,7 @@ def no_watch_is_cancelled(plane: ControlPlane, watchers: dict[str, Watcher]) -> 
     be resumed: an API server drops a watcher that cannot keep up with a burst of events."""
 
     def counts() -> dict[str, object]:
-        return {node: (watcher.lists, plane.lists_of_store(node)) for node, watcher in watchers.items()}
+        return {node: (watcher.lists, plane.refilled_caches(node)) for node, watcher in watchers.items()}
 
     before = counts()
     yield
