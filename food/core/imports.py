@@ -292,7 +292,8 @@ def _require_empty(state: State, name: str) -> None:
     if state.rows or state.leases:
         before = "; this snapshot was imported before" if name == state.imported.name else ""
         text = f"the cluster has {len(state.rows)} keys and {len(state.leases)} leases{before}"
-        raise _refusal("not_empty", f"{text}: an etcd snapshot is restored only into a cluster without any")
+        remedy = "" if state.rows else "; see foodctl lease list, and revoke them"  # an interrupted restore leaves one
+        raise _refusal("not_empty", f"{text}: an etcd snapshot is restored only into a cluster without any{remedy}")
 
 
 def _require_unfinished(state: State, name: str) -> None:
