@@ -326,6 +326,18 @@ NUMBERS: dict[str, Callable[[int], Any]] = {  # by kind, from a varint. An enum 
 }
 
 
+def _header(cluster_id: int = 0, member_id: int = 0, revision: int = 0, raft_term: int = 0) -> bytes:
+    """Written out, because every answer has one, and mostly only the revision is new."""
+    before, after = _around_revision(cluster_id, member_id, raft_term)
+    return b"%b\x18%b%b" % (before, _varint(revision), after) if revision else before + after
+
+
+@lru_cache(4)
+def _around_revision(cluster_id: int, member_id: int, raft_term: int) -> tuple[bytes, bytes]:
+    schema = SCHEMAS["ResponseHeader"]
+    return encode(schema, {"cluster_id": cluster_id, "member_id": member_id}), encode(schema, {"raft_term": raft_term})
+
+
 def encode(schema: Schema, message: Message) -> bytes:
     parts: list[bytes] = []
     by_name = schema.by_name
@@ -340,6 +352,9 @@ def encode(schema: Schema, message: Message) -> bytes:
             parts += field.tag, _varint(len(value)), value
         elif kind is KeyValues:
             parts += value.encoded(field.tag)
+        elif name == "header":
+            header = _header(**value)
+            parts += field.tag, SMALL[len(header)], header
         else:
             for one in value if field.repeated else (value,):
                 if field.schema:

@@ -18,8 +18,8 @@ from food.gateway.reports import NOTE, tell
 BEAT_S = 1.0
 STDERR = 2
 # Python searches new objects for garbage once there are so many. Its own limit of 700 is reached by a few requests at
-# the same time, and the searches took a twentieth of the processor time.
-GC_THRESHOLD = 10_000
+# the same time, and the searches took a twentieth of the processor time. 500 reads at the same time hold about 15,000.
+GC_THRESHOLD = 30_000
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:

@@ -186,3 +186,11 @@ def test_json_may_have_either_form_of_a_name_and_unknown_fields() -> None:
 def test_an_unknown_comparison_is_refused(compare: Message) -> None:
     with pytest.raises(EtcdError, match="unknown comparison"):
         compare_of(SCHEMAS["Compare"].defaults | compare)
+
+
+@pytest.mark.parametrize("number", [0, 1, 127, 128, 2**63 - 1])
+@pytest.mark.parametrize("without", ["", "cluster_id", "member_id", "revision", "raft_term"])
+def test_a_header_inside_an_answer_is_encoded_as_it_is_alone(number: int, without: str) -> None:
+    header = {name: number for name in SCHEMAS["ResponseHeader"].defaults if name != without}
+    alone = encode(SCHEMAS["ResponseHeader"], header)
+    assert encode(SCHEMAS["HeaderOnly"], {"header": header}) == b"\x0a%c%b" % (len(alone), alone)
