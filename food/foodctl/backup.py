@@ -164,12 +164,19 @@ def stream(client: Client, tell: Tell, stale: bool = False) -> About:
 def opened(path: str) -> Iterator[tuple[IO[bytes], str]]:
     """The file or standard input, and what to call it."""
     if path != STANDARD_STREAM:
-        with open(path, "rb") as file:
+        with _open(path) as file:
             yield file, path
     elif (given := standard_input()).isatty():
         raise ValueError("- means standard input, which is a terminal: pipe a backup in, or name a file (./- for -)")
     else:
         yield given, "standard input"
+
+
+def _open(path: str) -> IO[bytes]:
+    try:
+        return open(path, "rb")
+    except OSError as error:
+        raise type(error)(f"{path} cannot be read: {error.strerror}") from None
 
 
 def check(file: IO[bytes], name: str, copy: IO[bytes] | None = None) -> About:

@@ -51,6 +51,8 @@ def do_restore(options: argparse.Namespace) -> int:
     from food.foodctl import etcd_import, file_kind  # other commands need not load their modules
 
     if options.give_up:
+        if options.file is not None:  # it would look as if that file had been restored
+            raise ValueError(f"--give-up takes no file: give the import up first, then restore {options.file}")
         return etcd_import.give_up(options)
     if options.file is None:
         raise ValueError("restore needs a file, or - for standard input")

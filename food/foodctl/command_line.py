@@ -165,7 +165,9 @@ def parser() -> argparse.ArgumentParser:
         "--stale", action="store_true", help="read from any node, even without a primary; the result may be out of date"
     )
     _coordination_parsers(command)
-    saving = command("backup", backup_commands.do_backup, "Writes a consistent snapshot of all keys to a new file.")
+    saving = command(
+        "backup", backup_commands.do_backup, "Saves the users, and all keys without a lease as of one moment."
+    )
     saving.add_argument("file", help="must not exist yet; - writes to standard output")
     saving.add_argument(
         "--stale", action="store_true", help="if there is no primary: back up the only node that answers"
@@ -174,7 +176,8 @@ def parser() -> argparse.ArgumentParser:
         "--format",
         choices=("food", "etcd"),
         default="food",
-        help="etcd: a snapshot that etcd restores, with leases but without users; needs room in TMPDIR, or /var/tmp",
+        help="etcd: a snapshot that etcd restores, with leases and their keys, but without users; needs room in "
+        "TMPDIR, or /var/tmp",
     )
     checking = command(
         "check-backup",
@@ -222,8 +225,9 @@ def parser() -> argparse.ArgumentParser:
     command(
         "check",
         commands.do_check,
-        "Prints one line for monitoring systems, with the exit codes of Nagios: 0 ok; 1 a member is missing or "
-        "catching up; 2 no primary is serving, or the primary's disk is nearly full; 3 unknown.",
+        "Prints one line for monitoring systems, with the exit codes of Nagios: 0 ok; 1 it serves, but a "
+        "member is missing, for example; 2 no primary is serving, an import is unfinished, or the store or the "
+        "primary's disk is full; 3 unknown.",
     )
     command(
         "doctor",

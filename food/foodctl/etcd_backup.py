@@ -52,7 +52,7 @@ def _fetched(client: Client, stale: bool, tries: int = TRIES_MAX) -> Writer:
         with exported(client, stale, whole=True) as export, Progress("fetched", export.keys) as progress:
             return filled(export.revision, export.keys, export.leases, _counted(export.pieces, progress))
     except Refused as error:
-        if tries == 1 or stale:
+        if tries == 1 or stale or error.reason == "importing":  # an import outlasts the next tries
             raise
         tell(str(error))
     return _fetched(client, stale, tries - 1)

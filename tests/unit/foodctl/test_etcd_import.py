@@ -15,7 +15,7 @@ from food.client.users import NO_USERS
 from food.core import commands, growth, imports, leases, transaction, users
 from food.etcd_snapshot import reader
 from food.etcd_snapshot.reader import Permission, User
-from food.foodctl import etcd_contents, etcd_import
+from food.foodctl import etcd_backup, etcd_contents, etcd_import
 from food.foodctl.command_line import main
 from food.foodctl.etcd_contents import Contents
 from food.foodctl.file_kind import sniffed
@@ -82,6 +82,25 @@ def test_wrong_usage(tmp_path):
     (tmp_path / "own").write_text("{}")
     assert main(["restore", "--missing", str(content(0).save(tmp_path / "etcd.db"))]) == 2
     assert main(["restore"]) == main(["restore", "--no-users", str(tmp_path / "own")]) == 2
+    assert main(["restore", "--give-up", str(tmp_path / "own")]) == 2
+
+
+@pytest.mark.parametrize("command", ["check-backup", "restore"])
+def test_a_missing_file_is_named(tmp_path, capsys, command):
+    assert main([command, str(tmp_path / "gone")]) == 6
+    assert capsys.readouterr().err == f"foodctl: {tmp_path}/gone cannot be read: No such file or directory\n"
+
+
+def test_a_backup_for_etcd_says_once_that_an_import_is_unfinished(tmp_path, capsys, monkeypatch):
+    def export_pieces(*_):
+        error = etcd_import.Refused("an import is unfinished")
+        error.reason = "importing"
+        raise error
+
+    client = SimpleNamespace(users=lambda _: NO_USERS, export_pieces=export_pieces)
+    monkeypatch.setattr(etcd_backup, "client_of", lambda _: nullcontext(client))
+    assert main(["backup", "--format", "etcd", str(tmp_path / "food.db")]) == 6
+    assert capsys.readouterr().err == "foodctl: an import is unfinished\n"
 
 
 @pytest.mark.parametrize(
