@@ -6,7 +6,7 @@ import time
 import pytest
 from support.daemons import Cluster, client, level, report
 from support.marks import only_long
-from support.slow_link import SlowLink
+from support.narrow_link import NarrowLink
 from support.waiting import wait
 
 from food import Put
@@ -34,7 +34,7 @@ def test_a_catch_up_over_a_slow_link_ends_and_alarms_nobody(by, keys, value_byte
     program = "-c", SHORT_LOG.format(2 if by == "snapshot" else 20_000)
     cluster = Cluster(3, PORT, program, {"FOOD_LOG_DIRECTORY": str(tmp_path)})
     cluster.addresses["n3"] = "127.0.2.3"
-    with SlowLink(ROUTES, 10e6, 0.05) as link, cluster, client(cluster, "n1") as food:
+    with NarrowLink(ROUTES, 10e6, 0.05) as link, cluster, client(cluster, "n1") as food:
         cluster.promote("n1", 60)
         level(cluster, within_s=60)
         cluster["n3"].kill()

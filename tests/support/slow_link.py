@@ -1,68 +1,65 @@
-"""A relay on loopback that is as slow as a distant link. All its connections share the rate of each direction."""
+"""A TCP proxy that holds back the server's first bytes, as a slow network or a busy server would."""
 
-import asyncio
+from __future__ import annotations
+
 import contextlib
 import socket
 import threading
 import time
-
-SEGMENT_BYTES = 4096
-BUFFER_BYTES = 64 * 1024  # that the kernel takes from a sender before the link has carried them
-
-
-class Direction:
-    def __init__(self, bits_per_s, delay_s):
-        self._s_per_byte, self._delay_s = 8 / bits_per_s, delay_s
-        self._free_at = 0.0
-        self.carried_bytes = 0
-
-    async def carry(self, reader, writer):
-        loop = asyncio.get_running_loop()
-        with contextlib.suppress(OSError):
-            while data := await reader.read(SEGMENT_BYTES):
-                self._free_at = max(self._free_at, time.monotonic() - 0.005) + len(data) * self._s_per_byte
-                self.carried_bytes += len(data)
-                await asyncio.sleep(self._free_at - time.monotonic())
-                loop.call_later(self._delay_s, lambda data=data: writer.is_closing() or writer.write(data))
-        loop.call_later(self._delay_s, writer.close)
+from collections.abc import Callable
+from typing import Self
 
 
 class SlowLink:
-    """`routes` maps where it listens to where it connects, and to whether that is at the link's far end."""
+    """`with SlowLink(host, port, 2.5) as link:` — connect to `link.endpoint`; its first reply takes 2.5 s or more."""
 
-    def __init__(self, routes, bits_per_s, delay_s):
-        self._routes = routes
-        self.outward, self.inward = Direction(bits_per_s, delay_s), Direction(bits_per_s, delay_s)
-        self._listening, self._ending = threading.Event(), threading.Event()
-        self._thread = threading.Thread(target=lambda: asyncio.run(self._run()), daemon=True)
+    def __init__(self, host: str, port: int, hold_s: float):
+        self._to, self._hold_s = (host, port), hold_s
+        self._listening = socket.create_server(("127.0.0.1", 0))
+        self.endpoint = f"127.0.0.1:{self._listening.getsockname()[1]}"
+        self.accepted = 0
+        self._ends = [self._listening]
+        self._threads: list[threading.Thread] = []
 
-    def __enter__(self):
-        self._thread.start()
-        assert self._listening.wait(30)
+    def __enter__(self) -> Self:
+        self._run(self._accept)
         return self
 
-    def __exit__(self, *_):
-        self._ending.set()
-        self._thread.join(30)
+    def __exit__(self, *_: object) -> None:
+        self._listening.shutdown(socket.SHUT_RDWR)
+        self._threads[0].join()
+        for end in self._ends:
+            _shut(end)
+        for thread in self._threads:
+            thread.join()
+        for end in self._ends:
+            end.close()
 
-    async def _run(self):
-        servers = []
-        for address, route in self._routes.items():
-            listener = socket.create_server(address)
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
-            servers.append(await asyncio.start_server(self._relay(*route), sock=listener, limit=SEGMENT_BYTES))
-        self._listening.set()
-        await asyncio.to_thread(self._ending.wait)
-        for server in servers:
-            server.close()
+    def _run(self, function: Callable[..., None], *args: object) -> None:
+        thread = threading.Thread(target=function, args=args)
+        self._threads.append(thread)
+        thread.start()
 
-    def _relay(self, target, is_far):
-        there, back = (self.outward, self.inward) if is_far else (self.inward, self.outward)
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                near, _ = self._listening.accept()
+                self.accepted += 1
+                far = socket.create_connection(self._to)
+                self._ends += [near, far]
+                self._run(_pump, near, far, 0.0)
+                self._run(_pump, far, near, self._hold_s)
 
-        async def relay(reader, writer):
-            with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.CancelledError):
-                far_reader, far_writer = await asyncio.open_connection(*target, limit=SEGMENT_BYTES)
-                with contextlib.closing(far_writer):
-                    await asyncio.gather(there.carry(reader, far_writer), back.carry(far_reader, writer))
 
-        return relay
+def _pump(source: socket.socket, sink: socket.socket, hold_s: float) -> None:
+    time.sleep(hold_s)
+    with contextlib.suppress(OSError):
+        while data := source.recv(65536):
+            sink.sendall(data)
+    _shut(source)
+    _shut(sink)
+
+
+def _shut(end: socket.socket) -> None:
+    with contextlib.suppress(OSError):
+        end.shutdown(socket.SHUT_RDWR)

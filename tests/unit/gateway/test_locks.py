@@ -170,9 +170,9 @@ async def test_who_waits_looks_again_if_the_history_was_lost(locks: Locks, state
     await state.write("put", b"other", b"")
     original = locks._watches.history.now
 
-    async def later() -> int:  # other changes come between the waiter's look and its watch
+    async def later(**how) -> int:  # other changes come between the waiter's look and its watch
         await state.write("put", b"other", b"")
-        return await original()
+        return await original(**how)
 
     locks._watches.history.now = later  # type: ignore[method-assign]  # replaced
     second = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
