@@ -95,6 +95,14 @@ groups:
           summary: The store is at its quota, and refuses writes that need room.
           remedy: "Delete keys, or raise the quota. `foodctl status` says what sets it."
 
+      - alert: FoodImportUnfinished
+        expr: food_importing == 1 and food_primary == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: An import of an etcd snapshot is unfinished, and no key is served until it ends.
+          remedy: "`foodctl status` shows how far it is. If it was interrupted, run the same `foodctl restore` again, or `foodctl restore --give-up`."
+
       - alert: FoodCertificateExpires
         expr: food_etcd_certificate_renewal_timestamp_seconds < time()
         labels: {severity: warning}

@@ -122,6 +122,7 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
         "size_bytes": ("The store's size, as the quota counts it", usage.size if usage else None),
         "quota_bytes": ("The size beyond which writes that need room are refused", usage.quota if usage else None),
         "full": ("Whether such writes are being refused", usage.full if usage else None),
+        "importing": ("Whether an import is unfinished, so that no key is served", status.importing is not None),
         "memory_limit_bytes": ("Memory that this node's daemon may take", status.memory_limit_bytes),
         "role_seconds": ("For how long this node has had its role", own.since_s if own else None),
         "promotion_timestamp_seconds": ("When a node became primary last", last.at_ms / 1000 if last else None),
