@@ -515,7 +515,7 @@ def test_metadata_and_settings_agree() -> None:
 def test_the_agent_stands_alone() -> None:
     tree = ast.parse(AGENT.read_text())
     top = {alias.name for item in tree.body if isinstance(item, ast.Import) for alias in item.names}
-    assert top == {"fcntl", "os", "sys", "time"}, "every action has to wait for these imports"
+    assert top == {"fcntl", "gc", "os", "sys", "time"}, "every action has to wait for these imports"
     every = {alias.name for item in ast.walk(tree) if isinstance(item, ast.Import) for alias in item.names}
     assert not [name for name in every if name.startswith("food")]
     assert not [item for item in ast.walk(tree) if isinstance(item, ast.ImportFrom)]
