@@ -15,13 +15,13 @@ BYTES_PER_MS = 8 * KIB  # the floor, to all readers together; every item counts 
 BURST_BYTES = 2048 * KIB  # more than clients write between two ticks, or a reader would never catch up
 SPEEDUP_FIRST, SPEEDUP_MAX = 4, 64  # times the floor
 JUDGE_MS = 100  # how often the writes' wait is looked at
-FELT_TIMES, FELT_MS = 1.5, 0.5  # a mean wait is felt if it exceeds the usual one by this factor, and then by this time
+FELT_TIMES, FELT_MS = 1.3, 0.5  # a mean wait is felt if it exceeds the usual one by this factor, and then by this time
 
 ROUND_MS = 100  # from a piece to the request for the next
 WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 256 * KIB, 4096 * KIB
 ON_ITS_WAY_MS = 128  # for each quarter of the window: at the least window, that is a link of 4 Mbit/s
 GENTLE_BYTES = 64 * KIB  # of a piece, however little the clients do: about a third of a millisecond
-BYTES_PER_WRITE, BYTES_PER_WAITED_MS = 16 * KIB, 4 * KIB  # more for each write and millisecond since the last piece
+BYTES_PER_WRITE, BYTES_PER_WAITED_MS = 8 * KIB, 4 * KIB  # more for each write and millisecond since the last piece
 CLIENTS_MS = 2_000  # after their last request, clients count as present
 
 

@@ -14,7 +14,7 @@ from math import inf
 KEY_BYTES = 2 * 1024  # writing a key takes as long as this many more bytes
 ROUND_BYTES_MAX = 2 * 1024 * 1024  # a small node has little room for writes under way
 FIRST_ROUND_BYTES = 16 * KEY_BYTES
-SLOWER = 1.5  # than a probe a round may be, while there are other clients
+SLOWER = 1.3  # than a probe a round may be, while there are other clients
 ALONE_ROUND_S = 0.25
 ALONE_AFTER_S = 2.0
 PROBE_EVERY, PROBES = 8, 7  # rounds; the median of so many counts

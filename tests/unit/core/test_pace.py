@@ -48,7 +48,7 @@ def test_without_writers_only_the_burst_limits_a_catch_up(primary):
     assert primary.run(1, 0, feeding=True) == pytest.approx(BURST_BYTES / 20, rel=0.05)
 
 
-@pytest.mark.parametrize(("usual_ms", "unfelt_ms", "felt_ms"), [(1, 1, 3), (8, 11, 14)])
+@pytest.mark.parametrize(("usual_ms", "unfelt_ms", "felt_ms"), [(1, 1, 3), (8, 10, 12)])
 def test_the_rate_falls_to_the_floor_while_writes_wait_longer_than_usual(primary, usual_ms, unfelt_ms, felt_ms):
     primary.run(5, usual_ms, feeding=False)
     primary.run(1, unfelt_ms, feeding=True)
@@ -87,6 +87,6 @@ def test_a_piece_is_small_beside_clients_but_outruns_their_writes(primary):
     link = Link(primary.durable, 0)
     assert link.piece_bytes(0, gentle=True) == GENTLE_BYTES
     primary.append()
-    assert link.piece_bytes(2, gentle=True) == GENTLE_BYTES + 24 * KIB
+    assert link.piece_bytes(2, gentle=True) == GENTLE_BYTES + 16 * KIB
     primary.append(1024 * KIB)
     assert link.piece_bytes(2, gentle=True) > 2048 * KIB

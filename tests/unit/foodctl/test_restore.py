@@ -138,8 +138,8 @@ def settled(pace, usual_s, key_s, others, start_s=0.0):
 def test_rounds_are_as_large_as_other_clients_can_bear():
     pace = Pace()
     assert settled(pace, 0.001, 2e-5, others=False) == ROUND_BYTES_MAX // KEY_BYTES
-    assert 20 <= settled(pace, 0.001, 2e-5, others=True) <= 30, "a write takes half as long again"
-    assert 200 <= settled(pace, 0.010, 2e-5, others=True) <= 300, "also on slow disks, or under load"
+    assert 12 <= settled(pace, 0.001, 2e-5, others=True) <= 18, "a write takes 1.3 times as long"
+    assert 120 <= settled(pace, 0.010, 2e-5, others=True) <= 180, "also on slow disks, or under load"
     assert settled(pace, 0.001, 1.0, others=True) <= 2 and pace.bytes > 0
     assert settled(pace, 0.001, 2e-5, others=False, start_s=10_000) == ROUND_BYTES_MAX // KEY_BYTES
     assert settled(pace, 0.050, 0.01, others=False, start_s=20_000) <= 25, "a narrow link"
