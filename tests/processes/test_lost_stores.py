@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support import older_versions
 from support.daemons import Cluster, client, report
 from support.paths import ROOT
 from support.real_node import RealNode
@@ -92,8 +93,7 @@ def test_a_machine_that_refuses_the_hash_function_keeps_its_store(node: RealNode
 
 
 def test_a_released_food_founds_nothing_with_a_node_whose_store_was_set_aside(tmp_path: Path) -> None:
-    archive = ["git", "-c", f"safe.directory={ROOT}", "archive", RELEASE, "food"]
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=subprocess.check_output(archive, cwd=ROOT), check=True)
+    older_versions.source_tree(RELEASE, tmp_path)
     with Cluster(2, PORT, environment={"FOOD_LOG_DIRECTORY": str(tmp_path)}) as cluster:
         n1, n2 = cluster
         cluster.promote("n1")
@@ -102,7 +102,7 @@ def test_a_released_food_founds_nothing_with_a_node_whose_store_was_set_aside(tm
         (n1.data_dir / "food.db").write_bytes(b"noise" * 1000)
         shutil.rmtree(n2.data_dir)
         n2.data_dir.mkdir()
-        n2.program, n2.environment = ["-P", "-m", "food.daemon"], {"PYTHONPATH": str(tmp_path)}
+        older_versions.install(n2, tmp_path)
         for one in cluster:
             one.start()
         wait(lambda: WAITS in report(n1)["self"]["why"], 20, "n1 does not wait")

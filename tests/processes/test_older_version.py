@@ -179,8 +179,8 @@ def test_each_version_sends_the_other_a_snapshot(older: Path, reader: str, tmp_p
     n3 = cluster["n3"]
     for node in cluster:
         if (node is n3) == (reader == "older"):
+            install(node, older)
             node.program = [str(next(older.rglob("small_limits.py")))]
-            node.environment = {"PYTHONPATH": str(older)}
     with cluster:
         cluster.promote("n1")
         with client(cluster) as writer:
