@@ -76,6 +76,7 @@ class Donor:
             self._send_chunk(sender, fetch, fetch, now_ms)
 
     def on_ack(self, store: str, matched: int, now_ms: int) -> None:
+        """Writes stop waiting for the reader once it has the snapshot, and has all entries or fetches no more."""
         if not self._holding or store != self._reader:
             return
         if self._installing is not None and matched >= self._installing:
@@ -210,7 +211,8 @@ class Donor:
             self._close()
         for store in [s for s, (_, asked_ms) in self._positions.items() if now_ms - asked_ms > SOURCE_IDLE_MS]:
             del self._positions[store]
-            self._holding &= store != self._reader
+            if store == self._reader:
+                self._holding = False
             self._durable.keep_after = min((after for after, _ in self._positions.values()), default=None)
 
     # --- Byte budget ---

@@ -33,7 +33,7 @@ class Spool:
     def __init__(self) -> None:
         self._directory = os.environ.get("TMPDIR") or DIRECTORY
         try:
-            self._file = TemporaryFile(dir=self._directory, buffering=0)  # noqa: SIM115
+            self._file = TemporaryFile(dir=self._directory, buffering=0)  # noqa: SIM115  # `close` closes it
         except OSError as error:
             raise self._no_room(error.strerror) from None
         self._unwritten = bytearray()

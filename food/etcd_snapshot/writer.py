@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from hashlib import sha256
-from typing import IO, Any
+from typing import Any
 
 from food.etcd_snapshot import records
 from food.etcd_snapshot.bolt_writer import PAGE_BYTES, Buckets, Item, count_pages, make_pages
@@ -91,9 +91,3 @@ def filled(revision: int, keys: int, leases: Iterable[Sequence[int]], pieces: It
         assert writer.keys == keys, f"the export had {writer.keys} keys, but had announced {keys}"
         stack.pop_all()
     return writer
-
-
-def write(file: IO[bytes], revision: int, rows: Iterable[Sequence[Any]], leases: Mapping[int, int]) -> None:
-    with closing(Writer(revision, leases)) as writer:
-        writer.add(rows)
-        file.writelines(writer.chunks())

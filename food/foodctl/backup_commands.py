@@ -38,9 +38,15 @@ def do_check_backup(options: argparse.Namespace) -> int:
         file, is_etcd = file_kind.sniffed(file)
         if is_etcd:
             return etcd_import.check(options, file, name)
+        _refuse_no_users(options, name)
         about = check(file, name)
     say(options, _summary(about), about._asdict())
     return 0
+
+
+def _refuse_no_users(options: argparse.Namespace, name: str) -> None:
+    if options.no_users:
+        raise ValueError(f"--no-users is for a snapshot of etcd, and {name} is none")
 
 
 def _summary(about: About) -> str:
@@ -60,8 +66,7 @@ def do_restore(options: argparse.Namespace) -> int:
         file, is_etcd = file_kind.sniffed(file)
         if is_etcd:
             return etcd_import.restore(options, file, name)
-        if options.no_users:
-            raise ValueError(f"--no-users is for a snapshot of etcd, and {name} is none")
+        _refuse_no_users(options, name)
         with checked(file, name) as reader:
             return _restore(options, reader)
 

@@ -222,7 +222,7 @@ def test_a_restart_of_food_cancels_no_watch(running: ControlPlane) -> None:
         assert all({"before", "after"} <= watcher.picture.keys() for watcher in watchers.values())
         for node in running.nodes:  # a list waits until the cache's watch is back and has reported its progress
             for resource in ("pods", "secrets", "nodes", "services", "namespaces", "serviceaccounts"):
-                running.wait(lambda: running.apis[node].has(f"/api/v1/{resource}"), f"a list of {resource}")  # noqa: B023
+                running.wait(lambda: running.apis[node].has(f"/api/v1/{resource}"), f"a list of {resource}")  # noqa: B023  # called at once
 
 
 # --- Ten events ---

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from random import Random
 from typing import NamedTuple
 
 import msgpack
 
-from food.etcd_snapshot.writer import write
+from food.etcd_snapshot.writer import Writer
 
 RAISED = 10**10
 NONE = msgpack.packb([])
+
+
+def write(file, revision, rows, leases):
+    with closing(Writer(revision, leases)) as writer:
+        writer.add(rows)
+        file.writelines(writer.chunks())
 
 
 class Content(NamedTuple):

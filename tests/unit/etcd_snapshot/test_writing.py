@@ -10,13 +10,14 @@ from types import SimpleNamespace
 
 import pytest
 from support.etcd_snapshots import expected_rows, sample, sample_bytes
+from support.imports import write
 
 from food.etcd_snapshot import bolt_writer, spool
 from food.etcd_snapshot.pages import BRANCH, BRANCH_ELEMENT, HEAD
 from food.etcd_snapshot.reader import read
 from food.etcd_snapshot.records import pack_row
 from food.etcd_snapshot.spool import NoRoom
-from food.etcd_snapshot.writer import Writer, filled, write
+from food.etcd_snapshot.writer import Writer, filled
 
 PAGE = 4096
 
@@ -116,7 +117,7 @@ def test_room_is_left_for_foods_own_data(monkeypatch):
 
 
 def test_a_full_disk_is_named(monkeypatch):
-    monkeypatch.setattr(spool, "TemporaryFile", lambda **_: open("/dev/full", "wb", buffering=0))  # noqa: SIM115
+    monkeypatch.setattr(spool, "TemporaryFile", lambda **_: open("/dev/full", "wb", buffering=0))  # noqa: SIM115  # the Writer closes it
     with closing(Writer(9, {})) as writer, pytest.raises(NoRoom, match="No space left on device"):
         writer.add(rows_of(1, 1))
         writer.size()

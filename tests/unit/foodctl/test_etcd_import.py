@@ -82,6 +82,7 @@ def test_wrong_usage(tmp_path):
     (tmp_path / "own").write_text("{}")
     assert main(["restore", "--missing", str(content(0).save(tmp_path / "etcd.db"))]) == 2
     assert main(["restore"]) == main(["restore", "--no-users", str(tmp_path / "own")]) == 2
+    assert main(["check-backup", "--no-users", str(tmp_path / "own")]) == 2
     assert main(["restore", "--give-up", str(tmp_path / "own")]) == 2
 
 
