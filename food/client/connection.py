@@ -161,7 +161,8 @@ def explain(event: int, value: int, has_key: bool) -> str:
         return f"it does not admit this client's key: {KEY_HINT}. Or is it the wrong port? {PORT_HINT}"
     if event == FAILED_PROTOCOL and value == CRYPTOGRAPHIC:
         return f"its key is not the one that this client expects: {KEY_HINT}"
-    closes = "it closes the connection in the handshake:"
+    # A node that sees the mismatch first closes before its own greeting is out, so MISMATCH's causes belong here, too.
+    closes, port = "it closes the connection in the handshake:", f"Or is it the wrong port? {PORT_HINT}"
     if has_key:
-        return f"{closes} made for another key? {KEY_HINT}. Or is it the wrong port? {PORT_HINT}"
-    return f"{closes} is it the wrong port? {PORT_HINT}"
+        return f"{closes} made for another key? {KEY_HINT}. Is plaintext set there? {port}"
+    return f"{closes} probably it wants a key: {KEY_HINT}. {port}"

@@ -23,8 +23,8 @@ PORT = "`port` (9999) for its log, + 1 for messages between nodes, + 2 (10001) f
         (FAILED_PROTOCOL, MISMATCH, True, ["it answers in plaintext"]),
         (FAILED_PROTOCOL, CRYPTOGRAPHIC, True, ["its key is not the one that this client expects"]),
         (FAILED_AUTH, 400, True, ["it does not admit this client's key", "wrong port", PORT]),
-        (FAILED_OTHERWISE, 0, True, ["made for another key?", "wrong port", PORT]),
-        (FAILED_OTHERWISE, 0, False, ["it closes the connection", "wrong port", PORT]),
+        (FAILED_OTHERWISE, 0, True, ["made for another key?", "plaintext", "wrong port", PORT]),
+        (FAILED_OTHERWISE, 0, False, ["it closes the connection", "it wants a key: foodctl client-key", PORT]),
     ],
 )
 def test_a_failed_handshake_is_explained(event: int, value: int, has_key: bool, texts: list[str]) -> None:

@@ -315,6 +315,13 @@ def test_large_writes_wait_as_long_as_a_reader_loads_its_snapshot(durable, donor
         assert holds_at(80) and not holds_at(70)
 
 
+def test_an_earlier_reader_that_falls_silent_ends_no_wait_for_the_present_one(durable, donor, holds_at) -> None:
+    read_to_the_end(durable, donor, C, 0)
+    send_all(durable, donor, SOURCE_IDLE_MS)
+    donor.tick(SOURCE_IDLE_MS + 1)
+    assert holds_at(80)
+
+
 @pytest.mark.parametrize("end", ["has all", "asks no more", "gets no answer", "dies"])
 def test_after_its_snapshot_a_reader_gains_on_the_writers(durable, donor, holds_at, end) -> None:
     send_all(durable, donor, 0)
