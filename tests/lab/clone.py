@@ -122,13 +122,15 @@ class Operator:
 
     def _settled(self, tree: ElementTree.Element | None) -> bool:
         states = {node: state.removesuffix(", at its quota") for node, state in self._states(tree).items()}
-        others = [state for state in states.values() if not state.startswith("primary")]
         whole = f"{len(self.hosts)} of {len(self.hosts)} in sync"
+        # Pacemaker says who the primary is: a dead one's last words claim the role, and all in sync, until it restarts.
         promoted = None if tree is None else floors.promoted_in(tree, self.resource)
+        primary = states.get(promoted or "", "")
+        others = [state for node, state in states.items() if node != promoted]
         return (
             len(states) == len(self.hosts)
-            and states.get(promoted or "", "").startswith("primary")  # a dead primary's last words say so, too
-            and sum(state.startswith("primary") and state.endswith(whole) for state in states.values()) == 1
+            and primary.startswith("primary")
+            and primary.endswith(whole)
             and all(state.startswith("backup") and state.endswith("in sync") for state in others)
         )
 
