@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from functools import cache
 from pathlib import Path
 
@@ -216,7 +217,10 @@ def test_no_test_file_is_imported() -> None:
     """What several of them need is in tests/support, or in a module beside them."""
     importing = set()
     for path in TESTS:
-        for node in ast.walk(ast.parse(path.read_text())):
+        text = path.read_text()
+        if not re.search(r"(?<!def )\btest_|conftest", text):  # parsing them all takes seconds
+            continue
+        for node in ast.walk(ast.parse(text)):
             if isinstance(node, ast.Import | ast.ImportFrom):
                 words = f"{getattr(node, 'module', None)}.{'.'.join(alias.name for alias in node.names)}".split(".")
                 if any(word.startswith("test_") or word == "conftest" for word in words):

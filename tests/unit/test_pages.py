@@ -162,12 +162,15 @@ def wrong_commands(text: str) -> list[str]:
     return [f"{' '.join(words)}: {why}" for words in commands(text) for why in wrong_words(words)]
 
 
+built = functools.cache(lambda make_parser: make_parser())
+
+
 def wrong_words(words: list[str]) -> Iterator[str]:
     words = [words[0].removeprefix("/opt/food/bin/"), *words[1:]]
     name, rest = words[0], words[1:]
     options = [word.partition("=")[0] for word in rest if re.match(r"--\w", word)]
     if name == "foodctl":
-        yield from wrong_arguments(foodctl_parser(), rest)
+        yield from wrong_arguments(built(foodctl_parser), rest)
     elif words[:2] == ["food", "install"]:
         yield from wrong_arguments(install_parser(), words[2:])
     elif name == "food" and options:
@@ -200,8 +203,9 @@ def wrong_arguments(parser: argparse.ArgumentParser, words: list[str]) -> Iterat
             return
 
 
-def wrong_script_words(script: Path, words: list[str]) -> Iterator[str]:
-    """Options and subcommands that neither the script nor a module that it imports has in its text."""
+@functools.cache
+def texts_of(script: Path) -> tuple[str, str]:
+    """Its own text, and that together with the modules that it imports."""
     text = script.read_text()
     if python := re.search(r"^exec .*(tests/\S+\.py)", text, re.M):  # deploy/demo and deploy/lab only start Python
         text = (ROOT / python[1]).read_text()
@@ -209,7 +213,12 @@ def wrong_script_words(script: Path, words: list[str]) -> Iterator[str]:
         name for line in re.findall(r"^\s*(?:from|import) (.*)$", text, re.M) for name in re.findall(r"\w+", line)
     }
     files = [file for folder in ("deploy", "tests") for file in (ROOT / folder).rglob("*.py") if file.stem in modules]
-    whole = "\n".join([text, *(file.read_text() for file in files)])
+    return text, "\n".join([text, *(file.read_text() for file in files)])
+
+
+def wrong_script_words(script: Path, words: list[str]) -> Iterator[str]:
+    """Options and subcommands that neither the script nor a module that it imports has in its text."""
+    text, whole = texts_of(script)
     for option in (word.partition("=")[0] for word in words if re.match(r"--\w", word)):
         if option != "--help" and not re.search(rf"(?<![\w-]){option}(?![\w-])", whole):
             yield option
