@@ -20,13 +20,10 @@ def main(first_port: int, words: list[str]) -> None:
     seen = bytearray()
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL)) as tap:
         tap.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 26)
-        tap.settimeout(0.05)
         print("listening", flush=True)
-        while not select.select([sys.stdin], [], [], 0)[0]:
-            try:
-                frame = tap.recv(1 << 17)
-            except TimeoutError:
-                continue
+        # The tap comes first: on a busy machine, the packets that matter may still be queued when the input ends.
+        while tap in select.select([tap, sys.stdin], [], [])[0]:
+            frame = tap.recv(1 << 17)
             ip = frame[HEADER_BYTES:]
             if frame[12:14] != b"\x08\x00" or ip[9] != TCP:
                 continue
