@@ -33,13 +33,16 @@ MOVES = ROOT / "deploy" / "handbook" / "etcd.md"
 CONFIG, DATA = "/etc/patroni/config.yml", "/var/lib/postgresql"
 DISK = "/var/cache"  # the node's own, while DATA is the machine's
 SUPERUSER = {"PGPASSWORD": "SECRET", "PGUSER": "postgres", "PGCONNECT_TIMEOUT": "3"}
+# Debian's /usr/bin/psql is a Perl script that takes five times as long to start as the program which it calls.
+SUPERUSER["PATH"] = ":".join([*map(str, Path("/usr/lib/postgresql").glob("*/bin")), "/usr/bin", "/bin"])
 FAILOVER_S = 90.0
 BOOTSTRAP_S = 240.0  # initdb and the first copy are slow on a busy machine
 ROUNDS_MIN = 20
 UNDO = "auth disable", "user grant-role shared root", "user delete patroni", "role delete patroni", "del / --prefix"
 # Inserts every other number from $1 on, and writes down what was committed, and when. After an error it goes on.
 WRITER = """for ((i = $1; ; i += 2)); do
-    psql -qc "INSERT INTO t VALUES ($i)" && echo $i $EPOCHREALTIME || sleep 0.1
+    psql -qc "INSERT INTO t VALUES ($i)" && echo $i $EPOCHREALTIME
+    sleep 0.05
 done"""
 
 

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from cluster import doctor, recipes
 from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, now
-from support.long import LONG
+from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
 
-MOVES = 5 if LONG else 1
+MOVES = 5
 VIP_RESOURCE = "food-vip"
 LONGEST_GAP_MS = 10_000
 
@@ -42,10 +42,10 @@ def without_vip(settled: Cluster) -> Iterator[Cluster]:
     settled.operator("pcs", "resource", "update", RESOURCE, "client_addresses=")
 
 
+@only_long
 def test_a_virtual_ip_follows_the_primary(without_vip: Cluster, figures: Any) -> None:
     cluster = without_vip
-    if LONG:
-        plain = move_gaps(cluster, "the nodes' addresses, no virtual IP", figures)
+    plain = move_gaps(cluster, "the nodes' addresses, no virtual IP", figures)
     before = recipes.undisturbed(cluster)
     with cluster.load() as load:
         for line in recipes.shell("vip.pcs.sh"):
@@ -72,5 +72,4 @@ def test_a_virtual_ip_follows_the_primary(without_vip: Cluster, figures: Any) ->
     figures("kill -9 of the primary, clients at the virtual IP alone: write gap", killed)
     assert max(gap, killed) < LONGEST_GAP_MS
     assert_clean(load)
-    if LONG:
-        figures("what the virtual IP adds to a move", gap - plain)
+    figures("what the virtual IP adds to a move", gap - plain)

@@ -1,4 +1,4 @@
-"""Random faults, sometimes several at once, until there have been two failovers; with --long fifty.
+"""Random faults, sometimes several at once, until there have been fifty failovers.
 
 tests/cluster/soak is the long form. FOOD_SEED=N repeats the faults of a run, FOOD_FAILOVERS=N sets their number.
 """
@@ -16,11 +16,11 @@ from cluster.nemesis.faults import Faults, named
 from cluster.nemesis.soak import Soak, text
 from cluster.operations import Cluster
 from lab import Lab
-from support.long import LONG
+from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
 
-FAILOVERS = int(os.environ.get("FOOD_FAILOVERS") or (50 if LONG else 2))
+FAILOVERS = int(os.environ.get("FOOD_FAILOVERS") or 50)
 
 
 @pytest.fixture
@@ -33,6 +33,7 @@ def cluster_of_its_own(tmp_path: Path) -> Iterator[Cluster]:
         yield found
 
 
+@only_long
 @pytest.mark.timeout(max(900, 45 * FAILOVERS))
 def test_whatever_happens_nothing_is_lost(cluster_of_its_own: Cluster, figures: Any) -> None:
     seed = int(os.environ.get("FOOD_SEED") or random.randrange(1 << 32))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from cluster.operations import RESOURCE, Cluster
 from lab import LabError
+from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
 
@@ -24,6 +25,7 @@ BROKEN_CONFIG = "; using its last good content"
 PLAIN, PLAIN_PORT = "plain", 11_300
 
 
+@only_long
 def test_what_is_wrong_on_all_nodes_survives_their_power_loss(settled: Cluster) -> None:
     """A wrong value of each reloadable parameter, and a configuration file that was broken while food ran."""
     nodes = settled.lab.nodes

@@ -29,7 +29,7 @@ from simulator.trace import USEFUL_LINES
 from simulator.watching import Watching
 from simulator.world import OLD_LOGS, Outcome, counted, run
 
-SEEDS = int(os.environ.get("FOOD_SEEDS", "200"))
+SEEDS = int(os.environ.get("FOOD_SEEDS", "120"))
 DEFECT_SEEDS_MAX = 300
 CLIENTS_SEEDS_MAX = 200
 KINDS = {

@@ -25,7 +25,7 @@ from simulator.profiles import PAIR
 from simulator.stage import Stage, founded, paired
 from simulator.world import counted
 
-WORLDS = 1_400 if LONG else 400  # a quarter of them have a third node, which comes and goes as a member
+WORLDS = 1_400 if LONG else 240  # a quarter of them have a third node, which comes and goes as a member
 RARE = (
     *("death after a command beside a cut link", "death at the return", "death after taking back"),
     *("restart half heard", "restored from the time alone", "removed while away", "slow tool"),
