@@ -18,6 +18,7 @@ from faults.disk.workers import run, run_all
 
 JOBS = (
     *(("power_losses", seed) for seed in range(2)),
+    ("set_aside", 0),
     ("one_fault_per_call", 0),
     ("flipped_bits", 0),
 )
@@ -29,7 +30,7 @@ NOTICED_BY = {
     "only_checkpoints_are_synced": 0,
     "checkpoints_are_not_synced": 0,
     "a_save_is_two_transactions": 0,
-    "the_write_ahead_log_is_quarantined_first": 11,
+    "the_write_ahead_log_is_quarantined_first": 0,
     "a_torn_tail_is_called_damage": 0,
     "a_failed_save_is_ignored": 0,
     "data_that_was_not_synced_is_trusted": 2,

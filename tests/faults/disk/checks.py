@@ -16,7 +16,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
+from unittest.mock import patch
 
+from faults.disk import workload
 from faults.disk.recorded_disk import PAGE_BYTES, SURVIVORS, RecordedDisk, Tree, read_tree, write_tree
 from faults.disk.shim import ALL, CHANGING, FAILING, FULL, NO_FAULT, READ, SHORT, WRITE, Call, Shim, read
 from faults.disk.workload import BLANK, NODE, SAVE_BEGAN, SAVE_RETURNED, Contents, Run, recovered_contents, run
@@ -81,6 +83,21 @@ class DiskCheck:
             self._expect(not result.error, f"run {number} ended without a fault: {result.error}")
             disk = RecordedDisk(self._root, tree)
             tree, begin = self._check_power_losses(disk, result, rng, f"seed {self.seed}, run {number}")
+
+    def set_aside(self) -> None:
+        """Power losses while a store is set aside that was killed, and so has saves in its write-ahead log alone."""
+        rng = Random(self.seed)
+        self._fill(Tree())
+        with patch.object(workload, "ENDINGS", ("killed",)):
+            first = self._run(Random(rng.random()), BLANK, NONE)
+        tree = read_tree(self._root)
+        self._fill(tree)
+        with patch.object(workload, "SET_ASIDE_FIRST", 1.0), patch.object(workload, "STEPS_MAX", 3):
+            second = self._run(Random(rng.random()), first.saved[-1], NONE)
+        self._expect(
+            not first.error and not second.error, f"a run ended without a fault: {first.error or second.error}"
+        )
+        self._check_power_losses(RecordedDisk(self._root, tree), second, rng, f"seed {self.seed}")
 
     def _check_power_losses(self, disk: RecordedDisk, result: Run, rng: Random, what: str) -> tuple[Tree, Contents]:
         """Returns one of the disks at random, and what it holds."""

@@ -75,7 +75,7 @@ DEFECTS: dict[str, tuple[str, Patches]] = {
     ),
     "checkpoints_are_not_synced": ("power_losses", {(Database, "checkpoint_if_due"): _checkpoint_without_sync}),
     "a_save_is_two_transactions": ("power_losses", {(Store, "save"): _save_in_two}),
-    "the_write_ahead_log_is_quarantined_first": ("power_losses", {(store, "FILES"): tuple(reversed(FILES))}),
+    "the_write_ahead_log_is_quarantined_first": ("set_aside", {(store, "FILES"): tuple(reversed(FILES))}),
     "a_torn_tail_is_called_damage": ("power_losses", {(sqlite_wal, "find_damage"): _every_bad_frame_is_damage}),
     "a_failed_save_is_ignored": ("one_fault_per_call", {(Store, "save"): _save_and_go_on}),
     "data_that_was_not_synced_is_trusted": ("one_fault_per_call", {(sqlite_wal, "rewrite"): _nothing}),

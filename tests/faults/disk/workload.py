@@ -32,6 +32,8 @@ from food.daemon.store_errors import StoreBroken, StoreCorrupt
 
 NODE = "n1"
 STEPS_MAX = 14
+SET_ASIDE_FIRST = 0.15  # of the runs; so does a start that finds damage
+ENDINGS = ("closed", "set aside", "killed", "killed")
 STAMP = "20300101-000000"
 SAVE_BEGAN, SAVE_RETURNED = "B", "R"  # marks in the recording: contents number n may be there, must be there
 
@@ -135,15 +137,15 @@ class Workload:
 
     def run(self) -> None:
         """Raises StoreBroken."""
-        if self._rng.random() < 0.15:  # as a start does that finds damage
+        if self._rng.random() < SET_ASIDE_FIRST:
             self._quarantine()
         self._open()
         for _ in range(self._rng.randint(3, STEPS_MAX)):
             self._step()
-        match self._rng.randrange(4):
-            case 0:
+        match self._rng.choice(ENDINGS):
+            case "closed":
                 self._close()
-            case 1:
+            case "set aside":
                 self._close()
                 self._quarantine()
                 self._open()
