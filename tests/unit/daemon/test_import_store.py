@@ -149,6 +149,7 @@ def test_a_sweep_does_not_bring_back_a_former_row_with_the_same_revision(tmp_pat
         world.write("put", b"overwritten", b"%0500d" % number, served=True)
         world.follow(FLUSH_MS)
     world.restart()
+    world.store.close()
 
 
 def test_a_part_is_not_salvaged(tmp_path):

@@ -15,6 +15,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -349,7 +350,9 @@ def test_a_withdrawn_certificate_loses_its_connections(version, files, tmp_path,
             with contextlib.suppress(ConnectionError, ssl.SSLError):
                 assert before.recv(1) == b""
             assert not served(port, context) and not served(port, context, session=session)
-            assert ask(stays)[0] == 200
+            # Python 3.13 blames a thread's last broken pipe on its next read of any TLS socket (CPython #148594).
+            with ThreadPoolExecutor() as another:
+                assert another.submit(ask, stays).result()[0] == 200
         crl.write_text("half a file")
         eventually("the fault is told", lambda: f"trouble: etcd_crl {crl} cannot" in capfd.readouterr().err, 20)
         assert served(port, other) and not served(port, context), "the last good list holds"
