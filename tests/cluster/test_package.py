@@ -20,6 +20,7 @@ from lab.clone import MOVE_S
 from support.built_package import build
 from support.marks import only_long
 from support.paths import ROOT
+from support.wheel import copy_source
 
 pytestmark = pytest.mark.cluster
 
@@ -170,9 +171,7 @@ def test_after_pip_install_any_user_runs_food_dev() -> None:
         directory = Path(name)
         directory.chmod(0o755)
         source, venv, home = (directory / part for part in ("source", "venv", "home"))
-        shutil.copytree(ROOT / "food", source / "food")
-        for file in ("pyproject.toml", "README.md", "LICENSE"):
-            shutil.copy(ROOT / file, source)
+        copy_source(source)
         subprocess.run(["/usr/bin/python3", "-m", "venv", venv], check=True)
         subprocess.run([venv / "bin/pip", "install", "--quiet", f"{source}[etcd]"], check=True)
         home.mkdir()
