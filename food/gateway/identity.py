@@ -129,5 +129,7 @@ class Identity:
     async def alarms(self, request: Message) -> Message:
         """There is only NOSPACE. It need not be disarmed, and cannot: it ends when there is space again."""
         refuse(request["action"] == ACTIVATE, NO_ALARM_BY_HAND)
+        status = await self._fresh()
+        refuse(status.node is None, STOPPED)  # an empty list would say that all is well
         alarm = {"memberID": number_of(self.node), "alarm": NO_SPACE}
-        return {"header": self.header(), "alarms": [alarm] if lacks_space(await self._fresh()) else []}
+        return {"header": self.header(), "alarms": [alarm] if lacks_space(status) else []}

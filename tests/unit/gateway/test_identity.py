@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import resource
 
+import pytest
 from support.state_daemons import StateDaemons, served
 
 from food.client.status import NodeStatus, parse
 from food.gateway.api import Services
+from food.gateway.errors import EtcdError
 from food.gateway.identity import Identity
 from food.gateway.serve import allow_open_files
 
@@ -28,6 +30,17 @@ def test_the_members_stay_known_while_the_daemon_does_not_answer() -> None:
         assert await identity.members(lambda node, address: address, {}) == before and before["members"]
 
     asyncio.run(run())
+
+
+@served
+async def test_no_alarm_is_denied_while_the_daemon_does_not_answer(services, state):
+    async def no_status():
+        return parse(None)
+
+    assert (await services.identity.alarms({"action": 0}))["alarms"] == []
+    state.status = no_status
+    with pytest.raises(EtcdError, match="server stopped"):
+        await services.identity.alarms({"action": 0})
 
 
 @served
