@@ -250,13 +250,15 @@ def _this_node(replica: Replica, transport: Transport, now_ms: int) -> dict[str,
 def _other_node(replica: Replica, peer: Peer, now_ms: int) -> dict[str, Any]:
     answer = peer.answer
     age_ms = now_ms - peer.asked_ms
+    sent_keys = replica.donor.sent_keys(peer.member.store)
+    # An old answer may be of the process before a restart.
+    in_sync = answer.matched and age_ms <= replica.environment.isolation_ms and not sent_keys
     if (fetched_ms := replica.donor.fetched_ms(peer.member.store)) is not None:
         age_ms = min(age_ms, now_ms - fetched_ms)  # on a slow link, our questions wait behind the pieces
     lag = max(0, replica.durable.log.last.index - answer.last.index)
     if replica.primary:  # since that answer, thousands of writes may have been acknowledged
         lag = min(lag, replica.primary.behind(peer.member.store))
-    state = "in sync" if answer.matched else "catching up"
-    state = _with_snapshot(state, replica.donor.sent_keys(peer.member.store), now_ms)
+    state = _with_snapshot("in sync" if in_sync else "catching up", sent_keys, now_ms)
     if differs := _differs(replica, peer.member):
         state = f"the state differs at entry {differs['entry']}: {differs['there']}, here {differs['here']}"
     on_disk = {"epoch": answer.promise.number, "last": answer.last.index, "lag": lag}

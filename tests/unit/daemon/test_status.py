@@ -198,6 +198,16 @@ def test_a_primary_says_how_much_of_a_snapshot_it_has_sent(
     assert row["state"] == "catching up: snapshot, 1 of 3 keys (33 %)"
 
 
+def test_an_answer_from_before_a_restart_does_not_make_a_node_that_fetches_look_in_sync(replica, transport):
+    """On a slow link, the first answer of the new process comes long after its first request."""
+    epoch = lead(replica, 300)
+    answer(replica, N3, 300, matched=True)
+    later_ms = 400 + replica.environment.isolation_ms
+    replica.step(N3, Fetch(epoch, 1), later_ms)
+    (row,) = (row for row in report(replica, transport, later_ms)["members"] if row["node"] == "n3")
+    assert (row["answers"], row["state"]) == (True, "catching up")
+
+
 def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -> None:
     """The primary names the node in its line and in the node's row. The node itself also names the remedy."""
     epoch = lead(replica, 300)
