@@ -122,7 +122,7 @@ class HistoryFiles:
             yield _unpacked(since, data)
             if not follows:
                 return
-        if paths and not self._files:
+        if paths and not self._files and revision:  # before the first revision there is nothing to lose
             self.complaint = f"the files {PREFIX}* in {self._directory} do not end where the store does"
 
     def _read(self, path: Path) -> bytes:

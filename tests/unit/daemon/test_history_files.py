@@ -13,6 +13,7 @@ from food.core.durable import FLUSH_MS, Durable
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
 from food.core.messages import Entry, Kind, MemberList
+from food.core.recent_changes import Unsaved
 from food.core.room import LARGE
 from food.daemon import history_files
 from food.daemon.store import Store
@@ -90,6 +91,15 @@ def test_the_history_outlives_restarts(node):
             node.flush()
         node.restart()
         assert (node.recent.since, node.store.history.complaint) == (0, "")
+
+
+def test_a_restart_before_the_first_flush_loses_nothing_and_complains_of_nothing(tmp_path):
+    node = Node(tmp_path)
+    node.store.history.save(Unsaved(0, False, [], [], None), 10_000)  # killed before the mark
+    assert node.files
+    node.restart()
+    node.store.close()
+    assert (node.recent.since, node.store.history.complaint) == (0, "")
 
 
 def test_a_jump_outlives_a_restart(node):
