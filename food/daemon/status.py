@@ -251,7 +251,7 @@ def _other_node(replica: Replica, peer: Peer, now_ms: int) -> dict[str, Any]:
     answer = peer.answer
     age_ms = now_ms - peer.asked_ms
     sent_keys = replica.donor.sent_keys(peer.member.store)
-    # An old answer may be of the process before a restart.
+    # Fetches do not count for this age: the last answer may be from before the node restarted.
     in_sync = answer.matched and age_ms <= replica.environment.isolation_ms and not sent_keys
     if (fetched_ms := replica.donor.fetched_ms(peer.member.store)) is not None:
         age_ms = min(age_ms, now_ms - fetched_ms)  # on a slow link, our questions wait behind the pieces

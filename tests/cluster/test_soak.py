@@ -1,6 +1,6 @@
 """Random faults, sometimes several at once, until there have been fifty failovers.
 
-tests/cluster/soak is the long form. FOOD_SEED=N repeats the faults of a run, FOOD_FAILOVERS=N sets their number.
+FOOD_SEED=N repeats the faults of a run, FOOD_FAILOVERS=N sets their number. tests/cluster/soak has more options.
 """
 
 from __future__ import annotations

@@ -251,7 +251,7 @@ class World:
         return all(right != ROOT and self.model.allows(user, right == WRITE, *keys) for right, keys in needs)
 
 
-@pytest.mark.timeout(1800 if LONG else 600)  # the long form needs most of ten minutes on an idle machine
+@pytest.mark.timeout(1800 if LONG else 600)  # the long form takes about eight minutes
 def test_both_doors_allow_what_the_model_allows():
     seen = Counter()
     with Cluster(1, PORT) as cluster, ExitStack() as stack:

@@ -32,7 +32,7 @@ from food.daemon.store_errors import StoreBroken, StoreCorrupt
 
 NODE = "n1"
 STEPS_MAX = 14
-SET_ASIDE_FIRST = 0.15  # of the runs; so does a start that finds damage
+SET_ASIDE_FIRST = 0.15  # this share of the runs first sets the store aside, as a start does that finds damage
 ENDINGS = ("closed", "set aside", "killed", "killed")
 STAMP = "20300101-000000"
 SAVE_BEGAN, SAVE_RETURNED = "B", "R"  # marks in the recording: contents number n may be there, must be there

@@ -180,8 +180,9 @@ def test_the_report_says_how_much_of_a_snapshot_has_arrived(
         assert own["state"].endswith(f"(37 %), about {left} left")
 
 
+@pytest.mark.parametrize("matched", [False, True])  # True: its last answer is from just before it restarted
 def test_a_primary_says_how_much_of_a_snapshot_it_has_sent(
-    replica: Replica, transport: Transport, monkeypatch: pytest.MonkeyPatch
+    replica: Replica, transport: Transport, monkeypatch: pytest.MonkeyPatch, matched: bool
 ) -> None:
     monkeypatch.setattr(snapshot, "CHUNK_BYTES_MAX", 1)
     epoch = lead(replica, 300)
@@ -191,7 +192,7 @@ def test_a_primary_says_how_much_of_a_snapshot_it_has_sent(
     replica.saved(300)
     replica.step(N2, Ack(epoch, 6, 0), 300)
     replica.durable.log.compact(5)
-    answer(replica, N3, 300, matched=False, last=START)
+    answer(replica, N3, 300, matched=matched, last=START)
     replica.step(N3, Fetch(epoch, 0), 300)
     replica.step(N3, FetchChunk(epoch, Position(epoch, 6), 1), 300)
     (row,) = (row for row in report(replica, transport, 300)["members"] if row["node"] == "n3")

@@ -33,7 +33,7 @@ def test_the_members_stay_known_while_the_daemon_does_not_answer() -> None:
 
 
 @served
-async def test_no_alarm_is_denied_while_the_daemon_does_not_answer(services, state):
+async def test_the_alarm_list_is_refused_while_the_daemon_does_not_answer(services, state):
     async def no_status():
         return parse(None)
 
