@@ -252,7 +252,8 @@ def _other_node(replica: Replica, peer: Peer, now_ms: int) -> dict[str, Any]:
     age_ms = now_ms - peer.asked_ms
     sent_keys = replica.donor.sent_keys(peer.member.store)
     # Fetches do not count for this age: the last answer may be from before the node restarted.
-    in_sync = answer.matched and age_ms <= replica.environment.isolation_ms and not sent_keys
+    recent = age_ms <= replica.environment.isolation_ms
+    in_sync = answer.matched and recent and not sent_keys
     if (fetched_ms := replica.donor.fetched_ms(peer.member.store)) is not None:
         age_ms = min(age_ms, now_ms - fetched_ms)  # on a slow link, our questions wait behind the pieces
     lag = max(0, replica.durable.log.last.index - answer.last.index)
@@ -262,9 +263,11 @@ def _other_node(replica: Replica, peer: Peer, now_ms: int) -> dict[str, Any]:
     if differs := _differs(replica, peer.member):
         state = f"the state differs at entry {differs['entry']}: {differs['there']}, here {differs['here']}"
     on_disk = {"epoch": answer.promise.number, "last": answer.last.index, "lag": lag}
-    if age_ms > replica.environment.isolation_ms:  # its process may have ended, and its role and score with it
+    answers = age_ms <= replica.environment.isolation_ms
+    if not answers:
         state = ", ".join(filter(None, [f"no answer for {age_ms // 1000} s", replica.pair.how_ended(peer)]))
-        return {"answers": False, "role": None, **on_disk, "state": state, "score": None, "since_s": None}
+    if not recent:  # its process may have ended, and its role and score with it
+        return {"answers": answers, "role": None, **on_disk, "state": state, "score": None, "since_s": None}
     return {
         "answers": True,
         "role": answer.role,

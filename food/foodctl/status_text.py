@@ -114,7 +114,7 @@ def members_of(status: Status) -> list[MemberStatus]:
         key = (node.node or "?", node.store)
         row = rows.get(key, MemberStatus(*key))
         own = next((member for member in node.members if (member.node, member.store) == key), None)
-        if own and not row.answers:
+        if own and not (row.answers and row.role):
             row = replace(row, score=own.score, since_s=own.since_s)
         rows[key] = replace(
             row,

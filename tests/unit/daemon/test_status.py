@@ -209,6 +209,15 @@ def test_an_answer_from_before_a_restart_does_not_make_a_node_that_fetches_look_
     assert (row["answers"], row["state"]) == (True, "catching up")
 
 
+def test_a_node_that_fetches_is_not_listed_with_the_role_of_its_former_process(replica, transport):
+    epoch = lead(replica, 300)
+    answer(replica, N3, 300, role="primary", score=1000)
+    later_ms = 400 + replica.environment.isolation_ms
+    replica.step(N3, Fetch(epoch, 1), later_ms)
+    (row,) = (row for row in report(replica, transport, later_ms)["members"] if row["node"] == "n3")
+    assert [row[name] for name in ("answers", "role", "score", "since_s")] == [True, None, None, None]
+
+
 def test_a_state_that_differs_is_named(replica: Replica, transport: Transport) -> None:
     """The primary names the node in its line and in the node's row. The node itself also names the remedy."""
     epoch = lead(replica, 300)

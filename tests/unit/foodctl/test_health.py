@@ -62,6 +62,16 @@ def test_a_silent_node_is_not_listed_with_its_last_words() -> None:
     assert "n1 ? ? 7 0 none ? no answer for 9 s" in " ".join(describe(status).split())
 
 
+def test_a_node_supplies_the_role_and_score_that_the_primary_has_not_heard_yet():
+    fetching = member("n2", role=None, score=None, since_s=None, state="catching up")
+    own = member("n2", role="backup", score=5, since_s=3)
+    answers = {
+        A: {"node": "n1", "role": "primary", "members": [ITSELF, fetching], "self": {"store": "n1"}},
+        B: {"node": "n2", "role": "backup", "members": [own], "self": {"store": "n2"}},
+    }
+    assert "n2 backup ? ? 0 5 3 s catching up" in " ".join(describe(Status(A, answers)).split())
+
+
 # --- Would a failover work? ---
 
 
