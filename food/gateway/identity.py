@@ -45,6 +45,7 @@ class Identity:
     def __init__(self, daemons: Daemons):
         self._daemons = daemons
         self.status: NodeStatus = parse(None)  # empty while the daemon does not answer
+        self._last_answer = self.status
         self.cluster = self.node = ""
         # The last known ones: Go's client forgets all addresses if there are none.
         self._members: Sequence[MemberStatus] = ()
@@ -65,6 +66,7 @@ class Identity:
             self.health_changed.set()
             self.health_changed.clear()
         self.status = status
+        self._remember(status)
         if not status.cluster:
             return
         if status.cluster != self.cluster and self.cluster:
@@ -73,6 +75,10 @@ class Identity:
         self.epoch = max(self.epoch, status.epoch or 0)
         self.revision = max(self.revision, status.revision or 0)
         self._fixed = {"cluster_id": number_of(self.cluster), "member_id": number_of(self.node)}
+
+    def _remember(self, status: NodeStatus) -> None:
+        if status.node is not None:
+            self._last_answer = status
 
     async def known(self) -> None:
         """Waits until the daemon belongs to a cluster."""
@@ -110,8 +116,10 @@ class Identity:
 
     async def describe(self, request: Message) -> Message:
         status = await self._fresh()
-        size = max(1, status.usage.size if status.usage else 0)  # etcdctl 3.6 divides by it
-        last = status.last or 0
+        self._remember(status)
+        known = self._last_answer  # a store does not become empty because its daemon is down
+        size = max(1, known.usage.size if known.usage else 0)  # etcdctl 3.6 divides by it
+        last = known.last or 0
         found: dict[str, Any] = {
             "version": VERSION,
             "dbSize": size,

@@ -44,6 +44,22 @@ async def test_the_alarm_list_is_refused_while_the_daemon_does_not_answer(servic
 
 
 @served
+async def test_size_and_index_do_not_fall_while_the_daemon_does_not_answer(services, state):
+    answer = {"node": "n1", "last": 7, "size": 500, "quota": {"bytes": 1000}}
+
+    async def status():
+        return parse(answer)
+
+    state.status = status
+    before = await services.identity.describe({})
+    answer = None
+    after = await services.identity.describe({})
+    for found in (before, after):
+        assert [found[name] for name in ("dbSize", "dbSizeInUse", "raftIndex", "raftAppliedIndex")] == [500, 500, 7, 7]
+    assert after["errors"] == ["etcdserver: no leader"]
+
+
+@served
 async def test_the_hash_changes_with_the_state(services: Services, state: StateDaemons) -> None:
     hashes = {(await services.identity.hash({}))["hash"]}
     for value in (b"1", b"1", b"2"):
