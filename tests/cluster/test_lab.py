@@ -130,6 +130,17 @@ def test_a_command_that_takes_too_long_is_ended(lab: Lab) -> None:
     assert not lab.pids_of("n1", "^sleep 77")
 
 
+def test_a_signal_needs_one_process_that_has_not_ended(lab):
+    with lab.popen("n1", ["sleep", "78"]):
+        lab.wait(lambda: lab.pids_of("n1", "^sleep 78"), what="the process")
+        ended, living = int(lab.run("n1", ["sh", "-c", "echo $$"]).stdout), lab.pid_of("n1", "^sleep 78")
+        for name, pid in (("KILL", ended), ("NONSENSE", living)):
+            with pytest.raises(LabError, match=f"kill -{name} {pid}"):
+                lab.signal_pids("n1", name, pid)
+        lab.signal_pids("n1", "KILL", ended, living)
+        lab.wait(lambda: not lab.pids_of("n1", "^sleep 78"), what="its end")
+
+
 def test_a_name_in_use_is_refused_and_the_owner_unharmed(lab: Lab) -> None:
     with pytest.raises(LabError, match="is up"):
         Lab("test-lab").up()

@@ -207,7 +207,17 @@ class Lab:
 
     def signal(self, node: str, pattern: str, name: str) -> None:
         """Send a signal, say STOP, to all processes of a node that match."""
-        self.run(node, ["kill", f"-{name}", *(str(pid) for pid in self.pids_of(node, pattern))])
+        pids = self.pids_of(node, pattern)
+        if not pids:
+            raise LabError(f"{node}: no process matches {pattern!r}")
+        self.signal_pids(node, name, *pids)
+
+    def signal_pids(self, node: str, name: str, *pids: int) -> None:
+        """LabError when none got it. Some may end before their turn: Pacemaker's daemons do if they lose another."""
+        done = self.run(node, ["kill", f"-{name}", *map(str, pids)], check=False)
+        gone = done.stderr.count("No such process")
+        if done.returncode != 0 and not 0 < len(done.stderr.splitlines()) == gone < len(pids):
+            raise LabError(f"{node}: {' '.join(done.args)}: {done.stderr.strip()}")
 
     def on(self, node: str) -> bool:
         return bool(self.status()["nodes"][node]["on"])

@@ -96,22 +96,22 @@ class Faults:
         begin, end = (Order(("pcs", "property", "set", f"maintenance-mode={word}")) for word in ("true", ""))
         held = self._for_a_while(begin, end)
         next(held)
-        self._signal(node, "KILL", self.cluster.daemon(node))
+        self.lab.signal_pids(node, "KILL", self.cluster.daemon(node))
         yield
         yield from held
 
     # --- Processes ---
 
     def kill(self, node: str, dice: random.Random) -> Fault:
-        self._signal(node, "KILL", self.cluster.daemon(node))
+        self.lab.signal_pids(node, "KILL", self.cluster.daemon(node))
         yield
 
     def kill_guardian(self, node: str, dice: random.Random) -> Fault:
-        self._signal(node, "KILL", self.cluster.guardian(node))
+        self.lab.signal_pids(node, "KILL", self.cluster.guardian(node))
         yield
 
     def kill_both(self, node: str, dice: random.Random) -> Fault:
-        self._signal(node, "KILL", self.cluster.guardian(node), self.cluster.daemon(node))
+        self.lab.signal_pids(node, "KILL", self.cluster.guardian(node), self.cluster.daemon(node))
         yield
 
     def kill_agent(self, node: str, dice: random.Random) -> Fault:
@@ -419,11 +419,8 @@ class Faults:
         else:
             self._owed.remove(end)
 
-    def _signal(self, node: str, name: str, *pids: int) -> None:
-        self.lab.run(node, ["kill", f"-{name}", *map(str, pids)])
-
     def _still(self, node: str, pid: int) -> Fault:
-        self._signal(node, "STOP", pid)
+        self.lab.signal_pids(node, "STOP", pid)
         yield
         if self.lab.on(node):
             self.lab.run(node, ["kill", "-CONT", str(pid)], check=False)
