@@ -181,6 +181,13 @@ class Cluster(Operator):
         found: dict[str, Any] = next((a for a in answers.values() if a and a["node"] == node), {})
         return found
 
+    def empty_store(self) -> None:
+        """Removes the keys and leases that earlier tests on this cluster have left."""
+        self.operator("foodctl", "del", "", "--prefix")
+        for lease in self.operator("foodctl", "lease", "list").split():
+            self.lab.run(self.on()[0], ["foodctl", "lease", "revoke", lease], check=False)  # it may have just expired
+        assert not self.operator("foodctl", "lease", "list")
+
     def assert_converged(self) -> str:
         """All nodes must have the same log, revision and state hash. Returns them as text."""
         seen: list[tuple[Any, ...]] = []

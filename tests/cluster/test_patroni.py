@@ -266,6 +266,7 @@ class Moving(PostgresWithEtcd):
     )
 
     def prepare(self) -> None:
+        self.cluster.empty_store()  # as the page begins
         for host in self.addresses:
             for path, owner in (("/var/lib/etcd", "etcd"), ("/var/backups", "root")):  # else they are the machine's
                 own = f"{self.disk}-{host}-{owner}"
@@ -351,7 +352,7 @@ def test_patroni_keeps_its_leader_through_a_failover_of_food_and_its_tokens_end(
     cluster = postgres.cluster
     leader = postgres.wait_in_sync()
     log = postgres.log(leader)
-    (login, *_) = re.findall(r"^(.*),\d+ INFO: Trying to authenticate", log.read_text(), re.M)
+    (login, *_) = re.findall(r"(\d{4}-\d\d-\d\d [\d:]+),\d+ INFO: Trying to authenticate", log.read_text())
     expired = datetime.fromisoformat(login).timestamp() + TOKEN_S + 10  # a login takes less than Patroni's timeout
 
     def configure(number: int) -> None:

@@ -36,6 +36,7 @@ def steps() -> list[tuple[bool, str]]:
 
 def test_the_cluster_is_rebuilt_without_a_prefix(settled: Cluster) -> None:
     cluster, nodes, limited = settled, settled.lab.nodes, "/var/lib/food/limited.py"
+    cluster.empty_store()  # what earlier tests have written may not fit under the limit
     cluster.operator("foodctl", "put", "/dear/lamp", "on")
     fill = "for n in $(seq 130); do head -c 1048576 /dev/zero | tr '\\0' x | foodctl put /registry/events/$n -; done"
     cluster.lab.run(nodes[0], ["sh", "-c", fill], timeout_s=600)
