@@ -15,6 +15,7 @@ DATA = f"/var/lib/food/{RESOURCE}"
 OLD = f"{DATA}.old"
 NOTE = f"/etc/food/{RESOURCE}.founded"
 WAITS = "had a store: not founding"
+NO_HISTORY = "can no longer be watched here"
 
 
 def commands(cluster: Cluster) -> list[str]:
@@ -35,6 +36,7 @@ def noted(cluster: Cluster) -> None:
 def test_both_data_directories_are_renamed_and_moved_back(two_nodes: Cluster) -> None:
     cluster = two_nodes
     noted(cluster)
+    complaints = [times_logged(cluster, node, NO_HISTORY) for node in cluster.hosts]
     with cluster.load() as load:
         at_once = [cluster.lab.popen(node, ["mv", DATA, OLD]) for node in cluster.hosts]
         assert [command.wait() for command in at_once] == [0, 0]
@@ -45,14 +47,15 @@ def test_both_data_directories_are_renamed_and_moved_back(two_nodes: Cluster) ->
         assert checked.returncode == 2 and WAITS in checked.stdout
         cluster.operator("sh", "-c", stop)
         for node in cluster.hosts:
-            cluster.operator("sh", "-c", move.replace("/OLD", OLD), node=node)
+            cluster.operator("sh", "-c", f"{move} && mv /OLD/changes-* .".replace("/OLD", OLD), node=node)
         cluster.operator("sh", "-c", start)
         wait_served(cluster, load)
     assert_clean(load)
     cluster.repair()
     cluster.assert_converged()
+    assert [times_logged(cluster, node, NO_HISTORY) for node in cluster.hosts] == complaints
     for node in cluster.hosts:
-        cluster.lab.run(node, ["rmdir", OLD])
+        cluster.lab.run(node, ["rmdir", OLD])  # the page has named every file
 
 
 def test_one_emptied_node_is_filled_again_and_never_told_to_found(two_nodes: Cluster) -> None:
