@@ -62,6 +62,8 @@ class Files:
 @pytest.fixture(scope="module")
 def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
     packages.ensure(("fence-agents",))
+    if not Path("/usr/sbin/fence_sbd").exists():  # Debian 13 has it in a package of its own
+        packages.ensure(("fence-agents-sbd",))
     return Files(tmp_path_factory.mktemp("pcs"))
 
 
