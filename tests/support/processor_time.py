@@ -15,6 +15,9 @@ from pathlib import Path
 
 TICKS_S = os.sysconf("SC_CLK_TCK")
 IDLE = (3, 4)  # columns of /proc/stat: idle, and idle while a disk is waited for
+# Linux's CPUCLOCK_PROF of this process, by which it applies RLIMIT_CPU. It may count in ticks, and on a busy machine it
+# then drifts away from time.process_time() by several percent.
+LIMIT_CLOCK = -8
 
 
 class ProcessorTime:
@@ -73,12 +76,13 @@ def limited(seconds: int) -> Iterator[None]:
     stop_at_limit.
     """
     before = resource.getrlimit(resource.RLIMIT_CPU)
-    resource.setrlimit(resource.RLIMIT_CPU, (int(time.process_time()) + 1 + seconds, before[1]))
     handler = stop_at_limit()
     try:
+        resource.setrlimit(resource.RLIMIT_CPU, (int(time.clock_gettime(LIMIT_CLOCK)) + 1 + seconds, before[1]))
         yield
     finally:
         resource.setrlimit(resource.RLIMIT_CPU, before)
+        signal.signal(signal.SIGXCPU, signal.SIG_IGN)  # discards one that is pending, which would kill the process
         signal.signal(signal.SIGXCPU, handler)
 
 

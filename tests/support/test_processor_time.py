@@ -37,6 +37,23 @@ def test_a_process_that_it_starts_is_stopped_too() -> None:
     assert int(done.stdout) < 0
 
 
+CLOCKS_DIFFER = """
+import time
+from support.processor_time import limited
+def compute_until(seconds):
+    while time.thread_time() < seconds:
+        pass
+compute_until(2.3)
+time.process_time = lambda: 0.0
+with limited(1):
+    compute_until(2.4)
+"""
+
+
+def test_the_limit_is_not_passed_at_once_if_the_exact_clock_lags_behind_the_kernels_ticks():
+    subprocess.run([sys.executable, "-c", CLOCKS_DIFFER], cwd=ROOT / "tests", check=True)
+
+
 def test_time_on_the_clock_does_not_count() -> None:
     with limited(1):
         time.sleep(2.5)
