@@ -158,7 +158,7 @@ def test_the_survivor_of_two_goes_on_alone(capsys: pytest.CaptureFixture[str]) -
         cluster.promote("n2")
         wait(lambda: n1.shown()["process"], 10, "n1 is not shown in Pacemaker")
         wait(lambda: [order for order in n2.orders if "look" in order], 10, "n2 does not ask whether n1 runs")
-        wait(lambda: not _looks_in(n2, 1.5), 10, "n2 has not seen that n1 runs")
+        wait(lambda: _either_could_go_on(cluster), 10, "n2 has not seen that n1 runs")
         n1.kill()
         assert main(["--endpoints", n2.endpoint, "put", "k", "v"]) == 0
         capsys.readouterr()
@@ -178,7 +178,7 @@ def test_a_lost_disk_of_two_is_replaced_under_load(capsys: pytest.CaptureFixture
         cluster.promote("n2")
         with Load(cluster, 60) as load:
             wait(lambda: n1.score == 100, 10, "n1 is not in sync")
-            wait(lambda: not _looks_in(n2, 1.5), 10, "n2 has not seen that n1 runs")
+            wait(lambda: _either_could_go_on(cluster), 10, "n2 has not seen that n1 runs")
             n1.kill(signal.SIGSTOP)
             wait(lambda: "writes wait: n1 is silent" in why(n2), 10, "n2 does not miss n1")
             time.sleep(ANSWERING_MS / 1000)
@@ -191,14 +191,12 @@ def test_a_lost_disk_of_two_is_replaced_under_load(capsys: pytest.CaptureFixture
             voting = {row["node"]: row["store"] for row in report(n2)["members"] if row["voting"]}
             assert voting.keys() == {"n1", "n2"} and voting["n1"] == report(n1)["self"]["store"] != old
             wait(lambda: n1.score == 100, 10, "n1 is not in sync with its new disk")
-            wait(lambda: not _looks_in(n1, 1.5), 10, "n1 has not seen that n2 runs")
+            wait(lambda: _either_could_go_on(cluster), 10, "n1 has not seen that n2 runs")
             n2.kill()  # from now on only the new disk has what was acknowledged
             cluster.promote("n1")
             judge(load.end(), 100)
 
 
-def _looks_in(node: Node, seconds: float) -> int:
-    """How often the node asks what Pacemaker shows of another one."""
-    before = sum("look" in order for order in node.orders)
-    time.sleep(seconds)
-    return sum("look" in order for order in node.orders) - before
+def _either_could_go_on(cluster: Cluster) -> bool:
+    """The primary says that each of the two could prove the other one's end."""
+    return any(report(node).get("failover") == {"n1": "", "n2": ""} for node in cluster)
