@@ -215,8 +215,9 @@ class Lab:
     def signal_pids(self, node: str, name: str, *pids: int) -> None:
         """LabError when none got it. Some may end before their turn: Pacemaker's daemons do if they lose another."""
         done = self.run(node, ["kill", f"-{name}", *map(str, pids)], check=False)
-        gone = done.stderr.count("No such process")
-        if done.returncode != 0 and not 0 < len(done.stderr.splitlines()) == gone < len(pids):
+        errors = done.stderr.splitlines()  # one for each process that did not get it
+        only_some_ended = 0 < len(errors) < len(pids) and all("No such process" in error for error in errors)
+        if done.returncode != 0 and not only_some_ended:
             raise LabError(f"{node}: {' '.join(done.args)}: {done.stderr.strip()}")
 
     def on(self, node: str) -> bool:
