@@ -1,4 +1,4 @@
-"""For all tests: shared fixtures, a limit on processor time, and with each failure how busy the machine was.
+"""For all tests: their stage and depth, shared fixtures, a limit on processor time, and how busy the machine was.
 
 Fixtures import food when they are used, not before: tests/unit/mutants.py has to replace a module before its first
 import.
@@ -6,10 +6,14 @@ import.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+import hypothesis
 import pytest
+from support.long import LONG, RELEASE, SEED
+from support.paths import ROOT
 from support.processor_time import ProcessorTime, limited
 
 if TYPE_CHECKING:
@@ -17,6 +21,20 @@ if TYPE_CHECKING:
 
 GIVEN = pytest.StashKey[ProcessorTime]()
 LONG_S = 1.0  # a test that failed earlier did not fail because the machine was busy
+STAGES = {"core", "simulator", "modules", "processes", "cluster"}
+STAGE_OF_FOLDER = {
+    "unit/core": "core",
+    "simulator": "simulator",
+    "processes": "processes",
+    "faults": "processes",
+    "interop": "processes",
+}  # in all others: modules
+QUICK_FOLDERS = ("unit/core", "unit/guardian")
+
+hypothesis.settings.register_profile(
+    "food", derandomize=True, database=None, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+)
+hypothesis.settings.load_profile("food")
 
 
 @pytest.fixture
@@ -34,8 +52,24 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--processor-time", type=int, metavar="SECONDS", help=text)
 
 
-def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "processor_time(seconds): as --processor-time, for this test")
+def pytest_report_header() -> str:
+    return f"FOOD_SEED={SEED}"
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m looks at the markers
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    kept, too_long = [], []
+    for item in items:
+        folder = os.path.relpath(item.path.parent, ROOT / "tests")
+        marks = {mark.name for mark in item.iter_markers()}
+        if not marks & STAGES:
+            item.add_marker(STAGE_OF_FOLDER.get(folder, "modules"))
+        if folder in QUICK_FOLDERS:
+            item.add_marker("quick")
+        left_out = ("long" in marks and not LONG) or ("release" in marks and not RELEASE)
+        (too_long if left_out else kept).append(item)
+    items[:] = kept
+    config.hook.pytest_deselected(items=too_long)
 
 
 @pytest.hookimpl(hookwrapper=True)

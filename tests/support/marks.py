@@ -1,9 +1,8 @@
-"""Marks for single tests."""
+"""Marks for the tests that the plain run leaves out. tests/conftest.py deselects them."""
 
 from __future__ import annotations
 
 import pytest
-from support.long import LONG
 
-# For what costs too much processor time on two cores. tests/README.md lists it, with the newest results.
-only_long = pytest.mark.skipif(not LONG, reason="takes minutes: tests/run --long")
+only_long = pytest.mark.long  # it repeats a kind of fault that the plain run has, or it takes too long for that
+only_release = pytest.mark.release  # it takes too long even for --long

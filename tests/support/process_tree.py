@@ -1,0 +1,27 @@
+"""A process and all below it, as /proc shows them."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections import defaultdict
+from pathlib import Path
+
+TICKS_S = os.sysconf("SC_CLK_TCK")
+# Columns of /proc/PID/stat, counted from behind the program's name
+PARENT, TIMES = 1, slice(11, 15)
+
+
+def descendants(top: int) -> dict[int, float]:
+    """Each one's processor seconds, with those of the children that it has reaped. Includes `top`."""
+    children: dict[int, list[int]] = defaultdict(list)
+    used_s = {}
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+        with contextlib.suppress(OSError, IndexError):  # it has just ended
+            columns = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+            children[int(columns[PARENT])].append(pid)
+            used_s[pid] = sum(map(int, columns[TIMES])) / TICKS_S
+    found = [top] if top in used_s else []
+    for pid in found:
+        found.extend(children[pid])
+    return {pid: used_s[pid] for pid in found}
