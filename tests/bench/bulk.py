@@ -24,7 +24,7 @@ sys.path[:0] = [str(ROOT), str(ROOT / "tests")]
 
 from bench.scale import Writers, percentile_ms, puts, value_of
 from support.daemons import Cluster, client, level, report
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.foodctl.backup import check
 from food.foodctl.backup_file import About, Writer
@@ -78,7 +78,7 @@ def measure(keys: int, options: argparse.Namespace) -> dict[str, float]:
     took = {}
     with Cluster(3, PORT, log_level="error") as cluster:
         cluster.promote("n1", 60)
-        wait(lambda: report(cluster["n1"]).get("revision"), 60, "the log's version does not rise")
+        eventually("the log's version does not rise", lambda: report(cluster["n1"]).get("revision"))
         writers = (
             Writers(cluster, options.clients, puts(1 << 40, WRITTEN_KEYS, 100), options.rate)
             if options.clients

@@ -41,7 +41,7 @@ ROOT = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT), str(ROOT / "tests")]
 
 from support.daemons import Cluster, Node
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.retry import Outcome, Request
@@ -241,7 +241,7 @@ class Scale:
         self.options, self.cluster = options, cluster
         self.still = {node.name: Stillness(node) for node in cluster}
         cluster.promote("n1")
-        wait(lambda: all(answer(node).get("commit") for node in cluster), 10, "the backups do not follow")
+        eventually("the backups do not follow", lambda: all(answer(node).get("commit") for node in cluster), 10)
 
     def _stills(self) -> str:
         return "still: " + ", ".join(f"{name} {still.longest_ms:.0f} ms" for name, still in self.still.items())
@@ -255,7 +255,9 @@ class Scale:
             self.still[name].again()
             self.cluster[name].start()
         for name in names:
-            wait(lambda name=name: self._up(self.cluster[name]), self.options.patience_s, f"{name} does not come up")
+            eventually(
+                f"{name} does not come up", lambda name=name: self._up(self.cluster[name]), self.options.patience_s
+            )
 
     def _up(self, node: Node) -> bool:
         assert node.alive, f"{node.name} ended: {node.exiting}"

@@ -24,7 +24,7 @@ from bench.go_headers import GoHeaders
 from bench.systems import SYSTEMS
 from bench.throughput import Row
 from support.load import read_history, write_gap_ms
-from support.waiting import wait
+from support.waiting import eventually
 
 STORED = b"+OK\r\n:1\r\n"
 
@@ -325,7 +325,7 @@ def test_the_redis_writer_follows_the_primary_and_counts_what_is_lost(tmp_path: 
         load = redis_writer.Load([a, b], 1000.0, out)
         thread = threading.Thread(target=load.run, args=(2,))
         thread.start()
-        wait(lambda: len(load.acked) > 20, 10, "no writes at the first")
+        eventually("no writes at the first", lambda: len(load.acked) > 20)
         roles["master"] = ""
         time.sleep(0.1)  # what was under way is answered
         before = len(load.acked)
@@ -333,7 +333,7 @@ def test_the_redis_writer_follows_the_primary_and_counts_what_is_lost(tmp_path: 
         assert len(load.acked) == before
         moved = time.monotonic()
         roles["master"] = "b"
-        wait(lambda: len(load.acked) > before + 20, 10, "no writes at the second")
+        eventually("no writes at the second", lambda: len(load.acked) > before + 20)
         load.stop = True
         thread.join(10)
         keys -= set(load.acked[:loses])

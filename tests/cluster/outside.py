@@ -32,7 +32,7 @@ class Units:
         if node not in self.running:
             self.running[node] = self.lab.popen(node, units.boot(self._cgroup(node)), env=HOME)
             socket = ["test", "-S", f"{HOME['XDG_RUNTIME_DIR']}/systemd/private"]
-            eventually("systemd", lambda: not self.lab.run(node, socket, check=False).returncode, units.PATIENT_S)
+            eventually("systemd", lambda: not self.lab.run(node, socket, check=False).returncode)
         self._systemctl(node, "start", UNIT)
 
     def stop(self, node: str) -> None:

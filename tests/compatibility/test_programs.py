@@ -482,7 +482,7 @@ def test_the_etcd_port_of_the_second_release(node, ctl):
         assert status == 200, f"{path}: {status} {answer}"
         return answer.get("result", answer)
 
-    eventually("the etcd port answers", etcd_is_up, 60)
+    eventually("the etcd port answers", etcd_is_up)
     revision = call("kv/put", key=b"lamp", value=b"on")["header"]["revision"]
     for version in ("v3", "v3beta", "v3alpha"):
         has(

@@ -71,7 +71,7 @@ def test_a_store_opens_whole_and_takes_writes(commit):
             assert answer[0] == code and (code or answer[1] == msgpack.unpackb(bytes.fromhex(result)))
         done = len(expected["repeated"])
         assert wire.ok("w", [expected["session"], done + 1, done, "put", b"new", b"v"]) == expected["revision"] + 1
-        eventually("the log's version rises", lambda: wire.ask("w", [0, 0, 0, "txn", [], [], []])[0] == 0, 60)
+        eventually("the log's version rises", lambda: wire.ask("w", [0, 0, 0, "txn", [], [], []])[0] == 0)
         for lease, _, keys in expected["leases"]:
             wire.ok("w", [0, 0, 0, "revoke", lease])
             assert keys and not any(wire.ok("r", ["get", bytes.fromhex(key)]) for key in keys)
@@ -122,7 +122,7 @@ def test_a_backup_with_users_is_restored():
         cluster.promote("n1", 30)
         socket = str(cluster["n1"].run_dir / "client.sock")
         with Client([socket], 60) as client:
-            eventually("the log's version rises", client.revision, 60)
+            eventually("the log's version rises", client.revision)
             assert foodctl(["--endpoints", socket, "--timeout", "60", "restore", str(sample / "food.backup")]) == 0
             assert in_hex([item[:2] for item in client.range(b"")]) == expected["rows"]
             assert client.users_on() and in_hex(client.users().for_loading()) == expected["users"]

@@ -155,7 +155,7 @@ def _half_a_snapshot(clone: Clone, point: Point, at: int) -> Provoked:
     _left_behind(clone, node)
     arm(node.directory, (BY_NAME["daemon-half-snapshot-after-die"], 1))
     node("start")
-    eventually("it dies while it receives", lambda: node.hit, HIT_S)
+    eventually("it dies while it receives", lambda: node.hit)
     clone.stop(node)
     return _started(node, point, at)
 
@@ -166,7 +166,7 @@ def _cut_a_tail(clone: Clone, point: Point, at: int) -> Provoked:
     assert clone.primary
     node = clone.primary
     arm(node.directory, (BY_NAME["daemon-lose-append-before-skip"], 1), (BY_NAME["daemon-commit-after-die"], 1))
-    eventually("a tail that nobody has", lambda: node.hit, HIT_S)
+    eventually("a tail that nobody has", lambda: node.hit)
     node("demote")
     clone.lead(without=node)
     clone.stop(node)
@@ -299,7 +299,7 @@ def _members_changed(clone: Clone, hurt: Node | None, point: Point, at: int) -> 
     arm(hurt.directory, (point, at))
     command = subprocess.Popen(argv, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     clone.commands.append(command)
-    eventually("the point, or the command's end", lambda: hurt.hit or command.poll() is not None, HIT_S)
+    eventually("the point, or the command's end", lambda: hurt.hit or command.poll() is not None)
 
     def restore() -> None:
         command.wait(SERVES_S)

@@ -20,7 +20,7 @@ import msgpack
 import pytest
 import zmq
 from support.daemons import Cluster, Node
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.errors import TooLarge
@@ -59,7 +59,7 @@ class Served:
     def check(self) -> None:
         assert self.n1.alive and self.n1.process and self.n1.process.pid == self.pid
         assert self.n1.request("monitor")["rc"] == 8
-        wait(lambda: self.n1.request("status")["status"] == self.epoch, 20, "another epoch, or not all are in sync")
+        eventually("another epoch, or not all are in sync", lambda: self.n1.request("status")["status"] == self.epoch)
         with self.client() as client:
             assert client.put(b"after", b"it") and client.get(b"before")
 
@@ -77,7 +77,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
     directory = tmp_path_factory.mktemp("log")
     with Cluster(3, PORT, ["-c", LOUD], {"FOOD_LOG_DIRECTORY": str(directory)}) as cluster:
         cluster.promote("n1")
-        wait(lambda: "3 of 3" in cluster["n1"].request("status")["status"], 10, "not all are in sync")
+        eventually("not all are in sync", lambda: "3 of 3" in cluster["n1"].request("status")["status"])
         yield Served(cluster, directory / "food.log")
 
 
@@ -115,11 +115,11 @@ class Peer:
 @pytest.fixture(scope="module")
 def peer(served: Served) -> Iterator[Peer]:
     served.cluster["n3"].kill()
-    wait(lambda: "2 of 3" in served.n1.request("status")["status"], 10, "n3 is not missed")
+    eventually("n3 is not missed", lambda: "2 of 3" in served.n1.request("status")["status"])
     served.epoch = served.n1.request("status")["status"]
     with zmq.Context() as context:
         opened = Peer(served, context)
-        wait(opened.has_subscriber, 10, "n1 does not listen")
+        eventually("n1 does not listen", opened.has_subscriber)
         yield opened
         opened.publisher.close()
         opened.dealer.close()
@@ -303,7 +303,7 @@ PEERS = (
 def test_a_wrong_frame_of_a_peer_is_dropped_and_counted(served: Served, peer: Peer, to: str, row: Frame) -> None:
     before = len(served.log())
     peer.send(to, row.frame)
-    wait(lambda: row.words in served.log()[before:], 10, f"nothing in the log but {served.log()[before:]}")
+    eventually(f"nothing in the log but {served.log()[before:]}", lambda: row.words in served.log()[before:])
     served.check()
 
 
@@ -381,7 +381,7 @@ def test_greetings_that_never_end_hold_nothing_for_long(served: Served) -> None:
     for raw in half:
         raw.sendall(GREETING[:11])
     served.check()
-    wait(lambda: served.descriptors() <= before + 2, 10, f"{served.descriptors()} descriptors, before {before}")
+    eventually(f"{served.descriptors()} descriptors, before {before}", lambda: served.descriptors() <= before + 2)
     for raw in silent + half:
         raw.close()
 
@@ -400,7 +400,7 @@ def test_a_thousand_connections_come_and_vanish(served: Served) -> None:
         for raw in opened:
             raw.close()
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    wait(lambda: served.descriptors() <= before[0] + 2, 15, f"{served.descriptors()} descriptors, before {before[0]}")
+    eventually(f"{served.descriptors()} descriptors, before {before[0]}", lambda: served.descriptors() <= before[0] + 2)
     assert served.memory() - before[1] < 40 * MIB
     served.check()
 
@@ -421,7 +421,7 @@ def test_a_thousand_clients_write_and_disappear(served: Served) -> None:
             for one in clients:
                 assert one.poll(10_000)
                 one.close()  # half of the answers are never read
-    wait(lambda: served.descriptors() <= before + 2, 15, f"{served.descriptors()} descriptors, before {before}")
+    eventually(f"{served.descriptors()} descriptors, before {before}", lambda: served.descriptors() <= before + 2)
     with served.client() as client:
         (answer,) = client.status().answers.values()
         assert answer and 1_000 <= answer["sessions"] <= 10_000
@@ -438,7 +438,7 @@ def memory_while_a_client_does_not_read(served: Served) -> int:
         client.connect(f"ipc://{served.n1.run_dir}/client.sock")
         for number in range(4_000):
             client.send(pack([number, "s", ["get", b"large"]]))
-        wait(lambda: "for clients that have too much unread" in served.log()[logged:], 20, "not in the log")
+        eventually("not in the log", lambda: "for clients that have too much unread" in served.log()[logged:])
         served.check()
         return served.memory()
 

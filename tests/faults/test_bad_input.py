@@ -30,7 +30,7 @@ import pytest
 from support.daemons import Cluster
 from support.paths import AGENT, ROOT
 from support.real_node import ADDRESS, NODES, PORT, RealNode
-from support.waiting import eventually, wait
+from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.errors import FoodError, NoSpace, OutcomeUnknown
@@ -510,7 +510,7 @@ def test_a_disk_that_fills_stops_writes_before_it_is_full_and_deletes_go_on(node
                 client.cas(b"0", 2, b"smaller, but who knows")
             assert node("monitor") == PROMOTED
             attribute = node.tools.directory / "attribute.food-state"
-            eventually("crm_mon shows it", lambda: attribute.exists() and ", no space" in attribute.read_text(), 15)
+            eventually("crm_mon shows it", lambda: attribute.exists() and ", no space" in attribute.read_text())
             assert "MiB are left for" in node.report()["self"]["no_space"]
             for number in range(written):
                 assert client.delete(b"%d" % number)
@@ -707,12 +707,12 @@ def test_a_store_of_another_cluster_never_leads_this_one(tmp_path: Path, seed: P
         shutil.copytree(seed, n3.data_dir)
         n3.start()
         words = "this store is of another cluster than that of n1, n2"
-        wait(lambda: words in n3.request("status")["status"], 10, "n3 does not say so")
+        eventually("n3 does not say so", lambda: words in n3.request("status")["status"])
         assert n3.score is None
         answer = n3.request("promote")
         assert answer["rc"] == GENERIC and words in answer["reason"]
         log = tmp_path / "food.log"  # which has such a line now and then
-        wait(lambda: "'n3', which belongs to another cluster" in log.read_text(), 15, "the others do not say so")
+        eventually("the others do not say so", lambda: "'n3', which belongs to another cluster" in log.read_text())
         assert n1.request("demote")["rc"] == OK
         cluster.promote("n2")
         with Client(cluster.endpoints) as client:
@@ -729,7 +729,7 @@ def test_only_one_of_two_copies_of_a_store_goes_on(tmp_path: Path) -> None:
         shutil.copytree(n2.data_dir, n3.data_dir)
         n2.start()
         n3.start()
-        wait(lambda: n2.exiting or n3.exiting, 10, "both go on")
+        eventually("both go on", lambda: n2.exiting or n3.exiting)
         loser, winner = (n2, n3) if n2.exiting else (n3, n2)
         texts = "n1 saw a start 2 that this disk does not know", "this store is a copy of that of n2, which runs"
         assert any(text in str(loser.exiting) for text in texts)
@@ -737,7 +737,7 @@ def test_only_one_of_two_copies_of_a_store_goes_on(tmp_path: Path) -> None:
         loser.kill()  # it has ended by itself; this closes its pipe
         loser.start()
         words = "learner: this store is not in member list 1"
-        wait(lambda: words in loser.request("status")["status"], 10, "it is no learner")
+        eventually("it is no learner", lambda: words in loser.request("status")["status"])
         assert loser.score is None
         with Client(cluster.endpoints) as client:
             assert client.get(b"ours") and client.put(b"ours", b"w")
@@ -773,8 +773,8 @@ def test_food_works_while_a_tool_of_pacemaker_fails_and_tries_it_again(
         assert node("monitor") == PROMOTED
         with node.client() as client:
             assert client.put(b"k", b"v")
-        eventually("the failure is logged", lambda: words in node.log, 15)
-    eventually("it works again", lambda: "works again after" in node.log, 20)
+        eventually("the failure is logged", lambda: words in node.log)
+    eventually("it works again", lambda: "works again after" in node.log)
     assert node.tools.score == "1000"
     assert node("stop") == OK
     left_nothing(node)

@@ -10,7 +10,7 @@ import pytest
 from faults.disk.shim import FAILING, FULL, HANG, SYNC, WRITE, build
 from support.daemons import Cluster, Node, client, lead, level, report
 from support.real_node import RealNode
-from support.waiting import eventually, wait
+from support.waiting import eventually
 
 from food.client.errors import FoodError
 from food.client.listing import Row
@@ -48,7 +48,7 @@ def test_a_failing_disk_is_named_and_the_others_go_on(shim: Path, fault: int, re
             fail(switch, WRITE, fault)
             with pytest.raises(FoodError), client(cluster, "n1", timeout_s=1) as other:
                 other.put(b"under way", b"")
-            wait(lambda: n1.exiting, 10, "no reason was given")
+            eventually("no reason was given", lambda: n1.exiting)
             assert "saving failed" in str(n1.exiting) and str(n1.data_dir / "food.db") in str(n1.exiting)
             assert remedy in str(n1.exiting)
             n1.kill()
@@ -95,7 +95,7 @@ def overwrite(path: Path, at: int, data: bytes) -> None:
 
 def wait_until_replaced(cluster: Cluster, node: Node, stores: int) -> None:
     """The store was quarantined, and the node has everything again, as a learner."""
-    wait(lambda: "learner" in report(node).get("self", {}).get("why", ""), 10, "it is no learner")
+    eventually("it is no learner", lambda: "learner" in report(node).get("self", {}).get("why", ""))
     level(cluster)
     assert len(list(node.data_dir.glob("set-aside-*/food.db"))) == stores
 
@@ -119,7 +119,7 @@ def test_a_damaged_store_is_quarantined_and_replaced_from_the_others(cluster: Cl
         n3.start()
         for number in range(10):
             writer.put(b"%d" % number, bytes(50_000))
-        wait(lambda: n3.exiting, 10, "no reason was given")
+        eventually("no reason was given", lambda: n3.exiting)
         assert "saving failed" in str(n3.exiting) and "malformed" in str(n3.exiting), n3.exiting
         n3.kill()
         n3.start()

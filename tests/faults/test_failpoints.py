@@ -105,7 +105,7 @@ def test_a_point_outside_pacemaker(unit: ExternalNode, point: Point) -> None:
         unit.kill(locks.GUARDIAN_LOCK)
     else:
         unit("start" if point.provoke == "adopt" else "stop")
-    eventually(f"{point.name} is passed", (unit.directory / "hit").exists, 10)
+    eventually(f"{point.name} is passed", (unit.directory / "hit").exists)
     assert unit("stop") == 0, unit.errors
     assert unit.tools.score is None, "a score is left"
     unit.promoted()

@@ -74,7 +74,7 @@ def behind_proxies(stack, directory, direct, tls, process):
         "http2": ("option httpchk GET /health", "TLS check-alpn h2"),
         "ready": ("option httpchk GET /readyz", "TLS check-alpn h2"),
     }
-    eventually("the server is healthy", Endpoint(direct.http1).ready, stacks.WAIT_S)
+    eventually("the server is healthy", Endpoint(direct.http1).ready)
     nginx = stack.enter_context(stacks.nginx(directory, host, direct))
     haproxy = stack.enter_context(stacks.haproxy(directory, host, tls, checks))
     return Side(dict(zip(ROUTES, (direct, tls, nginx, haproxy), strict=True)), directory, process)
@@ -92,7 +92,7 @@ def food(tmp_path_factory):
             stack.enter_context(
                 contextlib.closing(Gateway(node.address, [f"{node.run_dir}/client.sock"], *options, port=port))
             )
-        eventually("TLS", lambda: stacks.curl(tls, directory, "GET", "/health", None, {})[0] == 200, stacks.WAIT_S)
+        eventually("TLS", lambda: stacks.curl(tls, directory, "GET", "/health", None, {})[0] == 200)
         yield behind_proxies(stack, directory, direct, tls, node.process)
 
 
@@ -393,7 +393,7 @@ def test_haproxy_takes_a_node_out_while_its_daemon_stands_still(food, etcd):
         def agree():
             return {stacks.haproxy_checks(side.directory)[check] for check in checks} == {status}
 
-        eventually(f"the status {status}", agree, stacks.WAIT_S)
+        eventually(f"the status {status}", agree)
 
     says(etcd, "200", ("default", "http1", "http2"))  # 3.4 has no /readyz
     says(food, "200")

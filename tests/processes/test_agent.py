@@ -148,7 +148,7 @@ def test_a_monitor_fails_a_dead_primary_whose_role_did_not_move(node: AgentNode)
     assert node("start") == 0
     node.take_role("primary")
     node.kill(locks.DAEMON_LOCK)
-    eventually("it is reported", lambda: node.tools.calls("crm_resource --fail"), 6)
+    eventually("it is reported", lambda: node.tools.calls("crm_resource --fail"))
     assert node("monitor", OCF_RESKEY_CRM_meta_interval="10000") == 7
     assert "killed by signal 9" in node.reason
 
@@ -193,7 +193,7 @@ def test_a_start_whose_daemon_stands_still_starts_another(node: AgentNode) -> No
     node.say(node.tools.n2_could_go_on(), {"role": "backup"})
 
     def stop_the_first() -> None:
-        eventually("a request", lambda: (node.run_dir / "control.sock").exists() and node.asked("monitor"), 10)
+        eventually("a request", lambda: (node.run_dir / "control.sock").exists() and node.asked("monitor"))
         node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
         node.replies()
 

@@ -15,7 +15,7 @@ from support.daemons import Cluster, Node, client, lead, level, recovered, repor
 from support.marks import only_long
 from support.older_versions import install, source_tree
 from support.paths import ROOT, SUPPORT
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.transaction import Put
@@ -141,7 +141,7 @@ def test_a_lost_cluster_is_restored_and_no_revision_is_seen_twice(
 def ready(cluster: Cluster, keys: int = 0) -> dict[bytes, bytes]:
     """Promotes n1, and writes so many keys."""
     cluster.promote("n1", 60)
-    wait(lambda: report(cluster["n1"]).get("revision"), 60, "the log's version does not rise")
+    eventually("the log's version does not rise", lambda: report(cluster["n1"]).get("revision"))
     rows = [(b"%06d" % number, b"\xff" * (number % 2) + b'"value" %d' % number * 10) for number in range(keys)]
     with Client(cluster.endpoints, 60, key_file=str(cluster.key_file)) as writer:  # there may be two clusters
         for first in range(0, keys, 100):
@@ -205,14 +205,14 @@ def test_a_restore_outlasts_a_failover_and_is_finished_after_it_was_killed(tmp_p
         ready(new)
         line = f"{command(new)} restore {tmp_path / 'backup'}"
         with subprocess.Popen(shlex.split(line)) as first:
-            wait(lambda: reader.count() > 1_000, 60, "it does not begin")
+            eventually("it does not begin", lambda: reader.count() > 1_000)
             first.kill()
         before = reader.count()
         assert before < len(rows) - 10_000
         rows[b"000000"] = b"newer"
         reader.put(b"000000", b"newer")
         with subprocess.Popen(shlex.split(f"{line} --output json"), stdout=subprocess.PIPE) as second:
-            wait(lambda: reader.count() > before + 2_000, 120, "it does not go on")
+            eventually("it does not go on", lambda: reader.count() > before + 2_000, 120)
             new["n1"].kill()
             assert second.poll() is None
             lead(new)

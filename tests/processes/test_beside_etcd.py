@@ -304,7 +304,7 @@ def etcd(tmp_path: Path) -> Iterator[Side]:
     with (tmp_path / "log").open("w") as log:
         argv = ["etcd", "--name=n1", "--data-dir=etcd", "--bcrypt-cost=4", *options, *urls]
         server = subprocess.Popen(argv, stdout=log, stderr=log, cwd=tmp_path)
-        eventually("etcd is healthy", lambda: side.run("endpoint health").startswith("0"), 30)
+        eventually("etcd is healthy", lambda: side.run("endpoint health").startswith("0"))
         yield side
         server.kill()
         server.wait()
@@ -330,7 +330,7 @@ def food_with_tls(cluster: Cluster, food: Side) -> Iterator[Side]:
     issue(files, node.address)
     options = [f"--cert={files}/node.pem", f"--key={files}/node.key", f"--ca={files}/ca.pem", "--local=certificate"]
     with closing(Gateway(node.address, [f"{node.run_dir}/client.sock"], *options, port=FOOD_TLS_PORT)):
-        eventually("the port with TLS", lambda: food.run("CLIENT endpoint health").startswith("0"), 30)
+        eventually("the port with TLS", lambda: food.run("CLIENT endpoint health").startswith("0"))
         yield food
 
 

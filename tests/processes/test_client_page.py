@@ -12,7 +12,7 @@ from typing import Any
 import zmq
 from support.daemons import Cluster, client, lead, report
 from support.paths import ROOT
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.shared.codec import pack, unpack
 
@@ -33,7 +33,7 @@ def test_the_exchange_is_what_daemons_answer(cluster: Cluster) -> None:
     exchange = [(ast.literal_eval(request), ast.literal_eval(reply)) for request, reply in found]
     assert len(exchange) >= 5
     assert f"`{frame_of(exchange[1][0]).hex(' ')}`" in PAGE
-    wait(lambda: report(cluster["n1"])["revision"] == 1, 10, "the members have not told each other what they know")
+    eventually("the members have not told each other what they know", lambda: report(cluster["n1"])["revision"] == 1)
     with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
         socket.setsockopt(zmq.LINGER, 0)
         cluster.connect(socket, f"tcp://{cluster['n1'].endpoint}")
@@ -50,7 +50,7 @@ def test_the_exchange_is_what_daemons_answer(cluster: Cluster) -> None:
 
 
 def test_the_python_example_runs(cluster: Cluster) -> None:
-    wait(lambda: report(cluster["n1"])["revision"] == 1, 10, "the members have not told each other what they know")
+    eventually("the members have not told each other what they know", lambda: report(cluster["n1"])["revision"] == 1)
     example = printed = PROGRAMS[0]
     for shown, real in (
         ('["n1:10001", "n2:10001", "n3:10001"]', repr(cluster.endpoints)),
@@ -98,7 +98,7 @@ class Program:
 def test_the_cron_runs_on_one_machine(cluster: Cluster) -> None:
     with Program(cluster, PROGRAMS[1], "echo", "done") as one, Program(cluster, PROGRAMS[1], "echo", "done") as other:
         with client(cluster) as food:
-            wait(lambda: food.get("cron/last"), 20, "the job did not run")
+            eventually("the job did not run", lambda: food.get("cron/last"))
             first = food.get("cron/leader")
             assert first
         assert sorted([one.rest(), other.rest()]) == ["", "done\n"]
@@ -122,5 +122,5 @@ def test_the_work_is_done_once(cluster: Cluster) -> None:
     with Program(cluster, PROGRAMS[3], *jobs) as adding:
         assert adding.process.wait(30) == 0
     with Program(cluster, PROGRAMS[3]) as one, Program(cluster, PROGRAMS[3]) as other, client(cluster) as food:
-        wait(lambda: food.count("mail/") == 0, 30, "jobs are left")
+        eventually("jobs are left", lambda: food.count("mail/") == 0)
         assert sorted((one.rest() + other.rest()).splitlines()) == [f"sending {job}" for job in jobs]

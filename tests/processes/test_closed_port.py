@@ -17,7 +17,7 @@ from support.gateways import Endpoint
 from support.marks import only_long
 from support.paths import ROOT
 from support.real_node import ADDRESS, RealNode
-from support.waiting import eventually, wait
+from support.waiting import eventually
 
 from food.foodctl.health import OK, judge
 
@@ -56,7 +56,7 @@ def test_nobody_is_refused(local, tmp_path):
     with closing(RealNode(tmp_path)) as node:
         node.up(**parameters(**given, **files))
         for url in (f"{scheme}://{ADDRESS}:{PORT}", f"{scheme}://[::1]:{PORT}"):
-            eventually("root writes", lambda url=url: etcdctl(url, *mine, *PUT) == "OK\n", 30)
+            eventually("root writes", lambda url=url: etcdctl(url, *mine, *PUT) == "OK\n")
             revision = node.report()["revision"]
             if local == "group":
                 for said in (etcdctl(url, *PUT, user="nobody"), curl(url, user="nobody")):
@@ -68,7 +68,7 @@ def test_nobody_is_refused(local, tmp_path):
                     assert curl(place, user="nobody").startswith("curl: (")
             assert node.report()["revision"] == revision
         with node.client() as client:
-            eventually("the ends", lambda: judge(client.status()).figures.get("certificate_days") == 1, 20)
+            eventually("the ends", lambda: judge(client.status()).figures.get("certificate_days") == 1)
             assert judge(client.status()).level == OK
         assert "is open" not in node.log
 
@@ -77,7 +77,7 @@ def test_metrics_need_no_etcd_port(tmp_path):
     with closing(RealNode(tmp_path)) as node:
         node.up(**parameters(metrics_port=METRICS))
         pages = Endpoint(f"{ADDRESS}:{METRICS}")
-        wait(pages.ready, 30, "no health page")
+        eventually("no health page", pages.ready)
         assert "food_primary 1.0" in pages.get("/metrics")[1]
         assert "use etcd_port" in pages.call("kv/put", key=b"a")["message"]
         listening = run("ss", "-Hltnp")
@@ -91,7 +91,7 @@ def test_the_log_names_an_open_port_and_validation_a_wrong_list(tmp_path):
         assert node("validate-all", **parameters(etcd_port=PORT, etcd_crl=tmp_path / "ca.pem", **files)) != 0
         assert f"etcd_crl {tmp_path}/ca.pem cannot be used: it has no revocation list" in node.errors
         node.up(**parameters(etcd_port=PORT))
-        eventually("the warning", lambda: f"port {PORT} is open: every local user can read" in node.log, 30)
+        eventually("the warning", lambda: f"port {PORT} is open: every local user can read" in node.log)
 
 
 PAGE = """<script>
@@ -135,7 +135,7 @@ def test_a_web_page_cannot_use_food_dev(tmp_path):
     site, food = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Site), Endpoint(f"127.0.0.1:{PORT}")
     threading.Thread(target=site.serve_forever, daemon=True).start()
     try:
-        wait(food.ready, 30, "food dev does not come up")
+        eventually("food dev does not come up", food.ready)
         browse(f"http://page.test:{site.server_port}/")
         assert 'food_etcd_refusals_total{reason="origin"} 3.0' in food.get("/metrics")[1]
         assert "kvs" not in food.call("kv/range", key=b"a")

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 from support.daemons import Cluster, client, lead, level
 from support.paths import ROOT
-from support.waiting import wait
+from support.waiting import eventually
 
 from food import Client, Compacted, CompareFailed, Delete, Get, LeaseLost, Put, Taken, absent, aio
 from food.client.listing import Row
@@ -151,7 +151,7 @@ def test_a_leader_that_was_stopped_knows_at_once_that_its_time_is_over(cluster: 
     with client(cluster) as food, subprocess.Popen(argv, cwd=ROOT, env=environment, **pipes) as holder:  # type: ignore[call-overload]
         assert holder.stdout.readline() == "leads\n"
         holder.send_signal(signal.SIGSTOP)
-        wait(lambda: food.get("leader") is None, 20, "the lease of a stopped process does not end")
+        eventually("the lease of a stopped process does not end", lambda: food.get("leader") is None)
         holder.stdin.write("\n")
         holder.stdin.flush()
         holder.send_signal(signal.SIGCONT)
@@ -277,8 +277,8 @@ def test_foodctl_frees_the_lock_when_it_is_ended_and_its_command_does_not_outliv
             assert taken.returncode == 1 and "backup is taken by" in json.loads(out)["error"]
             holder.send_signal(number)
             holder.communicate(timeout=30)
-            wait(lambda pid=pid: not os.path.exists(f"/proc/{pid}"), 10, "the command goes on")
-            wait(lambda: food.get("backup") is None, 10, "the lock is not free")
+            eventually("the command goes on", lambda pid=pid: not os.path.exists(f"/proc/{pid}"))
+            eventually("the lock is not free", lambda: food.get("backup") is None)
 
 
 def test_without_a_command_ctrl_c_is_the_usual_end(cluster: Cluster) -> None:

@@ -24,7 +24,7 @@ from support.daemons import Cluster, Node, ask, client, lead, level, recovered, 
 from support.load_process import Load, judge
 from support.paths import ROOT, SUPPORT
 from support.tampering import tamper
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.client.errors import CompareFailed, FoodError
 from food.client.listing import Item, Row
@@ -55,7 +55,7 @@ def test_a_new_cluster_is_founded_written_and_moved() -> None:
             assert writer.range(b"", 10) == [Item(b"b", b"2", first + 1)]
             assert writer.put(b"c", b"3") == first + 3
         with client(cluster, "n1") as reader:
-            wait(lambda: reader.get(b"c", stale=True) == Row(b"3", first + 3), 5, "n1 does not follow")
+            eventually("n1 does not follow", lambda: reader.get(b"c", stale=True) == Row(b"3", first + 3))
         level(cluster)
         found = report(cluster["n1"])
         assert found["primary"] == {"node": "n3", "endpoint": cluster["n3"].endpoint}
@@ -68,7 +68,7 @@ def test_a_first_start_waits_for_every_node_by_name() -> None:
         cluster["n3"].kill()
         time.sleep(0.5)
         n1 = cluster["n1"]
-        wait(lambda: "waiting for n3" in n1.request("status")["status"], 5, "n1 does not say whom it waits for")
+        eventually("n1 does not say whom it waits for", lambda: "waiting for n3" in n1.request("status")["status"])
         assert cluster["n1"].score is None
         refused = cluster["n1"].request("promote", timeout_ms=1_000)
         assert refused["rc"] == 1 and "n3" in refused["reason"]
@@ -141,8 +141,8 @@ def test_a_stopped_primary_neither_acknowledges_nor_serves_old_reads(cluster: Cl
             assert len(answers) == 36
             assert {status for _, status, _ in answers} <= {"not_primary", "unknown", "no_quorum"}
             assert writer.get(b"key") == Row(b"new", new)
-            wait(lambda: n1.request("monitor")["rc"] == 9, 5, "n1 does not notice")
-            wait(lambda: n1.score is None, 5, "it keeps its score")
+            eventually("n1 does not notice", lambda: n1.request("monitor")["rc"] == 9)
+            eventually("it keeps its score", lambda: n1.score is None)
             assert n1.request("demote")["rc"] == 0 and n1.request("monitor")["rc"] == 0
             level(cluster)
             assert report(n1)["self"]["state_hash"] == report(cluster["n2"])["self"]["state_hash"]
@@ -166,9 +166,9 @@ def test_a_primary_that_is_cut_off_neither_acknowledges_nor_serves_old_reads() -
             write = [2, "w", pack([0, 0, 0, "put", b"key", b"lost"])]
             assert (ask(n1, write, within_ms=500) or [2, "nothing"])[1] in ("nothing", "unknown", "not_primary")
             assert (ask(n1, [3, "r", ["get", b"key"]], within_ms=4_000) or [3, "nothing"])[1] == "no_quorum"
-            wait(lambda: any(order.get("if_replaceable") for order in n1.orders), 5, "n1 does not offer its role")
+            eventually("n1 does not offer its role", lambda: any(order.get("if_replaceable") for order in n1.orders))
             cut.unlink()
-            wait(lambda: n1.request("monitor")["rc"] == 9, 5, "n1 does not notice")
+            eventually("n1 does not notice", lambda: n1.request("monitor")["rc"] == 9)
             assert n1.request("demote")["rc"] == 0
             level(cluster)
             assert writer.get(b"key") == Row(b"new", new)
@@ -177,7 +177,7 @@ def test_a_primary_that_is_cut_off_neither_acknowledges_nor_serves_old_reads() -
 def test_a_deposed_primary_whose_role_stays_is_reported_as_failed(cluster: Cluster) -> None:
     cluster.promote("n2")  # as if Pacemaker's demote of n1 had been lost
     n1 = cluster["n1"]
-    wait(lambda: any("fail" in order for order in n1.orders), 8, "n1 does not report itself")
+    eventually("n1 does not report itself", lambda: any("fail" in order for order in n1.orders))
     failure = next(order["fail"] for order in n1.orders if "fail" in order)
     assert "superseded by n2" in failure
     assert n1.request("monitor")["rc"] == 9
@@ -245,7 +245,7 @@ def test_a_backup_killed_while_it_receives_a_snapshot_keeps_its_former_state() -
         def halfway() -> bool:
             return len(found := states()) == 2 and all(" of 201 keys" in state for state in found)
 
-        wait(halfway, 20, "n3 receives no snapshot, or nobody says so")
+        eventually("n3 receives no snapshot, or nobody says so", halfway)
         cluster["n3"].kill()
         found = recovered(cluster["n3"])
         assert list(found.state.rows) == [b"first"] and found.commit == found.log.last.index
@@ -285,7 +285,7 @@ def test_a_damaged_store_comes_back_as_a_learner_and_is_not_counted(cluster: Clu
         n3.kill()
         damage(n3)
         n3.start()
-        wait(lambda: report(n3).get("applied") == report(n1)["applied"], 10, "the learner does not learn")
+        eventually("the learner does not learn", lambda: report(n3).get("applied") == report(n1)["applied"])
         found = report(n3)
         assert found["self"]["store"] != store and "learner" in found["self"]["why"] and n3.score is None
         assert len(list(n3.data_dir.glob("set-aside-*/food.db"))) == 1
@@ -302,7 +302,7 @@ def test_a_rolled_back_store_is_quarantined(cluster: Cluster) -> None:
     shutil.copytree(n3.data_dir, n3.data_dir.with_name("copy"))
     for _ in range(2):
         n3.start()
-        wait(lambda: report(n3).get("primary"), 10, "n3 does not follow")
+        eventually("n3 does not follow", lambda: report(n3).get("primary"))
         time.sleep(1.0)  # until the others have asked it: what nobody saw, nobody remembers
         n3.kill()
     shutil.rmtree(n3.data_dir)
@@ -310,10 +310,10 @@ def test_a_rolled_back_store_is_quarantined(cluster: Cluster) -> None:
     n3.start()
     assert n3.process
     assert n3.process.wait(10) == 1
-    wait(lambda: n3.exiting, 2, "no reason was given")
+    eventually("no reason was given", lambda: n3.exiting)
     assert "rolled back or copied" in (n3.exiting or "")
     n3.start()
-    wait(lambda: "learner" in n3.request("status")["status"], 10, "it is no learner")
+    eventually("it is no learner", lambda: "learner" in n3.request("status")["status"])
     assert len(list(n3.data_dir.glob("set-aside-*/food.db"))) == 1
 
 
@@ -331,14 +331,14 @@ def test_a_store_whose_state_was_tampered_with_is_outvoted(cluster: Cluster) -> 
         n3.start()
         assert n3.process
         assert n3.process.wait(10) == 1
-        wait(lambda: n3.exiting, 2, "no reason was given")
+        eventually("no reason was given", lambda: n3.exiting)
         assert (n3.exiting or "").startswith("the state differs from that of n1, n2 at entry "), n3.exiting
         n3.start()
-        wait(lambda: "learner" in n3.request("status")["status"], 10, "it is no learner")
+        eventually("it is no learner", lambda: "learner" in n3.request("status")["status"])
         (aside,) = n3.data_dir.glob("set-aside-*/food.db")
         with closing(Store(aside.parent, "n3")) as store:
             assert store.recovered.state.rows[b"key"].value == b"wrong", "not noticed by itself"
-        wait(lambda: report(n3).get("applied") == report(n1)["applied"], 10, "the learner does not learn")
+        eventually("the learner does not learn", lambda: report(n3).get("applied") == report(n1)["applied"])
         assert report(n3)["self"]["state_hash"] == report(n1)["self"]["state_hash"] == before
         n2.kill()
         with pytest.raises(FoodError), client(cluster, timeout_s=3) as alone:
@@ -357,7 +357,7 @@ def test_a_backup_that_differs_from_the_primary_of_two_stops_and_is_replaced() -
             n2.kill()
             tamper(n2.data_dir / "food.db", b"key", b"wrong")
             n2.start()
-            wait(lambda: "not voting" in n2.why, 10, "it did not notice")
+            eventually("it did not notice", lambda: "not voting" in n2.why)
             assert n2.alive and n2.score is None
             assert report(n2)["self"]["votes"] is False
             assert "the state of n2 differs" in n1.request("status")["status"]
@@ -459,18 +459,18 @@ def test_reasons_reach_the_guardian() -> None:
         with client(cluster, timeout_s=2) as writer, pytest.raises(FoodError):
             for number in range(100):
                 writer.put(b"%d" % number, bytes(50_000))
-        wait(lambda: n1.exiting, 5, "no reason was given")
+        eventually("no reason was given", lambda: n1.exiting)
         assert "saving failed" in (n1.exiting or "") and "database or disk is full: make room" in (n1.exiting or "")
         assert n1.process and n1.process.wait(5) == 1
         n1.kill()
         with socket.create_server((n1.address, PORT + 1)):
             n1.start()
-            wait(lambda: n1.exiting, 10, "no reason was given")
+            eventually("no reason was given", lambda: n1.exiting)
         assert f"cannot listen on {n1.address}:{PORT + 1}" in (n1.exiting or "")
         n1.kill()
         shutil.rmtree(n1.data_dir)
         n1.start()
-        wait(lambda: n1.exiting, 10, "no reason was given")
+        eventually("no reason was given", lambda: n1.exiting)
         assert "unable to open database file: the directory must be there" in (n1.exiting or "")
 
 
@@ -479,7 +479,7 @@ def test_a_reload_changes_a_running_daemon(cluster: Cluster) -> None:
     agent = {"watchdog_ms": "2000", "isolation_ms": None, "degraded": "true", "log_level": None}
     assert n1.request("reload", settings=agent)["rc"] == 0
     cluster["n3"].kill()
-    wait(lambda: n1.request("monitor")["rc"] == 191, 5, "degraded is not in force")
+    eventually("degraded is not in force", lambda: n1.request("monitor")["rc"] == 191)
     assert "2 of 3 in sync" in n1.request("monitor")["reason"]
 
 

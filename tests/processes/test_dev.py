@@ -77,7 +77,7 @@ def test_clients_of_etcd_are_served_as_well(tmp_path: Path) -> None:
             argv = ["etcdctl", "--endpoints=127.0.0.1:23792", "put", "lamp", "on"]
             return subprocess.run(argv, capture_output=True, text=True, env=os.environ | {"ETCDCTL_API": "3"}).stdout
 
-        eventually("etcdctl writes", lambda: put() == "OK\n", 20)
+        eventually("etcdctl writes", lambda: put() == "OK\n")
         with Client() as food:
             row = food.get("lamp")
             assert row and row.text == "on"

@@ -91,7 +91,7 @@ def alone():
 def beside(node, port=23_796):
     others = [other.endpoint for other in node.cluster if other is not node]
     with closing(Gateway(node.address, [f"{node.run_dir}/client.sock", *others], port=port)) as gateway:
-        eventually("the gateway", gateway.ready, 30)
+        eventually("the gateway", gateway.ready)
         yield gateway
 
 
@@ -103,7 +103,7 @@ def restored(file, directory):
     with (directory / "log").open("w") as log:
         server = subprocess.Popen(["etcd", *MEMBER, *urls, *fast], stdout=log, stderr=log, cwd=directory)
     try:
-        eventually("etcd is healthy", Endpoint(ETCD).ready, 60)
+        eventually("etcd is healthy", Endpoint(ETCD).ready)
         yield Endpoint(ETCD)
         assert server.poll() is None, (directory / "log").read_text()
     finally:
@@ -221,12 +221,12 @@ def test_clients_that_do_not_read_take_little_and_leave_nothing(alone, tmp_path)
         os.kill(int(makers(gateway)[0]), signal.SIGKILL)
         *_, last = first
         assert "was killed by signal 9" in json.loads(last)["error"]["message"]
-    eventually("the processes end", lambda: not makers(gateway), 30)
+    eventually("the processes end", lambda: not makers(gateway))
     with unread_snapshot(gateway):
         assert growth.mib < 16
         (maker,) = makers(gateway)
         gateway.close()
-        eventually("it ends with its gateway", lambda: not is_running(maker), 30)
+        eventually("it ends with its gateway", lambda: not is_running(maker))
 
 
 def is_running(pid):
@@ -312,8 +312,8 @@ def test_a_snapshot_begins_again_after_a_failover(tmp_path):
         del os.environ["FOOD_KEY_FILE"]
         with beside(cluster["n3"]) as gateway, ThreadPoolExecutor() as threads:
             saving = threads.submit(etcdctl, "snapshot", "save", tmp_path / "food.db", at=gateway)
-            maker = int(eventually("the process", lambda: makers(gateway), 30)[0])
-            eventually("the first keys", lambda: spooled_bytes(maker), 60)
+            maker = int(eventually("the process", lambda: makers(gateway))[0])
+            eventually("the first keys", lambda: spooled_bytes(maker))
             os.kill(maker, signal.SIGSTOP)
             assert spooled_bytes(maker) < 20_000_000, "it was stopped too late"
             cluster["n1"].kill()

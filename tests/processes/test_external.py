@@ -17,7 +17,6 @@ from support.paths import AGENT
 from support.waiting import eventually
 
 from food.guardian import locks
-from food.guardian.watchdog import PATIENCE_S
 
 RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
 
@@ -71,7 +70,7 @@ def test_it_is_adopted_released_and_adopted_again(unit: ExternalNode) -> None:
     assert unit("monitor", **RECURRING) == 8
     with unit.client() as client:
         client.put(b"k", b"v")
-    eventually("attributes", lambda: unit.tools.calls("attrd_updater", "food-state", "-U"), PATIENT_S)
+    eventually("attributes", lambda: unit.tools.calls("attrd_updater", "food-state", "-U"))
     assert unit("stop") == 0, "without a demote before it"
     assert unit.tools.score is None and unit.tools.calls("attrd_updater", "food-state", "-D")
     assert unit("monitor") == 7 and unit("stop") == 0
@@ -97,7 +96,7 @@ def test_an_adopted_daemon_has_the_resources_reloadable_parameters(node: Externa
     eventually("a score", lambda: node.tools.score)
     node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
     eventually("the mark, after half of watchdog_ms", lambda: (node.tools.score or "").endswith("9"))
-    eventually("killed", lambda: node.pid(locks.DAEMON_LOCK) != before, PATIENCE_S + 5)  # there is no other node
+    eventually("killed", lambda: node.pid(locks.DAEMON_LOCK) != before)  # there is no other node
     assert node("stop", **live) == 0
     node.up(before)
     assert node("start", **live) == 0 and node("stop", **live) == 0
@@ -280,7 +279,7 @@ def test_a_key_file_that_is_set_at_a_running_resource_is_named_before_the_next_s
     assert unit("reload-agent", OCF_RESKEY_key_file="/secret") == 0
     attribute = unit.tools.directory / "attribute.food-state"
     text = "key_file is set and external is true"
-    eventually("food-state says so", lambda: attribute.exists() and text in attribute.read_text(), PATIENT_S)
+    eventually("food-state says so", lambda: attribute.exists() and text in attribute.read_text())
     assert "food would not start again" in attribute.read_text()
     assert unit.pids() == before
 

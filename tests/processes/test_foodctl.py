@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 from support.daemons import Cluster, ask, client, report
 from support.paths import ROOT, SUPPORT
-from support.waiting import eventually, wait
+from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.endpoints import listens
@@ -217,7 +217,7 @@ def test_history_goes_back_beyond_a_replaced_disk(capsys: pytest.CaptureFixture[
         shutil.rmtree(cluster["n3"].data_dir)
         cluster["n3"].data_dir.mkdir()
         cluster["n3"].start()
-        wait(lambda: "member replace n3" in report(cluster["n3"])["self"]["why"], 10, "no remedy is named")
+        eventually("no remedy is named", lambda: "member replace n3" in report(cluster["n3"])["self"]["why"])
         assert main(["--endpoints", cluster["n2"].endpoint, "member", "replace", "n3"]) == 0
         cluster.promote("n3")
         known = [row[1] for row in ask(cluster["n3"], [1, "s", ["history"]])[2]]
@@ -243,14 +243,14 @@ def test_check_says_in_one_line_how_it_is(cluster: Cluster, capsys: pytest.Captu
         code, line = check(capsys, *asked)
         return line if code == 0 else ""
 
-    line = eventually("everybody is in sync", fine, 20)
+    line = eventually("everybody is in sync", fine)
     assert re.fullmatch(
         r"FOOD OK - n1 is primary, 3 of 3 in sync \| members=3 in_sync=3 lag=\d+ read_s=\d+\.\d+ failover_ready=1"
         r" size=\d+ quota=\d+\n",
         line,
     ), line
     cluster["n3"].kill()
-    wait(lambda: check(capsys, *asked)[0] == 1, 10, "a missing backup is no warning")
+    eventually("a missing backup is no warning", lambda: check(capsys, *asked)[0] == 1)
     assert "FOOD WARNING - n1 is primary, 2 of 3 in sync; n3: no answer for " in check(capsys, *asked)[1]
     cluster["n2"].kill()
     code, line = check(capsys, *asked)
@@ -280,7 +280,7 @@ def test_the_json_of_status_says_who_is_primary_and_whether_all_is_well(
         shown: dict[str, Any] = json.loads(capsys.readouterr().out)
         return shown
 
-    wait(lambda: found()["healthy"], 10, "it is never healthy")
+    eventually("it is never healthy", lambda: found()["healthy"])
     whole = found()
     assert whole["primary"] == "n1" and whole["text"] == "n1 is primary, 3 of 3 in sync"
     assert whole["members"][1] == {
@@ -293,7 +293,7 @@ def test_the_json_of_status_says_who_is_primary_and_whether_all_is_well(
     }
     assert whole["answers"][whole["leader"]]["node"] == "n1", "older scripts read this"
     cluster["n1"].kill()
-    wait(lambda: (found()["primary"], found()["healthy"]) == (None, False), 10, "a dead primary is shown")
+    eventually("a dead primary is shown", lambda: (found()["primary"], found()["healthy"]) == (None, False))
 
 
 @pytest.mark.parametrize("terminal", [True, False])

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.daemons import Cluster, client, level
 from support.marks import only_long
-from support.waiting import wait
+from support.waiting import eventually
 
 from food import NoSpace, Put
 from food.core.growth import KEY_BYTES
@@ -41,7 +41,7 @@ class Writers:
         with client(self.cluster, timeout_s=60) as food:
             while not self.ending:
                 with self._lock:
-                    wait(lambda: self.begun != self.pause_at or self.ending, PATIENCE_S, "the pause does not end")
+                    eventually("the pause does not end", lambda: self.begun != self.pause_at or self.ending, PATIENCE_S)
                     batch, self.begun = self.begun, self.begun + 1
                 try:
                     self.write(food, batch)
@@ -75,7 +75,7 @@ def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
                 assert not run.done(), run.exception()
             return condition()
 
-        wait(look, PATIENCE_S, f"never: {what}")
+        eventually(f"never: {what}", look, PATIENCE_S)
         print(f"{what}: {len(writers.acknowledged)} batches, {writers.overwritten} overwritten, {peak} MiB", flush=True)
 
     def check():

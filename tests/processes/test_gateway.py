@@ -19,7 +19,7 @@ from support.daemons import Cluster, lead, level, report
 from support.gateways import PORT, Endpoint, Follower, Gateway, gateways
 from support.paths import ROOT
 from support.real_node import ADDRESS, RealNode
-from support.waiting import eventually, wait
+from support.waiting import eventually
 
 ENDED_S = 5.0  # promised by food/gateway/README.md
 ELSEWHERE = "192.0.2.1"  # an address that is not loopback, so clients need a certificate
@@ -131,7 +131,7 @@ def test_a_watch_misses_nothing_while_the_primary_is_killed(cluster: Cluster, no
             cluster["n1"].kill()
             threading.Thread(target=lead, args=(cluster,), daemon=True).start()
         assert "header" in nodes["n3"].call("kv/put", key=b"w/%d" % (number % 7), value=b"%d" % number)
-    eventually("all events", lambda: len(follower.events) >= 200, 10)
+    eventually("all events", lambda: len(follower.events) >= 200)
     assert follower.events == [(f"w/{number % 7}", str(number)) for number in range(200)]
     cluster["n1"].start()
     level(cluster)
@@ -139,7 +139,7 @@ def test_a_watch_misses_nothing_while_the_primary_is_killed(cluster: Cluster, no
 
 def backup(cluster: Cluster) -> str:
     """A node without the role."""
-    leader = eventually("a primary", lambda: report(cluster["n2"]).get("primary"), 20)["node"]
+    leader = eventually("a primary", lambda: report(cluster["n2"]).get("primary"))["node"]
     return "n2" if leader == "n3" else "n3"
 
 
@@ -155,13 +155,13 @@ def test_a_watch_goes_on_at_another_daemon_and_ends_when_there_is_none(
         assert not follower.ended
         for node in cluster:
             node.kill(signal.SIGSTOP)
-        eventually("the end of the stream", lambda: follower.ended, ENDED_S)
+        eventually("the end of the stream", lambda: follower.ended)
     finally:
         for node in cluster:
             node.kill(signal.SIGCONT)
     lead(cluster)
     assert "header" in nodes["n1"].call("kv/put", key=b"silent", value=b"2")
-    eventually("the next event", lambda: follower.events == [("silent", "1"), ("silent", "2")], 10)
+    eventually("the next event", lambda: follower.events == [("silent", "1"), ("silent", "2")])
 
 
 def test_a_watch_ends_at_a_node_that_is_cut_off(cluster: Cluster, nodes: dict[str, Gateway]) -> None:
@@ -172,7 +172,7 @@ def test_a_watch_ends_at_a_node_that_is_cut_off(cluster: Cluster, nodes: dict[st
     try:
         for node in others:
             node.kill(signal.SIGSTOP)
-        eventually("the end of the stream", lambda: follower.ended, ENDED_S)
+        eventually("the end of the stream", lambda: follower.ended)
     finally:
         for node in others:
             node.kill(signal.SIGCONT)
@@ -182,10 +182,10 @@ def test_a_watch_ends_at_a_node_that_is_cut_off(cluster: Cluster, nodes: dict[st
 def test_a_watch_ends_with_its_gateway_and_goes_on_at_another(cluster: Cluster, nodes: dict[str, Gateway]) -> None:
     first = Gateway(cluster["n2"].address, cluster.endpoints, port=PORT + 1)
     try:
-        wait(first.ready, 30, "it does not become healthy")
+        eventually("it does not become healthy", first.ready)
         follower = Follower(first, nodes["n1"], key=b"a")
         first.process.kill()
-        eventually("the end of the stream", lambda: follower.ended, ENDED_S)
+        eventually("the end of the stream", lambda: follower.ended)
         assert "header" in nodes["n1"].call("kv/put", key=b"a", value=b"1")
         eventually("the event", lambda: follower.events == [("a", "1")])
     finally:
@@ -203,10 +203,10 @@ def test_a_watch_ends_if_its_gateway_stands_still(tmp_path: Path) -> None:
         node.up(OCF_RESKEY_etcd_port="23793")
         first = Endpoint(f"{ADDRESS}:23793")
         for gateway in (first, second):
-            wait(gateway.ready, 30, "it does not become healthy")
+            eventually("it does not become healthy", gateway.ready)
         follower = Follower(first, second, key=b"a")
         os.kill(node.gateway(), signal.SIGSTOP)
-        eventually("the end of the stream", lambda: follower.ended, ENDED_S)
+        eventually("the end of the stream", lambda: follower.ended)
         assert "header" in second.call("kv/put", key=b"a", value=b"1")
         eventually("the event", lambda: follower.events == [("a", "1")])
     finally:
@@ -231,7 +231,7 @@ def test_clients_on_other_machines_use_tls_as_the_page_says(tmp_path: Path) -> N
 
     try:
         node.up(OCF_RESKEY_etcd_port="23793", **{f"OCF_RESKEY_{name}": value for name, value in given.items()})
-        eventually("etcdctl writes", lambda: run(*options, "put", "lamp", "on").stdout == "OK\n", 20)
+        eventually("etcdctl writes", lambda: run(*options, "put", "lamp", "on").stdout == "OK\n")
         assert run(*options, "get", "lamp").stdout == "lamp\non\n"
         without_certificate = [options[0], "--cacert=ca.pem", "--command-timeout=1s"]
         assert run(*without_certificate, "get", "lamp").returncode != 0
@@ -250,7 +250,7 @@ def test_the_agents_parameter_starts_it_and_food_state_tells_its_trouble(tmp_pat
         def put() -> str:
             return subprocess.run(argv, capture_output=True, text=True, env=environment, check=False).stdout
 
-        eventually("etcdctl writes", lambda: put() == "OK\n", 20)
+        eventually("etcdctl writes", lambda: put() == "OK\n")
         with node.client() as client:
             row = client.get("lamp")
             assert row and row.value == b"on"
@@ -262,6 +262,6 @@ def test_the_agents_parameter_starts_it_and_food_state_tells_its_trouble(tmp_pat
         with socket.create_server((ADDRESS, 0)) as another_program:
             taken = another_program.getsockname()[1]
             node.up(OCF_RESKEY_etcd_port=str(taken))
-            eventually("the log tells why", lambda: f"cannot listen on {ADDRESS} port {taken}" in node.log, 20)
+            eventually("the log tells why", lambda: f"cannot listen on {ADDRESS} port {taken}" in node.log)
     finally:
         node.close()

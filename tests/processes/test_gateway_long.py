@@ -90,12 +90,12 @@ def test_clients_see_one_store_and_every_event_once_through_fifty_failovers() ->
                 for number in range(FAILOVERS):
                     primary = fail_over(cluster, primary, nodes, with_gateway=number % 2 == 1)
                     wanted = len(clients.written) + WRITES_BETWEEN
-                    eventually("clients write", lambda wanted=wanted: len(clients.written) >= wanted, 30)
+                    eventually("clients write", lambda wanted=wanted: len(clients.written) >= wanted)
             finally:
                 clients.end()
             last = int(endpoints[0].call("kv/put", key=b"k", value=b"last")["header"]["revision"])
             for follower in followers:
-                eventually("the last event", lambda it=follower: it.revisions[-1] == last, 30)
+                eventually("the last event", lambda it=follower: it.revisions[-1] == last)
     told = followers[0].revisions
     assert told == sorted(set(told)), "an event came twice, or too late"
     by_value = {value: revision for (_, value), revision in zip(followers[0].events, told, strict=True)}
@@ -117,7 +117,7 @@ def fail_over(cluster: Cluster, primary: Node, nodes: dict[str, Gateway], with_g
     primary.start()
     if with_gateway:
         nodes[primary.name] = Gateway.beside(primary)
-    eventually("the node is back", lambda: primary.score is not None, 30)
+    eventually("the node is back", lambda: primary.score is not None)
     return found
 
 

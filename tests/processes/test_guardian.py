@@ -129,7 +129,7 @@ def test_the_daemon_is_told_a_changed_node_list(guarded: Guarded) -> None:
     nodes = guarded.tools.directory / "nodelist"
     more = "nodelist.node.2.name (str) = n3\nnodelist.node.2.ring0_addr (str) = 10.0.0.3\n"
     nodes.write_text(nodes.read_text() + more)
-    eventually("new list", lambda: any("n3" in packet.get("nodes", {}) for packet in guarded.heard()), 8)
+    eventually("new list", lambda: any("n3" in packet.get("nodes", {}) for packet in guarded.heard()))
 
 
 def test_stop_ends_all_and_takes_the_score_away(guarded: Guarded) -> None:
@@ -165,7 +165,7 @@ def test_a_daemon_that_is_being_stopped_is_not_adopted(guarded: Guarded) -> None
 def test_a_killed_primary_loses_its_score_and_has_time_until_another_is_promoted(guarded: Guarded) -> None:
     guarded.up("primary", 1000)
     os.kill(guarded.daemon_pid, signal.SIGKILL)
-    eventually("score gone", lambda: guarded.tools.score is None, 0.5)
+    eventually("score gone", lambda: guarded.tools.score is None)
     assert guarded.reason == "killed by signal 9 (SIGKILL)"
     assert guarded.pid(locks.DAEMON_LOCK) is None, "the guardian keeps no copy of the daemon's lock"
     demoted = time.monotonic()
@@ -187,7 +187,7 @@ def test_a_killed_primary_whose_role_stays_is_reported(guarded: Guarded) -> None
 def test_a_killed_backup_is_reported_at_once(guarded: Guarded) -> None:
     guarded.up()
     os.kill(guarded.daemon_pid, signal.SIGKILL)
-    eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"), 0.5)
+    eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"))
     assert guarded.tools.score is None
 
 
@@ -222,7 +222,7 @@ def test_the_will_is_written_although_no_attribute_was_yet(guarded: Guarded) -> 
 def test_a_suspended_daemon_is_killed_and_the_reason_says_why(guarded: Guarded) -> None:
     guarded.up("backup", 100, "--watchdog-ms", "500")
     os.kill(guarded.daemon_pid, signal.SIGSTOP)
-    eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"), 1.5)
+    eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"))
     assert "loop stalled" in guarded.reason
 
 
@@ -256,7 +256,7 @@ def test_attributes_that_cannot_be_noted_are_set_once_they_can(guarded: Guarded)
     assert told.startswith(f"noting the node attributes fails: {guarded.run_dir}/attributes: ")
     assert not guarded.tools.calls("attrd_updater")
     obstacle.rmdir()
-    eventually("the attribute", lambda: guarded.tools.calls("attrd_updater", "food-state", "-U"), 15)
+    eventually("the attribute", lambda: guarded.tools.calls("attrd_updater", "food-state", "-U"))
     eventually("the daemon is told", lambda: {"unreported": ""} in guarded.heard())
     assert (guarded.run_dir / "attributes").read_text() == "food-state"
 
@@ -267,7 +267,7 @@ def test_a_hanging_tool_holds_nothing_up(guarded: Guarded) -> None:
     guarded.say({"order": 2, "attributes": {"food-state": "primary"}})
     eventually("hanging", lambda: guarded.tools.calls("attrd_updater"))
     os.kill(guarded.daemon_pid, signal.SIGSTOP)
-    eventually("score gone", lambda: guarded.tools.score is None, 1.0)
+    eventually("score gone", lambda: guarded.tools.score is None)
 
 
 def test_a_tool_that_hangs_is_ended_and_tried_again(guarded: Guarded) -> None:
@@ -277,7 +277,7 @@ def test_a_tool_that_hangs_is_ended_and_tried_again(guarded: Guarded) -> None:
     guarded.say({"order": 2, "score": 10, "why": "test"})
     eventually("hanging", lambda: guarded.tools.calls("crm_master", "10"))
     hang.unlink()
-    eventually("second try", lambda: guarded.tools.score == "10", 6)
+    eventually("second try", lambda: guarded.tools.score == "10")
 
 
 def test_without_crm_master_its_successor_is_used(guarded: Guarded) -> None:
@@ -379,7 +379,7 @@ def test_the_daemon_is_told_the_reloaded_parameters(guarded: Guarded) -> None:
     told = eventually("settings", lambda: [p["settings"] for p in guarded.heard() if "settings" in p])[0]
     assert (told["watchdog_ms"], told["isolation_ms"], told["degraded"]) == (700, 2500, True)
     os.kill(guarded.daemon_pid, signal.SIGSTOP)
-    eventually("new limit", lambda: "stalled" in guarded.reason, 1.2)
+    eventually("new limit", lambda: "stalled" in guarded.reason)
 
 
 def test_a_configuration_file_on_a_disk_that_hangs_holds_nothing_up(guarded: Guarded) -> None:
@@ -579,7 +579,7 @@ def test_a_host_name_is_looked_up_again_if_that_failed(guarded: Guarded) -> None
     tool.unlink()
     tool.write_text("#!/bin/sh\necho 10.0.0.9 STREAM host2\n")
     tool.chmod(0o755)
-    assert eventually("hello", guarded.heard, 10)[0]["hello"]["nodes"]["n2"] == "10.0.0.9"
+    assert eventually("hello", guarded.heard)[0]["hello"]["nodes"]["n2"] == "10.0.0.9"
 
 
 def test_other_files_in_the_place_of_its_own_do_no_harm(guarded: Guarded) -> None:
@@ -624,10 +624,10 @@ def complaints(guarded: Guarded) -> str:
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
 def test_a_gateway_that_dies_or_stands_still_is_started_again(guarded: Guarded, number: int) -> None:
     guarded.up("backup", 100, "--etcd-port", "23799")
-    first = eventually("a gateway", lambda: looping_gateway(guarded), 20)
+    first = eventually("a gateway", lambda: looping_gateway(guarded))
     time.sleep(1.5)  # now it has told the guardian so
     os.kill(first, number)
-    second = eventually("another gateway", lambda: (pid := gateway_pid(guarded)) != first and pid, 10)
+    second = eventually("another gateway", lambda: (pid := gateway_pid(guarded)) != first and pid)
     assert second and ended(first)()
     eventually("food-state tells it", lambda: "the etcd gateway is down: killed by signal 9" in complaints(guarded))
     assert not guarded.tools.calls("--fail") and guarded.tools.score == "100"

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 import zmq
 from support.daemons import Cluster, level
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.client.channels import Channels, Settings
 from food.client.errors import PermissionDenied, Refused, Unavailable
@@ -76,7 +76,7 @@ def cluster():
                 except Refused as error:  # the primary has not heard from every member yet
                     assert error.reason == "older_member"
 
-            wait(first, 30, "the first role was not made")
+            eventually("the first role was not made", first)
             for change, *args in CHANGES:
                 root("w", "auth", change, args)
         level(made)

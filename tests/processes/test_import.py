@@ -17,7 +17,7 @@ from support.imports import content, shown
 from support.marks import only_long
 from support.older_versions import install, source_tree
 from support.paths import ROOT, SUPPORT
-from support.waiting import eventually, wait
+from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.errors import Refused, Unavailable
@@ -53,7 +53,7 @@ def on_disks(cluster):
 @contextmanager
 def gateway_of(node):
     with closing(Gateway.beside(node)) as gateway:
-        wait(gateway.ready, 30, "the gateway does not become healthy")
+        eventually("the gateway does not become healthy", gateway.ready)
         yield gateway
 
 
@@ -143,7 +143,7 @@ def test_what_clients_and_operators_see(tmp_path, wanted, capsys):
                 answer = gateway.call(call, **fields)
                 assert answer["code"] == 14 and "--give-up" in answer["message"]
             assert "--give-up" in json.dumps([*gateway.watch(key=key)])
-            wait(lambda: not gateway.ready(), 30, "the gateway calls itself healthy")
+            eventually("the gateway calls itself healthy", lambda: not gateway.ready())
             watches.append(gateway.watch(key=key, start_revision=revision + 500))
             assert next(watches[-1])["result"]["created"]
 
@@ -214,7 +214,7 @@ def test_the_primary_is_killed(tmp_path, wanted, step, delay_s):
             assert code in (3, 4) or (delay_s and step == STEPS - 1)
             primary = lead(cluster)
             if 0 < step < STEPS - 1:
-                eventually("a client is refused", lambda: seen["importing"], 30)
+                eventually("a client is refused", lambda: seen["importing"])
                 with client(cluster, timeout_s=30) as food:
                     while report(primary)["last"] < 120:
                         with suppress(Refused):
@@ -224,7 +224,7 @@ def test_the_primary_is_killed(tmp_path, wanted, step, delay_s):
             assert primary.request("demote")["rc"] == 0
             cluster.promote("n1", 30)
             assert foodctl(cluster, "restore", tmp_path / "etcd.db") == 0
-            eventually("a client sees the keys", lambda: seen[len(wanted.rows)], 30)
+            eventually("a client sees the keys", lambda: seen[len(wanted.rows)])
         assert {*seen} <= {0, "importing", len(wanted.rows)}
         assert on_disks(cluster) == (wanted.rows, wanted.leases)
 
@@ -248,5 +248,5 @@ def test_an_older_member_keeps_imports_and_leases_below_0_out(tmp_path, wanted, 
         cluster["n3"].kill()
         install(cluster["n3"], ROOT)
         cluster["n3"].start()
-        wait(lambda: foodctl(cluster, "restore", path) == 0, 30, "the import is still refused")
+        eventually("the import is still refused", lambda: foodctl(cluster, "restore", path) == 0)
         assert on_disks(cluster) == (wanted.rows, wanted.leases)

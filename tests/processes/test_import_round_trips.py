@@ -14,7 +14,7 @@ from support.daemons import Cluster
 from support.etcd_snapshots import expected_rows, sample
 from support.gateways import Gateway
 from support.marks import only_long
-from support.waiting import eventually, wait
+from support.waiting import eventually
 
 from food.foodctl.command_line import main
 
@@ -93,7 +93,7 @@ def etcd(data_dir):
     with open(f"{data_dir}.log", "w") as log:
         server = subprocess.Popen([program("etcd"), f"--data-dir={data_dir}", *MEMBER, *urls, *quick], stderr=log)
     try:
-        eventually("etcd serves", serves, 30)
+        eventually("etcd serves", serves)
         yield station
         assert server.poll() is None, "etcd has ended"
     finally:
@@ -108,7 +108,7 @@ def food_from(path):
         assert main(["--endpoints", cluster["n1"].endpoint, "--timeout", "30", "restore", str(path)]) == 0
         del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
         with closing(Gateway.beside(cluster["n1"])) as gateway:
-            wait(gateway.ready, 30, "the gateway does not become healthy")
+            eventually("the gateway does not become healthy", gateway.ready)
             yield Station(gateway.endpoint)
 
 

@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 import pytest
 from support.daemons import Cluster, report
 from support.gateways import gateways
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.gateway.logins import PENALTY_S
 
@@ -56,7 +56,7 @@ def world():
         with gateways(cluster) as found:
             anybody = Login(found["n2"])
             assert anybody("auth/authenticate", name="root") == "etcdserver: authentication is not enabled"
-            wait(lambda: type(anybody("auth/role/add", name="app")) is dict, 30, "the first role is not made")
+            eventually("the first role is not made", lambda: type(anybody("auth/role/add", name="app")) is dict)
             anybody.ok("auth/role/grant", name="app", perm={"permType": "READWRITE", **APP})
             for name, role in (("root", "root"), ("alice", "app")):
                 anybody.ok("auth/user/add", name=name, password="secret")
@@ -123,7 +123,7 @@ def test_a_token_outlives_a_failover_but_not_its_password(world):
     cluster, found = world
     alice = Login(found["n1"], "alice")
     cluster["n1"].kill()
-    wait(lambda: cluster["n2"].request("promote")["rc"] == 0, 60, "n2 is not promoted")
+    eventually("n2 is not promoted", lambda: cluster["n2"].request("promote")["rc"] == 0)
     alice.gateway = found["n3"]
     alice.ok("kv/put", key=b"app/k")
     Login(found["n2"], "root").ok("auth/user/changepw", name="alice", password="another")

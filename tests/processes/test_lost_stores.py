@@ -15,7 +15,7 @@ from support import older_versions
 from support.daemons import Cluster, client, report
 from support.paths import ROOT
 from support.real_node import RealNode
-from support.waiting import eventually, wait
+from support.waiting import eventually
 
 from food import Client
 from food.foodctl.command_line import main as foodctl
@@ -47,7 +47,7 @@ def commands(text: str) -> list[str]:
 def restart_and_wait(node: RealNode) -> str:
     """Returns what food says."""
     assert node("stop") == OK and node("start") == OK, node.errors
-    wait(lambda: WAITS in node.log, 20, "food does not say that it waits")
+    eventually("food does not say that it waits", lambda: WAITS in node.log)
     assert node.tools.score is None
     return str(node.report()["self"]["why"])
 
@@ -55,7 +55,7 @@ def restart_and_wait(node: RealNode) -> str:
 @pytest.mark.parametrize("loss", ["mv data old", "mkdir old && mv data/* old"])
 def test_a_store_leaves_under_the_running_daemon_and_is_brought_back(node: RealNode, loss: str) -> None:
     subprocess.run(loss, shell=True, cwd=node.directory, check=True)
-    wait(lambda: "was moved, deleted or replaced while food ran" in node.log, 20, "the daemon goes on")
+    eventually("the daemon goes on", lambda: "was moved, deleted or replaced while food ran" in node.log)
     move = commands(restart_and_wait(node))[1]
     node.kill("guardian.lock")  # so the empty store leaves its write-ahead log behind
     assert node("stop") == OK and (node.data_dir / "food.db-wal").exists()
@@ -75,7 +75,7 @@ def test_a_founding_needs_the_command_and_its_yes(node: RealNode, capsys: pytest
     assert foodctl([*here, *words]) == 6
     assert "n1 had data" in capsys.readouterr().err
     assert foodctl([*here, "--timeout", "0.5", *words, yes]) in (3, 4), "nobody has promoted it yet"
-    wait(lambda: node.tools.score, 20, "it is not ready")
+    eventually("it is not ready", lambda: node.tools.score)
     assert node("promote") == OK, node.errors
     with node.client() as food:
         assert food.get("lamp") is None
@@ -105,8 +105,8 @@ def test_a_released_food_founds_nothing_with_a_node_whose_store_was_set_aside(tm
         older_versions.install(n2, tmp_path)
         for one in cluster:
             one.start()
-        wait(lambda: WAITS in report(n1)["self"]["why"], 20, "n1 does not wait")
-        wait(lambda: "it had a store, see its food-state" in report(n2)["self"]["why"], 20, "n2 does not wait")
+        eventually("n1 does not wait", lambda: WAITS in report(n1)["self"]["why"])
+        eventually("n2 does not wait", lambda: "it had a store, see its food-state" in report(n2)["self"]["why"])
         assert (n1.score, n2.score) == (None, None)
         assert "not founding" in n2.request("promote")["reason"]
         assert n2.request("demote")["rc"] == OK

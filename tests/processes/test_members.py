@@ -12,7 +12,7 @@ import pytest
 from support.daemons import Cluster, Node, ask, level, report
 from support.load_process import Load, judge
 from support.marks import only_long
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.core.membership import ANSWERING_MS
 from food.foodctl.command_line import main
@@ -55,8 +55,8 @@ def test_a_lost_disk_is_replaced_under_load(cluster: Cluster, capsys: pytest.Cap
     n1, n2, n3 = cluster
     with Load(cluster, 60) as load:
         old = wiped(n3)
-        wait(lambda: "foodctl member replace n3" in why(n3), 10, "no remedy is named")
-        wait(lambda: votes(n1, "n3") == [False, True], 10, "the primary does not see both stores")
+        eventually("no remedy is named", lambda: "foodctl member replace n3" in why(n3))
+        eventually("the primary does not see both stores", lambda: votes(n1, "n3") == [False, True])
         foodctl(cluster, "add", "n3", code=6)
         assert "the former store of n3 still counts: foodctl member replace n3" in capsys.readouterr().err
         foodctl(cluster, "replace", "n3")
@@ -71,7 +71,7 @@ def test_a_lost_disk_is_replaced_under_load(cluster: Cluster, capsys: pytest.Cap
         assert old not in [row["store"] for row in listed["stores"]]
         n2.kill()  # from now on every write needs the new disk
         judge(load.end(), 100)
-    wait(lambda: n3.score == 100, 10, f"n3 is not eligible: {n3.why}")
+    eventually(f"n3 is not eligible: {n3.why}", lambda: n3.score == 100)
 
 
 def test_a_node_is_added_and_one_removed_under_load(capsys: pytest.CaptureFixture[str]) -> None:
@@ -88,14 +88,14 @@ def test_a_node_is_added_and_one_removed_under_load(capsys: pytest.CaptureFixtur
                 if node.alive:
                     node.send(nodes=ALL)
             n4.start()
-            wait(lambda: "foodctl member add n4" in why(n4), 10, "it is no learner")
+            eventually("it is no learner", lambda: "foodctl member add n4" in why(n4))
             foodctl(cluster, "add", "n4")
             assert capsys.readouterr().out == "member list 2: n1, n2, n3, n4; any 3 of 4 suffice for writes\n"
             for node in cluster:
                 node.send(nodes={name: at for name, at in ALL.items() if name != "n3"})
             n3.kill()
             left = "n3 left Corosync, still counts: foodctl member remove n3"
-            wait(lambda: left in n1.request("status")["status"], 10, "what is left over is not named")
+            eventually("what is left over is not named", lambda: left in n1.request("status")["status"])
             assert next(row["state"] for row in report(n1)["members"] if row["node"] == "n3").endswith(left)
             foodctl(cluster, "remove", "n3")
             assert "member list 3: n1, n2, n4; any 2 of 3" in capsys.readouterr().out
@@ -116,7 +116,7 @@ def test_two_of_three_found_and_the_third_is_added(capsys: pytest.CaptureFixture
         n3.kill()
         shutil.rmtree(n3.data_dir)
         n3.data_dir.mkdir()
-        wait(lambda: "waiting for n3" in why(n2), 10, "n1 and n2 do not know each other")
+        eventually("n1 and n2 do not know each other", lambda: "waiting for n3" in why(n2))
         foodctl(cluster, "found", "n1", "n9", code=6)
         assert "the address of n9 is not known" in capsys.readouterr().err
         foodctl(cluster, "list")
@@ -132,9 +132,9 @@ def test_two_of_three_found_and_the_third_is_added(capsys: pytest.CaptureFixture
         refused = ask(n1, [0, "m", ["found", ["n1"]]])
         assert refused == [0, "refused", {"text": "n1 has a log: its cluster is founded already"}]
         n3.start()
-        wait(lambda: "foodctl member add n3" in why(n3), 10, "it is no learner")
+        eventually("it is no learner", lambda: "foodctl member add n3" in why(n3))
         n2.kill(signal.SIGSTOP)  # as if it were just starting
-        wait(lambda: "n2 is silent" in why(n1), 10, "n1 does not miss n2")
+        eventually("n1 does not miss n2", lambda: "n2 is silent" in why(n1))
         time.sleep(ANSWERING_MS / 1000)
         answers_again = threading.Timer(5, n2.kill, (signal.SIGCONT,))
         answers_again.start()
@@ -156,9 +156,9 @@ def test_the_survivor_of_two_goes_on_alone(capsys: pytest.CaptureFixture[str]) -
     with Cluster(2, PORT) as cluster:
         n1, n2 = cluster
         cluster.promote("n2")
-        wait(lambda: n1.shown()["process"], 10, "n1 is not shown in Pacemaker")
-        wait(lambda: [order for order in n2.orders if "look" in order], 10, "n2 does not ask whether n1 runs")
-        wait(lambda: _either_could_go_on(cluster), 10, "n2 has not seen that n1 runs")
+        eventually("n1 is not shown in Pacemaker", lambda: n1.shown()["process"])
+        eventually("n2 does not ask whether n1 runs", lambda: [order for order in n2.orders if "look" in order])
+        eventually("n2 has not seen that n1 runs", lambda: _either_could_go_on(cluster))
         n1.kill()
         assert main(["--endpoints", n2.endpoint, "put", "k", "v"]) == 0
         capsys.readouterr()
@@ -177,10 +177,10 @@ def test_a_lost_disk_of_two_is_replaced_under_load(capsys: pytest.CaptureFixture
         n1, n2 = cluster
         cluster.promote("n2")
         with Load(cluster, 60) as load:
-            wait(lambda: n1.score == 100, 10, "n1 is not in sync")
-            wait(lambda: _either_could_go_on(cluster), 10, "n2 has not seen that n1 runs")
+            eventually("n1 is not in sync", lambda: n1.score == 100)
+            eventually("n2 has not seen that n1 runs", lambda: _either_could_go_on(cluster))
             n1.kill(signal.SIGSTOP)
-            wait(lambda: "writes wait: n1 is silent" in why(n2), 10, "n2 does not miss n1")
+            eventually("n2 does not miss n1", lambda: "writes wait: n1 is silent" in why(n2))
             time.sleep(ANSWERING_MS / 1000)
             assert main(["--endpoints", n2.endpoint, "--timeout", "2", "member", "replace", "n1"]) == 3
             assert "n1 shows no new store: food must run there" in capsys.readouterr().err
@@ -190,8 +190,8 @@ def test_a_lost_disk_of_two_is_replaced_under_load(capsys: pytest.CaptureFixture
             foodctl(cluster, "replace", "n1")
             voting = {row["node"]: row["store"] for row in report(n2)["members"] if row["voting"]}
             assert voting.keys() == {"n1", "n2"} and voting["n1"] == report(n1)["self"]["store"] != old
-            wait(lambda: n1.score == 100, 10, "n1 is not in sync with its new disk")
-            wait(lambda: _either_could_go_on(cluster), 10, "n1 has not seen that n2 runs")
+            eventually("n1 is not in sync with its new disk", lambda: n1.score == 100)
+            eventually("n1 has not seen that n2 runs", lambda: _either_could_go_on(cluster))
             n2.kill()  # from now on only the new disk has what was acknowledged
             cluster.promote("n1")
             judge(load.end(), 100)

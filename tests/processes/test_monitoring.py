@@ -19,7 +19,7 @@ from support.daemons import Cluster
 from support.gateways import Gateway, gateways
 from support.paths import ROOT
 from support.real_node import RealNode
-from support.waiting import ended, wait
+from support.waiting import ended, eventually
 
 from food.guardian import locks
 
@@ -156,30 +156,30 @@ def test_prometheus_reads_every_metric_and_the_dashboard_finds_them(tmp_path: Pa
     issue(tmp_path, "127.0.0.1")
     files = f"--cert={tmp_path}/node.pem", f"--key={tmp_path}/node.key", f"--ca={tmp_path}/ca.pem"
     with started("--local=group", f"--metrics-port={METRICS_PORT}", *files) as (cluster, doors):
-        wait(lambda: doors["n2"].call("kv/put", key=b"a", value=b"1").get("header"), 30, "no write")
-        wait(lambda: "food_promotion_unserved_seconds" in doors["n1"].get("/metrics")[1], 30, "no history")
-        wait(
-            lambda: re.search(r"^food_writes_total [1-9]", doors["n2"].get("/metrics")[1], re.M), 30, "no write counted"
+        eventually("no write", lambda: doors["n2"].call("kv/put", key=b"a", value=b"1").get("header"))
+        eventually("no history", lambda: "food_promotion_unserved_seconds" in doors["n1"].get("/metrics")[1])
+        eventually(
+            "no write counted", lambda: re.search(r"^food_writes_total [1-9]", doors["n2"].get("/metrics")[1], re.M)
         )
         given = set(re.findall(r"^(food_\w+)", doors["n1"].get("/metrics")[1], re.M))
         with prometheus(tmp_path, [f"{door.address}:{METRICS_PORT}" for door in doors.values()]):
             wanted = given.union(*(re.findall(r"\bfood_\w+", path.read_text()) for path in (RULES, DASHBOARD)))
-            wait(lambda: wanted <= scraped(), 60, f"Prometheus lacks some of {sorted(wanted)}")
+            eventually(f"Prometheus lacks some of {sorted(wanted)}", lambda: wanted <= scraped())
             for panel in json.loads(DASHBOARD.read_text())["panels"]:
                 for target in panel["targets"]:
-                    wait(
-                        lambda expr=target["expr"]: ask("query", query=expr)["result"], 60, f"no data: {target['expr']}"
+                    eventually(
+                        f"no data: {target['expr']}", lambda expr=target["expr"]: ask("query", query=expr)["result"]
                     )
             alerts = ask("alerts")["alerts"]
             assert [alert for alert in alerts if alert["state"] == "firing"] == []
 
-            wait(lambda: not no_failover(), 60, "a healthy cluster is said to survive no failover")
+            eventually("a healthy cluster is said to survive no failover", lambda: not no_failover())
             cluster["n3"].kill()
             why = "would stop writes: no majority would be left: n3 does not answer."
             summary = f"food serves, but the loss of one node could stop it. Losing n1 {why} Losing n2 {why}"
-            wait(lambda: no_failover() == [summary], 60, "the alert does not say why")
+            eventually("the alert does not say why", lambda: no_failover() == [summary])
             cluster["n3"].start()
-            wait(lambda: not no_failover(), 60, "the alert does not end")
+            eventually("the alert does not end", lambda: not no_failover())
 
 
 def test_a_node_counts_its_failures_and_what_clients_ask(tmp_path: Path) -> None:
@@ -191,7 +191,7 @@ def test_a_node_counts_its_failures_and_what_clients_ask(tmp_path: Path) -> None
         pid = locks.holder(str(node.run_dir / locks.DAEMON_LOCK))
         assert pid
         os.kill(pid, signal.SIGKILL)
-        wait(ended(pid), 10, "the daemon has ended")
+        eventually("the daemon has ended", ended(pid))
         assert node("stop") == 0, node.errors
         node.up()
         assert node.report()["failures"] == 1

@@ -8,7 +8,7 @@ import time
 from support.daemons import Cluster, ask, client, level
 from support.next_version import NEXT
 from support.paths import SUPPORT
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.shared.codec import pack
 
@@ -21,13 +21,13 @@ def test_a_new_operation_comes_into_use_with_the_last_member_that_is_updated() -
     with Cluster(3, PORT) as cluster:
         n1, n2, n3 = cluster
         cluster.promote("n1")
-        wait(lambda: ask(n1, GRANT)[1] in (0, "lease_exists"), 5, "the log does not get today's version")
+        eventually("the log does not get today's version", lambda: ask(n1, GRANT)[1] in (0, "lease_exists"))
         with client(cluster) as writer:
             for node in (n3, n2):
                 node.kill(signal.SIGTERM)
                 node.program = [str(SUPPORT / "next_version.py")]
                 node.start()
-                wait(lambda node=node: node.score is not None, 15, f"{node.name} does not come back: {node.why}")
+                eventually(f"{node.name} does not come back: {node.why}", lambda node=node: node.score is not None)
                 writer.put(b"k", b"v")
             refused = ask(n1, REPLACE)
             assert refused[1] == "bad_request", "the older primary does not even know it"
@@ -38,12 +38,12 @@ def test_a_new_operation_comes_into_use_with_the_last_member_that_is_updated() -
             n1.kill(signal.SIGTERM)
             n1.program = n2.program
             n1.start()
-            wait(lambda: ask(n2, REPLACE)[1] == 0, 15, "it stays refused")
+            eventually("it stays refused", lambda: ask(n2, REPLACE)[1] == 0)
             level(cluster)
             n1.kill(signal.SIGTERM)
             n1.program = None
             n1.start()
-            wait(lambda: n1.exiting, 15, "an older food runs with a log that it does not know")
+            eventually("an older food runs with a log that it does not know", lambda: n1.exiting)
             assert f"log has version {NEXT}, which this food does not know: update food here" in str(n1.exiting)
             n1.kill()
             n1.program = n2.program

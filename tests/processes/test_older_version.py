@@ -20,7 +20,7 @@ from support.load_process import Load, judge
 from support.marks import only_long
 from support.older_versions import install, source_tree
 from support.paths import ROOT, SUPPORT
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.client.errors import ProtocolError, Refused
 from food.foodctl.command_line import main as foodctl
@@ -49,7 +49,7 @@ def replace(node: Node, tree: Path) -> None:
         node.kill(signal.SIGTERM)
     install(node, tree)
     node.start()
-    wait(lambda: node.score is not None, 15, f"{node.name} does not come back with the other version: {node.why}")
+    eventually(f"{node.name} does not come back with the other version: {node.why}", lambda: node.score is not None)
     time.sleep(WRITES_S)
 
 
@@ -138,7 +138,7 @@ def test_a_food_that_knows_no_node_that_is_away_refuses_the_store_and_leaves_it(
             n1.kill(signal.SIGTERM)
             install(n1, source_tree(NOVEMBER, tmp_path))
             n1.start()
-            wait(lambda: n1.exiting, 15, "no reason was given")
+            eventually("no reason was given", lambda: n1.exiting)
             assert n1.exiting and "has format 4" in n1.exiting and "install the food that wrote it" in n1.exiting
             n1.kill()
             assert not list(n1.data_dir.glob("set-aside-*"))
@@ -157,12 +157,12 @@ def test_once_the_last_member_was_updated_no_node_goes_back(older: Path) -> None
         n3 = cluster["n3"]
         cluster.promote("n1")
         with client(cluster) as writer:
-            wait(lambda: writer.put(b"k", b"v") > 2, 10, "nothing is written")
+            eventually("nothing is written", lambda: writer.put(b"k", b"v") > 2)
             level(cluster)
             n3.kill(signal.SIGTERM)
             install(n3, older)
             n3.start()
-            wait(lambda: n3.exiting, 15, "no reason was given")
+            eventually("no reason was given", lambda: n3.exiting)
             assert n3.exiting and "has format 5" in n3.exiting and "install the food that wrote it" in n3.exiting
             n3.kill()
             install(n3, ROOT)

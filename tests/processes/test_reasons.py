@@ -70,12 +70,12 @@ def test_a_lock_file_that_was_removed_is_named(node, lock):
 def test_after_the_restart_an_attribute_says_when_and_why_food_failed(real):
     state, failure = (real.tools.directory / f"attribute.food-{name}" for name in ("state", "last-failure"))
     assert real("start") == 0
-    eventually("the attributes", state.exists, 10)
+    eventually("the attributes", state.exists)
     real.kill(locks.DAEMON_LOCK)
     eventually("the report", lambda: real.tools.calls("crm_resource --fail"))
     assert not failure.exists(), "it would abort the transition that recovers food"
     assert real("stop") == 0 and real("start") == 0
-    text = eventually("the reason", lambda: failure.exists() and failure.read_text(), 10)
+    text = eventually("the reason", lambda: failure.exists() and failure.read_text())
     assert re.fullmatch(r"[\d-]{10} [\d:]{8} killed by signal 9 \(SIGKILL\)\n", text)
     assert real("monitor", **RECURRING) == 0
     assert real("stop") == 0 and not failure.exists()
@@ -110,6 +110,6 @@ def test_a_full_run_directory(on_a_small_run):
     moving = node.run_dir / "moving"
     eventually("the time of its death", lambda: moving.exists() and moving.stat().st_mtime < time.monotonic())
     assert node("demote") == 0
-    eventually("a failed monitor", lambda: node("monitor", **RECURRING) == 7, 10)
+    eventually("a failed monitor", lambda: node("monitor", **RECURRING) == 7)
     assert "is full, so the reason is only in food's log" in node.reason
     assert node("stop") == 0 and node.tools.score is None

@@ -7,7 +7,7 @@ import re
 
 import pytest
 from support.daemons import Cluster, client, level
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.foodctl.command_line import main
 
@@ -51,7 +51,7 @@ def test_renamed_nodes_count_once_and_the_commands_shown_tidy_up(capsys: pytest.
             f"losing {second} would stop writes: {first} cannot go on alone while it is listed as n1",
         ]
         line = "; ".join([f"FOOD WARNING - {first} is primary, 2 of 2 in sync", *advice, *obstacles])
-        wait(lambda: foodctl("check").startswith(f"{line} | members=2 in_sync=2 "), 30, "check does not say so")
+        eventually("check does not say so", lambda: foodctl("check").startswith(f"{line} | members=2 in_sync=2 "))
         assert cluster[first].request("status")["status"].endswith("; ".join(["2 of 2 in sync", *advice]))
         rows = json.loads(foodctl("--output", "json", "status"))["members"]
         assert [(row["node"], row["role"], row["votes"], row["in_sync"]) for row in rows] == [
@@ -64,9 +64,9 @@ def test_renamed_nodes_count_once_and_the_commands_shown_tidy_up(capsys: pytest.
         follow("n2")
         cluster[first].request("demote")
         cluster.promote(second, 60)
-        wait(lambda: "is listed as n1: foodctl" in foodctl("check"), 30, "the former primary is not named")
+        eventually("the former primary is not named", lambda: "is listed as n1: foodctl" in foodctl("check"))
         follow("n1")
         tidy = f"FOOD OK - {second} is primary, 2 of 2 in sync | "
-        wait(lambda: foodctl("check").startswith(tidy), 30, "something is left over")
+        eventually("something is left over", lambda: foodctl("check").startswith(tidy))
         with client(cluster) as food:
             food.put("lamp", "on")

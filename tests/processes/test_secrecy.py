@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from support.daemons import Cluster
 from support.paths import ROOT
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.errors import Unavailable
@@ -120,7 +120,7 @@ def test_a_client_without_the_right_key_is_told_so(
             return all(words in failed.get(endpoint, "") for endpoint in cluster.endpoints)
 
         # Who hangs up first is a matter of luck: tried again, every endpoint gives the reason.
-        wait(told, 10, f"not every endpoint says {words}")
+        eventually(f"not every endpoint says {words}", told)
     with Client([str(cluster["n1"].run_dir / "client.sock")]) as client:
         (own, *_) = (answer["self"] for answer in client.status().answers.values() if answer)
         assert sum(own["refused"].values()) > 0
@@ -182,14 +182,14 @@ def test_keys_change_under_a_writer_without_a_change_of_role(cluster: Cluster) -
     before = [node.process.pid for node in cluster if node.process]
     with Client(cluster.endpoints, timeout_s=30.0) as client:
         count, ending = writing(client)
-        wait(lambda: count() > 50, 10, "no writes")
+        eventually("no writes", lambda: count() > 50)
         for node in cluster:
             node.send(settings=node.settings, keys=fresh.packet())
         replacement = write_key(cluster.directory / "new", client_keys(fresh))
         replacement.rename(cluster.key_file)
         cluster.keys = fresh
         at = count()
-        wait(lambda: count() > at + 50, 20, "no writes with the new keys")
+        eventually("no writes with the new keys", lambda: count() > at + 50)
         ending.set()
         time.sleep(SETTLE_S)
         answers = [answer for answer in client.status().answers.values() if answer]
@@ -212,7 +212,7 @@ def test_a_node_that_missed_the_change_is_alone_and_comes_back_with_the_key(clus
     with Client(cluster.endpoints[:2]) as client:
         client.put(KEY, VALUE)
         n3.kill(signal.SIGCONT)
-        wait(lambda: "isolated" in n3.request("status")["status"], 10, "n3 does not notice")
+        eventually("n3 does not notice", lambda: "isolated" in n3.request("status")["status"])
         n3.send(settings=n3.settings, keys=fresh.packet())
-        wait(lambda: "in sync" in n3.request("status")["status"], 10, "n3 does not come back")
+        eventually("n3 does not come back", lambda: "in sync" in n3.request("status")["status"])
         assert client.get(KEY)

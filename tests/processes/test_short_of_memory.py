@@ -12,7 +12,7 @@ from support.daemons import Cluster, client, level, report
 from support.marks import only_long
 from support.memory import MIB, limited, mib
 from support.paths import ROOT
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.foodctl.command_line import main
 
@@ -74,7 +74,7 @@ def test_keys_are_salvaged_from_a_store_that_no_longer_fits(tmp_path: Path, capf
         node.program = limited(150)
         for _ in range(2):
             node.start()
-            wait(lambda: node.exiting, 60, "it did not end")
+            eventually("it did not end", lambda: node.exiting)
             assert "out of memory" in node.exiting
             node.process.wait()
         assert "starting without history" in logged(tmp_path)

@@ -7,7 +7,7 @@ import pytest
 from support.daemons import Cluster, client, level, report
 from support.marks import only_long
 from support.narrow_link import NarrowLink
-from support.waiting import wait
+from support.waiting import eventually
 
 from food import Put
 from food.client.retry import VALUE_BYTES_MAX
@@ -41,12 +41,12 @@ def test_a_catch_up_over_a_slow_link_ends_and_alarms_nobody(by, keys, value_byte
         batch = max(1, 100_000 // value_bytes)
         for first in range(0, keys, batch):
             food.txn(then=[Put(f"key/{first + n}", os.urandom(value_bytes)) for n in range(batch)])
-        wait(lambda: n3_seen_by(cluster["n1"])["answers"] is False, 60, "n1 does not miss n3")
+        eventually("n1 does not miss n3", lambda: n3_seen_by(cluster["n1"])["answers"] is False)
         cluster.addresses = {"n1": "127.0.2.1", "n2": "127.0.2.2", "n3": "127.0.1.3"}
         logged = len((tmp_path / "food.log").read_text())
         began, carried_bytes, states = time.monotonic(), link.outward.carried_bytes, []
         cluster["n3"].start()
-        wait(lambda: n3_seen_by(cluster["n1"])["answers"], 60, "n3 does not answer")
+        eventually("n3 does not answer", lambda: n3_seen_by(cluster["n1"])["answers"])
 
         def caught_up():
             food.put("beside", "it")
@@ -54,7 +54,7 @@ def test_a_catch_up_over_a_slow_link_ends_and_alarms_nobody(by, keys, value_byte
             states.append(n3_seen_by(cluster["n1"])["state"])
             return states[-1] == "in sync"
 
-        wait(caught_up, 90, "n3 does not catch up")
+        eventually("n3 does not catch up", caught_up, 90)
         took_s, share = time.monotonic() - began, (link.outward.carried_bytes - carried_bytes) / (keys * value_bytes)
         level(cluster, within_s=60)
         log = (tmp_path / "food.log").read_text()[logged:]

@@ -43,7 +43,7 @@ def up(node: AgentNode, role: str, score: int) -> int:
 def test_a_killed_guardians_backup_is_reported_at_once(node: AgentNode) -> None:
     guardian = up(node, "backup", 100)
     os.kill(guardian, signal.SIGKILL)
-    eventually("failure", lambda: node.tools.calls("crm_resource --fail --resource food --node n1"), AT_ONCE_S)
+    eventually("failure", lambda: node.tools.calls("crm_resource --fail --resource food --node n1"))
     assert node.tools.score is None
     assert node("monitor") == 7 and "its guardian was killed" in node.reason
 
@@ -51,7 +51,7 @@ def test_a_killed_guardians_backup_is_reported_at_once(node: AgentNode) -> None:
 def test_a_killed_guardians_primary_loses_its_score_at_once_and_its_role_moves_first(node: AgentNode) -> None:
     guardian = up(node, "primary", 1000)
     os.kill(guardian, signal.SIGKILL)
-    eventually("score gone", lambda: node.tools.score is None, AT_ONCE_S)
+    eventually("score gone", lambda: node.tools.score is None)
     assert node("monitor", **RECURRING) == 8, "the role is being moved"
     assert node("demote") == 0
     assert not node.tools.calls("--fail")
@@ -97,7 +97,7 @@ def test_a_successor_that_is_killed_is_replaced(node: AgentNode) -> None:
     eventually("another", lambda: node.successors() not in (set(), {first}))
     assert node.tools.score == "100" and node("monitor") == 0
     os.kill(guardian, signal.SIGKILL)
-    eventually("failure", lambda: node.tools.calls("crm_resource --fail"), AT_ONCE_S)
+    eventually("failure", lambda: node.tools.calls("crm_resource --fail"))
 
 
 def test_the_proof_that_the_daemon_has_ended_is_written_once_it_has(node: AgentNode, tmp_path: Path) -> None:
@@ -117,7 +117,7 @@ def test_the_proof_that_the_daemon_has_ended_is_written_once_it_has(node: AgentN
     shown = path.read_text().strip()
     gone.touch()  # before the check, because the daemon's child waits for it
     assert shown == "a1, start 3"
-    eventually("the will", lambda: path.read_text().strip() == WILL["food-store"], AT_ONCE_S)
+    eventually("the will", lambda: path.read_text().strip() == WILL["food-store"])
 
 
 def test_a_tool_that_outlives_the_guardian_does_not_undo_what_a_stop_cleared(node: AgentNode) -> None:

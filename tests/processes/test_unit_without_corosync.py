@@ -23,7 +23,7 @@ def test_the_start_fails_soon_and_food_comes_by_itself_with_corosync(tmp_path: P
             node.enable()
         assert not node.pid(locks.GUARDIAN_LOCK)
         down.unlink()
-        eventually("the daemon", (node.run_dir / "control.sock").exists, 60.0)
+        eventually("the daemon", (node.run_dir / "control.sock").exists)
         node.promoted()
     finally:
         node.close()

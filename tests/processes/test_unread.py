@@ -20,7 +20,7 @@ from support.gateways import Gateway
 from support.http2_wire import grpc_fields
 from support.marks import only_long
 from support.memory import MIB, Growth, limited
-from support.waiting import wait
+from support.waiting import eventually
 
 from food import aio
 from food.gateway import frames as http2
@@ -88,7 +88,7 @@ def ask(dealer: zmq.Socket[bytes], asked: list[Any], times: int) -> None:
 
 def served_after(node: Node, askers: int) -> None:
     with client(node.cluster, timeout_s=30) as other:
-        wait(lambda: other.count(b"asked ") == askers, 60, "not all requests were taken")
+        eventually("not all requests were taken", lambda: other.count(b"asked ") == askers)
         found = other.get(b"large")
         assert found and found.value == VALUE
 
@@ -195,7 +195,7 @@ def gateway(node: Node) -> Iterator[Gateway]:
         for number in range(8):
             writer.put(b"many/%d" % number, VALUE)
     with contextlib.closing(Gateway.beside(node)) as started:
-        wait(started.ready, 30, "the gateway does not become healthy")
+        eventually("the gateway does not become healthy", started.ready)
         yield started
 
 
@@ -234,7 +234,7 @@ def at_rest(node: Node) -> None:
         seen.append((found["reads"][0], found["writes"][0]))
         return len(seen) > 5 and seen[-5] == seen[-1]
 
-    wait(unchanged, 60, "the gateway goes on reading")
+    eventually("the gateway goes on reading", unchanged)
 
 
 ONE, MANY = {"key": b"large"}, {"key": b"many/", "range_end": b"many0"}

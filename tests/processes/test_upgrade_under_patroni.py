@@ -25,7 +25,7 @@ from support.gateways import Endpoint, Gateway
 from support.marks import only_long
 from support.older_versions import install, source_tree
 from support.paths import ROOT
-from support.waiting import eventually, wait
+from support.waiting import eventually
 
 pytestmark = [only_long, pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become the user postgres")]
 
@@ -126,7 +126,7 @@ class Nodes:
         if not any(report(node).get("role") == "primary" for node in self.cluster):
             lead(self.cluster)
         for node in nodes:
-            wait(self.gateways[node.name].ready, WAIT_S, f"{node.name}'s gateway does not become healthy")
+            eventually(f"{node.name}'s gateway does not become healthy", self.gateways[node.name].ready)
             self.serving.append(self.gateways[node.name])
 
     def replace(self, node, tree):
@@ -143,8 +143,8 @@ class Nodes:
             food.put("/service/main/config", json.dumps(config | {"mark": mark}))
         roles = {one.name: "leader" if one.name == leader else "replica" for one in self.patronis}
         for one in self.patronis:
-            eventually(f"{one.name} sees {mark}", lambda one=one: one.get("/config").get("mark") == mark, WAIT_S)
-            eventually(f"{one.name} sees {roles}", lambda one=one: one.roles() == roles, WAIT_S)
+            eventually(f"{one.name} sees {mark}", lambda one=one: one.get("/config").get("mark") == mark)
+            eventually(f"{one.name} sees {roles}", lambda one=one: one.roles() == roles)
 
 
 @contextlib.contextmanager
@@ -197,19 +197,19 @@ def test_patroni_keeps_seeing_its_leader_and_no_request_fails(tmp_path):
         for node in (n1, n2):
             nodes.patronis.append(Patroni(node, nodes.gateways[node.name], directory))
             stack.callback(nodes.patronis[-1].stop)
-            eventually("a leader", lambda: nodes.patronis[0].roles().get("n1") == "leader", WAIT_S)
+            eventually("a leader", lambda: nodes.patronis[0].roles().get("n1") == "leader")
         nodes.all_see("n1", "the release")
         with client(cluster) as food:
             holder = lock(stack, nodes, tmp_path / "holder")
-            eventually("the lock", (tmp_path / "holder").read_text, WAIT_S)
+            eventually("the lock", (tmp_path / "holder").read_text)
             waiter = lock(stack, nodes, tmp_path / "waiter")
-            eventually("a waiter", lambda: food.count("lock/") == 2, WAIT_S)
+            eventually("a waiter", lambda: food.count("lock/") == 2)
 
         with (counted := tmp_path / "counted").open("w") as out:
             argv = [sys.executable, "-c", PROGRAM, ",".join(cluster.endpoints)]
             program = subprocess.Popen(argv, cwd=older, stdin=subprocess.PIPE, stdout=out)
         stack.callback(program.kill)
-        eventually("the release's client writes", counted.read_text, WAIT_S)
+        eventually("the release's client writes", counted.read_text)
         with etcd_requests(nodes):
             for step, (node, tree) in enumerate([(n1, ROOT), (n2, ROOT), (n3, ROOT), (n2, older), (n2, ROOT)]):
                 nodes.replace(node, tree)
@@ -227,14 +227,14 @@ def test_patroni_keeps_seeing_its_leader_and_no_request_fails(tmp_path):
         for path in cluster.stores.glob("*/data/changes-*"):
             path.unlink()
         nodes.start(cluster, ROOT)
-        eventually("a revision that can be watched", lambda: report(n1)["revision"] > revision, WAIT_S)
+        eventually("a revision that can be watched", lambda: report(n1)["revision"] > revision)
         for one in nodes.patronis:
-            eventually("Patroni is back", one.roles, WAIT_S)
+            eventually("Patroni is back", one.roles)
         nodes.all_see("n1", "no history")
         nodes.patronis[0].switch_over("n2")
-        eventually("another leader", lambda: nodes.patronis[1].roles().get("n2") == "leader", WAIT_S)
+        eventually("another leader", lambda: nodes.patronis[1].roles().get("n2") == "leader")
         nodes.all_see("n2", "switched over")
 
         assert waiter.poll() is None and not (tmp_path / "waiter").read_text()
         holder.terminate()
-        eventually("the waiter has the lock", (tmp_path / "waiter").read_text, WAIT_S)
+        eventually("the waiter has the lock", (tmp_path / "waiter").read_text)

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from support.daemons import Cluster, level, report
 from support.paths import ROOT
-from support.waiting import wait
+from support.waiting import eventually
 
 from food import Client, PermissionDenied
 from food.foodctl import commands
@@ -82,7 +82,7 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
         assert "food backup 1" in backup.read_text(), "without users, an older foodctl can restore it"
         backup.unlink()
 
-        wait(lambda: root("role add app", None), 30, "the primary has not heard that all members know users")
+        eventually("the primary has not heard that all members know users", lambda: root("role add app", None))
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO("\ufeffsésame\r\n".encode())))
         for line in ("user add alice --password-file -", "role grant app readwrite app/ --prefix"):
             assert root(line) == "OK"
@@ -109,8 +109,8 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
             cluster["n3"].data_dir.mkdir()
             cluster["n1"].kill()
             cluster["n1"].start()
-            wait(lambda: report(cluster["n1"]), 30, "n1 does not start")
-            wait(lambda: cluster["n2"].request("promote")["rc"] == 0, 60, "n2 is not promoted")
+            eventually("n1 does not start", lambda: report(cluster["n1"]))
+            eventually("n2 is not promoted", lambda: cluster["n2"].request("promote")["rc"] == 0)
             cluster["n3"].start()  # the log's beginning is gone, so it needs a snapshot
             level(cluster, within_s=60)
             for root.node in ("n1", "n3", "n2"):

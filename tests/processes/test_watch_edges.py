@@ -20,7 +20,7 @@ from support.etcd_watchers import watchers
 from support.gateways import Follower, Gateway, gateways
 from support.marks import only_long
 from support.paths import ROOT
-from support.waiting import eventually, wait
+from support.waiting import eventually
 
 PORT = 20_710
 start = partial(subprocess.Popen, env=os.environ | {"ETCDCTL_API": "3"})
@@ -44,7 +44,7 @@ def restart(cluster, nodes, names):
     if len(names) > 1:
         lead(cluster)
     for name in names:
-        wait(nodes[name].ready, 60, f"{name}'s gateway does not become healthy")
+        eventually(f"{name}'s gateway does not become healthy", nodes[name].ready)
     level(cluster)
 
 
@@ -64,7 +64,7 @@ def test_no_watch_is_cancelled_while_all_nodes_restart(tmp_path):
             restart(cluster, nodes, names)
             watching.keep_busy()
         watching.check_idle()
-        eventually("foodctl's event", lambda: "idle/key" in told.read_text(), 30)
+        eventually("foodctl's event", lambda: "idle/key" in told.read_text())
         with client(cluster) as food:
             assert [event.key for event in food.changes("idle/", after=first).events] == [b"idle/key"]
 
@@ -93,7 +93,7 @@ def nginx(stack, directory, port, gateway):
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0
 
-    eventually("nginx", listens, 30)
+    eventually("nginx", listens)
     return process
 
 
@@ -145,7 +145,7 @@ def test_watchers_that_do_not_read_hold_little_memory_and_miss_nothing(tmp_path)
         for key in keys:
             food.put(key, VALUE)
         assert "header" in gateway.call("kv/put", key=b"other", value=b"served")
-        eventually("another watcher is served", lambda: other.events == [("other", "served")], 60)
+        eventually("another watcher is served", lambda: other.events == [("other", "served")])
         growth = [peak_mib(process) - mib for process, mib in zip((daemon, gateway.process), before, strict=True)]
         print(f"figure: watchers that do not read: the daemon grows by {growth[0]} MiB, the gateway by {growth[1]} MiB")
         assert max(growth) < GROWTH_MIB_MAX

@@ -82,13 +82,13 @@ def test_what_food_state_says_after_an_update_is_what_holds_after_the_next_start
     eventually("the good values are on the disk", kept.exists)
     assert (kept.stat().st_uid, kept.stat().st_mode & 0o777) == (os.geteuid(), 0o600)
     assert node("reload-agent", **wrong) == 0
-    eventually("food-state names the wrong ones", lambda: all(text in state(node) for text in expected), 10)
+    eventually("food-state names the wrong ones", lambda: all(text in state(node) for text in expected))
     lose_power(node)
     node.up(**wrong)
-    eventually("food-state names them again", lambda: all(text in state(node) for text in expected), 10)
+    eventually("food-state names them again", lambda: all(text in state(node) for text in expected))
     assert all(node.log.count(text) == 2 for text in expected), "at the reload and at the start"
     assert node("reload-agent", **good) == 0
-    eventually("nothing is wrong any more", lambda: state(node).endswith("1 of 1 in sync"), 10)
+    eventually("nothing is wrong any more", lambda: state(node).endswith("1 of 1 in sync"))
 
 
 def test_a_first_start_with_a_wrong_value_uses_the_default(node: RealNode) -> None:
@@ -106,8 +106,8 @@ def test_plaintext_never_returns_by_itself(node: RealNode) -> None:
     assert node.report()["self"]["keys"].startswith("PLAINTEXT")
     wrong = parameters(plaintext="insecure", key_file=secret)
     assert node("reload-agent", **wrong) == 0
-    eventually("keys", lambda: node.report()["self"]["keys"].startswith("keys "), 10)
-    eventually("food-state says so", lambda: "using plaintext=no" in state(node), 10)
+    eventually("keys", lambda: node.report()["self"]["keys"].startswith("keys "))
+    eventually("food-state says so", lambda: "using plaintext=no" in state(node))
     lose_power(node)
     node.up(**wrong)
     assert node.report()["self"]["keys"].startswith("keys ")
@@ -120,20 +120,20 @@ def test_a_configuration_file_that_breaks_is_noticed_and_the_next_start_survives
     named = parameters(config=str(config))
     node.up(**named)
     config.write_text(f"port = {port}O\n")
-    eventually("food-state says so", lambda: "the configuration file is not TOML" in state(node), REHEARSED_S)
+    eventually("food-state says so", lambda: "the configuration file is not TOML" in state(node))
     assert state(node).endswith("; using its last good content")
     lose_power(node)
     node.up(**named)
     assert node.report()["members"][0]["endpoint"] == f"{ADDRESS}:{int(port) + 2}"
-    eventually("food-state says so again", lambda: state(node).endswith("; using its last good content"), 10)
+    eventually("food-state says so again", lambda: state(node).endswith("; using its last good content"))
     config.write_text(f"port = {port}\n")
-    eventually("nothing is wrong any more", lambda: state(node).endswith("1 of 1 in sync"), REHEARSED_S)
+    eventually("nothing is wrong any more", lambda: state(node).endswith("1 of 1 in sync"))
 
 
 def test_a_secret_that_is_lost_is_noticed_before_the_next_start(node: RealNode) -> None:
     node.up()
     Path(node.environment["OCF_RESKEY_key_file"]).unlink()
-    eventually("food-state says so", lambda: state(node).endswith("; food would not start again"), REHEARSED_S)
+    eventually("food-state says so", lambda: state(node).endswith("; food would not start again"))
 
 
 def test_food_says_at_once_if_it_could_not_start_again(node: RealNode) -> None:
@@ -142,7 +142,7 @@ def test_food_says_at_once_if_it_could_not_start_again(node: RealNode) -> None:
     Path(node.environment["OCF_RESKEY_key_file"]).unlink()
     wrong = parameters(key_file="/nowhere/key")
     assert node("reload-agent", **wrong) == 0
-    eventually("food-state says so", lambda: "food would not start again" in state(node), 10)
+    eventually("food-state says so", lambda: "food would not start again" in state(node))
     assert node("monitor", **wrong, **RECURRING) == 8, "it goes on"
     lose_power(node)
     assert node("start", **wrong) == 2
@@ -154,9 +154,9 @@ def test_a_clone_that_is_not_promotable_is_named_with_the_command_that_mends_it(
     del node.environment["OCF_RESKEY_CRM_meta_promoted_max"]
     assert node("start", OCF_RESKEY_CRM_meta_clone="0") == 0
     text = "not a promotable clone, so no node will be primary: pcs resource meta food-clone promotable=true"
-    eventually("food-state says so", lambda: state(node).endswith(text), 10)
+    eventually("food-state says so", lambda: state(node).endswith(text))
     assert f"food daemon: {text}" in node.log
     assert node("monitor", **RECURRING) == 0, "a resource that is no clone at all"
-    eventually("another remedy", lambda: state(node).endswith("pcs resource promotable food"), 10)
+    eventually("another remedy", lambda: state(node).endswith("pcs resource promotable food"))
     assert node("promote", OCF_RESKEY_CRM_meta_promoted_max="1") == 0
-    eventually("all is well", lambda: state(node).endswith("1 of 1 in sync"), 10)
+    eventually("all is well", lambda: state(node).endswith("1 of 1 in sync"))

@@ -21,7 +21,7 @@ from types import TracebackType
 from typing import Self, TextIO, cast
 
 from faults.failpoints import Point
-from faults.provocations import HIT_S, LAUNCHER, PROVOCATIONS, SERVES_S, WRITING
+from faults.provocations import LAUNCHER, PROVOCATIONS, SERVES_S, WRITING
 from support.agent_node import AgentNode
 from support.fake_tools import FakeTools, write_secret
 from support.load import Final, Report, _parser, check, read_history
@@ -328,10 +328,10 @@ class Clone:
         provoke = PROVOCATIONS[point.provoke]
         load = Load(self, f"load{len(self.loads)}", shared=provoke in WRITING)
         self.loads.append(load)
-        eventually("the load begins", lambda: load.out.acknowledged, SERVES_S)
+        eventually("the load begins", lambda: load.out.acknowledged)
         before = {node.name: len(node.log) for node in self}
         hurt, afterwards = provoke(self, point, point.at + later)
-        eventually(f"{point.name} is passed", lambda: hurt.hit, HIT_S)
+        eventually(f"{point.name} is passed", lambda: hurt.hit)
         self._check_words(hurt, point, before[hurt.name])
         for node in self:
             assert node is hurt or point.mode == "all" or node.lives, f"{node.name} died, too"
@@ -377,7 +377,7 @@ class Clone:
 
     def _judge(self, load: Load) -> None:
         size = load.out.acknowledged
-        eventually("writes go on", lambda: load.out.acknowledged > size, SERVES_S)
+        eventually("writes go on", lambda: load.out.acknowledged > size)
         report = load.end()
         assert report.clean, report.problems
         assert report.acknowledged, "nothing was written"
@@ -388,9 +388,9 @@ class Clone:
     def level(self) -> None:
         """Waits until all nodes have the same state, the right scores, and no process too many."""
         with self.client() as client:
-            eventually("equal states", lambda: len(_states(client)) == 1, SERVES_S)
-        eventually("scores", lambda: all((node.score == 1000) == (node is self.primary) for node in self), SERVES_S)
-        eventually("every backup may lead", lambda: all(node.score is not None for node in self), SERVES_S)
+            eventually("equal states", lambda: len(_states(client)) == 1)
+        eventually("scores", lambda: all((node.score == 1000) == (node is self.primary) for node in self))
+        eventually("every backup may lead", lambda: all(node.score is not None for node in self))
         for node in self:
             pids = {node.pid(locks.GUARDIAN_LOCK), node.pid(locks.DAEMON_LOCK)}
             eventually(f"no orphan on {node.name}", lambda n=node, p=pids: n.own_processes() == p | n.successors())

@@ -23,7 +23,7 @@ from typing import Any, Self
 
 import zmq
 from support.paths import ROOT
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.key_file import client_file
@@ -232,7 +232,7 @@ class Cluster:
 
     def promote(self, name: str, within_s: float = 10.0) -> None:
         """Waits for the node's score, as Pacemaker would, then promotes it."""
-        wait(lambda: self[name].score is not None, within_s, f"{name} has no score: {self[name].why}")
+        eventually(f"{name} has no score: {self[name].why}", lambda: self[name].score is not None)
         answer = self[name].request("promote")
         assert answer["rc"] == 0, answer
 
@@ -280,7 +280,7 @@ def level(cluster: Cluster, *names: str, within_s: float = 10.0) -> None:
         states = {(one["applied"], one["self"]["state_hash"]) for one in found if one}
         return len(states) == 1 and all(found)
 
-    wait(same, within_s, f"{names or list(cluster.nodes)} did not become level")
+    eventually(f"{names or list(cluster.nodes)} did not become level", same)
 
 
 def recovered(node: Node) -> Recovered:

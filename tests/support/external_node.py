@@ -76,9 +76,7 @@ class ExternalNode(AgentNode):
     def up(self, *before: int | None) -> None:
         """Waits for a daemon whose process id is none of `before`."""
         socket = self.run_dir / "control.sock"
-        eventually(
-            "daemon", lambda: self.pid(locks.DAEMON_LOCK) not in (None, 0, *before) and socket.exists(), PATIENT_S
-        )
+        eventually("daemon", lambda: self.pid(locks.DAEMON_LOCK) not in (None, 0, *before) and socket.exists())
 
     def disable(self, number: int = signal.SIGTERM) -> None:
         """systemctl stop; with SIGKILL, the same as a power failure."""
@@ -93,7 +91,7 @@ class ExternalNode(AgentNode):
                     for successor in self.successors():
                         os.kill(successor, number)
                 os.kill(guardian, number)
-        eventually("the end", lambda: not self.pid(locks.GUARDIAN_LOCK) and not self.pid(locks.DAEMON_LOCK), PATIENT_S)
+        eventually("the end", lambda: not self.pid(locks.GUARDIAN_LOCK) and not self.pid(locks.DAEMON_LOCK))
         self.unit.close()
         self.unit = None
 

@@ -18,7 +18,7 @@ from typing import Any
 
 from support.daemons import Cluster, Node
 from support.paths import ROOT
-from support.waiting import eventually, wait
+from support.waiting import eventually
 
 PORT = 23_791
 RETRY_S = 0.1
@@ -91,7 +91,7 @@ def gateways(cluster: Cluster, *options: str) -> Iterator[dict[str, Gateway]]:
     found = {node.name: Gateway.beside(node, *options) for node in cluster}
     try:
         for name, gateway in found.items():
-            wait(gateway.ready, 30, f"{name}'s gateway does not become healthy")
+            eventually(f"{name}'s gateway does not become healthy", gateway.ready)
         yield found
     finally:
         for gateway in found.values():
@@ -114,7 +114,7 @@ class Follower:
         self._gateways, self._keys = cycle(gateways), keys
         self._after = 0
         threading.Thread(target=self._follow, daemon=True).start()
-        eventually("the watch begins", lambda: self._after, 20)
+        eventually("the watch begins", lambda: self._after)
 
     def _follow(self) -> None:
         for gateway in self._gateways:

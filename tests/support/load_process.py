@@ -12,7 +12,7 @@ from typing import Any
 
 from support.daemons import Cluster
 from support.paths import SUPPORT
-from support.waiting import wait
+from support.waiting import eventually
 
 
 class Load:
@@ -30,7 +30,7 @@ class Load:
         ]
         argv += ["--seconds", str(seconds), "--writers", "4", "--readers", "2", "--rate", "100", "--timeout", "30"]
         self.process = subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
-        wait(lambda: self.out.exists() and self.out.stat().st_size > 0, 10, "the load does not begin")
+        eventually("the load does not begin", lambda: self.out.exists() and self.out.stat().st_size > 0)
 
     @contextmanager
     def paused(self) -> Iterator[None]:

@@ -54,7 +54,7 @@ def server(argv, directory, *endpoints):
             return probe.connect_ex((host, int(port))) == 0
 
     try:
-        eventually(f"{argv[0]} listens", lambda: all(listens(*one.split(":")) for one in endpoints), WAIT_S)
+        eventually(f"{argv[0]} listens", lambda: all(listens(*one.split(":")) for one in endpoints))
         yield process
     finally:
         process.kill()

@@ -296,7 +296,7 @@ def wait_for_writes(path: Path, number: int) -> None:
         lines = path.read_text().splitlines() if path.exists() else []
         return sum(line.startswith('["w"') and '"ack"' in line for line in lines) > number
 
-    eventually(f"{number} writes", enough, 60)
+    eventually(f"{number} writes", enough)
 
 
 def end_after(load: Load, path: Path, writes: int) -> None:
@@ -310,9 +310,9 @@ def in_trouble(cluster: StandIn, path: Path) -> dict[str, Any]:
     def during(load: Load) -> None:
         # No fault may hit the opening of a session: a client that never learns its number cannot close it.
         sessions = [actor.client.requester.session for actor in load.changing]
-        eventually("a session for everybody who writes", lambda: all(session.id for session in sessions), 60)
+        eventually("a session for everybody who writes", lambda: all(session.id for session in sessions))
         trouble(cluster)(load)
-        eventually("the last fault", lambda: not cluster.faults, 60)
+        eventually("the last fault", lambda: not cluster.faults)
         end_after(load, path, 300)
 
     return run(cluster, path, 120.0, during)

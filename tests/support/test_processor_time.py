@@ -10,7 +10,7 @@ import time
 import pytest
 from support.paths import ROOT
 from support.processor_time import OutOfProcessorTime, ProcessorTime, limited
-from support.waiting import eventually, wait
+from support.waiting import eventually
 
 BUSY = r"in these \d+\.\d s the machine's \d+ processors were \d+% busy"
 
@@ -61,7 +61,5 @@ def test_time_on_the_clock_does_not_count() -> None:
 
 def test_who_runs_out_of_time_is_told_how_busy_the_machine_was() -> None:
     assert re.match(BUSY, str(ProcessorTime()))
-    with pytest.raises(AssertionError, match=rf"it rains: not within 0.1 s \({BUSY}"):
+    with pytest.raises(AssertionError, match=rf"it rains: gave up after 0.1 s \({BUSY}"):
         eventually("it rains", lambda: False, 0.1)
-    with pytest.raises(AssertionError, match=rf"it is dry \({BUSY}"):
-        wait(lambda: False, 0.1, "it is dry")

@@ -47,7 +47,7 @@ def clear(cgroup: str) -> None:
     """Removes a killed manager's control groups. Dead processes may remain in them for a moment."""
     for root in CGROUPS:
         for directory, _, _ in os.walk(f"{root}/{cgroup}", topdown=False):
-            eventually(f"{directory} is empty", lambda path=directory: _removed(path), PATIENT_S)
+            eventually(f"{directory} is empty", lambda path=directory: _removed(path))
 
 
 def _removed(directory: str) -> bool:
@@ -68,7 +68,7 @@ class Manager:
         self.environment = {**os.environ, **lives_in(str(self.directory))}
         with (self.directory / "log").open("w") as log:
             self.process = subprocess.Popen(boot(self.directory.name), env=self.environment, stdout=log, stderr=log)
-        eventually("systemd", (self.directory / "systemd" / "private").exists, PATIENT_S)
+        eventually("systemd", (self.directory / "systemd" / "private").exists)
 
     def __call__(self, *words: str) -> None:
         done = subprocess.run(

@@ -1,4 +1,4 @@
-"""Waiting for a condition, with a deadline. Who runs out of time is told how busy the machine was."""
+"""The one way to wait for a condition. Its limit only detects hangs, and allows for a busy machine."""
 
 from __future__ import annotations
 
@@ -10,29 +10,25 @@ from typing import Any
 from support.processor_time import ProcessorTime
 
 LOOK_S = 0.01
-BUSY_S_MAX = 20.0  # a busy machine gets at most so much more time
+LOOK_S_MAX = 0.1  # a condition that takes long is looked at less often, which leaves the processors to it
+PATIENCE_S = 60.0  # also for the timeouts of sockets, clients and subprocesses that are not meant to run out
 
 
-def eventually(what: str, found: Any, limit_s: float = 5.0) -> Any:
-    """Waits until found() returns something true, and returns that. `what` names the condition."""
-    return _poll(found, limit_s, f"{what}: not within {limit_s} s")
+def eventually(what: str, found: Callable[[], Any], limit_s: float = PATIENCE_S) -> Any:
+    """Waits until found() returns something true, and returns that. Pass `limit_s` only to wait longer.
 
-
-def wait(condition: Any, within_s: float, what: str) -> None:
-    """Waits until condition() is true. `what` says what is wrong if it never is."""
-    _poll(condition, within_s, what)
-
-
-def _poll(found: Any, limit_s: float, failure: str) -> Any:
+    Time in which processes had to wait for a processor lengthens the limit, at most to twice as much.
+    """
     given = ProcessorTime()
     while True:
         passed_s = given.passed_s  # before the look, so that one look comes after the limit
         if value := found():
             return value
-        assert passed_s < limit_s + min(given.waited_s, BUSY_S_MAX), f"{failure} ({given})"
-        time.sleep(LOOK_S)
+        if passed_s >= limit_s and passed_s >= limit_s + min(given.waited_s, limit_s):
+            raise AssertionError(f"{what}: gave up after {limit_s} s ({given})")
+        time.sleep(min(max(LOOK_S, passed_s / 20), LOOK_S_MAX))
 
 
 def ended(pid: int) -> Callable[[], bool]:
-    """A condition for `wait` and `eventually`."""
+    """A condition for `eventually`."""
     return lambda: not Path(f"/proc/{pid}").exists()

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from support.standin import StandIn
-from support.waiting import wait
+from support.waiting import eventually
 
 from food import Client, Compacted, LeaseLost, OutcomeUnknown, Unavailable, aio
 from food.client import leases
@@ -59,7 +59,7 @@ def test_a_lease_outlives_a_request_that_nobody_answers(monkeypatch: pytest.Monk
     food: Any = Food()
     with Lease(food, 3.0) as lease:
         term = leases.Term(lease, 7, "leader", 3)
-        wait(lambda: food.looks > 1 or not lease.held, 10, "nobody renews the lease")
+        eventually("nobody renews the lease", lambda: food.looks > 1 or not lease.held)
         assert lease.held and term.held
 
 
@@ -98,7 +98,7 @@ def test_a_lock_of_unknown_outcome_is_free_again(client: Client, cluster: StandI
             pass
         cluster.faults.clear()
         client.timeout_s = 5
-        wait(lambda: client.get("backup") is None, 5, "nobody can have the lock as long as this process lives")
+        eventually("nobody can have the lock as long as this process lives", lambda: client.get("backup") is None)
         assert lease.held
 
 
@@ -109,7 +109,7 @@ def test_a_lock_that_could_not_be_given_back_is_free_later(client: Client, clust
             cluster.primary, client.timeout_s = None, 0.2
         cluster.promote(1)
         client.timeout_s = 5
-        wait(lambda: client.get("backup") is None, 5, "nobody can have the lock as long as this process lives")
+        eventually("nobody can have the lock as long as this process lives", lambda: client.get("backup") is None)
 
 
 def test_a_cancelled_task_leaves_no_lock_behind(cluster: StandIn) -> None:
@@ -231,7 +231,7 @@ def test_a_lease_that_is_ended_while_it_begins_does_not_go_on(
     lease = client.lease(ttl_s=60)
     with ThreadPoolExecutor() as threads:
         beginning = threads.submit(lease.begin)
-        wait(lambda: not lease.stopped, 5, "it does not begin")
+        eventually("it does not begin", lambda: not lease.stopped)
         lease.end()
         granted.set()
         beginning.result()
@@ -247,7 +247,7 @@ def test_who_waits_to_be_elected_stops_when_the_lease_ends(client: Client, monke
     with client.lease(ttl_s=60) as other, client.lock("leader", other), ThreadPoolExecutor() as threads:
         lease = client.lease(ttl_s=60)
         waiting = threads.submit(list, client.elect("leader", "me", lease))
-        wait(lambda: lease.held, 5, "no lease")
+        eventually("no lease", lambda: lease.held)
         lease.end()
         assert waiting.result(10) == []
 
@@ -281,7 +281,7 @@ def test_an_error_of_this_machine_does_not_end_a_lease_that_has_time_left(monkey
 
     food: Any = Food()
     with Lease(food, 3.0) as lease:
-        wait(lambda: food.renewed or not lease.held, 10, "nobody renews the lease")
+        eventually("nobody renews the lease", lambda: food.renewed or not lease.held)
         assert lease.held
 
 

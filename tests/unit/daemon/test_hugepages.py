@@ -11,7 +11,7 @@ import pytest
 from bench.scale import fill_disks
 from support.daemons import Cluster, Node
 from support.paths import ROOT
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.client.client import Client
 from food.daemon import hugepages
@@ -94,6 +94,6 @@ def test_a_daemon_keeps_a_large_state_in_huge_pages() -> None:
         node.start()
         cluster.promote("n1")
         if "[never]" not in hugepages.ENABLED.read_text():
-            wait(lambda: huge_kib(node) > KEYS * 100 // 1024, 30, "the state does not move into huge pages")
+            eventually("the state does not move into huge pages", lambda: huge_kib(node) > KEYS * 100 // 1024)
         with Client([node.endpoint]) as client:
             assert client.get(b"scale/%012d" % 7)

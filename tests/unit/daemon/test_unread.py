@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import zmq
 from support.commands import command
-from support.waiting import wait
+from support.waiting import eventually
 
 from food.core.room import LARGE, MIB
 from food.core.state_machine import State
@@ -64,7 +64,7 @@ def test_one_client_gets_half_and_all_is_free_again_once_it_has_read(served: Ser
     assert served.answer(served.client()[1], MIB // 10)
     for _ in range(sent):
         assert dealer.poll(20_000) and len(dealer.recv()) == size
-    wait(lambda: served.held() == 0, 20, "something is still counted")
+    eventually("something is still counted", lambda: served.held() == 0)
 
 
 def test_stalled_clients_are_disconnected_only_if_they_leave_nothing(served: Served, monkeypatch: Any) -> None:
@@ -79,8 +79,8 @@ def test_stalled_clients_are_disconnected_only_if_they_leave_nothing(served: Ser
             served.answer(route, MIB)
         return served.transport.disconnect_stalled()
 
-    wait(some_are_disconnected, 20, "all are still connected")
-    wait(lambda: served.held() < 6 * MIB, 20, "their answers are still held")
+    eventually("all are still connected", some_are_disconnected)
+    eventually("their answers are still held", lambda: served.held() < 6 * MIB)
     assert served.answer(served.client()[1], MIB)
 
 
@@ -90,7 +90,7 @@ def test_few_large_messages_wait_for_a_node_that_does_not_read(served: Served) -
             peer.setsockopt(option, value)
         peer.bind(f"tcp://127.0.2.2:{PORT + 1}")
         served.transport.set_peers({"b": "127.0.2.2"})
-        wait(lambda: served.transport.send("b", b"hello") or peer.poll(10), 20, "no connection")
+        eventually("no connection", lambda: served.transport.send("b", b"hello") or peer.poll(10))
         for _ in range(100):
             served.transport.send("b", bytes(MIB))
         served.transport.send("b", b"last")

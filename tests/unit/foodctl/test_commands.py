@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 from support.standin import StandIn
-from support.waiting import ended, wait
+from support.waiting import ended, eventually
 
 from food import __version__
 from food.client.client import Client
@@ -147,7 +147,7 @@ def test_a_command_ends_before_its_lock_can_be_another_machines(cluster: StandIn
     script = f"trap '' TERM; while :; do date +%s.%N >>{alive}; sleep 0.05; done"
 
     def end_primary() -> float:
-        wait(alive.exists, 5, "the command does not run")
+        eventually("the command does not run", alive.exists)
         cluster.primary = None
         return time.time()  # no renewal is later
 
@@ -481,7 +481,7 @@ def test_what_a_command_starts_to_clean_up_does_not_outlive_it(
     monkeypatch.setattr(Term, "held", property(lambda term: not begun.exists()))
     cleaning = f"trap 'sh -c \"echo \\$\\$ > {late}; sleep 5; :\"' TERM"
     foodctl("lock", "backup", "sh", "-c", f"{cleaning}; touch {begun}; sleep 5 & wait")
-    wait(ended(int(late.read_text())), 2, "it goes on without the lock")
+    eventually("it goes on without the lock", ended(int(late.read_text())))
 
 
 def test_an_election_goes_on_after_an_outage(foodctl: Foodctl, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -354,7 +354,7 @@ def test_a_withdrawn_certificate_loses_its_connections(version, files, tmp_path,
             with ThreadPoolExecutor() as another:
                 assert another.submit(ask, stays).result()[0] == 200
         crl.write_text("half a file")
-        eventually("the fault is told", lambda: f"trouble: etcd_crl {crl} cannot" in capfd.readouterr().err, 20)
+        eventually("the fault is told", lambda: f"trouble: etcd_crl {crl} cannot" in capfd.readouterr().err)
         assert served(port, other) and not served(port, context), "the last good list holds"
 
     visit(client, **closed(files, crl=str(crl), tls12=True))
