@@ -1,0 +1,89 @@
+"""Ten deliberate faults in the guardian, the gateway and foodctl. The plain run must find each of them.
+
+Each is a small slip that breaks a promise of the manual, and lets everything else work. They were chosen from the code
+and its pages, without a look at the tests. `right` occurs exactly once in the file `path`, and `wrong` replaces it.
+"""
+
+from typing import NamedTuple
+
+
+class Fault(NamedTuple):
+    name: str
+    promise: str
+    path: str
+    right: str
+    wrong: str
+
+
+FAULTS = (
+    Fault(
+        name="score_outlives_daemon",
+        promise="When a daemon dies, its guardian deletes the node's promotion score at once (food/README.md).",
+        path="food/guardian/reconciler.py",
+        right="            return\n        self.score.daemon_died()\n",
+        wrong="            return\n",
+    ),
+    Fault(
+        name="failed_fencing_is_proof",
+        promise="One of two nodes goes on alone only with proof that food has ended on the other (two-nodes.md).",
+        path="food/guardian/node_state.py",
+        right='event.get("status") == "success"',
+        wrong='event.get("status") != "pending"',
+    ),
+    Fault(
+        name="pause_goes_unnoticed",
+        promise="After a pause longer than Corosync's token, writes wait until the other node answers (two-nodes.md).",
+        path="food/guardian/look_keeper.py",
+        right="(found.token_ms() or 0) / 1000 or self.token_s",
+        wrong="found.token_ms() or self.token_s",
+    ),
+    Fault(
+        name="vanished_store_is_forgotten",
+        promise="If all stores vanish, food waits instead of serving an empty cluster (README.md).",
+        path="food/guardian/had_store.py",
+        right="self.known = lost or any(founded.values())",
+        wrong="self.known = lost and any(founded.values())",
+    ),
+    Fault(
+        name="every_local_user_is_admitted",
+        promise="With etcd_local=group, only root and the group food reach the etcd port (food/gateway/README.md).",
+        path="food/gateway/local_users.py",
+        right="os.getgrouplist(name, user.pw_gid)",
+        wrong="os.getgrouplist(name, gid)",
+    ),
+    Fault(
+        name="watch_skips_compacted_change",
+        promise="A watch gets every change once and in order, or is cancelled as compacted (food/gateway/README.md).",
+        path="food/gateway/watch_history.py",
+        right="if written <= after <= revision:",
+        wrong="if created <= after <= revision:",
+    ),
+    Fault(
+        name="joined_reads_are_stale",
+        promise="A read returns the latest acknowledged write, or an error (README.md).",
+        path="food/gateway/gets.py",
+        right="*group.queries, stale=kind[1])",
+        wrong="*group.queries, stale=True)",
+    ),
+    Fault(
+        name="check_passes_without_a_read",
+        promise="`foodctl check` is CRITICAL while food does not serve (monitoring.md).",
+        path="food/foodctl/health.py",
+        right='Health(CRITICAL, f"{health.text}; but {unserved}"',
+        wrong='Health(health.level, f"{health.text}; but {unserved}"',
+    ),
+    Fault(
+        name="restore_overwrites_a_key",
+        promise="`foodctl restore --missing` changes no existing key (backup.md).",
+        path="food/foodctl/restore.py",
+        right='min(batch), max(batch) + b"\\0"]',
+        wrong="min(batch), max(batch)]",
+    ),
+    Fault(
+        name="command_outlives_its_lock",
+        promise="`foodctl lock` and `elect` run their command only while they hold the lock (food/foodctl/README.md).",
+        path="food/foodctl/coordination.py",
+        right="_send(signal.SIGKILL, _family(late))",
+        wrong="_send(signal.SIGTERM, _family(late))",
+    ),
+)
