@@ -1,17 +1,16 @@
 #!/usr/bin/env python3
-"""A load for food without keys, for etcd or Redis, at the least cost that Python allows.
+"""A load for food without keys, or for etcd's gRPC, at the least cost that Python allows.
 
-    tests/bench/generator.py plaintext|etcd|grpc|redis HOST:PORT,… [--clients N,…] [--seconds S] [--reads]
+    tests/bench/generator.py plaintext|grpc HOST:PORT,… [--clients N,…] [--seconds S] [--reads]
 
 Every client has a connection (spread over the endpoints), one request outstanding, and one key that it overwrites, as
-in `foodctl bench`, whose JSON it prints. `etcd` is the JSON API, `grpc` etcd's own protocol. A request is one send and,
-as a rule, one recv on a raw socket. Any answer but the one expected ends the run: a server that fails is not measured.
+in `foodctl bench`, whose JSON it prints. A request is one send and, as a rule, one recv on a raw socket. Any answer but
+the one expected ends the run: a server that fails is not measured.
 """
 
 from __future__ import annotations
 
 import argparse
-import base64
 import json
 import os
 import resource
@@ -64,55 +63,6 @@ class Request(NamedTuple):
 
 
 # --- The protocols. Each takes a client's new connection, its key and its value, and returns its write and its read ---
-
-
-def redis(_: socket.socket, key: bytes, value: bytes) -> tuple[Request, Request]:
-    """A write is SET, and WAIT until one replica has it: sent as one, answered as two."""
-    write = _resp(b"SET", key, value) + _resp(b"WAIT", b"1", b"0")
-    found = b"$%d\r\n%b\r\n" % (len(value), value)
-    return (
-        Request(repeat(write), lambda data: _is_whole(data, b"+OK\r\n:1\r\n", b"+OK\r\n:2\r\n")),
-        Request(repeat(_resp(b"GET", key)), lambda data: _is_whole(data, found)),
-    )
-
-
-def _resp(*words: bytes) -> bytes:
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
-
-
-def _is_whole(data: bytes, *answers: bytes) -> bool:
-    """Whether it is one of the answers; False for the beginning of one."""
-    if data in answers:
-        return True
-    if any(answer.startswith(data) for answer in answers):
-        return False
-    raise Refused(f"answered {data[:200]!r}")
-
-
-def etcd(_: socket.socket, key: bytes, value: bytes) -> tuple[Request, Request]:
-    """JSON over HTTP/1.1. A range without `serializable` is linearizable."""
-    write, read = _post("/v3/kv/put", key=key, value=value), _post("/v3/kv/range", key=key)
-    found = b'"value":"%b"' % base64.b64encode(value)
-    return (
-        Request(repeat(write), lambda data: _http_body(data) is not None),
-        Request(repeat(read), lambda data: _holds(_http_body(data), found)),
-    )
-
-
-def _post(path: str, **fields: bytes) -> bytes:
-    body = json.dumps({name: base64.b64encode(value).decode() for name, value in fields.items()}).encode()
-    return b"POST %b HTTP/1.1\r\nHost: etcd\r\nContent-Length: %d\r\n\r\n%b" % (path.encode(), len(body), body)
-
-
-def _http_body(data: bytes) -> bytes | None:
-    """The body, once it is whole."""
-    head, end, body = data.partition(b"\r\n\r\n")
-    if not end:
-        return None
-    at = head.find(b"\r\nContent-Length: ")
-    if at < 0 or not head.startswith(b"HTTP/1.1 200 "):
-        raise Refused(f"answered {data[:200]!r}")
-    return body if len(body) == int(head[at + 18 :].partition(b"\r\n")[0]) else None
 
 
 def _holds(body: bytes | None, expected: bytes) -> bool:
@@ -223,7 +173,7 @@ def _food_result(data: bytes) -> bytes | None:
     return data[body + len(FOOD_DONE) :]
 
 
-PROTOCOLS = {"plaintext": food, "etcd": etcd, "grpc": grpc, "redis": redis}
+PROTOCOLS = {"plaintext": food, "grpc": grpc}
 
 
 # --- The load ---

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from bench import tables, throughput
-from bench.systems import ROOT, BenchError, Etcd
+from bench.systems import ROOT, BenchError, EtcdGrpc
 from lab import packages
 
 IN_LAB = ("three-nodes", "two-nodes")
@@ -42,7 +42,7 @@ def measure(part: str, short: bool, directory: Path) -> dict[str, Any]:
         software += f" of {platform.freedesktop_os_release()['PRETTY_NAME']}"
         found = _write_gaps(part, short, directory)
     else:
-        software = f"{_food(sys.executable)}; etcd {Etcd.version()}"
+        software = f"{_food(sys.executable)}; etcd {EtcdGrpc.version()}"
         found = _small(short, directory) if part == "small" else _large(short, directory)
     return {"short": short, "machine": machine, "software": software, **found}
 

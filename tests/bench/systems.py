@@ -1,7 +1,7 @@
-"""food, also behind its gateway, etcd and Redis as the bench runs them: three servers on loopback, ended by pid.
+"""food, also behind its gateway, and etcd as the bench runs them: three servers on loopback, ended by pid.
 
-`with Etcd(directory) as system:` returns when it serves; `system.load(...)` is the command line of its generator, and
-`system.unlike` says what a reader of the figures must know. Servers die with this process, whatever ends it.
+`with EtcdGrpc(directory) as system:` returns when it serves; `system.load(...)` is the command line of its generator.
+Servers die with this process, whatever ends it.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import json
 import random
-import re
 import socket
 import subprocess
 import sys
@@ -23,7 +22,6 @@ from typing import Any, Self
 
 ROOT = Path(__file__).resolve().parents[2]
 GENERATOR = Path(__file__).with_name("generator.py")
-PACKAGES = ("etcd-server", "redis-server")
 SIZE = 3
 START_TIMEOUT_S = 20.0
 END_TIMEOUT_S = 10.0
@@ -42,7 +40,6 @@ class System:
 
     name = ""
     protocol = ""  # of generator.py
-    unlike = ""
     subnet = 0
 
     def __init__(self, directory: Path):
@@ -62,10 +59,6 @@ class System:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self._end()
-
-    @classmethod
-    def version(cls) -> str:
-        raise NotImplementedError
 
     def load(self, clients: int, seconds: float, reads: bool) -> list[str]:
         options = ["--clients", str(clients), "--seconds", f"{seconds:g}", *["--reads"][: int(reads)]]
@@ -105,18 +98,11 @@ class System:
 
 
 class Plaintext(System):
-    """The daemons as tests run them, without Pacemaker. All clients are at the primary."""
+    """The daemons as tests run them, without Pacemaker; and without keys, so that raw sockets can load them."""
 
     name = protocol = "plaintext"
-    unlike = "without keys (plaintext=insecure-no-keys), so that raw sockets can load it like the others"
     subnet = 1
     plaintext = True
-
-    @classmethod
-    def version(cls) -> str:
-        line = "import food, sys, zmq, msgpack; print(food.__version__, 'Python', sys.version.split()[0], 'pyzmq', "
-        line += "zmq.__version__, 'libzmq', zmq.zmq_version(), 'msgpack', '.'.join(map(str, msgpack.version)))"
-        return _said([sys.executable, "-c", line])
 
     def _start(self) -> None:
         from support.daemons import Cluster  # needs pyzmq, which the program looks for first
@@ -139,7 +125,6 @@ class Food(Plaintext):
     """The same with keys, as it is deployed. The load is `foodctl bench`, since raw sockets speak no CURVE."""
 
     name = "food"
-    unlike = "with keys, loaded by its own client, which costs more than the raw sockets of the others"
     plaintext = False
 
     def load(self, clients: int, seconds: float, reads: bool) -> list[str]:
@@ -148,12 +133,10 @@ class Food(Plaintext):
         return [*argv, "--output", "json", "--timeout", "30", "bench", *options]
 
 
-class Gateway(Plaintext):
+class GatewayGrpc(Plaintext):
     """Clients of etcd at the gateway beside the primary. The daemons have keys, as they are deployed."""
 
-    name = "gateway"
-    protocol = "etcd"
-    unlike = "food through its gateway for clients of etcd, by JSON"
+    name, protocol = "gateway-grpc", "grpc"
     plaintext = False
 
     def _start(self) -> None:
@@ -172,16 +155,10 @@ class Gateway(Plaintext):
         super()._end()
 
 
-class GatewayGrpc(Gateway):
-    name, protocol = "gateway-grpc", "grpc"
-    unlike = "food through its gateway for clients of etcd, by gRPC"
-
-
-class Etcd(System):
+class EtcdGrpc(System):
     """Defaults but for names, places and less log. All clients are at the leader, the fastest place for them."""
 
-    name = protocol = "etcd"
-    unlike = "spoken to through its JSON gateway (HTTP/1.1); all clients connect to the leader"
+    name, protocol = "etcd-grpc", "grpc"
     subnet = 2
 
     @classmethod
@@ -230,53 +207,7 @@ class Etcd(System):
             return {}
 
 
-class EtcdGrpc(Etcd):
-    name, protocol = "etcd-grpc", "grpc"
-    unlike = "all clients connect to the leader"
-
-
-class Redis(System):
-    """A primary with two replicas, each syncing its file before it answers; a write waits for one replica."""
-
-    name = protocol = "redis"
-    unlike = (
-        "asynchronous replication with WAIT 1 after each SET (sent as one request); reads are GET on the primary, "
-        "not linearizable; nothing here would fail over"
-    )
-    subnet = 3
-
-    @classmethod
-    def version(cls) -> str:
-        found = re.search(r"v=(\S+)", _said(["redis-server", "--version"]))
-        return found[1] if found else "unknown"
-
-    def _start(self) -> None:
-        for number, address in enumerate(self.addresses):
-            place = self.directory / f"r{number}"
-            place.mkdir()
-            argv = ["redis-server", "--bind", address, "--port", str(self.port), "--dir", str(place), "--save", ""]
-            argv += ["--appendonly", "yes", "--appendfsync", "always", "--loglevel", "warning"]
-            if number:
-                argv += ["--replicaof", f"{self.addresses[0]} {self.port}"]
-            self._spawn(place.name, argv)
-        self._await(lambda: self._info().count("state=online") == SIZE - 1)
-
-    def _target(self) -> str:
-        return f"{self.addresses[0]}:{self.port}"
-
-    def _info(self) -> str:
-        with (
-            contextlib.suppress(OSError),
-            socket.create_connection((self.addresses[0], self.port), ASK_TIMEOUT_S) as link,
-        ):
-            link.sendall(b"INFO replication\r\n")
-            return link.recv(65536).decode()
-        return ""
-
-
-SYSTEMS: dict[str, type[System]] = {
-    system.name: system for system in (Food, Plaintext, GatewayGrpc, Gateway, EtcdGrpc, Etcd, Redis)
-}
+SYSTEMS: dict[str, type[System]] = {system.name: system for system in (Food, Plaintext, GatewayGrpc, EtcdGrpc)}
 
 
 def free_ports(addresses: Sequence[str], count: int = 3) -> int:

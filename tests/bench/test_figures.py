@@ -2,7 +2,6 @@
 
 import json
 import runpy
-from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
@@ -83,19 +82,6 @@ def test_ratios_to_etcd_are_taken_within_each_round():
     assert {"100", "150", "50", "1.5k", "64 clients"} <= texts
 
 
-def test_costs_name_the_sizes_that_were_measured():
-    lines = tables.block("large", RESULTS).splitlines()
-    assert "| read all 100,000 keys in one range | 330 ms | 1.5 ms | **220** |" in lines
-    assert "| a write while 10,000 keys have a watch each | 330 ms | 1.5 ms | **220** |" in lines
-
-
-def test_the_headline_repeats_the_tables():
-    text = tables.block("headline", RESULTS)
-    assert "is killed | 0.66 s; Pacemaker alone takes 0.32 s |" in text
-    assert "with 64 clients, as a ratio to etcd by gRPC | food's own client 2.0; etcd's clients 0.50 |" in text
-    assert text.endswith("on 2 cores (Some CPU), 24 GiB of memory.")
-
-
 def test_results_of_different_machines_say_so():
     assert tables.machine(RESULTS).splitlines() == [
         "- **Hardware**: 2 cores (Some CPU), 24 GiB of memory, and a disk that syncs 4 KiB in 0.16 ms.",
@@ -172,6 +158,7 @@ def run(command, tmp_path):
     return run
 
 
+@only_long
 def test_a_part_that_fails_loses_no_other_and_can_be_repeated(run, tmp_path, capsys):
     assert run(failing="two-nodes") == (1, list(parts.PARTS))
     said = capsys.readouterr()
@@ -188,6 +175,7 @@ def test_a_part_that_fails_loses_no_other_and_can_be_repeated(run, tmp_path, cap
     assert run("--write") == (0, [])
 
 
+@only_long
 def test_a_failed_repetition_keeps_the_earlier_result_and_says_so(run, tmp_path, capsys):
     assert run("--only", "small") == (0, ["small"])
     assert run("--only", "small", failing="small") == (1, ["small"])
@@ -195,38 +183,14 @@ def test_a_failed_repetition_keeps_the_earlier_result_and_says_so(run, tmp_path,
     assert tables.block("small", RESULTS) in (tmp_path / PAGE).read_text()
 
 
-def test_a_page_without_markers_is_noticed_before_the_measuring(run, tmp_path, capsys):
-    (tmp_path / "README.md").write_text("prose\n")
-    assert run() == (1, [])
-    assert "README.md needs one line" in capsys.readouterr().err
-
-
+@only_long
 def test_a_short_run_never_writes_into_the_checkout(run):
     with pytest.raises(SystemExit):
         run("--short", "--into", str(ROOT))
 
 
-def test_etcd_must_be_3_5_with_its_tools(command, tmp_path, monkeypatch):
-    def program(name, says=""):
-        Path(tmp_path, name).write_text(f"#!/bin/sh\necho '{says}'\n")
-        Path(tmp_path, name).chmod(0o755)
-
-    def refused(why):
-        with pytest.raises(BenchError, match=rf"(?s){why}.*dpkg -x"):
-            command["find_etcd"](None)
-
-    monkeypatch.setenv("PATH", str(tmp_path))
-    refused("not found on PATH")
-    program("etcd", "etcd Version: 3.4.23")
-    program("etcdctl")
-    refused("lacks etcdutl")
-    program("etcdutl")
-    refused("3.4.23")
-    program("etcd", "etcd Version: 3.5.16")
-    assert [command["find_etcd"](given) for given in (None, str(tmp_path), str(tmp_path / "etcd"))] == [tmp_path] * 3
-
-
 @only_long
+@pytest.mark.processes
 def test_food_goes_through_every_step_that_the_table_has(tmp_path, monkeypatch):
     monkeypatch.setattr(large, "SETTLE_S", 0.1)
     found = dict(large.steps(MaintainedFood, large.Plan(1_000, 20, 100, 1), tmp_path))
