@@ -35,7 +35,7 @@ GOALS_MS = {"move": 200, "kill": 200, "stop": 2_500, "links_cut": 2_500, "power_
 
 PEER = "etcd-grpc"
 WAYS = {"food": "food's client", "gateway-grpc": "food's gateway", "plaintext": "food, raw sockets"}
-COLOURS = {"food": plot.BLUE, "gateway-grpc": plot.OCHRE, "plaintext": plot.LIGHT_BLUE, PEER: plot.GREY}
+COLOURS = {"food": plot.BLUE, "gateway-grpc": plot.OCHRE, "plaintext": plot.LIGHT_BLUE}
 
 STEPS = {  # of large.py; the plan fills the braces
     "range_ms": ("read all {keys:,} keys in one range", "ms"),
@@ -142,30 +142,33 @@ def _of(result: Result, system: str, kind: str, clients: int, name: str = "per_s
     return [row[name] for row in sorted(rows, key=lambda row: row["round"])]
 
 
-def _beside_etcd(result: Result, system: str, kind: str, clients: int) -> float:
-    """Pair by pair within a round, because the machine's speed drifts."""
+def _ratios(result: Result, system: str, kind: str, clients: int) -> list[float]:
+    """To etcd, pair by pair within a round, because the machine's speed drifts."""
     pairs = zip(_of(result, system, kind, clients), _of(result, PEER, kind, clients), strict=True)
-    return statistics.median(ours / theirs for ours, theirs in pairs)
+    return [ours / theirs for ours, theirs in pairs]
+
+
+def _beside_etcd(result: Result, system: str, kind: str, clients: int) -> float:
+    return statistics.median(_ratios(result, system, kind, clients))
 
 
 def small_picture(result: Result) -> str:
     """SVG."""
-    labels = {**WAYS, PEER: "etcd"}
     panels = []
     for kind in result["plan"]["kinds"]:
         groups = []
         for clients in result["plan"]["clients"]:
-            rates = {label: _of(result, system, kind, clients) for system, label in labels.items()}
-            bars = {label: plot.Bar(statistics.median(one), min(one), max(one)) for label, one in rates.items()}
+            found = {label: _ratios(result, system, kind, clients) for system, label in WAYS.items()}
+            bars = {label: plot.Bar(statistics.median(one), min(one), max(one)) for label, one in found.items()}
             groups.append(plot.Group(counted(clients), bars))
         panels.append(plot.Panel(kind.capitalize(), groups))
-    return plot.bars(
-        "food beside etcd: requests per second",
-        f"Three members each on loopback, values of 100 bytes; {_hardware(result)}",
-        "per second",
-        {label: COLOURS[system] for system, label in labels.items()},
+    return plot.ratios(
+        "Requests per second, as a ratio to etcd",
+        f"Three members each on loopback, values of 100 bytes, a connection for each client; {_hardware(result)}",
+        "etcd",
+        {label: COLOURS[system] for system, label in WAYS.items()},
         panels,
-        ["Bars: medians, on a logarithmic scale. Lines: minimum and maximum. Gateway and etcd are asked by gRPC."],
+        ["Higher is better. Bars: medians. Lines: minimum and maximum. Gateway and etcd are asked by gRPC."],
     )
 
 
@@ -186,10 +189,13 @@ def _medians(result: Result, step: str) -> tuple[float, float]:
 def headline(results: Results) -> str:
     rows = []
     if three := results.get("three-nodes"):
-        for event in ("move", "kill", "power_off"):
+        for event in ("move", "kill"):
             rows.append([f"pause in writes when {EVENTS[event]}", _pause(three, event)])
+        label = f"pause in writes when {EVENTS['power_off']}, {_token(three)}"
+        rows.append([label, _pause(three, "power_off")])
     if two := results.get("two-nodes"):
-        rows.append(["pause in writes when the primary of two nodes loses power", _pause(two, "power_off")])
+        label = f"pause in writes when the primary of two nodes loses power, {_token(two)} and no fencing delay"
+        rows.append([label, _pause(two, "power_off")])
     if found := results.get("small"):
         counts = found["plan"]["clients"]
         for kind in found["plan"]["kinds"]:
@@ -205,6 +211,10 @@ def headline(results: Results) -> str:
         rows.append([label, " / ".join(ratio(ours / theirs) for ours, theirs in shares)])
     where = "; ".join(_grouped(results, _hardware))
     return f"{_table(['what', 'measured'], rows, '---')}\n\nMeasured by `tests/bench/figures` on {where}."
+
+
+def _token(result: Result) -> str:
+    return f"with a token timeout of {result['plan']['token_ms']:,} ms"
 
 
 def _pause(result: Result, event: str) -> str:

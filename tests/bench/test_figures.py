@@ -79,7 +79,7 @@ def test_ratios_to_etcd_are_taken_within_each_round():
     row += " **0.50** · 50 (7.2 ms) | **15** · 1,500 (7.2 ms) |"
     assert tables.block("small", RESULTS).splitlines()[2] == row
     texts = {element.text for element in ElementTree.fromstring(tables.small_picture(RESULTS["small"])).iter()}
-    assert {"100", "150", "50", "1.5k", "64 clients"} <= texts
+    assert {"2.00", "0.50", "15.00", "etcd", "64 clients"} <= texts
 
 
 def test_results_of_different_machines_say_so():
@@ -125,6 +125,13 @@ def test_the_pages_show_the_saved_results(part):
     assert not results[part]["short"]
     assert tables.block(part, results) in (ROOT / PAGE).read_text()
     assert tables.block("headline", results) in (ROOT / "README.md").read_text()
+
+
+def test_the_picture_shows_the_saved_results():
+    """If not: tests/bench/figures --write."""
+    saved = ROOT / "tests/bench/results"
+    result = json.loads((saved / "small.json").read_text())
+    assert (saved / "throughput.svg").read_text() == tables.small_picture(result)
 
 
 # --- The command ---

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from xml.sax.saxutils import escape, quoteattr
 
-BLUE, LIGHT_BLUE, GREY, OCHRE, RED = "#1463a3", "#86b6dc", "#8d99a6", "#d9973a", "#c8372d"
+BLUE, LIGHT_BLUE, OCHRE, RED = "#1463a3", "#86b6dc", "#d9973a", "#c8372d"
 INK, FAINT_INK, RULE, SHADE = "#1d2733", "#5c6875", "#e3e7ec", "#fbe3df"
 FONT = "'DejaVu Sans', Verdana, Helvetica, Arial, sans-serif"
 WIDTH = 980
@@ -109,7 +109,7 @@ def short(value: float) -> str:
     return f"{value:.3g}"
 
 
-# --- Grouped bars, on a scale of powers of ten ---
+# --- Ratios as grouped bars, on a linear axis from 0 ---
 
 
 @dataclass(frozen=True)
@@ -123,11 +123,10 @@ class Bar:
 
 @dataclass(frozen=True)
 class Group:
-    """Bars side by side, by the names of their series; `notes` are lines below."""
+    """Bars side by side, by the names of their series."""
 
     label: str
     bars: Mapping[str, Bar]
-    notes: Sequence[str] = ()
 
 
 @dataclass(frozen=True)
@@ -137,48 +136,41 @@ class Panel:
 
 
 BARS_HEIGHT = 270
-NOTES_MAX = 3  # of a group
 
 
-def bars(
-    title: str, subtitle: str, unit: str, series: Mapping[str, str], panels: Sequence[Panel], notes: Sequence[str] = ()
+def ratios(
+    title: str, subtitle: str, peer: str, series: Mapping[str, str], panels: Sequence[Panel], notes: Sequence[str] = ()
 ) -> str:
-    """Panels side by side, on one scale. `series`: names and colours, in the order of the bars."""
-    canvas = Canvas(HEAD + 24 + 34 + BARS_HEIGHT + 36 + NOTES_MAX * LINE + len(notes) * LINE + 16)
+    """Panels side by side, on one scale, with a line at 1 for `peer`. `series`: the bars' names and colours."""
+    canvas = Canvas(HEAD + 60 + BARS_HEIGHT + 36 + len(notes) * LINE + 16)
     _heading(canvas, title, subtitle)
     _legend(canvas, HEAD + 12, series)
-    found = [bar for panel in panels for group in panel.groups for bar in group.bars.values()]
-    low = math.floor(math.log10(min(bar.least for bar in found)) - 0.15)
-    high = math.log10(max(bar.most for bar in found)) + 0.12
+    most = 1.1 * max(1.0, *(bar.most for panel in panels for group in panel.groups for bar in group.bars.values()))
     gap = 58.0
     width = (WIDTH - 2 * MARGIN - gap * len(panels)) / len(panels)
     for number, panel in enumerate(panels):
         frame = Frame(MARGIN + gap + number * (width + gap), HEAD + 60, width, BARS_HEIGHT)
-        _decades(canvas, frame, low, high)
+        _ratio_axis(canvas, frame, most, peer)
         canvas.text((frame.left, frame.top - 14), panel.title, 13, bold=True)
-        canvas.text((frame.left - 8, frame.top - 14), unit, 11, FAINT_INK, "end")
-        _groups(canvas, frame, panel.groups, series, (low, high))
+        _groups(canvas, frame, panel.groups, series, most)
     _notes(canvas, notes)
     return canvas.svg(title)
 
 
-def _decades(canvas: Canvas, frame: Frame, low: float, high: float) -> None:
-    for power in range(math.floor(low), math.ceil(high)):
-        for digit in (1, 2, 5):
-            part = (power + math.log10(digit) - low) / (high - low)
-            if 0 <= part <= 1:
-                y = frame.bottom - part * frame.height
-                canvas.line((frame.left, y), (frame.right, y), RULE)
-                canvas.text((frame.left - 8, y + 4), short(digit * 10.0**power), 11, FAINT_INK, "end")
+def _ratio_axis(canvas: Canvas, frame: Frame, most: float, peer: str) -> None:
+    step = tick(most, 6)
+    for value in (number * step for number in range(int(most / step) + 1)):
+        y = frame.bottom - value / most * frame.height
+        canvas.line((frame.left, y), (frame.right, y), RULE)
+        canvas.text((frame.left - 8, y + 4), short(value), 11, FAINT_INK, "end")
+    y = frame.bottom - frame.height / most
+    canvas.line((frame.left, y), (frame.right, y), RED, 1.2, "5 3")
+    canvas.text((frame.left + 4, y - 5), peer, 11, RED)
 
 
-def _groups(
-    canvas: Canvas, frame: Frame, groups: Sequence[Group], series: Mapping[str, str], scale: tuple[float, float]
-) -> None:
-    low, high = scale
-
-    def height(value: float) -> float:
-        return (math.log10(value) - low) / (high - low) * frame.height
+def _groups(canvas: Canvas, frame: Frame, groups: Sequence[Group], series: Mapping[str, str], most: float) -> None:
+    def y_of(value: float) -> float:
+        return frame.bottom - value / most * frame.height
 
     room = frame.width / len(groups)
     bar_width = min(46.0, room * 0.86 / len(series))
@@ -186,17 +178,13 @@ def _groups(
         middle = frame.left + (number + 0.5) * room
         x = middle - bar_width * len(series) / 2
         for name, colour in series.items():
-            if bar := group.bars.get(name):
-                top = frame.bottom - height(bar.value)
-                hint = f"{name}, {group.label}: {bar.value:,.0f} ({bar.least:,.0f} to {bar.most:,.0f})"
-                canvas.box(x + 1.5, top, bar_width - 3, frame.bottom - top, colour, hint)
-                center, ends = x + bar_width / 2, (frame.bottom - height(bar.least), frame.bottom - height(bar.most))
-                canvas.line((center, ends[0]), (center, ends[1]), INK, 1)
-                canvas.text((center, min(top, ends[1]) - 5), short(bar.value), 10.5, INK, "middle")
+            bar, center = group.bars[name], x + bar_width / 2
+            hint = f"{name}, {group.label}: {bar.value:.2f} ({bar.least:.2f} to {bar.most:.2f})"
+            canvas.box(x + 1.5, y_of(bar.value), bar_width - 3, frame.bottom - y_of(bar.value), colour, hint)
+            canvas.line((center, y_of(bar.least)), (center, y_of(bar.most)), INK, 1)
+            canvas.text((center, y_of(bar.most) - 5), f"{bar.value:.2f}", 10.5, INK, "middle")
             x += bar_width
         canvas.text((middle, frame.bottom + 19), group.label, 12, INK, "middle", bold=True)
-        for line, note in enumerate(group.notes[:NOTES_MAX]):
-            canvas.text((middle, frame.bottom + 37 + line * LINE), note, 11, FAINT_INK, "middle")
     canvas.line((frame.left, frame.bottom), (frame.right, frame.bottom), FAINT_INK)
 
 

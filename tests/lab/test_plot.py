@@ -24,31 +24,19 @@ def boxes(tree: ElementTree.Element, colour: str) -> list[tuple[float, float]]:
     return [size for size in sizes if size != (12.0, 12.0)]
 
 
-def one(value: float) -> Bar:
-    return Bar(value, value, value)
+def test_ratios_are_drawn_from_zero_in_proportion_to_the_line_at_one() -> None:
+    groups = [Group("1 client", {"us": Bar(0.5, 0.25, 0.75)}), Group("<many>", {"us": Bar(1.5, 1.5, 1.5)})]
+    tree = ElementTree.fromstring(plot.ratios("A & B", "when", "them", {"us": plot.BLUE}, [Panel("Writes", groups)]))
 
+    def ends(colour: str) -> list[float]:
+        line = next(line for line in tree.iter(f"{SVG}line") if line.get("stroke") == colour)
+        return [float(line.get(end, "")) for end in ("y1", "y2")]
 
-def test_bars_have_the_lengths_of_logarithms() -> None:
-    groups = [Group(f"{n} clients", {"us": one(10.0 * n), "them": one(100.0 * n)}, ["<0.10 & so>"]) for n in (1, 10)]
-    text = plot.bars("A & B", "when", "per second", {"us": plot.BLUE, "them": plot.GREY}, [Panel("Writes", groups)])
-    tree = ElementTree.fromstring(text)
-    ours, theirs = ([height for _, height in boxes(tree, colour)] for colour in (plot.BLUE, plot.GREY))
-    decade = ours[1] - ours[0]
-    assert decade > 20
-    assert theirs[1] - theirs[0] == pytest.approx(decade, abs=0.2)
-    assert theirs[0] - ours[0] == pytest.approx(decade, abs=0.2)
-    assert {"A & B", "when", "per second", "Writes", "10 clients", "<0.10 & so>", "us", "them"} <= set(texts(tree))
-    assert {"10", "100", "1k"} <= set(texts(tree))
-
-
-def test_whiskers_reach_from_least_to_most() -> None:
-    group = Group("1 client", {"us": Bar(100, 10, 1000)})
-    tree = ElementTree.fromstring(plot.bars("", "", "", {"us": plot.BLUE}, [Panel("", [group])]))
-    (bar,) = [box for box in tree.iter(f"{SVG}rect") if box.get("fill") == plot.BLUE and box.get("width") != "12.0"]
-    (whisker,) = [line for line in tree.iter(f"{SVG}line") if line.get("stroke") == plot.INK]
-    top, low, high = (float(value or "") for value in (bar.get("y"), whisker.get("y1"), whisker.get("y2")))
-    assert low - top == pytest.approx(top - high, abs=0.2)  # a decade each
-    assert low - top > 20
+    zero = ends(plot.FAINT_INK)[0]
+    one = zero - ends(plot.RED)[0]
+    assert [height / one for _, height in boxes(tree, plot.BLUE)] == pytest.approx([0.5, 1.5], abs=0.01)
+    assert [(zero - y) / one for y in ends(plot.INK)] == pytest.approx([0.25, 0.75], abs=0.01)  # the first whisker
+    assert {"A & B", "when", "Writes", "<many>", "us", "them", "0", "1", "0.50", "1.50"} <= set(texts(tree))
 
 
 def test_a_timeline_shades_and_names_each_gap() -> None:
