@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from importlib.util import find_spec
 from inspect import isasyncgenfunction
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from food.gateway import health
 from food.gateway.auth import Auth
@@ -26,7 +26,8 @@ from food.gateway.snapshots import Snapshots
 from food.gateway.unfinished import Unfinished
 from food.gateway.watches import Watches
 
-if TYPE_CHECKING:
+HAS_METRICS = find_spec("prometheus_client") is not None
+if HAS_METRICS:
     from food.gateway.metrics import Metrics
 
 Unary = Callable[[Message], Awaitable[Message]]
@@ -88,9 +89,7 @@ class Services:
         self.auth = Auth(daemons, identity, self.logins)
         self.expiries: dict[str, tuple[int, int]] = {}  # of the certificates in use, as tls.py returns them
         self.metrics: Metrics | None = None
-        if find_spec("prometheus_client"):
-            from food.gateway.metrics import Metrics
-
+        if HAS_METRICS:
             self.metrics = Metrics(daemons, identity)
             self.metrics.refusals, self.metrics.expiries = self.refusals.counts, self.expiries
 

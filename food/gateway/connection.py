@@ -7,8 +7,8 @@ import socket
 import ssl
 from collections.abc import Collection
 from dataclasses import dataclass
-from functools import cache
-from typing import TYPE_CHECKING, Any, cast
+from importlib.util import find_spec
+from typing import Any, cast
 
 from food.gateway.api import Api
 from food.gateway.http1 import Http1
@@ -17,7 +17,7 @@ from food.gateway.peer import Peer
 from food.gateway.reports import Refusals
 from food.gateway.revocation import Revocations
 
-if TYPE_CHECKING:
+if find_spec("hpack"):  # metrics_port alone works without it
     from food.gateway.http2 import Http2
 
 CONNECTIONS_MAX = 20_000
@@ -128,7 +128,7 @@ class Connection(asyncio.Protocol):
             if len(self._first) < len(HTTP2_BEGINS):
                 return
             grpc = self._first.startswith(HTTP2_BEGINS) and self._door.api is not self._door.pages
-            self._protocol = (_http2() if grpc else Http1)(self._transport, self._api, self.peer)
+            self._protocol = (Http2 if grpc else Http1)(self._transport, self._api, self.peer)
             data, self._first = self._first, b""
         self._protocol.receive(data)
 
@@ -148,10 +148,3 @@ class Connection(asyncio.Protocol):
             self._api.connections -= 1
         if self._protocol:
             self._protocol.lost()
-
-
-@cache
-def _http2() -> type[Http2]:
-    from food.gateway.http2 import Http2  # needs hpack, which metrics_port alone does not
-
-    return Http2

@@ -26,6 +26,8 @@ from food.guardian.preflight import (
 )
 from food.guardian.processes import Owner, package_command
 from food.guardian.store_place import check_place, path_of_note
+from food.shared.unit_options import PATH as OPTIONS_PATH
+from food.shared.unit_options import read_options
 
 FIRST_FREE_PORT = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
 PRIVILEGED_PORTS = 1024  # unless that file says otherwise
@@ -74,14 +76,12 @@ def _settled(given: Mapping[str, object]) -> dict[str, Value]:
 
 def unit_options(resource: str) -> str:
     """Raises BadParameter if the unit's file sets something that systemd does not pass on."""
-    from food.shared import unit_options  # which imports re; only an external food needs it
-
     try:
-        return unit_options.read_options(resource, BY_NAME)
+        return read_options(resource, BY_NAME)
     except ValueError as error:
         if getattr(error, "errno", None) == errno.EACCES:  # systemd reads it as root, and this process is not root
             return ""
-        raise BadParameter(f"{unit_options.PATH.format(resource)}: {error}") from None
+        raise BadParameter(f"{OPTIONS_PATH.format(resource)}: {error}") from None
 
 
 def _check_ports(settled: Mapping[str, Value], owner: Owner) -> None:

@@ -16,9 +16,8 @@ MARK = "\ufeff"
 
 _QUOTED = r"""[ \t]*(?:"((?:[^"\\]|\\.)*+)"?|'([^']*)'?)"""
 # A comment, or a name and its value: first quoted parts, then the rest of the line, in which quotes are ordinary text.
-_STATEMENT = re.compile(
-    rf"\s*+(?:[#;][^\n]*|(?P<name>[^=\n]*)(?:=(?P<quoted>(?:{_QUOTED})*+)(?P<rest>(?:[^\\\n]|\\.?)*+))?)", re.S
-)
+# Not compiled here, since every guardian imports this module at its start, and few need it.
+_STATEMENT = rf"\s*+(?:[#;][^\n]*|(?P<name>[^=\n]*)(?:=(?P<quoted>(?:{_QUOTED})*+)(?P<rest>(?:[^\\\n]|\\.?)*+))?)"
 
 
 def read_options(resource: str, parameters: Collection[str] = ()) -> str:
@@ -48,7 +47,7 @@ def read_options(resource: str, parameters: Collection[str] = ()) -> str:
 def _statements(text: str) -> Iterator[tuple[int, str, str | None]]:
     """The number of the line, the name, and the value if there is a `=`."""
     line, counted = 1, 0
-    for found in _STATEMENT.finditer(text):
+    for found in re.finditer(_STATEMENT, text, re.S):
         if found["name"]:
             line, counted = line + text.count("\n", counted, found.start("name")), found.start("name")
             yield line, found["name"].strip(), None if found["rest"] is None else _value(found["quoted"], found["rest"])

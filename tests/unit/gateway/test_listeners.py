@@ -93,7 +93,7 @@ def test_without_a_module_the_package_is_named(monkeypatch: pytest.MonkeyPatch) 
         assert response.status == 404 and b"install python3-prometheus-client" in response.read()
         connection.close()
 
-    monkeypatch.setitem(sys.modules, "prometheus_client", None)
+    monkeypatch.setattr("food.gateway.api.HAS_METRICS", False)
     visit(client)
     start = "import runpy, sys; sys.modules['hpack'] = None; runpy.run_module('food.gateway', run_name='__main__')"
     argv = [sys.executable, "-c", start, "--daemons", "client.sock"]

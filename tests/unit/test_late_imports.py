@@ -1,0 +1,55 @@
+"""An upgrade replaces food's files under its running processes, so each loads all that it needs when it starts."""
+
+import ast
+import shutil
+import socket
+
+import pytest
+from support.gateways import Gateway
+from support.paths import ROOT
+from support.waiting import PATIENCE_S, eventually
+
+PORT = 19_290
+# These choose what a process is going to be, and import that before it begins its work.
+AT_THE_START = {
+    "__init__.py": {"__getattr__"},
+    "__main__.py": {"main"},
+    "gateway/__main__.py": {"main", "check"},
+    "foodctl/__main__.py": {"main"},
+    "foodctl/command_line.py": {"_do_doctor"},
+    "foodctl/collect.py": {"collect"},
+    "foodctl/backup_commands.py": {"do_backup", "do_check_backup", "do_restore"},
+}
+PREFACE_AND_SETTINGS = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
+SETTINGS = 4
+
+
+def imports_food(node):
+    if isinstance(node, ast.ImportFrom):
+        return node.level > 0 or node.module.split(".")[0] == "food"
+    return isinstance(node, ast.Import) and any(alias.name.split(".")[0] == "food" for alias in node.names)
+
+
+@pytest.mark.quick
+def test_functions_import_food_only_at_the_start_of_a_process():
+    found = {}
+    for path in (ROOT / "food").rglob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and any(map(imports_food, ast.walk(node))):
+                found.setdefault(str(path.relative_to(ROOT / "food")), set()).add(node.name)
+    assert found == AT_THE_START
+
+
+@pytest.mark.processes
+def test_a_gateway_takes_its_first_grpc_connection_after_its_files_are_gone(cluster, tmp_path):
+    shutil.copytree(ROOT / "food", tmp_path / "food")
+    gateway = Gateway.beside(cluster["n1"], tree=tmp_path)
+    try:
+        eventually("a healthy gateway", gateway.ready)
+        shutil.rmtree(tmp_path / "food")
+        with socket.create_connection(tuple(gateway.endpoint.split(":")), PATIENCE_S) as connection:
+            connection.sendall(PREFACE_AND_SETTINGS)
+            assert connection.recv(4, socket.MSG_PEEK)[3:] == bytes([SETTINGS])
+        assert gateway.get("/metrics")[0] == 200
+    finally:
+        gateway.close()
