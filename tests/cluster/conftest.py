@@ -1,32 +1,25 @@
-"""One cluster for all tests of this directory, which is healthy before and after each; and the figures they measure.
+"""The clusters that tests share, healthy before and after each; and the figures that some measure for a page.
 
-FOOD_FIGURES=FILE writes the figures as JSON. FOOD_LAB=NAME uses a running lab (deploy/lab --name NAME up --install),
-for people who work on a test. FOOD_LONG=yes runs the rounds that take long.
+FOOD_LAB=NAME uses a running lab of three nodes (deploy/lab --name NAME up --install), for people who work on a test.
 """
 
 from __future__ import annotations
 
 import contextlib
-import json
 import os
-from collections.abc import Iterator
-from pathlib import Path
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from cluster.figures import Figures
 from cluster.operations import RESOURCE, Cluster
 from lab import Lab, LabError
 
-HERE = Path(__file__).resolve().parent
-
-
-FIGURES = Figures()
+FIGURES: list[str] = []
 
 
 @pytest.fixture(scope="session")
-def figures() -> Figures:
-    return FIGURES
+def figures() -> Callable[..., None]:
+    return lambda what, value, unit="ms": FIGURES.append(f"{what}: {value:g} {unit}")
 
 
 @pytest.fixture(scope="session")
@@ -78,10 +71,14 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
             report.sections.append(("the cluster then", "\n".join(cluster.picture())))
 
 
+@pytest.hookimpl(tryfirst=True)  # before -m looks at the markers
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    if os.geteuid() != 0:
-        for item in items:
-            if HERE in item.path.parents:
+    for item in items:
+        if item.get_closest_marker("cluster"):
+            for fixture, marker in (("cluster", "three_nodes"), ("two_nodes", "two_nodes")):
+                if fixture in item.fixturenames:
+                    item.add_marker(marker)
+            if os.geteuid() != 0:
                 item.add_marker(pytest.mark.skip(reason="needs root"))
 
 
@@ -90,12 +87,6 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
     if skipped and os.geteuid() != 0:
         text = f"!! {len(skipped)} real-cluster tests DID NOT RUN: they need root"
         terminalreporter.write_line(text, red=True, bold=True)
-    if not FIGURES.all:
-        return
-    terminalreporter.section("figures")
-    width = max(len(figure.what) for figure in FIGURES.all)
-    for figure in FIGURES.all:
-        bar = f"   bar: {figure.bar}" if figure.bar else ""
-        terminalreporter.write_line(f"{figure.what:<{width}}  {figure.value:>8g} {figure.unit}{bar}")
-    if path := os.environ.get("FOOD_FIGURES"):
-        Path(path).write_text(json.dumps([figure._asdict() for figure in FIGURES.all], indent=2) + "\n")
+    if FIGURES:
+        terminalreporter.section("figures")
+        terminalreporter.write_line("\n".join(FIGURES))

@@ -1,6 +1,6 @@
 """The cluster under test: what an operator does and sees, loads that are checked, and times from Pacemaker's log.
 
-Tests wait for results with generous limits. How long something took is a figure; no test fails because of it.
+No test fails because of how long something took: limits only end a wait for what never comes.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import math
 import os
 import re
 import subprocess
-import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -20,15 +19,13 @@ from typing import Any, NamedTuple
 from lab import LabError, layout, packages
 from lab.clone import CLONE, RESOURCE, Operator
 from support import load
-from support.long import LONG
 
 AGENT = "/usr/lib/ocf/resource.d/food/food"
 PACEMAKER_LOG = "/var/log/pacemaker/pacemaker.log"
 FOOD_LOG = f"/var/log/food/{RESOURCE}.log"
-FIRST_ACKS, FIRST_ACKS_S = 50, 60.0
-RATE = 50 if LONG else 20  # requests of each client in a second; at 50, a cluster takes half a processor
-BEFORE_S = 1.2  # the search for an event's write gap begins 1 s before the event
-WAIT_S = 60.0
+FIRST_ACKS = 20
+RATE = 10  # requests of each client in a second; at 50, a cluster takes half a processor
+WAIT_S = 120.0  # Pacemaker itself may wait for an action's timeout and a cluster-delay of 60 s
 LOAD_S_MAX = 7 * 24 * 3600  # the test ends its load, and a soak may take many hours
 LOAD_END_S = 240.0
 LOG_LINES_SHOWN = 40
@@ -75,8 +72,12 @@ class Load:
         return load.read_history(self.path)[0]
 
     def acknowledged(self, since: float = 0.0, until: float = math.inf) -> int:
-        """Writes acknowledged between two times (monotonic seconds). The load writes its file every 100 ms."""
-        return sum(write.outcome == "ack" and since <= write.end < until for write in self.history().writes)
+        """Writes that began and were acknowledged between two times (monotonic seconds), up to 100 ms ago.
+
+        Those that were under way at `since` do not count: a busy machine may deliver an old answer at any time.
+        """
+        writes = self.history().writes
+        return sum(write.outcome == "ack" and since <= write.start and write.end < until for write in writes)
 
     def gap_ms(self, event: float) -> int:
         return round(load.write_gap_ms(self.history(), event))
@@ -142,8 +143,7 @@ class Cluster(Operator):
             process = self.lab.popen(host, argv, env=self.client_env(self.directory), stdout=log, stderr=log)
             running = Load(path, process, name)
             try:
-                self.lab.wait(lambda: running.acknowledged() >= FIRST_ACKS, FIRST_ACKS_S, f"{name}'s first writes")
-                time.sleep(BEFORE_S)
+                self.wait(lambda: running.acknowledged() > FIRST_ACKS, f"{name}'s first writes")
                 yield running
             except BaseException:
                 process.kill()
@@ -162,6 +162,22 @@ class Cluster(Operator):
         finally:
             for node in self.lab.nodes:
                 self.lab.run(node, [AGENT, "stop"], env=env)
+
+    @contextlib.contextmanager
+    def rarely_monitored(self) -> Iterator[None]:
+        """Pacemaker monitors the clone only every ten hours. So what it learns meanwhile, food has told it."""
+
+        def set_intervals(unit: str) -> None:
+            for number in (10, 11):
+                operation = f'<op id="{self.resource}-monitor-interval-{number}s" interval="{number}{unit}"/>'
+                self.operator("cibadmin", "--modify", "--xml-text", operation)
+            self.settle()
+
+        set_intervals("h")
+        try:
+            yield
+        finally:
+            set_intervals("s")
 
     # --- Status ---
 
@@ -220,8 +236,8 @@ class Cluster(Operator):
 
     # --- Waiting ---
 
-    def wait(self, predicate: Callable[[], object], what: str, timeout_s: float = WAIT_S) -> float:
-        return self.lab.wait(predicate, timeout_s, what)
+    def wait(self, predicate: Callable[[], object], what: str, timeout_s: float = WAIT_S) -> None:
+        self.lab.wait(predicate, timeout_s, what)
 
     def wait_state(self, node: str, words: str) -> None:
         """Waits until the node's food-state contains these words."""
@@ -330,9 +346,4 @@ def assert_clean(*loads: Load) -> Verdict:
     return verdict
 
 
-def now() -> tuple[float, float]:
-    """(monotonic, wall clock) seconds. The load uses the first, Pacemaker's log the second."""
-    return time.monotonic(), time.time()
-
-
-__all__ = ["AGENT", "CLONE", "RESOURCE", "Action", "Cluster", "Load", "Verdict", "assert_clean", "judge", "now"]
+__all__ = ["AGENT", "CLONE", "RESOURCE", "Action", "Cluster", "Load", "Verdict", "assert_clean", "judge"]

@@ -8,11 +8,10 @@ import time
 from collections.abc import Iterator
 
 from cluster import on_node
-from cluster.operations import FOOD_LOG, Cluster, Load, now
+from cluster.operations import FOOD_LOG, Cluster, Load
 from lab import packages
 
 WAITS_S = 4.0  # many looks at Pacemaker fit into it
-IN_FLIGHT_S = 0.5  # what was on both disks already is acknowledged within this time
 LEADS = "role: candidate -> primary"  # in food's log
 
 
@@ -21,18 +20,28 @@ def times_logged(cluster: Cluster, node: str, words: str) -> int:
     return cluster.lab.path(node, FOOD_LOG).read_text().count(words)
 
 
+def other(cluster: Cluster, node: str) -> str:
+    return next(name for name in cluster.hosts if name != node)
+
+
+def victim_and_survivor(cluster: Cluster, role: str) -> tuple[str, str]:
+    """The node with this role, and the other one."""
+    victim = cluster.primary() if role == "primary" else cluster.backups()[0]
+    return victim, other(cluster, victim)
+
+
 def wait_served(cluster: Cluster, load: Load) -> None:
-    since, _ = now()
+    since = time.monotonic()
     cluster.wait(lambda: load.acknowledged(since), "an acknowledged write")
 
 
 def assert_writes_wait(cluster: Cluster, load: Load, why: str = "") -> None:
     """Nothing is acknowledged, and the primary's state says why."""
-    since = now()[0] + IN_FLIGHT_S
+    since = time.monotonic()
     time.sleep(WAITS_S)
-    assert not load.acknowledged(since), "acknowledged by one node although the other one may go on, too"
     if why:
-        assert why in " ".join(cluster.states().values())
+        cluster.wait(lambda: why in " ".join(cluster.states().values()), f"{why!r} in a node's state")
+    assert not load.acknowledged(since), "acknowledged by one node although the other one may go on, too"
 
 
 @contextlib.contextmanager

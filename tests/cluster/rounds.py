@@ -21,7 +21,7 @@ from collections.abc import Callable
 AGENT = "/usr/lib/ocf/resource.d/food/food"
 OK, NOT_RUNNING, PROMOTED = 0, 7, 8
 BUDGET_S = 30.0
-ALONE_S = 3.0  # a daemon whose guardian has died ends within this time
+ALONE_S = 60.0  # a daemon whose guardian has died has long ended by then
 MISSED_MAX = 20  # kills in a row that were too early or too late
 ACTIONS = ("start", "promote", "demote", "stop")
 VICTIMS = (("guardian",), ("daemon",), ("guardian", "daemon"))

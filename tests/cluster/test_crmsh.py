@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from cluster import recipes
-from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, now
+from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
 from lab import Lab
 from support.marks import only_long
 
@@ -25,7 +24,7 @@ def by_crmsh(tmp_path: Path) -> Iterator[Cluster]:
 
 
 @only_long
-def test_crmsh_alone(by_crmsh: Cluster, figures: Any, tmp_path: Path) -> None:
+def test_crmsh_alone(by_crmsh: Cluster, tmp_path: Path) -> None:
     """The recipe creates the clone with both monitors, and the virtual IP follows when the role moves."""
     cluster = by_crmsh
     for command in recipes.crmsh("food.crm", tmp_path):
@@ -48,13 +47,12 @@ def test_crmsh_alone(by_crmsh: Cluster, figures: Any, tmp_path: Path) -> None:
     recipes.assert_sane(cluster)
 
     with recipes.only_the_vip(cluster.lab), cluster.load(at=recipes.VIP) as load:
-        old, (at, _) = cluster.primary(), now()
+        old = cluster.primary()
         cluster.operator("crm_resource", "--ban", "--resource", CLONE, "--node", old, "--promoted")
         cluster.wait_primary_not(old)
         recipes.wait_vip(cluster)
         cluster.settle()
         cluster.operator("crm", "resource", "clear", CLONE)
         cluster.settle()
-    figures("crmsh: move by a ban, clients at the virtual IP: write gap", load.gap_ms(at))
     print(cluster.operator("crm", "status"))
     assert_clean(load)

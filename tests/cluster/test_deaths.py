@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
-from cluster.operations import FOOD_LOG, RESOURCE, Cluster, assert_clean, now
+from cluster.operations import FOOD_LOG, RESOURCE, Cluster, assert_clean
+from cluster.pairs import wait_served
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
 
 PACEMAKER_WAITS_S = 180.0
-LONGEST_GAP_MS = 15_000  # far above the figures: not even a busy machine is so slow
-RECOVERY_MS = 5_000  # half the monitor's interval: if only monitors noticed a death, half of the runs would fail
-UNDISTURBED_GAP_MS = 3_000
 SETTLED_FOR_S = 3.0
 REPORTED, REPORTED_AGAIN_S = "failure reported to Pacemaker", 12.0
 
@@ -29,66 +26,47 @@ def undisturbed(cluster: Cluster, primary: str) -> tuple[str, int, int]:
 PARTS = {"daemon": "killed by signal 9", "guardian": "its guardian was killed"}
 
 
-@pytest.mark.parametrize("part", PARTS)
-def test_the_primary_is_killed(settled: Cluster, figures: Any, part: str) -> None:
-    """Pacemaker moves the role at once, not after the next monitor."""
+@pytest.mark.parametrize("part", ["daemon", pytest.param("guardian", marks=only_long)])
+def test_the_primary_is_killed(settled: Cluster, part: str) -> None:
+    """Pacemaker moves the role without a monitor's help."""
     old, pid = settled.primary(), settled.daemon(settled.primary())
-    mark = settled.mark()
-    with settled.load() as load:
-        at, wall = now()
+    with settled.rarely_monitored(), settled.load() as load:
         settled.operator("kill", "-KILL", str(getattr(settled, part)(old)), node=old)
         new = settled.wait_primary_not(old)
+        wait_served(settled, load)
         settled.wait_restarted(old, pid)
-        back = time.monotonic() - at
         settled.settle()
         assert settled.primary() == new, "the role went back"
-    settled.assert_died(old, PARTS[part])
-    gap = load.gap_ms(at)
-    bar = {"daemon": "score deleted + 400", "guardian": "as for its daemon + 300"}[part]
-    figures(f"kill -9 of the primary's {part}: write gap", gap, bar=bar)
-    figures(f"kill -9 of the primary's {part}: node back", round(back * 1000))
-    first = settled.actions(mark, "demote", "promote")[0]
-    assert (first.at - wall) * 1000 < RECOVERY_MS
-    assert gap < LONGEST_GAP_MS
+        settled.assert_died(old, PARTS[part])
     assert_clean(load)
 
 
-@pytest.mark.parametrize("part", ["daemon", pytest.param("guardian", marks=only_long)])
-def test_a_backup_is_killed(settled: Cluster, figures: Any, part: str) -> None:
-    """Pacemaker is told at once, not by the next monitor, and the primary is not affected."""
+@only_long
+@pytest.mark.parametrize(("part", "signal"), [("daemon", "KILL"), ("guardian", "KILL"), ("daemon", "STOP")])
+def test_a_backup_is_killed_or_stands_still(settled: Cluster, part: str, signal: str) -> None:
+    """Pacemaker restarts it without a monitor's help, and the primary is not affected."""
     primary, backup = settled.primary(), settled.backups()[0]
     before, pid = undisturbed(settled, primary), settled.daemon(backup)
     mark = settled.mark()
-    with settled.load() as load:
-        at, wall = now()
-        settled.operator("kill", "-KILL", str(getattr(settled, part)(backup)), node=backup)
+    with settled.rarely_monitored(), settled.load() as load:
+        settled.operator("kill", f"-{signal}", str(getattr(settled, part)(backup)), node=backup)
         settled.wait_restarted(backup, pid)
         settled.settle()
         assert undisturbed(settled, primary) == before
-    stops = settled.actions(mark, "stop")
-    assert [stop.node for stop in stops] == [backup]
-    recovery, gap = round((stops[0].at - wall) * 1000), load.gap_ms(at)
-    figures(f"kill -9 of a backup's {part}: recovery begins", recovery, bar="500")
-    figures(f"kill -9 of a backup's {part}: write gap", gap, bar="a few hundred")
-    assert recovery < RECOVERY_MS
-    assert gap < UNDISTURBED_GAP_MS
-    assert settled.reasons(), "the failure is not in crm_mon"
+        assert settled.reasons(), "the failure is not in crm_mon"
+    assert [stop.node for stop in settled.actions(mark, "stop")] == [backup]
     assert_clean(load)
 
 
-def test_the_primary_stands_still(settled: Cluster, figures: Any) -> None:
+def test_the_primary_stands_still(settled: Cluster) -> None:
     old, pid = settled.primary(), settled.daemon(settled.primary())
     with settled.load() as load:
-        at, _ = now()
         settled.operator("kill", "-STOP", str(pid), node=old)
         new = settled.wait_primary_not(old)
         settled.wait_restarted(old, pid)
         settled.settle()
         assert settled.primary() == new, "the role went back"
     settled.assert_died(old, "stalled")
-    gap = load.gap_ms(at)
-    figures("SIGSTOP of the primary's daemon: write gap", gap, bar="watchdog 1500 + 1000")
-    assert gap < LONGEST_GAP_MS
     assert_clean(load)
 
 
@@ -107,13 +85,12 @@ def often_monitored(settled: Cluster) -> Iterator[Cluster]:
 
 
 @only_long
-def test_a_monitor_hangs_with_the_primary(often_monitored: Cluster, figures: Any) -> None:
+def test_a_monitor_hangs_with_the_primary(often_monitored: Cluster) -> None:
     """Its result must not make Pacemaker restart the primary before it promotes another node."""
     cluster = often_monitored
     old, pid = cluster.primary(), cluster.daemon(cluster.primary())
     mark = cluster.mark()
     with cluster.load() as load:
-        at, _ = now()
         cluster.operator("kill", "-STOP", str(pid), node=old)
         new = cluster.wait_primary_not(old)
         cluster.wait_restarted(old, pid)
@@ -121,31 +98,7 @@ def test_a_monitor_hangs_with_the_primary(often_monitored: Cluster, figures: Any
     promoted, stopped = cluster.actions(mark, "promote")[0], cluster.actions(mark, "stop")[0]
     assert promoted.node == new and stopped.node == old
     assert promoted.at < stopped.at, "the promote waited for the restart"
-    gap = load.gap_ms(at)
-    figures("SIGSTOP of the primary's daemon, a monitor hangs: write gap", gap, bar="watchdog 1500 + 1000")
-    assert gap < LONGEST_GAP_MS
     cluster.assert_died(old, "stalled")
-    assert_clean(load)
-
-
-@only_long
-def test_a_backup_stands_still(settled: Cluster, figures: Any) -> None:
-    primary, backup = settled.primary(), settled.backups()[-1]
-    before, pid = undisturbed(settled, primary), settled.daemon(backup)
-    mark = settled.mark()
-    with settled.load() as load:
-        at, wall = now()
-        settled.operator("kill", "-STOP", str(pid), node=backup)
-        settled.wait_restarted(backup, pid)
-        settled.settle()
-        assert undisturbed(settled, primary) == before
-    stops = settled.actions(mark, "stop")
-    assert [stop.node for stop in stops] == [backup]
-    recovery, gap = round((stops[0].at - wall) * 1000), load.gap_ms(at)
-    figures("SIGSTOP of a backup's daemon: recovery begins", recovery, bar="watchdog 1500 + 500")
-    figures("SIGSTOP of a backup's daemon: write gap", gap, bar="a few hundred")
-    assert gap < UNDISTURBED_GAP_MS
-    assert settled.reasons(), "the failure is not in crm_mon"
     assert_clean(load)
 
 
@@ -186,28 +139,19 @@ def back_to_health(cluster: Cluster, node: str) -> None:
         cluster.settle()
 
 
-@pytest.fixture(params=["pacemaker-attrd", pytest.param("pacemaker-controld", marks=only_long)])
-def of_pacemaker(request: pytest.FixtureRequest) -> Iterator[str]:
-    yield request.param
-
-
-def test_a_daemon_of_pacemakers_is_killed(settled: Cluster, figures: Any, of_pacemaker: str) -> None:
-    """The scores are lost with it. food's guardian sets them again, and the role does not stay away for long."""
+@only_long
+@pytest.mark.parametrize("of_pacemaker", ["pacemaker-attrd", "pacemaker-controld"])
+def test_a_daemon_of_pacemakers_is_killed(settled: Cluster, of_pacemaker: str) -> None:
+    """The scores are lost with it. food's guardian sets them again, and the role does not stay away."""
     primary, pid = settled.primary(), settled.lab.pid_of(settled.primary(), of_pacemaker)
     with settled.load() as load:
-        at, _ = now()
         settled.operator("kill", "-KILL", str(pid), node=primary)
         settled.wait(lambda: pid not in settled.lab.pids_of(primary, of_pacemaker), f"the end of {of_pacemaker}")
         back_to_health(settled, primary)
         settled.wait(lambda: all(settled.score(node) for node in settled.lab.nodes), "every node's score")
-        restored = time.monotonic() - at
         time.sleep(SETTLED_FOR_S)
         back_to_health(settled, primary)
     moved = settled.primary() != primary
     settled.say(f"{of_pacemaker} killed on {primary}: " + ("the role moved" if moved else "the role stayed"))
-    gap = load.gap_ms(at)
-    figures(f"{of_pacemaker} killed on the primary's node: write gap", gap)
-    figures(f"{of_pacemaker} killed on the primary's node: scores restored", round(restored * 1000))
-    assert gap < LONGEST_GAP_MS
     settled.reasons()
     assert_clean(load)

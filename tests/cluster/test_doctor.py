@@ -7,15 +7,14 @@ import shlex
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from cluster import doctor, recipes
-from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, now
-from cluster.pairs import wait_served
+from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
+from cluster.pairs import victim_and_survivor, wait_served
 from lab import Lab, layout, packages, seed
 from support.certificates import issue
-from support.marks import only_long
+from support.marks import only_long, only_release
 from support.misconfigurations import CASES
 
 from food.foodctl.doctor.finding import Finding
@@ -174,7 +173,7 @@ def on_the_file(command: str) -> list[str]:
     ("edit", "expected"),
     [
         ("/two_node/d", "danger no-two-node"),
-        ("s/two_node/auto_tie_breaker/", "danger no-two-node"),
+        pytest.param("s/two_node/auto_tie_breaker/", "danger no-two-node", marks=only_release),
         (r"/wait_for_all/d; s/two_node: 1/&\nwait_for_all: 0/", "danger no-wait-for-all"),
     ],
 )
@@ -203,7 +202,7 @@ def start_quorum_device(cluster: Cluster, node: str) -> None:
 
 
 @only_long
-def test_two_nodes_with_a_quorum_device(by_recipes: Cluster, figures: Any) -> None:
+def test_two_nodes_with_a_quorum_device(by_recipes: Cluster) -> None:
     """Comes last, because the device stays. The doctor's command for sbd without a disk adds it."""
     cluster, lab = by_recipes, by_recipes.lab
     has_watchdog = ("crm_attribute", "--name=have-watchdog", "--update=true")  # as Pacemaker sets it if sbd runs
@@ -233,13 +232,12 @@ def test_two_nodes_with_a_quorum_device(by_recipes: Cluster, figures: Any) -> No
             cluster.operator("pcs", "property", "set", "priority-fencing-delay=")  # as the recipe says
             assert_mended(cluster)
             for role in ("primary", "backup"):
-                victim, (at, _) = cluster.primary() if role == "primary" else cluster.backups()[0], now()
+                victim, _ = victim_and_survivor(cluster, role)
                 lab.kill(victim)
                 lab.wait_fenced(victim, PATIENT_S)
                 cluster.wait_alone(cluster.on()[0])
                 wait_served(cluster, load)
                 repair(victim)
-                figures(f"two nodes and a quorum device, the {role} loses power: write gap", load.gap_ms(at))
             lab.cut("n2", peers=["n1"])  # both still reach the device, which votes for the lowest node id
             lab.wait_fenced("n2", PATIENT_S)
             cluster.wait_alone("n1")

@@ -34,7 +34,7 @@ def wait_healthy(cluster: Cluster, node: str) -> None:
 
 
 def etcdctl(cluster: Cluster, node: str, *arguments: str) -> str:
-    done = cluster.lab.run(node, ["etcdctl", *arguments], env=ETCD, check=False, timeout_s=30)
+    done = cluster.lab.run(node, ["etcdctl", *arguments], env=ETCD, check=False)
     return done.stdout + done.stderr
 
 
@@ -53,7 +53,7 @@ def test_etcdctl_watches_and_writes_while_the_primarys_node_dies(served: Cluster
         assert etcdctl(served, second, "put", "lamp", "on") == "OK\n"
         served.wait(lambda: "on" in log.read_text().split(), "the first event")
         served.lab.kill(old)
-        waits = etcdctl(served, second, "--command-timeout=25s", "put", "lamp", "off")
+        waits = etcdctl(served, second, "--command-timeout=110s", "put", "lamp", "off")
         assert waits == "OK\n", "a write waits for the next primary"
         served.wait(lambda: "off" in log.read_text().split(), "the event after the failover")
         watch.kill()

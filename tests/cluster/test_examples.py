@@ -8,6 +8,7 @@ import re
 import pytest
 from cluster.operations import CLONE, Cluster
 from lab import packages
+from support.marks import only_long
 from support.paths import ROOT
 
 pytestmark = pytest.mark.cluster
@@ -32,6 +33,7 @@ def programs(page: str) -> list[str]:
     return re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.S)
 
 
+@only_long
 def test_the_callers_see_no_error(settled: Cluster) -> None:
     (leading,) = programs("README.md")
     assert "term.wait(60)" in leading

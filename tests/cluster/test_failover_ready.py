@@ -6,10 +6,9 @@ import contextlib
 import json
 import time
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
-from cluster.operations import CLONE, Cluster, assert_clean, now
+from cluster.operations import CLONE, Cluster, assert_clean
 from cluster.pairs import times_logged, wait_served
 from lab import Lab
 from lab.demo import broken_fencing
@@ -132,7 +131,7 @@ def test_a_process_that_pacemaker_never_showed_is_a_warning_until_it_is_shown(pa
 
 
 @only_long
-def test_one_of_two_says_that_it_is_not_promoted_once_the_other_one_is_fenced(pair: Cluster, figures: Any) -> None:
+def test_one_of_two_says_that_it_is_not_promoted_once_the_other_one_is_fenced(pair: Cluster) -> None:
     primary, (backup,) = pair.primary(), pair.backups()
     with pair.load() as load:
         with banned(pair, backup):
@@ -140,9 +139,7 @@ def test_one_of_two_says_that_it_is_not_promoted_once_the_other_one_is_fenced(pa
                 pair.lab.kill(primary)
                 assert_nothing_is_said(pair, backup)
                 pair.operator("stonith_admin", "--confirm", primary)
-            at, _ = now()
             pair.wait_state(backup, NOBODY_PROMOTED)
-            figures("nobody is promoted: in food-state after the fencing", round((now()[0] - at) * 1000))
             shown, (code, line) = status(pair), check(pair)
             pair.say(f"\n{shown}{line}")
             for text in (pair.states()[backup], shown, line):

@@ -8,10 +8,10 @@ import os
 import time
 
 import pytest
-from cluster.operations import RESOURCE, Cluster, assert_clean, now
-from cluster.pairs import IN_FLIGHT_S, times_logged, wait_served
+from cluster.operations import RESOURCE, Cluster, assert_clean
+from cluster.pairs import assert_writes_wait, times_logged, victim_and_survivor, wait_served
 from lab import Lab
-from support.marks import only_long
+from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
 
@@ -32,6 +32,7 @@ exit $status
 HELD_PACEMAKER = '#!/bin/sh\nwhile [ -e /etc/hold ]; do sleep 0.2; done\nexec /usr/sbin/pacemakerd "$@"\n'
 
 each_role = pytest.mark.parametrize("role", ["backup", "primary"])
+one_role_first = pytest.mark.parametrize("role", [pytest.param("backup", marks=only_release), "primary"])
 
 
 @pytest.fixture
@@ -58,16 +59,11 @@ def pair(bare):
 
 
 def sh(cluster, node, script):
-    return cluster.lab.run(node, ["sh", "-c", script], timeout_s=90).stdout
+    return cluster.lab.run(node, ["sh", "-c", script]).stdout
 
 
 def program(cluster, node, path, text):
     cluster.lab.run(node, ["sh", "-c", f"cat >{path} && chmod 755 {path}"], input=text)
-
-
-def victim_and_survivor(cluster, role):
-    primary, (backup,) = cluster.primary(), cluster.backups()
-    return (primary, backup) if role == "primary" else (backup, primary)
 
 
 def wait_ready(cluster):
@@ -76,12 +72,12 @@ def wait_ready(cluster):
     def ready():
         return cluster.lab.run(cluster.on()[0], ["foodctl", "check"], check=False).returncode == 0
 
-    cluster.wait(ready, "a cluster that could fail over", 120)
+    cluster.wait(ready, "a cluster that could fail over")
 
 
 def wait_says(cluster, node, words):
     """Asks the node itself: the other one may be frozen, or without Pacemaker."""
-    cluster.wait(lambda: words in cluster.states(node).get(node, ""), f"{words!r} in the state of {node}", 120)
+    cluster.wait(lambda: words in cluster.states(node).get(node, ""), f"{words!r} in the state of {node}")
 
 
 def wait_agent_called(cluster, node):
@@ -90,18 +86,6 @@ def wait_agent_called(cluster, node):
 
 def gone_alone(cluster):
     return sum(times_logged(cluster, node, ALONE) for node in cluster.hosts)
-
-
-def assert_nothing_acknowledged(load, seconds=4.0):
-    since = now()[0] + IN_FLIGHT_S
-    time.sleep(seconds)
-    assert not load.acknowledged(since)
-
-
-def first_write_ms(cluster, load, since):
-    cluster.wait(lambda: load.acknowledged(since), "an acknowledged write")
-    ends = [write.end for write in load.history().writes if write.outcome == "ack" and write.end >= since]
-    return round((min(ends) - since) * 1000)
 
 
 # --- A machine is suspended, and its fence agent takes it for off ---
@@ -150,7 +134,7 @@ def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
 
 
 @only_long
-@each_role
+@one_role_first
 def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
     """So the report comes when the node runs again."""
     cluster = pair
@@ -173,8 +157,7 @@ def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
     assert_clean(load)
 
 
-@only_long
-@each_role
+@pytest.mark.parametrize("role", ["backup", pytest.param("primary", marks=only_long)])
 def test_a_frozen_node_is_resumed_after_the_other_one_has_died(pair, role):
     """It fences the other one for real, and still must not go on: it lacks what that one wrote alone."""
     cluster, lab = pair, pair.lab
@@ -188,7 +171,7 @@ def test_a_frozen_node_is_resumed_after_the_other_one_has_died(pair, role):
         lab.wait_fenced(survivor)
         wait_says(cluster, victim, f"{survivor} may have written alone: start {survivor}")
         assert "this node was paused for" in cluster.states(victim)[victim]
-        assert_nothing_acknowledged(load)
+        assert_writes_wait(cluster, load)
         assert not times_logged(cluster, victim, ALONE)
         lab.start(survivor)
         wait_served(cluster, load)
@@ -214,7 +197,7 @@ def test_an_old_status_section_is_pushed_while_the_other_one_is_silent(pair):
     before = gone_alone(cluster)
     with cluster.load() as load:
         cluster.lab.cut(backup, "food")
-        since = now()[0] + IN_FLIGHT_S
+        since = time.monotonic()
         for epoch in range(2, 27):
             sh(cluster, primary, f"""sed -i 's/admin_epoch="[0-9]*"/admin_epoch="{epoch}"/' /run/work.xml""")
             sh(cluster, primary, "cibadmin --replace --xml-file /run/work.xml")  # what pcs cluster cib-push runs
@@ -226,8 +209,7 @@ def test_an_old_status_section_is_pushed_while_the_other_one_is_silent(pair):
     assert_clean(load)
 
 
-@only_long
-@each_role
+@pytest.mark.parametrize("role", ["backup", pytest.param("primary", marks=only_long)])
 def test_a_fence_agent_lies_while_the_node_stays_in_corosync(pair, role):
     cluster, lab = pair, pair.lab
     victim, survivor = victim_and_survivor(cluster, role)
@@ -239,7 +221,7 @@ def test_a_fence_agent_lies_while_the_node_stays_in_corosync(pair, role):
             wait_says(cluster, survivor, f"proves nothing: make sure it is off, then pcs stonith confirm {victim}")
         else:  # Pacemaker promotes the other one, in vain
             cluster.wait(lambda: times_logged(cluster, survivor, "(asking); its fencing proves nothing"), "the reason")
-        assert_nothing_acknowledged(load)
+        assert_writes_wait(cluster, load)
         assert not gone_alone(cluster)
         lab.kill(victim)
         if role == "backup":
@@ -283,8 +265,8 @@ def test_both_stop_after_a_fence_agent_has_lied_to_both(pair):
 
 
 @only_long
-@each_role
-def test_the_fenced_nodes_corosync_is_back_before_the_report(pair, figures, role):
+@one_role_first
+def test_the_fenced_nodes_corosync_is_back_before_the_report(pair, role):
     """As with sbd, whose SBD_DELAY_START holds back only Pacemaker."""
     cluster, lab = pair, pair.lab
     victim, survivor = victim_and_survivor(cluster, role)
@@ -296,35 +278,31 @@ def test_the_fenced_nodes_corosync_is_back_before_the_report(pair, figures, role
         wait_agent_called(cluster, survivor)
         lab.start(victim)
         cluster.wait(lambda: f"{victim} member" in sh(cluster, survivor, "crm_node --list"), f"{victim} in Corosync")
-        assert_nothing_acknowledged(load, 1.0)
-        reported, _ = now()
+        assert_writes_wait(cluster, load)
         sh(cluster, survivor, "rm /run/fence-hold")
-        gap_ms = first_write_ms(cluster, load, reported)
-        figures(f"two nodes, the {role}'s Corosync is back first: from the report to a write", gap_ms, bar="2000")
+        wait_served(cluster, load)
         sh(cluster, victim, "rm /etc/hold")
         cluster.settle()
     assert_clean(load)
 
 
 @only_long
-@each_role
-def test_a_fencing_is_confirmed_in_other_capitals(pair, figures, role):
+@one_role_first
+def test_a_fencing_is_confirmed_in_other_capitals(pair, role):
     cluster = pair
     victim, survivor = victim_and_survivor(cluster, role)
     with cluster.load() as load:
         sh(cluster, survivor, "echo 1 >/run/fence-answer")
         cluster.lab.kill(victim)
         wait_says(cluster, survivor, "its fencing failed")
-        reported, _ = now()
         cluster.operator("stonith_admin", "--confirm", victim.upper(), node=survivor)  # what pcs stonith confirm runs
-        gap_ms = first_write_ms(cluster, load, reported)
-        figures(f"two nodes, the {role} is confirmed in capitals: from the report to a write", gap_ms, bar="2000")
+        wait_served(cluster, load)
     assert_clean(load)
 
 
 @only_long
-@each_role
-def test_a_status_section_of_two_mebibytes_for_each_node(bare, figures, role):
+@one_role_first
+def test_a_status_section_of_two_mebibytes_for_each_node(bare, role):
     cluster = bare
     for node in cluster.hosts:
         sh(
@@ -340,10 +318,8 @@ def test_a_status_section_of_two_mebibytes_for_each_node(bare, figures, role):
         sh(cluster, survivor, "touch /run/fence-hold")
         cluster.lab.kill(victim)
         wait_agent_called(cluster, survivor)
-        reported, _ = now()
         sh(cluster, survivor, "rm /run/fence-hold")
-        gap_ms = first_write_ms(cluster, load, reported)
-        figures(f"two nodes, 2 MiB of status, the {role} dies: from the report to a write", gap_ms, bar="2000")
+        wait_served(cluster, load)
     assert_clean(load)
 
 
@@ -363,7 +339,7 @@ def test_a_node_dies_while_its_food_runs_without_pacemaker(bare):
         cluster.wait(lambda: warning in lab.run(primary, ["foodctl", "check"], check=False).stdout, "check's warning")
         lab.kill(backup)
         wait_says(cluster, primary, f"will not fence it: pcs stonith fence {backup}")
-        assert_nothing_acknowledged(load)
+        assert_writes_wait(cluster, load)
         cluster.operator("pcs", "stonith", "fence", backup, node=primary)
         wait_served(cluster, load)
     assert_clean(load)

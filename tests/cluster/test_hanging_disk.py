@@ -8,14 +8,13 @@ import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
-from cluster.operations import AGENT, RESOURCE, Cluster, assert_clean, now
+from cluster.operations import AGENT, RESOURCE, Cluster, assert_clean
 from cluster.pairs import times_logged, wait_served
 from cluster.stalls import SPARED, daemon_signaller
 from lab import Lab, layout
-from support.marks import only_long
+from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
 
@@ -49,21 +48,21 @@ def on_a_disk_of_its_own(tmp_path: Path, request: pytest.FixtureRequest) -> Iter
 
 
 @contextlib.contextmanager
-def frozen(cluster: Cluster, node: str) -> Iterator[float]:
-    """Yields when the disk began to hang. It is freed through a file that stays open even if the node is fenced."""
+def frozen(cluster: Cluster, node: str) -> Iterator[None]:
+    """The disk hangs. It is freed through a file that stays open even if the node is fenced."""
     init = layout.read_pid(cluster.lab.directory / "hosts" / node / "pid")
     disk = os.open(f"/proc/{init}/root{DATA}", os.O_RDONLY)
     try:
         cluster.lab.run(node, ["fsfreeze", "--freeze", DATA])
-        yield now()[0]
+        yield
     finally:
         subprocess.run(["fsfreeze", "--unfreeze", f"/proc/self/fd/{disk}"], check=True, pass_fds=[disk])
         os.close(disk)
 
 
 @only_long
-@pytest.mark.parametrize("busy", [False, True], ids=["idle", "busy"])
-def test_the_role_moves_away_from_a_disk_that_hangs(on_a_disk_of_its_own: Cluster, busy: bool, figures: Any) -> None:
+@pytest.mark.parametrize("busy", [pytest.param(False, marks=only_release), True], ids=["idle", "busy"])
+def test_the_role_moves_away_from_a_disk_that_hangs(on_a_disk_of_its_own: Cluster, busy: bool) -> None:
     cluster = on_a_disk_of_its_own
     node = cluster.hosts[0]
     cluster.settle()
@@ -72,14 +71,17 @@ def test_the_role_moves_away_from_a_disk_that_hangs(on_a_disk_of_its_own: Cluste
         cluster.settle()
     if busy:  # on a busy machine Pacemaker runs one action at a time
         cluster.operator("pcs", "property", "set", "batch-limit=1")
-    with cluster.load() as load, frozen(cluster, node) as at:
+    mark = cluster.mark()
+    with cluster.load() as load, frozen(cluster, node):
         if busy:  # Pacemaker demotes only after a monitor that is under way, and recovers first if that one fails
             assert cluster.lab.run(node, [AGENT, "monitor"], env=MONITOR, check=False).returncode in (OK, PROMOTED)
         cluster.wait_primary_not(node)
-        assert not cluster.failures(), "the role moved only after Pacemaker had waited for the daemon in vain"
-        cluster.wait(lambda: load.acknowledged(since=now()[0] - 1.0), "writes by the others")
+        # Once the role has moved, food reports the failure, and Pacemaker begins to recover the node.
+        first, *_ = cluster.actions(mark, "promote", "stop")
+        assert first.name == "promote", "the role moved only after Pacemaker had waited for the daemon in vain"
+        assert not [failure for failure in cluster.failures() if "demote" in failure.operation]
+        wait_served(cluster, load)
     cluster.settle()
-    figures("the primary's disk hangs: write gap", load.gap_ms(at), bar="watchdog 1500 + 1000")
     assert_clean(load)
     cluster.assert_converged()
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from cluster.operations import FOOD_LOG, Cluster
 from lab import Lab, layout
-from support.marks import only_long
+from support.marks import only_long, only_release
 from support.paths import ROOT
 
 pytestmark = [pytest.mark.cluster, only_long]
@@ -52,7 +52,11 @@ def addresses_of_food(lab: Lab, node: str) -> list[str]:
     return str(re.findall(r" keys, on (\S+)", lab.path(node, FOOD_LOG).read_text())[-1]).split(",")
 
 
-@pytest.mark.parametrize(("totem", "first"), [("  ip_version: ipv4\n", "ipv6"), ("", "ipv4")], ids=["ipv4", "default"])
+@pytest.mark.parametrize(
+    ("totem", "first"),
+    [pytest.param("  ip_version: ipv4\n", "ipv6", marks=only_release), ("", "ipv4")],
+    ids=["ipv4", "default"],
+)
 def test_an_upgrade_moves_food_to_corosyncs_family_and_parts_nobody(totem: str, first: str, tmp_path: Path) -> None:
     archive = ["git", "-c", f"safe.directory={ROOT}", "archive", RELEASE]
     subprocess.run(["tar", "-x", "-C", tmp_path], input=subprocess.check_output(archive, cwd=ROOT), check=True)

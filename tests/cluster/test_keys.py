@@ -9,8 +9,7 @@ from pathlib import Path
 
 import pytest
 from cluster import wiretap
-from cluster.figures import Figures
-from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, now
+from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
 from lab import packages
 from support.marks import only_long
 
@@ -18,7 +17,6 @@ pytestmark = pytest.mark.cluster
 
 SECRET = "/etc/food-key"
 MAKE = f"umask 077; printf %s {'another secret ' * 4!r} > {SECRET}"
-AFTER_S = 5.0
 WRITES_MIN, SEEN_BYTES_MIN = 400, 100_000
 
 
@@ -35,7 +33,7 @@ def start_afresh(cluster: Cluster) -> None:
 
 
 @only_long
-def test_keys_change_under_load_without_a_change_of_role(settled: Cluster, figures: Figures) -> None:
+def test_keys_change_under_load_without_a_change_of_role(settled: Cluster, figures) -> None:
     lab = settled.lab
     start_afresh(settled)
     for node in lab.nodes:
@@ -44,14 +42,13 @@ def test_keys_change_under_load_without_a_change_of_role(settled: Cluster, figur
     old = keys_of(settled)
     assert len(old) == 1 and "from /etc/corosync/authkey" in str(old)
     with settled.load() as load:
-        event, _ = now()
+        event = time.monotonic()
         settled.operator("pcs", "resource", "update", RESOURCE, f"key_file={SECRET}")
         settled.wait(lambda: all(SECRET in keys for keys in keys_of(settled)), "the new keys on every node")
         assert len(keys_of(settled)) == 1
         settled.client_env(settled.directory)  # the client on another host needs the new key
         replaced = time.monotonic()
         settled.wait(lambda: load.acknowledged(replaced + 1) > 50, "writes with the new keys")
-        time.sleep(AFTER_S)
         figures("keys changed under load: write gap", load.gap_ms(event))
     settled.settle()
     assert (settled.primary(), settled.epoch("n1"), [settled.daemon(node) for node in lab.nodes]) == before
@@ -61,6 +58,7 @@ def test_keys_change_under_load_without_a_change_of_role(settled: Cluster, figur
     settled.wait(lambda: keys_of(settled) == old, "the cluster's own keys again")
 
 
+@only_long
 def test_nothing_readable_goes_over_the_wires(settled: Cluster) -> None:
     """Neither keys nor values, between nodes and to clients. Every new connection sends the name of its encryption
     mechanism in the clear. The search must find that name, which shows that the search works."""
@@ -70,7 +68,7 @@ def test_nothing_readable_goes_over_the_wires(settled: Cluster) -> None:
         argv = [packages.PYTHON, wiretap.__file__, str(port), *words]
         with settled.lab.popen_client(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as tap:
             assert tap.stdin and tap.stdout and tap.stdout.readline() == "listening\n"
-            began, _ = now()
+            began = time.monotonic()
             put = ["foodctl", "--endpoints", f"{settled.lab.address('n1')}:{settled.client_port}", "put", "k", secret]
             settled.lab.run_client(put, env=settled.client_env(settled.directory))
             settled.wait(lambda: load.acknowledged(began) > WRITES_MIN, f"{WRITES_MIN} writes")

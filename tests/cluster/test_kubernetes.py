@@ -26,6 +26,7 @@ from support.kubernetes_programs import API_SERVER
 
 pytestmark = [
     pytest.mark.cluster,
+    pytest.mark.kubernetes,
     pytest.mark.skipif(os.environ.get("FOOD_KUBERNETES") != "yes", reason="needs Kubernetes: tests/run --kubernetes"),
 ]
 
@@ -288,7 +289,7 @@ class Events:
         self.wait_served(survivor)
         fenced = self._fenced_at(node, mark)
         after_ms = round((self._writers[survivor].acknowledged(fenced)[0] - fenced) * 1000)
-        self._figures(f"{self.title}: a write after the fencing's report", after_ms, bar="2000")
+        self._figures(f"{self.title}: a write after the fencing's report", after_ms)
         if led:
             taken_s = assert_schedules(plane, "on-one-node")
             self._figures(f"{self.title}: from then until new Pods are scheduled", round(taken_s), "s")

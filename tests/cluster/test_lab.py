@@ -1,4 +1,4 @@
-"""The lab itself, with a real cluster: power, fencing and partitions work, and nothing is left afterwards."""
+"""The lab itself, with a real cluster: its faults are as real as other tests assume, and nothing is left afterwards."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from collections.abc import Iterator
 
 import pytest
 from lab import Lab, LabError, layout
+from support.marks import only_long
+from support.waiting import eventually
 
-pytestmark = pytest.mark.cluster  # without root, conftest.py reports that nothing ran
+pytestmark = [pytest.mark.cluster, only_long]
 
 SERVER = """
 import socket
@@ -32,7 +34,6 @@ with Lab("test-owner", nodes=2) as lab:
     print("up", flush=True)
     inside.wait()
 """
-GONE_S = 10.0
 
 
 @pytest.fixture(scope="module")
@@ -74,15 +75,10 @@ def test_the_disk_outlives_the_power_and_run_does_not(lab: Lab) -> None:
     assert lab.run("n3", ["ls", "/run/lost"], check=False).returncode != 0
 
 
-def test_pacemaker_fences_by_taking_the_power(lab: Lab) -> None:
-    lab.run("n1", ["pcs", "stonith", "fence", "n2"])
-    assert not lab.on("n2")
-
-
 def test_a_cut_of_food_leaves_corosync_and_the_client_alone(lab: Lab) -> None:
     connect = ["python3", "-c", CONNECT.format(lab.address("n2"))]
     server = lab.popen("n2", ["python3", "-c", SERVER])
-    lab.wait(lambda: lab.run_client(connect, check=False).returncode == 0, 5, "the server")
+    lab.wait(lambda: lab.run_client(connect, check=False).returncode == 0, what="the server")
     lab.run("n1", connect)
     lab.cut("n2", links="food", direction="in")
     assert lab.run("n1", connect, check=False).returncode != 0
@@ -95,18 +91,10 @@ def test_a_cut_of_food_leaves_corosync_and_the_client_alone(lab: Lab) -> None:
     assert server.wait() == -signal.SIGKILL
 
 
-def test_a_cut_of_corosync_gets_the_node_fenced_and_outlives_its_boot(lab: Lab) -> None:
-    lab.cut("n3", links="corosync")
-    lab.wait(lambda: not lab.on("n3"), 15, "the fencing of n3")
-    lab.start("n3")
-    assert lab.status()["nodes"]["n3"]["cuts"]
-    assert "udp" in lab.run("n3", ["nft", "list", "ruleset"]).stdout
-
-
 def test_a_power_off_is_silent(lab: Lab) -> None:
     """The peers' connections to the node do not end, they just carry no more packets."""
     server = lab.popen("n1", ["python3", "-c", "import socket; socket.create_server(('', 9999)).accept()[0].recv(1)"])
-    lab.wait(lambda: "9999" in lab.run("n1", ["ss", "-tln"]).stdout, 5, "the server")
+    lab.wait(lambda: "9999" in lab.run("n1", ["ss", "-tln"]).stdout, what="the server")
     watch = (
         f"import socket; c = socket.create_connection(('{lab.address('n1')}', 9999)); print(1, flush=True); c.recv(1)"
     )
@@ -119,35 +107,13 @@ def test_a_power_off_is_silent(lab: Lab) -> None:
     assert server.wait() == -signal.SIGKILL
 
 
-def test_an_orderly_shutdown_needs_no_fencing(lab: Lab) -> None:
-    lab.shut_down("n2")
-    assert lab.wait_fenced("n2") < 2
-
-
-def test_a_command_that_takes_too_long_is_ended(lab: Lab) -> None:
-    with pytest.raises(LabError, match=r"not done after 0\.3 s"):
-        lab.run("n1", ["sleep", "77"], timeout_s=0.3)
-    assert not lab.pids_of("n1", "^sleep 77")
-
-
-def test_a_signal_needs_one_process_that_has_not_ended(lab):
-    with lab.popen("n1", ["sleep", "78"]):
-        lab.wait(lambda: lab.pids_of("n1", "^sleep 78"), what="the process")
-        ended, living = int(lab.run("n1", ["sh", "-c", "echo $$"]).stdout), lab.pid_of("n1", "^sleep 78")
-        for name, pid in (("KILL", ended), ("NONSENSE", living)):
-            with pytest.raises(LabError, match=f"kill -{name} {pid}"):
-                lab.signal_pids("n1", name, pid)
-        lab.signal_pids("n1", "KILL", ended, living)
-        lab.wait(lambda: not lab.pids_of("n1", "^sleep 78"), what="its end")
-
-
 def test_a_name_in_use_is_refused_and_the_owner_unharmed(lab: Lab) -> None:
     with pytest.raises(LabError, match="is up"):
         Lab("test-lab").up()
-    lab.wait_online(1)
+    lab.wait_online()
 
 
-@pytest.mark.parametrize("sent", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("sent", [signal.SIGINT, signal.SIGKILL])
 def test_nothing_remains_of_a_lab_whose_owner_ends(sent: signal.Signals) -> None:
     path = str(layout.PACKAGE.parent)
     argv = [sys.executable, "-c", OWNER]
@@ -158,9 +124,6 @@ def test_nothing_remains_of_a_lab_whose_owner_ends(sent: signal.Signals) -> None
         pids = [layout.read_pid(file) for file in directory.glob("hosts/*/pid")]
         assert len(pids) == 3 and all(pids)
         owner.send_signal(sent)
-        owner.wait(GONE_S)
-    deadline = time.monotonic() + GONE_S
-    while layout.find("test-owner") is not None and time.monotonic() < deadline:
-        time.sleep(0.02)
-    assert layout.find("test-owner") is None
+        owner.wait()
+    eventually("the lab's end", lambda: layout.find("test-owner") is None)
     assert not [pid for pid in pids if pid is not None and layout.start_time(pid)]

@@ -1,25 +1,24 @@
 """foodctl member on a real cluster under load: replace a lost disk, add a node, remove one. No client sees an error.
 
-Adding and removing nodes needs a lab of its own (FOOD_LONG=yes), because that of the other tests always has three.
+Adding and removing nodes needs a lab of its own, because that of the other tests always has three.
 """
 
 from __future__ import annotations
 
 import json
 import shutil
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cluster.operations import RESOURCE, Cluster, Load, assert_clean
+from cluster.pairs import wait_served
 from lab import Lab
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
 
-AFTERWARDS_S = 3.0  # of load with the new member list
 UNAVAILABLE = 3  # foodctl's exit code if nobody answers
 
 
@@ -47,7 +46,7 @@ def wait_for_members(cluster: Cluster, *nodes: str) -> None:
         in_sync = [state for state in found if state.startswith("backup") and state.endswith("in sync")]
         return len(in_sync) == len(nodes) - 1 and [*map(ends, primaries)] == [f"{len(nodes)} of {len(nodes)} in sync"]
 
-    cluster.wait(so, f"{', '.join(nodes)} in sync, and nobody else", 90)
+    cluster.wait(so, f"{', '.join(nodes)} in sync, and nobody else")
 
 
 def ends(state: str) -> str:
@@ -56,15 +55,14 @@ def ends(state: str) -> str:
 
 def state_says(cluster: Cluster, node: str, words: str) -> None:
     """Waits until the node attribute food-state, which crm_mon -A1 shows, names the remedy."""
-    cluster.wait(lambda: words in cluster.states().get(node, ""), f"{words!r} in the state of {node}", 90)
+    cluster.wait(lambda: words in cluster.states().get(node, ""), f"{words!r} in the state of {node}")
     cluster.say(f"{node}: {cluster.states()[node]}")
 
 
-def without_errors(load: Load) -> int:
-    """Every write must have been acknowledged, and the verdict must be clean. Returns the number of writes."""
+def without_errors(load: Load) -> None:
+    """Every write must have been acknowledged, and the verdict must be clean."""
     assert_clean(load)
     assert {write.outcome for write in load.history().writes} == {"ack"}
-    return load.acknowledged()
 
 
 def listed(cluster: Cluster, node: str) -> dict[str, Any]:
@@ -72,7 +70,7 @@ def listed(cluster: Cluster, node: str) -> dict[str, Any]:
     return found
 
 
-def test_a_disk_is_lost_and_replaced(settled: Cluster, figures: Any) -> None:
+def test_a_disk_is_lost_and_replaced(settled: Cluster) -> None:
     lab, primary, (other, lost) = settled.lab, settled.primary(), settled.backups()
     old = settled.status(lost)["self"]["store"]
     with settled.load() as load:
@@ -81,16 +79,14 @@ def test_a_disk_is_lost_and_replaced(settled: Cluster, figures: Any) -> None:
         shutil.rmtree(lab.path(lost, f"/var/lib/food/{RESOURCE}"))
         lab.start(lost)
         state_says(settled, lost, f"foodctl member replace {lost}")
-        began = time.monotonic()
         settled.say(settled.operator("foodctl", "member", "replace", lost, node=other).strip())
-        figures("a lost disk replaced under load: foodctl member replace", round(time.monotonic() - began, 1), "s")
         wait_for_members(settled, *lab.nodes)
-        time.sleep(AFTERWARDS_S)
+        wait_served(settled, load)
     stores = listed(settled, lost)["stores"]
     assert [row["node"] for row in stores if row["voting"]] == lab.nodes and len(stores) == len(lab.nodes)
     assert old not in [row["store"] for row in stores]
     assert settled.primary() == primary
-    figures("a lost disk replaced under load: writes acknowledged, no error", without_errors(load), "")
+    without_errors(load)
     settled.assert_converged()
 
 
@@ -116,7 +112,7 @@ def test_a_majority_is_lost_for_good(tmp_path: Path) -> None:
 
 
 @only_long
-def test_a_node_is_added_and_one_is_removed(growing: Cluster, figures: Any) -> None:
+def test_a_node_is_added_and_one_is_removed(growing: Cluster) -> None:
     lab = growing.lab
     create(growing)
     wait_for_members(growing, "n1", "n2", "n3")
@@ -131,8 +127,8 @@ def test_a_node_is_added_and_one_is_removed(growing: Cluster, figures: Any) -> N
         state_says(growing, "n4", "foodctl member add n4")
         growing.say(growing.operator("foodctl", "member", "add", "n4", node=stays).strip())
         wait_for_members(growing, "n1", "n2", "n3", "n4")
-        time.sleep(AFTERWARDS_S)
-    figures("a node added under load: writes acknowledged, no error", without_errors(load), "")
+        wait_served(growing, load)
+    without_errors(load)
     with growing.load(nodes=left) as load:
         growing.say(f"{goes} is removed from Corosync")
         lab.shut_down(goes)
@@ -141,8 +137,8 @@ def test_a_node_is_added_and_one_is_removed(growing: Cluster, figures: Any) -> N
         state_says(growing, primary, f"{goes} left Corosync, still counts: foodctl member remove {goes}")
         growing.say(growing.operator("foodctl", "member", "remove", goes, node="n4").strip())
         wait_for_members(growing, *left)
-        time.sleep(AFTERWARDS_S)
-    figures("a node removed under load: writes acknowledged, no error", without_errors(load), "")
+        wait_served(growing, load)
+    without_errors(load)
     found = listed(growing, "n4")
     assert [row["node"] for row in found["stores"]] == left and found["number"] == 3
     growing.say(f"{primary} loses its power: the new node's vote is needed, and that of {goes} is not")
@@ -167,5 +163,5 @@ def test_three_of_four_found_by_command_and_the_fourth_is_added(growing: Cluster
         state_says(growing, "n4", "foodctl member add n4")
         growing.say(growing.operator("foodctl", "member", "add", "n4", node="n4").strip())
         wait_for_members(growing, "n1", "n2", "n3", "n4")
-        time.sleep(AFTERWARDS_S)
+        wait_served(growing, load)
     without_errors(load)

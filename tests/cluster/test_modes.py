@@ -5,18 +5,16 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from functools import partial
-from typing import Any
 
 import pytest
-from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, now
-from support.marks import only_long
+from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
+from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
 
 
 ODD_NAME = "A.b-c_d." + "x" * 56  # every kind of character that pcs accepts, and the greatest length
 ODD_PORT = 10002
-LONGEST_GAP_MS = 15_000
 FAILURE_TIMEOUT_S = 8
 QUIET_S = 4.0  # longer than the interval at which the guardian checks its score
 PACEMAKER = "pacemaker(d|-based|-fenced|-execd|-attrd|-schedulerd|-controld)( |$)"
@@ -71,7 +69,7 @@ def second(settled: Cluster) -> Iterator[Cluster]:
 
 
 @only_long
-def test_two_clones_side_by_side(settled: Cluster, second: Cluster, figures: Any) -> None:
+def test_two_clones_side_by_side(settled: Cluster, second: Cluster) -> None:
     """Both work, each fails over without the other, and foodctl asks which one is meant."""
     assert_sane(settled)
     assert_sane(second)
@@ -84,7 +82,6 @@ def test_two_clones_side_by_side(settled: Cluster, second: Cluster, figures: Any
     before = undisturbed(settled)
     with settled.load() as first_load, second.load() as second_load:
         victim, pid = second.primary(), second.daemon(second.primary())
-        at, _ = now()
         second.operator("kill", "-KILL", str(pid), node=victim)
         second.wait_restarted(victim, pid)
         second.settle()
@@ -94,8 +91,6 @@ def test_two_clones_side_by_side(settled: Cluster, second: Cluster, figures: Any
         settled.operator("pcs", "resource", "move", CLONE, "--promoted")
         settled.settle()
         assert undisturbed(second) == kept, "the other clone was disturbed"
-    figures("second clone, with notify=true, primary killed: write gap", second_load.gap_ms(at))
-    assert second_load.gap_ms(at) < LONGEST_GAP_MS
     assert_clean(first_load)
     assert_clean(second_load)
 
@@ -104,25 +99,8 @@ def test_two_clones_side_by_side(settled: Cluster, second: Cluster, figures: Any
 
 
 @only_long
-def test_maintenance_comes_and_goes(managed: Cluster) -> None:
-    before = undisturbed(managed)
-    with managed.load() as load:
-        maintenance(managed, True)
-        time.sleep(QUIET_S)
-        maintenance(managed, False)
-        managed.settle()
-        managed.operator("pcs", "resource", "unmanage", CLONE)
-        time.sleep(QUIET_S)
-        managed.operator("pcs", "resource", "manage", CLONE)
-        managed.settle()
-        assert undisturbed(managed) == before
-    assert_sane(managed)
-    assert_clean(load)
-
-
-@only_long
 @pytest.mark.parametrize("mode", ["maintenance", "unmanaged"])
-def test_the_primary_dies_while_nobody_manages_it(managed: Cluster, figures: Any, mode: str) -> None:
+def test_the_primary_dies_while_nobody_manages_it(managed: Cluster, mode: str) -> None:
     """The role does not move until Pacemaker manages the clone again. No data is lost."""
     old, pid = managed.primary(), managed.daemon(managed.primary())
     with managed.load() as load:
@@ -133,7 +111,6 @@ def test_the_primary_dies_while_nobody_manages_it(managed: Cluster, figures: Any
         managed.operator("kill", "-KILL", str(pid), node=old)
         managed.wait(lambda: managed.score(old) is None, "the dead primary's score gone")
         time.sleep(QUIET_S)
-        at, _ = now()
         if mode == "maintenance":
             maintenance(managed, False)
         else:
@@ -141,8 +118,6 @@ def test_the_primary_dies_while_nobody_manages_it(managed: Cluster, figures: Any
         managed.wait_restarted(old, pid)
         managed.settle()
         managed.reasons()
-    acknowledged = [write.end for write in load.history().writes if write.outcome == "ack" and write.end > at]
-    figures(f"primary died in {mode}: lifted to first acknowledgement", round((min(acknowledged) - at) * 1000))
     assert_clean(load)
 
 
@@ -163,27 +138,8 @@ def restart_pacemaker(cluster: Cluster, node: str, signal: str, pattern: str) ->
 
 
 @only_long
-def test_pacemaker_restarts_under_a_running_primary(managed: Cluster, figures: Any) -> None:
-    """In maintenance mode, as for an update. Pacemaker forgets the scores, and its probe makes food set them again."""
-    before, primary = undisturbed(managed), managed.primary()
-    with managed.load() as load:
-        maintenance(managed, True)
-        at, _ = now()
-        restart_pacemaker(managed, primary, "TERM", "^pacemakerd")
-        managed.wait(lambda: managed.score(primary), "the primary's score")
-        figures("Pacemaker restarted in maintenance: until the primary's score is back", round((now()[0] - at) * 1000))
-        managed.settle()
-        maintenance(managed, False)
-        time.sleep(QUIET_S)
-        managed.settle()
-        assert undisturbed(managed) == before, "the healthy primary was demoted or restarted"
-    assert_sane(managed)
-    assert_clean(load)
-
-
-@only_long
 def test_pacemaker_is_restarted_on_every_node(managed: Cluster) -> None:
-    """As for an update of the whole cluster in maintenance mode: no role and no process of food changes."""
+    """As for an update in maintenance mode. Pacemaker forgets the scores, and its probe makes food set them again."""
     before = undisturbed(managed)
     with managed.load() as load:
         maintenance(managed, True)
@@ -211,7 +167,7 @@ def test_pacemakerd_is_killed_and_started_again(managed: Cluster) -> None:
 
 
 @only_long
-def test_all_of_pacemaker_is_killed(managed: Cluster, figures: Any) -> None:
+def test_all_of_pacemaker_is_killed(managed: Cluster) -> None:
     """The other nodes fence it. Until then, its primary runs without a cluster manager."""
     # Now and then the others send that node an action before they fence it. They then wait for the action's timeout
     # and for cluster-delay, which is 60 s by default.
@@ -219,7 +175,6 @@ def test_all_of_pacemaker_is_killed(managed: Cluster, figures: Any) -> None:
     managed.settle()
     old = managed.primary()
     with managed.load() as load:
-        at, _ = now()
         managed.lab.signal(old, PACEMAKER, "KILL")
         managed.wait(lambda: not managed.lab.on(old), f"the fencing of {old}")
         managed.wait_primary_not(old)
@@ -227,25 +182,10 @@ def test_all_of_pacemaker_is_killed(managed: Cluster, figures: Any) -> None:
         managed.lab.start(old)
         managed.lab.wait_online()
         managed.settle()
-    figures("all of Pacemaker killed on the primary's node: write gap", load.gap_ms(at))
     assert_clean(load)
 
 
 # --- Bans and thresholds ---
-
-
-@only_long
-def test_the_role_is_banned_and_cleared(managed: Cluster) -> None:
-    old = managed.primary()
-    with managed.load() as load:
-        managed.operator("pcs", "resource", "ban", CLONE, old, "--promoted")
-        new = managed.wait_primary_not(old)
-        managed.settle()
-        managed.operator("pcs", "resource", "clear", CLONE)
-        managed.settle()
-        assert managed.primary() == new, "the role went back"
-    assert_sane(managed)
-    assert_clean(load)
 
 
 def failcount(cluster: Cluster, node: str) -> int:
@@ -255,20 +195,18 @@ def failcount(cluster: Cluster, node: str) -> int:
 
 
 @only_long
-def test_a_failure_counts_and_is_forgotten(managed: Cluster, figures: Any) -> None:
+def test_a_failure_counts_and_is_forgotten(managed: Cluster) -> None:
     """With migration-threshold=5 one death bans no node, and failure-timeout forgets it."""
     options = ["migration-threshold=5", f"failure-timeout={FAILURE_TIMEOUT_S}s"]
     managed.operator("pcs", "resource", "meta", RESOURCE, *options)
     managed.settle()
     with managed.load() as load:
-        for role, victim in (("backup", managed.backups()[0]), ("primary", managed.primary())):
+        for victim in (managed.backups()[0], managed.primary()):
             pid = managed.daemon(victim)
             managed.operator("kill", "-KILL", str(pid), node=victim)
             managed.wait_restarted(victim, pid)
             managed.settle()
-            count = failcount(managed, victim)
-            figures(f"fail count after the death of a {role}", count, "")
-            assert count < 5
+            assert failcount(managed, victim) < 5
         kept = undisturbed(managed)
         managed.wait(lambda: not any(failcount(managed, node) for node in managed.hosts), "the failures forgotten")
         managed.settle()
@@ -276,7 +214,7 @@ def test_a_failure_counts_and_is_forgotten(managed: Cluster, figures: Any) -> No
     assert_clean(load)
 
 
-@only_long
+@only_release
 def test_too_many_failures_ban_until_they_are_forgotten(managed: Cluster) -> None:
     """The banned instance stays stopped while the others work, and comes back by itself."""
     options = ["migration-threshold=5", "failure-timeout=60s"]

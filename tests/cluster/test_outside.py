@@ -4,24 +4,18 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
-from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, now
+from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
 from cluster.outside import Units, started_outside
 from support.marks import only_long
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, only_long]
 
-LONGEST_GAP_MS = 15_000
-RECOVERY_MS = 5_000  # far below the monitor's interval
-PARTS = {  # what crm_mon says then, and the write gap's bar; food may run again before a monitor misses it
-    "daemon": (("killed by signal 9",), "as without external"),
+PARTS = {  # what crm_mon says then; food may run again before a monitor misses it
+    "daemon": ("killed by signal 9",),
     # A monitor comes before, while or after the successor clears up.
-    "guardian": (
-        ("its guardian has ended too", "no reason yet", "has ended: see its journal"),
-        "as for its daemon + 300",
-    ),
+    "guardian": ("its guardian has ended too", "no reason yet", "has ended: see its journal"),
 }
 
 
@@ -35,16 +29,12 @@ def daemons(cluster: Cluster) -> list[int]:
     return [cluster.daemon(node) for node in cluster.lab.nodes]
 
 
-@only_long
-def test_the_daemons_of_a_disabled_clone_go_on_and_are_adopted_again(
-    systemd: Units, settled: Cluster, figures: Any
-) -> None:
+def test_the_daemons_of_a_disabled_clone_go_on_and_are_adopted_again(systemd: Units, settled: Cluster) -> None:
     before = daemons(settled)
     key, value = "outside", str(time.monotonic())
     # Before the load, which checks that nobody else changes anything.
     settled.operator("foodctl", "put", key, value)
     with settled.load() as load:
-        at, _ = now()
         settled.operator("pcs", "resource", "disable", CLONE, "--wait=60")
         assert not any(settled.states().values()), "an attribute is left"
         for node in settled.lab.nodes:
@@ -55,11 +45,9 @@ def test_the_daemons_of_a_disabled_clone_go_on_and_are_adopted_again(
         settled.settle()
     assert daemons(settled) == before, "a daemon was restarted"
     assert not settled.failures()
-    figures("external: disable, enable: write gap", load.gap_ms(at))
     assert_clean(load)
 
 
-@only_long
 def test_a_released_backup_goes_on_replicating(systemd: Units, settled: Cluster) -> None:
     """The primary still counts it as in sync, but Pacemaker cannot promote it."""
     backup, before = settled.backups()[0], daemons(settled)
@@ -80,51 +68,38 @@ def test_a_released_backup_goes_on_replicating(systemd: Units, settled: Cluster)
 
 
 @pytest.mark.parametrize("part", PARTS)
-def test_the_external_primary_is_killed(systemd: Units, settled: Cluster, figures: Any, part: str) -> None:
+def test_the_external_primary_is_killed(systemd: Units, settled: Cluster, part: str) -> None:
     old, pid = settled.primary(), settled.daemon(settled.primary())
     with settled.load() as load:
-        at, _ = now()
         settled.operator("kill", "-KILL", str(getattr(settled, part)(old)), node=old)
         new = settled.wait_primary_not(old)
         settled.wait_restarted(old, pid)
         settled.settle()
-        back = time.monotonic() - at
         assert settled.primary() == new, "the role went back"
-    reasons, bar = PARTS[part]
-    settled.assert_died(old, *reasons, "not adopted by Pacemaker")  # so says the monitor of a food that runs again
-    gap = load.gap_ms(at)
-    figures(f"external: kill -9 of the primary's {part}: write gap", gap, bar=bar)
-    figures(f"external: kill -9 of the primary's {part}: adopted again, in sync", round(back * 1000))
-    assert gap < LONGEST_GAP_MS
+    settled.assert_died(old, *PARTS[part], "not adopted by Pacemaker")  # if food runs again already
     assert_clean(load)
 
 
-@only_long
-def test_an_external_backup_and_then_its_guardian_are_killed(systemd: Units, settled: Cluster, figures: Any) -> None:
-    """The guardian reports the daemon's death at once. The guardian's own death is noticed by the next monitor."""
+def test_an_external_backup_and_then_its_guardian_are_killed(systemd: Units, settled: Cluster) -> None:
+    """The guardian reports the daemon's death itself. The guardian's own death is noticed by the next monitor."""
     primary, backup = settled.primary(), settled.backups()[0]
     epoch, mark = settled.epoch(primary), settled.mark()
     with settled.load() as load:
-        pid = settled.daemon(backup)
-        _, wall = now()
-        settled.operator("kill", "-KILL", str(pid), node=backup)
-        settled.wait_restarted(backup, pid)
-        settled.settle()
-        [stop] = settled.actions(mark, "stop")
-        assert stop.node == backup
-        recovery = round((stop.at - wall) * 1000)
+        with settled.rarely_monitored():
+            pid = settled.daemon(backup)
+            settled.operator("kill", "-KILL", str(pid), node=backup)
+            settled.wait_restarted(backup, pid)
+            settled.settle()
+        assert [stop.node for stop in settled.actions(mark, "stop")] == [backup]
         pid = settled.daemon(backup)
         settled.operator("kill", "-KILL", str(settled.guardian(backup)), node=backup)
         settled.wait_restarted(backup, pid)
         settled.settle()
         assert (settled.primary(), settled.epoch(primary)) == (primary, epoch)
-    figures("external: kill -9 of a backup's daemon: recovery begins", recovery, bar="500")
-    assert recovery < RECOVERY_MS
     settled.reasons()
     assert_clean(load)
 
 
-@only_long
 def test_the_node_of_an_external_primary_loses_its_power(systemd: Units, settled: Cluster) -> None:
     """/run is empty after the boot, so the daemon belongs to no resource until Pacemaker starts it."""
     old = settled.primary()
@@ -141,7 +116,6 @@ def test_the_node_of_an_external_primary_loses_its_power(systemd: Units, settled
     assert_clean(load)
 
 
-@only_long
 def test_without_its_unit_a_start_names_it(systemd: Units, settled: Cluster) -> None:
     """The unit is stopped while the resource runs: the role moves, and the failure says what to do."""
     old = settled.primary()

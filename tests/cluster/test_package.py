@@ -9,14 +9,13 @@ import re
 import shutil
 import subprocess
 import tempfile
-import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cluster.operations import Cluster, assert_clean
 from lab import Lab, layout
-from lab.clone import MOVE_S
+from lab.clone import COMMAND_S
 from support.built_package import build
 from support.marks import only_long
 from support.paths import ROOT
@@ -26,7 +25,6 @@ pytestmark = pytest.mark.cluster
 
 PROMPT = "n1# "
 APT_S = 120.0
-FIRST_WRITE_S = 600.0
 
 
 def upgrade_command(beginning: str, name: str = "", to: object = "") -> list[str]:
@@ -105,7 +103,6 @@ class Reader:
 
     def __init__(self, cluster: Cluster, checkout: Path):
         self.cluster, self.checkout = cluster, checkout
-        self.ended: dict[str, float] = {}  # by command
 
     def follow(self, page: str, heading: str) -> None:
         section = (self.checkout / page).read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
@@ -133,9 +130,7 @@ class Reader:
     def run(self, host: str, code: str) -> str:
         print(f"{host}# {code}")
         argv = ["env", "--chdir", str(self.checkout), "bash", "-ec", code]
-        shown = self.cluster.lab.run(host, argv, timeout_s=MOVE_S).stdout
-        self.ended[code] = time.monotonic()
-        return shown
+        return self.cluster.lab.run(host, argv, timeout_s=COMMAND_S).stdout
 
     def here(self, text: str) -> str:
         """The text with this cluster's primary in place of n2, which is the primary on the pages."""
@@ -150,18 +145,14 @@ def general(line: str) -> str:
 
 
 @only_long
-def test_the_pages_lead_from_no_food_to_the_first_write(tmp_path: Path, figures: Any) -> None:
+def test_the_pages_lead_from_no_food_to_the_first_write(tmp_path: Path) -> None:
     checkout = tmp_path / "food"
     shutil.copytree(ROOT, checkout, ignore=shutil.ignore_patterns(".*", "__pycache__"))
     with Lab("pages-tests", 3) as lab:
         reader = Reader(Cluster(lab), checkout)
-        began = time.monotonic()
         reader.follow("README.md", "Install")
         reader.follow("README.md", "Use it")
         reader.follow("deploy/README.md", "Check")
-        took_s = reader.ended["foodctl put lamp on"] - began
-        figures("the front page, from the package's build to the first write", took_s, "s", f"{FIRST_WRITE_S:g}")
-        assert took_s < FIRST_WRITE_S
 
 
 @only_long

@@ -10,7 +10,7 @@ import pytest
 from cluster.operations import AGENT, CLONE, RESOURCE, Cluster
 from lab import Lab
 from support import wheel
-from support.marks import only_long
+from support.marks import only_long, only_release
 
 from food import __version__
 from food.install import files
@@ -39,11 +39,12 @@ def install_write_and_fail_over(lab, venv, *parameters):
     assert lab.pids_of(first, f"^{venv}/bin/python.* food.daemon")
     lab.kill(first)
     second = cluster.wait_primary_not(first)
-    assert cluster.operator("foodctl", "--timeout", "25", "get", "lamp", node=second) == "on"
-    cluster.operator("foodctl", "--timeout", "25", "put", "lamp", "off", node=second)
+    assert cluster.operator("foodctl", "--timeout", "120", "get", "lamp", node=second) == "on"
+    cluster.operator("foodctl", "--timeout", "120", "put", "lamp", "off", node=second)
     return cluster
 
 
+@only_release
 def test_a_wheel_on_another_python_than_the_systems(directory):
     python = wheel.other_python(directory)
     if not python:
@@ -80,7 +81,7 @@ def test_a_git_url_then_an_upgrade_in_place_and_the_removal(directory):
         assert refused.returncode == 1 and f"{RESOURCE} still runs here" in refused.stderr
         lab.run(node, ["pcs", "resource", "restart", CLONE, node], timeout_s=INSTALL_S)
         assert cluster.status(node)["self"]["version"] == "99.0"
-        assert cluster.operator("foodctl", "--timeout", "25", "get", "lamp", node=node) == "off"
+        assert cluster.operator("foodctl", "--timeout", "120", "get", "lamp", node=node) == "off"
 
         lab.run(node, ["pcs", "resource", "disable", CLONE, "--wait=120"], timeout_s=INSTALL_S)
         assert "kept: /var/lib/food, which holds data" in cluster.operator("food", "install", "--remove", node=node)

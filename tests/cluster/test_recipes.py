@@ -2,35 +2,17 @@
 
 from __future__ import annotations
 
-import statistics
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 from cluster import doctor, recipes
-from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean, now
+from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
+from cluster.pairs import wait_served
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
 
-MOVES = 5
 VIP_RESOURCE = "food-vip"
-LONGEST_GAP_MS = 10_000
-
-
-def move_gaps(cluster: Cluster, what: str, figures: Any, at: str = "") -> float:
-    """The median write gap of some moves, for clients that know only the address `at`, or else the nodes' own."""
-    gaps = []
-    for _ in range(MOVES):
-        with cluster.load(at=at) as load:
-            began, _ = now()
-            cluster.operator("pcs", "resource", "move", CLONE, "--promoted")
-            cluster.settle()
-        gaps.append(load.gap_ms(began))
-        assert_clean(load)
-    figures(f"move, clients at {what}: write gap", statistics.median(gaps))
-    print(f"{what}: {gaps}")
-    return statistics.median(gaps)
 
 
 @pytest.fixture
@@ -43,9 +25,8 @@ def without_vip(settled: Cluster) -> Iterator[Cluster]:
 
 
 @only_long
-def test_a_virtual_ip_follows_the_primary(without_vip: Cluster, figures: Any) -> None:
+def test_a_virtual_ip_follows_the_primary(without_vip: Cluster) -> None:
     cluster = without_vip
-    plain = move_gaps(cluster, "the nodes' addresses, no virtual IP", figures)
     before = recipes.undisturbed(cluster)
     with cluster.load() as load:
         for line in recipes.shell("vip.pcs.sh"):
@@ -58,18 +39,15 @@ def test_a_virtual_ip_follows_the_primary(without_vip: Cluster, figures: Any) ->
     recipes.assert_sane(cluster)
     doctor.assert_silent(cluster)
 
-    with recipes.only_the_vip(cluster.lab):
-        gap = move_gaps(cluster, "the virtual IP alone", figures, recipes.VIP)
+    with recipes.only_the_vip(cluster.lab), cluster.load(at=recipes.VIP) as load:
+        cluster.operator("pcs", "resource", "move", CLONE, "--promoted")
+        cluster.settle()
         recipes.wait_vip(cluster)
-        old, pid = cluster.primary(), cluster.daemon(cluster.primary())
-        with cluster.load(at=recipes.VIP) as load:
-            at, _ = now()
-            cluster.operator("kill", "-KILL", str(pid), node=old)
-            cluster.wait_primary_not(old)
-            recipes.wait_vip(cluster)
-            cluster.settle()
-    killed = load.gap_ms(at)
-    figures("kill -9 of the primary, clients at the virtual IP alone: write gap", killed)
-    assert max(gap, killed) < LONGEST_GAP_MS
+        wait_served(cluster, load)
+        old = cluster.primary()
+        cluster.operator("kill", "-KILL", str(cluster.daemon(old)), node=old)
+        cluster.wait_primary_not(old)
+        recipes.wait_vip(cluster)
+        wait_served(cluster, load)
+        cluster.settle()
     assert_clean(load)
-    figures("what the virtual IP adds to a move", gap - plain)

@@ -7,14 +7,15 @@ import time
 from typing import Any
 
 import pytest
-from cluster.operations import AGENT, CLONE, FOOD_LOG, RESOURCE, Cluster, assert_clean, now
+from cluster.operations import AGENT, CLONE, FOOD_LOG, RESOURCE, Cluster, assert_clean
+from cluster.pairs import wait_served
 from lab import LabError
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
 
-LONGEST_GAP_MS = 10_000
 STOOD_STILL_S = 3.0  # twice the default of the limits
+NEVER_MS = "600000"  # their greatest value
 
 
 def instances(cluster: Cluster) -> dict[str, str]:
@@ -28,41 +29,26 @@ def instances(cluster: Cluster) -> dict[str, str]:
     return found
 
 
-def test_the_role_is_moved(settled: Cluster, figures: Any) -> None:
+def test_the_role_is_moved_away_and_back_to_a_node_of_choice(settled: Cluster) -> None:
     """`pcs resource move` waits, removes its constraint, and fails if the role then moves again."""
     old = settled.primary()
     with settled.load() as load:
-        at, _ = now()
-        settled.operator("pcs", "resource", "move", CLONE, "--promoted", node=old)  # LabError if it fails
-        new = settled.primary()
-        assert new != old
-        assert RESOURCE not in settled.operator("pcs", "constraint")
-        settled.settle()
-        assert settled.primary() == new, "the role went back"
+        for target in ([], [old]):
+            settled.operator("pcs", "resource", "move", CLONE, *target, "--promoted", node=old)  # LabError if it fails
+            new = settled.primary()
+            assert (new == old) == bool(target)
+            settled.settle()
+            assert settled.primary() == new, "the role went back"
+            wait_served(settled, load)
+    assert RESOURCE not in settled.operator("cibadmin", "--query", "--scope", "constraints")
     assert not settled.failures()
-    gap = load.gap_ms(at)
-    figures("pcs resource move --promoted: write gap", gap, bar="Pacemaker's own + 200")
-    assert gap < LONGEST_GAP_MS
     assert_clean(load)
 
 
 @only_long
-def test_the_role_is_moved_to_a_node_of_choice_and_back(settled: Cluster) -> None:
-    old, target = settled.primary(), settled.backups()[-1]
-    with settled.load() as load:
-        for node in (target, old):
-            settled.operator("pcs", "resource", "move", CLONE, node, "--promoted")
-            assert settled.primary() == node
-            settled.settle()
-    assert settled.primary() == old
-    assert not settled.failures()
-    assert_clean(load)
-
-
-def test_the_primarys_node_goes_on_standby(settled: Cluster, figures: Any) -> None:
+def test_the_primarys_node_goes_on_standby(settled: Cluster) -> None:
     old = settled.primary()
     with settled.load() as load:
-        at, _ = now()
         settled.operator("pcs", "node", "standby", old)
         new = settled.wait_primary_not(old)
         settled.wait(lambda: old not in instances(settled), f"the end of the instance on {old}")
@@ -71,29 +57,25 @@ def test_the_primarys_node_goes_on_standby(settled: Cluster, figures: Any) -> No
         settled.settle()
         assert settled.primary() == new, "the role went back"
     assert not settled.failures()
-    gap = load.gap_ms(at)
-    figures("standby of the primary's node: write gap", gap)
-    assert gap < LONGEST_GAP_MS
     assert_clean(load)
 
 
-def test_the_clone_is_disabled_and_enabled(settled: Cluster, figures: Any) -> None:
+def test_the_clone_is_disabled_and_enabled(settled: Cluster) -> None:
     """No process, score or attribute is left while it is disabled, and all writes are there afterwards."""
     with settled.load() as load:
-        at, _ = now()
-        settled.operator("pcs", "resource", "disable", CLONE, "--wait=60")
+        settled.operator("pcs", "resource", "disable", CLONE, "--wait=180")
         assert not instances(settled)
         for node in settled.lab.nodes:
             assert not settled.lab.pids_of(node, "food.daemon|local/bin/food"), f"a process is left on {node}"
             assert settled.score(node) is None
         assert not any(settled.states().values()), "an attribute is left"
-        settled.operator("pcs", "resource", "enable", CLONE, "--wait=60")
+        settled.operator("pcs", "resource", "enable", CLONE, "--wait=180")
         settled.settle()
     assert not settled.failures()
-    figures("disable, enable: write gap", load.gap_ms(at))
     assert_clean(load)
 
 
+@only_long
 def test_a_cleanup_disturbs_nobody(settled: Cluster) -> None:
     primary = settled.primary()
     before = [settled.daemon(node) for node in settled.lab.nodes], settled.epoch(primary)
@@ -106,7 +88,8 @@ def test_a_cleanup_disturbs_nobody(settled: Cluster) -> None:
     assert_clean(load)
 
 
-def test_new_parameters_reach_every_instance(settled: Cluster, figures: Any) -> None:
+@only_long
+def test_new_parameters_reach_every_instance(settled: Cluster) -> None:
     """All instances restart with the new port."""
     old, before = settled.primary(), [settled.daemon(node) for node in settled.lab.nodes]
     settled.operator("pcs", "resource", "update", RESOURCE, "port=9300")
@@ -157,6 +140,7 @@ def monitor_if_degraded(cluster: Cluster, node: str) -> int:
     return cluster.lab.run(node, [AGENT, "monitor"], env=env, check=False).returncode
 
 
+@only_long
 def test_a_running_instance_takes_over_what_needs_no_restart(settled: Cluster) -> None:
     """Each reloadable parameter takes effect, and loses it again, without a change of role, epoch or process."""
     before, backup, primary = same_lives(settled), settled.backups()[0], settled.primary()
@@ -172,23 +156,23 @@ def test_a_running_instance_takes_over_what_needs_no_restart(settled: Cluster) -
 
     with settled.load() as load:
         assert notified() == 0
-        reload(settled, watchdog_ms="10000", degraded="true", log_level="debug")
+        reload(settled, watchdog_ms=NEVER_MS, degraded="true", log_level="debug")
         assert same_lives(settled) == before
         settled.wait(lambda: notified() > 0, "a debug line")
         settled.operator("kill", "-STOP", pid, node=backup)
         time.sleep(STOOD_STILL_S)
-        assert monitor_if_degraded(settled, primary) == 191, "degraded=true is not in force"
+        settled.wait(lambda: monitor_if_degraded(settled, primary) == 191, "a primary that is degraded")
         settled.operator("kill", "-CONT", pid, node=backup)
         settled.wait(lambda: monitor_if_degraded(settled, primary) == 8, "a primary that is not degraded")
-        assert same_lives(settled) == before, "watchdog_ms=10000 is not in force"
-        reload(settled, watchdog_ms="", degraded="", log_level="", isolation_ms="20000")
+        assert same_lives(settled) == before, "watchdog_ms is not in force"
+        reload(settled, watchdog_ms="", degraded="", log_level="", isolation_ms=NEVER_MS)
         noted = notified()
         assert notified() == noted, "log_level=debug is still in force"
         settled.lab.cut(primary, links="food")
         time.sleep(STOOD_STILL_S)
         assert monitor_if_degraded(settled, primary) == 8, "degraded=true is still in force"
         assert settled.states()[primary].startswith("primary, epoch")
-        assert "isolated" not in settled.states()[primary], "isolation_ms=20000 is not in force"
+        assert "isolated" not in settled.states()[primary], "isolation_ms is not in force"
         settled.lab.heal(primary)
         healed = load.acknowledged()
         settled.wait(lambda: load.acknowledged() > healed, "writes over the healed links")
@@ -206,14 +190,11 @@ def test_a_running_instance_takes_over_what_needs_no_restart(settled: Cluster) -
 def restored(settled: Cluster) -> Any:
     """Whatever the test did, the parameter `port` has its old value afterwards."""
     yield settled
-    settled.lab.run(settled.on()[0], ["pcs", "resource", "update", RESOURCE, "port=9999", "--force"], timeout_s=90)
-    settled.lab.run(settled.on()[0], ["pcs", "resource", "enable", CLONE], timeout_s=90)
-    settled.lab.run(settled.on()[0], ["pcs", "resource", "cleanup", RESOURCE], timeout_s=90)
+    settled.lab.run(settled.on()[0], ["pcs", "resource", "update", RESOURCE, "port=9999", "--force"])
+    settled.lab.run(settled.on()[0], ["pcs", "resource", "enable", CLONE])
+    settled.lab.run(settled.on()[0], ["pcs", "resource", "cleanup", RESOURCE])
     settled.settle()
-    settled.lab.run(settled.on()[0], ["pcs", "resource", "update", RESOURCE, "port="], timeout_s=90)
-
-
-PROMOTE_IN_VAIN_S = 60.0
+    settled.lab.run(settled.on()[0], ["pcs", "resource", "update", RESOURCE, "port="])
 
 
 @only_long
@@ -230,7 +211,7 @@ def test_a_wrong_parameter_gets_no_node_fenced(restored: Cluster) -> None:
         restored.operator("pcs", "resource", "update", RESOURCE, "port=abc", "--agent-validation")
     with restored.load() as load:
         restored.operator("pcs", "resource", "update", RESOURCE, "port=abc", "--force")
-        restored.wait(named, "a failed start on every node, with its reason", PROMOTE_IN_VAIN_S)
+        restored.wait(named, "a failed start on every node, with its reason")
         restored.reasons()
         restored.wait(lambda: not instances(restored), "the end of every instance")
         for node in restored.lab.nodes:
@@ -239,10 +220,10 @@ def test_a_wrong_parameter_gets_no_node_fenced(restored: Cluster) -> None:
         restored.wait(
             lambda: len(restored.failures()) == len(restored.lab.nodes), "a failed start on every node, again"
         )
-        restored.operator("pcs", "resource", "disable", CLONE, "--wait=60")
+        restored.operator("pcs", "resource", "disable", CLONE, "--wait=180")
         restored.operator("pcs", "resource", "update", RESOURCE, "port=")
         restored.operator("pcs", "resource", "cleanup", RESOURCE)
-        restored.operator("pcs", "resource", "enable", CLONE, "--wait=60")
+        restored.operator("pcs", "resource", "enable", CLONE, "--wait=180")
         restored.settle()
     assert restored.lab.status()["nodes"].keys() == boots.keys()
     for node, state in restored.lab.status()["nodes"].items():

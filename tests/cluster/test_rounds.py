@@ -1,7 +1,6 @@
 """Guardian, daemon or both are killed at random moments of every action: no process is left, and the next start works.
 
-FOOD_ROUNDS=N sets the number of rounds. The default is 2 for an action and 1 for a move, because test_soak.py kills as
-well; with FOOD_LONG=yes it is 20. FOOD_SEED=N repeats a round.
+FOOD_ROUNDS=N sets the number of rounds. FOOD_SEED=N repeats them.
 """
 
 from __future__ import annotations
@@ -12,18 +11,17 @@ import random
 import time
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 from cluster import rounds
 from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
 from lab import packages
-from support.long import LONG
+from support.long import SEED, size
+from support.marks import only_long
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, only_long]
 
-ROUNDS = int(os.environ.get("FOOD_ROUNDS") or (20 if LONG else 2))
-MOVES = int(os.environ.get("FOOD_ROUNDS") or (20 if LONG else 1))
+ROUNDS = int(os.environ.get("FOOD_ROUNDS") or size(0, 3, 20))
 NAME, PORT = "rounds", 9200
 ROUND_LIMIT_S = 120
 KILL_WITHIN_S = 1.5  # of the beginning of `pcs resource move`: until its last action has begun
@@ -35,30 +33,22 @@ def runs(cluster: Cluster, node: str, part: str, count: int) -> bool:
     return len(cluster.lab.pids_of(node, PATTERNS[part])) == count
 
 
-@pytest.fixture
-def seed() -> int:
-    found = int(os.environ.get("FOOD_SEED") or random.randrange(1 << 32))
-    print(f"FOOD_SEED={found}")
-    return found
-
-
-def test_a_kill_at_any_instant_of_an_action(settled: Cluster, figures: Any, seed: int) -> None:
+def test_a_kill_at_any_instant_of_an_action(settled: Cluster) -> None:
     """Without Pacemaker, so that the kill can come at any moment. Two other members run, so that promotes succeed."""
     with settled.by_hand(NAME, PORT):
-        argv = [packages.PYTHON, str(Path(rounds.__file__)), NAME, str(PORT), str(seed), str(ROUNDS)]
+        argv = [packages.PYTHON, str(Path(rounds.__file__)), NAME, str(PORT), str(SEED), str(ROUNDS)]
         done = settled.lab.run("n1", argv, check=False, timeout_s=ROUND_LIMIT_S * ROUNDS)
     print(done.stdout)
     assert done.returncode == 0, done.stderr
     found = [json.loads(line) for line in done.stdout.splitlines()][1:]
     assert len(found) == ROUNDS * len(rounds.ACTIONS)
     assert [one for one in found if one["problems"]] == []
-    figures("kills at random instants of start, promote, demote, stop: rounds", len(found), "rounds")
 
 
-def test_a_kill_at_any_instant_of_a_move(settled: Cluster, figures: Any, seed: int) -> None:
+def test_a_kill_at_any_instant_of_a_move(settled: Cluster) -> None:
     """With Pacemaker: whatever dies while the role moves, the cluster recovers by itself."""
-    chance = random.Random(seed)
-    for number in range(MOVES):
+    chance = random.Random(SEED)
+    for number in range(ROUNDS):
         old = settled.primary()
         new = chance.choice(settled.backups())
         node, victims = chance.choice([old, new]), chance.choice(rounds.VICTIMS)
@@ -83,4 +73,3 @@ def test_a_kill_at_any_instant_of_a_move(settled: Cluster, figures: Any, seed: i
                 settled.wait(partial(runs, settled, each, part, count), f"{count} {part} on {each}")
         assert_clean(load)
         settled.repair()
-    figures("kills at random instants of a move: rounds", MOVES, "rounds")

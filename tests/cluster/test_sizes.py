@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
-from cluster.operations import Cluster, assert_clean, now
+from cluster.operations import Cluster, assert_clean
+from cluster.pairs import wait_served
 from lab import Lab
-from support.marks import only_long
+from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
 
@@ -25,7 +25,7 @@ def raised(nodes: int, directory: Path) -> Iterator[Lab]:
         yield lab
 
 
-def most_may_die(cluster: Cluster, figures: Any) -> None:
+def most_may_die(cluster: Cluster) -> None:
     """As many nodes as possible without losing the majority lose their power at once, the primary among them."""
     size = len(cluster.hosts)
     spare = (size - 1) // 2
@@ -33,16 +33,14 @@ def most_may_die(cluster: Cluster, figures: Any) -> None:
         cluster.operator("pcs", "resource", "move", cluster.clone, "--promoted")
         cluster.settle()
         victims = [cluster.primary(), *cluster.backups()][:spare]
-        at, _ = now()
         cluster.lab.kill(*victims)
         cluster.wait_primary_not(*victims)
-        cluster.wait(lambda: load.acknowledged(since=now()[0] - 1.0), "writes by those that are left")
+        wait_served(cluster, load)
         for victim in victims:
             cluster.lab.wait_fenced(victim)
         cluster.lab.start(*victims)
         cluster.lab.wait_online()
         cluster.settle()
-    figures(f"{size} nodes, {spare} lose power at once, the primary too: write gap", load.gap_ms(at))
     assert_clean(load)
     cluster.assert_converged()
     done = cluster.lab.run(cluster.on()[0], ["crm_verify", "--live-check", "-V"], check=False)
@@ -58,7 +56,7 @@ def instances(cluster: Cluster) -> list[str]:
     )
 
 
-def fewer_than_nodes(lab: Lab, figures: Any) -> Cluster:
+def fewer_than_nodes(lab: Lab) -> Cluster:
     """With clone-max below the number of nodes, the operator has to name the members before the first start."""
     cluster = Cluster(lab, resource=FEW, client_port=FEW_PORT + 2)
     argv = ["ocf:food:food", f"port={FEW_PORT}", "promotable", f"clone-max={INSTANCES}"]
@@ -77,12 +75,10 @@ def fewer_than_nodes(lab: Lab, figures: Any) -> Cluster:
     cluster.settle()
     with cluster.load() as load:
         victim, pid = cluster.primary(), cluster.daemon(cluster.primary())
-        at, _ = now()
         cluster.operator("kill", "-KILL", str(pid), node=victim)
         cluster.wait_primary_not(victim)
         cluster.wait_restarted(victim, pid)
         cluster.settle()
-    figures(f"{INSTANCES} instances on {len(lab.nodes)} nodes, primary killed: write gap", load.gap_ms(at))
     assert_clean(load)
     return cluster
 
@@ -108,20 +104,20 @@ def a_spare_takes_part(cluster: Cluster) -> None:
 
 
 @only_long
-def test_five_nodes(figures: Any, tmp_path: Path) -> None:
+def test_five_nodes(tmp_path: Path) -> None:
     with raised(5, tmp_path) as lab:
-        few = fewer_than_nodes(lab, figures)
+        few = fewer_than_nodes(lab)
         a_spare_takes_part(few)
         few.operator("pcs", "resource", "delete", FEW)
         every = Cluster(lab)
         every.create()
-        most_may_die(every, figures)
+        most_may_die(every)
 
 
-@only_long
+@only_release
 @pytest.mark.parametrize("nodes", [4, 7])
-def test_other_sizes(figures: Any, tmp_path: Path, nodes: int) -> None:
+def test_other_sizes(tmp_path: Path, nodes: int) -> None:
     with raised(nodes, tmp_path) as lab:
         cluster = Cluster(lab)
         cluster.create()
-        most_may_die(cluster, figures)
+        most_may_die(cluster)

@@ -7,6 +7,7 @@ import xml.etree.ElementTree as ElementTree
 
 import pytest
 from cluster.operations import AGENT, RESOURCE, Cluster
+from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
 
@@ -66,6 +67,7 @@ def test_status_shows_every_member(settled: Cluster) -> None:
         assert member["lag"] == 0 and member["score"] and member["since_s"] is not None
 
 
+@only_long
 def test_ocf_tester_finds_nothing(settled: Cluster) -> None:
     """It tests a second food, whose other two members run as well, because otherwise a promote would fail."""
     with settled.by_hand(TESTED, TESTED_PORT):

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 from cluster.nemesis.faults import coordinator
-from cluster.operations import CLONE, FOOD_LOG, REPORTED, RESOURCE, Cluster, assert_clean, now
+from cluster.operations import CLONE, FOOD_LOG, REPORTED, RESOURCE, Cluster, assert_clean
 from cluster.pairs import times_logged, wait_served
 from cluster.stalls import SPARED, daemon_signaller
 from lab import Lab
@@ -82,7 +82,7 @@ def check(cluster, node):
 # --- Constraints ---
 
 
-def test_a_preferred_node_dies_and_returns(loaded, figures):
+def test_a_preferred_node_dies_and_returns(loaded):
     cluster, load, other, preferred = loaded
     wait_for_floors(cluster)
     cluster.operator("crm_resource", "--move", "--resource", CLONE, "--promoted", "--node", preferred)
@@ -93,7 +93,7 @@ def test_a_preferred_node_dies_and_returns(loaded, figures):
         cluster.lab.wait_fenced(preferred)
         cluster.wait_alone(other)
         wait_served(cluster, load)
-        mark, (back, _), pid = cluster.mark(), now(), cluster.daemon(other)
+        mark, pid = cluster.mark(), cluster.daemon(other)
         cluster.lab.start(preferred)
         cluster.lab.wait_online()
         cluster.wait_primary_not(other)
@@ -103,9 +103,6 @@ def test_a_preferred_node_dies_and_returns(loaded, figures):
     actions = [(action.name, action.node) for action in cluster.actions(mark, "start", "stop", "promote", "demote")]
     assert actions == [("start", preferred), ("demote", other), ("promote", preferred)]
     assert not cluster.failures() and cluster.daemon(other) == pid
-    ends = sorted(write.end for write in load.history().writes if write.outcome == "ack" and write.end >= back)
-    pause_s = max(after - before for before, after in zip([back, *ends], ends, strict=False))
-    figures("a preferred node returns: longest pause", round(pause_s * 1000), bar="1000")
 
 
 def test_a_restart_does_not_change_the_configuration(loaded):
@@ -127,11 +124,10 @@ def test_a_restart_does_not_change_the_configuration(loaded):
 # --- Stalls ---
 
 
-def test_both_daemons_stand_still(loaded, figures):
+def test_both_daemons_stand_still(loaded):
     cluster, load, primary, backup = loaded
     pids, mark = daemons(cluster), cluster.mark()
     with daemon_signaller(cluster, primary) as first, daemon_signaller(cluster, backup) as second:
-        at, _ = now()
         for number in (signal.SIGSTOP, signal.SIGCONT):
             first(number)
             second(number)
@@ -141,16 +137,14 @@ def test_both_daemons_stand_still(loaded, figures):
     cluster.settle()
     assert daemons(cluster) == pids and not cluster.failures()
     assert not cluster.actions(mark, "demote", "stop")
-    figures("two nodes, both daemons stand still for 2.5 s: write gap", load.gap_ms(at), bar="3000")
 
 
 @pytest.mark.parametrize("role", ["primary", "backup"])
-def test_one_daemon_stands_still(loaded, figures, role):
-    cluster, load, primary, backup = loaded
+def test_one_daemon_stands_still(loaded, role):
+    cluster, _, primary, backup = loaded
     node, other = (primary, backup) if role == "primary" else (backup, primary)
     pid, kept = cluster.daemon(node), cluster.daemon(other)
     with daemon_signaller(cluster, node) as send:
-        at, _ = now()
         send(signal.SIGSTOP)
     cluster.wait_restarted(node, pid)
     cluster.settle()
@@ -158,7 +152,6 @@ def test_one_daemon_stands_still(loaded, figures, role):
     stood_ms = re.findall(r"stalled for (\d+) ms: killing it", cluster.lab.path(node, FOOD_LOG).read_text())[-1]
     assert int(stood_ms) < PATIENCE_S * 1000, "it was not killed early"
     wait_for_reason(cluster, node, "stalled")
-    figures(f"two nodes, only the {role} stands still: write gap", load.gap_ms(at), bar="2500")
 
 
 def test_the_primary_stands_still_in_maintenance_mode(loaded):
@@ -296,7 +289,7 @@ def test_a_cleanup_ends_the_wait_for_a_monitor_that_failed_at_its_first_run(load
         cluster.wait_primary_not(primary)
         cluster.settle()
         assert cluster.lab.run(primary, pending, check=False).returncode == 0
-        with cluster.lab.popen(primary, ["crm_resource", "--wait", "--timeout=60s"]) as waiting:
+        with cluster.lab.popen(primary, ["crm_resource", "--wait", "--timeout=600s"]) as waiting:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 waiting.wait(10)
             print("--wait", "hangs" if waiting.poll() is None else "has ended")

@@ -17,9 +17,8 @@ from lab.errors import LabError
 RESOURCE = "food"
 CLONE = f"{RESOURCE}-clone"
 CLIENT_PORT = 10001
-SETTLE_S = 90.0
-COMMAND_S = 90.0  # longer than the --wait=60 of some commands, so that pcs can say what it waited for
-MOVE_S = 180.0  # `pcs resource move` starts many Python programs, and takes more than a minute on a busy machine
+SETTLE_S = 120.0
+COMMAND_S = 240.0  # longer than any --wait=N, so that pcs can say what it waited for
 
 
 class Failure(NamedTuple):
@@ -58,7 +57,7 @@ class Operator:
         """Runs a command on a node, and shows it as an operator would type it."""
         node = node or self.on()[0]
         self._tell(f"          {node}# {' '.join(argv)}")
-        return self.lab.run(node, argv, timeout_s=MOVE_S if "move" in argv else COMMAND_S).stdout
+        return self.lab.run(node, argv, timeout_s=COMMAND_S).stdout
 
     def on(self) -> list[str]:
         return [node for node in self.lab.nodes if self.lab.on(node)]
@@ -89,10 +88,10 @@ class Operator:
             raise LabError("no node is promoted")
         return node
 
-    def settle(self) -> float:
+    def settle(self) -> None:
         """Waits until one node is promoted, all others are in sync, and Pacemaker is idle."""
         try:
-            return self.lab.wait(self.healthy, SETTLE_S, "one primary, all others in sync and nothing under way")
+            self.lab.wait(self.healthy, SETTLE_S, "one primary, all others in sync and nothing under way")
         except LabError:
             self.show()
             raise

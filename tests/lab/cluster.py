@@ -14,14 +14,16 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from support.waiting import PATIENCE_S, GaveUp, eventually
+
 from lab import layers, layout, ownership, packages, seed
 from lab.errors import LabError
 from lab.inside import Inside, argv_inside
 from lab.layout import Settings
 from lab.seed import FENCE_DEVICE
 
-ONLINE_TIMEOUT_S = 60.0
-POLL_S = 0.1
+ONLINE_TIMEOUT_S = 120.0
+REST, REST_S_MAX = 3, 0.4  # after a look in vain, so many times its length: most looks start programs
 PROGRESS_EVERY_S = 5.0
 REQUEST_TIMEOUT_S = 120.0
 DOWN_TIMEOUT_S = 30.0
@@ -158,7 +160,7 @@ class Lab:
         argv: Sequence[str],
         *,
         check: bool = True,
-        timeout_s: float = 30.0,
+        timeout_s: float = REQUEST_TIMEOUT_S,
         input: str | None = None,
         env: Mapping[str, str] | None = None,
     ) -> subprocess.CompletedProcess[str]:
@@ -234,7 +236,7 @@ class Lab:
         """
         self._request("start", nodes=list(nodes))
 
-    def shut_down(self, *nodes: str, timeout_s: float = 60.0) -> None:
+    def shut_down(self, *nodes: str, timeout_s: float = ONLINE_TIMEOUT_S) -> None:
         """Stop Pacemaker, then Corosync, then the node, in order, and wait for the end."""
         self._request("shutdown", nodes=list(nodes))
         self.wait(lambda: not any(self.on(node) for node in nodes), timeout_s, f"shutdown of {', '.join(nodes)}")
@@ -278,19 +280,25 @@ class Lab:
         """What is on: {"nodes": {"n1": {"on", "pid", "boots", "cuts"}}, "client": pid, "warden": pid}."""
         return self._request("status")
 
-    def wait(self, predicate: Callable[[], object], timeout_s: float = 30.0, what: str = "the condition") -> float:
-        """Poll until `predicate` is true, with progress lines; the seconds it took. LabError after `timeout_s`."""
-        started = time.monotonic()
-        told = started
-        while not predicate():
-            now = time.monotonic()
-            if now - started > timeout_s:
-                raise LabError(f"lab {self.settings.name}: {what} did not come within {timeout_s:g} s")
-            if now - told >= PROGRESS_EVERY_S:
-                told = now
-                self._tell(f"lab {self.settings.name}: waiting for {what} ({now - started:.0f} s)")
-            time.sleep(POLL_S)
-        return time.monotonic() - started
+    def wait(self, predicate: Callable[[], object], timeout_s: float = PATIENCE_S, what: str = "the condition") -> None:
+        """`eventually`, with progress lines and a LabError."""
+        started = told = time.monotonic()
+
+        def look() -> bool:
+            nonlocal told
+            began = time.monotonic()
+            if predicate():
+                return True
+            if began - told >= PROGRESS_EVERY_S:
+                told = began
+                self._tell(f"lab {self.settings.name}: waiting for {what} ({began - started:.0f} s)")
+            time.sleep(min(REST * (time.monotonic() - began), REST_S_MAX))
+            return False
+
+        try:
+            eventually(f"lab {self.settings.name}: waiting for {what}", look, timeout_s)
+        except GaveUp as error:
+            raise LabError(str(error)) from None
 
     def wait_online(self, timeout_s: float = ONLINE_TIMEOUT_S) -> None:
         """Wait until every node that is on is online, in one quorate membership with a DC, and fencing is ready."""
@@ -300,9 +308,9 @@ class Lab:
         except LabError as error:
             raise LabError(f"{error}\n{self._crm_mon_text()}") from error
 
-    def wait_fenced(self, node: str, timeout_s: float = 30.0) -> float:
-        """Wait until the others hold a node that is off for cleanly down; the seconds it took."""
-        return self.wait(lambda: self._is_clean_off(node), timeout_s, f"the fencing of {node}")
+    def wait_fenced(self, node: str, timeout_s: float = ONLINE_TIMEOUT_S) -> None:
+        """Wait until the others hold a node that is off for cleanly down."""
+        self.wait(lambda: self._is_clean_off(node), timeout_s, f"the fencing of {node}")
 
     def _is_clean_off(self, node: str) -> bool:
         tree = self.crm_mon()

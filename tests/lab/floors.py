@@ -19,7 +19,6 @@ AGENT = "ocf:lab:Stateful"
 ACTIONS_LOG = "/var/log/actions.log"
 PROMOTED_TIMEOUT_S = 30.0
 SETTLE_TIMEOUT_S = 60.0
-POLL_S = 0.02
 
 
 @dataclass(frozen=True)
@@ -174,11 +173,7 @@ def _measure(lab: Lab, resource: str, candidates: Sequence[str], trigger: Callab
             if (event.node in candidates and (event.action, event.edge, event.code) == ("promote", "end", 0))
         ]
 
-    deadline = time.monotonic() + PROMOTED_TIMEOUT_S
-    while not done():
-        if time.monotonic() > deadline:
-            raise LabError(f"{resource} was not promoted on {', '.join(candidates)} in {PROMOTED_TIMEOUT_S:.0f} s")
-        time.sleep(POLL_S)
+    lab.wait(done, PROMOTED_TIMEOUT_S, f"the promotion of {resource} on {', '.join(candidates)}")
     end = done()[0]
     first = next(event for event in events(lab, resource, began_ms) if event.action != "monitor")
     return Floor(end.at_ms - began_ms, end.at_ms - first.at_ms, end.node)

@@ -12,6 +12,12 @@ from support.processor_time import ProcessorTime
 LOOK_S = 0.01
 LOOK_S_MAX = 0.1  # a condition that takes long is looked at less often, which leaves the processors to it
 PATIENCE_S = 60.0  # also for the timeouts of sockets, clients and subprocesses that are not meant to run out
+PATIENCE_MS = 60_000
+HOUR_S = 3_600  # for the wrong path: if it is taken, the test runs out of patience
+
+
+class GaveUp(AssertionError):
+    """What was waited for has not come."""
 
 
 def eventually(what: str, found: Callable[[], Any], limit_s: float = PATIENCE_S) -> Any:
@@ -25,8 +31,13 @@ def eventually(what: str, found: Callable[[], Any], limit_s: float = PATIENCE_S)
         if value := found():
             return value
         if passed_s >= limit_s and passed_s >= limit_s + min(given.waited_s, limit_s):
-            raise AssertionError(f"{what}: gave up after {limit_s} s ({given})")
+            raise GaveUp(f"{what}: gave up after {limit_s} s ({given})")
         time.sleep(min(max(LOOK_S, passed_s / 20), LOOK_S_MAX))
+
+
+def wait(condition: Callable[[], Any], within_s: float, what: str) -> None:
+    """`eventually` as scripts outside this repository call it."""
+    eventually(what, condition, max(within_s, PATIENCE_S))
 
 
 def ended(pid: int) -> Callable[[], bool]:

@@ -374,20 +374,23 @@ class Faults:
 
         A node that has just booted still has its old configuration. A command succeeds there, but its change is lost.
         """
-        deadline = time.monotonic() + JOINS_S
-        while (on := self.cluster.on()) and time.monotonic() < deadline:
-            without_quorum = []
+        joined: list[str] = []
+
+        def look() -> list[str]:
+            if not (on := self.cluster.on()):
+                raise LabError("every node is off, so none can run a command")
             for node in on:
                 view = self.lab.crm_mon(node)
                 dc = coordinator(view)
                 if dc is not None and node in named(view, online="true", pending="false"):
+                    joined.append(node)
                     if dc.get("with_quorum") == "true":
-                        return node
-                    without_quorum.append(node)
-            if without_quorum:
-                return without_quorum[0]
-            time.sleep(0.1)
-        raise LabError("no node has joined the cluster, so none can run a command")
+                        joined[:] = [node]
+                        break
+            return joined
+
+        self.lab.wait(look, JOINS_S, "a node that has joined the cluster")
+        return joined[0]
 
     def _pay(self, order: Order) -> None:
         self._command(*order.argv, node=order.node)

@@ -1,0 +1,20 @@
+"""deploy/demo, the README's first command."""
+
+import json
+import subprocess
+
+import pytest
+from support.marks import only_long, only_release
+from support.paths import ROOT
+
+pytestmark = [pytest.mark.cluster, only_long]
+
+
+@pytest.mark.parametrize("nodes", [3, pytest.param(2, marks=only_release)])
+def test_it_plays_all_its_events_and_loses_nothing(tmp_path, nodes):
+    report, plot = tmp_path / "demo.json", tmp_path / "demo.svg"
+    options = ["--name=tests", f"--nodes={nodes}", "--watch=10", f"--report={report}", f"--plot={plot}"]
+    subprocess.run([ROOT / "deploy/demo", *options], check=True)
+    found = json.loads(report.read_text())
+    assert found["acknowledged"] and (found["lost"], found["duplicated"], found["stale_reads"]) == (0, 0, 0)
+    assert "</svg>" in plot.read_text()
