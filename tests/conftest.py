@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import hypothesis
@@ -15,6 +16,7 @@ import pytest
 from support.long import LONG, RELEASE, SEED
 from support.paths import ROOT
 from support.processor_time import ProcessorTime, limited
+from support.resume import Resume
 
 if TYPE_CHECKING:
     from support.daemons import Cluster
@@ -27,7 +29,6 @@ STAGE_OF_FOLDER = {
     "simulator": "simulator",
     "processes": "processes",
     "faults": "processes",
-    "interop": "processes",
 }  # in all others: modules
 QUICK_FOLDERS = ("unit/core", "unit/guardian")
 
@@ -50,6 +51,13 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
 def pytest_addoption(parser: pytest.Parser) -> None:
     text = "how long a test may compute, and each process that it starts, however long that takes on a busy machine"
     parser.addoption("--processor-time", type=int, metavar="SECONDS", help=text)
+    text = "leaves out the tests that this file lists, and adds those that pass"
+    parser.addoption("--passed", type=Path, metavar="FILE", help=text)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if path := config.getoption("--passed"):
+        config.pluginmanager.register(Resume(path, writes=not hasattr(config, "workerinput")))  # not pytest-xdist's
 
 
 def pytest_report_header() -> str:

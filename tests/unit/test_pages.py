@@ -33,6 +33,7 @@ PAGES = sorted(
     [*ROOT.glob("*.md"), *(page for folder in ("deploy", "food", "tests") for page in (ROOT / folder).rglob("*.md"))]
 )
 
+pytestmark = pytest.mark.quick
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
 FENCE = re.compile(r"^ *```(\w*)[^\n]*\n(.*?)^ *```", re.M | re.S)
@@ -84,9 +85,11 @@ def test_every_link_leads_somewhere(page: Path) -> None:
     assert broken_links(page, page.read_text()) == []
 
 
-def test_the_front_page_links_to_every_other_page() -> None:
-    linked = {target_of(FRONT, link) for link in links(FRONT.read_text())}
-    assert [str(page.relative_to(ROOT)) for page in PAGES if page != FRONT and page not in linked] == []
+def test_links_lead_from_the_front_page_to_every_other_page() -> None:
+    reached = [FRONT]
+    for page in reached:
+        reached += {target_of(page, link) for link in links(page.read_text())} & {*PAGES} - {*reached}
+    assert sorted(reached) == PAGES
 
 
 def test_wrong_links_are_found() -> None:

@@ -1,0 +1,226 @@
+"""The stages of tests/run: what each one runs, which run side by side, and the verdict.
+
+A run has a few lanes. Each works through its stages in order, and all have the same priority, so none starves. Tests
+of clusters and processes mostly wait; one lane takes all that only computes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from support.paths import ROOT
+from support.process_tree import descendants
+
+RECORDS = ROOT / ".pytest_cache" / "runs"
+APART = ROOT / "tests" / "support" / "python-apart"
+PYTHON = sys.executable
+LOOK_S, PROGRESS_S, END_S = 1.0, 300.0, 20.0
+HANGS_S = {"quick": 600, "plain": 900, "long": 1800, "release": 14_400, "kubernetes": 1800}  # a single test, by then
+FOOD_LONG = {"long": "yes", "release": "release"}
+NO_TESTS = 5  # pytest's exit code
+
+
+@dataclass(frozen=True)
+class Stage:
+    """`markers` choose its tests; `folders` only spare pytest the search. Without markers, it has just `commands`."""
+
+    name: str
+    markers: str = ""
+    folders: tuple[str, ...] = ()
+    commands: tuple[str, ...] = ()  # modules of Python with their arguments, after the tests
+    covered: bool = False
+    workers: int = 0  # as root, each in a network of its own
+
+
+def cluster(name: str, markers: str) -> Stage:
+    return Stage(name, markers, ("tests/cluster",))
+
+
+STYLE = Stage("style", commands=("ruff check .", "ruff format --check .", "mypy"))
+QUICK = Stage("quick", "quick and not not_quick", ("tests/unit", "tests/simulator", "tests/compatibility"))
+CORE = Stage("core", "core", ("tests/unit/core", "tests/simulator"), ("coverage report",), covered=True)
+MODULES = Stage("modules", "modules")
+SIMULATOR = Stage("simulator", "simulator")
+PROCESSES = Stage("processes", "processes", workers=3)
+THREE_NODES = cluster("three-nodes", "three_nodes")
+TWO_NODES = cluster("two-nodes", "two_nodes")
+OWN_CLUSTERS = cluster("own-clusters", "cluster and not (three_nodes or two_nodes or kubernetes)")
+KUBERNETES = cluster("kubernetes", "kubernetes")
+
+COMPUTING = [STYLE, CORE, MODULES, SIMULATOR]
+LANES = {
+    "quick": [[STYLE], [QUICK]],
+    "plain": [COMPUTING, [PROCESSES], [THREE_NODES, OWN_CLUSTERS], [TWO_NODES]],
+    "long": [[STYLE, CORE, MODULES, PROCESSES, SIMULATOR], [THREE_NODES], [OWN_CLUSTERS], [TWO_NODES]],
+    "kubernetes": [[KUBERNETES]],
+}
+LANES["release"] = LANES["long"]
+
+
+def commands(stage: Stage, depth: str, passed: Path) -> list[list[str]]:
+    """`passed` lists the stage's tests that need not run again."""
+    found = [[PYTHON, "-m", *command.split()] for command in stage.commands]
+    if not stage.markers:
+        return found
+    pytest = ["-m", "pytest", "-q", "--durations=5", f"--timeout={HANGS_S[depth]}", "-m", stage.markers, *stage.folders]
+    if stage.covered:  # coverage needs all its tests in one run
+        return [[PYTHON, "-m", "coverage", "run", *pytest], *found]
+    if stage.workers and os.geteuid() == 0:
+        pytest += ["--dist=loadfile", "--max-worker-restart=0", f"--tx={stage.workers}*popen//python={APART}"]
+    return [[PYTHON, *pytest, f"--passed={passed}"], *found]
+
+
+class Running:
+    """A stage under way, or one that has ended."""
+
+    def __init__(self, stage: Stage, depth: str, records: Path) -> None:
+        self.name = stage.name
+        self.log, self.done = records / f"{stage.name}.log", records / f"{stage.name}.done"
+        self.passed = records / f"{stage.name}.passed"
+        self.status: int | None = None
+        self.took_s = self.used_s = 0.0
+        self._began_s = time.monotonic()
+        self._resumed = self.passed.exists()
+        self._commands = commands(stage, depth, self.passed)
+        self.log.write_text("")
+        self._start()
+
+    def _start(self) -> None:
+        self._seen_s = 0.0
+        with self.log.open("a") as log:
+            argv = self._commands.pop(0)
+            self.process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0)
+
+    def look(self) -> None:
+        """Counts processor time before it reaps: nobody reaps the processes of a node that loses its power."""
+        ended = os.waitid(os.P_PID, self.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        seen_s = sum(descendants(self.process.pid).values())
+        self.used_s += max(0.0, seen_s - self._seen_s)
+        self._seen_s, self.took_s = seen_s, time.monotonic() - self._began_s
+        if not ended:
+            return
+        status = self.process.wait()
+        if status == NO_TESTS and self._resumed:
+            status = 0
+        if self._commands and not status:
+            self._start()
+            return
+        self.status = status
+        if not status:
+            self.done.touch()
+
+    def progress(self) -> str:
+        return f"{self.name}: {len(self.passed.read_text().splitlines())} passed" if self.passed.exists() else self.name
+
+    def end(self) -> None:
+        """pytest takes its clusters down at SIGINT."""
+        for number in (signal.SIGINT, signal.SIGKILL):
+            with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
+                os.killpg(self.process.pid, number)
+                self.process.wait(END_S)
+
+    def __str__(self) -> str:
+        verdict = "FAILED" if self.status else "passed"
+        return f"{self.name:<13} {verdict}  {self.took_s:5.0f} s, {self.used_s:5.0f} s of processor time"
+
+
+def run(lanes: list[list[Stage]], depth: str, records: Path) -> list[Running]:
+    """Prints each stage's output when it has ended."""
+    running: dict[int, Running] = {}
+    ended: list[Running] = []
+    told_s = time.monotonic()
+    try:
+        while running or any(lanes):
+            for number, lane in enumerate(lanes):
+                if lane and number not in running:
+                    running[number] = Running(lane.pop(0), depth, records)
+            time.sleep(LOOK_S)
+            for number, stage in list(running.items()):
+                stage.look()
+                if stage.status is not None:
+                    print(f"\n== {stage}\n{stage.log.read_text(errors='replace')}", end="", flush=True)
+                    ended.append(running.pop(number))
+            if running and time.monotonic() - told_s > PROGRESS_S:
+                told_s = time.monotonic()
+                print(f"\n== under way: {', '.join(stage.progress() for stage in running.values())}", flush=True)
+    finally:
+        for stage in running.values():
+            stage.end()
+    return ended
+
+
+def options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="tests/run")
+    depths = parser.add_mutually_exclusive_group()
+    for option in ("--quick", "--long", "--release", "--kubernetes"):
+        depths.add_argument(option, dest="depth", action="store_const", const=option.lstrip("-"))
+    parser.add_argument("--fast", action="store_true")
+    parser.add_argument("--resume", action="store_true")
+    parser.set_defaults(depth="plain")
+    return parser.parse_args()
+
+
+def begin(depth: str, resume: bool) -> Path:
+    """Sets the tests' environment. Returns the directory of the run's records."""
+    records = RECORDS / depth
+    os.environ |= {"FOOD_LONG": FOOD_LONG.get(depth, "no"), "FOOD_KUBERNETES": "yes" if depth == "kubernetes" else "no"}
+    if not resume:
+        from support.long import SEED  # which depends on FOOD_LONG
+
+        shutil.rmtree(records, ignore_errors=True)
+        records.mkdir(parents=True)
+        (records / "seed").write_text(str(SEED))
+    elif not (records / "seed").exists():
+        sys.exit(f"there is no {depth} run to resume: leave --resume out")
+    os.environ["FOOD_SEED"] = (records / "seed").read_text()
+    print(f"FOOD_SEED={os.environ['FOOD_SEED']}; the stages write to {records.relative_to(ROOT)}", flush=True)
+    return records
+
+
+def main() -> int:
+    given, began_s = options(), time.monotonic()
+    for number in (signal.SIGINT, signal.SIGTERM):  # a shell ignores the first for what it runs in the background
+        signal.signal(number, signal.default_int_handler)
+    records, lanes = begin(given.depth, given.resume), LANES[given.depth]
+    stages = [stage for lane in lanes for stage in lane]
+    clusters = [stage for stage in stages if "tests/cluster" in stage.folders]
+    left_out = clusters if given.fast or os.geteuid() != 0 else []
+    earlier = [stage for stage in stages if stage != STYLE and (records / f"{stage.name}.done").exists()]
+    lanes = [[stage for stage in lane if stage not in (*left_out, *earlier)] for lane in lanes]
+    if os.geteuid() != 0 and given.depth != "quick":  # without networks of their own, stages would share ports
+        lanes = [[stage for lane in lanes for stage in lane]]
+    again = " ".join(["tests/run", *(word for word in sys.argv[1:] if word != "--resume"), "--resume"])
+    try:
+        ended = run(lanes, given.depth, records)
+    except KeyboardInterrupt:
+        print(f"\n!! INTERRUPTED. To go on: {again}")
+        return 130
+    print("\n== all stages", *(f"{stage.name:<13} passed earlier" for stage in earlier), *ended, sep="\n")
+    took = f"{time.monotonic() - began_s:.0f} s, {sum(stage.used_s for stage in ended):.0f} s of processor time"
+    if failed := [stage.name for stage in ended if stage.status]:
+        print(f"\n!! FAILED: {', '.join(failed)} ({took}). To repeat only what failed: {again}")
+    elif left_out and not given.fast:
+        print("\n!! The real-cluster tests DID NOT RUN: they need root. Nothing shows that food works under Pacemaker.")
+    else:
+        print(f"\n== PASSED{caveat(given)} ({took})")
+        return 0
+    return 1
+
+
+def caveat(given: argparse.Namespace) -> str:
+    if given.depth in ("quick", "kubernetes"):
+        return f", but most tests DID NOT RUN (--{given.depth})"
+    return (", WITHOUT the real cluster" if given.fast else "") + (", in several goes" if given.resume else "")
+
+
+if __name__ == "__main__":
+    sys.exit(main())
