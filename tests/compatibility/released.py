@@ -6,11 +6,12 @@ from pathlib import Path
 import msgpack
 import zmq
 from support.real_node import ADDRESS, RealNode
+from support.waiting import PATIENCE_S
 from zmq.utils import z85
 
 SAMPLES = Path(__file__).parent / "samples"
 FIRST, SECOND = SAMPLES / "979db28", SAMPLES / "6071b96"  # the releases
-ANSWER_MS = 60_000
+ANSWER_MS = int(PATIENCE_S * 1000)
 
 
 class SampleNode(RealNode):
@@ -22,7 +23,8 @@ class SampleNode(RealNode):
         self.keys = {release: private(release / "client.key", directory / release.name) for release in (FIRST, SECOND)}
         secret = private(SECOND / "secret", directory / "released-secret")
         self.environment |= {"OCF_RESKEY_key_file": secret, "OCF_RESKEY_port": str(port)}
-        self.environment["OCF_RESKEY_watchdog_ms"] = "30000"  # a busy machine is no fault
+        # A busy machine is no fault.
+        self.environment |= {"OCF_RESKEY_watchdog_ms": "30000", "OCF_RESKEY_CRM_meta_timeout": str(ANSWER_MS)}
 
 
 def private(source, copy):

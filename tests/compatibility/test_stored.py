@@ -37,6 +37,7 @@ def rows(wire):
     return wire.ok("r", ["rows", b"", None, 100, False, 0])[0]
 
 
+@pytest.mark.quick
 def test_every_format_and_log_version_has_a_sample():
     """A new one needs a line in make-samples, once it is committed."""
     assert {expected["format"] for expected in EXPECTED.values()} == {*FORMATS_READ}
@@ -52,7 +53,7 @@ def test_a_store_opens_whole_and_takes_writes(commit):
         thaw(files, node.data_dir)
     n1 = cluster["n1"]
     with cluster, Wire(str(n1.run_dir / "client.sock")) as wire:
-        cluster.promote("n1", 30)
+        cluster.promote("n1")
         status = has(wire.ok("i", None), revision=expected["revision"])
         assert status["self"]["store"] == expected["store"]
         assert expected.get("state_hash") in (None, status["self"]["state_hash"])  # which members compare
@@ -119,7 +120,7 @@ def test_a_backup_with_users_is_restored():
     sample = SAMPLES / "926642c"
     expected = json.loads((sample / "backup.json").read_text())
     with Cluster(1, PORT) as cluster:
-        cluster.promote("n1", 30)
+        cluster.promote("n1")
         socket = str(cluster["n1"].run_dir / "client.sock")
         with Client([socket], 60) as client:
             eventually("the log's version rises", client.revision)
@@ -128,6 +129,7 @@ def test_a_backup_with_users_is_restored():
             assert client.users_on() and in_hex(client.users().for_loading()) == expected["users"]
 
 
+@pytest.mark.quick
 def test_the_note_of_the_stores_place_keeps_food_from_beginning_elsewhere(tmp_path, monkeypatch):
     note = str(shutil.copyfile(SECOND / "food.place", tmp_path / "food.place"))
     assert last_good.read(note)["data_dir"] == "/var/lib/food/food"

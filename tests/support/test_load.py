@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import argparse
 import json
-import threading
-import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +25,7 @@ from support.load import (
     write_gap_ms,
 )
 from support.standin import StandIn
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food.core.commands import LOG_VERSION
 from food.core.rows import Row
@@ -246,17 +245,23 @@ def test_write_gap_is_the_worst_writers() -> None:
 # --- The load itself ---
 
 
-def run(
-    cluster: StandIn, path: Path, seconds: float = 1.0, during: Callable[[Load], None] | None = None, **more: Any
-) -> dict[str, Any]:
+def run(cluster: StandIn, path: Path, during: Callable[[Load], None], **more: Any) -> dict[str, Any]:
+    """The verdict on a load that lasts until `during` returns."""
+
+    def direct(load: Load) -> None:
+        try:
+            during(load)
+        finally:
+            load.stop = True
+
     options = argparse.Namespace(
         key_file=None,
         endpoints=",".join(cluster.endpoints),
-        seconds=seconds,
+        seconds=3600.0,
         writers=3,
         readers=2,
         rate=200.0,
-        timeout=20.0,
+        timeout=PATIENCE_S,
         contenders=12,
         contender_rate=40.0,
         keys=5,
@@ -268,75 +273,62 @@ def run(
     cluster.state.log_version = LOG_VERSION  # or else it would refuse the contenders' transactions
     with open(path, "w", encoding="utf-8") as out:
         load = Load(options, out)
-        thread = threading.Thread(target=during, args=(load,)) if during else None
-        if thread:
-            thread.start()
-        assert load.run()
-        if thread:
-            thread.join()
+        with ThreadPoolExecutor() as threads:
+            directing = threads.submit(direct, load)
+            try:
+                assert load.run()
+            finally:
+                directing.result()
     history, final = read_history(path)
     assert final
     return check(history, final)
 
 
-def trouble(cluster: StandIn) -> Callable[[Load], None]:
-    def make(load: Load) -> None:
-        for node in (1, 2, 0):
-            time.sleep(0.4)
-            cluster.faults.extend(["mute", "ignore", "twice", "busy", "unknown"])
-            cluster.promote(node)
-
-    return make
+def writes(path: Path, outcome: str = "ack") -> int:
+    return sum(line.startswith('["w"') and f'"{outcome}"' in line for line in path.read_text().splitlines())
 
 
-def wait_for_writes(path: Path, number: int) -> None:
+def wait_for_writes(path: Path, more: int) -> None:
     """Counts instead of seconds, because a busy machine needs longer for them."""
-
-    def enough() -> bool:
-        lines = path.read_text().splitlines() if path.exists() else []
-        return sum(line.startswith('["w"') and '"ack"' in line for line in lines) > number
-
-    eventually(f"{number} writes", enough)
-
-
-def end_after(load: Load, path: Path, writes: int) -> None:
-    wait_for_writes(path, writes)
-    load.stop = True
-
-
-def in_trouble(cluster: StandIn, path: Path) -> dict[str, Any]:
-    """The verdict on some hundred writes during which all kinds of trouble come three times."""
-
-    def during(load: Load) -> None:
-        # No fault may hit the opening of a session: a client that never learns its number cannot close it.
-        sessions = [actor.client.requester.session for actor in load.changing]
-        eventually("a session for everybody who writes", lambda: all(session.id for session in sessions))
-        trouble(cluster)(load)
-        eventually("the last fault", lambda: not cluster.faults)
-        end_after(load, path, 300)
-
-    return run(cluster, path, 120.0, during)
+    number = writes(path) + more
+    eventually(f"{number} writes", lambda: writes(path) > number)
 
 
 def test_a_correct_cluster_passes(tmp_path: Path) -> None:
+    path, opened = tmp_path / "load", set[int]()
+
+    def trouble(load: Load) -> None:
+        # No fault may hit the opening of a session: a client that never learns its number cannot close it.
+        sessions = [actor.client.requester.session for actor in load.changing]
+        eventually("a session for everybody who writes", lambda: all(session.id for session in sessions))
+        opened.update(session.id for session in sessions)
+        for node in (1, 2, 0):
+            cluster.faults.extend(["mute", "ignore", "twice", "busy", "unknown"])
+            cluster.promote(node)
+            eventually("the last fault", lambda: not cluster.faults)
+            wait_for_writes(path, 100)
+        eventually("100 reads", lambda: path.read_text().count('["r"') > 100)
+
     with StandIn() as cluster:
-        report = in_trouble(cluster, tmp_path / "load")
+        report = run(cluster, path, trouble)
     assert report["acknowledged"] > 300
     assert report["reads"] > 100
     assert report["problems"] == []
     assert report["unknown"] == 0
-    assert not cluster.state.sessions, "all are closed"
+    assert opened.isdisjoint(cluster.state.sessions), "all are closed"
 
 
 def test_unknown_writes_are_settled(tmp_path: Path) -> None:
+    path = tmp_path / "load"
+
     def lose(load: Load) -> None:
-        time.sleep(0.3)
-        cluster.faults.extend(["mute", "ok", "ignore"] * 20)
-        time.sleep(0.8)
+        wait_for_writes(path, 50)
+        eventually("unknown writes", lambda: writes(path, "unknown") > 5 or cluster.faults.extend(["mute", "ignore"]))
         cluster.faults.clear()
+        wait_for_writes(path, 50)
 
     with StandIn() as cluster:
-        report = run(cluster, tmp_path / "load", 1.5, lose, timeout=0.3)
+        report = run(cluster, path, lose, timeout=0.3)
     assert report["unknown"] > 0
     assert report["problems"] == []
 
@@ -345,60 +337,84 @@ def test_a_cluster_that_executes_retries_again_is_caught(tmp_path: Path) -> None
     def lose_answers(load: Load) -> None:
         wait_for_writes(tmp_path / "load", 50)
         cluster.faults.extend(["mute", "ok"] * 30)  # many, because half of them meet reads
-        end_after(load, tmp_path / "load", 300)
+        eventually("the last fault", lambda: not cluster.faults)
+        wait_for_writes(tmp_path / "load", 100)
 
     with StandIn() as cluster:
         cluster.amnesia = True
-        report = run(cluster, tmp_path / "load", 120.0, lose_answers)
+        report = run(cluster, tmp_path / "load", lose_answers)
     assert report["duplicated"] > 0
     assert report["lost"] == 0
 
 
+def between_two_requests(cluster: StandIn, change: Callable[[], None]) -> None:
+    """Changes the state in the stand-in's own thread."""
+    execute = cluster._execute
+
+    def changed(kind: str, body: Any) -> Any:
+        cluster._execute = execute
+        change()
+        return execute(kind, body)
+
+    cluster._execute = changed
+    eventually("another request", lambda: cluster._execute is execute)
+
+
 def test_a_cluster_that_loses_writes_is_caught(tmp_path: Path) -> None:
+    def forget() -> None:
+        for key in [key for key in cluster.state.rows if b"/w00" in key][:5]:
+            del cluster.state.rows[key]
+            cluster.state.keys.remove(key)
+
     def lose(load: Load) -> None:
-        time.sleep(0.5)
-        state = cluster.state
-        for key in [key for key in state.rows if b"/w00" in key][-5:]:
-            del state.rows[key]
-            state.keys.remove(key)
+        wait_for_writes(tmp_path / "load", 50)
+        between_two_requests(cluster, forget)
 
     with StandIn() as cluster:
-        report = run(cluster, tmp_path / "load", 1.0, lose)
+        report = run(cluster, tmp_path / "load", lose)
     assert report["lost"] == 5
 
 
 def test_a_cluster_with_stale_reads_is_caught(tmp_path: Path) -> None:
+    path, old = tmp_path / "load", {b"load/c001": Row.of(b"load/c001", b"load/1:2", 3)}
+
     def go_back(load: Load) -> None:
-        time.sleep(0.5)
-        row = cluster.state.rows[b"load/c001"]
-        cluster.state.rows[b"load/c001"] = Row.of(b"load/c001", b"load/1:2", 3)
-        time.sleep(0.1)
-        cluster.state.rows[b"load/c001"] = row
+        eventually("the counter has gone on", lambda: load.writers[1].turn > 10)
+        between_two_requests(cluster, lambda: cluster.state.rows.update(old))
+        eventually("its writer notices", lambda: writes(path, "compare"))
+        turn = load.writers[1].turn
+        eventually("its writer has read it", lambda: load.writers[1].turn > turn)
 
     with StandIn() as cluster:
-        report = run(cluster, tmp_path / "load", 1.0, go_back)
+        report = run(cluster, path, go_back)
     assert report["stale_reads"] > 0
     assert report["lost"] > 0, "its compare found an older revision"
 
 
 def test_it_may_start_before_the_cluster_and_be_ended_early(tmp_path: Path) -> None:
     def serve(load: Load) -> None:
-        time.sleep(0.5)
+        eventually("it looks for a primary", lambda: cluster.probes > 10)
         cluster.promote(0)
-        end_after(load, tmp_path / "load", 50)
+        wait_for_writes(tmp_path / "load", 50)
 
     with StandIn() as cluster:
         cluster.primary = None
-        report = run(cluster, tmp_path / "load", 120.0, serve)
+        report = run(cluster, tmp_path / "load", serve)
     assert report["acknowledged"] > 50
     assert report["problems"] == []
 
 
-def test_the_program(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    path = str(tmp_path / "load")
+def test_the_program(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    path, record = str(tmp_path / "load"), Load.record
+
+    def record_and_stop(load: Load, *line: Any) -> None:
+        record(load, *line)
+        load.stop = load.writers[0].turn > 20
+
+    monkeypatch.setattr(Load, "record", record_and_stop)
     with StandIn() as cluster:
         endpoints = ",".join(cluster.endpoints)
-        assert main(["--endpoints", endpoints, "--seconds", "0.3", "--out", path, "--writers", "1"]) == 0
+        assert main(["--endpoints", endpoints, "--seconds", "3600", "--out", path, "--writers", "1"]) == 0
     report = json.loads(capsys.readouterr().out)
     assert report["acknowledged"] > 10
     assert main(["--check", path]) == 0

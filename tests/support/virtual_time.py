@@ -1,9 +1,11 @@
-"""An event loop whose clock jumps to the next timer, so that tasks can sleep for minutes in no time."""
+"""Time for tasks: an event loop whose clock jumps to the next timer, and waits that no busy machine cuts short."""
 
 from __future__ import annotations
 
 import asyncio
 import selectors
+
+from support.waiting import PATIENCE_S
 
 
 class Clock(selectors.SelectSelector):
@@ -28,3 +30,16 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 def now():
     return asyncio.get_running_loop().time()
+
+
+async def settled():
+    """Lets all other tasks go as far as they can without a timer, socket or thread."""
+    for _ in range(200):
+        await asyncio.sleep(0)
+
+
+async def until(found):
+    """As `eventually`, while the other tasks go on."""
+    async with asyncio.timeout(PATIENCE_S):
+        while not found():
+            await asyncio.sleep(0.001)

@@ -10,6 +10,9 @@ from collections.abc import Iterator
 import pytest
 import zmq
 from support.standin import StandIn
+from support.virtual_time import settled, until
+from support.waiting import PATIENCE_S
+from unit.patience import standing_in, timing_out
 
 from food import FoodError, Unavailable, aio
 from food.client import channels
@@ -20,12 +23,12 @@ from food.client.retry import Request, Requester
 
 @pytest.fixture
 def cluster() -> Iterator[StandIn]:
-    with StandIn() as cluster:
+    with standing_in() as cluster:
         yield cluster
 
 
 def test_many_tasks_write_at_once_over_the_same_connections(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("food.aio.channels.CLOSE_WAIT_S", 30)
+    monkeypatch.setattr("food.aio.channels.CLOSE_WAIT_S", PATIENCE_S)
 
     async def main() -> None:
         async with aio.Client(cluster.endpoints) as food:
@@ -67,14 +70,17 @@ def test_it_follows_the_primary_and_sends_again_what_got_lost(cluster: StandIn) 
     asyncio.run(main())
 
 
-def test_a_cancelled_write_does_not_spoil_the_next(cluster: StandIn) -> None:
+def test_a_cancelled_write_does_not_spoil_the_next(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("food.client.retry.RESEND_AFTER_S", 3600)
+
     async def main() -> None:
         async with aio.Client(cluster.endpoints) as food:
             await food.put("k", "v")
             cluster.faults.append("mute")
-            with pytest.raises(TimeoutError):
-                async with asyncio.timeout(0.1):
-                    await food.put("k", "w")
+            writing = asyncio.create_task(food.put("k", "w"))
+            await until(lambda: not cluster.faults)
+            assert writing.cancel()
+            await asyncio.wait([writing])
             assert await food.put("k", "x") == 3
 
     asyncio.run(main())
@@ -84,15 +90,15 @@ def test_other_tasks_go_on_while_nobody_answers(cluster: StandIn) -> None:
     cluster.primary = None
 
     async def main() -> None:
-        async with aio.Client(cluster.endpoints, timeout_s=0.5) as food:
+        async with aio.Client(cluster.endpoints) as food:
             waiting = asyncio.create_task(food.put("k", "v"))
-            turns = 0
-            while not waiting.done():
-                await asyncio.sleep(0.01)
-                turns += 1
-            assert turns >= 3
-            with pytest.raises(Unavailable, match=r"no primary answered within 0\.5 s"):
-                await waiting
+            await until(lambda: cluster.probes > 3 * len(cluster.endpoints))
+            assert not waiting.done()
+            food.timeout_s = 0.1
+            with pytest.raises(Unavailable, match=r"no primary answered within 0\.1 s"):
+                await food.put("k", "w")
+            cluster.promote(0)
+            assert await waiting == 1
 
     asyncio.run(main())
 
@@ -102,13 +108,12 @@ def test_it_goes_on_after_a_moment_without_file_descriptors(cluster: StandIn, mo
         raise zmq.ZMQError(errno.EMFILE)
 
     async def main() -> None:
-        async with aio.Client(cluster.endpoints, timeout_s=0.1) as food:
-            with monkeypatch.context() as patch:
+        async with aio.Client(cluster.endpoints) as food:
+            with monkeypatch.context() as patch, timing_out(lambda asking: asking.finder.failed):
                 patch.setattr(channels, "Connection", fail)
                 patch.setattr(channels, "REFUSED_PAUSE_S", 0.1)
                 with pytest.raises(Unavailable, match="Too many open files"):
                     await food.get("k")
-            food.timeout_s = 5
             assert await food.get("k") is None
 
     asyncio.run(main())
@@ -119,7 +124,7 @@ def test_keys_that_cannot_be_fetched_early_end_no_request(cluster: StandIn, monk
         raise zmq.ZMQError(errno.EMFILE)
 
     async def main() -> None:
-        async with aio.Client(cluster.endpoints[:1], timeout_s=5) as food:
+        async with aio.Client(cluster.endpoints[:1]) as food:
             await food.put("k", "1")
             monkeypatch.setattr(Keyring, "keys", fail)
             assert await food.get("k")
@@ -132,7 +137,7 @@ def test_closing_ends_what_is_under_way(cluster: StandIn) -> None:
         food = aio.Client(cluster.endpoints)
         cluster.primary = None
         waiting = asyncio.create_task(food.get("k"))
-        await asyncio.sleep(0.05)
+        await settled()
         await food.close()
         with pytest.raises(FoodError, match="closed"):
             await waiting
@@ -142,13 +147,16 @@ def test_closing_ends_what_is_under_way(cluster: StandIn) -> None:
     asyncio.run(main())
 
 
-def test_a_status_that_is_asked_for_while_the_client_closes_ends_with_an_error(cluster: StandIn) -> None:
+def test_a_status_that_is_asked_for_while_the_client_closes_ends_with_an_error(
+    cluster: StandIn, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(channels, "STATUS_WAIT_S", 3600)
     cluster.stopped.update({0, 1, 2})
 
     async def main() -> None:
         food = aio.Client(cluster.endpoints)
         waiting = asyncio.create_task(food.status())
-        await asyncio.sleep(0.05)
+        await settled()
         await food.close()
         with pytest.raises(FoodError, match="the Client is closed"):
             await waiting
@@ -173,20 +181,20 @@ def test_a_watch_that_waits_needs_no_rounds_and_delays_nobody(cluster, monkeypat
     )
     expire = Requester.expire
     monkeypatch.setattr(Requester, "expire", lambda requester, now: rounds.append(now) or expire(requester, now))
-    monkeypatch.setattr("food.client.retry.WATCH_S", 60)
+    monkeypatch.setattr("food.client.retry.WATCH_S", 3600)
 
     async def main() -> None:
-        async with aio.Client(cluster.endpoints) as food, asyncio.timeout(30):
+        async with aio.Client(cluster.endpoints) as food:
             await food.put("k", "v")
             await food.status()
-            watch = asyncio.create_task(food._channels.run(Request("e", "", (b"", None)), 120))
-            while food._channels._tick_at < time.monotonic() + 30 or not food._channels._ticking:
-                await asyncio.sleep(0.01)
+            watch = asyncio.create_task(food._channels.run(Request("e", "", (b"", None)), 7200))
+            await until(lambda: food._channels._ticking and food._channels._tick_at > time.monotonic() + 1800)
             rounds.clear()
             await asyncio.sleep(0.2)
             assert not rounds and not watch.done()
             cluster.faults.append("ignore")  # only a round sends it again
-            assert await food.put("k", "w") == 2
+            async with asyncio.timeout(PATIENCE_S):
+                assert await food.put("k", "w") == 2
             watch.cancel()
             monkeypatch.setattr("food.client.retry.WATCH_S", 0.1)
             assert await food._channels.run(Request("e", "", (b"", None)), 120) == ["c", 2, []]

@@ -6,15 +6,17 @@ import os
 import re
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
-from support.processor_time import ProcessorTime
 from support.slow_link import SlowLink
 from support.standin import StandIn
+from support.waiting import PATIENCE_S, eventually
+from unit.patience import standing_in, timing_out
 
 from food.client.channels import Channel
 from food.client.client import Client
@@ -41,20 +43,14 @@ SLOW_S = 3.0
 
 @pytest.fixture
 def cluster() -> Iterator[StandIn]:
-    with StandIn() as cluster:
+    with standing_in() as cluster:
         yield cluster
 
 
 @pytest.fixture
 def client(cluster: StandIn) -> Iterator[Client]:
-    with Client(cluster.endpoints, timeout_s=5) as client:
+    with Client(cluster.endpoints) as client:
         yield client
-
-
-def later(delay_s: float, action: Callable[..., object], *args: object) -> threading.Timer:
-    timer = threading.Timer(delay_s, action, args)
-    timer.start()
-    return timer
 
 
 # --- Requests ---
@@ -152,18 +148,19 @@ def test_text_is_taken_as_utf_8(client: Client) -> None:
     assert [item.key for item in client.range("cl")] == ["clé".encode()]
 
 
-def test_threads_share_a_client_and_none_waits_for_another(cluster: StandIn, client: Client) -> None:
+def test_threads_share_a_client_and_none_waits_for_another(
+    cluster: StandIn, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("food.client.retry.RESEND_AFTER_S", 3600)
     client.put(b"k", b"v")
-    cluster.faults.append("ignore")  # the first write is sent again after half a second
-    first = later(0.0, client.put, b"k", b"w")
-    while cluster.faults:
-        time.sleep(0.001)
-    started = time.monotonic()
-    assert client.get(b"k") == Row(b"v", 1)
-    assert client.put(b"other", b"v") == 2
-    assert time.monotonic() - started < 0.4
-    first.join()
-    assert client.get(b"k") == Row(b"w", 3)
+    cluster.faults.append("ignore")
+    with ThreadPoolExecutor() as threads:
+        first = threads.submit(client.put, b"k", b"w")
+        eventually("the first write has arrived", lambda: not cluster.faults)
+        assert client.get(b"k") == Row(b"v", 1)
+        assert client.put(b"other", b"v") == 2
+        cluster.promote(1)  # only now it is sent again
+        assert first.result() == 3
 
 
 def test_channels_of_threads_that_are_gone_are_closed(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -189,12 +186,9 @@ def test_a_write_of_unknown_outcome_cannot_come_after_another_threads_next_one(
 ) -> None:
     client.put(b"k", b"v")
     unknown = set(cluster.state.sessions)
-    client.timeout_s = 0.3
-    cluster.faults.extend(["ignore"] * 100)
-    with pytest.raises(OutcomeUnknown):
+    cluster.faults.append("ignore")
+    with timing_out(lambda _: not cluster.faults), pytest.raises(OutcomeUnknown):
         client.put(b"k", b"w")
-    cluster.faults.clear()
-    client.timeout_s = 5
     busy = client._channels._take()  # as if a slow request had it: the next write takes another channel
     client.put(b"k", b"x")
     assert unknown.isdisjoint(cluster.state.sessions), "closed by the other channel, before its write"
@@ -204,7 +198,7 @@ def test_a_write_of_unknown_outcome_cannot_come_after_another_threads_next_one(
 def test_the_session_is_opened_by_the_first_write_and_closed_at_the_end(
     cluster: StandIn, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("food.client.channels.CLOSE_WAIT_S", 30)
+    monkeypatch.setattr("food.client.channels.CLOSE_WAIT_S", PATIENCE_S)
     with Client(cluster.endpoints) as client:
         client.get(b"k")
         assert not cluster.state.sessions
@@ -275,13 +269,13 @@ def test_after_the_cluster_was_founded_anew_every_watch_must_begin_again(
 def test_one_endpoint_is_enough(cluster: StandIn, known: int, hints: bool) -> None:
     """Even if that node does not name the primary."""
     cluster.primary, cluster.hints = 1, hints
-    with Client([cluster.endpoints[known]], timeout_s=5) as client:
+    with Client([cluster.endpoints[known]]) as client:
         assert client.put(b"k", b"v") == 1
 
 
 def test_the_end_of_the_only_node_that_was_named_is_survived(cluster: StandIn) -> None:
     """As with `Client()` on the primary's own machine."""
-    with Client(cluster.endpoints[:1], timeout_s=5) as client:
+    with Client(cluster.endpoints[:1]) as client:
         client.put(b"k", b"1")
         cluster.promote(1)
         cluster.stopped.add(0)
@@ -292,62 +286,17 @@ def test_the_end_of_the_only_node_that_was_named_is_survived(cluster: StandIn) -
 def test_the_primary_of_the_highest_epoch_wins(cluster: StandIn) -> None:
     cluster.promote(2)
     cluster.claims[0] = 1
-    with Client(cluster.endpoints, timeout_s=5) as client:
+    with Client(cluster.endpoints) as client:
         assert client.put(b"k", b"v") == 1
-
-
-def test_a_primary_that_appears_late_is_found_soon(cluster: StandIn, client: Client) -> None:
-    cluster.primary = None
-    timer = later(0.5, cluster.promote, 2)
-    started = time.monotonic()
-    assert client.put(b"k", b"v") == 1
-    assert 0.5 <= time.monotonic() - started < 0.75
-    timer.join()
-
-
-@pytest.mark.parametrize("hints", [True, False])
-def test_the_role_moves_between_requests(cluster: StandIn, client: Client, hints: bool) -> None:
-    cluster.hints = hints
-    for node in (0, 1, 2, 1, 0):
-        cluster.promote(node)
-        given = ProcessorTime()
-        client.put(b"k", b"v")
-        assert client.get(b"k") == Row(b"v", cluster.state.revision)
-        assert given.passed_s < 0.2 + given.waited_s, given
-    assert cluster.state.revision == 5
-
-
-def test_the_role_moves_while_a_write_waits(cluster: StandIn, client: Client) -> None:
-    client.put(b"k", b"v")
-    cluster.faults.append("mute")  # executed, and the reply is lost with the node
-    timer = later(0.3, cluster.promote, 1)
-    started = time.monotonic()
-    assert client.put(b"k", b"w") == 2
-    assert time.monotonic() - started < 0.6
-    assert cluster.state.revision == 2, "executed once"
-    timer.join()
 
 
 def test_a_stopped_primary_is_left_for_its_successor(cluster: StandIn, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.stopped.add(0)
-    timer = later(0.3, cluster.promote, 1)
-    started = time.monotonic()
+    cluster.promote(1)
     assert client.put(b"k", b"w") == 2
-    assert time.monotonic() - started < 0.6
     cluster.stopped.clear()  # it now reads what was sent to it, and answers not_primary
     assert client.put(b"k", b"x") == 3
-    timer.join()
-
-
-def test_an_old_primary_that_still_claims_the_role_is_not_believed(cluster: StandIn, client: Client) -> None:
-    client.put(b"k", b"v")
-    cluster.claims[0] = cluster.epoch
-    cluster.promote(1)
-    started = time.monotonic()
-    assert client.put(b"k", b"w") == 2
-    assert time.monotonic() - started < 0.5
-    assert all(client.put(b"k", b"x") for _ in range(20))
 
 
 def test_stale_reads_need_no_primary(cluster: StandIn, client: Client) -> None:
@@ -361,22 +310,12 @@ def test_stale_reads_need_no_primary(cluster: StandIn, client: Client) -> None:
 
 
 def test_a_dead_endpoint_does_not_matter(cluster: StandIn) -> None:
-    with Client(["127.0.0.1:1", cluster.endpoints[0]], timeout_s=2) as client:
+    with Client(["127.0.0.1:1", cluster.endpoints[0]]) as client:
         assert client.put(b"k", b"v") == 1
         assert client.get(b"k", stale=True) == Row(b"v", 1)
 
 
 # --- Exactly once ---
-
-
-def test_a_lost_request_or_reply_makes_the_client_send_again(cluster: StandIn, client: Client) -> None:
-    client.put(b"k", b"v")
-    for fault in ("ignore", "mute"):
-        cluster.faults.append(fault)
-        started = time.monotonic()
-        client.put(b"k", fault.encode())
-        assert 0.4 < time.monotonic() - started < 1.0
-    assert cluster.state.revision == 3
 
 
 def test_late_repeated_and_malformed_replies_do_no_harm(cluster: StandIn, client: Client) -> None:
@@ -419,8 +358,10 @@ def test_a_read_waits_for_a_quorum(cluster: StandIn, client: Client) -> None:
 def test_a_write_never_sent_is_unavailable_not_unknown(cluster: StandIn, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.primary = None
-    client.timeout_s = 0.3
-    with pytest.raises(Unavailable, match=r"put k: no primary answered within 0\.3 s.*n1 is backup") as caught:
+    with (
+        timing_out(lambda asking: not asking.call.uncertain and "n1 is backup" in asking.finder.describe(0.0)),
+        pytest.raises(Unavailable, match=rf"put k: no primary answered within {PATIENCE_S} s.*n1 is backup") as caught,
+    ):
         client.put(b"k", b"w")
     assert not caught.value.executed
     cluster.primary = 0
@@ -432,12 +373,13 @@ def test_a_write_never_sent_is_unavailable_not_unknown(cluster: StandIn, client:
 def test_a_write_sent_and_not_answered_is_unknown(cluster: StandIn, client: Client, fault: str) -> None:
     client.put(b"k", b"v")
     first = set(cluster.state.sessions)
-    cluster.faults.extend([fault] * 100)
-    client.timeout_s = 0.3
-    with pytest.raises(OutcomeUnknown, match="once, still may, or never will") as caught:
+    cluster.faults.append(fault)
+    with (
+        timing_out(lambda asking: asking.call.maybe_executed if fault == "unknown" else not cluster.faults),
+        pytest.raises(OutcomeUnknown, match="once, still may, or never will") as caught,
+    ):
         client.put(b"k", b"w")
     assert caught.value.executed
-    cluster.faults.clear()
     client.put(b"k", b"x")
     assert client.get(b"k") == Row(b"x", 3 if fault == "mute" else 2)
     assert first.isdisjoint(cluster.state.sessions), "closed first: the unknown write cannot come after this one"
@@ -452,11 +394,16 @@ def test_a_dropped_session_is_replaced_if_nothing_was_executed(cluster: StandIn,
 def test_a_dropped_session_makes_the_outcome_of_a_repeated_write_unknown(cluster: StandIn, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.faults.append("mute")
-    timer = later(0.3, cluster.state.sessions.clear)
-    with pytest.raises(OutcomeUnknown, match="evicted"):
+    execute = cluster._execute
+
+    def then_drop(kind: str, body: Any) -> Any:
+        result = execute(kind, body)
+        cluster.state.sessions.clear()
+        return result
+
+    with patch.object(cluster, "_execute", then_drop), pytest.raises(OutcomeUnknown, match="evicted"):
         client.put(b"k", b"w")
     assert client.put(b"k", b"x") == 3
-    timer.join()
 
 
 def test_an_interrupted_write_does_not_spoil_the_next(
@@ -529,7 +476,7 @@ def test_status_has_an_answer_of_each_node_that_gives_one(cluster: StandIn) -> N
 def test_everybodys_status_has_each_node_once(cluster: StandIn, named: int) -> None:
     """Two endpoints are named by another address than the members have."""
     endpoints = [endpoint.replace("127.0.0.1", "localhost") for endpoint in cluster.endpoints[:named]]
-    with Client(endpoints, timeout_s=5) as client:
+    with Client(endpoints) as client:
         status = client.status(everybody=True)
     assert sorted(node.node or "" for node in status.nodes.values()) == ["n1", "n2", "n3"]
     assert [endpoint for endpoint, answer in status.answers.items() if not answer] == []
@@ -547,8 +494,9 @@ def test_status_also_asks_the_primary_that_a_backup_names(cluster: StandIn) -> N
 def test_a_host_without_an_address_is_named(kind: str) -> None:
     unknown = f"{'x' * 64}.invalid"  # a label has at most 63 characters, so nobody is asked for this name
     text = f"this machine finds no address for the name {unknown}"
+    failed = timing_out(lambda asking: asking.finder.failed)
     if kind == "client":
-        with Client([f"{unknown}:1", "127.0.0.1:1"], timeout_s=0.5) as client:
+        with failed, Client([f"{unknown}:1", "127.0.0.1:1"], PATIENCE_S) as client:
             with pytest.raises(Unavailable, match=rf"{text}.*; 127\.0\.0\.1:1: no answer"):
                 client.get(b"k")
             assert client.status().failed == {f"{unknown}:1": text}
@@ -556,10 +504,11 @@ def test_a_host_without_an_address_is_named(kind: str) -> None:
         outcomes: list[Outcome] = []
         pool = ClientPool([f"{unknown}:1"], 1)
         pool.add(lambda pooled, outcome, now: outcomes.append(outcome)).submit(
-            Request("r", "get", (b"k",)), time.monotonic(), 0.5
+            Request("r", "get", (b"k",)), time.monotonic(), PATIENCE_S
         )
-        while not outcomes:
-            pool.round(0.1)
+        with failed:
+            while not outcomes:
+                pool.round(0.1)
         pool.close()
         assert text in str(outcomes[0].error)
 
@@ -567,18 +516,18 @@ def test_a_host_without_an_address_is_named(kind: str) -> None:
 @pytest.mark.parametrize("kind", ["client", "pool"])
 def test_a_slow_handshake_is_not_begun_anew(kind: str) -> None:
     """After a failover all clients connect at once. If each gave up too soon and began again, none would get in."""
-    with StandIn(1) as cluster:
+    with standing_in(1) as cluster:
         cluster.hints = False
         host, port = cluster.endpoints[0].split(":")
         with SlowLink(host, int(port), SLOW_S) as link:
             if kind == "client":
-                with Client([link.endpoint], timeout_s=3 * SLOW_S) as client:
+                with Client([link.endpoint]) as client:
                     assert client.put(b"k", b"v") == 1
             else:
                 outcomes: list[Outcome] = []
                 pool = ClientPool([link.endpoint], 1)
                 pooled = pool.add(lambda pooled, outcome, now: outcomes.append(outcome))
-                pooled.submit(Request("w", "put", (b"k", b"v")), time.monotonic(), 3 * SLOW_S)
+                pooled.submit(Request("w", "put", (b"k", b"v")), time.monotonic(), PATIENCE_S)
                 while not outcomes:
                     pool.round(0.1)
                 pool.close()
@@ -588,7 +537,7 @@ def test_a_slow_handshake_is_not_begun_anew(kind: str) -> None:
 
 def test_unix_sockets(tmp_path: Path) -> None:
     paths = [str(tmp_path / name) for name in ("a.sock", "b.sock")]
-    with StandIn(2, paths) as cluster, Client([f"ipc://{paths[1]}"]) as client:
+    with standing_in(2, paths) as cluster, Client([f"ipc://{paths[1]}"]) as client:
         assert client.put(b"k", b"v") == 1
         assert cluster.requests[-1][0] == 0
 

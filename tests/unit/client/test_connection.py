@@ -7,6 +7,8 @@ import os
 import resource
 
 import pytest
+from support.waiting import PATIENCE_S
+from unit.patience import timing_out
 
 from food.client.client import Client
 from food.client.connection import explain
@@ -39,8 +41,9 @@ def use_up_files(free: int) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, soft))
     for descriptor in descriptors[len(descriptors) - free :]:
         os.close(descriptor)
-    with pytest.raises(Unavailable, match="cannot open a connection: Too many open files"):
-        Client(["127.0.0.1:1"], timeout_s=0.2).get(b"k")
+    failed = timing_out(lambda asking: asking.finder.failed)
+    with failed, pytest.raises(Unavailable, match="cannot open a connection: Too many open files"):
+        Client(["127.0.0.1:1"], PATIENCE_S).get(b"k")
 
 
 @pytest.mark.parametrize("free", [0, 2, 5, 12])

@@ -7,6 +7,8 @@ import pytest
 from food.client.discovery import CLAIM_FRESH_S, LEARNED_MAX, PrimaryFinder, address
 from food.client.text import printable
 
+pytestmark = pytest.mark.quick
+
 
 def info(role: str, number: int, **more: object) -> dict[str, object]:
     return {"node": "x", "role": role, "epoch": [number, "s"], **more}

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 import zmq
-from support.standin import StandIn
+from unit.patience import standing_in
 from zmq.utils import z85
 
 from food import Client
@@ -86,7 +86,7 @@ def test_a_client_reads_the_file_once_for_all_its_threads(tmp_path: Path) -> Non
     path = tmp_path / "key"
     path.write_text(client_file(client_keys(derive(SECRET, "food", "/a")), "of the test"))
     path.chmod(0o600)
-    with StandIn(1, [str(tmp_path / "a.sock")]) as cluster, Client(cluster.endpoints, key_file=str(path)) as client:
+    with standing_in(1, [str(tmp_path / "a.sock")]) as cluster, Client(cluster.endpoints, key_file=str(path)) as client:
         path.unlink()
         busy = client._channels._take()  # as if another thread had a request under way
         assert client.put("k", "v") == 1

@@ -12,7 +12,9 @@ from typing import Any
 
 import pytest
 from support.standin import StandIn
-from support.waiting import eventually
+from support.virtual_time import until
+from support.waiting import PATIENCE_S, eventually
+from unit.patience import standing_in, timing_out
 
 from food import Client, Compacted, LeaseLost, OutcomeUnknown, Unavailable, aio
 from food.client import leases
@@ -20,21 +22,29 @@ from food.client.leases import Lease, Term
 from food.client.listing import Changes, LeaseInfo
 from food.client.transaction import Txn
 
+HOUR_S = 3600.0
+
 
 @pytest.fixture
 def cluster() -> Iterator[StandIn]:
-    with StandIn() as cluster:
+    with standing_in() as cluster:
         cluster.state.log_version = 9  # every member knows leases and transactions
         yield cluster
 
 
 @pytest.fixture
 def client(cluster: StandIn) -> Iterator[Client]:
-    with Client(cluster.endpoints, timeout_s=5) as client:
+    with Client(cluster.endpoints) as client:
         yield client
 
 
-def test_a_lease_outlives_a_request_that_nobody_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def renewed_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leases, "RENEWALS", HOUR_S * 20)
+
+
+@pytest.mark.usefixtures("renewed_often")
+def test_a_lease_outlives_a_request_that_nobody_answers() -> None:
     """A client may wait for 2 s, and a lease last for 60: a failover of 3 s must not end it."""
 
     class Food:
@@ -45,7 +55,7 @@ def test_a_lease_outlives_a_request_that_nobody_answers(monkeypatch: pytest.Monk
             return 7
 
         def renew(self, lease: Lease, timeout_s: float) -> float:
-            return 3.0
+            return HOUR_S
 
         def revoke(self, lease: int, timeout_s: float) -> int:
             return 1
@@ -54,15 +64,16 @@ def test_a_lease_outlives_a_request_that_nobody_answers(monkeypatch: pytest.Monk
             self.looks += 1
             if self.looks == 1:
                 raise Unavailable("no primary answered")
-            return LeaseInfo(3.0, 3.0, [b"leader"])
+            return LeaseInfo(HOUR_S, HOUR_S, [b"leader"])
 
     food: Any = Food()
-    with Lease(food, 3.0) as lease:
+    with Lease(food, HOUR_S) as lease:
         term = leases.Term(lease, 7, "leader", 3)
         eventually("nobody renews the lease", lambda: food.looks > 1 or not lease.held)
         assert lease.held and term.held
 
 
+@pytest.mark.usefixtures("renewed_often")
 def test_a_lease_that_was_seen_as_lost_stays_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who has seen `held` as false does not give a lock back. If it were held again, nobody else would ever get it."""
     slept_s, seen = [0.0], list[bool]()
@@ -76,52 +87,52 @@ def test_a_lease_that_was_seen_as_lost_stays_lost(monkeypatch: pytest.MonkeyPatc
 
         def renew(self, number: Lease, timeout_s: float) -> float:
             if not seen:
-                slept_s[0] += 2.5  # the machine sleeps while the answer is under way
+                slept_s[0] += HOUR_S  # the machine sleeps while the answer is under way
                 seen.append(lease.held)
-            return 3.0
+            return HOUR_S
 
         def lease_info(self, lease: Lease) -> LeaseInfo:
-            return LeaseInfo(3.0, 3.0, [b"leader"])
+            return LeaseInfo(HOUR_S, HOUR_S, [b"leader"])
 
     food: Any = Food()
-    lease = Lease(food, 3.0)
+    lease = Lease(food, HOUR_S)
     lease.begin()
     term = Term(lease, 7, "leader", 3)
-    assert not term.wait(3) and seen == [False]
+    assert not term.wait(PATIENCE_S) and seen == [False]
 
 
 def test_a_lock_of_unknown_outcome_is_free_again(client: Client, cluster: StandIn) -> None:
     with client.lease(ttl_s=60) as lease:
-        client.timeout_s = 0.3
-        cluster.faults.extend(["mute"] * 5)
-        with pytest.raises(OutcomeUnknown), client.lock("backup", lease):
+        cluster.faults.append("mute")
+        with timing_out(lambda _: not cluster.faults), pytest.raises(OutcomeUnknown), client.lock("backup", lease):
             pass
-        cluster.faults.clear()
-        client.timeout_s = 5
         eventually("nobody can have the lock as long as this process lives", lambda: client.get("backup") is None)
         assert lease.held
 
 
 def test_a_lock_that_could_not_be_given_back_is_free_later(client: Client, cluster: StandIn) -> None:
     with client.lease(ttl_s=60) as lease:
-        with pytest.raises(Unavailable), client.lock("backup", lease) as term:
+        with (
+            timing_out(lambda _: cluster.primary is None),
+            pytest.raises(Unavailable),
+            client.lock("backup", lease) as term,
+        ):
             client.put("backup", "still here", lease=lease, only_if=term)
-            cluster.primary, client.timeout_s = None, 0.2
+            cluster.primary = None
         cluster.promote(1)
-        client.timeout_s = 5
         eventually("nobody can have the lock as long as this process lives", lambda: client.get("backup") is None)
 
 
-def test_a_cancelled_task_leaves_no_lock_behind(cluster: StandIn) -> None:
+def test_a_cancelled_task_leaves_no_lock_behind(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("food.client.retry.RESEND_AFTER_S", HOUR_S)
+
     async def main() -> None:
         async with aio.Client(cluster.endpoints) as food, food.lease(ttl_s=60) as lease:
             cluster.faults.append("mute")
-            with pytest.raises(TimeoutError):
-                async with asyncio.timeout(0.1), food.lock("backup", lease):
-                    pass
-            async with asyncio.timeout(5):
-                while await food.get("backup"):
-                    await asyncio.sleep(0.05)
+            taking = asyncio.create_task(food.lock("backup", lease).__aenter__())
+            await until(lambda: cluster.state.rows)
+            assert taking.cancel()
+            await until(lambda: not cluster.state.rows)
 
     asyncio.run(main())
 
@@ -207,7 +218,7 @@ def test_a_task_that_left_an_election_is_elected_again_at_once(cluster: StandIn)
         tokens = list[int]()
         async with aio.Client(cluster.endpoints) as food, food.lease(ttl_s=60) as lease:
             for _ in range(2):
-                async with asyncio.timeout(10):
+                async with asyncio.timeout(PATIENCE_S):
                     async for term in food.elect("leader", "me", lease):
                         tokens.append(term.token)
                         break
@@ -224,7 +235,7 @@ def test_a_lease_that_is_ended_while_it_begins_does_not_go_on(
 
     def late(ttl_s: float) -> int:
         number = grant(ttl_s)
-        granted.wait(5)
+        granted.wait(PATIENCE_S)
         return number
 
     monkeypatch.setattr(client, "grant", late)
@@ -249,7 +260,7 @@ def test_who_waits_to_be_elected_stops_when_the_lease_ends(client: Client, monke
         waiting = threads.submit(list, client.elect("leader", "me", lease))
         eventually("no lease", lambda: lease.held)
         lease.end()
-        assert waiting.result(10) == []
+        assert waiting.result(PATIENCE_S) == []
 
 
 def test_an_election_ends_with_its_lease(client: Client) -> None:
@@ -260,7 +271,8 @@ def test_an_election_ends_with_its_lease(client: Client) -> None:
     assert len(terms) == 1 and not lease.held and client.get("leader") is None
 
 
-def test_an_error_of_this_machine_does_not_end_a_lease_that_has_time_left(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("renewed_often")
+def test_an_error_of_this_machine_does_not_end_a_lease_that_has_time_left() -> None:
     errors = [Unavailable("too few file descriptors")] * 3
 
     class Food:
@@ -274,13 +286,13 @@ def test_an_error_of_this_machine_does_not_end_a_lease_that_has_time_left(monkey
             if errors:
                 raise errors.pop()
             self.renewed += 1
-            return 3.0
+            return HOUR_S
 
         def revoke(self, lease: int, timeout_s: float) -> int:
             return 1
 
     food: Any = Food()
-    with Lease(food, 3.0) as lease:
+    with Lease(food, HOUR_S) as lease:
         eventually("nobody renews the lease", lambda: food.renewed or not lease.held)
         assert lease.held
 
@@ -290,12 +302,9 @@ def test_a_job_is_done_even_if_the_first_answer_was_lost(client: Client, cluster
     queue.add("hello")
     with client.lease(ttl_s=60) as lease:
         job = next(iter(queue.jobs(lease)))
-        client.timeout_s = 0.3
-        cluster.faults.extend(["mute"] * 5)
-        with pytest.raises(OutcomeUnknown):
+        cluster.faults.append("mute")
+        with timing_out(lambda _: not cluster.faults), pytest.raises(OutcomeUnknown):
             job.done()
-        cluster.faults.clear()
-        client.timeout_s = 5
         job.term.over()  # as when the lease is renewed, and the job's key is not among its keys any more
         job.done()
         with pytest.raises(LeaseLost):

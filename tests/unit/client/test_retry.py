@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
+from support.standin import StandIn
 
+from food.client.channels import ROUND_MS
 from food.client.discovery import PrimaryFinder
 from food.client.errors import (
     BadRequest,
@@ -25,6 +28,8 @@ from food.client.errors import (
 from food.client.retry import Request, Requester
 from food.core.state_machine import State
 from food.shared.codec import pack, unpack
+
+pytestmark = pytest.mark.quick
 
 A, B = "a:1", "b:1"
 
@@ -204,3 +209,87 @@ def test_a_hundred_writes_of_unknown_outcome_cannot_come_after_the_next_write() 
     for frame in late:
         executed(frame)
     assert state.query("get", [b"k"]).value[0] == b"new"
+
+
+# --- How long a request takes ---
+
+
+class Timed:
+    """A client whose frames need no socket. Its clock goes on only while it waits, as long as a channel would sleep."""
+
+    def __init__(self, cluster: StandIn):
+        self.cluster, self.now = cluster, 0.0
+        self._requester = Requester(PrimaryFinder(cluster.endpoints))
+
+    def put(self, after_s: float = 0.0, happens: Callable[[], None] | None = None) -> float:
+        """Writes, and returns how long that took. It must be executed once, whatever happens meanwhile."""
+        requester, began, revision = self._requester, self.now, self.cluster.state.revision
+        outcome = requester.submit(Request("w", "put", (b"k", b"v")), began, 5.0)
+        while not outcome:
+            if happens and self.now - began >= after_s:
+                happens()
+                happens = None
+            replies = self._send()
+            self.now += 0.001 if replies else ROUND_MS / 1000
+            outcomes = [requester.receive(endpoint, frame, self.now) for endpoint, frame in replies]
+            outcome = next(filter(None, outcomes), None) or requester.expire(self.now)
+        assert outcome == (revision + 1, None) and self.cluster.state.revision == revision + 1
+        return self.now - began
+
+    def _send(self) -> list[tuple[str, bytes]]:
+        requester, finder, cluster, frames = self._requester, self._requester.finder, self.cluster, []
+        if target := requester.due(self.now):
+            frames.append((target, requester.frame()))
+            requester.sent(target, self.now)
+        frames += [(endpoint, finder.probe_frame()) for endpoint in finder.probes(self.now)]
+        return [
+            (endpoint, reply)
+            for endpoint, frame in frames
+            if (node := cluster.endpoints.index(endpoint)) not in cluster.stopped
+            for reply in cluster._answer(node, frame)
+        ]
+
+
+@pytest.fixture
+def timed() -> Iterator[Timed]:
+    """It has written before, and so knows the primary."""
+    with StandIn() as cluster:
+        client = Timed(cluster)
+        client.put()
+        yield client
+
+
+def test_a_primary_that_appears_late_is_found_soon(timed: Timed) -> None:
+    timed.cluster.primary = None
+    assert 0.5 <= timed.put(0.5, lambda: timed.cluster.promote(2)) < 0.65
+
+
+@pytest.mark.parametrize("hints", [True, False])
+def test_a_role_that_has_moved_is_found_soon(timed: Timed, hints: bool) -> None:
+    timed.cluster.hints = hints
+    for node in (1, 2, 1, 0):
+        timed.cluster.promote(node)
+        assert timed.put() < 0.2
+
+
+def test_the_role_moves_while_a_write_waits(timed: Timed) -> None:
+    timed.cluster.faults.append("mute")  # executed, and the reply is lost with the node
+    assert 0.3 <= timed.put(0.3, lambda: timed.cluster.promote(1)) < 0.45
+
+
+def test_a_stopped_primary_is_left_as_soon_as_it_has_a_successor(timed: Timed) -> None:
+    timed.cluster.stopped.add(0)
+    assert 0.3 <= timed.put(0.3, lambda: timed.cluster.promote(1)) < 0.45
+
+
+def test_an_old_primary_that_still_claims_the_role_is_left_soon(timed: Timed) -> None:
+    timed.cluster.claims[0] = timed.cluster.epoch
+    timed.cluster.promote(1)
+    assert timed.put() < 0.3
+    assert all(timed.put() < 0.01 for _ in range(20)), "it is not believed again"
+
+
+@pytest.mark.parametrize("fault", ["ignore", "mute"])
+def test_a_lost_request_or_reply_makes_the_client_send_again(timed: Timed, fault: str) -> None:
+    timed.cluster.faults.append(fault)
+    assert 0.5 <= timed.put() < 0.6

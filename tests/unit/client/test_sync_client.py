@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 from support.paths import ROOT
 
+pytestmark = pytest.mark.quick
+
 SCRIPT: dict[str, Any] = runpy.run_path(str(ROOT / "deploy/sync-client"))
 
 

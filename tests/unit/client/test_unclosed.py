@@ -7,15 +7,16 @@ import threading
 import warnings
 
 import pytest
-from support.standin import StandIn
+from support.virtual_time import until
 from support.waiting import eventually
+from unit.patience import standing_in
 
 from food import aio
 
 
 @pytest.fixture
 def cluster():
-    with StandIn() as cluster:
+    with standing_in() as cluster:
         yield cluster
 
 
@@ -59,8 +60,7 @@ def test_while_the_loop_runs(cluster, warned, how):
         assert held() > before
         if how == "in a cycle":
             clients[0].itself = clients[0]
-        while clients[0]._channels._ticking:
-            await asyncio.sleep(0.01)
+        await until(lambda: not clients[0]._channels._ticking)
         if how == "by another thread":
             thread = threading.Thread(target=clients.clear)
             thread.start()
@@ -68,9 +68,7 @@ def test_while_the_loop_runs(cluster, warned, how):
         clients.clear()
         if how == "in a cycle":
             gc.collect()
-        async with asyncio.timeout(30):
-            while held() > before:
-                await asyncio.sleep(0.01)
+        await until(lambda: held() <= before)
         async with aio.Client(cluster.endpoints) as following:  # which gets the same descriptors
             assert (await following.get("k")).text == "v"
 

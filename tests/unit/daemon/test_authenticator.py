@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
 import tempfile
 import time
@@ -12,6 +11,7 @@ from pathlib import Path
 
 import pytest
 import zmq
+from support.waiting import eventually
 
 from food.daemon import authenticator
 from food.daemon.transport import RECONNECT_MS, Transport, receive
@@ -23,7 +23,6 @@ HERE, THERE = "127.0.2.5", "127.0.2.6"
 KEYS, OTHER = derive(bytes(range(64)), "food", "/key"), derive(bytes(range(64)), "other", "/key")
 LOG, PEERS, CLIENTS = 0, 1, 2
 PORTS = {LOG: "log port", PEERS: "peers' port", CLIENTS: "clients' port"}
-WITHIN_S = 5.0
 
 
 @pytest.fixture
@@ -43,15 +42,15 @@ def opened(run_dir: Path, address: str = HERE, keys: DaemonKeys | None = KEYS) -
         node.close()
 
 
-def until(condition: Callable[[], object], *nodes: Transport) -> bool:
+def until(condition: Callable[[], object], *nodes: Transport) -> None:
     """Runs the nodes' loops until the condition holds."""
-    deadline = time.monotonic() + WITHIN_S
-    while not condition():
+
+    def holds() -> object:
         for node in nodes:
-            node.wait(0.005)
-        if time.monotonic() > deadline:
-            return False
-    return True
+            node.wait(0)
+        return condition()
+
+    eventually("the condition holds", holds)
 
 
 @contextlib.contextmanager
@@ -83,7 +82,10 @@ FRIENDS = [(LOG, NODE), (PEERS, NODE), (CLIENTS, NODE), (CLIENTS, CLIENT)]
 WRONG = {
     "no key": (None, authenticator.NO_KEY),
     "a key of another cluster": (client_keys(OTHER), authenticator.OTHER_KEY),
-    "our server's key and one of its own": (ClientKeys(CLIENT.server, os.urandom(32)), authenticator.NOT_ADMITTED),
+    "our server's key and one of its own": (
+        ClientKeys(CLIENT.server, bytes(range(100, 132))),
+        authenticator.NOT_ADMITTED,
+    ),
 }
 STRANGERS = [(port, *wrong) for port in PORTS for wrong in WRONG.values()]
 STRANGERS += [(port, CLIENT, authenticator.NOT_ADMITTED) for port in (LOG, PEERS)]
@@ -92,7 +94,7 @@ STRANGERS += [(port, CLIENT, authenticator.NOT_ADMITTED) for port in (LOG, PEERS
 @pytest.mark.parametrize(("port", "keys"), FRIENDS)
 def test_the_keys_of_a_port_are_admitted(run_dir: Path, port: int, keys: ClientKeys) -> None:
     with opened(run_dir) as node, connecting(port, keys) as asking:
-        assert until(lambda: got_through(node, port, asking), node)
+        until(lambda: got_through(node, port, asking), node)
         assert not node.authenticator.lately
 
 
@@ -105,9 +107,9 @@ def test_strangers_are_refused_and_counted(run_dir: Path, port: int, keys: Clien
             got_in.append(got_through(node, port, asking))
             return bool(node.authenticator.lately)
 
-        assert until(refused, node)
+        until(refused, node)
         end = time.monotonic() + 0.3  # later attempts fail as well
-        assert until(lambda: refused() and time.monotonic() > end, node)
+        until(lambda: refused() and time.monotonic() > end, node)
         assert not any(got_in)
         assert set(node.authenticator.lately) == {kind}
         (text,) = {
@@ -135,8 +137,8 @@ def test_other_protocols_are_refused_and_counted(run_dir: Path, port: int, said:
         with socket.create_connection((HERE, PORT + port)) as raw:
             raw.sendall(said)
             if said:
-                assert until(lambda: node.authenticator.lately, node)
-        assert until(lambda: node.authenticator.lately[kind], node), node.authenticator.lately
+                until(lambda: node.authenticator.lately, node)
+        until(lambda: node.authenticator.lately[kind], node)
         assert not list(receive(node.peers)) and not list(receive(node.clients))
 
 
@@ -153,7 +155,7 @@ def test_local_clients_need_no_key_and_tcp_on_loopback_does(run_dir: Path) -> No
     with opened(run_dir) as node, zmq.Context() as context, context.socket(zmq.DEALER) as asking:
         asking.connect(f"ipc://{run_dir}/a/client.sock")
         asking.send(b"hello")
-        assert until(lambda: [frames[-1] for frames in receive(node.local_clients)] == [b"hello"], node)
+        until(lambda: [frames[-1] for frames in receive(node.local_clients)] == [b"hello"], node)
         assert not list(receive(node.clients)), "the socket tells who may ask for keys"
 
 
@@ -190,16 +192,18 @@ def test_keys_are_changed_one_node_after_the_other(
 ) -> None:
     """Between the two changes the nodes refuse each other. Then they connect again, although ZeroMQ does not retry."""
     with pair(run_dir, before, before) as (one, two):
-        assert until(connected(one, two), one, two)
+        until(connected(one, two), one, two)
         assert one.change_keys(after) == []
         apart = time.monotonic() + 2.5 * RECONNECT_MS / 1000
         met = connected(one, two)
-        while time.monotonic() < apart:
+
+        def each_has_refused_the_other() -> object:
             assert not met()
-            one.wait(0.005), two.wait(0.005)
-        assert one.authenticator.lately and two.authenticator.lately, "each has refused the other"
+            return time.monotonic() > apart and one.authenticator.lately and two.authenticator.lately
+
+        until(each_has_refused_the_other, one, two)
         assert two.change_keys(after) == []
-        assert until(connected(one, two), one, two)
+        until(connected(one, two), one, two)
 
 
 def test_an_answer_to_a_client_with_the_old_keys_is_dropped(run_dir: Path) -> None:
@@ -210,7 +214,7 @@ def test_an_answer_to_a_client_with_the_old_keys_is_dropped(run_dir: Path) -> No
             questions.extend(receive(node.clients))
             return bool(questions)
 
-        assert until(asked, node)
+        until(asked, node)
         socket = node.clients
         node.change_keys(OTHER)
         assert node.reply(socket, questions[0][:-1], b"too late") is False

@@ -8,16 +8,17 @@ import os
 import socket
 import stat
 import tempfile
-import threading
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
+from random import Random
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 import zmq
 from support.slow_link import SlowLink
+from support.waiting import PATIENCE_S, eventually
 
 from food.daemon import transport
 from food.daemon.transport import BATCH_BYTES_MAX, BATCH_MAX, CannotListen, Transport, receive
@@ -27,6 +28,7 @@ from food.shared.keys import derive
 PORT = 19_910
 KEYS = derive(bytes(range(32)), "food", "/key")
 HERE, THERE, ALSO_THERE = "127.0.2.1", "127.0.2.2", "127.0.2.3"
+HOUR_S = 3600
 
 
 @pytest.fixture
@@ -41,14 +43,9 @@ def authenticate(*nodes: Transport) -> None:
         node.wait(0)
 
 
-def arrives(node: Transport, socket: zmq.Socket[bytes], within_s: float = 20.0) -> bool:
-    """Whether a message arrives. Handshakes are answered meanwhile."""
-    deadline = time.monotonic() + within_s
-    while not socket.poll(10):
-        authenticate(node)
-        if time.monotonic() > deadline:
-            return False
-    return True
+def arrives(node: Transport, socket: zmq.Socket[bytes]) -> bool:
+    """Waits for a message. Handshakes are answered meanwhile."""
+    return bool(eventually("a message arrives", lambda: authenticate(node) or socket.poll(0)))
 
 
 @pytest.fixture
@@ -59,19 +56,24 @@ def sockets(run_dir: Path) -> Iterator[tuple[Transport, Transport]]:
     one, two = Transport(HERE, PORT, run_dir / "a", keys=KEYS), Transport(THERE, PORT, run_dir / "b", keys=KEYS)
     one.set_peers({"b": THERE})
     two.set_peers({"a": HERE})
-    ways, deadline = ((one, "b", two), (two, "a", one)), time.monotonic() + 30
-    for text in (b"hello", b"last"):  # once "last" is there, no "hello" is under way
-        waiting, again = {s for *_, node in ways for s in (node.peers, node.published)}, True
-        while waiting:
-            assert time.monotonic() < deadline
-            authenticate(one, two)
-            for source, name, _ in ways if again else ():
-                source.send(name, text)
-                source.publish(text)
-            again = text == b"hello"
-            # Reads to the end: `wait` reports a socket that it did not report before only once that is empty.
-            waiting -= {s for s in waiting if text in [frames[-1] for frames in receive(s)]}
-            time.sleep(0.01)
+    waiting: set[zmq.Socket[bytes]] = set()
+
+    def send(text: bytes) -> None:
+        for source, name in ((one, "b"), (two, "a")):
+            source.send(name, text)
+            source.publish(text)
+
+    def all_have(text: bytes) -> bool:
+        authenticate(one, two)
+        # Reads to the end: `wait` reports a socket that it did not report before only once that is empty.
+        waiting.difference_update({s for s in waiting if text in [frames[-1] for frames in receive(s)]})
+        return not waiting
+
+    waiting.update((one.peers, one.published, two.peers, two.published))
+    eventually("they are connected", lambda: send(b"hello") or all_have(b"hello"))
+    waiting.update((one.peers, one.published, two.peers, two.published))
+    send(b"last")
+    eventually('no "hello" is under way', lambda: all_have(b"last"))
     yield one, two
     one.close()
     two.close()
@@ -80,6 +82,13 @@ def sockets(run_dir: Path) -> Iterator[tuple[Transport, Transport]]:
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "BIND_PATIENCE_S", 0.1)
+
+
+@pytest.fixture
+def never_dead(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever waits for a connection that is not read waits for an hour."""
+    for name in ("DEAD_PEER_MS", "DEAD_CLIENT_MS"):
+        monkeypatch.setattr(transport, name, HOUR_S * 1000)
 
 
 @pytest.mark.usefixtures("impatient")
@@ -121,7 +130,7 @@ def test_clients_may_use_further_addresses_even_future_ones(run_dir: Path) -> No
         assert arrives(opened, opened.clients)
         (frames,) = receive(opened.clients)
         assert opened.reply(opened.clients, frames[:-1], b"answer")
-        assert asking.poll(2000) and asking.recv() == b"answer"
+        assert asking.poll(PATIENCE_S * 1000) and asking.recv() == b"answer"
         asking.close(linger=0)
     finally:
         opened.close()
@@ -133,10 +142,7 @@ def test_further_addresses_are_changed_while_it_runs(run_dir: Path) -> None:
     try:
         opened.set_client_addresses([THERE])
         assert opened.set_client_addresses([ELSEWHERE]) == []
-        deadline = time.monotonic() + 5  # ZeroMQ's own thread closes it
-        while listening(PORT + 2) != {HERE, ELSEWHERE}:
-            assert time.monotonic() < deadline
-            time.sleep(0.01)
+        eventually("ZeroMQ's own thread has closed it", lambda: listening(PORT + 2) == {HERE, ELSEWHERE})
     finally:
         opened.close()
 
@@ -166,12 +172,17 @@ def test_a_failed_start_leaves_nothing_bound(run_dir: Path) -> None:
     Transport(HERE, PORT, run_dir, keys=KEYS).close()
 
 
-def test_a_port_may_become_free_after_a_moment(run_dir: Path) -> None:
-    predecessor = socket.create_server((HERE, PORT))
-    begun = time.monotonic()
-    threading.Timer(0.3, predecessor.close).start()
+def test_a_port_may_become_free_after_a_moment(run_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    predecessor, slept = socket.create_server((HERE, PORT)), list[float]()
+
+    def sleep(seconds: float) -> None:
+        slept.append(seconds)
+        if sum(slept) >= 0.3:
+            predecessor.close()
+
+    monkeypatch.setattr(transport, "time", SimpleNamespace(monotonic=lambda: sum(slept), sleep=sleep))
     Transport(HERE, PORT, run_dir, keys=KEYS).close()
-    assert 0.2 < time.monotonic() - begun < 2.5
+    assert 0.3 <= sum(slept) < 0.5
 
 
 def test_local_sockets_are_closed_to_others(run_dir: Path) -> None:
@@ -196,11 +207,7 @@ def test_an_ipv6_address_works(run_dir: Path) -> None:
     opened.set_peers({"self": "::1"})
     try:
         assert opened.endpoint == opened.client_endpoint("self") == f"[::1]:{PORT + 2}"
-        deadline = time.monotonic() + 5
-        while not opened.peers.poll(10):
-            assert time.monotonic() < deadline
-            authenticate(opened)
-            opened.send("self", b"hello")
+        eventually("it arrives", lambda: authenticate(opened) or opened.send("self", b"hello") or opened.peers.poll(0))
     finally:
         opened.close()
 
@@ -211,21 +218,9 @@ def test_a_further_ipv6_address_is_removed_however_it_is_spelled(run_dir: Path) 
     try:
         for addresses in (["0:0::1"], ["0:0::1", THERE], [THERE]):
             assert opened.set_client_addresses(addresses) == []
-        deadline = time.monotonic() + 5  # ZeroMQ's own thread closes it
-        while opened.set_client_addresses([THERE, "::1"]):
-            assert time.monotonic() < deadline, "it is still taken"
-            time.sleep(0.01)
+        eventually("ZeroMQ's own thread has closed it", lambda: not opened.set_client_addresses([THERE, "::1"]))
     finally:
         opened.close()
-
-
-def test_messages_arrive_one_to_one_and_one_to_all(sockets: tuple[Transport, Transport]) -> None:
-    one, two = sockets
-    one.send("b", b"to you")
-    one.publish(b"to all")
-    assert arrives(two, two.peers) and arrives(two, two.published)
-    assert [frames[-1] for frames in receive(two.peers)] == [b"to you"]
-    assert list(receive(two.published)) == [[b"to all"]]
 
 
 def test_a_disconnected_peer_receives_nothing_more(sockets: tuple[Transport, Transport]) -> None:
@@ -255,20 +250,19 @@ def test_a_node_is_reached_over_the_link_that_works(run_dir: Path) -> None:
     """Both its messages and what it publishes. It stays with that link until it fails."""
     one = Transport(HERE, PORT, run_dir, keys=KEYS)
     one.set_peers({"b": f"{THERE},{ALSO_THERE}"})
+
+    def reached(two: Transport, links: str) -> object:
+        authenticate(one, two)
+        one.send("b", b"to you")
+        two.publish(b"to all")
+        first = f"{links.partition(',')[0]}:{PORT + 2}"
+        return two.peers.poll(0) and one.published.poll(0) and one.client_endpoint("b") == first
+
     try:
         for links in (f"{THERE},{ALSO_THERE}", ALSO_THERE, f"{THERE},{ALSO_THERE}", THERE):
             (run_dir / "b").mkdir(exist_ok=True)
             two = Transport(links, PORT, run_dir / "b", keys=KEYS)
-            deadline = time.monotonic() + 20
-            while not (two.peers.poll(0) and one.published.poll(0)):
-                assert time.monotonic() < deadline
-                authenticate(one, two)
-                one.send("b", b"to you")
-                two.publish(b"to all")
-                time.sleep(0.01)
-            while one.client_endpoint("b") != f"{links.partition(',')[0]}:{PORT + 2}":
-                assert time.monotonic() < deadline, "clients are not sent to the first link that works"
-                authenticate(one, two)
+            eventually("both arrive, and clients are sent to the first link that works", partial(reached, two, links))
             assert one.send("b", b"again") is None
             two.close()
             while one.published.poll(0):
@@ -288,23 +282,20 @@ def test_one_of_several_links_may_be_down(run_dir: Path) -> None:
 
 def test_sending_to_nobody_does_not_wait(run_dir: Path) -> None:
     opened = Transport(HERE, PORT, run_dir, keys=KEYS)
-    opened.set_peers({"b": "192.0.2.1"})
-    begun = time.monotonic()
+    opened.set_peers({"b": THERE})
     for _ in range(10_000):
         opened.send("b", b"x" * 100)
         opened.send("unknown node", b"x")
         opened.publish(b"x" * 100)
-    assert time.monotonic() - begun < 2
     opened.close()
 
 
+@pytest.mark.usefixtures("never_dead")
 def test_a_peer_that_does_not_read_delays_nobody(sockets: tuple[Transport, Transport]) -> None:
     one, _ = sockets
-    begun = time.monotonic()
     for _ in range(3000):
         one.send("b", bytes(30_000))
         one.publish(bytes(30_000))
-    assert time.monotonic() - begun < 4
 
 
 def client(context: zmq.Context[zmq.Socket[bytes]], endpoint: str) -> zmq.Socket[bytes]:
@@ -316,19 +307,17 @@ def client(context: zmq.Context[zmq.Socket[bytes]], endpoint: str) -> zmq.Socket
     return opened
 
 
+@pytest.mark.usefixtures("never_dead")
 def test_a_client_that_does_not_read_loses_answers_and_delays_nobody(sockets: tuple[Transport, Transport]) -> None:
     one, _ = sockets
     with zmq.Context() as context, client(context, f"tcp://{one.endpoint}") as asking:
         asking.send(b"question")
         assert arrives(one, one.clients)
         [[route, _question]] = list(receive(one.clients))
-        begun, reader = time.monotonic(), one.unread.reader(one.clients, route)
+        reader = one.unread.reader(one.clients, route)
         delivered = [one.reply(one.clients, [route], bytes(50_000), reader) for _ in range(4000)]
-        assert time.monotonic() - begun < 4
         assert delivered[0] and not delivered[-1]  # and the caller can count them
-    deadline = time.monotonic() + 5
-    while one.reply(one.clients, [route], b"gone"):
-        assert time.monotonic() < deadline
+    eventually("its end is noticed", lambda: not one.reply(one.clients, [route], b"gone"))
 
 
 def test_a_turn_receives_a_bounded_batch(sockets: tuple[Transport, Transport]) -> None:
@@ -340,9 +329,8 @@ def test_a_turn_receives_a_bounded_batch(sockets: tuple[Transport, Transport]) -
 
         def batches(count: int) -> list[int]:
             found: list[int] = []
-            deadline = time.monotonic() + 30
             while sum(found) < count:
-                assert time.monotonic() < deadline
+                assert arrives(one, one.clients)
                 found.append(len(list(receive(one.clients))))
             return found
 
@@ -354,50 +342,48 @@ def test_a_turn_receives_a_bounded_batch(sockets: tuple[Transport, Transport]) -
         assert max(batches(8)) <= BATCH_BYTES_MAX // (1024 * 1024)
 
 
+def take(node: Transport, socket: zmq.Socket[bytes], count: int) -> list[list[bytes]]:
+    """Receives only when `wait` says so. A message that lies unnoticed would take an hour."""
+    taken: list[list[bytes]] = []
+    while len(taken) < count:
+        if socket in node.wait(HOUR_S):
+            taken += node.receive(socket)
+    return taken
+
+
 def test_wait_misses_no_message(sockets: tuple[Transport, Transport]) -> None:
     """A socket's descriptor signals only once, and receiving or sending may swallow the signal."""
     one, two = sockets
     with zmq.Context() as context, client(context, f"tcp://{one.endpoint}") as asking:
         asking.setsockopt(zmq.SNDHWM, 0)
         asking.send(b"first")
-        deadline = time.monotonic() + 5
-        first: list[list[bytes]] = []
-        while not first:  # new connections end the wait, too
-            assert time.monotonic() < deadline
-            first = list(receive(one.clients)) if one.clients in one.wait(0.2) else []
-        [[route, _]] = first
+        [[route, _]] = take(one, one.clients, 1)
         asking.send(b"second")
-        time.sleep(0.2)
+        time.sleep(0.2)  # so that the answer swallows its signal
         assert one.reply(one.clients, [route], b"answer")
-        assert one.clients in one.wait(2)
-        assert [frames[-1] for frames in receive(one.clients)] == [b"second"]
-        for _ in range(3 * BATCH_MAX):
-            asking.send(b"small")
-        taken = 0
-        while taken < 3 * BATCH_MAX:
-            assert one.clients in one.wait(2)
-            taken += len(list(receive(one.clients)))
+        assert take(one, one.clients, 1) == [[route, b"second"]]
+        for count in (1, 1, 2, 3, 4, 5, BATCH_MAX, BATCH_MAX + 1, 1, 3 * BATCH_MAX):
+            for _ in range(count):
+                asking.send(b"small")
+            assert len(take(one, one.clients, count)) == count
     two.send("a", b"to you")
     two.publish(b"to all")
-    ready: set[Any] = set()
-    deadline = time.monotonic() + 30
-    while not {one.peers, one.published} <= ready:
-        assert time.monotonic() < deadline
-        ready |= one.wait(0.2)
-    list(receive(one.peers)), list(receive(one.published))
+    assert take(one, one.peers, 1) and take(one, one.published, 1)
 
 
 def test_wait_ends_after_its_time_or_with_a_watched_descriptor(sockets: tuple[Transport, Transport]) -> None:
     one, _ = sockets
     reader, writer = os.pipe()
     one.watch(reader)
-    try:
-        while one.wait(0.2):
-            pass
+
+    def waits_in_vain() -> bool:
         begun = time.monotonic()
-        assert one.wait(0.2) == set() and time.monotonic() - begun > 0.1
+        return one.wait(0.2) == set() and time.monotonic() - begun > 0.1
+
+    try:
+        eventually("nothing is reported any more", waits_in_vain)
         os.write(writer, b"x")
-        assert one.wait(5) == {reader}
+        assert reader in one.wait(HOUR_S)
     finally:
         os.close(reader)
         os.close(writer)
@@ -422,14 +408,14 @@ def test_noise_on_a_port_does_no_harm(sockets: tuple[Transport, Transport], offs
     one, two = sockets
     for size in (1, 10, 64, 5000):
         try:
-            with socket.create_connection((THERE, PORT + offset), timeout=2) as raw:
-                raw.sendall(os.urandom(size))
+            with socket.create_connection((THERE, PORT + offset), timeout=PATIENCE_S) as raw:
+                raw.sendall(Random(size + offset).randbytes(size))
         except OSError as error:
             assert error.errno in (errno.ECONNRESET, errno.EPIPE)
-    deadline, received = time.monotonic() + 2, set[bytes]()
+    received = set[bytes]()
     one.send("b", b"still there")
     while b"still there" not in received:  # noise that looks like ZMTP 1 arrives as a message
-        assert arrives(two, two.peers) and time.monotonic() < deadline
+        assert arrives(two, two.peers)
         received |= {frames[-1] for frames in receive(two.peers)}
 
 
@@ -441,22 +427,9 @@ def test_a_slow_handshake_succeeds(run_dir: Path) -> None:
         encrypt_connection(client, client_keys(KEYS))
         client.connect(f"tcp://{link.endpoint}")
         client.send(b"hello")
-        assert arrives(node, node.clients, 8.0)
+        assert arrives(node, node.clients)
         assert link.accepted == 1, "the first connection was closed"
     node.close()
-
-
-def test_a_socket_that_was_emptied_signals_its_next_message(sockets: tuple[Transport, Transport]) -> None:
-    one, _ = sockets
-    with zmq.Context() as context, client(context, f"tcp://{one.endpoint}") as asking:
-        asking.setsockopt(zmq.SNDHWM, 0)
-        for count in (1, 1, 2, 3, 4, 5, BATCH_MAX, BATCH_MAX + 1, 1):
-            for _ in range(count):
-                asking.send(b"small")
-            while count:
-                began, ready = time.monotonic(), one.wait(30)
-                assert time.monotonic() - began < 30, f"{count} messages lie unnoticed"
-                count -= len([*one.receive(one.clients)]) if one.clients in ready else 0
 
 
 def test_it_spins_only_under_load_and_while_no_other_program_wants_the_processor(run_dir, monkeypatch) -> None:

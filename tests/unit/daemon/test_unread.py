@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import zmq
 from support.commands import command
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food.core.room import LARGE, MIB
 from food.core.state_machine import State
@@ -35,7 +35,7 @@ class Served:
         dealer.setsockopt(zmq.RCVHWM, 1)
         dealer.connect(f"ipc://{self._run_dir}/client.sock")
         dealer.send(b"question")
-        assert self.transport.local_clients.poll(20_000)
+        assert self.transport.local_clients.poll(PATIENCE_S * 1000)
         [frames] = receive(self.transport.local_clients, self.transport.unread)
         return dealer, frames[:-1]
 
@@ -63,7 +63,7 @@ def test_one_client_gets_half_and_all_is_free_again_once_it_has_read(served: Ser
     assert 3 * MIB < sent * size < 9 * MIB and served.transport.unread.bytes < 5.1 * MIB
     assert served.answer(served.client()[1], MIB // 10)
     for _ in range(sent):
-        assert dealer.poll(20_000) and len(dealer.recv()) == size
+        assert dealer.poll(PATIENCE_S * 1000) and len(dealer.recv()) == size
     eventually("something is still counted", lambda: served.held() == 0)
 
 
@@ -95,7 +95,7 @@ def test_few_large_messages_wait_for_a_node_that_does_not_read(served: Served) -
             served.transport.send("b", bytes(MIB))
         served.transport.send("b", b"last")
         arrived = []
-        while peer.poll(20_000) and (frame := peer.recv_multipart()[-1]) != b"last":
+        while peer.poll(PATIENCE_S * 1000) and (frame := peer.recv_multipart()[-1]) != b"last":
             arrived.append(len(frame))
     assert FETCHED_QUEUE_MAX <= arrived.count(MIB) < 30
 

@@ -15,6 +15,8 @@ from pathlib import Path
 
 import pytest
 from support.standin import StandIn
+from support.waiting import PATIENCE_S
+from unit.patience import standing_in
 
 from food.client.client import Client
 from food.client.errors import Refused
@@ -28,7 +30,7 @@ KEYS = {b"a": b"text", b"\xff": b"\x00\xff", "ä\n".encode(): b"", b"large": b"x
 
 @pytest.fixture
 def cluster() -> Iterator[StandIn]:
-    with StandIn() as cluster, Client(cluster.endpoints) as client:
+    with standing_in() as cluster, Client(cluster.endpoints) as client:
         for key, value in KEYS.items():
             client.put(key, value)
         yield cluster
@@ -39,8 +41,10 @@ def foodctl(cluster: StandIn, *words: str) -> int:
 
 
 def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(
-    cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    for module in ("food.client.channels", "food.foodctl.restore"):
+        monkeypatch.setattr(f"{module}.CLOSE_WAIT_S", PATIENCE_S)
     file = str(tmp_path / "backup")
     assert foodctl(cluster, "backup", file) == 0
     assert capsys.readouterr().out.startswith("4 keys at revision 4, saved 2")
@@ -48,7 +52,7 @@ def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(
     assert foodctl(cluster, "backup", file) == 6, "it never overwrites a file"
     assert foodctl(cluster, "restore", file) == 6
     assert "the cluster has 4 keys: a backup is restored into an empty one" in capsys.readouterr().err
-    with StandIn() as new:
+    with standing_in() as new:
         new.state.log_version = 2  # since it allows a raise of the revision
         assert foodctl(new, "restore", file) == 0
         assert capsys.readouterr().out == "4 keys written\n"
@@ -56,7 +60,7 @@ def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(
         first = {row.revision for row in new.state.rows.values()}
         assert min(first) > 10**9 and not new.state.sessions and not new.state.leases
     time.sleep(1.0)
-    with StandIn() as newer:
+    with standing_in() as newer:
         newer.state.log_version = 2
         assert foodctl(newer, "restore", file) == 0
         assert min(row.revision for row in newer.state.rows.values()) > max(first), "a client may remember those"
@@ -136,7 +140,7 @@ def test_a_restore_that_nobody_watches_any_more_goes_on(
     monkeypatch.setattr(progress, "LOG_EVERY_S", 0.0)
     reader, writer = os.pipe()
     os.close(reader)
-    with open(writer, "w") as nobody, StandIn() as new:
+    with open(writer, "w") as nobody, standing_in() as new:
         monkeypatch.setattr(sys, "stderr", nobody)
         assert foodctl(cluster, "backup", file) == 0 and Path(file).exists()
         new.state.log_version = 2
@@ -160,7 +164,7 @@ def test_a_backup_outlasts_an_output_that_stalls(cluster: StandIn, monkeypatch: 
     times_ms = iter(range(0, 10**9, 2 * exports.IDLE_MS))
     monkeypatch.setattr(Client, "keep_export", keep_and_let_time_pass)
     with Client(cluster.endpoints) as client, backup.exported(client) as export:
-        assert all(asked.acquire(timeout=60) for _ in range(5))
+        assert all(asked.acquire(timeout=PATIENCE_S) for _ in range(5))
         assert not asked.acquire(timeout=0.1), "not for ever"
         assert backup.write(export, io.BytesIO(), print).keys == len(KEYS)
 

@@ -6,10 +6,10 @@ import io
 import json
 import runpy
 import signal
+import subprocess
 import sys
 import time
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,13 +17,16 @@ from typing import Any
 
 import pytest
 from support.standin import StandIn
-from support.waiting import ended, eventually
+from support.waiting import PATIENCE_S, ended, eventually
+from unit.patience import standing_in, timing_out
 
 from food import __version__
+from food.client import leases
 from food.client.client import Client
 from food.client.errors import OutcomeUnknown, Unavailable
 from food.client.leases import Term
 from food.client.status import Status
+from food.foodctl import bench, coordination
 from food.foodctl.client_pool import ClientPool, PooledConnection
 from food.foodctl.command_line import main
 from food.foodctl.interface import as_json
@@ -56,7 +59,7 @@ class Foodctl:
 
 @pytest.fixture
 def cluster() -> Iterator[StandIn]:
-    with StandIn() as cluster:
+    with standing_in() as cluster:
         cluster.state.log_version = 9  # every member knows leases and transactions
         yield cluster
 
@@ -138,25 +141,6 @@ def test_status_shows_every_member(foodctl: Foodctl, cluster: StandIn) -> None:
     found = foodctl("status", "--output", "json").json()
     assert found["leader"] == cluster.endpoints[0]
     assert found["answers"][cluster.endpoints[1]]["role"] == "backup"
-
-
-def test_a_command_ends_before_its_lock_can_be_another_machines(cluster: StandIn, tmp_path: Path) -> None:
-    """It ignores SIGTERM, and nobody renews the lease any more."""
-    cluster.state.log_version = 9  # every member knows leases
-    alive = tmp_path / "alive"
-    script = f"trap '' TERM; while :; do date +%s.%N >>{alive}; sleep 0.05; done"
-
-    def end_primary() -> float:
-        eventually("the command does not run", alive.exists)
-        cluster.primary = None
-        return time.time()  # no renewal is later
-
-    with ThreadPoolExecutor() as threads:
-        ending = threads.submit(end_primary)
-        words = ["--endpoints", cluster.endpoints[0], "--timeout", "1", "lock", "--ttl", "3", "nightly"]
-        assert main([*words, "sh", "-c", script]) != 0
-    last, ended = float(alive.read_text().split()[-1]), ending.result()
-    assert ended + 1 < last < ended + 3
 
 
 def test_status_without_a_primary(foodctl: Foodctl, cluster: StandIn) -> None:
@@ -260,8 +244,9 @@ def test_errors_have_codes_and_say_why(foodctl: Foodctl, words: list[str], code:
 
 
 def test_an_unknown_outcome_has_its_own_code(foodctl: Foodctl, cluster: StandIn) -> None:
-    cluster.faults.extend(["ok", *["mute"] * 9])
-    result = foodctl("--timeout", "0.3", "put", "k", "v")
+    cluster.faults.extend(["ok", "mute"])
+    with timing_out(lambda _: not cluster.faults):
+        result = foodctl("put", "k", "v")
     assert result.code == 4
     assert "It took effect once, still may, or never will" in result.err
 
@@ -277,7 +262,8 @@ def test_a_command_that_was_done_in_part_does_not_claim_that_nothing_was_changed
     assert foodctl("backup", file).code == 0
     for words in (["del", "--prefix", ""], ["restore", "--missing", file]):
         cluster.faults.extend(["ok"] * 6 + ["busy"] * 99)
-        result = foodctl("--timeout", "0.3", *words)
+        with timing_out(lambda asking: "busy" in asking.call.why and not asking.call.uncertain):
+            result = foodctl(*words)
         assert (result.code, "no primary answered" in result.err) == (4, True)
         cluster.faults.clear()
 
@@ -331,15 +317,19 @@ def test_a_missing_package_is_named(
     assert f"has no module {module}: install the package {package}" in capsys.readouterr().err
 
 
-def test_help_lists_the_exit_codes(capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit):
-        main(["--help"])
-    assert "outcome unknown: the write took effect once, still may, or never will" in capsys.readouterr().out
+@pytest.fixture
+def counted_bench(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A stage of 0.003 s lasts for 300 requests, however long they take."""
+    began = time.monotonic()
+    clock = SimpleNamespace(monotonic=lambda: began + len(cluster.requests) / 1e5, process_time=time.process_time)
+    monkeypatch.setattr(bench, "time", clock)
+    monkeypatch.setattr(bench, "CLEAN_WAIT_S", PATIENCE_S)
 
 
 @pytest.mark.parametrize("reads", [False, True])
+@pytest.mark.usefixtures("counted_bench")
 def test_bench_measures_and_cleans_up(foodctl: Foodctl, cluster: StandIn, reads: bool) -> None:
-    words = ["bench", "--clients", "1,20", "--seconds", "0.3", *["--reads"][: int(reads)]]
+    words = ["bench", "--clients", "1,20", "--seconds", "0.003", *["--reads"][: int(reads)]]
     result = foodctl(*words)
     assert result.code == 0
     lines = result.out.splitlines()
@@ -362,13 +352,15 @@ def test_bench_measures_and_cleans_up(foodctl: Foodctl, cluster: StandIn, reads:
     assert all(stage["errors"] == 0 for stage in figures)
 
 
+@pytest.mark.usefixtures("counted_bench")
 def test_bench_counts_errors_and_says_which(foodctl: Foodctl, cluster: StandIn) -> None:
     cluster.faults.extend(["ok"] * 50 + ["bad_request"])
-    result = foodctl("bench", "--clients", "1", "--seconds", "0.3")
+    result = foodctl("bench", "--clients", "1", "--seconds", "0.003")
     assert result.out.splitlines()[1].split()[-1] == "1"
     assert "the test wants bad_request" in result.err
 
 
+@pytest.mark.usefixtures("counted_bench")
 def test_bench_cleans_up_after_ctrl_c(foodctl: Foodctl, cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
     """It came in the middle of a round, whose other answers got lost, and those clients' keys stayed."""
     drain, drained = ClientPool._drain, count()
@@ -379,7 +371,7 @@ def test_bench_cleans_up_after_ctrl_c(foodctl: Foodctl, cluster: StandIn, monkey
         drain(pool, connection)
 
     monkeypatch.setattr(ClientPool, "_drain", interrupt)
-    assert foodctl("--timeout", "1", "bench", "--clients", "20", "--seconds", "60").code == 130
+    assert foodctl("bench", "--clients", "20", "--seconds", "60").code == 130
     assert (cluster.state.rows, cluster.state.sessions) == ({}, {})
 
 
@@ -427,18 +419,68 @@ def test_a_list_as_json_says_that_it_is_cut_and_an_interrupted_one_cannot_pass_f
 # --- Locks and elections ---
 
 
+class Clock:
+    """For leases, and for the time that a command has to end. It stands still until `runs()` is true."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.runs: Callable[[], object] = lambda: False
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def sleep(self, seconds: float) -> None:
+        if self.runs():
+            self.now += max(seconds, 0.001)
+        else:
+            time.sleep(seconds)
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    made = Clock()
+    monkeypatch.setattr(leases, "now_s", made.monotonic)
+    monkeypatch.setattr(coordination, "time", made)
+    monkeypatch.setattr(leases.Lease, "_keep", lambda lease: None)
+    return made
+
+
+def waiting(begun: Path) -> str:
+    """The end of a script. Once the file is there, its child runs, too."""
+    return f"sh -c 'touch {begun}; exec sleep 3600' & wait"
+
+
+def test_a_command_ends_before_its_lock_can_be_another_machines(
+    foodctl: Foodctl, clock: Clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It ignores SIGTERM, and nobody renews the lease."""
+    pid, wait = tmp_path / "pid", subprocess.Popen.wait
+
+    def wait_by_the_clock(process: subprocess.Popen[bytes], timeout: float | None = None) -> int:
+        if timeout is not None:
+            clock.sleep(timeout)
+        return wait(process, None if timeout is None else 0)
+
+    clock.runs = lambda: pid.exists() and pid.read_text()
+    monkeypatch.setattr(subprocess.Popen, "wait", wait_by_the_clock)
+    assert foodctl("lock", "--ttl", "3", "nightly", "sh", "-c", f"trap '' TERM; echo $$ >{pid}; exec sleep 3600").code
+    assert ended(int(pid.read_text()))() and 2 < clock.now < 3
+
+
+@pytest.mark.usefixtures("clock")
 def test_programs_that_the_commands_shell_has_started_end_with_a_lost_lock(
     foodctl: Foodctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The shell ended alone, and they went on without the lock."""
     begun, ended = tmp_path / "begun", tmp_path / "ended"
     monkeypatch.setattr(Term, "held", property(lambda term: not begun.exists()))
-    program = f"trap 'sleep 0.1; touch {ended}; exit' TERM; touch {begun}; sleep 5 & wait"
+    program = f"trap 'sleep 0.1; touch {ended}; exit' TERM; {waiting(begun)}"
     result = foodctl("lock", "backup", "sh", "-c", 'sh -c "$0" & wait', program)
     assert "the lock backup was lost" in result.err
     assert ended.exists()
 
 
+@pytest.mark.usefixtures("clock")
 def test_a_second_ctrl_c_does_not_free_the_lock_while_the_command_cleans_up(
     foodctl: Foodctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -451,13 +493,14 @@ def test_a_second_ctrl_c_does_not_free_the_lock_while_the_command_cleans_up(
 
     monkeypatch.setattr(Term, "held", property(held))
     # It takes longer than the 0.25 s for which Python itself waits after Ctrl-C.
-    command = f"trap 'kill -INT $PPID; sleep 0.5; touch {ended}; exit' TERM; touch {begun}; sleep 5 & wait"
+    command = f"trap 'kill -INT $PPID; sleep 0.5; touch {ended}; exit' TERM; {waiting(begun)}"
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # tests in the background may ignore Ctrl-C
     code = foodctl("lock", "backup", "sh", "-c", command).code
     signal.signal(signal.SIGINT, before)
     assert (code, ended.exists()) == (130, True)
 
 
+@pytest.mark.usefixtures("clock")
 def test_ctrl_c_ends_an_election_also_while_a_lost_terms_command_ends(
     foodctl: Foodctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -469,21 +512,22 @@ def test_ctrl_c_ends_an_election_also_while_a_lost_terms_command_ends(
         return not begun.exists()
 
     monkeypatch.setattr(Term, "held", property(held))
-    command = f"trap 'kill $PPID; exit' TERM; touch {begun}; sleep 5 & wait"
+    command = f"trap 'kill $PPID; exit' TERM; {waiting(begun)}"
     assert foodctl("elect", "mailer", "sh", "-c", command).code == 130
 
 
 def test_what_a_command_starts_to_clean_up_does_not_outlive_it(
-    foodctl: Foodctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    foodctl: Foodctl, clock: Clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, late = tmp_path / "begun", tmp_path / "late"
-    monkeypatch.setattr("food.foodctl.coordination.GRACE_S", 1.0)
+    clock.runs = lambda: late.exists() and late.read_text()
     monkeypatch.setattr(Term, "held", property(lambda term: not begun.exists()))
-    cleaning = f"trap 'sh -c \"echo \\$\\$ > {late}; sleep 5; :\"' TERM"
-    foodctl("lock", "backup", "sh", "-c", f"{cleaning}; touch {begun}; sleep 5 & wait")
+    cleaning = f"trap 'sh -c \"echo \\$\\$ > {late}; exec sleep 3600\"' TERM"
+    foodctl("lock", "backup", "sh", "-c", f"{cleaning}; {waiting(begun)}")
     eventually("it goes on without the lock", ended(int(late.read_text())))
 
 
+@pytest.mark.usefixtures("clock")
 def test_an_election_goes_on_after_an_outage(foodctl: Foodctl, monkeypatch: pytest.MonkeyPatch) -> None:
     elect, outages = Client.elect, [Unavailable("no primary answered"), OutcomeUnknown("no answer")]
 

@@ -312,7 +312,7 @@ def test_it_says_why_it_cannot_examine(node: Node, monkeypatch: pytest.MonkeyPat
     assert code == 3 and "(cibadmin: Could not connect to the CIB)" in said and said.endswith("pcs cluster start\n")
     assert PASSWORD not in said and command.report() in said
     monkeypatch.setattr(reading, "TOOL_S", 0.1)
-    node.tool("cibadmin", "exec sleep 60")
+    node.tool("cibadmin", "exec sleep 3600")
     assert "cibadmin: no answer within 0.1 s" in node.doctor()[1]
     assert node.doctor("--endpoints", "127.0.0.1:1")[0] == 2
     monkeypatch.setattr(os, "geteuid", lambda: 1000)

@@ -16,7 +16,7 @@ import pytest
 from support.fake_tools import write_secret
 from support.paths import AGENT
 from support.saved_forms import FORMS
-from support.standin import StandIn
+from unit.patience import standing_in
 
 from food.client.endpoints import own_socket
 from food.client.errors import Refused, Unavailable
@@ -38,7 +38,7 @@ EVIL, SHOWN = "a\x1b[2J\nb\x9b", "a\\x1b[2J\\nb\\x9b"
 
 @pytest.fixture
 def cluster():
-    with StandIn(1) as cluster:
+    with standing_in(1) as cluster:
         cluster.state.log_version = 9  # every member knows leases and transactions
         yield cluster
 

@@ -4,7 +4,7 @@ import json
 from itertools import count
 
 import pytest
-from support.standin import StandIn
+from unit.patience import standing_in
 
 from food.client.client import Client
 from food.foodctl import restore, restore_pace
@@ -18,7 +18,7 @@ ROWS = [(b"%04d" % number, b"value %d" % number) for number in range(600)]
 
 @pytest.fixture
 def cluster():
-    with StandIn() as cluster:
+    with standing_in() as cluster:
         cluster.state.log_version = 2
         yield cluster
 

@@ -23,7 +23,7 @@ from hpack import Decoder, Encoder
 from support.certificates import issue, revoke
 from support.http2_wire import grpc_fields
 from support.listening import free_port, visit
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food.gateway import api, connection, frames, heads, listeners, local_users, tls
 from food.gateway.frames import frame
@@ -51,7 +51,7 @@ def connect(port, address=V4, uid=None, source=None):
         made = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
     finally:
         libc.setfsuid(os.geteuid())
-    made.settimeout(20)
+    made.settimeout(PATIENCE_S)
     if source:
         made.bind(source)
     made.connect((address, port))
@@ -116,7 +116,7 @@ def test_only_root_and_the_group_are_served(address, either_loop, capfd):
 @as_root
 def test_a_supplementary_group_counts_and_a_slow_directory_holds_up_nobody_else(either_loop, monkeypatch):
     groups, answers = [os.getegid()], threading.Event()
-    monkeypatch.setattr(os, "getgrouplist", lambda name, gid: answers.wait(20) and [gid, *groups])
+    monkeypatch.setattr(os, "getgrouplist", lambda name, gid: answers.wait(2 * PATIENCE_S) and [gid, *groups])
     monkeypatch.setattr(local_users, "REMEMBER_S", 0)
 
     def client(port):

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from random import Random
 
 import pytest
 from hpack import Encoder
 from support.http2_wire import ECHO, UNARY, Socket, Waiter, Wire, api_of, grpc_fields, prefixed, running, turns
+from support.virtual_time import until
 
 from food.gateway import http2, http2_streams
 from food.gateway.frames import (
@@ -227,9 +227,7 @@ async def test_a_client_that_goes_on_after_its_answer_is_stopped_only_later(monk
     wire.connection.receive(b"".join(wire.headers(stream, "/lost") for stream in (1, 3, 5)))
     wire.connection.receive(CANCELLED + frame(DATA, END_STREAM, 3, KEY) + frame(DATA, 0, 5, KEY))
     assert [kind for kind, _, _ in wire.take()] == [HEADERS] * 3
-    async with asyncio.timeout(20):
-        while not wire.sent:
-            await asyncio.sleep(0.001)
+    await until(lambda: wire.sent)
     assert wire.take() == [(RST_STREAM, 5, bytes(4))]
 
 

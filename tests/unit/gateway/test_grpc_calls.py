@@ -7,6 +7,7 @@ import gzip
 
 import pytest
 from support.http2_wire import ECHO, EVENTS, PUT, UNARY, Waiter, Wire, echo, grpc_fields, prefixed, running, turns
+from support.virtual_time import VirtualLoop, now, until
 
 from food.gateway import grpc_calls
 from food.gateway.api import Method
@@ -88,9 +89,7 @@ async def test_few_calls_at_a_time_have_a_large_inflated_message():
     wire = Wire(wait=waiter.method, put=UNARY)
     for stream in range(1, 61, 2):
         wire.send(stream, [*grpc_fields("/wait"), GZIP], body)
-    async with asyncio.timeout(20):
-        while waiter.begun < grpc_calls.LARGE_CALLS_MAX:
-            await asyncio.sleep(0.001)
+    await until(lambda: waiter.begun >= grpc_calls.LARGE_CALLS_MAX)
     wire.send(61, [*grpc_fields("/put"), GZIP], zipped(1))
     assert (await wire.answer())["grpc-status"] == "0"
     await asyncio.sleep(0.02)
@@ -104,24 +103,28 @@ async def test_a_long_error_fits_into_one_frame():
     assert len(wire.sent) < 16_384 and (await wire.answer())["grpc-status"] == "12"
 
 
-@running
-async def test_each_call_ends_at_its_own_deadline():
+def test_each_call_ends_at_its_own_deadline(monkeypatch):
+    monkeypatch.setattr(grpc_calls, "monotonic", now)
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        runner.run(end_at_their_deadlines())
+
+
+async def end_at_their_deadlines():
     waiter = Waiter()
     wire = Wire(wait=waiter.method, watch=waiter.stream)
+    ended = {}
     wire.call(1, "/wait", KEY, ("grpc-timeout", "99999999H"))
     wire.call(3, "/watch", KEY, ("grpc-timeout", "300m"))
     wire.call(5, "/wait", KEY, ("grpc-timeout", "20000u"))
     wire.call(7, "/wait", KEY)
-    loop, ended = asyncio.get_running_loop(), {}
-    began = loop.time()
     async with asyncio.timeout(20):
         while len(ended) < 2:
             await asyncio.sleep(0.005)
             for kind, stream, found in wire.take():
                 if kind == HEADERS and "grpc-status" in found:
-                    ended[stream] = found["grpc-status"], loop.time() - began > (0.25 if stream == 3 else 0)
+                    ended[stream] = found["grpc-status"], round(now(), 1)
     await turns()
-    assert ended == {3: ("4", True), 5: ("4", True)} and waiter.cancelled == 2
+    assert ended == {3: ("4", 0.3), 5: ("4", 0.0)} and waiter.cancelled == 2
 
 
 @running

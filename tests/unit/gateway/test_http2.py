@@ -6,11 +6,13 @@ import asyncio
 import threading
 import time
 import tracemalloc
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from typing import Any
 
 import pytest
 from support.http2_wire import EVENTS, PUT, UNARY, Wire, echo, running, turns
+from support.virtual_time import until
+from support.waiting import PATIENCE_S
 
 from food.gateway import answer_room, frames, http2_streams
 from food.gateway.api import Method, converted
@@ -87,18 +89,23 @@ async def test_a_large_answer_takes_time_in_proportion() -> None:
 
 @running
 async def test_the_loop_goes_on_while_a_large_answer_is_converted() -> None:
-    rows = [{"key": b"%d" % number, "value": b"v"} for number in range(100_000)]
+    begun, went_on = threading.Event(), threading.Event()
+
+    class Rows(list[Message]):
+        def __iter__(self) -> Iterator[Message]:
+            begun.set()
+            assert went_on.wait(PATIENCE_S), "the loop stands still"
+            return super().__iter__()
 
     async def all_keys(request: Message) -> Message:
-        return {"kvs": rows}
+        return {"kvs": Rows({"key": b"%d" % number, "value": b"v"} for number in range(LARGE_KEYS))}
 
-    wire = Wire(all=Method(PUT, SCHEMAS["RangeResponse"], unary=all_keys))
+    wire = Wire(window=2**31 - 1, all=Method(PUT, SCHEMAS["RangeResponse"], unary=all_keys))
     wire.call(1, "/all")
-    count = 0
-    while not wire.sent:
-        await asyncio.sleep(0.001)
-        count += 1
-    assert count > 5
+    await until(begun.is_set)
+    assert not wire.sent
+    went_on.set()
+    await until(lambda: wire.sent)
 
 
 @running

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import http.client
 import io
 import json
@@ -12,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 from support.http2_wire import ECHO, PUT, UNARY, Socket, Waiter, Wire, api_of, grpc_fields, prefixed, running, turns
 from support.state_daemons import StateDaemons
+from support.virtual_time import until
 
 from food.client.status import parse
 from food.gateway import answer_room, http1_requests
@@ -31,12 +31,6 @@ def connected(api):
     socket = Socket()
     socket.connection = Http1(socket, api, Peer(loopback=True, hosts=["localhost"]))
     return socket
-
-
-async def until(condition):
-    async with asyncio.timeout(20):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 async def by_http1(api, verb, path, body=b"", **headers):

@@ -1,6 +1,6 @@
 """The quick way to encode a range's keys gives the same bytes as the general one."""
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from food.gateway.key_values import KeyValues
@@ -11,7 +11,6 @@ NUMBERS = st.integers(1, 2**63 - 1) | st.sampled_from([2**bits + off for bits in
 ROWS = st.tuples(st.binary(min_size=1), st.binary(max_size=300), NUMBERS, NUMBERS, NUMBERS, st.just(0) | NUMBERS)
 
 
-@settings(deadline=None)
 @given(st.lists(ROWS.map(list), max_size=4))
 def test_rows_are_encoded_as_messages_are(rows):
     rows += [[*row[:3], row[2], *row[4:]] for row in rows]  # never changed since they were created

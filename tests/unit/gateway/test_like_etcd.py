@@ -14,15 +14,16 @@ from typing import Any
 
 import pytest
 from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put, Range, Result, Row, Txn
-from support.long import LONG
+from support.long import size
 from support.state_daemons import StateDaemons, served
+from support.virtual_time import until
 
 from food.gateway import errors, kv
 from food.gateway.api import Api, Services
 from food.gateway.identity import Identity
 from food.gateway.messages import Message, from_json, to_json
 
-OPERATIONS = 100_000 if LONG else 1_500  # for each seed
+OPERATIONS = size(1_500, 15_000, 100_000)  # for each seed
 KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"c", b"c\xff", b"\xff"]  # with more, equal rows come in no certain order
 ENDS = [b"", b"", b"", b"", TO_END, TO_END, TO_END, b"b", b"c", b"aa", b"a\0", b"ab\0", b"d", b"\xff"]
 VALUES = [b"", b"0", b"1", b"10", b"\xff"]
@@ -208,9 +209,7 @@ async def compare(seed: int) -> Counter[str]:
 
 
 async def caught_up(told: list[Any], expected: list[Any]) -> None:
-    async with asyncio.timeout(10):
-        while len(told) < len(expected):
-            await asyncio.sleep(0.001)
+    await until(lambda: len(told) >= len(expected))
 
 
 @pytest.mark.parametrize("seed", range(4))

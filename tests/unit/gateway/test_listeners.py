@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 from support.certificates import issue
 from support.listening import visit
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food.gateway import api, listeners, pages, responses
 from food.gateway.errors import STOPPED, EtcdError
@@ -49,7 +49,7 @@ def ask(connection: http.client.HTTPConnection, path: str, body: str | None = No
 
 def test_json_and_grpc_share_a_port() -> None:
     def client(port: int) -> None:
-        plain = http.client.HTTPConnection(LOOPBACK, port, timeout=5)
+        plain = http.client.HTTPConnection(LOOPBACK, port, timeout=PATIENCE_S)
         assert ask(plain, "/version") == (200, {"etcdserver": VERSION, "etcdcluster": "3.5.0"})
         for prefix in ("v3", "v3beta", "v3alpha"):
             assert ask(plain, f"/{prefix}/kv/range", '{"key": "YQ=="}')[0] == 200
@@ -58,7 +58,7 @@ def test_json_and_grpc_share_a_port() -> None:
         assert ask(plain, "/v3/kv/put", "{")[0] == 400
         assert ask(plain, "/v3/maintenance/downgrade", "{}")[0] == 501
         plain.close()
-        with socket.create_connection((LOOPBACK, port), timeout=5) as grpc:
+        with socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S) as grpc:
             grpc.sendall(PREFACE[:3])
             grpc.sendall(PREFACE[3:])
             assert grpc.recv(9)[3] == 4, "its settings"
@@ -68,7 +68,7 @@ def test_json_and_grpc_share_a_port() -> None:
 
 def test_a_refusal_names_what_food_has_instead() -> None:
     def client(port: int) -> None:
-        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=5)
+        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=PATIENCE_S)
         for path, instead in (
             ("maintenance/transfer-leadership", "pcs resource move"),
             ("cluster/member/add", "foodctl member"),
@@ -87,7 +87,7 @@ def test_a_refusal_names_what_food_has_instead() -> None:
 
 def test_without_a_module_the_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     def client(port: int) -> None:
-        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=5)
+        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=PATIENCE_S)
         connection.request("GET", "/metrics")
         response = connection.getresponse()
         assert response.status == 404 and b"install python3-prometheus-client" in response.read()
@@ -97,13 +97,13 @@ def test_without_a_module_the_package_is_named(monkeypatch: pytest.MonkeyPatch) 
     visit(client)
     start = "import runpy, sys; sys.modules['hpack'] = None; runpy.run_module('food.gateway', run_name='__main__')"
     argv = [sys.executable, "-c", start, "--daemons", "client.sock"]
-    ended = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=20)
+    ended = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
     assert (ended.returncode, ended.stderr) == (5, "etcd_port needs the module hpack: install python3-hpack\n")
 
 
 def test_prometheus_finds_metrics() -> None:
     def client(port: int) -> str:
-        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=5)
+        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=PATIENCE_S)
         ask(connection, "/v3/kv/put", '{"key": "YQ=="}')
         ask(connection, "/v3/kv/put", "{}")
         connection.request("GET", "/metrics")
@@ -150,7 +150,7 @@ CHUNKED = b"POST /v3/kv/put HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
 )
 def test_every_request_has_an_answer(request_: bytes, status: bytes) -> None:
     def client(port: int) -> None:
-        with socket.create_connection((LOOPBACK, port), timeout=5) as http1:
+        with socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S) as http1:
             http1.sendall(request_)
             assert http1.recv(1000).split()[1] == status
 
@@ -163,7 +163,9 @@ def test_half_sent_bodies_take_bounded_memory_and_hinder_nobody(monkeypatch: pyt
 
     def client(port: int) -> None:
         with contextlib.ExitStack() as stack:
-            halves = [stack.enter_context(socket.create_connection((LOOPBACK, port), timeout=5)) for _ in range(4)]
+            halves = [
+                stack.enter_context(socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S)) for _ in range(4)
+            ]
             for connection in halves:
                 connection.sendall(half)
             assert halves[0].recv(1000).split()[1] == b"429"
@@ -185,7 +187,7 @@ def test_a_client_that_does_not_read_is_not_answered_for_ever(monkeypatch: pytes
     monkeypatch.setattr(pages, "packed", answer)
 
     def client(port: int) -> None:
-        with socket.create_connection((LOOPBACK, port), timeout=5) as connection:
+        with socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S) as connection:
             connection.sendall(b"GET /version HTTP/1.1\r\n\r\n" * 1_000)
             time.sleep(0.5)
             assert answered < 200
@@ -203,7 +205,7 @@ def test_an_error_in_a_watch_has_the_fields_that_patroni_reads(monkeypatch: pyte
     monkeypatch.setattr(api, "isasyncgenfunction", lambda handler: getattr(handler, "__name__", "") == "<lambda>")
 
     def client(port: int) -> None:
-        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=5)
+        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=PATIENCE_S)
         connection.request("POST", "/v3/watch", "{}")
         _, line = connection.getresponse().read().splitlines()
         connection.close()
@@ -240,7 +242,7 @@ def test_elsewhere_clients_need_a_certificate(
         context.set_alpn_protocols(["h2", "http/1.1"])  # as a proxy does
         if who:
             context.load_cert_chain(certificates / f"{who}.pem", certificates / f"{who}.key")
-        connection = http.client.HTTPSConnection(LOOPBACK, port, timeout=5, context=context)
+        connection = http.client.HTTPSConnection(LOOPBACK, port, timeout=PATIENCE_S, context=context)
         try:
             answer = ask(connection, "/v3/cluster/member/list", "{}")
             assert connection.sock.selected_alpn_protocol() == "h2", "it may carry gRPC"
@@ -273,7 +275,9 @@ def test_silent_strangers_give_way_to_clients(certificates: Path, monkeypatch: p
                 for _ in range(2)
             )
             assert ask(before, "/version")[0] == 200
-            strangers = [stack.enter_context(socket.create_connection((LOOPBACK, port), timeout=5)) for _ in range(10)]
+            strangers = [
+                stack.enter_context(socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S)) for _ in range(10)
+            ]
             assert [stranger.recv(1) for stranger in strangers[:-3]] == [b""] * 7, "all but the newest are closed"
             assert ask(before, "/version")[0] == ask(after, "/version")[0] == 200
 
@@ -291,7 +295,7 @@ def test_a_renewed_certificate_is_used(certificates: Path, tmp_path: Path, monke
         context = ssl.create_default_context(cafile=str(certificates / "ca.pem"))
         context.check_hostname = False
         context.load_cert_chain(certificates / "client.pem", certificates / "client.key")
-        with socket.create_connection((LOOPBACK, port), timeout=5) as plain, context.wrap_socket(plain) as tls:
+        with socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S) as plain, context.wrap_socket(plain) as tls:
             subject: Any = (tls.getpeercert() or {})["subject"]
             return str(subject[0][0][1])
 
@@ -316,7 +320,7 @@ def test_a_client_that_is_not_admitted_any_more_cannot_resume_its_session(
     context.load_cert_chain(certificates / "client.pem", certificates / "client.key")
 
     def answered(port: int, former: ssl.SSLSession | None) -> ssl.SSLSession | None:
-        with socket.create_connection((LOOPBACK, port), timeout=5) as plain:
+        with socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S) as plain:
             tls = context.wrap_socket(plain, server_hostname=LOOPBACK, session=former)
             with tls:
                 tls.sendall(b"GET /version HTTP/1.1\r\n\r\n")
@@ -348,9 +352,9 @@ def test_without_usable_certificates_this_node_is_served_and_the_fault_told(
     monkeypatch.setattr(listeners, "is_loopback", lambda address: address == LOOPBACK)
 
     def client(port: int) -> None:
-        socket.create_connection((LOOPBACK, port), timeout=5).close()
+        socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S).close()
         with pytest.raises(ConnectionRefusedError):
-            socket.create_connection((other, port), timeout=5)
+            socket.create_connection((other, port), timeout=PATIENCE_S)
         said = capfd.readouterr().err
         assert said.startswith(f"{listeners.TROUBLE}etcd_cert {tmp_path}/node.pem ") and "No such file" in said
         shutil.copy(certificates / "node.pem", tmp_path)
@@ -360,7 +364,7 @@ def test_without_usable_certificates_this_node_is_served_and_the_fault_told(
             context.check_hostname = False
             context.load_cert_chain(certificates / "client.pem", certificates / "client.key")
             try:
-                plain = socket.create_connection((other, port), timeout=5)
+                plain = socket.create_connection((other, port), timeout=PATIENCE_S)
             except ConnectionRefusedError:
                 return False
             with plain, context.wrap_socket(plain) as tls:
@@ -378,7 +382,7 @@ def test_without_a_certificate_nobody_elsewhere_is_heard(monkeypatch: pytest.Mon
 
     def client(port: int) -> None:
         with pytest.raises(ConnectionRefusedError):
-            socket.create_connection((LOOPBACK, port), timeout=5)
+            socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S)
 
     visit(client)
 

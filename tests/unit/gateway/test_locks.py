@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from support.state_daemons import StateDaemons, served
+from support.virtual_time import settled, until
 
 from food.client.errors import Compacted
 from food.gateway.api import Services
@@ -28,8 +29,7 @@ def with_locks(test: Callable[[Locks, StateDaemons], Awaitable[None]]) -> Callab
 
 
 async def has_keys(state: StateDaemons, count: int) -> None:
-    while len(state.state.rows) != count:
-        await asyncio.sleep(0.001)
+    await until(lambda: len(state.state.rows) == count)
 
 
 @with_locks
@@ -42,7 +42,7 @@ async def test_a_lock_goes_from_one_to_the_next_in_order(locks: Locks, state: St
         order.append(lease)
         await all_wait.wait()
         assert held["key"] == b"l/%x" % lease
-        await asyncio.sleep(0.01)
+        await settled()
         assert order[-1] == lease, "nobody else had it meanwhile"
         await locks.unlock({"key": held["key"]})
 
@@ -78,7 +78,7 @@ async def test_who_gives_up_or_loses_its_lease_leaves_the_queue(locks: Locks, st
     first = await locks.lock({"name": b"l", "lease": 1})
     second, third = (asyncio.create_task(locks.lock({"name": b"l", "lease": lease})) for lease in (2, 3))
     await has_keys(state, 3)
-    await asyncio.sleep(0.01)
+    await settled()
     second.cancel()
     await has_keys(state, 2)
     await state.write("revoke", 3)
@@ -106,8 +106,7 @@ async def test_an_election_is_observed(locks: Locks, state: StateDaemons) -> Non
     for value, step in ((b"one", None), (b"1", proclaimed), (b"other", resigned)):
         if step:
             await step
-        while told[-1:] != [value]:
-            await asyncio.sleep(0.001)
+        await until(lambda value=value: told[-1:] == [value])
     assert (await other)["leader"]["lease"] == 2 and told == [b"one", b"1", b"other"]
     with pytest.raises(EtcdError, match="not leader"):
         await locks.proclaim({"leader": one, "value": b"again"})
@@ -187,9 +186,9 @@ async def test_a_call_that_ends_late_takes_no_lock_from_a_later_one(locks: Locks
     first = await locks.lock({"name": b"l", "lease": 1})
     lost = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
     await has_keys(state, 2)
-    await asyncio.sleep(0.01)
+    await settled()
     later = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
-    await asyncio.sleep(0.01)
+    await settled()
     lost.cancel()
     await asyncio.wait([lost])
     await asyncio.gather(*locks._kv._background)
@@ -202,7 +201,7 @@ async def test_who_is_refused_while_it_waits_has_left_the_queue(locks: Locks, st
     await locks.lock({"name": b"l", "lease": 1})
     second = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
     await has_keys(state, 2)
-    await asyncio.sleep(0.01)
+    await settled()
     locks._watches.feed.end_all(EtcdError(*STOPPED))
     with pytest.raises(EtcdError, match="server stopped"):
         await second

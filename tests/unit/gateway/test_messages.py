@@ -7,7 +7,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from food.gateway.errors import EtcdError
@@ -88,7 +88,6 @@ def test_what_is_written_can_be_read(name: str) -> None:
         assert from_json(schema, json.loads(json.dumps(to_json(schema, message)))) == message
 
 
-@settings(deadline=None)
 @given(st.binary(max_size=60), st.sampled_from(sorted(SCHEMAS)))
 def test_other_bytes_are_refused_or_read(data: bytes, name: str) -> None:
     with contextlib.suppress(BadMessage):

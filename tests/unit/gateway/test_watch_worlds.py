@@ -15,7 +15,7 @@ from random import Random
 
 import pytest
 from support.judged_watches import KEYS, Client, Violation, require
-from support.long import LONG
+from support.long import size
 from support.marks import only_long
 from support.virtual_time import VirtualLoop, now
 from support.watched_cluster import Cluster
@@ -30,7 +30,7 @@ from food.gateway.events import Batch
 from food.gateway.watch_feed import Feed
 from food.gateway.watch_history import History
 
-SEEDS, SEEDS_A_TEST = (1_000, 100) if LONG else (25, 25)
+SEEDS, SEEDS_A_TEST = size((25, 25), (300, 100), (1_000, 100))
 STEPS = 100
 CALM_S = 4.0
 MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None  # each save is synced

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from support.state_daemons import StateDaemons, served
+from support.virtual_time import settled, until
 
 from food.client.errors import Compacted, Unavailable
 from food.core import watches as core_watches
@@ -73,11 +74,6 @@ class Client:
 async def is_cancelled(stream):
     assert (await anext(stream))["created"]
     return bool((await anext(stream)).get("compact_revision"))
-
-
-async def until(condition):
-    while not condition():
-        await asyncio.sleep(0.001)
 
 
 # --- Where the history ends ---
@@ -185,7 +181,7 @@ async def test_who_waits_for_the_end_of_one_key_goes_on_after_a_rolling_restart(
     stream = watch(on, key=b"lock", start_revision=revision + 1)
     assert (await anext(stream))["created"]
     waiting = asyncio.ensure_future(events(stream, 1))
-    await asyncio.sleep(0.05)
+    await settled()
     await state.write("del", b"lock")
     assert await waiting == [(b"lock", None)]
     state.state.recent = RecentChanges(state.state.revision)
@@ -284,9 +280,9 @@ async def test_many_watches_of_a_large_change_do_not_make_their_client_slow(on: 
     for _ in range(count):
         assert (await anext(stream))["created"]
     await state.write("put", b"k", value)
-    await asyncio.sleep(0.01)
+    await settled()
     await state.write("put", b"k", b"small")
-    await asyncio.sleep(0.01)
+    await settled()
     assert await events(stream, 2 * count) == [(b"k", value)] * count + [(b"k", b"small")] * count
 
 
@@ -298,7 +294,7 @@ async def test_a_watch_that_catches_up_waits_for_a_slow_client(on: Watches, stat
         await state.write("put", *change)
     stream = watch(on, key=b"k", range_end=b"l", start_revision=1)
     assert (await anext(stream))["created"]
-    await asyncio.sleep(0.05)  # the client does not read yet
+    await settled()  # the client does not read yet
     assert await events(stream, len(changes)) == changes
 
 
@@ -383,9 +379,8 @@ async def test_a_new_watch_at_a_node_that_lags_misses_nothing(on: Watches, state
     revision = 0
     for _ in range(3):
         revision = await state.write("put", b"k", b"1")
-    while on.feed.after < revision:
-        await asyncio.sleep(0.001)
-    await asyncio.sleep(0.01)  # until it waits for what comes behind this revision
+    await until(lambda: on.feed.after >= revision)
+    await settled()  # until it waits for what comes behind this revision
     await first.aclose()
 
     async def now(resumed: bool) -> int:

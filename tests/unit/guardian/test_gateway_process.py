@@ -5,9 +5,9 @@ from __future__ import annotations
 import errno
 import os
 import signal
-import time
 
 import pytest
+from support.waiting import eventually
 
 from food.guardian.gateway_process import TROUBLE_S_MAX, GatewayProcess
 from food.guardian.keeper import Outbox
@@ -35,13 +35,10 @@ def test_a_machine_without_room_for_the_gateway_does_not_end_the_guardian(monkey
 def test_what_a_running_gateway_complains_of_is_shown_as_long_as_it_repeats_that() -> None:
     logged: list[str] = []
     gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: logged.append(text))
-    command = ["/bin/sh", "-c", "printf 'trouble: no key\\ntrouble: no key\\n' >&2; exec sleep 60"]
+    command = ["/bin/sh", "-c", "printf 'trouble: no key\\ntrouble: no key\\n' >&2; exec sleep 3600"]
     gateway.keep(command, 1.0)
     try:
-        deadline = time.monotonic() + 10
-        while not gateway.trouble:
-            assert time.monotonic() < deadline
-            gateway.keep(command, 2.0)
+        eventually("it complains", lambda: gateway.keep(command, 2.0) or gateway.trouble)
         gateway.keep(command, 60.0)
         assert gateway.trouble == "the etcd gateway: no key"
         assert logged[1:] == ["the etcd gateway says: trouble: no key"], "not each time"
