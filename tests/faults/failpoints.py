@@ -46,7 +46,6 @@ class Point(NamedTuple):
     mode: str = "die"
     words: str = ""  # what a log or an exit reason must say about it
     at: int = 1  # which call
-    brief: bool = True  # whether it also runs without FOOD_LONG=yes
 
     @property
     def name(self) -> str:
@@ -54,17 +53,12 @@ class Point(NamedTuple):
 
 
 def _sides(process: str, *rows: tuple[str, ...]) -> list[Point]:
-    """Two points for each call: the process dies before it, and after it. The short run has a quarter of the calls."""
+    """Two points for each call: the process dies before it, and after it."""
     return [
-        Point(process, step, target, provoke, "".join(where), side, brief=n % 8 == 4 * number)
-        for n, (step, target, provoke, *where) in enumerate(rows)
-        for number, side in enumerate(("before", "after"))
+        Point(process, step, target, provoke, "".join(where), side)
+        for step, target, provoke, *where in rows
+        for side in ("before", "after")
     ]
-
-
-def _some(*points: Point) -> list[Point]:
-    """The short run has every third one."""
-    return [point._replace(brief=n % 3 == 0) for n, point in enumerate(points)]
 
 
 STORE, DAEMON, TRANSPORT = "food.daemon.store:Store.", "food.daemon.daemon:Daemon.", "food.daemon.transport:Transport."
@@ -200,94 +194,84 @@ POINTS = [
     Point("agent", "demoting", "zmq:Socket.poll", "demote", mode="late"),
     *_sides("foodctl", ("members", "food.client:Client.change_members", "change members")),
     # --- Guardian and daemon die together, or all nodes ---
-    *_some(
-        Point("daemon", "publish", DAEMON + "publish", "write at primary", "Append", "after", "both"),
-        Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "before", "both"),
-        Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "after", "both"),
-        Point("daemon", "acknowledge", DAEMON + "send", "write at backup", "Ack", "after", "both"),
-        Point("daemon", "promise", STORE + "_put", "promote", "'promise'", "after", "both"),
-        Point("daemon", "score-order", PIPE + "order", "promote", "'score': 1000", "after", "both"),
-        Point("daemon", "demoted", "food.daemon.agent_requests:answer", "demote", "", "after", "both"),
-        Point("daemon", "install", STORE + "_install", "fall behind", "", "after", "both"),
-        Point("daemon", "close-store", STORE + "close", "stop", "", "after", "both"),
-        Point("daemon", "publish", DAEMON + "publish", "write at primary", "Append", "after", "all"),
-        Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "before", "all"),
-        Point("daemon", "acknowledge", DAEMON + "send", "write at backup", "Ack", "after", "all"),
-        Point("daemon", "backup-commit", DATABASE + "execute", "write at backup", "'COMMIT'", "before", "all"),
-        Point("daemon", "answer", DAEMON + "answer", "write at primary", "Result", "after", "all"),
-        Point("daemon", "compact", DATABASE + "execute", "write at primary", "AND last <=", "after", "all"),
-        Point("daemon", "promise", STORE + "_put", "promote", "'promise'", "before", "all"),
-        Point("daemon", "promoted", "food.daemon.agent_requests:answer", "promote", "", "after", "all"),
-    ),
+    Point("daemon", "publish", DAEMON + "publish", "write at primary", "Append", "after", "both"),
+    Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "before", "both"),
+    Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "after", "both"),
+    Point("daemon", "acknowledge", DAEMON + "send", "write at backup", "Ack", "after", "both"),
+    Point("daemon", "promise", STORE + "_put", "promote", "'promise'", "after", "both"),
+    Point("daemon", "score-order", PIPE + "order", "promote", "'score': 1000", "after", "both"),
+    Point("daemon", "demoted", "food.daemon.agent_requests:answer", "demote", "", "after", "both"),
+    Point("daemon", "install", STORE + "_install", "fall behind", "", "after", "both"),
+    Point("daemon", "close-store", STORE + "close", "stop", "", "after", "both"),
+    Point("daemon", "publish", DAEMON + "publish", "write at primary", "Append", "after", "all"),
+    Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "before", "all"),
+    Point("daemon", "acknowledge", DAEMON + "send", "write at backup", "Ack", "after", "all"),
+    Point("daemon", "backup-commit", DATABASE + "execute", "write at backup", "'COMMIT'", "before", "all"),
+    Point("daemon", "answer", DAEMON + "answer", "write at primary", "Result", "after", "all"),
+    Point("daemon", "compact", DATABASE + "execute", "write at primary", "AND last <=", "after", "all"),
+    Point("daemon", "promise", STORE + "_put", "promote", "'promise'", "before", "all"),
+    Point("daemon", "promoted", "food.daemon.agent_requests:answer", "promote", "", "after", "all"),
     # --- Calls that fail ---
-    *_some(
-        Point("daemon", "begin", DATABASE + "execute", "write at primary", "BEGIN", "before", BUSY, "saving failed"),
-        Point("daemon", "log-row", STORE + "_append", "write at primary", "", "before", FULL, "saving failed"),
-        Point(
-            "daemon", "segments", DATABASE + "execute", "write at backup", "INTO segments", "after", IO, "saving failed"
-        ),
-        Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "before", IO, "saving failed"),
-        Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "after", IO, "saving failed"),
-        Point(
-            "daemon",
-            "checkpoint",
-            DATABASE + "execute",
-            "write at primary",
-            "wal_checkpoint",
-            "before",
-            IO,
-            "checkpoint",
-        ),
-        Point("daemon", "install", STORE + "_install", "fall behind", "", "after", IO, "saving failed"),
-        Point(
-            "daemon", "room", "os:statvfs", "write at primary", "", "before", "os EIO", "looking for free space failed"
-        ),
-        Point(
-            "daemon", "aside", "os:rename", "damage the store", r"food\.db'", "after", "os EIO", "cannot be set aside"
-        ),
-        Point("daemon", "bind", TRANSPORT + "_bind_tcp", "start", "", "before", "zmq EMFILE", "unforeseen"),
-        Point("daemon", "lose-publish", TRANSPORT + "publish", "write at primary", "", "before", "skip"),
-        Point("daemon", "lose-send", TRANSPORT + "send", "write at backup", "", "before", "skip"),
-        Point("daemon", "first-part", "zmq:Socket.send", "write at primary", ", 3, {", "before", "zmq EAGAIN"),
-        Point("daemon", "last-part", "zmq:Socket.send", "lose half a reply", "", "before", "zmq EAGAIN", "unforeseen"),
-        Point("daemon", "send", "zmq:Socket.send", "write at primary", "", "before", "zmq ENOBUFS", "unforeseen"),
-        Point("daemon", "link", "socket:socket.send", "write at primary", "", "before", "os EAGAIN"),
-        Point("daemon", "log-line", "food.shared.logger:Logger._write", "start", "", "before", "os ENOSPC"),
-        Point("guardian", "log-line", "food.shared.logger:Logger._write", "start", "", "before", "os ENOSPC"),
-        Point("guardian", "link", "socket:socket.send", "reload", "", "before", "os EAGAIN"),
-        Point("guardian", "lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "guardian.lock cannot"),
-        Point("guardian", "fork", "os:fork", "start", "", "before", "os EAGAIN", "Resource temporarily unavailable"),
-        Point(
-            "guardian",
-            "successor",
-            "food.guardian.successor:Successor.start",
-            "start",
-            "",
-            "before",
-            "os EAGAIN",
-            "no successor can be started",
-        ),
-        Point("guardian", "names", RUN_DIR + "write_attributes", "start", "", "before", "os ENOSPC", "No space left"),
-        Point(
-            "guardian",
-            "reason",
-            "os:rename",
-            "kill the primary's daemon",
-            "reason.new",
-            "before",
-            "os EIO",
-            "daemon is gone",
-        ),
-        Point("guardian", "spawn", "os:posix_spawnp", "promote", "crm_master", "before", "os EAGAIN"),
-        Point("guardian", "pipe", TOOL, "promote", "crm_master", "before", "os EMFILE", "tried again"),
-        Point("guardian", "note", RUN_DIR + "write_attributes", "start", "", "before", "os ENOSPC", "No space", 2),
-        Point("guardian", "hear", GUARDIAN + "read_daemon", "reload", "", "before", "os EIO", "the guardian failed"),
-        Point("guardian", "daemon-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "daemon.lock cannot", 3),
-        Point("guardian", "tools-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "tools.lock cannot", 2),
-        Point("agent", "spawn", "os:posix_spawn", "start", "", "before", "os EAGAIN", "cannot be run"),
-        Point("agent", "clear", "os:posix_spawn", "stop without guardian", "", "before", "os EAGAIN"),  # tried again
-        Point("guardian", "key", "os:fstat", "reload", "", "before", "os EIO", "Input/output error"),
+    Point("daemon", "begin", DATABASE + "execute", "write at primary", "BEGIN", "before", BUSY, "saving failed"),
+    Point("daemon", "log-row", STORE + "_append", "write at primary", "", "before", FULL, "saving failed"),
+    Point("daemon", "segments", DATABASE + "execute", "write at backup", "INTO segments", "after", IO, "saving failed"),
+    Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "before", IO, "saving failed"),
+    Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "after", IO, "saving failed"),
+    Point(
+        "daemon",
+        "checkpoint",
+        DATABASE + "execute",
+        "write at primary",
+        "wal_checkpoint",
+        "before",
+        IO,
+        "checkpoint",
     ),
+    Point("daemon", "install", STORE + "_install", "fall behind", "", "after", IO, "saving failed"),
+    Point("daemon", "room", "os:statvfs", "write at primary", "", "before", "os EIO", "looking for free space failed"),
+    Point("daemon", "aside", "os:rename", "damage the store", r"food\.db'", "after", "os EIO", "cannot be set aside"),
+    Point("daemon", "bind", TRANSPORT + "_bind_tcp", "start", "", "before", "zmq EMFILE", "unforeseen"),
+    Point("daemon", "lose-publish", TRANSPORT + "publish", "write at primary", "", "before", "skip"),
+    Point("daemon", "lose-send", TRANSPORT + "send", "write at backup", "", "before", "skip"),
+    Point("daemon", "first-part", "zmq:Socket.send", "write at primary", ", 3, {", "before", "zmq EAGAIN"),
+    Point("daemon", "last-part", "zmq:Socket.send", "lose half a reply", "", "before", "zmq EAGAIN", "unforeseen"),
+    Point("daemon", "send", "zmq:Socket.send", "write at primary", "", "before", "zmq ENOBUFS", "unforeseen"),
+    Point("daemon", "link", "socket:socket.send", "write at primary", "", "before", "os EAGAIN"),
+    Point("daemon", "log-line", "food.shared.logger:Logger._write", "start", "", "before", "os ENOSPC"),
+    Point("guardian", "log-line", "food.shared.logger:Logger._write", "start", "", "before", "os ENOSPC"),
+    Point("guardian", "link", "socket:socket.send", "reload", "", "before", "os EAGAIN"),
+    Point("guardian", "lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "guardian.lock cannot"),
+    Point("guardian", "fork", "os:fork", "start", "", "before", "os EAGAIN", "Resource temporarily unavailable"),
+    Point(
+        "guardian",
+        "successor",
+        "food.guardian.successor:Successor.start",
+        "start",
+        "",
+        "before",
+        "os EAGAIN",
+        "no successor can be started",
+    ),
+    Point("guardian", "names", RUN_DIR + "write_attributes", "start", "", "before", "os ENOSPC", "No space left"),
+    Point(
+        "guardian",
+        "reason",
+        "os:rename",
+        "kill the primary's daemon",
+        "reason.new",
+        "before",
+        "os EIO",
+        "daemon is gone",
+    ),
+    Point("guardian", "spawn", "os:posix_spawnp", "promote", "crm_master", "before", "os EAGAIN"),
+    Point("guardian", "pipe", TOOL, "promote", "crm_master", "before", "os EMFILE", "tried again"),
+    Point("guardian", "note", RUN_DIR + "write_attributes", "start", "", "before", "os ENOSPC", "No space", 2),
+    Point("guardian", "hear", GUARDIAN + "read_daemon", "reload", "", "before", "os EIO", "the guardian failed"),
+    Point("guardian", "daemon-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "daemon.lock cannot", 3),
+    Point("guardian", "tools-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "tools.lock cannot", 2),
+    Point("agent", "spawn", "os:posix_spawn", "start", "", "before", "os EAGAIN", "cannot be run"),
+    Point("agent", "clear", "os:posix_spawn", "stop without guardian", "", "before", "os EAGAIN"),  # tried again
+    Point("guardian", "key", "os:fstat", "reload", "", "before", "os EIO", "Input/output error"),
 ]
 # For a daemon that is started outside Pacemaker, adopted and released.
 EXTERNAL = [

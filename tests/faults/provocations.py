@@ -19,7 +19,7 @@ from unittest import mock
 
 from faults.failpoints import BY_NAME, Point, arm
 from support.paths import ROOT
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.foodctl.members import change
@@ -30,8 +30,6 @@ if TYPE_CHECKING:
 
 LAUNCHER = ROOT / "tests/faults/failpoints.py"
 KILLED = -signal.SIGKILL  # the agent itself
-HIT_S = 30.0  # a donor keeps its log for 10 s for a reader that has gone
-SERVES_S = 20.0
 LET_GO_S = 0.4  # after that, a donor keeps no log for a reader that has gone
 LOOK_S = 0.05  # between two steps of a member command
 BIG = 100_000  # bytes: after some values of this size, a node that is down needs a snapshot
@@ -185,11 +183,8 @@ def _damage_the_store(clone: Clone, point: Point, at: int) -> Provoked:
     node("start")
 
     def replace() -> None:
-        deadline = time.monotonic() + SERVES_S
-        with clone.client() as client:
-            while node.score is None and time.monotonic() < deadline:  # the old one still seems to answer
-                _change(client, "replace", node)
-                time.sleep(0.05)
+        with clone.client() as client:  # the old store may still seem to answer
+            eventually("it is replaced", lambda: node.score is not None or _change(client, "replace", node))
 
     return node, replace
 
@@ -265,7 +260,7 @@ def _stopped(node: Node, point: Point, at: int) -> Provoked:
 
 def _change(client: Client, op: str, node: Node) -> None:
     with mock.patch("food.foodctl.members.LOOK_S", LOOK_S):
-        change(client, op, node.name, op != "replace", SERVES_S, lambda _: None)
+        change(client, op, node.name, op != "replace", PATIENCE_S, lambda _: None)
 
 
 def _demoted(clone: Clone) -> Node:
@@ -302,7 +297,7 @@ def _members_changed(clone: Clone, hurt: Node | None, point: Point, at: int) -> 
     eventually("the point, or the command's end", lambda: hurt.hit or command.poll() is not None)
 
     def restore() -> None:
-        command.wait(SERVES_S)
+        command.wait(PATIENCE_S)
         with clone.client() as client:
             for op in ("remove", "add") if point.process == "foodctl" else ("add",):
                 _change(client, op, leaver)

@@ -20,7 +20,8 @@ import msgpack
 import pytest
 import zmq
 from support.daemons import Cluster, Node
-from support.waiting import eventually
+from support.marks import only_long
+from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.client.errors import TooLarge
@@ -51,7 +52,7 @@ class Served:
         self.epoch = self.n1.request("status")["status"]
 
     def client(self) -> Client:
-        return Client([str(self.n1.run_dir / "client.sock")], timeout_s=10)
+        return Client([str(self.n1.run_dir / "client.sock")], timeout_s=PATIENCE_S)
 
     def log(self) -> str:
         return self.log_file.read_text(errors="replace")
@@ -59,7 +60,7 @@ class Served:
     def check(self) -> None:
         assert self.n1.alive and self.n1.process and self.n1.process.pid == self.pid
         assert self.n1.request("monitor")["rc"] == 8
-        eventually("another epoch, or not all are in sync", lambda: self.n1.request("status")["status"] == self.epoch)
+        eventually("the same epoch, and all in sync", lambda: self.n1.request("status")["status"] == self.epoch)
         with self.client() as client:
             assert client.put(b"after", b"it") and client.get(b"before")
 
@@ -77,7 +78,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
     directory = tmp_path_factory.mktemp("log")
     with Cluster(3, PORT, ["-c", LOUD], {"FOOD_LOG_DIRECTORY": str(directory)}) as cluster:
         cluster.promote("n1")
-        eventually("not all are in sync", lambda: "3 of 3" in cluster["n1"].request("status")["status"])
+        eventually("all are in sync", lambda: "3 of 3" in cluster["n1"].request("status")["status"])
         yield Served(cluster, directory / "food.log")
 
 
@@ -115,11 +116,11 @@ class Peer:
 @pytest.fixture(scope="module")
 def peer(served: Served) -> Iterator[Peer]:
     served.cluster["n3"].kill()
-    eventually("n3 is not missed", lambda: "2 of 3" in served.n1.request("status")["status"])
+    eventually("n3 is missed", lambda: "2 of 3" in served.n1.request("status")["status"])
     served.epoch = served.n1.request("status")["status"]
     with zmq.Context() as context:
         opened = Peer(served, context)
-        eventually("n1 does not listen", opened.has_subscriber)
+        eventually("n1 listens", opened.has_subscriber)
         yield opened
         opened.publisher.close()
         opened.dealer.close()
@@ -208,10 +209,10 @@ def test_a_wrong_request_is_answered_in_words(served: Served, row: Frame) -> Non
         client.send(row.frame)
         if row.code is None:
             client.send(pack([8, "i", None]))  # each time a new connection
-            assert client.poll(10_000)
+            assert client.poll(PATIENCE_MS)
             assert unpack(client.recv(), 1 << 24)[0] == 8
         else:
-            assert client.poll(10_000), "no answer"
+            assert client.poll(PATIENCE_MS), "no answer"
             answer = unpack(client.recv(), 1 << 24)
             assert answer[1] == row.code, answer
             assert row.words in (answer[2]["text"] if row.words else "")
@@ -223,7 +224,7 @@ def test_a_request_is_answered_along_a_short_route_and_dropped_with_a_long_one(s
     with dealer(served.n1.run_dir / "client.sock") as client:
         client.send_multipart([*route, pack([6, "i", None])])
         client.send_multipart([b"part"] * 15 + [pack([7, "i", None])])
-        assert client.poll(10_000)
+        assert client.poll(PATIENCE_MS)
         parts = client.recv_multipart()
         assert parts[:-1] == [b"part"] * 15 and unpack(parts[-1], 1 << 24)[0] == 7
     served.check()
@@ -257,7 +258,7 @@ CONTROL = (
 def test_a_wrong_request_to_the_agents_socket_is_refused_in_words(served: Served, row: Frame) -> None:
     with dealer(served.n1.run_dir / "control.sock") as agent:
         agent.send_multipart([b"", row.frame])
-        assert agent.poll(10_000), "no answer"
+        assert agent.poll(PATIENCE_MS), "no answer"
         answer = unpack(agent.recv_multipart()[-1], 1 << 24)
         assert answer["rc"] == row.code and row.words in answer["reason"]
     served.check()
@@ -299,11 +300,11 @@ PEERS = (
 
 
 @pytest.mark.parametrize("row", PEERS, ids=lambda row: row.fault)
-@pytest.mark.parametrize("to", ["peers", "log"])
+@pytest.mark.parametrize("to", ["peers", pytest.param("log", marks=only_long)])
 def test_a_wrong_frame_of_a_peer_is_dropped_and_counted(served: Served, peer: Peer, to: str, row: Frame) -> None:
     before = len(served.log())
     peer.send(to, row.frame)
-    eventually(f"nothing in the log but {served.log()[before:]}", lambda: row.words in served.log()[before:])
+    eventually(f"the log says {row.words}", lambda: row.words in served.log()[before:])
     served.check()
 
 
@@ -352,7 +353,7 @@ PORTS = {"log": 0, "peers": 1, "clients": 2}
 
 
 def connect(node: Node, offset: int) -> socket.socket:
-    return socket.create_connection((node.address, PORT + offset), timeout=5)
+    return socket.create_connection((node.address, PORT + offset), timeout=PATIENCE_S)
 
 
 @pytest.mark.parametrize("port", PORTS)
@@ -373,6 +374,7 @@ def test_bytes_that_are_not_zmtp_do_no_harm(served: Served, port: str) -> None:
     served.check()
 
 
+@only_long
 def test_greetings_that_never_end_hold_nothing_for_long(served: Served) -> None:
     """ZeroMQ closes such a connection after HANDSHAKE_IVL, at every port."""
     before = served.descriptors()
@@ -381,7 +383,7 @@ def test_greetings_that_never_end_hold_nothing_for_long(served: Served) -> None:
     for raw in half:
         raw.sendall(GREETING[:11])
     served.check()
-    eventually(f"{served.descriptors()} descriptors, before {before}", lambda: served.descriptors() <= before + 2)
+    eventually(f"{before} descriptors, as before", lambda: served.descriptors() <= before + 2)
     for raw in silent + half:
         raw.close()
 
@@ -400,7 +402,7 @@ def test_a_thousand_connections_come_and_vanish(served: Served) -> None:
         for raw in opened:
             raw.close()
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    eventually(f"{served.descriptors()} descriptors, before {before[0]}", lambda: served.descriptors() <= before[0] + 2)
+    eventually(f"{before[0]} descriptors, as before", lambda: served.descriptors() <= before[0] + 2)
     assert served.memory() - before[1] < 40 * MIB
     served.check()
 
@@ -419,9 +421,9 @@ def test_a_thousand_clients_write_and_disappear(served: Served) -> None:
                 one.send(command(0, 0, 0, "put", b"client %d" % number, b"v"))
                 clients.append(one)
             for one in clients:
-                assert one.poll(10_000)
+                assert one.poll(PATIENCE_MS)
                 one.close()  # half of the answers are never read
-    eventually(f"{served.descriptors()} descriptors, before {before}", lambda: served.descriptors() <= before + 2)
+    eventually(f"{before} descriptors, as before", lambda: served.descriptors() <= before + 2)
     with served.client() as client:
         (answer,) = client.status().answers.values()
         assert answer and 1_000 <= answer["sessions"] <= 10_000
@@ -438,7 +440,7 @@ def memory_while_a_client_does_not_read(served: Served) -> int:
         client.connect(f"ipc://{served.n1.run_dir}/client.sock")
         for number in range(4_000):
             client.send(pack([number, "s", ["get", b"large"]]))
-        eventually("not in the log", lambda: "for clients that have too much unread" in served.log()[logged:])
+        eventually("the log says it", lambda: "for clients that have too much unread" in served.log()[logged:])
         served.check()
         return served.memory()
 
@@ -468,8 +470,12 @@ def test_noise_is_counted_once_in_a_while_and_costs_no_memory(served: Served) ->
                 client.recv()
     served.check()
     time.sleep(2 * COUNTED_EVERY_MS / 1000)
-    took_s = time.monotonic() - begun
-    new = served.log().splitlines()[lines:]
-    counted = [line for line in new if " dropped " in line and " from a client: " in line]
-    assert 0 < len(counted) <= 21 * (took_s * 1000 / COUNTED_EVERY_MS + 1), "a line names a limited number of kinds"
+
+    def counted() -> int:
+        return sum(" dropped " in line and " from a client: " in line for line in served.log().splitlines()[lines:])
+
+    count = eventually("it is counted", counted)
+    assert count <= 21 * ((time.monotonic() - begun) * 1000 / COUNTED_EVERY_MS + 1), (
+        "a line names a limited number of kinds"
+    )
     assert served.memory() - before < 40 * MIB

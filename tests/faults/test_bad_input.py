@@ -27,14 +27,14 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 import pytest
-from support.daemons import Cluster
+from support.daemons import Cluster, on_disk
 from support.paths import AGENT, ROOT
 from support.real_node import ADDRESS, NODES, PORT, RealNode
-from support.waiting import eventually
+from support.tables import one_of_each_kind
+from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 
 from food.client.client import Client
-from food.client.errors import FoodError, NoSpace, OutcomeUnknown
-from food.core.durable import FLUSH_MS
+from food.client.errors import NoSpace, OutcomeUnknown, Unavailable
 from food.daemon.store import Store
 from food.guardian import locks, preflight
 from food.guardian.__main__ import main as guardian
@@ -132,6 +132,7 @@ PARAMETERS = (
     Wrong("args", "--log-level 'debug", 'args is "--log-level \'debug": No closing quotation'),
     Wrong("args", "--nonsense", "--nonsense is not an option; --help lists them"),
     Wrong("args", "nonsense", "'nonsense' is not an option; --help lists them"),
+    Wrong("args", "--run_dir=/run/other", "must not set --run_dir=/run/other"),
     Wrong("args", "--check", "must not set --check"),
     Wrong("etcd_port", str(PORT + 2), f"etcd_port is {PORT + 2}: food itself uses {PORT} to {PORT + 2}"),
     Wrong("args", "--log-level", "--log-level needs a value"),
@@ -147,7 +148,25 @@ PARAMETERS = (
 REPLACED = tuple(name for name in RELOADABLE if name != "key_file")
 
 
-@pytest.mark.parametrize("wrong", PARAMETERS, ids=lambda w: f"{w.parameter}={w.file or w.value!r:.40}")
+@pytest.mark.parametrize(
+    "wrong",
+    one_of_each_kind(
+        PARAMETERS,
+        lambda wrong: f"{wrong.parameter}={wrong.file or wrong.value!r:.40}",
+        "port='many'",
+        "address='0.0.0.0'",
+        "key_file='/etc/passwd'",
+        "plaintext='insecure-no-keys'",
+        "user='nobody-at-all'",
+        "watchdog_ms='299'",
+        "config='/nowhere/food.toml'",
+        "config='prot = 9999\\n'",
+        """args="--log-level 'debug\"""",
+        "args='--nonsense'",
+        "args='--run_dir=/run/other'",
+        "daemon='/nowhere/daemon'",
+    ),
+)
 def test_a_wrong_parameter_is_refused_by_name_and_ends_nothing_that_runs(
     node: RealNode, living: RealNode, wrong: Wrong
 ) -> None:
@@ -251,7 +270,7 @@ def seed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     with found.client() as client:
         for number in range(20):
             client.put(b"key %d" % number, b"%d" % number * 500)
-        time.sleep(FLUSH_MS / 1000 + 0.5)  # until the tables of the state hold the keys and the session, too
+        on_disk(found.data_dir, lambda saved: len(saved.state.rows) == 20 and saved.state.sessions)
         assert found("stop") == OK
     return found.data_dir
 
@@ -270,7 +289,7 @@ class Place(NamedTuple):
     make: Fault
     code: int
     words: str
-    limit_ms: int = 20_000
+    limit_ms: int = PATIENCE_MS  # less where the start waits for all of it
 
 
 @contextlib.contextmanager
@@ -463,7 +482,21 @@ PLACES = (
 )
 
 
-@pytest.mark.parametrize("place", PLACES, ids=lambda place: place.fault)
+@pytest.mark.parametrize(
+    "place",
+    one_of_each_kind(
+        PLACES,
+        lambda place: place.fault,
+        "the clients' port is taken",
+        "Corosync's list without this node",
+        "Corosync does not run",
+        "a data directory of another user",
+        "a read-only file system",
+        "a full file system",
+        "a link in place of the guardian's lock",
+        "a directory in place of the store",
+    ),
+)
 def test_a_start_says_what_to_repair_and_succeeds_once_that_is_done(node: RealNode, seed: Path, place: Place) -> None:
     shutil.copytree(seed, node.data_dir)
     usual = node.environment
@@ -523,16 +556,19 @@ def test_a_disk_that_fills_stops_writes_before_it_is_full_and_deletes_go_on(node
 def test_a_disk_filled_by_others_ends_the_daemon_with_a_reason_and_nothing_acknowledged_is_lost(node: RealNode) -> None:
     with small_disk(node, 64):
         node.up()
-        with node.client(timeout_s=2) as client:
+        with node.client() as client:
             client.put(b"before", b"v")
+        with node.client(timeout_s=2) as client:
             fill(node.data_dir)
             acknowledged = []
-            with pytest.raises(FoodError) as ended:
-                for number in range(1000):
-                    client.put(b"%d" % number, bytes(1_000_000))
-                    acknowledged.append(number)
-            assert isinstance(ended.value, OutcomeUnknown | NoSpace)
-        eventually("its death", lambda: not node.pid(locks.DAEMON_LOCK))
+
+            def write() -> bool:
+                with contextlib.suppress(OutcomeUnknown, NoSpace, Unavailable):
+                    client.put(b"%d" % len(acknowledged), bytes(1_000_000))
+                    acknowledged.append(len(acknowledged))
+                return not node.pid(locks.DAEMON_LOCK)
+
+            eventually("its death", write)
         refused(node, "monitor", NOT_RUNNING, "database or disk is full: make room")
         assert node("demote") == OK and node("stop") == OK
         refused(node, "start", GENERIC, "database or disk is full: make room")
@@ -693,7 +729,7 @@ def test_what_a_crash_leaves_in_the_write_ahead_log_does_no_harm(node: RealNode,
 def three(directory: Path) -> Iterator[Cluster]:
     with Cluster(3, PORT + 10, environment={"FOOD_LOG_DIRECTORY": str(directory)}) as cluster:
         cluster.promote("n1")
-        with Client(cluster.endpoints) as client:
+        with Client(cluster.endpoints, PATIENCE_S) as client:
             client.put(b"ours", b"v")
         yield cluster
 
@@ -707,15 +743,15 @@ def test_a_store_of_another_cluster_never_leads_this_one(tmp_path: Path, seed: P
         shutil.copytree(seed, n3.data_dir)
         n3.start()
         words = "this store is of another cluster than that of n1, n2"
-        eventually("n3 does not say so", lambda: words in n3.request("status")["status"])
+        eventually("n3 says so", lambda: words in n3.request("status")["status"])
         assert n3.score is None
         answer = n3.request("promote")
         assert answer["rc"] == GENERIC and words in answer["reason"]
         log = tmp_path / "food.log"  # which has such a line now and then
-        eventually("the others do not say so", lambda: "'n3', which belongs to another cluster" in log.read_text())
+        eventually("the others say so", lambda: "'n3', which belongs to another cluster" in log.read_text())
         assert n1.request("demote")["rc"] == OK
         cluster.promote("n2")
-        with Client(cluster.endpoints) as client:
+        with Client(cluster.endpoints, PATIENCE_S) as client:
             assert client.get(b"ours") and not client.get(b"key 1")
             assert client.put(b"ours", b"w")
 
@@ -729,7 +765,7 @@ def test_only_one_of_two_copies_of_a_store_goes_on(tmp_path: Path) -> None:
         shutil.copytree(n2.data_dir, n3.data_dir)
         n2.start()
         n3.start()
-        eventually("both go on", lambda: n2.exiting or n3.exiting)
+        eventually("one of them ends", lambda: n2.exiting or n3.exiting)
         loser, winner = (n2, n3) if n2.exiting else (n3, n2)
         texts = "n1 saw a start 2 that this disk does not know", "this store is a copy of that of n2, which runs"
         assert any(text in str(loser.exiting) for text in texts)
@@ -737,9 +773,9 @@ def test_only_one_of_two_copies_of_a_store_goes_on(tmp_path: Path) -> None:
         loser.kill()  # it has ended by itself; this closes its pipe
         loser.start()
         words = "learner: this store is not in member list 1"
-        eventually("it is no learner", lambda: words in loser.request("status")["status"])
+        eventually("it is a learner", lambda: words in loser.request("status")["status"])
         assert loser.score is None
-        with Client(cluster.endpoints) as client:
+        with Client(cluster.endpoints, PATIENCE_S) as client:
             assert client.get(b"ours") and client.put(b"ours", b"w")
 
 
@@ -763,11 +799,9 @@ TOOLS = (
 )
 
 
-@pytest.mark.parametrize(("fault", "file", "text", "words"), TOOLS, ids=[row[0] for row in TOOLS])
-def test_food_works_while_a_tool_of_pacemaker_fails_and_tries_it_again(
-    node: RealNode, fault: str, file: str, text: str, words: str
-) -> None:
-    node.environment[START_MS] = "20000"
+@pytest.mark.parametrize("row", one_of_each_kind(TOOLS, lambda row: row[0], "crm_master fails", "attrd_updater fails"))
+def test_food_works_while_a_tool_of_pacemaker_fails_and_tries_it_again(node: RealNode, row: tuple[str, ...]) -> None:
+    _, file, text, words = row
     with replaced(node.tools.directory / file, lambda path: path.write_text(text)):
         node.up()
         assert node("monitor") == PROMOTED
@@ -775,7 +809,7 @@ def test_food_works_while_a_tool_of_pacemaker_fails_and_tries_it_again(
             assert client.put(b"k", b"v")
         eventually("the failure is logged", lambda: words in node.log)
     eventually("it works again", lambda: "works again after" in node.log)
-    assert node.tools.score == "1000"
+    eventually("the score", lambda: node.tools.score == "1000")
     assert node("stop") == OK
     left_nothing(node)
 

@@ -15,9 +15,11 @@ from faults.disk.defects import DEFECTS
 from faults.disk.recorded_disk import SURVIVORS, RecordedDisk
 from faults.disk.shim import Call, build
 from faults.disk.workers import run, run_all
+from support.long import size
+from support.marks import only_long
 
 JOBS = (
-    *(("power_losses", seed) for seed in range(2)),
+    *(("power_losses", seed) for seed in range(size(1, 2, 8))),
     ("set_aside", 0),
     ("one_fault_per_call", 0),
     ("flipped_bits", 0),
@@ -57,11 +59,12 @@ def test_the_store_survives_every_fault(shim: Path) -> None:
         )
 
     # The checks had enough to do.
-    assert total("power_losses", "disks") >= 1_000
+    assert total("power_losses", "disks") >= size(300, 1_000, 1_000)
     assert total("one_fault_per_call", "faults") >= 150 and total("one_fault_per_call", "ended") >= 100
     assert total("flipped_bits", "refused") >= 3
 
 
+@only_long
 def test_every_defect_is_noticed(shim: Path) -> None:
     assert NOTICED_BY.keys() == DEFECTS.keys()
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from faults.disk.shim import FAILING, FULL, HANG, SYNC, WRITE, build
 from support.daemons import Cluster, Node, client, lead, level, report
+from support.marks import only_long
 from support.real_node import RealNode
 from support.waiting import eventually
 
@@ -36,19 +37,25 @@ def fail(switch: Path, kinds: int, fault: int) -> None:
     os.rename(switch.with_suffix(".new"), switch)
 
 
-@pytest.mark.parametrize(("fault", "remedy"), [(FULL, "make room"), (FAILING, "replace the disk")])
+@pytest.mark.parametrize(
+    ("fault", "remedy"), [pytest.param(FULL, "make room", marks=only_long), (FAILING, "replace the disk")]
+)
 def test_a_failing_disk_is_named_and_the_others_go_on(shim: Path, fault: int, remedy: str) -> None:
     cluster = Cluster(3, PORT)
     n1, switch = cluster["n1"], cluster.directory / "switch"
     cluster.environment |= with_shim(shim, n1.data_dir, switch)  # the others' stores are elsewhere
     with cluster:
         cluster.promote("n1")
-        with client(cluster, timeout_s=20) as writer:
+        with client(cluster) as writer:
             first = writer.put(b"before", b"1")
             fail(switch, WRITE, fault)
-            with pytest.raises(FoodError), client(cluster, "n1", timeout_s=1) as other:
-                other.put(b"under way", b"")
-            eventually("no reason was given", lambda: n1.exiting)
+
+            def write() -> str | None:
+                with pytest.raises(FoodError), client(cluster, "n1", timeout_s=1) as other:
+                    other.put(b"under way", b"")
+                return n1.exiting
+
+            eventually("its reason", write)
             assert "saving failed" in str(n1.exiting) and str(n1.data_dir / "food.db") in str(n1.exiting)
             assert remedy in str(n1.exiting)
             n1.kill()
@@ -57,7 +64,7 @@ def test_a_failing_disk_is_named_and_the_others_go_on(shim: Path, fault: int, re
             writer.put(b"after", b"2")
             switch.unlink()
             n1.start()
-            level(cluster, within_s=20)
+            level(cluster)
             assert not list(n1.data_dir.glob("set-aside-*"))
 
 
@@ -95,7 +102,7 @@ def overwrite(path: Path, at: int, data: bytes) -> None:
 
 def wait_until_replaced(cluster: Cluster, node: Node, stores: int) -> None:
     """The store was quarantined, and the node has everything again, as a learner."""
-    eventually("it is no learner", lambda: "learner" in report(node).get("self", {}).get("why", ""))
+    eventually("it is a learner", lambda: "learner" in report(node).get("self", {}).get("why", ""))
     level(cluster)
     assert len(list(node.data_dir.glob("set-aside-*/food.db"))) == stores
 
@@ -119,7 +126,7 @@ def test_a_damaged_store_is_quarantined_and_replaced_from_the_others(cluster: Cl
         n3.start()
         for number in range(10):
             writer.put(b"%d" % number, bytes(50_000))
-        eventually("no reason was given", lambda: n3.exiting)
+        eventually("its reason", lambda: n3.exiting)
         assert "saving failed" in str(n3.exiting) and "malformed" in str(n3.exiting), n3.exiting
         n3.kill()
         n3.start()

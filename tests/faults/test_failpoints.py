@@ -1,14 +1,13 @@
 """Real agents, guardians and daemons die or fail at every point of the table in failpoints.py, under load.
 
 No acknowledged write is lost or applied twice, and no read is stale. No other process dies, the next start succeeds, no
-process, lock or score is left, and the three nodes have equal states. FOOD_LONG=yes takes all points of the table;
-`tests/faults/failpoints` reaches them many times and at random calls.
+process, lock or score is left, and the three nodes have equal states. The plain run has a point of each kind, the long
+run also a third of the others, and a release all. `tests/faults/failpoints` reaches them often, and at random calls.
 """
 
 from __future__ import annotations
 
 import importlib
-import os
 import runpy
 from collections.abc import Iterator
 from types import SimpleNamespace
@@ -17,16 +16,47 @@ import pytest
 from faults.failpoints import BY_NAME, EXTERNAL, POINTS, Point, arm
 from support.clone import Clone, launched
 from support.external_node import ExternalNode
+from support.long import SEED
+from support.marks import only_long, only_release
 from support.paths import AGENT
 from support.waiting import eventually
 
 from food.guardian import locks
 
-LONG = os.environ.get("FOOD_LONG") == "yes"  # tests/run --long
+PLAIN = {
+    "daemon-publish-before-die",
+    "daemon-commit-after-die",
+    "daemon-cut-tail-after-die",
+    "daemon-life-after-die",
+    "daemon-promise-before-die",
+    "daemon-promoted-after-die",
+    "daemon-stage-before-die",
+    "daemon-set-aside-before-die",
+    "daemon-members-row-after-die",
+    "guardian-detach-before-die",
+    "guardian-delete-score-after-die",
+    "guardian-stop-score-before-die",
+    "guardian-take-over-after-die",
+    "guardian-forked-before-parent",
+    "agent-terminate-after-die",
+    "agent-promoting-before-late",
+    "foodctl-members-before-die",
+    "daemon-acknowledge-after-both",
+    "daemon-backup-commit-before-all",
+    "daemon-commit-before-sqlite-SQLITE_IOERR",
+    "daemon-first-part-before-zmq-EAGAIN",
+    "daemon-lose-publish-before-skip",
+    "guardian-spawn-before-os-EAGAIN",
+    "guardian-adopt-before-die",
+    "guardian-forget-after-die",
+}
 
 
-def chosen(points: list[Point]) -> list[Point]:
-    return [point for point in points if point.brief or LONG]
+def chosen(points: list[Point]) -> list[object]:
+    def depth(number: int, point: Point) -> object:
+        return () if point.name in PLAIN else only_long if (number + SEED) % 3 == 0 else only_release
+
+    return [pytest.param(point, id=point.name, marks=depth(number, point)) for number, point in enumerate(points)]
 
 
 class Clones:
@@ -59,6 +89,7 @@ def test_every_point_is_a_function_that_ships() -> None:
     agent = SimpleNamespace(**runpy.run_path(str(AGENT)))
     missing = [point.name for point in BY_NAME.values() if not _there(point, agent)]
     assert not missing, f"moved or renamed: {missing}"
+    assert BY_NAME.keys() >= PLAIN
 
 
 def _there(point: Point, agent: object) -> bool:
@@ -69,7 +100,7 @@ def _there(point: Point, agent: object) -> bool:
     return callable(owner)
 
 
-@pytest.mark.parametrize("point", chosen(POINTS), ids=lambda point: point.name)
+@pytest.mark.parametrize("point", chosen(POINTS))
 def test_a_point(clones: Clones, point: Point) -> None:
     clones.get().run(point)
 
@@ -92,7 +123,7 @@ def unit(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExternalNode]:
     found.close()
 
 
-@pytest.mark.parametrize("point", chosen(EXTERNAL), ids=lambda point: point.name)
+@pytest.mark.parametrize("point", chosen(EXTERNAL))
 def test_a_point_outside_pacemaker(unit: ExternalNode, point: Point) -> None:
     """Something dies while a daemon is adopted or released, or while a new guardian clears up. The next start works.
     No data is lost."""

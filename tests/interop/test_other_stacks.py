@@ -16,7 +16,7 @@ import signal
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from itertools import count
+from itertools import count, product
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote
@@ -27,14 +27,14 @@ from support.certificates import issue
 from support.daemons import Cluster, lead
 from support.gateways import Endpoint, Gateway
 from support.http2_wire import prefixed
-from support.marks import only_long
+from support.marks import only_long, only_release
 from support.paths import ROOT
 from support.stacks import Route
 from support.waiting import eventually
 
 from food.gateway.messages import SCHEMAS, decode, encode, to_json
 
-pytestmark = only_long  # it needs the network, and starts thousands of clients
+pytestmark = only_long  # it starts thousands of clients
 ROUTES = "direct", "tls", "nginx", "haproxy"
 PAGE = ROOT / "food" / "gateway" / "HTTP.md"
 ROUNDS = count(1_000)
@@ -47,6 +47,12 @@ AS_3_5 = {
     "put 5 MB with gzip": ("grpc", 8),
     "gRPC with broken gzip": ("grpc", 13),
 }
+
+
+def on_routes(*clients):
+    """Each client on each route. The long run takes one route for each, and leaves out grpc-js, which needs npm."""
+    in_long = {("grpcio", "haproxy"), ("curl", "nginx"), ("curl-http2", "tls"), ("nghttp", "direct")}
+    return [pytest.param(*pair, marks=() if pair in in_long else only_release) for pair in product(clients, ROUTES)]
 
 
 class Side(NamedTuple):
@@ -229,8 +235,7 @@ GRPC_DIFFERENCES = {
 }
 
 
-@pytest.mark.parametrize("route", ROUTES)
-@pytest.mark.parametrize("library", ["grpcio", "grpc-js"])
+@pytest.mark.parametrize(("library", "route"), on_routes("grpcio", "grpc-js"))
 def test_grpcs_libraries(food, etcd, library, route, pytestconfig):
     client = stacks.grpcio
     if library == "grpc-js":
@@ -363,8 +368,7 @@ def outcome_of(request, status, headers, body):
     return status, words(lines[0].get("message", "")) if lines and type(lines[0]) is dict else ""
 
 
-@pytest.mark.parametrize("route", ROUTES)
-@pytest.mark.parametrize("program", CLIENTS)
+@pytest.mark.parametrize(("program", "route"), on_routes(*CLIENTS))
 def test_programs_for_http(food, etcd, program, route):
     client, version = CLIENTS[program]
 

@@ -29,7 +29,7 @@ RELEASED = "6071b96"
 
 
 def foodctl(node: Node, *words: str) -> int:
-    return main(["--endpoints", node.endpoint, "--timeout", "20", *words])
+    return main(["--endpoints", node.endpoint, "--timeout", "60", *words])
 
 
 def content(file: Path) -> tuple[About, dict[bytes, tuple[bytes, int]]]:
@@ -65,6 +65,8 @@ def test_a_backup_under_load_has_every_key_as_it_was_at_its_revision(cluster: Cl
         assert begun.wait(300), "a busy machine writes fifty keys a second"
         for number in range(3):
             assert foodctl(cluster["n2"], "backup", str(tmp_path / str(number))) == 0
+        before = len(history)
+        eventually("writes go on", lambda: len(history) > before + 1)
     finally:
         ended.set()
         thread.join()
@@ -80,6 +82,7 @@ def test_a_backup_under_load_has_every_key_as_it_was_at_its_revision(cluster: Cl
     assert about.revision < history[-1][0], "writes went on"
 
 
+@only_long
 def test_a_backup_and_a_node_that_catches_up_do_not_disturb_each_other(tmp_path: Path) -> None:
     """The limits are so small that the node needs a snapshot."""
     environment = {"FOOD_LOG_DIRECTORY": str(tmp_path)}
@@ -140,8 +143,8 @@ def test_a_lost_cluster_is_restored_and_no_revision_is_seen_twice(
 
 def ready(cluster: Cluster, keys: int = 0) -> dict[bytes, bytes]:
     """Promotes n1, and writes so many keys."""
-    cluster.promote("n1", 60)
-    eventually("the log's version does not rise", lambda: report(cluster["n1"]).get("revision"))
+    cluster.promote("n1")
+    eventually("the log's version rises", lambda: report(cluster["n1"]).get("revision"))
     rows = [(b"%06d" % number, b"\xff" * (number % 2) + b'"value" %d' % number * 10) for number in range(keys)]
     with Client(cluster.endpoints, 60, key_file=str(cluster.key_file)) as writer:  # there may be two clusters
         for first in range(0, keys, 100):
@@ -150,7 +153,7 @@ def ready(cluster: Cluster, keys: int = 0) -> dict[bytes, bytes]:
 
 
 def keys_in(cluster: Cluster) -> dict[bytes, bytes]:
-    with client(cluster, timeout_s=60) as reader:
+    with client(cluster) as reader:
         return {item.key: item.value for item in reader.export().items}
 
 
@@ -201,18 +204,18 @@ def test_a_restore_outlasts_a_failover_and_is_finished_after_it_was_killed(tmp_p
     with Cluster(1, PORT) as old:
         rows = ready(old, 40_000)
         assert shell(f"{command(old)} backup {tmp_path / 'backup'}").returncode == 0
-    with Cluster(3, PORT) as new, client(new, timeout_s=60) as reader:
+    with Cluster(3, PORT) as new, client(new) as reader:
         ready(new)
         line = f"{command(new)} restore {tmp_path / 'backup'}"
         with subprocess.Popen(shlex.split(line)) as first:
-            eventually("it does not begin", lambda: reader.count() > 1_000)
+            eventually("it begins", lambda: reader.count() > 1_000)
             first.kill()
         before = reader.count()
         assert before < len(rows) - 10_000
         rows[b"000000"] = b"newer"
         reader.put(b"000000", b"newer")
         with subprocess.Popen(shlex.split(f"{line} --output json"), stdout=subprocess.PIPE) as second:
-            eventually("it does not go on", lambda: reader.count() > before + 2_000, 120)
+            eventually("it goes on", lambda: reader.count() > before + 2_000, 120)
             new["n1"].kill()
             assert second.poll() is None
             lead(new)

@@ -8,18 +8,20 @@ import re
 import ssl
 import subprocess
 import sys
+import time
 from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from tempfile import TemporaryFile
 
 import pytest
 from support.certificates import issue
 from support.daemons import Cluster
-from support.gateways import Gateway, gateways
-from support.marks import only_long
+from support.gateways import ETCDCTL_ENVIRONMENT, Gateway, gateways
+from support.marks import only_long, only_release
 from support.paths import ROOT
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 ETCD = "127.0.2.1:23792"
 PEER = "http://127.0.2.1:23793"
@@ -235,7 +237,8 @@ SAME = {
     "CLIENT put app/b 1": "0\nOK",
     "CLIENT put app/b 2": DENIED,
 }
-WATCH_S = 1.5  # a watch goes on until it is ended
+WATCH_S = 0.3  # a watch goes on until it is ended, so long after its first output
+COMPACTED = "watch --rev=5 a"  # which ends by itself
 # What differs from one cluster to the next, or takes another time each time.
 DIFFERENT = (
     (r"0xc[0-9a-f]+", "POINTER"),
@@ -266,14 +269,18 @@ class Side:
         words = words.replace("CLIENT", "--cacert=ca.pem --cert=client.pem --key=client.key")
         argv = ["etcdctl", f"--endpoints={where}", *re.findall(r'""|\S+', words.replace("LEASE", self.lease))]
         argv = ["" if word == '""' else word for word in argv]
-        if argv[2] in ("watch", "elect"):
-            argv = ["timeout", "-s", "INT", str(WATCH_S), *argv]
-        environment = {**os.environ, "ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "20s"}  # which bounds a login, too
-        given = given.replace(r"\n", "\n")
-        done = subprocess.run(
-            argv, input=given, capture_output=True, text=True, env=environment, cwd=self.certificates, check=False
-        )
-        text = f"{done.returncode}\n{done.stdout}{done.stderr}"
+        with TemporaryFile("w+") as out:
+            files = {"stdin": subprocess.PIPE, "stdout": out, "stderr": subprocess.PIPE}
+            process = subprocess.Popen(
+                argv, text=True, env=os.environ | ETCDCTL_ENVIRONMENT, cwd=self.certificates, **files
+            )
+            if argv[2] in ("watch", "elect") and command != COMPACTED:
+                eventually(command, lambda: os.fstat(out.fileno()).st_size or process.poll() is not None)
+                time.sleep(WATCH_S)
+                process.terminate()
+            _, errors = process.communicate(given.replace(r"\n", "\n"))
+            out.seek(0)
+            text = f"{process.returncode}\n{out.read()}{errors}"
         if granted := re.search(r"lease (\w+) granted", text):
             self.lease = granted[1]
         for pattern, same in DIFFERENT:
@@ -288,7 +295,7 @@ class Side:
         """By JSON, with the certificate of `client`."""
         tls = ssl.create_default_context(cafile=self.certificates / "ca.pem")
         tls.load_cert_chain(self.certificates / "client.pem", self.certificates / "client.key")
-        with closing(http.client.HTTPSConnection(self.with_tls, timeout=30, context=tls)) as connection:
+        with closing(http.client.HTTPSConnection(self.with_tls, timeout=PATIENCE_S, context=tls)) as connection:
             connection.request(verb, path, body)
             response = connection.getresponse()
             return response.status, response.read().decode()
@@ -314,7 +321,7 @@ def etcd(tmp_path: Path) -> Iterator[Side]:
 def cluster() -> Iterator[Cluster]:
     with Cluster(1, 19_990) as cluster:
         del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
-        cluster.promote("n1", 60)
+        cluster.promote("n1")
         yield cluster
 
 
@@ -362,7 +369,7 @@ def test_etcdctl_prints_the_same_with_users(etcd: Side, food_with_tls: Side) -> 
     assert status == 400 and "CommonName of client" in text
 
 
-@only_long  # tests/run installs tooz only then
+@only_release  # tests/run installs tooz only then
 def test_toozs_own_tests_have_the_same_results(etcd: Side, food: Side) -> None:
     (url,) = re.findall(r"`backend_url = (\S+)`", (ROOT / "food" / "gateway" / "README.md").read_text())
 

@@ -12,14 +12,13 @@ from typing import Any
 import zmq
 from support.daemons import Cluster, client, lead, report
 from support.paths import ROOT
-from support.waiting import eventually
+from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 
 from food.shared.codec import pack, unpack
 
 PAGE = (ROOT / "food/client/WIRE.md").read_text()
 PROGRAMS = re.findall(r"```python\n(.*?)```", (ROOT / "food/client/PYTHON.md").read_text(), re.S)
 PORT = 20_040
-ANSWER_MS = 5_000
 
 
 def frame_of(request: list[Any]) -> bytes:
@@ -33,7 +32,7 @@ def test_the_exchange_is_what_daemons_answer(cluster: Cluster) -> None:
     exchange = [(ast.literal_eval(request), ast.literal_eval(reply)) for request, reply in found]
     assert len(exchange) >= 5
     assert f"`{frame_of(exchange[1][0]).hex(' ')}`" in PAGE
-    eventually("the members have not told each other what they know", lambda: report(cluster["n1"])["revision"] == 1)
+    eventually("the members have told each other what they know", lambda: report(cluster["n1"])["revision"] == 1)
     with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
         socket.setsockopt(zmq.LINGER, 0)
         cluster.connect(socket, f"tcp://{cluster['n1'].endpoint}")
@@ -42,7 +41,7 @@ def test_the_exchange_is_what_daemons_answer(cluster: Cluster) -> None:
             if request[1] == "w" and request[2][0] == shown:
                 request[2][0] = session
             socket.send(frame_of(request))
-            assert socket.poll(ANSWER_MS), f"no answer to {request}"
+            assert socket.poll(PATIENCE_MS), f"no answer to {request}"
             answer = unpack(socket.recv(), 1 << 20)
             if not session:
                 session, answer[2] = answer[2], shown
@@ -50,7 +49,7 @@ def test_the_exchange_is_what_daemons_answer(cluster: Cluster) -> None:
 
 
 def test_the_python_example_runs(cluster: Cluster) -> None:
-    eventually("the members have not told each other what they know", lambda: report(cluster["n1"])["revision"] == 1)
+    eventually("the members have told each other what they know", lambda: report(cluster["n1"])["revision"] == 1)
     example = printed = PROGRAMS[0]
     for shown, real in (
         ('["n1:10001", "n2:10001", "n3:10001"]', repr(cluster.endpoints)),
@@ -98,7 +97,7 @@ class Program:
 def test_the_cron_runs_on_one_machine(cluster: Cluster) -> None:
     with Program(cluster, PROGRAMS[1], "echo", "done") as one, Program(cluster, PROGRAMS[1], "echo", "done") as other:
         with client(cluster) as food:
-            eventually("the job did not run", lambda: food.get("cron/last"))
+            eventually("the job has run", lambda: food.get("cron/last"))
             first = food.get("cron/leader")
             assert first
         assert sorted([one.rest(), other.rest()]) == ["", "done\n"]
@@ -120,7 +119,7 @@ def test_the_settings_are_always_new(cluster: Cluster) -> None:
 def test_the_work_is_done_once(cluster: Cluster) -> None:
     jobs = [f"letter {number}" for number in range(10)]
     with Program(cluster, PROGRAMS[3], *jobs) as adding:
-        assert adding.process.wait(30) == 0
+        assert adding.process.wait(PATIENCE_S) == 0
     with Program(cluster, PROGRAMS[3]) as one, Program(cluster, PROGRAMS[3]) as other, client(cluster) as food:
-        eventually("jobs are left", lambda: food.count("mail/") == 0)
+        eventually("no job is left", lambda: food.count("mail/") == 0)
         assert sorted((one.rest() + other.rest()).splitlines()) == [f"sending {job}" for job in jobs]

@@ -14,7 +14,7 @@ from contextlib import closing
 import pytest
 from support.certificates import issue, revoke
 from support.gateways import Endpoint
-from support.marks import only_long
+from support.marks import only_long, only_release
 from support.paths import ROOT
 from support.real_node import ADDRESS, RealNode
 from support.waiting import eventually
@@ -36,15 +36,15 @@ def run(*argv, user=None):
 
 
 def etcdctl(url, *words, user=None):
-    return run("etcdctl", f"--endpoints={url}", "--command-timeout=10s", *words, user=user)
+    return run("etcdctl", f"--endpoints={url}", "--command-timeout=60s", "--dial-timeout=60s", *words, user=user)
 
 
 def curl(url, *words, user=None):
-    return run("curl", "-sSkg", "--max-time", "10", f"{url}/v3/kv/put", "-d", '{"key":"YQ=="}', *words, user=user)
+    return run("curl", "-sSkg", "--max-time", "60", f"{url}/v3/kv/put", "-d", '{"key":"YQ=="}', *words, user=user)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to be nobody")
-@pytest.mark.parametrize("local", ["group", "certificate"])
+@pytest.mark.parametrize("local", ["group", pytest.param("certificate", marks=only_long)])
 def test_nobody_is_refused(local, tmp_path):
     issue(tmp_path, f"{ADDRESS},IP:::1")
     files = {"etcd_cert": tmp_path / "node.pem", "etcd_key": tmp_path / "node.key", "etcd_ca": tmp_path / "ca.pem"}
@@ -63,7 +63,7 @@ def test_nobody_is_refused(local, tmp_path):
                     assert "user nobody is not in the group" in said
             else:
                 for place in (url, url.replace("https", "http")):
-                    hasty = ("--insecure-skip-tls-verify", "--command-timeout=500ms")
+                    hasty = ("--insecure-skip-tls-verify", "--command-timeout=500ms", "--dial-timeout=500ms")
                     assert "Error: " in etcdctl(place, *hasty, *PUT, user="nobody")
                     assert curl(place, user="nobody").startswith("curl: (")
             assert node.report()["revision"] == revision
@@ -77,7 +77,7 @@ def test_metrics_need_no_etcd_port(tmp_path):
     with closing(RealNode(tmp_path)) as node:
         node.up(**parameters(metrics_port=METRICS))
         pages = Endpoint(f"{ADDRESS}:{METRICS}")
-        eventually("no health page", pages.ready)
+        eventually("the health page", pages.ready)
         assert "food_primary 1.0" in pages.get("/metrics")[1]
         assert "use etcd_port" in pages.call("kv/put", key=b"a")["message"]
         listening = run("ss", "-Hltnp")
@@ -112,7 +112,7 @@ class Site(http.server.BaseHTTPRequestHandler):
         self.wfile.write(PAGE.encode())
 
 
-@only_long
+@only_release
 @pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium")
 def test_a_web_page_cannot_use_food_dev(tmp_path):
     def browse(url):
@@ -135,7 +135,7 @@ def test_a_web_page_cannot_use_food_dev(tmp_path):
     site, food = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Site), Endpoint(f"127.0.0.1:{PORT}")
     threading.Thread(target=site.serve_forever, daemon=True).start()
     try:
-        eventually("food dev does not come up", food.ready)
+        eventually("food dev comes up", food.ready)
         browse(f"http://page.test:{site.server_port}/")
         assert 'food_etcd_refusals_total{reason="origin"} 3.0' in food.get("/metrics")[1]
         assert "kvs" not in food.call("kv/range", key=b"a")

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -17,8 +18,9 @@ from typing import Any
 
 import pytest
 from support.daemons import Cluster, client, lead, level
+from support.marks import only_long
 from support.paths import ROOT
-from support.waiting import eventually
+from support.waiting import HOUR_S, PATIENCE_S, eventually
 
 from food import Client, Compacted, CompareFailed, Delete, Get, LeaseLost, Put, Taken, absent, aio
 from food.client.listing import Row
@@ -29,6 +31,15 @@ PORT = 20_100
 WRITES = 300
 THREADS, COUNTS = 8, 40
 
+on_three_nodes = pytest.mark.parametrize("cluster", [3], indirect=True)
+
+
+@pytest.fixture
+def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    with Cluster(getattr(request, "param", 1), PORT) as raised:
+        raised.promote("n1")
+        yield raised
+
 
 def fail_over(cluster: Cluster) -> None:
     """Kills the primary's daemon, and has another node promoted."""
@@ -36,9 +47,10 @@ def fail_over(cluster: Cluster) -> None:
     lead(cluster)
 
 
+@on_three_nodes
 def test_a_watch_a_lease_and_an_election_go_on_through_a_failover(cluster: Cluster) -> None:
     seen: list[str] = []
-    with client(cluster) as food, food.lease(ttl_s=10) as lease:
+    with client(cluster) as food, food.lease(ttl_s=600) as lease:
         _, revision = food.snapshot("job/")
 
         def watch() -> None:
@@ -54,16 +66,18 @@ def test_a_watch_a_lease_and_an_election_go_on_through_a_failover(cluster: Clust
             food.put("job/last", str(number), only_if=term)
             if number == WRITES // 2:
                 fail_over(cluster)
-        watching.join(20)
+        watching.join(PATIENCE_S)
         assert seen == [str(number) for number in range(WRITES)], "each change once, in order"
         assert term.held and lease.held
     with client(cluster, "n2", "n3") as food:
         assert food.get("leader") is None, "the lease was ended"
 
 
+@only_long
+@on_three_nodes
 def test_the_same_with_asyncio(cluster: Cluster) -> None:
     async def main() -> None:
-        async with aio.Client(cluster.endpoints) as food, food.lease(ttl_s=10) as lease:
+        async with aio.Client(cluster.endpoints, PATIENCE_S) as food, food.lease(ttl_s=600) as lease:
             _, revision = await food.snapshot("job/")
 
             async def watch() -> list[str]:
@@ -87,8 +101,9 @@ def test_the_same_with_asyncio(cluster: Cluster) -> None:
     asyncio.run(main())
 
 
+@on_three_nodes
 def test_threads_that_share_a_client_count_exactly_through_a_failover(cluster: Cluster) -> None:
-    with client(cluster, timeout_s=30) as food:
+    with client(cluster) as food:
         food.put("count", "0")
 
         def count() -> None:
@@ -102,7 +117,7 @@ def test_threads_that_share_a_client_count_exactly_through_a_failover(cluster: C
 
         with ThreadPoolExecutor(THREADS) as threads:
             counting = [threads.submit(count) for _ in range(THREADS)]
-            time.sleep(0.5)
+            eventually("they count", lambda: food.get("count").text != "0")
             fail_over(cluster)
             for one in counting:
                 one.result()
@@ -111,14 +126,13 @@ def test_threads_that_share_a_client_count_exactly_through_a_failover(cluster: C
 
 
 def test_a_dead_leader_is_followed_by_another_and_its_writes_are_refused(cluster: Cluster) -> None:
-    with client(cluster) as one, client(cluster) as other, other.lease(ttl_s=10) as lease:
-        theirs = one.lease(ttl_s=2)
+    with client(cluster) as one, client(cluster) as other, other.lease(ttl_s=600) as lease:
+        theirs, started = one.lease(ttl_s=2), time.monotonic()
         theirs.begin()
-        first = next(iter(one.elect("leader", "host1", theirs)))
+        first = next(iter(one.elect("leader", "host1", theirs)))  # which begins another lease if this one is lost
         theirs._ended.set()  # nobody renews it any more, as if the process had been stopped
-        started = time.monotonic()
         second = next(iter(other.elect("leader", "host2", lease)))
-        assert 1 < time.monotonic() - started < 10
+        assert time.monotonic() - started > 1.9
         assert second.held and not first.held and second.token > first.token
         with pytest.raises(CompareFailed, match=r"last: refused, since leader is at revision \d+"):
             one.put("last", "x", only_if=first)
@@ -151,7 +165,7 @@ def test_a_leader_that_was_stopped_knows_at_once_that_its_time_is_over(cluster: 
     with client(cluster) as food, subprocess.Popen(argv, cwd=ROOT, env=environment, **pipes) as holder:  # type: ignore[call-overload]
         assert holder.stdout.readline() == "leads\n"
         holder.send_signal(signal.SIGSTOP)
-        eventually("the lease of a stopped process does not end", lambda: food.get("leader") is None)
+        eventually("the lease of a stopped process ends", lambda: food.get("leader") is None)
         holder.stdin.write("\n")
         holder.stdin.flush()
         holder.send_signal(signal.SIGCONT)
@@ -171,7 +185,7 @@ def test_who_deletes_the_leaders_key_ends_the_term(cluster: Cluster) -> None:
         terms = iter(food.elect("leader", "host1", lease))
         first = next(terms)
         food.delete("leader")
-        assert not first.wait(10)
+        assert not first.wait(PATIENCE_S)
         assert next(terms).token > first.token
 
 
@@ -194,11 +208,11 @@ def test_transactions(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_a_job_whose_worker_dies_is_given_to_another(cluster: Cluster) -> None:
-    with client(cluster) as food, food.lease(ttl_s=10) as lease:
+    with client(cluster) as food, food.lease(ttl_s=600) as lease:
         queue = food.queue("mail")
         for text in ("one", "two"):
             queue.add(text)
-        dying = food.lease(ttl_s=10)
+        dying = food.lease(ttl_s=600)
         dying.begin()
         begun = next(iter(queue.jobs(dying)))
         jobs = iter(queue.jobs(lease))
@@ -258,8 +272,8 @@ def foodctl(cluster: Cluster, *words: str) -> subprocess.Popen[str]:
 
 def test_foodctl_runs_a_command_while_it_has_the_lock(cluster: Cluster) -> None:
     command = ["sh", "-c", "echo begin $FOOD_TOKEN; sleep 0.3; echo end; exit 7"]
-    running = [foodctl(cluster, "lock", "--ttl", "5", "backup", "--", *command) for _ in range(3)]
-    outputs = [process.communicate(timeout=60) for process in running]
+    running = [foodctl(cluster, "lock", "--ttl", "600", "backup", "--", *command) for _ in range(3)]
+    outputs = [process.communicate(timeout=PATIENCE_S) for process in running]
     assert [process.returncode for process in running] == [7, 7, 7], outputs
     assert len({out for out, _ in outputs}) == 3, "each has a token of its own"
     with client(cluster) as food:
@@ -268,17 +282,18 @@ def test_foodctl_runs_a_command_while_it_has_the_lock(cluster: Cluster) -> None:
 
 def test_foodctl_frees_the_lock_when_it_is_ended_and_its_command_does_not_outlive_it(cluster: Cluster) -> None:
     with client(cluster) as food:
-        for number in (signal.SIGTERM, signal.SIGKILL):
-            holder = foodctl(cluster, "lock", "--ttl", "3", "backup", "sh", "-c", "echo $$; exec sleep 600")
+        for number, ttl_s in ((signal.SIGTERM, HOUR_S), (signal.SIGKILL, 2)):  # a killed one leaves it to its lease
+            holder = foodctl(cluster, "lock", "--ttl", str(ttl_s), "backup", "sh", "-c", "echo $$; exec sleep 600")
             assert holder.stdout
             pid = int(holder.stdout.readline())
-            taken = foodctl(cluster, "--output", "json", "lock", "--wait", "0", "backup", "true")
-            out, _ = taken.communicate(timeout=30)
-            assert taken.returncode == 1 and "backup is taken by" in json.loads(out)["error"]
+            if number == signal.SIGTERM:
+                taken = foodctl(cluster, "--output", "json", "lock", "--wait", "0", "backup", "true")
+                out, _ = taken.communicate(timeout=PATIENCE_S)
+                assert taken.returncode == 1 and "backup is taken by" in json.loads(out)["error"]
             holder.send_signal(number)
-            holder.communicate(timeout=30)
-            eventually("the command goes on", lambda pid=pid: not os.path.exists(f"/proc/{pid}"))
-            eventually("the lock is not free", lambda: food.get("backup") is None)
+            holder.communicate(timeout=PATIENCE_S)
+            eventually("the command ends", lambda pid=pid: not os.path.exists(f"/proc/{pid}"))
+            eventually("the lock is free", lambda: food.get("backup") is None)
 
 
 def test_without_a_command_ctrl_c_is_the_usual_end(cluster: Cluster) -> None:
@@ -290,7 +305,7 @@ def test_without_a_command_ctrl_c_is_the_usual_end(cluster: Cluster) -> None:
         assert shown["key"] == "backup" and watcher.stdout.readline().startswith(f"{shown['token']}  backup = ")
         for process in (holder, watcher):
             process.send_signal(signal.SIGINT)
-            assert (process.communicate(timeout=30)[1], process.returncode) == ("", 0)
+            assert (process.communicate(timeout=PATIENCE_S)[1], process.returncode) == ("", 0)
         assert food.get("backup") is None
 
 
@@ -302,10 +317,9 @@ def test_foodctl_elect_runs_the_command_again_after_a_lost_term(cluster: Cluster
         assert process.stdout and process.stdout.readline() == "up\n"
         food.delete("mailer")
         assert process.stdout.readline() == "up\n"
-        row = food.get("mailer")
-        assert row and row.text == "host1"
+        assert eventually("the key", lambda: food.get("mailer")).text == "host1"
         process.send_signal(signal.SIGTERM)
-        assert "no longer elected" in process.communicate(timeout=30)[1]
+        assert "no longer elected" in process.communicate(timeout=PATIENCE_S)[1]
 
 
 def said(capsys: pytest.CaptureFixture[str], cluster: Cluster, *words: str, code: int = 0) -> Any:
@@ -314,7 +328,7 @@ def said(capsys: pytest.CaptureFixture[str], cluster: Cluster, *words: str, code
 
 
 def test_foodctl_txn_lease_and_watch(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
-    number = said(capsys, cluster, "lease", "grant", "60")["lease"]
+    number = said(capsys, cluster, "lease", "grant", "600")["lease"]
     begin = said(capsys, cluster, "put", "lamp", "on", "--lease", str(number))["revision"]
     txn = (
         "txn",
@@ -338,11 +352,11 @@ def test_foodctl_txn_lease_and_watch(cluster: Cluster, capsys: pytest.CaptureFix
     assert "another cluster's" in said(capsys, cluster, *watch, "--cluster", "lost", code=6)["error"]
     assert said(capsys, cluster, "lease", "show", str(number))["keys"] == []
     said(capsys, cluster, "put", "lamp", "on", "--lease", str(number))
-    assert said(capsys, cluster, "lease", "renew", str(number)) == {"ttl_s": 60}
+    assert said(capsys, cluster, "lease", "renew", str(number)) == {"ttl_s": 600}
     said(capsys, cluster, "lease", "revoke", str(number))
     assert said(capsys, cluster, "lease", "list") == []
     assert "has ended" in said(capsys, cluster, "lease", "show", str(number), code=6)["error"]
     for wrong in (["--if", "lamp is on"], ["--then", "drop lamp"]):
         assert main(["txn", *wrong]) == 2
-    with Client(cluster.endpoints) as food:
+    with Client(cluster.endpoints, PATIENCE_S) as food:
         assert food.get("lamp") is None

@@ -16,18 +16,23 @@ import subprocess
 import sys
 import time
 from contextlib import closing
+from functools import partial
+from itertools import count
 from typing import Any
 
 import pytest
 import zmq
-from support.daemons import Cluster, Node, ask, client, lead, level, recovered, report
-from support.load_process import Load, judge
+from support.daemons import Cluster, Node, ask, client, lead, level, on_disk, recovered, report
+from support.load_process import Load
+from support.long import SEED
+from support.marks import only_long
 from support.paths import ROOT, SUPPORT
 from support.tampering import tamper
-from support.waiting import eventually
+from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 
 from food.client.errors import CompareFailed, FoodError
 from food.client.listing import Item, Row
+from food.core.durable import Recovered
 from food.daemon.store import Store
 from food.shared.codec import pack, unpack
 
@@ -55,7 +60,7 @@ def test_a_new_cluster_is_founded_written_and_moved() -> None:
             assert writer.range(b"", 10) == [Item(b"b", b"2", first + 1)]
             assert writer.put(b"c", b"3") == first + 3
         with client(cluster, "n1") as reader:
-            eventually("n1 does not follow", lambda: reader.get(b"c", stale=True) == Row(b"3", first + 3))
+            eventually("n1 follows", lambda: reader.get(b"c", stale=True) == Row(b"3", first + 3))
         level(cluster)
         found = report(cluster["n1"])
         assert found["primary"] == {"node": "n3", "endpoint": cluster["n3"].endpoint}
@@ -66,30 +71,28 @@ def test_a_new_cluster_is_founded_written_and_moved() -> None:
 def test_a_first_start_waits_for_every_node_by_name() -> None:
     with Cluster(3, PORT) as cluster:
         cluster["n3"].kill()
-        time.sleep(0.5)
         n1 = cluster["n1"]
-        eventually("n1 does not say whom it waits for", lambda: "waiting for n3" in n1.request("status")["status"])
+        eventually("n1 says whom it waits for", lambda: "waiting for n3" in n1.request("status")["status"])
         assert cluster["n1"].score is None
         refused = cluster["n1"].request("promote", timeout_ms=1_000)
         assert refused["rc"] == 1 and "n3" in refused["reason"]
 
 
 def test_moves_under_load_lose_nothing(cluster: Cluster) -> None:
-    with Load(cluster, 60) as load:
+    with Load(cluster) as load:
         for source, target in (("n1", "n2"), ("n2", "n3"), ("n3", "n1")):
-            time.sleep(0.7)
+            load.goes_on()
             assert cluster[source].request("demote")["rc"] == 0
             cluster.promote(target)
-        time.sleep(0.5)
-        judge(load.end(), 200)
+        load.judge()
 
 
 def test_kills_at_random_instants_lose_nothing(cluster: Cluster) -> None:
-    dice = random.Random()
+    dice = random.Random(SEED)
     primary = cluster["n1"]
-    with Load(cluster, 90) as load:
+    with Load(cluster) as load:
         for victims in ("primary", "backup", "all", "primary", "all", "primary and backup", "primary"):
-            time.sleep(dice.uniform(0.2, 0.8))
+            load.goes_on(dice.randrange(20, 100))
             backups = [node for node in cluster if node is not primary]
             dice.shuffle(backups)
             dead = {
@@ -109,8 +112,7 @@ def test_kills_at_random_instants_lose_nothing(cluster: Cluster) -> None:
                 node.start()
             if victims not in ("primary", "backup"):
                 primary = lead(cluster)
-        time.sleep(0.5)
-        judge(load.end(), 200)
+        load.judge()
     level(cluster)
 
 
@@ -136,13 +138,13 @@ def test_a_stopped_primary_neither_acknowledges_nor_serves_old_reads(cluster: Cl
             new = writer.put(b"key", b"new")
             n1.kill(signal.SIGCONT)
             answers: list[Any] = []
-            while len(answers) < 36 and asking.poll(4_000):
+            while len(answers) < 36 and asking.poll(PATIENCE_MS):
                 answers.append(unpack(asking.recv(), 1000))
             assert len(answers) == 36
             assert {status for _, status, _ in answers} <= {"not_primary", "unknown", "no_quorum"}
             assert writer.get(b"key") == Row(b"new", new)
-            eventually("n1 does not notice", lambda: n1.request("monitor")["rc"] == 9)
-            eventually("it keeps its score", lambda: n1.score is None)
+            eventually("n1 notices", lambda: n1.request("monitor")["rc"] == 9)
+            eventually("its score is gone", lambda: n1.score is None)
             assert n1.request("demote")["rc"] == 0 and n1.request("monitor")["rc"] == 0
             level(cluster)
             assert report(n1)["self"]["state_hash"] == report(cluster["n2"])["self"]["state_hash"]
@@ -165,10 +167,10 @@ def test_a_primary_that_is_cut_off_neither_acknowledges_nor_serves_old_reads() -
             assert report(n1)["role"] == "primary"
             write = [2, "w", pack([0, 0, 0, "put", b"key", b"lost"])]
             assert (ask(n1, write, within_ms=500) or [2, "nothing"])[1] in ("nothing", "unknown", "not_primary")
-            assert (ask(n1, [3, "r", ["get", b"key"]], within_ms=4_000) or [3, "nothing"])[1] == "no_quorum"
-            eventually("n1 does not offer its role", lambda: any(order.get("if_replaceable") for order in n1.orders))
+            assert (ask(n1, [3, "r", ["get", b"key"]]) or [3, "nothing"])[1] == "no_quorum"
+            eventually("n1 offers its role", lambda: any(order.get("if_replaceable") for order in n1.orders))
             cut.unlink()
-            eventually("n1 does not notice", lambda: n1.request("monitor")["rc"] == 9)
+            eventually("n1 notices", lambda: n1.request("monitor")["rc"] == 9)
             assert n1.request("demote")["rc"] == 0
             level(cluster)
             assert writer.get(b"key") == Row(b"new", new)
@@ -177,7 +179,7 @@ def test_a_primary_that_is_cut_off_neither_acknowledges_nor_serves_old_reads() -
 def test_a_deposed_primary_whose_role_stays_is_reported_as_failed(cluster: Cluster) -> None:
     cluster.promote("n2")  # as if Pacemaker's demote of n1 had been lost
     n1 = cluster["n1"]
-    eventually("n1 does not report itself", lambda: any("fail" in order for order in n1.orders))
+    eventually("n1 reports itself", lambda: any("fail" in order for order in n1.orders))
     failure = next(order["fail"] for order in n1.orders if "fail" in order)
     assert "superseded by n2" in failure
     assert n1.request("monitor")["rc"] == 9
@@ -209,8 +211,8 @@ def test_a_backup_that_was_down_for_long_catches_up_by_snapshot() -> None:
             for number in range(200):
                 writer.put(b"key %d" % number, b"x" * 100)
             cluster["n3"].start()
-            with Load(cluster, 60) as load:  # the snapshot is read out while writes go on
-                level(cluster, "n1", "n2", "n3", within_s=20) if load.end()["lost"] == 0 else pytest.fail("lost")
+            with Load(cluster) as load:  # the snapshot is read out while writes go on
+                load.judge()
             level(cluster)
             rows = writer.range(b"key ", 1000)
             assert len(rows) == 200
@@ -224,6 +226,7 @@ def test_a_backup_that_was_down_for_long_catches_up_by_snapshot() -> None:
         assert found.log.base.index > before and found.log.members and len(found.log.members.members) == 3
 
 
+@only_long
 def test_a_backup_killed_while_it_receives_a_snapshot_keeps_its_former_state() -> None:
     """The pieces that had arrived are discarded. Until then, the status says how many there are."""
     slow = {"PACE_BYTES_PER_MS": "3"}
@@ -232,7 +235,7 @@ def test_a_backup_killed_while_it_receives_a_snapshot_keeps_its_former_state() -
         with client(cluster) as writer:
             writer.put(b"first", b"x")
             level(cluster)
-            time.sleep(0.5)  # its tables follow the log after 50 ms
+            on_disk(cluster["n3"].data_dir, lambda found: found.state.rows)
             cluster["n3"].kill()
             for number in range(200):
                 writer.put(b"key %d" % number, b"x" * 100)
@@ -245,24 +248,12 @@ def test_a_backup_killed_while_it_receives_a_snapshot_keeps_its_former_state() -
         def halfway() -> bool:
             return len(found := states()) == 2 and all(" of 201 keys" in state for state in found)
 
-        eventually("n3 receives no snapshot, or nobody says so", halfway)
+        eventually("both say that n3 receives a snapshot", halfway)
         cluster["n3"].kill()
         found = recovered(cluster["n3"])
         assert list(found.state.rows) == [b"first"] and found.commit == found.log.last.index
         cluster["n3"].start()
-        level(cluster, within_s=60)
-
-
-def test_a_total_restart_loses_nothing(cluster: Cluster) -> None:
-    with client(cluster) as writer:
-        revisions = {b"%d" % number: writer.put(b"%d" % number, b"v") for number in range(100)}
-        for node in cluster:
-            node.kill()
-        for node in cluster:
-            node.start()
-        lead(cluster)
-        assert {row.key: row.revision for row in writer.range(b"", 1000)} == revisions
-        assert writer.put(b"more", b"") == max(revisions.values()) + 1
+        level(cluster)
 
 
 # --- Stores that must not vote ---
@@ -276,24 +267,29 @@ def damage(node: Node) -> None:
     path.write_bytes(data)
 
 
+@only_long
 def test_a_damaged_store_comes_back_as_a_learner_and_is_not_counted(cluster: Cluster) -> None:
     n1, n2, n3 = cluster
-    with client(cluster, timeout_s=3) as writer:
+    with client(cluster) as writer:
         for number in range(50):
             writer.put(b"%d" % number, b"v" * 5000)
         store = report(n3)["self"]["store"]
         n3.kill()
         damage(n3)
         n3.start()
-        eventually("the learner does not learn", lambda: report(n3).get("applied") == report(n1)["applied"])
+        eventually("the learner learns", lambda: report(n3).get("applied") == report(n1)["applied"])
         found = report(n3)
         assert found["self"]["store"] != store and "learner" in found["self"]["why"] and n3.score is None
         assert len(list(n3.data_dir.glob("set-aside-*/food.db"))) == 1
         n2.kill()
-        with pytest.raises(FoodError):
-            writer.put(b"alone", b"n1 and a learner are no majority")
+        with pytest.raises(FoodError), client(cluster, timeout_s=1.5) as alone:
+            alone.put(b"alone", b"n1 and a learner are no majority")
         n2.start()
         assert writer.put(b"again", b"v")
+
+
+def remembers(store: str, starts: int, found: Recovered) -> bool:
+    return store in found.remembers and found.remembers[store][0] == starts
 
 
 def test_a_rolled_back_store_is_quarantined(cluster: Cluster) -> None:
@@ -302,18 +298,20 @@ def test_a_rolled_back_store_is_quarantined(cluster: Cluster) -> None:
     shutil.copytree(n3.data_dir, n3.data_dir.with_name("copy"))
     for _ in range(2):
         n3.start()
-        eventually("n3 does not follow", lambda: report(n3).get("primary"))
-        time.sleep(1.0)  # until the others have asked it: what nobody saw, nobody remembers
+        eventually("n3 follows", lambda: report(n3).get("primary"))
+        store, starts = on_disk(n3.data_dir, lambda found: (found.member.store, found.starts - 1))  # less the copy's
+        for name in ("n1", "n2"):  # what nobody saw, nobody remembers
+            on_disk(cluster[name].data_dir, partial(remembers, store, starts))
         n3.kill()
     shutil.rmtree(n3.data_dir)
     n3.data_dir.with_name("copy").rename(n3.data_dir)
     n3.start()
     assert n3.process
-    assert n3.process.wait(10) == 1
-    eventually("no reason was given", lambda: n3.exiting)
+    assert n3.process.wait(PATIENCE_S) == 1
+    eventually("its reason", lambda: n3.exiting)
     assert "rolled back or copied" in (n3.exiting or "")
     n3.start()
-    eventually("it is no learner", lambda: "learner" in n3.request("status")["status"])
+    eventually("it is a learner", lambda: "learner" in n3.request("status")["status"])
     assert len(list(n3.data_dir.glob("set-aside-*/food.db"))) == 1
 
 
@@ -322,7 +320,7 @@ def test_a_store_whose_state_was_tampered_with_is_outvoted(cluster: Cluster) -> 
     n1, n2, n3 = cluster
     with client(cluster) as writer:
         writer.put(b"key", b"right")
-        time.sleep(1.5)  # until the state's tables have it
+        on_disk(n3.data_dir, lambda found: b"key" in found.state.rows)
         for number in range(50):
             writer.put(b"%d" % number, b"v")
         before = report(n1)["self"]["state_hash"]
@@ -330,39 +328,40 @@ def test_a_store_whose_state_was_tampered_with_is_outvoted(cluster: Cluster) -> 
         tamper(n3.data_dir / "food.db", b"key", b"wrong")
         n3.start()
         assert n3.process
-        assert n3.process.wait(10) == 1
-        eventually("no reason was given", lambda: n3.exiting)
+        assert n3.process.wait(PATIENCE_S) == 1
+        eventually("its reason", lambda: n3.exiting)
         assert (n3.exiting or "").startswith("the state differs from that of n1, n2 at entry "), n3.exiting
         n3.start()
-        eventually("it is no learner", lambda: "learner" in n3.request("status")["status"])
+        eventually("it is a learner", lambda: "learner" in n3.request("status")["status"])
         (aside,) = n3.data_dir.glob("set-aside-*/food.db")
         with closing(Store(aside.parent, "n3")) as store:
             assert store.recovered.state.rows[b"key"].value == b"wrong", "not noticed by itself"
-        eventually("the learner does not learn", lambda: report(n3).get("applied") == report(n1)["applied"])
+        eventually("the learner learns", lambda: report(n3).get("applied") == report(n1)["applied"])
         assert report(n3)["self"]["state_hash"] == report(n1)["self"]["state_hash"] == before
         n2.kill()
-        with pytest.raises(FoodError), client(cluster, timeout_s=3) as alone:
+        with pytest.raises(FoodError), client(cluster, timeout_s=1.5) as alone:
             alone.put(b"alone", b"n1 and a learner are no majority")
 
 
+@only_long
 def test_a_backup_that_differs_from_the_primary_of_two_stops_and_is_replaced() -> None:
     """Nobody can say who is right: the primary's state counts, and an operator puts the other store away. The new one
     becomes a member by itself, since the former one has ended."""
     with Cluster(2, PORT) as cluster:
         n1, n2 = cluster
         cluster.promote("n1")
-        with client(cluster, timeout_s=3) as writer:
+        with client(cluster) as writer:
             writer.put(b"key", b"right")
-            time.sleep(1.5)
+            on_disk(n2.data_dir, lambda found: b"key" in found.state.rows)
             n2.kill()
             tamper(n2.data_dir / "food.db", b"key", b"wrong")
             n2.start()
-            eventually("it did not notice", lambda: "not voting" in n2.why)
+            eventually("it notices", lambda: "not voting" in n2.why)
             assert n2.alive and n2.score is None
             assert report(n2)["self"]["votes"] is False
-            assert "the state of n2 differs" in n1.request("status")["status"]
-            with pytest.raises(FoodError):
-                writer.put(b"key", b"not acknowledged by two")
+            eventually("n1 says so", lambda: "the state of n2 differs" in n1.request("status")["status"])
+            with pytest.raises(FoodError), client(cluster, timeout_s=1.5) as hasty:
+                hasty.put(b"key", b"not acknowledged by two")
             assert ask(n2, [1, "s", ["get", b"key"]])[1] == "no_quorum"
         n2.kill()
         shutil.rmtree(n2.data_dir)
@@ -376,6 +375,7 @@ def test_a_backup_that_differs_from_the_primary_of_two_stops_and_is_replaced() -
 # --- Whatever comes in, and whatever goes away ---
 
 
+@only_long
 def test_noise_on_every_socket_does_no_harm(cluster: Cluster) -> None:
     dice = random.Random(7)
     n1 = cluster["n1"]
@@ -404,7 +404,7 @@ def test_noise_on_every_socket_does_no_harm(cluster: Cluster) -> None:
             assert cluster.keys
             publisher.setsockopt(zmq.CURVE_SERVER, 1)
             publisher.setsockopt(zmq.CURVE_SECRETKEY, cluster.keys.node)
-            bind(publisher, f"tcp://{cluster['n3'].address}:{PORT}")
+            eventually("the port is free", lambda: binds(publisher, f"tcp://{cluster['n3'].address}:{PORT}"))
             time.sleep(0.5)
             for _ in range(400):
                 publisher.send(dice.randbytes(dice.randrange(200)))
@@ -418,15 +418,11 @@ def test_noise_on_every_socket_does_no_harm(cluster: Cluster) -> None:
     level(cluster)
 
 
-def bind(publisher: zmq.Socket[bytes], endpoint: str) -> None:
-    deadline = time.monotonic() + 5
-    while True:
-        try:
-            publisher.bind(endpoint)
-            return
-        except zmq.ZMQError:
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
+def binds(publisher: zmq.Socket[bytes], endpoint: str) -> bool:
+    with contextlib.suppress(zmq.ZMQError):
+        publisher.bind(endpoint)
+        return True
+    return False
 
 
 def test_a_daemon_ends_with_its_guardian(cluster: Cluster) -> None:
@@ -434,7 +430,7 @@ def test_a_daemon_ends_with_its_guardian(cluster: Cluster) -> None:
         node = cluster[name]
         assert node.process and node._pipe
         node._pipe.shutdown(socket.SHUT_RDWR)
-        assert node.process.wait(10) == 1
+        assert node.process.wait(PATIENCE_S) == 1
 
 
 def test_sigterm_ends_it_in_order(cluster: Cluster) -> None:
@@ -448,29 +444,34 @@ def test_sigterm_ends_it_in_order(cluster: Cluster) -> None:
 
 def test_python_without_assertions_is_refused() -> None:
     argv = [sys.executable, "-O", "-m", "food.daemon", "--guardian-fd", "3", "--lock-fd", "4"]
-    run = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=10)
+    run = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_S)
     assert run.returncode == 1 and "do not run it under python -O" in run.stderr
 
 
+@only_long
 def test_reasons_reach_the_guardian() -> None:
     with Cluster(1, PORT, program=[str(SUPPORT / "full_disk.py")]) as cluster:
         n1 = cluster["n1"]
         cluster.promote("n1")
-        with client(cluster, timeout_s=2) as writer, pytest.raises(FoodError):
-            for number in range(100):
-                writer.put(b"%d" % number, bytes(50_000))
-        eventually("no reason was given", lambda: n1.exiting)
+        keys = (b"%d" % number for number in count())
+
+        def fill() -> str | None:
+            with client(cluster, timeout_s=1) as writer, contextlib.suppress(FoodError):
+                writer.put(next(keys), bytes(50_000))
+            return n1.exiting
+
+        eventually("the disk is full", fill)
         assert "saving failed" in (n1.exiting or "") and "database or disk is full: make room" in (n1.exiting or "")
-        assert n1.process and n1.process.wait(5) == 1
+        assert n1.process and n1.process.wait(PATIENCE_S) == 1
         n1.kill()
         with socket.create_server((n1.address, PORT + 1)):
             n1.start()
-            eventually("no reason was given", lambda: n1.exiting)
+            eventually("its reason", lambda: n1.exiting)
         assert f"cannot listen on {n1.address}:{PORT + 1}" in (n1.exiting or "")
         n1.kill()
         shutil.rmtree(n1.data_dir)
         n1.start()
-        eventually("no reason was given", lambda: n1.exiting)
+        eventually("its reason", lambda: n1.exiting)
         assert "unable to open database file: the directory must be there" in (n1.exiting or "")
 
 
@@ -479,7 +480,7 @@ def test_a_reload_changes_a_running_daemon(cluster: Cluster) -> None:
     agent = {"watchdog_ms": "2000", "isolation_ms": None, "degraded": "true", "log_level": None}
     assert n1.request("reload", settings=agent)["rc"] == 0
     cluster["n3"].kill()
-    eventually("degraded is not in force", lambda: n1.request("monitor")["rc"] == 191)
+    eventually("degraded is in force", lambda: n1.request("monitor")["rc"] == 191)
     assert "2 of 3 in sync" in n1.request("monitor")["reason"]
 
 
@@ -494,17 +495,6 @@ def test_a_node_that_corosync_no_longer_names_still_votes(cluster: Cluster) -> N
         n1.kill()
         assert lead(cluster) in (n2, n3)
         assert writer.get(b"with")
-
-
-def test_one_node_is_a_cluster() -> None:
-    with Cluster(1, PORT) as cluster:
-        cluster.promote("n1")
-        with client(cluster) as writer:
-            first = writer.put(b"k", b"v")
-            cluster["n1"].kill()
-            cluster["n1"].start()
-            lead(cluster)
-            assert writer.get(b"k") == Row(b"v", first)
 
 
 def test_a_daemon_run_as_a_file_is_the_same() -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from support.paths import ROOT
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food import Client, NoSpace, Unavailable
 from food.dev import main
@@ -37,7 +37,7 @@ def ended(process: subprocess.Popen[str]) -> Iterator[subprocess.Popen[str]]:
         yield process
     finally:
         process.terminate()
-        process.communicate(timeout=10)
+        process.communicate(timeout=PATIENCE_S)
 
 
 def processor_s(pid: int) -> float:
@@ -53,9 +53,9 @@ def test_clients_find_it_and_the_data_stays(tmp_path: Path) -> None:
         assert process.stdout
         assert process.stdout.readline() == (f"food dev: one node, data in {tmp_path}/data. Try: foodctl put lamp on\n")
         assert processor_s(process.pid) < 1, "on a machine that is not busy, it must be up in a second"
-        with Client() as food:
+        with Client(timeout_s=PATIENCE_S) as food:
             food.put("lamp", "on")
-            with food.lease(ttl_s=5) as lease, food.lock("lock", lease) as term:
+            with food.lease(ttl_s=600) as lease, food.lock("lock", lease) as term:
                 food.put("fenced", "x", only_if=term)
         second = subprocess.run(process.args, cwd=ROOT, capture_output=True, text=True, check=False)
         assert (second.returncode, "it runs already" in second.stderr) == (1, True)
@@ -64,7 +64,7 @@ def test_clients_find_it_and_the_data_stays(tmp_path: Path) -> None:
         Client()
     with dev(tmp_path / "data") as process:
         assert process.stdout and process.stdout.readline()
-        with Client() as food:
+        with Client(timeout_s=PATIENCE_S) as food:
             row = food.get("lamp")
             assert row and row.text == "on"
 
@@ -78,7 +78,7 @@ def test_clients_of_etcd_are_served_as_well(tmp_path: Path) -> None:
             return subprocess.run(argv, capture_output=True, text=True, env=os.environ | {"ETCDCTL_API": "3"}).stdout
 
         eventually("etcdctl writes", lambda: put() == "OK\n")
-        with Client() as food:
+        with Client(timeout_s=PATIENCE_S) as food:
             row = food.get("lamp")
             assert row and row.text == "on"
 
@@ -114,7 +114,7 @@ def test_a_store_above_its_quota_opens_and_can_be_emptied(tmp_path: Path) -> Non
     for quota_mib in ("2", "1"):
         with dev(tmp_path / "data", "--quota-mib", quota_mib) as process:
             assert process.stdout and process.stdout.readline()
-            with Client() as food:
+            with Client(timeout_s=PATIENCE_S) as food:
                 if quota_mib == "2":
                     assert food.put("a", value) and food.put("b", value)
                 with pytest.raises(NoSpace, match=f"its quota is {quota_mib}.0 MiB, set by quota_mib"):

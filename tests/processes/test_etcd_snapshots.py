@@ -17,11 +17,12 @@ from pathlib import Path
 
 import pytest
 from support.daemons import Cluster, client, lead, level
-from support.gateways import Endpoint, Gateway, gateways
-from support.marks import only_long
+from support.gateways import ETCDCTL_ENVIRONMENT, Endpoint, Gateway, gateways
+from support.long import size
+from support.marks import only_long, only_release
 from support.memory import Growth, mib
 from support.paths import ROOT
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food import Put
 from food.etcd_snapshot.reader import read
@@ -34,7 +35,7 @@ EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 def etcdctl(*words, at=None, fails=False, cwd=None):
     argv = ["etcdctl", *([f"--endpoints={at.endpoint}"] if at else []), *map(str, words)]
-    environment = {**os.environ, "ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "30s"}
+    environment = {**os.environ, **ETCDCTL_ENVIRONMENT}
     done = subprocess.run(argv, env=environment, cwd=cwd, capture_output=True, text=True, errors="replace", timeout=200)
     assert bool(done.returncode) == fails, done.stdout + done.stderr
     return done.stderr if fails else done.stdout
@@ -46,10 +47,10 @@ def foodctl(node, *words, **environment):
 
 
 @contextmanager
-def running(size):
-    with Cluster(size) as cluster:
+def running(nodes):
+    with Cluster(nodes) as cluster:
         del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
-        cluster.promote("n1", 60)
+        cluster.promote("n1")
         with gateways(cluster) as opened:
             os.environ["FOOD_KEY_FILE"] = str(cluster.key_file)
             yield cluster, *opened.values()
@@ -78,7 +79,7 @@ def shared():
 def alone():
     """One node, with 24 MB: more than sockets hold. It has other ports than `shared`."""
     with Cluster(1, 19_970) as cluster:
-        cluster.promote("n1", 60)
+        cluster.promote("n1")
         with client(cluster) as food:
             for number in range(24):
                 food.put(f"large/{number}", bytes(1_000_000))
@@ -156,7 +157,7 @@ def test_etcd_restores_a_snapshot_from_a_backup_node_and_goes_on(shared, tmp_pat
         etcd.call("kv/deleterange", key=b"\xff1", range_end=b"\xff9")
         newest, *left = content(etcd)
         etcdctl("compaction", "--physical", newest, at=etcd)
-        etcdctl("defrag", "--command-timeout=60s", at=etcd)
+        etcdctl("defrag", at=etcd)
         assert content(etcd) == (newest, *left) and 0 < len(left[0]) < len(keys) / 2
 
 
@@ -235,11 +236,11 @@ def is_running(pid):
     return False
 
 
-@only_long
+@only_release
 def test_a_client_that_never_reads_loses_its_place(alone):
     _, gateway = alone
     with unread_snapshot(gateway) as first, unread_snapshot(gateway):
-        eventually("the processes end", lambda: not makers(gateway), UNREAD_S_MAX + 30)
+        eventually("the processes end", lambda: not makers(gateway), UNREAD_S_MAX + PATIENCE_S)
         with unread_snapshot(gateway):
             *_, last = first
     assert "its client read nothing" in json.loads(last)["error"]["message"]
@@ -271,7 +272,7 @@ def test_with_users_on_it_needs_the_role_root(shared, tmp_path):
 def test_an_empty_store_and_one_without_a_primary(tmp_path):
     with Cluster(1, 19_970) as cluster:
         del os.environ["FOOD_KEY_FILE"]
-        cluster.promote("n1", 60)
+        cluster.promote("n1")
         with beside(cluster["n1"]) as gateway:
             etcdctl("snapshot", "save", tmp_path / "empty.db", at=gateway)
             with restored(tmp_path / "empty.db", tmp_path) as etcd:
@@ -294,7 +295,7 @@ def test_food_takes_its_snapshot_back(shared, tmp_path):
         assert [*content(etcd)[1:]] == before
     with Cluster(1, 19_970) as cluster:
         del os.environ["FOOD_KEY_FILE"]
-        cluster.promote("n1", 60)
+        cluster.promote("n1")
         done = foodctl(cluster["n1"], "restore", tmp_path / "food.db")
         assert done.returncode == 0 and b"open" in done.stderr, done.stderr
         with beside(cluster["n1"]) as gateway:
@@ -304,8 +305,8 @@ def test_food_takes_its_snapshot_back(shared, tmp_path):
 @only_long
 def test_a_snapshot_begins_again_after_a_failover(tmp_path):
     with Cluster(3, 19_960) as cluster:
-        cluster.promote("n1", 60)
-        with client(cluster, timeout_s=60) as food:
+        cluster.promote("n1")
+        with client(cluster) as food:
             for first in range(0, 20_000, 100):
                 food.txn(then=[Put(b"%d" % n, bytes(1_000)) for n in range(first, first + 100)])
         level(cluster)
@@ -333,7 +334,7 @@ def spooled_bytes(pid):
     return 0
 
 
-@only_long
+@only_release
 def test_check_datascale_measures_the_daemon(alone):
     cluster, gateway = alone
     said = etcdctl("check", "datascale", "--load=s", "--auto-compact", "--auto-defrag", at=gateway)
@@ -345,9 +346,9 @@ def test_check_datascale_measures_the_daemon(alone):
 def test_a_large_store_under_writes(alone, tmp_path):
     """FOOD_KEYS sets the number of keys."""
     cluster, gateway = alone
-    count = int(os.environ.get("FOOD_KEYS", "100000"))
+    count = int(os.environ.get("FOOD_KEYS", size(0, 20_000, 100_000)))
     os.environ["FOOD_KEY_FILE"] = str(cluster.key_file)
-    with client(cluster, timeout_s=60) as food:
+    with client(cluster) as food:
         for first in range(0, count, 100):
             food.txn(then=[Put(b"%031d" % (n * 7919 % count), bytes(256)) for n in range(first, first + 100)])
     written, peaks, ended = {}, [], threading.Event()
@@ -364,6 +365,8 @@ def test_a_large_store_under_writes(alone, tmp_path):
     writer.start()
     try:
         etcdctl("snapshot", "save", tmp_path / "food.db", at=gateway)
+        saved = len(written)
+        eventually("writes go on", lambda: len(written) > saved + 1)
     finally:
         ended.set()
         writer.join()

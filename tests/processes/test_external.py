@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 from support.agent_node import PYTHON, AgentNode
-from support.external_node import PATIENT_S, UNIT, ExternalNode
+from support.external_node import UNIT, ExternalNode
+from support.marks import only_long
 from support.paths import AGENT
-from support.waiting import eventually
+from support.waiting import HOUR_S, PATIENCE_S, eventually
 
 from food.guardian import locks
 
@@ -44,11 +45,12 @@ def test_without_a_daemon_start_names_the_unit_and_the_command(node: ExternalNod
     assert node("stop") == 0
 
 
+@only_long
 def test_start_waits_for_a_unit_that_is_being_started(node: ExternalNode) -> None:
     process = subprocess.Popen([*PYTHON, str(AGENT), "start"], env=node.environment)
     time.sleep(0.5)
     node.enable()
-    assert process.wait(PATIENT_S) == 0
+    assert process.wait(PATIENCE_S) == 0
     assert node("monitor") == 0
 
 
@@ -86,11 +88,12 @@ def test_it_is_adopted_released_and_adopted_again(unit: ExternalNode) -> None:
     assert unit.pids() == pids
 
 
+@only_long
 def test_an_adopted_daemon_has_the_resources_reloadable_parameters(node: ExternalNode) -> None:
-    node.options += " --watchdog-ms 60000 --log-level warning"
+    node.options += " --watchdog-ms 600000 --log-level warning"
     node.enable()
     live = {"OCF_RESKEY_watchdog_ms": "500"}
-    assert node("start", OCF_RESKEY_watchdog_ms="50000") == 0, node.errors
+    assert node("start", OCF_RESKEY_watchdog_ms="500000") == 0, node.errors
     assert node("reload-agent", **live) == 0 and not node.reason, node.reason
     before = node.pid(locks.DAEMON_LOCK)
     eventually("a score", lambda: node.tools.score)
@@ -110,19 +113,21 @@ def test_an_adopted_daemon_has_the_resources_reloadable_parameters(node: Externa
 # --- Deaths ---
 
 
-def test_a_dead_primarys_role_moves_and_the_next_start_adopts_its_successor(unit: ExternalNode) -> None:
-    unit.promoted()
-    guardian, daemon = unit.pids()
-    unit.kill(locks.DAEMON_LOCK)
-    eventually("the score is gone", lambda: unit.tools.score is None)
-    assert unit("monitor", **RECURRING) == 8, "the role is being moved"
-    assert unit("demote") == 0
-    assert unit("monitor", **RECURRING) in (0, 7), "0 on a busy machine, so that another node is promoted first"
-    assert unit("stop") == 0
-    assert unit.pid(locks.GUARDIAN_LOCK) != guardian, "the stop ends it, so that the unit starts another"
-    assert unit("start") == 0, unit.errors
-    assert unit.pid(locks.DAEMON_LOCK) != daemon and unit("monitor") == 0
-    assert not unit.tools.calls("--fail")
+def test_a_dead_primarys_role_moves_and_the_next_start_adopts_its_successor(node: ExternalNode) -> None:
+    node.set_constants({"failure_report.ROLE_MOVE_LIMIT_S": HOUR_S, "reconciler.LEAVE_S": HOUR_S})
+    node.enable()
+    node.promoted()
+    guardian, daemon = node.pids()
+    node.kill(locks.DAEMON_LOCK)
+    eventually("the score is gone", lambda: node.tools.score is None)
+    assert node("monitor", **RECURRING) == 8, "the role is being moved"
+    assert node("demote") == 0
+    assert node("monitor", **RECURRING) in (0, 7), "0 on a busy machine, so that another node is promoted first"
+    assert node("stop") == 0
+    assert node.pid(locks.GUARDIAN_LOCK) != guardian, "the stop ends it, so that the unit starts another"
+    assert node("start") == 0, node.errors
+    assert node.pid(locks.DAEMON_LOCK) != daemon and node("monitor") == 0
+    assert not node.tools.calls("--fail")
 
 
 def test_a_dead_backup_is_reported_and_a_start_without_a_stop_adopts_its_successor(unit: ExternalNode) -> None:
@@ -134,14 +139,16 @@ def test_a_dead_backup_is_reported_and_a_start_without_a_stop_adopts_its_success
     assert not set(before) & set(unit.pids())
 
 
+@only_long
 def test_a_suspended_daemon_does_not_delay_a_stop(node: ExternalNode) -> None:
     node.options += " --watchdog-ms 60000"
     node.enable()
     assert node("start", OCF_RESKEY_watchdog_ms="60000") == 0
     before = node.pid(locks.DAEMON_LOCK)
     node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
+    node.count_waits()
     assert node("stop", OCF_RESKEY_CRM_meta_timeout="6000") == 0
-    assert node.took_s < 6
+    assert node.waited_s < 6
     node.up(before)
     assert node("monitor") == 7 and node.tools.score is None
 
@@ -149,18 +156,21 @@ def test_a_suspended_daemon_does_not_delay_a_stop(node: ExternalNode) -> None:
 def test_a_killed_guardians_score_is_gone_before_the_unit_starts_another(unit: ExternalNode) -> None:
     """Pacemaker promotes another node only then, so writes wait for it."""
     unit.promoted()
-    before, successors = unit.pids(), unit.successors()
+    before, successors = unit.pids(), eventually("a successor", unit.successors)
     guardian = before[0]
     assert guardian
+    unit.hold(True)
     os.kill(guardian, signal.SIGKILL)
     eventually("the score is gone", lambda: unit.tools.score is None)
     assert unit.pid(locks.GUARDIAN_LOCK) in (None, *successors)
+    unit.hold(False)
     unit.up(*before)
     assert unit("monitor") == 7
     assert unit("demote") == 0 and unit("stop") == 0 and unit("start") == 0, unit.errors
     assert unit("monitor", **RECURRING) == 0
 
 
+@only_long
 def test_a_start_waits_for_a_guardian_that_still_clears_up(unit: ExternalNode) -> None:
     """Pacemaker starts the instance at once, without a stop. The new guardian first removes the score, and only then
     starts its daemon."""
@@ -185,6 +195,7 @@ def test_a_stop_removes_the_score_before_the_unit_starts_another_guardian(unit: 
     assert unit("monitor") == 7
 
 
+@only_long
 def test_a_reboot_forgets_the_adoption(unit: ExternalNode) -> None:
     unit.promoted()
     unit.disable(signal.SIGKILL)
@@ -195,6 +206,7 @@ def test_a_reboot_forgets_the_adoption(unit: ExternalNode) -> None:
     unit.promoted()
 
 
+@only_long
 def test_the_request_of_a_killed_start_does_not_count_after_a_stop(unit: ExternalNode) -> None:
     """The guardian is suspended and reads the request to adopt its daemon only after the stop."""
     unit.kill(locks.GUARDIAN_LOCK, signal.SIGSTOP)

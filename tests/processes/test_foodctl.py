@@ -19,8 +19,9 @@ from typing import Any
 
 import pytest
 from support.daemons import Cluster, ask, client, report
+from support.marks import only_long
 from support.paths import ROOT, SUPPORT
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.client.endpoints import listens
@@ -34,12 +35,20 @@ PORT = 19_960
 RESOURCE = "food-of-this-test"  # no clone on this machine has this name, so food is down here
 
 
-@pytest.mark.parametrize("port", [PORT, PORT + 1])
-def test_a_wrong_port_is_explained(cluster: Cluster, port: int) -> None:
+def test_a_wrong_port_is_explained() -> None:
     """The log's port and the one for messages between nodes."""
-    with Client([f"127.0.1.1:{port}"], timeout_s=1.5) as client, pytest.raises(Unavailable) as refused:
-        client.get(b"k")
-    assert "`port` (9999) for its log, + 1 for messages between nodes, + 2 (10001) for clients" in str(refused.value)
+
+    def explained(port: int) -> bool:
+        with Client([f"127.0.1.1:{port}"], timeout_s=1) as client, pytest.raises(Unavailable) as refused:
+            client.get(b"k")
+        return "`port` (9999) for its log, + 1 for messages between nodes, + 2 (10001) for clients" in str(
+            refused.value
+        )
+
+    with Cluster(1, PORT) as cluster:
+        cluster.promote("n1")
+        for port in (PORT, PORT + 1):
+            eventually(f"port {port} is explained", partial(explained, port))
 
 
 @pytest.fixture
@@ -68,7 +77,7 @@ def set_parameters(configured: Path, **values: object) -> None:
     cib.write_text(re.sub(r"(<nvpair[^>]*/>\s*)+", pairs, cib.read_text()))
 
 
-@pytest.mark.parametrize("in_file", [False, True])
+@pytest.mark.parametrize("in_file", [pytest.param(False, marks=only_long), True])
 def test_where_food_is_down_the_other_nodes_are_asked(
     configured: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], in_file: bool
 ) -> None:
@@ -189,22 +198,24 @@ def test_every_command_prints_json(
 # --- history ---
 
 
-def test_history_tells_who_took_over_and_how_long_nobody_served(
-    cluster: Cluster, capsys: pytest.CaptureFixture[str]
-) -> None:
-    asked = ("--endpoints", ",".join(cluster.endpoints))
-    cluster["n1"].kill()
-    cluster.promote("n2")
-    assert main([*asked, "--output", "json", "history"]) == 0
-    last = json.loads(capsys.readouterr().out)[-1]
-    assert (last["node"], last["former"], last["why"]) == ("n2", "n1", "no answer")
-    assert 0 < last["unserved_ms"] < 10_000 and abs(last["at_ms"] - time.time() * 1000) < 10_000
-    cluster["n2"].kill()
-    cluster["n2"].start()  # the history is on the disk
-    assert main(["--endpoints", cluster["n2"].endpoint, "history", "--stale"]) == 0
-    assert re.search(r"  n2 +n1: no answer +\d\.\d s$", capsys.readouterr().out.rstrip())
+def test_history_tells_who_took_over_and_how_long_nobody_served(capsys: pytest.CaptureFixture[str]) -> None:
+    began_ms = time.time() * 1000
+    with Cluster(3, PORT) as cluster:
+        cluster.promote("n1")
+        asked = ("--endpoints", ",".join(cluster.endpoints))
+        cluster["n1"].kill()
+        cluster.promote("n2")
+        assert main([*asked, "--output", "json", "history"]) == 0
+        last = json.loads(capsys.readouterr().out)[-1]
+        assert (last["node"], last["former"], last["why"]) == ("n2", "n1", "no answer")
+        assert began_ms < last["at_ms"] - last["unserved_ms"] < last["at_ms"] <= time.time() * 1000
+        cluster["n2"].kill()
+        cluster["n2"].start()  # the history is on the disk
+        assert main(["--endpoints", cluster["n2"].endpoint, "history", "--stale"]) == 0
+        assert re.search(r"  n2 +n1: no answer +\d+\.\d s$", capsys.readouterr().out.rstrip())
 
 
+@only_long
 def test_history_goes_back_beyond_a_replaced_disk(capsys: pytest.CaptureFixture[str]) -> None:
     """The new disk received a snapshot, which has no promotions. Its node is primary now."""
     with Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")]) as cluster:
@@ -217,7 +228,7 @@ def test_history_goes_back_beyond_a_replaced_disk(capsys: pytest.CaptureFixture[
         shutil.rmtree(cluster["n3"].data_dir)
         cluster["n3"].data_dir.mkdir()
         cluster["n3"].start()
-        eventually("no remedy is named", lambda: "member replace n3" in report(cluster["n3"])["self"]["why"])
+        eventually("the remedy is named", lambda: "member replace n3" in report(cluster["n3"])["self"]["why"])
         assert main(["--endpoints", cluster["n2"].endpoint, "member", "replace", "n3"]) == 0
         cluster.promote("n3")
         known = [row[1] for row in ask(cluster["n3"], [1, "s", ["history"]])[2]]
@@ -250,8 +261,9 @@ def test_check_says_in_one_line_how_it_is(cluster: Cluster, capsys: pytest.Captu
         line,
     ), line
     cluster["n3"].kill()
-    eventually("a missing backup is no warning", lambda: check(capsys, *asked)[0] == 1)
-    assert "FOOD WARNING - n1 is primary, 2 of 3 in sync; n3: no answer for " in check(capsys, *asked)[1]
+    eventually("a missing backup is a warning", lambda: check(capsys, *asked)[0] == 1)
+    warning = "FOOD WARNING - n1 is primary, 2 of 3 in sync; n3: no answer for "
+    eventually("the backup is named", lambda: warning in check(capsys, *asked)[1])
     cluster["n2"].kill()
     code, line = check(capsys, *asked)
     assert (code, line.count("\n")) == (2, 1) and line.startswith("FOOD CRITICAL - "), "nobody can serve"
@@ -264,8 +276,12 @@ def test_check_does_not_know_without_a_key(
 ) -> None:
     with monkeypatch.context() as environment:
         environment.delenv("FOOD_KEY_FILE")
-        code, line = check(capsys, "--endpoints", cluster.endpoints[0])
-        assert code == 3 and line.startswith(f"FOOD UNKNOWN - {cluster.endpoints[0]}: it "), line
+
+        def does_not_know() -> bool:
+            code, line = check(capsys, "--endpoints", cluster.endpoints[0])
+            return code == 3 and line.startswith(f"FOOD UNKNOWN - {cluster.endpoints[0]}: it ")
+
+        eventually("it says what it lacks", does_not_know)
     assert check(capsys, "--endpoints", "nonsense")[0] == 3
 
 
@@ -280,8 +296,7 @@ def test_the_json_of_status_says_who_is_primary_and_whether_all_is_well(
         shown: dict[str, Any] = json.loads(capsys.readouterr().out)
         return shown
 
-    eventually("it is never healthy", lambda: found()["healthy"])
-    whole = found()
+    whole = eventually("it is healthy", lambda: (shown := found())["healthy"] and shown)
     assert whole["primary"] == "n1" and whole["text"] == "n1 is primary, 3 of 3 in sync"
     assert whole["members"][1] == {
         "node": "n2",
@@ -293,10 +308,10 @@ def test_the_json_of_status_says_who_is_primary_and_whether_all_is_well(
     }
     assert whole["answers"][whole["leader"]]["node"] == "n1", "older scripts read this"
     cluster["n1"].kill()
-    eventually("a dead primary is shown", lambda: (found()["primary"], found()["healthy"]) == (None, False))
+    eventually("no primary is shown", lambda: (found()["primary"], found()["healthy"]) == (None, False))
 
 
-@pytest.mark.parametrize("terminal", [True, False])
+@pytest.mark.parametrize("terminal", [True, pytest.param(False, marks=only_long)])
 def test_status_is_watched_until_ctrl_c(cluster: Cluster, terminal: bool) -> None:
     ours, theirs = pty.openpty() if terminal else os.pipe()
     argv = [sys.executable, "-m", "food.foodctl", "--endpoints", cluster.endpoints[0], "status", "--watch"]
@@ -311,7 +326,7 @@ def test_status_is_watched_until_ctrl_c(cluster: Cluster, terminal: bool) -> Non
             assert data, "foodctl has ended"
             seen += data
         process.send_signal(signal.SIGINT)
-        assert (process.communicate(timeout=10)[1], process.returncode) == (b"", 0)
+        assert (process.communicate(timeout=PATIENCE_S)[1], process.returncode) == (b"", 0)
     finally:
         process.kill()
         process.communicate()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from support.daemons import Cluster, client, level
-from support.marks import only_long
+from support.marks import only_long, only_release
 from support.waiting import eventually
 
 from food import NoSpace, Put
@@ -17,7 +17,7 @@ from food.core.room import MIB, Room
 from food.foodctl.health import CRITICAL, WARNING, judge
 
 PORT, WRITERS = 19_310, 3
-PATIENCE_S = 600
+FILLING_S = 600
 LIMITED = """import resource, runpy
 resource.setrlimit(resource.RLIMIT_DATA, ({0}, {0}))
 runpy.run_module("food.daemon", run_name="__main__")"""
@@ -38,10 +38,10 @@ class Writers:
         food.txn(then=[Put(f"{batch:07}/{n:03}", self.value) for n in range(self.keys)])
 
     def run(self):
-        with client(self.cluster, timeout_s=60) as food:
+        with client(self.cluster) as food:
             while not self.ending:
                 with self._lock:
-                    eventually("the pause does not end", lambda: self.begun != self.pause_at or self.ending, PATIENCE_S)
+                    eventually("the pause ends", lambda: self.begun != self.pause_at or self.ending, FILLING_S)
                     batch, self.begun = self.begun, self.begun + 1
                 try:
                     self.write(food, batch)
@@ -58,11 +58,12 @@ def data_mib(node):
 
 
 CASES = [(memory, value) for memory in (150, 400, 1024) for value in (100, 2_000, MIB)]
+DEPTHS = {(150, 2_000): (), (150, 100): only_long, (150, MIB): only_long}
 
 
 @pytest.mark.processor_time(900)
 @pytest.mark.parametrize(
-    ("memory_mib", "value_bytes"), [pytest.param(*c, marks=() if c == (150, 2_000) else only_long) for c in CASES]
+    ("memory_mib", "value_bytes"), [pytest.param(*c, marks=DEPTHS.get(c, only_release)) for c in CASES]
 )
 def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
     def until(what, condition):
@@ -75,7 +76,7 @@ def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
                 assert not run.done(), run.exception()
             return condition()
 
-        eventually(f"never: {what}", look, PATIENCE_S)
+        eventually(what, look, FILLING_S)
         print(f"{what}: {len(writers.acknowledged)} batches, {writers.overwritten} overwritten, {peak} MiB", flush=True)
 
     def check():
@@ -84,8 +85,8 @@ def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
 
     room, killed, peak = Room.of(memory_mib * MIB), [], 0
     cluster = Cluster(3, PORT, ("-c", LIMITED.format(room.memory)))
-    with ThreadPoolExecutor(WRITERS) as threads, cluster, client(cluster, timeout_s=60) as food:
-        cluster.promote("n1", 60)
+    with ThreadPoolExecutor(WRITERS) as threads, cluster, client(cluster) as food:
+        cluster.promote("n1")
         writers = Writers(cluster, value_bytes)
         writers.pause_at = room.quota * 8 // 10 // writers.batch_bytes + 1
         runs = [threads.submit(writers.run) for _ in range(WRITERS)]
@@ -116,6 +117,6 @@ def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
             writers.ending = True
         for run in runs:
             run.result()
-        level(cluster, within_s=60)
+        level(cluster)
         assert food.count() == full * writers.keys and not food.count(f"{writers.refused[0][0]:07}/")
         print(f"figure: limit {memory_mib} MiB, values of {value_bytes} B: a daemon took up to {peak} MiB")

@@ -16,19 +16,19 @@ from pathlib import Path
 import pytest
 from support.certificates import issue
 from support.daemons import Cluster, lead, level, report
-from support.gateways import PORT, Endpoint, Follower, Gateway, gateways
+from support.gateways import ETCDCTL_ENVIRONMENT, PORT, Endpoint, Follower, Gateway, gateways
+from support.marks import only_long
 from support.paths import ROOT
 from support.real_node import ADDRESS, RealNode
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
-ENDED_S = 5.0  # promised by food/gateway/README.md
 ELSEWHERE = "192.0.2.1"  # an address that is not loopback, so clients need a certificate
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     with Cluster(3, 19_960) as started:
-        started.promote("n1", 60)
+        started.promote("n1")
         yield started
 
 
@@ -39,9 +39,11 @@ def nodes(cluster: Cluster) -> Iterator[dict[str, Gateway]]:
 
 
 def etcdctl(endpoint: str, *arguments: str, given: str = "", status: int = 0) -> str:
-    environment = {**os.environ, "ETCDCTL_API": "3"}
+    environment = os.environ | ETCDCTL_ENVIRONMENT
     argv = ["etcdctl", f"--endpoints={endpoint}", *arguments]
-    done = subprocess.run(argv, input=given, capture_output=True, text=True, timeout=60, env=environment, check=False)
+    done = subprocess.run(
+        argv, input=given, capture_output=True, text=True, timeout=2 * PATIENCE_S, env=environment, check=False
+    )
     assert done.returncode == status, done
     return done.stdout if status == 0 else done.stderr
 
@@ -56,26 +58,6 @@ def test_etcdctl_reads_and_writes_at_any_node(nodes: dict[str, Gateway]) -> None
     assert etcdctl(backup, "get", "a", "--prefix", "--order=DESCEND") == "ab\n3\na\n2\n"
     assert etcdctl(backup, "get", "a", "--prefix", "--keys-only", "--limit=1") == "a\n\n"
     assert etcdctl(backup, "del", "a", "--prefix", "--prev-kv") == "2\na\n2\nab\n3\n"
-
-
-def test_etcdctl_runs_a_transaction(nodes: dict[str, Gateway]) -> None:
-    endpoint = nodes["n3"].endpoint
-    script = 'version("t") = "0"\n\nput t 1\nget t\n\nget t\n\n'
-    assert etcdctl(endpoint, "txn", given=script) == "SUCCESS\n\nOK\n\nt\n1\n"
-    assert etcdctl(endpoint, "txn", given=script) == "FAILURE\n\nt\n1\n"
-    refused = etcdctl(endpoint, "txn", given="\nput t 1\nput t 2\n\n\n", status=1)
-    assert "etcdserver: duplicate key given in txn request" in refused
-
-
-def test_etcdctl_holds_a_lease(nodes: dict[str, Gateway]) -> None:
-    endpoint = nodes["n2"].endpoint
-    lease = etcdctl(endpoint, "lease", "grant", "100").split()[1]
-    etcdctl(endpoint, "put", "leased", "x", f"--lease={lease}")
-    assert "attached keys([leased])" in etcdctl(endpoint, "lease", "timetolive", "--keys", lease)
-    assert "keepalived with TTL(100)" in etcdctl(endpoint, "lease", "keep-alive", "--once", lease)
-    etcdctl(endpoint, "lease", "revoke", lease)
-    assert etcdctl(endpoint, "get", "leased") == ""
-    assert "requested lease not found" in etcdctl(endpoint, "put", "leased", "x", f"--lease={lease}", status=1)
 
 
 def test_etcdctl_locks(nodes: dict[str, Gateway], tmp_path: Path) -> None:
@@ -105,14 +87,14 @@ client.put("k", "v")
 assert client.get("k")[0] == b"v" and not client.put_if_not_exists("k", "x") and client.replace("k", "v", "w")
 at, t = client.get("k")[1].mod_revision, client.transactions
 assert client.transaction([t.value("k") == "w", t.version("k") == 2], [t.put("k", "y")], [t.get("k")])[0]
-lease = client.lease(5)
+lease = client.lease(500)
 client.put("leased", "1", lease=lease)
-assert lease.granted_ttl == 5 and lease.keys == [b"leased"] and lease.refresh()[0].TTL == 5
+assert lease.granted_ttl == 500 and lease.keys == [b"leased"] and lease.refresh()[0].TTL == 500
 lease.revoke()
 events, cancel = client.watch_prefix("lease", start_revision=at + 1)
 assert [type(next(events)).__name__ for _ in range(2)] == ["PutEvent", "DeleteEvent"]
 cancel()
-with client.lock("lock", ttl=5) as lock:
+with client.lock("lock", ttl=500) as lock:
     assert lock.is_acquired()
 assert [member.name for member in client.members] == ["n1", "n2", "n3"]
 """
@@ -120,7 +102,7 @@ assert [member.name for member in client.members] == ["n1", "n2", "n3"]
 
 def test_python_etcd3_is_a_client_of_food(nodes: dict[str, Gateway]) -> None:
     argv = ["/usr/bin/python3", "-c", PYTHON_ETCD3, nodes["n2"].endpoint]
-    done = subprocess.run(argv, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
     assert done.returncode == 0, done.stderr
 
 
@@ -143,6 +125,7 @@ def backup(cluster: Cluster) -> str:
     return "n2" if leader == "n3" else "n3"
 
 
+@only_long
 def test_a_watch_goes_on_at_another_daemon_and_ends_when_there_is_none(
     cluster: Cluster, nodes: dict[str, Gateway]
 ) -> None:
@@ -182,7 +165,7 @@ def test_a_watch_ends_at_a_node_that_is_cut_off(cluster: Cluster, nodes: dict[st
 def test_a_watch_ends_with_its_gateway_and_goes_on_at_another(cluster: Cluster, nodes: dict[str, Gateway]) -> None:
     first = Gateway(cluster["n2"].address, cluster.endpoints, port=PORT + 1)
     try:
-        eventually("it does not become healthy", first.ready)
+        eventually("it becomes healthy", first.ready)
         follower = Follower(first, nodes["n1"], key=b"a")
         first.process.kill()
         eventually("the end of the stream", lambda: follower.ended)
@@ -203,7 +186,7 @@ def test_a_watch_ends_if_its_gateway_stands_still(tmp_path: Path) -> None:
         node.up(OCF_RESKEY_etcd_port="23793")
         first = Endpoint(f"{ADDRESS}:23793")
         for gateway in (first, second):
-            eventually("it does not become healthy", gateway.ready)
+            eventually("it becomes healthy", gateway.ready)
         follower = Follower(first, second, key=b"a")
         os.kill(node.gateway(), signal.SIGSTOP)
         eventually("the end of the stream", lambda: follower.ended)
@@ -232,7 +215,7 @@ def test_clients_on_other_machines_use_tls_as_the_page_says(tmp_path: Path) -> N
     try:
         node.up(OCF_RESKEY_etcd_port="23793", **{f"OCF_RESKEY_{name}": value for name, value in given.items()})
         eventually("etcdctl writes", lambda: run(*options, "put", "lamp", "on").stdout == "OK\n")
-        assert run(*options, "get", "lamp").stdout == "lamp\non\n"
+        eventually("etcdctl reads", lambda: run(*options, "get", "lamp").stdout == "lamp\non\n")
         without_certificate = [options[0], "--cacert=ca.pem", "--command-timeout=1s"]
         assert run(*without_certificate, "get", "lamp").returncode != 0
     finally:

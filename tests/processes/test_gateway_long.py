@@ -1,11 +1,10 @@
-"""The gateway through fifty failovers, and with ten thousand watchers."""
+"""The gateway through many failovers, and with ten thousand watchers."""
 
 from __future__ import annotations
 
 import contextlib
 import http.client
 import json
-import re
 import resource
 import select
 import socket
@@ -14,16 +13,17 @@ import time
 from base64 import b64encode
 from collections.abc import Sequence
 from itertools import count, cycle
-from pathlib import Path
 from typing import Any
 
 from support import linearizability
 from support.daemons import Cluster, Node, client, lead, report
 from support.gateways import Endpoint, Follower, Gateway, gateways, text
+from support.long import size
 from support.marks import only_long
-from support.waiting import eventually
+from support.memory import mib
+from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 
-FAILOVERS = 50
+FAILOVERS = size(0, 12, 50)
 WRITES_BETWEEN = 50
 KEYS = "k1", "k2", "k3"
 
@@ -76,7 +76,7 @@ class Clients:
 
 
 @only_long
-def test_clients_see_one_store_and_every_event_once_through_fifty_failovers() -> None:
+def test_clients_see_one_store_and_every_event_once_through_many_failovers() -> None:
     """The primary's daemon is killed, and every other time its gateway, too."""
     with Cluster(3, 19_960) as cluster:
         primary = lead(cluster)
@@ -125,7 +125,7 @@ def fail_over(cluster: Cluster, primary: Node, nodes: dict[str, Gateway], with_g
 
 WATCHERS = 10_000
 AT_ONCE = 100  # that are opened
-IDLE_S = 20.0
+IDLE_S = size(0, 5.0, 20.0)
 MEMORY_MIB_MAX = 400
 
 
@@ -136,7 +136,7 @@ def key(number: int) -> bytes:
 def watch(gateway: Endpoint, numbers: Sequence[int]) -> list[socket.socket]:
     """Each watcher has a connection of its own, as programs on many machines have."""
     host, _, port = gateway.endpoint.partition(":")
-    opened = [socket.create_connection((host, int(port)), timeout=30) for _ in numbers]
+    opened = [socket.create_connection((host, int(port)), timeout=PATIENCE_S) for _ in numbers]
     for connection, number in zip(opened, numbers, strict=True):
         body = json.dumps({"create_request": {"key": b64encode(key(number)).decode()}}).encode()
         connection.sendall(b"POST /v3/watch HTTP/1.1\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
@@ -147,11 +147,6 @@ def watch(gateway: Endpoint, numbers: Sequence[int]) -> list[socket.socket]:
             assert received, "the gateway has closed the connection"
         assert b'"created":true' in received
     return opened
-
-
-def memory_mib(pid: int) -> int:
-    (kib,) = re.findall(r"^VmRSS:\s+(\d+)", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
-    return int(kib) // 1024
 
 
 @only_long
@@ -166,7 +161,7 @@ def test_ten_thousand_idle_watchers_take_bounded_memory_and_leave_the_role_alone
             for first in range(0, WATCHERS, AT_ONCE)
             for watcher in watch(gateway, range(first, first + AT_ONCE))
         ]
-        opened, ends = memory_mib(pid), time.monotonic() + IDLE_S
+        opened, ends = mib(pid), time.monotonic() + IDLE_S
         with client(cluster) as food:
             while time.monotonic() < ends:
                 food.put("another", "")
@@ -176,8 +171,8 @@ def test_ten_thousand_idle_watchers_take_bounded_memory_and_leave_the_role_alone
         assert not poll.poll(0), "a watcher heard something"
         number = WATCHERS // 2
         assert "header" in gateway.call("kv/put", key=key(number), value=b"x")
-        assert [found for found, _ in poll.poll(10_000)] == [watchers[number].fileno()]
-        after, idle = report(node), memory_mib(pid)
+        assert [found for found, _ in poll.poll(PATIENCE_MS)] == [watchers[number].fileno()]
+        after, idle = report(node), mib(pid)
         assert (after["role"], after["epoch"]) == (before["role"], before["epoch"]) and before["role"] == "primary"
         assert idle < min(MEMORY_MIB_MAX, 1.2 * opened), (opened, idle)
-        print(f"{WATCHERS} watchers: the gateway takes {opened} MiB, and {idle} MiB after {IDLE_S:.0f} s")
+        print(f"{WATCHERS} watchers: the gateway takes {opened:.0f} MiB, and {idle:.0f} MiB after {IDLE_S:.0f} s")

@@ -16,9 +16,11 @@ from typing import Any
 
 import pytest
 from faults.disk import shim
+from support.agent_node import setting
 from support.fake_tools import FakeTools, write_secret
+from support.marks import only_long
 from support.paths import ROOT, SUPPORT
-from support.waiting import ended, eventually
+from support.waiting import HOUR_S, PATIENCE_S, ended, eventually
 
 from food.guardian import locks
 from food.shared.keys import INSECURE, derive
@@ -38,10 +40,12 @@ class Guarded:
         self.arguments += ["--user", pwd.getpwuid(os.geteuid()).pw_name, "--daemon", str(DAEMON)]
         self.directory = directory
         self.environment = {**os.environ, **self.tools.environment(), "PYTHONPATH": str(ROOT)}
+        self.constants: dict[str, float] = {}  # of the guardian, as `setting` takes them
         self.process: subprocess.Popen[str] | None = None
 
     def start(self, *more: str, **environment: str) -> subprocess.Popen[str]:
-        argv = [sys.executable, "-m", "food.guardian", *self.arguments, *more]
+        program = f"{setting(self.constants)}; import runpy; runpy.run_module('food.guardian', run_name='__main__')"
+        argv = [sys.executable, "-c", program, *self.arguments, *more]
         self.process = subprocess.Popen(
             argv,
             env={**self.environment, **environment},
@@ -91,7 +95,7 @@ class Guarded:
     def stop(self) -> int:
         assert self.process is not None
         self.process.terminate()
-        return self.process.wait(10)
+        return self.process.wait(PATIENCE_S)
 
     def close(self) -> None:
         if self.process is not None:
@@ -125,6 +129,7 @@ def test_own_address_replaces_only_this_nodes(guarded: Guarded) -> None:
 
 
 def test_the_daemon_is_told_a_changed_node_list(guarded: Guarded) -> None:
+    guarded.constants["corosync.READ_AGAIN_S"] = 0.2
     guarded.up()
     nodes = guarded.tools.directory / "nodelist"
     more = "nodelist.node.2.name (str) = n3\nnodelist.node.2.ring0_addr (str) = 10.0.0.3\n"
@@ -162,29 +167,33 @@ def test_a_daemon_that_is_being_stopped_is_not_adopted(guarded: Guarded) -> None
     assert ticket.exists() and not (guarded.run_dir / "adopted").exists()
 
 
-def test_a_killed_primary_loses_its_score_and_has_time_until_another_is_promoted(guarded: Guarded) -> None:
+def test_a_killed_primary_loses_its_score_before_it_is_reported(guarded: Guarded) -> None:
+    guarded.constants["failure_report.ROLE_MOVE_LIMIT_S"] = HOUR_S
     guarded.up("primary", 1000)
     os.kill(guarded.daemon_pid, signal.SIGKILL)
     eventually("score gone", lambda: guarded.tools.score is None)
-    assert guarded.reason == "killed by signal 9 (SIGKILL)"
+    assert eventually("the reason", lambda: guarded.reason) == "killed by signal 9 (SIGKILL)"
     assert guarded.pid(locks.DAEMON_LOCK) is None, "the guardian keeps no copy of the daemon's lock"
-    demoted = time.monotonic()
-    (guarded.run_dir / "demoted").touch()
-    eventually("failure", lambda: guarded.tools.calls("--fail"))
-    assert time.monotonic() - demoted > 2.5
     assert guarded.pid(locks.GUARDIAN_LOCK) == guarded.guardian_pid
-    assert guarded.stop() == 0
+    assert guarded.stop() == 0 and not guarded.tools.calls("--fail")
 
 
-def test_a_killed_primary_whose_role_stays_is_reported(guarded: Guarded) -> None:
+@pytest.mark.parametrize("demoted", [False, True])
+def test_a_killed_primary_is_reported_after_another_has_had_time_to_be_promoted(
+    guarded: Guarded, demoted: bool
+) -> None:
     guarded.up("primary", 1000)
     killed = time.monotonic()
     os.kill(guarded.daemon_pid, signal.SIGKILL)
+    if demoted:
+        eventually("score gone", lambda: guarded.tools.score is None)
+        (guarded.run_dir / "demoted").touch()
     eventually("failure", lambda: guarded.tools.calls("crm_resource --fail --resource food --node n1"))
-    assert time.monotonic() - killed > 2
+    assert time.monotonic() - killed > 2.5
 
 
 def test_a_killed_backup_is_reported_at_once(guarded: Guarded) -> None:
+    guarded.constants = {f"failure_report.{name}": HOUR_S for name in ("ROLE_MOVE_LIMIT_S", "CANDIDATE_PATIENCE_S")}
     guarded.up()
     os.kill(guarded.daemon_pid, signal.SIGKILL)
     eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"))
@@ -220,6 +229,7 @@ def test_the_will_is_written_although_no_attribute_was_yet(guarded: Guarded) -> 
 
 
 def test_a_suspended_daemon_is_killed_and_the_reason_says_why(guarded: Guarded) -> None:
+    guarded.constants["stall_keeper.PATIENCE_S"] = HOUR_S  # which is for a daemon that no other can replace
     guarded.up("backup", 100, "--watchdog-ms", "500")
     os.kill(guarded.daemon_pid, signal.SIGSTOP)
     eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"))
@@ -227,6 +237,7 @@ def test_a_suspended_daemon_is_killed_and_the_reason_says_why(guarded: Guarded) 
 
 
 def test_a_suspended_daemon_is_spared_while_the_other_one_stands_still_too(guarded: Guarded) -> None:
+    guarded.constants["stall_keeper.PATIENCE_S"] = HOUR_S
     guarded.up("primary", 1000, "--watchdog-ms", "500")
     (guarded.tools.directory / "score.n2").write_text("99\n")
     pid = guarded.daemon_pid
@@ -262,6 +273,7 @@ def test_attributes_that_cannot_be_noted_are_set_once_they_can(guarded: Guarded)
 
 
 def test_a_hanging_tool_holds_nothing_up(guarded: Guarded) -> None:
+    guarded.constants["tool_runner.TOOL_LIMIT_S"] = HOUR_S
     guarded.up("primary", 1000, "--watchdog-ms", "500")
     (guarded.tools.directory / "hang.attrd_updater").touch()
     guarded.say({"order": 2, "attributes": {"food-state": "primary"}})
@@ -306,7 +318,7 @@ def test_what_a_killed_guardian_left_is_cleared(guarded: Guarded) -> None:
     eventually("attribute", lambda: guarded.tools.calls("attrd_updater", "food-state", "-U"))
     guarded.close()
     assert guarded.tools.score == "100"
-    assert guarded.start("--clear", "--node", "n1", "--port", "nonsense").wait(10) == 0
+    assert guarded.start("--clear", "--node", "n1", "--port", "nonsense").wait(PATIENCE_S) == 0
     assert guarded.tools.score is None
     assert guarded.tools.calls("attrd_updater", "food-state", "-D")
     assert not (guarded.run_dir / "attributes").exists()
@@ -317,11 +329,12 @@ def test_what_is_not_there_counts_as_cleared(guarded: Guarded) -> None:
         (guarded.tools.bin / tool).write_text("#!/bin/sh\nexit 105\n")
     guarded.run_dir.mkdir()
     (guarded.run_dir / "attributes").write_text("food-state")
-    assert guarded.start("--clear", "--node", "n1").wait(10) == 0
+    assert guarded.start("--clear", "--node", "n1").wait(PATIENCE_S) == 0
     assert not (guarded.run_dir / "attributes").exists()
 
 
 def test_a_tool_that_outlives_its_guardian_does_not_undo_the_clearing(guarded: Guarded) -> None:
+    guarded.constants["clearing.ORPHANS_LIMIT_S"] = HOUR_S
     slow = guarded.tools.directory / "slow.crm_master"
     guarded.up()
     slow.touch()
@@ -329,11 +342,12 @@ def test_a_tool_that_outlives_its_guardian_does_not_undo_the_clearing(guarded: G
     eventually("the tool at work", lambda: guarded.tools.calls("crm_master", "-v 20"))
     guarded.close()
     slow.unlink()
-    assert guarded.start("--clear", "--node", "n1").wait(10) == 0
+    assert guarded.start("--clear", "--node", "n1").wait(PATIENCE_S) == 0
     time.sleep(1.4)
     assert guarded.tools.score is None
 
 
+@only_long
 def test_what_could_not_be_cleared_is_cleared_by_the_next_attempt(guarded: Guarded) -> None:
     """The file `attributes` stays until then, whether the guardian failed to clear them or --clear did."""
     guarded.up()
@@ -343,20 +357,20 @@ def test_what_could_not_be_cleared_is_cleared_by_the_next_attempt(guarded: Guard
     broken.write_text("attrd does not answer")
     assert guarded.process
     guarded.process.terminate()
-    assert guarded.process.wait(10) == 0
+    assert guarded.process.wait(PATIENCE_S) == 0
     guarded.close()
     assert (guarded.run_dir / "attributes").read_text() == "food-state"
-    assert guarded.start("--clear", "--node", "n1").wait(10) == 1
+    assert guarded.start("--clear", "--node", "n1").wait(PATIENCE_S) == 1
     guarded.close()
     assert (guarded.run_dir / "attributes").exists()
     broken.unlink()
-    assert guarded.start("--clear", "--node", "n1").wait(10) == 0
+    assert guarded.start("--clear", "--node", "n1").wait(PATIENCE_S) == 0
     assert guarded.tools.calls("attrd_updater", "food-state", "-D")
     assert not (guarded.run_dir / "attributes").exists()
 
 
 def test_a_daemon_that_does_not_come_up_ends_the_guardian_with_its_reason(guarded: Guarded) -> None:
-    assert guarded.start(FAKE_DAEMON="dies").wait(30) == 1
+    assert guarded.start(FAKE_DAEMON="dies").wait(PATIENCE_S) == 1
     assert "made of cheese" in guarded.reason
     assert not guarded.tools.calls("--fail")
 
@@ -373,7 +387,7 @@ def test_without_a_node_list_the_guardian_keeps_asking(guarded: Guarded) -> None
 def test_the_daemon_is_told_the_reloaded_parameters(guarded: Guarded) -> None:
     config = guarded.directory / "food.toml"
     config.write_text("isolation_ms = 2500\n")
-    guarded.up("backup", 100, "--config", str(config), "--isolation-ms", "3000")
+    guarded.up("backup", 100, "--config", str(config), "--isolation-ms", "3000", "--watchdog-ms", "600000")
     more = {"watchdog_ms": "700", "isolation_ms": None, "degraded": "true", "log_level": None}
     guarded.say({"reload": more | {"key_file": str(guarded.secret)}})
     told = eventually("settings", lambda: [p["settings"] for p in guarded.heard() if "settings" in p])[0]
@@ -449,9 +463,6 @@ def test_a_reload_reads_the_key_file_again(guarded: Guarded) -> None:
     assert told(5)["keys"] is None
 
 
-AS_ROOT = (("of a group", "has mode 0440"), ("another's", "belongs to another user: chown root"))
-
-
 def wrong_secret(guarded: Guarded, fault: str) -> None:
     path = guarded.secret
     match fault:
@@ -494,13 +505,13 @@ def wrong_secret(guarded: Guarded, fault: str) -> None:
         ),
     ],
 )
-@pytest.mark.parametrize("switch", [(), ("--check",)])
+@pytest.mark.parametrize("switch", [(), pytest.param(("--check",), marks=only_long)])
 def test_a_key_file_that_is_not_safe_is_refused(
     guarded: Guarded, fault: str, words: str, switch: tuple[str, ...]
 ) -> None:
     wrong_secret(guarded, fault)
     refused = guarded.start(*switch)
-    assert refused.wait(30) == 2
+    assert refused.wait(PATIENCE_S) == 2
     assert refused.stderr
     text = refused.stderr.read()
     assert words in text and str(guarded.secret) in text
@@ -532,28 +543,10 @@ def test_malformed_packets_do_no_harm(guarded: Guarded) -> None:
 def test_a_second_guardian_is_refused(guarded: Guarded, tmp_path: Path) -> None:
     guarded.up()
     second = Guarded(tmp_path)
-    assert second.start().wait(30) == 1
+    assert second.start().wait(PATIENCE_S) == 1
     assert second.process is not None and second.process.stderr is not None
     assert "already running" in second.process.stderr.read()
     second.process.stderr.close()
-
-
-@pytest.mark.parametrize(
-    ("arguments", "status", "words"),
-    [
-        (["--port", "70000"], 2, "port is 70000: must be a whole number from 1 to 65533"),
-        (["--nonsense"], 2, "--nonsense is not an option"),
-        (["--user", "nobody-at-all"], 5, "does not exist"),
-        (["--config", "/nowhere/food.toml"], 2, "cannot be read"),
-    ],
-)
-def test_a_wrong_parameter_is_refused_with_a_reason(
-    guarded: Guarded, arguments: list[str], status: int, words: str
-) -> None:
-    process = guarded.start(*arguments, "--check")
-    assert process.wait(30) == status
-    assert process.stderr is not None
-    assert words in process.stderr.read()
 
 
 def test_refuses_python_without_assertions(guarded: Guarded) -> None:
@@ -586,11 +579,11 @@ def test_other_files_in_the_place_of_its_own_do_no_harm(guarded: Guarded) -> Non
     guarded.run_dir.mkdir(parents=True, exist_ok=True)
     for name in ("attributes", "adopting", "adopted"):
         os.mkfifo(guarded.run_dir / name)
-    assert guarded.start("--clear", "--node", "n1").wait(10) == 0
+    assert guarded.start("--clear", "--node", "n1").wait(PATIENCE_S) == 0
     guarded.close()
     attributes = guarded.run_dir / "attributes"
     attributes.write_bytes(b"\xff\nfood-state\nsomebody-elses")
-    assert guarded.start("--clear", "--node", "n1").wait(10) == 0
+    assert guarded.start("--clear", "--node", "n1").wait(PATIENCE_S) == 0
     assert guarded.tools.calls("attrd_updater", "food-state", "-D")
     assert not guarded.tools.calls("somebody")
 
@@ -621,7 +614,7 @@ def complaints(guarded: Guarded) -> str:
     return "; ".join(next((packet["complaints"] for packet in reversed(guarded.heard()) if "complaints" in packet), []))
 
 
-@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+@pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=only_long)])
 def test_a_gateway_that_dies_or_stands_still_is_started_again(guarded: Guarded, number: int) -> None:
     guarded.up("backup", 100, "--etcd-port", "23799")
     first = eventually("a gateway", lambda: looping_gateway(guarded))

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 import zmq
 from support.daemons import Cluster, level
-from support.waiting import eventually
+from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 
 from food.client.channels import Channels, Settings
 from food.client.errors import PermissionDenied, Refused, Unavailable
@@ -32,7 +32,7 @@ class Asker:
     def __init__(self, endpoints, key_file=None):
         self.channels = Channels(Settings(endpoints, None, key_file and str(key_file)))
 
-    def __call__(self, kind, op, *args, claim=None, timeout_s=20.0):
+    def __call__(self, kind, op, *args, claim=None, timeout_s=PATIENCE_S):
         return self.channels.run(Request(kind, op, args, claim=claim), timeout_s)
 
     def may(self, key, claim=None):
@@ -67,7 +67,7 @@ def cluster():
     """n1 is the primary. Root has made the users at n2's socket, and taken everything from the shared key."""
     with Cluster(3, PORT) as made:
         del os.environ["FOOD_KEY_FILE"]  # the cluster has set it, and puts back what was there
-        made.promote("n1", 30)
+        made.promote("n1")
         with closing(Asker([socket_of(made["n2"])])) as root:
 
             def first():
@@ -76,7 +76,7 @@ def cluster():
                 except Refused as error:  # the primary has not heard from every member yet
                     assert error.reason == "older_member"
 
-            eventually("the first role was not made", first)
+            eventually("the first role was made", first)
             for change, *args in CHANGES:
                 root("w", "auth", change, args)
         level(made)
@@ -113,7 +113,7 @@ def test_a_claim_without_the_proof_gains_nothing(cluster):
 AS_ANOTHER_USER = """
 import os, sys, zmq, zmq.backend, zmq.sugar
 os.chdir(sys.argv[1]); os.setuid(65534)
-socket = zmq.Context().socket(zmq.DEALER); socket.RCVTIMEO = 20_000; socket.connect("ipc://client.sock")
+socket = zmq.Context().socket(zmq.DEALER); socket.RCVTIMEO = 60_000; socket.connect("ipc://client.sock")
 socket.send_multipart([*map(bytes.fromhex, sys.argv[2:])]); print(socket.recv().hex())
 """
 
@@ -146,8 +146,14 @@ def test_a_withdrawn_key_stops_working_on_an_open_connection(cluster):
             assert bob.may(b"app/k") == bob.may(b"app/k", claims.NOBODY) == "permission"
             root("w", "auth", "enable", [])
     late = Asker(cluster.endpoints, key_file(cluster, secret))
-    with closing(late), pytest.raises(Unavailable, match="does not admit this client's key"):
-        late("r", "get", b"app/k", timeout_s=3.0)
+
+    def is_told() -> bool:
+        with pytest.raises(Unavailable) as refused:
+            late("r", "get", b"app/k", timeout_s=1.0)
+        return "does not admit this client's key" in str(refused.value)
+
+    with closing(late):
+        eventually("a new connection is refused with the reason", is_told)
 
 
 def test_a_users_key_opens_no_port_of_the_nodes(cluster):
@@ -156,5 +162,5 @@ def test_a_users_key_opens_no_port_of_the_nodes(cluster):
         encrypt_connection(log, ClientKeys(client_keys(cluster.keys).server, ALICE))
         with log.get_monitor_socket(zmq.EVENT_HANDSHAKE_FAILED_AUTH) as events:
             log.connect(f"tcp://{cluster['n1'].address}:{PORT}")
-            assert events.poll(20_000)
+            assert events.poll(PATIENCE_MS)
             log.disable_monitor()

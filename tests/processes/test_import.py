@@ -14,10 +14,10 @@ from support.daemons import Cluster, ask, client, lead, level, recovered, report
 from support.etcd_snapshots import expected_rows, sample
 from support.gateways import Gateway
 from support.imports import content, shown
-from support.marks import only_long
+from support.marks import only_long, only_release
 from support.older_versions import install, source_tree
 from support.paths import ROOT, SUPPORT
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.client.errors import Refused, Unavailable
@@ -33,13 +33,13 @@ PIECES = 10
 STEPS = 1 + 1 + PIECES + 1  # begin, the leases, the rows, end
 
 
-def foodctl(cluster, *words, timeout_s=30):
+def foodctl(cluster, *words, timeout_s=PATIENCE_S):
     return main(["--endpoints", ",".join(cluster.endpoints), "--timeout", str(timeout_s), *map(str, words)])
 
 
 def on_disks(cluster):
     """Stops the daemons. Returns the rows and leases, which all of them must have alike."""
-    level(cluster, within_s=30)
+    level(cluster)
     found = []
     for node in cluster:
         node.kill()
@@ -53,7 +53,7 @@ def on_disks(cluster):
 @contextmanager
 def gateway_of(node):
     with closing(Gateway.beside(node)) as gateway:
-        eventually("the gateway does not become healthy", gateway.ready)
+        eventually("the gateway becomes healthy", gateway.ready)
         yield gateway
 
 
@@ -88,8 +88,8 @@ def wanted(tmp_path, monkeypatch):
 def test_a_sample_with_users_comes_through_a_pipe(tmp_path, capsys):
     path, said = sample("history-auth-3.5", tmp_path)
     with Cluster(1, PORT) as cluster:
-        cluster.promote("n1", 30)
-        argv = [sys.executable, "-m", "food.foodctl", "--endpoints", cluster["n1"].endpoint, "--timeout", "30"]
+        cluster.promote("n1")
+        argv = [sys.executable, "-m", "food.foodctl", "--endpoints", cluster["n1"].endpoint, "--timeout", "60"]
         done = subprocess.run([*argv, "restore", "-"], input=path.read_bytes(), capture_output=True, cwd=ROOT)
         assert done.stdout == b"117 keys and 2 leases imported, and the users and roles\n", done.stderr
         assert b"revoke-role shared root" in done.stderr and b"open" not in done.stderr
@@ -120,8 +120,8 @@ def outcome_of(watch):
 def test_what_clients_and_operators_see(tmp_path, wanted, capsys):
     path, (key, _, revision, *_) = tmp_path / "etcd.db", wanted.rows[0]
     with Cluster(1, PORT, plaintext=True) as cluster:
-        cluster.promote("n1", 30)
-        with gateway_of(cluster["n1"]) as gateway, client(cluster, timeout_s=30) as food:
+        cluster.promote("n1")
+        with gateway_of(cluster["n1"]) as gateway, client(cluster) as food:
             food.put("in the way", "")
             assert foodctl(cluster, "restore", path) == 6 and "has 1 keys and 0 leases" in capsys.readouterr().err
             food.delete("in the way")
@@ -143,7 +143,7 @@ def test_what_clients_and_operators_see(tmp_path, wanted, capsys):
                 answer = gateway.call(call, **fields)
                 assert answer["code"] == 14 and "--give-up" in answer["message"]
             assert "--give-up" in json.dumps([*gateway.watch(key=key)])
-            eventually("the gateway calls itself healthy", lambda: not gateway.ready())
+            eventually("the gateway calls itself unhealthy", lambda: not gateway.ready())
             watches.append(gateway.watch(key=key, start_revision=revision + 500))
             assert next(watches[-1])["result"]["created"]
 
@@ -190,15 +190,16 @@ def counting(cluster):
 # Before a step, or so many seconds into it.
 POINTS = [(0, 0.002), (1, None), (1, 0.001), (2, 0.002), (6, None), (7, 0.003), (STEPS - 2, 0.002), (STEPS - 1, None)]
 POINTS += [(STEPS - 1, 0.0005), (STEPS - 1, 0.003)]
+DEPTHS = {(6, None): (), (1, 0.001): only_long, (7, 0.003): only_long, (STEPS - 1, 0.0005): only_long}
 
 
 @pytest.mark.parametrize(
-    ("step", "delay_s"), [one if one == (6, None) else pytest.param(*one, marks=only_long) for one in POINTS]
+    ("step", "delay_s"), [pytest.param(*one, marks=DEPTHS.get(one, only_release)) for one in POINTS]
 )
 def test_the_primary_is_killed(tmp_path, wanted, step, delay_s):
     """The next one is promoted too late for the command. The former one returns after a snapshot has become due."""
     with Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")]) as cluster:
-        cluster.promote("n1", 30)
+        cluster.promote("n1")
         killer = threading.Timer(delay_s or 0, cluster["n1"].kill)
 
         def kill():
@@ -215,14 +216,14 @@ def test_the_primary_is_killed(tmp_path, wanted, step, delay_s):
             primary = lead(cluster)
             if 0 < step < STEPS - 1:
                 eventually("a client is refused", lambda: seen["importing"])
-                with client(cluster, timeout_s=30) as food:
+                with client(cluster) as food:
                     while report(primary)["last"] < 120:
                         with suppress(Refused):
                             food.put("refused", "")
             cluster["n1"].start()
-            level(cluster, within_s=30)
+            level(cluster)
             assert primary.request("demote")["rc"] == 0
-            cluster.promote("n1", 30)
+            cluster.promote("n1")
             assert foodctl(cluster, "restore", tmp_path / "etcd.db") == 0
             eventually("a client sees the keys", lambda: seen[len(wanted.rows)])
         assert {*seen} <= {0, "importing", len(wanted.rows)}
@@ -235,18 +236,18 @@ def test_an_older_member_keeps_imports_and_leases_below_0_out(tmp_path, wanted, 
     (tmp_path / "older").mkdir()
     install(cluster["n3"], source_tree(RELEASE, tmp_path / "older"))
     with cluster:
-        cluster.promote("n3", 30)
+        cluster.promote("n3")
         assert foodctl(cluster, "restore", path) == 6 and "on every member: update" in capsys.readouterr().err
         assert cluster["n3"].request("demote")["rc"] == 0
-        cluster.promote("n1", 30)
+        cluster.promote("n1")
         assert foodctl(cluster, "restore", path) == 6 and "update or start n3" in capsys.readouterr().err
         with gateway_of(cluster["n1"]) as gateway:
             assert "update or start n3" in gateway.call("lease/grant", ID=-9, TTL=600)["message"]
             assert gateway.call("kv/put", key=b"k", lease=-9)["message"] == "etcdserver: requested lease not found"
             assert gateway.call("lease/revoke", ID=-9)["message"] == "etcdserver: requested lease not found"
-        level(cluster, within_s=30)
+        level(cluster)
         cluster["n3"].kill()
         install(cluster["n3"], ROOT)
         cluster["n3"].start()
-        eventually("the import is still refused", lambda: foodctl(cluster, "restore", path) == 0)
+        eventually("the import is accepted", lambda: foodctl(cluster, "restore", path) == 0)
         assert on_disks(cluster) == (wanted.rows, wanted.leases)

@@ -13,8 +13,9 @@ import pytest
 from support.daemons import Cluster
 from support.etcd_snapshots import expected_rows, sample
 from support.gateways import Gateway
+from support.long import SEED, size
 from support.marks import only_long
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food.foodctl.command_line import main
 
@@ -39,7 +40,7 @@ class Station:
         self.endpoint, self.token, self.login = endpoint, "", []
 
     def ask(self, path, **fields):
-        with closing(http.client.HTTPConnection(self.endpoint, timeout=60)) as connection:
+        with closing(http.client.HTTPConnection(self.endpoint, timeout=PATIENCE_S)) as connection:
             body = json.dumps(fields, default=lambda data: b64encode(data).decode())
             connection.request("POST", f"/v3/{path}", body, {"Authorization": self.token} if self.token else {})
             return json.loads(connection.getresponse().read())
@@ -55,7 +56,14 @@ class Station:
 
     def etcdctl(self, *words):
         user = [f"--user={':'.join(self.login)}"] if self.login else []
-        argv = [program("etcdctl"), f"--endpoints={self.endpoint}", "--command-timeout=60s", *user, *map(str, words)]
+        argv = [
+            program("etcdctl"),
+            f"--endpoints={self.endpoint}",
+            "--command-timeout=60s",
+            "--dial-timeout=60s",
+            *user,
+            *map(str, words),
+        ]
         subprocess.run(argv, check=True, capture_output=True, timeout=120)
 
     def content(self):
@@ -104,11 +112,11 @@ def etcd(data_dir):
 @contextmanager
 def food_from(path):
     with Cluster(1, PORT) as cluster:
-        cluster.promote("n1", 30)
-        assert main(["--endpoints", cluster["n1"].endpoint, "--timeout", "30", "restore", str(path)]) == 0
+        cluster.promote("n1")
+        assert main(["--endpoints", cluster["n1"].endpoint, "--timeout", "60", "restore", str(path)]) == 0
         del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
         with closing(Gateway.beside(cluster["n1"])) as gateway:
-            eventually("the gateway does not become healthy", gateway.ready)
+            eventually("the gateway becomes healthy", gateway.ready)
             yield Station(gateway.endpoint)
 
 
@@ -141,8 +149,8 @@ def fill(store, dice):
         key, other = sorted(dice.sample(keys, 2))
         match dice.choices(["put", "txn", "del", "range", "grant", "revoke", "compact"], [60, 5, 8, 0.1, 3, 1, 1])[0]:
             case "put":
-                [size] = dice.choices([0, 30, 3_000, 70_000, 1_500_000], [10, 200, 30, 3, 1])
-                store("kv/put", key=key, value=dice.randbytes(size), lease=dice.choice([0, dice.choice(leases)]))
+                [length] = dice.choices([0, 30, 3_000, 70_000, 1_500_000], [10, 200, 30, 3, 1])
+                store("kv/put", key=key, value=dice.randbytes(length), lease=dice.choice([0, dice.choice(leases)]))
             case "txn":
                 store("kv/txn", success=[{"request_put": {"key": one, "value": one}} for one in {key, other}])
             case "del":
@@ -173,7 +181,7 @@ def add_users(store):
     store("auth/enable")
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(2, 2, 6)))
 def test_a_random_store(tmp_path, seed):
     with etcd(tmp_path / "first") as first:
         fill(first, Random(seed))

@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 import pytest
+from support.marks import only_long
 from support.paths import ROOT
 from support.scratch import in_scratch
 
@@ -52,6 +53,7 @@ def test_install_twice_and_remove(tmp_path: Path) -> None:
     assert done.stdout.strip().endswith("complete"), done.stdout + done.stderr
 
 
+@only_long
 def test_remove_keeps_data_and_its_user(tmp_path: Path) -> None:
     done = in_scratch(
         tmp_path,
@@ -78,6 +80,7 @@ def test_remove_is_refused_while_a_guardian_runs(tmp_path: Path) -> None:
     assert "a still runs here" in done.stderr
 
 
+@only_long
 def test_what_is_missing_is_named(tmp_path: Path) -> None:
     done = in_scratch(
         tmp_path,
@@ -90,6 +93,7 @@ def test_what_is_missing_is_named(tmp_path: Path) -> None:
     assert "apt-get install python3-zmq python3-sortedcontainers" in done.stderr
 
 
+@only_long
 def test_another_python(tmp_path: Path) -> None:
     done = in_scratch(
         tmp_path,
@@ -104,6 +108,7 @@ def test_another_python(tmp_path: Path) -> None:
     assert done.stdout.split() == [*done.stdout.split()[:-2], "2", "complete"], done.stdout + done.stderr
 
 
+@only_long
 def test_remove_keeps_the_note_of_a_store_that_may_still_be_there(tmp_path: Path) -> None:
     """And the user who owns that store. It leaves no enabled unit."""
     done = in_scratch(
@@ -135,6 +140,7 @@ def virtual_environment(place: str) -> str:
     return f"/usr/bin/python3 -m venv --without-pip --system-site-packages {place}"
 
 
+@only_long
 def test_a_virtual_environment_that_the_daemons_user_cannot_read_is_refused_before_anything_changes(
     tmp_path: Path,
 ) -> None:
@@ -154,6 +160,7 @@ def test_a_virtual_environment_that_the_daemons_user_cannot_read_is_refused_befo
     assert "because /usr/local/venv is closed to other users: chmod -R a+rX /usr/local/venv" in done.stderr
 
 
+@only_long
 def test_a_running_food_is_upgraded_and_the_installed_copy_removes_itself(tmp_path: Path) -> None:
     """The virtual environment lies beside that copy, and stays."""
     done = in_scratch(

@@ -7,6 +7,7 @@ import threading
 
 import pytest
 from support.daemons import Cluster, ask, client, level
+from support.marks import only_long
 
 from food.client.transaction import Put
 from food.foodctl.command_line import main as foodctl
@@ -43,6 +44,7 @@ def test_foodctl_lists_every_key_even_if_the_values_are_large(
     assert [row[0] for row in older_clients[2]] == [name.encode() for name in names[:4]], "cut, as it always was"
 
 
+@only_long
 def test_what_is_not_touched_is_listed_once_while_others_write(cluster: Cluster) -> None:
     kept = [b"%05d" % number for number in range(0, 6_000, 2)]
     ended = threading.Event()

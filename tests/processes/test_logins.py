@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 import pytest
 from support.daemons import Cluster, report
 from support.gateways import gateways
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food.gateway.logins import PENALTY_S
 
@@ -30,7 +30,7 @@ class Login:
 
     @contextmanager
     def open(self, path, **fields):
-        connection = http.client.HTTPConnection(self.gateway.endpoint, timeout=30)
+        connection = http.client.HTTPConnection(self.gateway.endpoint, timeout=PATIENCE_S)
         body = json.dumps(fields, default=lambda data: b64encode(data).decode())
         connection.request("POST", f"/v3/{path}", body, {"Authorization": self.token} if self.token else {})
         with closing(connection), connection.getresponse() as response:
@@ -52,11 +52,11 @@ class Login:
 def world():
     with Cluster(3, PORT) as cluster:
         del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
-        cluster.promote("n1", 30)
+        cluster.promote("n1")
         with gateways(cluster) as found:
             anybody = Login(found["n2"])
             assert anybody("auth/authenticate", name="root") == "etcdserver: authentication is not enabled"
-            eventually("the first role is not made", lambda: type(anybody("auth/role/add", name="app")) is dict)
+            eventually("the first role is made", lambda: type(anybody("auth/role/add", name="app")) is dict)
             anybody.ok("auth/role/grant", name="app", perm={"permType": "READWRITE", **APP})
             for name, role in (("root", "root"), ("alice", "app")):
                 anybody.ok("auth/user/add", name=name, password="secret")
@@ -123,7 +123,7 @@ def test_a_token_outlives_a_failover_but_not_its_password(world):
     cluster, found = world
     alice = Login(found["n1"], "alice")
     cluster["n1"].kill()
-    eventually("n2 is not promoted", lambda: cluster["n2"].request("promote")["rc"] == 0)
+    eventually("n2 is promoted", lambda: cluster["n2"].request("promote")["rc"] == 0)
     alice.gateway = found["n3"]
     alice.ok("kv/put", key=b"app/k")
     Login(found["n2"], "root").ok("auth/user/changepw", name="alice", password="another")

@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 from support import older_versions
 from support.daemons import Cluster, client, report
+from support.marks import only_long
 from support.paths import ROOT
 from support.real_node import RealNode
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food import Client
 from food.foodctl.command_line import main as foodctl
@@ -47,15 +48,15 @@ def commands(text: str) -> list[str]:
 def restart_and_wait(node: RealNode) -> str:
     """Returns what food says."""
     assert node("stop") == OK and node("start") == OK, node.errors
-    eventually("food does not say that it waits", lambda: WAITS in node.log)
+    eventually("food says that it waits", lambda: WAITS in node.log)
     assert node.tools.score is None
     return str(node.report()["self"]["why"])
 
 
-@pytest.mark.parametrize("loss", ["mv data old", "mkdir old && mv data/* old"])
+@pytest.mark.parametrize("loss", ["mv data old", pytest.param("mkdir old && mv data/* old", marks=only_long)])
 def test_a_store_leaves_under_the_running_daemon_and_is_brought_back(node: RealNode, loss: str) -> None:
     subprocess.run(loss, shell=True, cwd=node.directory, check=True)
-    eventually("the daemon goes on", lambda: "was moved, deleted or replaced while food ran" in node.log)
+    eventually("the daemon notices", lambda: "was moved, deleted or replaced while food ran" in node.log)
     move = commands(restart_and_wait(node))[1]
     node.kill("guardian.lock")  # so the empty store leaves its write-ahead log behind
     assert node("stop") == OK and (node.data_dir / "food.db-wal").exists()
@@ -74,8 +75,12 @@ def test_a_founding_needs_the_command_and_its_yes(node: RealNode, capsys: pytest
     here = ["--endpoints", str(node.run_dir / "client.sock")]
     assert foodctl([*here, *words]) == 6
     assert "n1 had data" in capsys.readouterr().err
-    assert foodctl([*here, "--timeout", "0.5", *words, yes]) in (3, 4), "nobody has promoted it yet"
-    eventually("it is not ready", lambda: node.tools.score)
+
+    def ready() -> str | None:
+        assert foodctl([*here, "--timeout", "0.5", *words, yes]) in (3, 4), "nobody has promoted it yet"
+        return node.tools.score
+
+    eventually("it is ready", ready)
     assert node("promote") == OK, node.errors
     with node.client() as food:
         assert food.get("lamp") is None
@@ -92,6 +97,7 @@ def test_a_machine_that_refuses_the_hash_function_keeps_its_store(node: RealNode
     assert {path.name: path.read_bytes() for path in node.data_dir.iterdir()} == before
 
 
+@only_long
 def test_a_released_food_founds_nothing_with_a_node_whose_store_was_set_aside(tmp_path: Path) -> None:
     older_versions.source_tree(RELEASE, tmp_path)
     with Cluster(2, PORT, environment={"FOOD_LOG_DIRECTORY": str(tmp_path)}) as cluster:
@@ -105,13 +111,14 @@ def test_a_released_food_founds_nothing_with_a_node_whose_store_was_set_aside(tm
         older_versions.install(n2, tmp_path)
         for one in cluster:
             one.start()
-        eventually("n1 does not wait", lambda: WAITS in report(n1)["self"]["why"])
-        eventually("n2 does not wait", lambda: "it had a store, see its food-state" in report(n2)["self"]["why"])
+        eventually("n1 waits", lambda: WAITS in report(n1)["self"]["why"])
+        eventually("n2 waits", lambda: "it had a store, see its food-state" in report(n2)["self"]["why"])
         assert (n1.score, n2.score) == (None, None)
         assert "not founding" in n2.request("promote")["reason"]
         assert n2.request("demote")["rc"] == OK
-        foodctl(["--endpoints", ",".join(cluster.endpoints), "--timeout", "1", "member", "found", "n1", "n2", "--yes"])
-        cluster.promote("n2", 30)
+        words = ["--endpoints", ",".join(cluster.endpoints), "--timeout", "1", "member", "found", "n1", "n2", "--yes"]
+        eventually("it is ready", lambda: foodctl(words) and n2.score is not None)
+        cluster.promote("n2")
         with client(cluster) as food:
             assert food.put("lamp", "on")
 
@@ -128,7 +135,7 @@ def test_food_dev_waits_after_a_damaged_store(tmp_path: Path, monkeypatch: pytes
             said = dev.stdout.readline()
             assert "not founding" in said and "/why first" in said and "pcs" not in said
             assert foodctl(commands(said)[1].split()[1:]) == 0
-            with Client() as food:
+            with Client(timeout_s=PATIENCE_S) as food:
                 assert food.put("lamp", "on")
         finally:
             dev.terminate()

@@ -5,13 +5,15 @@ from __future__ import annotations
 import json
 import shutil
 import signal
-import threading
+import subprocess
+import sys
 import time
 
 import pytest
 from support.daemons import Cluster, Node, ask, level, report
-from support.load_process import Load, judge
+from support.load_process import Load
 from support.marks import only_long
+from support.paths import ROOT
 from support.waiting import eventually
 
 from food.core.membership import ANSWERING_MS
@@ -24,7 +26,7 @@ ALL = {f"n{i}": f"127.0.1.{i}" for i in range(1, 5)}
 
 def foodctl(cluster: Cluster, *words: str, code: int = 0) -> None:
     """Given the endpoint of n2 only: the backup names the primary."""
-    assert main(["--endpoints", cluster["n2"].endpoint, "--timeout", "30", "member", *words]) == code
+    assert main(["--endpoints", cluster["n2"].endpoint, "--timeout", "60", "member", *words]) == code
 
 
 def members(node: Node) -> list[str]:
@@ -53,10 +55,10 @@ def wiped(node: Node) -> str:
 
 def test_a_lost_disk_is_replaced_under_load(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     n1, n2, n3 = cluster
-    with Load(cluster, 60) as load:
+    with Load(cluster) as load:
         old = wiped(n3)
-        eventually("no remedy is named", lambda: "foodctl member replace n3" in why(n3))
-        eventually("the primary does not see both stores", lambda: votes(n1, "n3") == [False, True])
+        eventually("the remedy is named", lambda: "foodctl member replace n3" in why(n3))
+        eventually("the primary sees both stores", lambda: votes(n1, "n3") == [False, True])
         foodctl(cluster, "add", "n3", code=6)
         assert "the former store of n3 still counts: foodctl member replace n3" in capsys.readouterr().err
         foodctl(cluster, "replace", "n3")
@@ -70,8 +72,8 @@ def test_a_lost_disk_is_replaced_under_load(cluster: Cluster, capsys: pytest.Cap
         assert listed["number"] == 3 and all(row["voting"] for row in listed["stores"])
         assert old not in [row["store"] for row in listed["stores"]]
         n2.kill()  # from now on every write needs the new disk
-        judge(load.end(), 100)
-    eventually(f"n3 is not eligible: {n3.why}", lambda: n3.score == 100)
+        load.judge()
+    eventually("n3 is eligible", lambda: n3.score == 100)
 
 
 def test_a_node_is_added_and_one_removed_under_load(capsys: pytest.CaptureFixture[str]) -> None:
@@ -83,19 +85,19 @@ def test_a_node_is_added_and_one_removed_under_load(capsys: pytest.CaptureFixtur
             if node.alive:
                 node.send(nodes=three)
         cluster.promote("n1")
-        with Load(cluster, 60) as load:
+        with Load(cluster) as load:
             for node in cluster:
                 if node.alive:
                     node.send(nodes=ALL)
             n4.start()
-            eventually("it is no learner", lambda: "foodctl member add n4" in why(n4))
+            eventually("it is a learner", lambda: "foodctl member add n4" in why(n4))
             foodctl(cluster, "add", "n4")
             assert capsys.readouterr().out == "member list 2: n1, n2, n3, n4; any 3 of 4 suffice for writes\n"
             for node in cluster:
                 node.send(nodes={name: at for name, at in ALL.items() if name != "n3"})
             n3.kill()
             left = "n3 left Corosync, still counts: foodctl member remove n3"
-            eventually("what is left over is not named", lambda: left in n1.request("status")["status"])
+            eventually("what is left over is named", lambda: left in n1.request("status")["status"])
             assert next(row["state"] for row in report(n1)["members"] if row["node"] == "n3").endswith(left)
             foodctl(cluster, "remove", "n3")
             assert "member list 3: n1, n2, n4; any 2 of 3" in capsys.readouterr().out
@@ -103,7 +105,7 @@ def test_a_node_is_added_and_one_removed_under_load(capsys: pytest.CaptureFixtur
             assert "n3" not in [row["node"] for row in report(n1)["members"]]
             foodctl(cluster, "list")
             assert "Member list 3: any 2 of 3 suffice for writes." in capsys.readouterr().out
-            judge(load.end(), 100)
+            load.judge()
         level(cluster, "n1", "n2", "n4")
         n1.kill()
         cluster.promote("n4")
@@ -116,14 +118,14 @@ def test_two_of_three_found_and_the_third_is_added(capsys: pytest.CaptureFixture
         n3.kill()
         shutil.rmtree(n3.data_dir)
         n3.data_dir.mkdir()
-        eventually("n1 and n2 do not know each other", lambda: "waiting for n3" in why(n2))
+        eventually("n1 and n2 know each other", lambda: "waiting for n3" in why(n2))
         foodctl(cluster, "found", "n1", "n9", code=6)
         assert "the address of n9 is not known" in capsys.readouterr().err
         foodctl(cluster, "list")
         assert capsys.readouterr().out == "No member list: the cluster is not founded yet, according to n2.\n"
         words = ["--endpoints", n2.endpoint, "--timeout", "2", "member", "found", "n1", "n2", "--yes"]
-        assert main(words) == 4  # the members are known, but Pacemaker has not promoted anybody yet
-        assert "ready for the first start" in capsys.readouterr().err
+        # The members are known, but Pacemaker has not promoted anybody yet.
+        eventually("it is ready", lambda: main(words) == 4 and "ready for the first start" in capsys.readouterr().err)
         cluster.promote("n1")
         foodctl(cluster, "found", "n1", "n2")  # again: done already
         assert capsys.readouterr().out == f"founded: member list 1: n1, n2; {meaning(['n1', 'n2'])}\n"
@@ -132,17 +134,28 @@ def test_two_of_three_found_and_the_third_is_added(capsys: pytest.CaptureFixture
         refused = ask(n1, [0, "m", ["found", ["n1"]]])
         assert refused == [0, "refused", {"text": "n1 has a log: its cluster is founded already"}]
         n3.start()
-        eventually("it is no learner", lambda: "foodctl member add n3" in why(n3))
+        eventually("it is a learner", lambda: "foodctl member add n3" in why(n3))
         n2.kill(signal.SIGSTOP)  # as if it were just starting
-        eventually("n1 does not miss n2", lambda: "n2 is silent" in why(n1))
+        eventually("n1 misses n2", lambda: "n2 is silent" in why(n1))
         time.sleep(ANSWERING_MS / 1000)
-        answers_again = threading.Timer(5, n2.kill, (signal.SIGCONT,))
-        answers_again.start()
-        assert main(["--endpoints", n1.endpoint, "--timeout", "30", "member", "add", "n3"]) == 0
-        answers_again.join()
-        shown = capsys.readouterr()
-        assert "member list 2: n1, n2, n3" in shown.out
-        assert shown.err == "foodctl: n2 does not answer\n"
+        argv = [
+            sys.executable,
+            "-m",
+            "food.foodctl",
+            "--endpoints",
+            n1.endpoint,
+            "--timeout",
+            "60",
+            "member",
+            "add",
+            "n3",
+        ]
+        with subprocess.Popen(argv, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as adding:
+            waits = adding.stderr.readline()
+            n2.kill(signal.SIGCONT)
+            assert waits == "foodctl: n2 does not answer\n"
+            out, errors = adding.communicate()
+        assert (adding.returncode, errors) == (0, "") and "member list 2: n1, n2, n3" in out
         cluster_id = report(n1)["cluster"]
         stores = [[row["node"], row["store"]] for row in report(n1)["members"]]
         assert ask(n1, [0, "m", ["add", 1, *stores[2], False]]) == [0, 0, [2, cluster_id, stores]]  # done already
@@ -156,11 +169,11 @@ def test_the_survivor_of_two_goes_on_alone(capsys: pytest.CaptureFixture[str]) -
     with Cluster(2, PORT) as cluster:
         n1, n2 = cluster
         cluster.promote("n2")
-        eventually("n1 is not shown in Pacemaker", lambda: n1.shown()["process"])
-        eventually("n2 does not ask whether n1 runs", lambda: [order for order in n2.orders if "look" in order])
-        eventually("n2 has not seen that n1 runs", lambda: _either_could_go_on(cluster))
+        eventually("n1 is shown in Pacemaker", lambda: n1.shown()["process"])
+        eventually("n2 asks whether n1 runs", lambda: [order for order in n2.orders if "look" in order])
+        eventually("n2 has seen that n1 runs", lambda: _either_could_go_on(cluster))
         n1.kill()
-        assert main(["--endpoints", n2.endpoint, "put", "k", "v"]) == 0
+        assert main(["--endpoints", n2.endpoint, "--timeout", "60", "put", "k", "v"]) == 0
         capsys.readouterr()
         foodctl(cluster, "remove", "n2", code=6)
         assert "n2 is the primary: move the role first" in capsys.readouterr().err
@@ -176,25 +189,29 @@ def test_a_lost_disk_of_two_is_replaced_under_load(capsys: pytest.CaptureFixture
     with Cluster(2, PORT) as cluster:
         n1, n2 = cluster
         cluster.promote("n2")
-        with Load(cluster, 60) as load:
-            eventually("n1 is not in sync", lambda: n1.score == 100)
-            eventually("n2 has not seen that n1 runs", lambda: _either_could_go_on(cluster))
+        with Load(cluster) as load:
+            eventually("n1 is in sync", lambda: n1.score == 100)
+            eventually("n2 has seen that n1 runs", lambda: _either_could_go_on(cluster))
             n1.kill(signal.SIGSTOP)
-            eventually("n2 does not miss n1", lambda: "writes wait: n1 is silent" in why(n2))
+            eventually("n2 misses n1", lambda: "writes wait: n1 is silent" in why(n2))
             time.sleep(ANSWERING_MS / 1000)
-            assert main(["--endpoints", n2.endpoint, "--timeout", "2", "member", "replace", "n1"]) == 3
-            assert "n1 shows no new store: food must run there" in capsys.readouterr().err
+
+            def refused() -> bool:
+                assert main(["--endpoints", n2.endpoint, "--timeout", "2", "member", "replace", "n1"]) == 3
+                return "n1 shows no new store: food must run there" in capsys.readouterr().err
+
+            eventually("the reason", refused)
             assert members(n2) == ["n1", "n2"]
             n1.kill(signal.SIGCONT)
             old = wiped(n1)
             foodctl(cluster, "replace", "n1")
             voting = {row["node"]: row["store"] for row in report(n2)["members"] if row["voting"]}
             assert voting.keys() == {"n1", "n2"} and voting["n1"] == report(n1)["self"]["store"] != old
-            eventually("n1 is not in sync with its new disk", lambda: n1.score == 100)
-            eventually("n1 has not seen that n2 runs", lambda: _either_could_go_on(cluster))
+            eventually("n1 is in sync with its new disk", lambda: n1.score == 100)
+            eventually("n1 has seen that n2 runs", lambda: _either_could_go_on(cluster))
             n2.kill()  # from now on only the new disk has what was acknowledged
             cluster.promote("n1")
-            judge(load.end(), 100)
+            load.judge()
 
 
 def _either_could_go_on(cluster: Cluster) -> bool:

@@ -7,6 +7,7 @@ import os
 import re
 import signal
 import subprocess
+import time
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ from typing import Any
 from support.certificates import issue
 from support.daemons import Cluster
 from support.gateways import Gateway, gateways
+from support.marks import only_long
 from support.paths import ROOT
 from support.real_node import RealNode
 from support.waiting import ended, eventually
@@ -108,9 +110,9 @@ def test_each_alert_fires_for_its_cause_alone(tmp_path: Path) -> None:
 @contextmanager
 def started(*options: str) -> Iterator[tuple[Cluster, dict[str, Gateway]]]:
     with Cluster(3, PORT) as cluster:
-        cluster.promote("n1", 60)
-        cluster["n1"].request("demote", timeout_ms=10_000)
-        cluster.promote("n2", 60)  # so that there is a failover to tell of
+        cluster.promote("n1")
+        cluster["n1"].request("demote")
+        cluster.promote("n2")  # so that there is a failover to tell of
         with gateways(cluster, *options) as doors:
             yield cluster, doors
 
@@ -151,40 +153,41 @@ def no_failover() -> list[str]:
     return [alert["annotations"]["summary"] for alert in alerts if alert["labels"]["alertname"] == "FoodNoFailover"]
 
 
+@only_long
 def test_prometheus_reads_every_metric_and_the_dashboard_finds_them(tmp_path: Path) -> None:
     """By metrics_port, beside a closed etcd port."""
     issue(tmp_path, "127.0.0.1")
     files = f"--cert={tmp_path}/node.pem", f"--key={tmp_path}/node.key", f"--ca={tmp_path}/ca.pem"
     with started("--local=group", f"--metrics-port={METRICS_PORT}", *files) as (cluster, doors):
-        eventually("no write", lambda: doors["n2"].call("kv/put", key=b"a", value=b"1").get("header"))
-        eventually("no history", lambda: "food_promotion_unserved_seconds" in doors["n1"].get("/metrics")[1])
+        eventually("a write", lambda: doors["n2"].call("kv/put", key=b"a", value=b"1").get("header"))
+        eventually("the history", lambda: "food_promotion_unserved_seconds" in doors["n1"].get("/metrics")[1])
         eventually(
-            "no write counted", lambda: re.search(r"^food_writes_total [1-9]", doors["n2"].get("/metrics")[1], re.M)
+            "a write is counted", lambda: re.search(r"^food_writes_total [1-9]", doors["n2"].get("/metrics")[1], re.M)
         )
         given = set(re.findall(r"^(food_\w+)", doors["n1"].get("/metrics")[1], re.M))
         with prometheus(tmp_path, [f"{door.address}:{METRICS_PORT}" for door in doors.values()]):
             wanted = given.union(*(re.findall(r"\bfood_\w+", path.read_text()) for path in (RULES, DASHBOARD)))
-            eventually(f"Prometheus lacks some of {sorted(wanted)}", lambda: wanted <= scraped())
+            eventually(f"Prometheus has all of {sorted(wanted)}", lambda: wanted <= scraped())
             for panel in json.loads(DASHBOARD.read_text())["panels"]:
                 for target in panel["targets"]:
                     eventually(
-                        f"no data: {target['expr']}", lambda expr=target["expr"]: ask("query", query=expr)["result"]
+                        f"data for {target['expr']}", lambda expr=target["expr"]: ask("query", query=expr)["result"]
                     )
             alerts = ask("alerts")["alerts"]
             assert [alert for alert in alerts if alert["state"] == "firing"] == []
 
-            eventually("a healthy cluster is said to survive no failover", lambda: not no_failover())
+            eventually("no alert says that a failover would fail", lambda: not no_failover())
             cluster["n3"].kill()
             why = "would stop writes: no majority would be left: n3 does not answer."
             summary = f"food serves, but the loss of one node could stop it. Losing n1 {why} Losing n2 {why}"
-            eventually("the alert does not say why", lambda: no_failover() == [summary])
+            eventually("the alert says why", lambda: no_failover() == [summary])
             cluster["n3"].start()
-            eventually("the alert does not end", lambda: not no_failover())
+            eventually("the alert ends", lambda: not no_failover())
 
 
 def test_a_node_counts_its_failures_and_what_clients_ask(tmp_path: Path) -> None:
     """Agent, guardian and daemon are real. After a failure Pacemaker stops and starts the node, as is done here."""
-    node = RealNode(tmp_path)
+    node, began = RealNode(tmp_path), time.monotonic()
     try:
         node.up()
         assert node.report()["failures"] == 0
@@ -200,7 +203,8 @@ def test_a_node_counts_its_failures_and_what_clients_ask(tmp_path: Path) -> None
                 client.put("lamp", str(number))
             client.get("lamp")
         (writes, write_s), (reads, read_s) = (node.report()[name] for name in ("writes", "reads"))
-        assert writes >= 3 and reads >= 1 and 0 < write_s < 60 and 0 <= read_s < 60
+        passed_s = time.monotonic() - began
+        assert writes >= 3 and reads >= 1 and 0 < write_s < passed_s and 0 <= read_s < passed_s
         assert node("stop") == 0, node.errors
     finally:
         node.close()

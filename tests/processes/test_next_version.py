@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import time
 
 from support.daemons import Cluster, ask, client, level
 from support.next_version import NEXT
@@ -21,13 +20,13 @@ def test_a_new_operation_comes_into_use_with_the_last_member_that_is_updated() -
     with Cluster(3, PORT) as cluster:
         n1, n2, n3 = cluster
         cluster.promote("n1")
-        eventually("the log does not get today's version", lambda: ask(n1, GRANT)[1] in (0, "lease_exists"))
+        eventually("the log gets today's version", lambda: ask(n1, GRANT)[1] in (0, "lease_exists"))
         with client(cluster) as writer:
             for node in (n3, n2):
                 node.kill(signal.SIGTERM)
                 node.program = [str(SUPPORT / "next_version.py")]
                 node.start()
-                eventually(f"{node.name} does not come back: {node.why}", lambda node=node: node.score is not None)
+                eventually(f"{node.name} comes back", lambda node=node: node.score is not None)
                 writer.put(b"k", b"v")
             refused = ask(n1, REPLACE)
             assert refused[1] == "bad_request", "the older primary does not even know it"
@@ -38,16 +37,15 @@ def test_a_new_operation_comes_into_use_with_the_last_member_that_is_updated() -
             n1.kill(signal.SIGTERM)
             n1.program = n2.program
             n1.start()
-            eventually("it stays refused", lambda: ask(n2, REPLACE)[1] == 0)
+            eventually("it is accepted", lambda: ask(n2, REPLACE)[1] == 0)
             level(cluster)
             n1.kill(signal.SIGTERM)
             n1.program = None
             n1.start()
-            eventually("an older food runs with a log that it does not know", lambda: n1.exiting)
+            eventually("an older food refuses a log that it does not know", lambda: n1.exiting)
             assert f"log has version {NEXT}, which this food does not know: update food here" in str(n1.exiting)
             n1.kill()
             n1.program = n2.program
             n1.start()
             writer.put(b"k", b"later")
-            time.sleep(0.1)
             level(cluster)

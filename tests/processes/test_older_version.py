@@ -15,8 +15,8 @@ import time
 from pathlib import Path
 
 import pytest
-from support.daemons import Cluster, Node, client, level, recovered
-from support.load_process import Load, judge
+from support.daemons import Cluster, Node, client, level, recovered, report
+from support.load_process import Load
 from support.marks import only_long
 from support.older_versions import install, source_tree
 from support.paths import ROOT, SUPPORT
@@ -28,8 +28,7 @@ from food.foodctl.command_line import main as foodctl
 PORT = 20_060
 NOVEMBER = "979db2870d008ec810da6ab1dbbac1a68d2f5c61"
 DECEMBER = "e1fada1713b51cec9b9746598f53bffc553d30ee"  # it also knows member lists of two nodes, in stores of format 4
-WRITES_S = 0.7  # between two events
-FLUSH_S = 1.5  # by then the state's tables hold what was written before, not only the log
+FLUSH_S = 1.5  # so that the state's tables hold something, too, not only the log
 
 
 @pytest.fixture(scope="module")
@@ -38,28 +37,35 @@ def older(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     return source_tree(getattr(request, "param", NOVEMBER), tmp_path_factory.mktemp("older"))
 
 
-def versions(*commits: str) -> pytest.MarkDecorator:
+def versions(*commits: object) -> pytest.MarkDecorator:
     """Runs a test with other older versions than November's alone."""
     return pytest.mark.parametrize("older", commits, indirect=True)
 
 
-def replace(node: Node, tree: Path) -> None:
+def replace(node: Node, tree: Path, load: Load) -> None:
     """What an operator does on each node: stop, install the other version, start. Returns when it can be promoted."""
     if node.alive:
         node.kill(signal.SIGTERM)
     install(node, tree)
     node.start()
-    eventually(f"{node.name} does not come back with the other version: {node.why}", lambda: node.score is not None)
-    time.sleep(WRITES_S)
+    eventually(f"{node.name} comes back with the other version", lambda: node.score is not None)
+    load.goes_on()
 
 
-def move(cluster: Cluster, source: str, target: str) -> None:
+def learn_the_member_list(cluster: Cluster) -> None:
+    """Each has to learn that the other one knows it. They ask four times a second, and no status shows that."""
+    for _ in range(70):  # counted in answers, which are as slow as the daemons
+        time.sleep(0.01)
+        assert all(map(report, cluster))
+
+
+def move(cluster: Cluster, source: str, target: str, load: Load) -> None:
     assert cluster[source].request("demote")["rc"] == 0
     cluster.promote(target)
-    time.sleep(WRITES_S)
+    load.goes_on()
 
 
-@versions(NOVEMBER, DECEMBER)
+@versions(pytest.param(NOVEMBER, marks=only_long), DECEMBER)
 def test_a_cluster_is_upgraded_node_by_node_under_load(older: Path) -> None:
     cluster = Cluster(3, PORT)
     n1, n2, n3 = cluster
@@ -67,35 +73,37 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(older: Path) -> None:
         install(node, older)
     with cluster:
         cluster.promote("n1")
-        with Load(cluster, 60) as load:
+        with Load(cluster) as load:
             time.sleep(FLUSH_S)
-            replace(n3, ROOT)
+            replace(n3, ROOT, load)
             n1.kill()  # the older primary dies, and a newer one takes over what it had acknowledged
             cluster.promote("n3")
-            replace(n1, ROOT)
-            move(cluster, "n3", "n2")  # the older one leads two newer ones
-            move(cluster, "n2", "n1")
+            replace(n1, ROOT, load)
+            move(cluster, "n3", "n2", load)  # the older one leads two newer ones
+            move(cluster, "n2", "n1", load)
             with load.paused():
                 level(cluster)  # while the versions differ
-            replace(n2, ROOT)  # the last one, after which the log's version rises
-            judge(load.end(), 500)
+            replace(n2, ROOT, load)  # the last one, after which the log's version rises
+            load.judge()
         level(cluster)
 
 
+@only_long
 @versions(DECEMBER)
 def test_a_node_goes_back_to_the_older_version_under_load(older: Path) -> None:
     cluster = Cluster(3, PORT)
     install(cluster["n3"], older)  # it was not updated yet
     with cluster:
         cluster.promote("n1")
-        with Load(cluster, 60) as load:
+        with Load(cluster) as load:
             time.sleep(FLUSH_S)
-            replace(cluster["n2"], older)
-            move(cluster, "n1", "n2")
-            judge(load.end(), 200)
+            replace(cluster["n2"], older, load)
+            move(cluster, "n1", "n2", load)
+            load.judge()
         level(cluster)
 
 
+@only_long
 @versions(DECEMBER)
 def test_two_nodes_are_upgraded_after_one_of_them_went_on_alone(older: Path) -> None:
     cluster = Cluster(2, PORT)
@@ -105,7 +113,7 @@ def test_two_nodes_are_upgraded_after_one_of_them_went_on_alone(older: Path) -> 
     with cluster:
         cluster.promote("n1")
         level(cluster)
-        time.sleep(WRITES_S)  # each has to learn that the other one knows their member list
+        learn_the_member_list(cluster)
         n2.kill(signal.SIGTERM)
         with client(cluster) as writer:
             writer.put(b"alone", b"x")
@@ -131,14 +139,14 @@ def test_a_food_that_knows_no_node_that_is_away_refuses_the_store_and_leaves_it(
     with cluster:
         cluster.promote("n1")
         level(cluster)
-        time.sleep(WRITES_S)  # each has to learn that the other one knows their member list
+        learn_the_member_list(cluster)
         n2.kill(signal.SIGTERM)
         with client(cluster) as writer:
             writer.put(b"alone", b"x")
             n1.kill(signal.SIGTERM)
             install(n1, source_tree(NOVEMBER, tmp_path))
             n1.start()
-            eventually("no reason was given", lambda: n1.exiting)
+            eventually("its reason", lambda: n1.exiting)
             assert n1.exiting and "has format 4" in n1.exiting and "install the food that wrote it" in n1.exiting
             n1.kill()
             assert not list(n1.data_dir.glob("set-aside-*"))
@@ -157,12 +165,12 @@ def test_once_the_last_member_was_updated_no_node_goes_back(older: Path) -> None
         n3 = cluster["n3"]
         cluster.promote("n1")
         with client(cluster) as writer:
-            eventually("nothing is written", lambda: writer.put(b"k", b"v") > 2)
+            eventually("a write", lambda: writer.put(b"k", b"v") > 2)
             level(cluster)
             n3.kill(signal.SIGTERM)
             install(n3, older)
             n3.start()
-            eventually("no reason was given", lambda: n3.exiting)
+            eventually("its reason", lambda: n3.exiting)
             assert n3.exiting and "has format 5" in n3.exiting and "install the food that wrote it" in n3.exiting
             n3.kill()
             install(n3, ROOT)
@@ -171,6 +179,7 @@ def test_once_the_last_member_was_updated_no_node_goes_back(older: Path) -> None
             level(cluster)
 
 
+@only_long
 @pytest.mark.parametrize("reader", ["newer", "older"])
 def test_each_version_sends_the_other_a_snapshot(older: Path, reader: str, tmp_path: Path) -> None:
     """The limits of both are so small that a backup that missed a thousand writes needs one."""
@@ -197,6 +206,7 @@ def test_each_version_sends_the_other_a_snapshot(older: Path, reader: str, tmp_p
     assert "installed a snapshot" in (tmp_path / "food.log").read_text(), "it was sent entries, not a snapshot"
 
 
+@only_long
 def test_todays_client_lists_keys_of_an_older_primary_whole_or_says_that_it_cannot(
     older: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -218,6 +228,7 @@ def test_todays_client_lists_keys_of_an_older_primary_whole_or_says_that_it_cann
         assert "restart food there with the new version" in capsys.readouterr().err
 
 
+@only_long
 def test_no_restore_begins_while_a_node_runs_an_older_version(older: Path) -> None:
     """It would fail at the command that raises the revision, and again at each start."""
     cluster = Cluster(3, PORT)

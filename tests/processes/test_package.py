@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from support.built_package import build
+from support.marks import only_long
 from support.paths import ROOT
 from support.scratch import HANGS_S, in_scratch
 
@@ -29,12 +30,12 @@ def output(*words: str | Path) -> str:
 @pytest.fixture(scope="module")
 def changes(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The file that names the source package and the package."""
-    return build(tmp_path_factory.mktemp("deb"), "--source")
+    return build(tmp_path_factory.mktemp("source"), "--source")
 
 
 @pytest.fixture(scope="module")
-def deb(changes: Path) -> Path:
-    return next(changes.parent.glob("*.deb"))
+def deb(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return build(tmp_path_factory.mktemp("deb"))
 
 
 @pytest.fixture(scope="module")
@@ -74,10 +75,12 @@ def test_links_between_the_packaged_pages_lead_somewhere(unpacked: Path) -> None
             assert link.startswith("http") or (page.parent / link).exists(), f"{page}: {link}"
 
 
+@only_long
 def test_lintian_finds_nothing(changes: Path) -> None:
     assert output("lintian", "--allow-root", "--fail-on", "none", changes) == ""
 
 
+@only_long
 def test_the_rpm_has_the_same_files_and_names_what_it_needs(rpm: Path, unpacked: Path) -> None:
     def common(paths: set[str]) -> set[str]:
         """Only Debian compresses manual pages here, and each has its own place for the license."""
@@ -108,6 +111,7 @@ def in_order(directory: Path, script: str) -> str:
     return done.stdout + done.stderr
 
 
+@only_long
 @as_root
 def test_the_package_replaces_a_checkouts_installation(deb: Path, tmp_path: Path) -> None:
     wants = "/etc/systemd/system/multi-user.target.wants"
@@ -136,6 +140,7 @@ def test_the_package_replaces_a_checkouts_installation(deb: Path, tmp_path: Path
     assert "the package replaces the installation from a checkout" in said
 
 
+@only_long
 @as_root
 def test_deploy_install_leaves_the_packages_files_alone(deb: Path, tmp_path: Path) -> None:
     said = in_order(
@@ -153,6 +158,7 @@ def test_deploy_install_leaves_the_packages_files_alone(deb: Path, tmp_path: Pat
     assert "food's package is installed here" in said and "food's package stays" in said
 
 
+@only_long
 @as_root
 def test_a_running_food_is_upgraded_but_not_removed_and_purging_keeps_the_data(deb: Path, tmp_path: Path) -> None:
     said = in_order(
@@ -187,6 +193,7 @@ END
 """
 
 
+@only_long
 @as_root
 def test_systemd_forgets_a_removed_package_and_purging_leaves_nothing(deb: Path, tmp_path: Path) -> None:
     in_order(
@@ -205,6 +212,7 @@ def test_systemd_forgets_a_removed_package_and_purging_leaves_nothing(deb: Path,
     )
 
 
+@only_long
 @as_root
 def test_the_rpm_tells_systemd_when_it_is_erased(rpm: Path, tmp_path: Path) -> None:
     """With Debian's rpm, and so without its dependencies."""

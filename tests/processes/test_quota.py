@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 from support.daemons import Cluster, client, level, report
-from support.gateways import Gateway
+from support.gateways import ETCDCTL_ENVIRONMENT, Gateway
 from support.waiting import eventually
 
 from food import NoSpace, TooLarge
@@ -21,20 +21,20 @@ def test_a_full_store_refuses_tells_everybody_and_recovers(capsys):
         return main(["--endpoints", ",".join(cluster.endpoints), *words]), capsys.readouterr().out
 
     def etcdctl(*words, given=""):
-        argv, env = ["etcdctl", f"--endpoints={door.endpoint}", *words], os.environ | {"ETCDCTL_API": "3"}
+        argv, env = ["etcdctl", f"--endpoints={door.endpoint}", *words], os.environ | ETCDCTL_ENVIRONMENT
         done = subprocess.run(argv, input=given, capture_output=True, text=True, env=env, check=False)
         return done.stdout + done.stderr
 
     def set_quota(mib):
         for node in cluster:
             assert node.request("reload", settings={"quota_mib": str(mib)})["rc"] == 0
-        eventually("no reload", lambda: all(report(node)["quota"]["bytes"] == mib * MIB for node in cluster))
+        eventually("the reload", lambda: all(report(node)["quota"]["bytes"] == mib * MIB for node in cluster))
 
     with Cluster(3, PORT) as cluster, client(cluster) as food:
-        cluster.promote("n1", 60)
+        cluster.promote("n1")
         door = Gateway.beside(cluster["n2"])  # a backup's
         try:
-            eventually("no gateway", door.ready)
+            eventually("the gateway", door.ready)
             assert door.call("maintenance/status")["dbSize"] == "1"
             set_quota(5)
             largest = os.urandom(3 * MIB // 2)
@@ -44,7 +44,7 @@ def test_a_full_store_refuses_tells_everybody_and_recovers(capsys):
             with pytest.raises(TooLarge):
                 food.put("a", largest + b"x")
             size = 3 * (len(largest) + 321)
-            eventually("not in sync", lambda: "3 of 3 in sync; the store" in foodctl("check")[1])
+            eventually("all are in sync", lambda: "3 of 3 in sync; the store" in foodctl("check")[1])
             code, line = foodctl("check")
             assert "nearly full: 4.5 MiB, 90 % of the quota of 5.0 MiB, set by quota_mib: delete keys" in line
             assert code == 1 and line.endswith(f" size={size} quota={5 * MIB}\n") and not etcdctl("alarm", "list")
@@ -54,7 +54,9 @@ def test_a_full_store_refuses_tells_everybody_and_recovers(capsys):
             assert not refusal.value.executed and not food.get("d")
             assert "etcdserver: mvcc: database space exceeded" in etcdctl("put", "d", given="x" * MIB)
             assert "prev_kv" in door.call("kv/put", key=b"b", value=largest[::-1], prev_kv=True)
-            eventually("healthy", lambda: door.get("/health") == (503, {"health": "false", "reason": "ALARM NOSPACE"}))
+            eventually(
+                "it is unhealthy", lambda: door.get("/health") == (503, {"health": "false", "reason": "ALARM NOSPACE"})
+            )
             assert door.get("/health?exclude=NOSPACE") == (200, {"health": "true"})
             alarm, status = etcdctl("alarm", "list"), door.call("maintenance/status")
             assert re.fullmatch(r"memberID:\d+ alarm:NOSPACE \n", alarm) and status["errors"] == [alarm[:-1]]
@@ -66,17 +68,15 @@ def test_a_full_store_refuses_tells_everybody_and_recovers(capsys):
             assert foodctl("check")[0] == 2 and "\nSize: the store is FULL" in foodctl("status")[1]
             found = json.loads(foodctl("--output", "json", "status")[1])
             assert (found["size"], found["quota"], found["full"], found["healthy"]) == (size, 5 * MIB, True, False)
-            eventually(
-                "food-state does not say it", lambda: "at its quota" in cluster["n1"].request("status")["status"]
-            )
+            eventually("food-state says it", lambda: "at its quota" in cluster["n1"].request("status")["status"])
 
             set_quota(1)  # far below the size
             food.delete("c")
-            with food.lease(ttl_s=30) as lease, food.lock("lock", lease):
+            with food.lease(ttl_s=600) as lease, food.lock("lock", lease):
                 assert food.get("a").value == largest
             set_quota(50)
             food.put("d", largest)
-            eventually("the alarm stays", door.ready)
+            eventually("the alarm ends", door.ready)
             assert not etcdctl("alarm", "list") and "\nSize: 4.5 MiB, 9 % of the quota" in foodctl("status")[1]
             level(cluster)
         finally:

@@ -15,7 +15,8 @@ import pytest
 from simulator.model_users import Users
 from support.daemons import Cluster
 from support.gateways import gateways
-from support.long import LONG
+from support.long import SEED, size
+from support.waiting import PATIENCE_S
 
 from food.client.channels import Channels, Settings
 from food.client.errors import FoodError, OutcomeUnknown, PermissionDenied, Unavailable
@@ -28,7 +29,7 @@ from food.shared.curve import client_keys, public_of
 from food.shared.keys import ClientKeys
 
 PORT = 21_730
-REQUESTS = 100_000 if LONG else 800
+REQUESTS = size(800, 10_000, 100_000)
 USERS, ROLES, LEASES = ("u1", "u2", "u3"), ("r1", "r2", "r3"), (1, 2, 3)
 KEYS = [first + more for first in (b"a", b"b", b"c") for more in (b"", b"\0", b"/", b"0")]
 READ, WRITE, ROOT = "read", "write", "root"  # a need is one of them, with its range
@@ -40,8 +41,8 @@ def one(key):
 
 class World:
     def __init__(self, cluster, gateway, stack):
-        self.rng, self.model, self.endpoint = Random(1), Users(), gateway.endpoint
-        self.http = stack.enter_context(closing(http.client.HTTPConnection(self.endpoint, timeout=30)))
+        self.rng, self.model, self.endpoint = Random(1 + SEED), Users(), gateway.endpoint
+        self.http = stack.enter_context(closing(http.client.HTTPConnection(self.endpoint, timeout=PATIENCE_S)))
         socket = f"ipc://{cluster['n1'].run_dir}/client.sock"
         self.doors = {None: stack.enter_context(closing(Channels(Settings([socket], None, None))))}
         stored = passwords.hashed(b"")
@@ -61,7 +62,7 @@ class World:
         self.tokens = {name: self.post("", "auth/authenticate", {"name": name})["token"] for name in USERS}
 
     def root(self, kind, op, *args):
-        return self.doors[None].run(Request(kind, op, args), 30)
+        return self.doors[None].run(Request(kind, op, args), PATIENCE_S)
 
     def change(self, change, *args):
         if changed := self.model.changed(change, [*args]):
@@ -177,9 +178,9 @@ class World:
         """Returns whether it was allowed."""
         kind, op, *args = request
         try:
-            found = self.doors[user].run(Request(kind, op, (*args,)), 30)
+            found = self.doors[user].run(Request(kind, op, (*args,)), PATIENCE_S)
             for number in (1, 2) if op == "export" else ():  # to its end, or it would keep others out
-                self.doors[user].run(Request("r", "export", (found[0], number)), 30)
+                self.doors[user].run(Request("r", "export", (found[0], number)), PATIENCE_S)
         except PermissionDenied:
             return False
         except (OutcomeUnknown, Unavailable):
@@ -251,16 +252,16 @@ class World:
         return all(right != ROOT and self.model.allows(user, right == WRITE, *keys) for right, keys in needs)
 
 
-@pytest.mark.timeout(1800 if LONG else 600)  # the long form takes about eight minutes
+@pytest.mark.timeout(size(600, 600, 1800))  # the largest form takes about eight minutes
 def test_both_doors_allow_what_the_model_allows():
     seen = Counter()
     with Cluster(1, PORT) as cluster, ExitStack() as stack:
         del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
-        cluster.promote("n1", 30)
+        cluster.promote("n1")
         world = World(cluster, stack.enter_context(gateways(cluster))["n1"], stack)
         world.cluster = world.root("e", "", b"", None)[0]
         for number in range(REQUESTS):
-            if number % 5_000 == 0:  # a token lasts for five minutes
+            if number % 1_000 == 0:  # a token lasts for five minutes
                 world.log_in()
                 print(f"{number} of {REQUESTS}", flush=True)
             if number % 25 == 0:

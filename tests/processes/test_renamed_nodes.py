@@ -27,7 +27,7 @@ def rename(cluster: Cluster) -> None:
 
 def test_renamed_nodes_count_once_and_the_commands_shown_tidy_up(capsys: pytest.CaptureFixture[str]) -> None:
     def foodctl(*words: str) -> str:
-        main(["--endpoints", ",".join(cluster.endpoints), "--timeout", "30", *words])
+        main(["--endpoints", ",".join(cluster.endpoints), "--timeout", "60", *words])
         return capsys.readouterr().out
 
     def follow(former: str) -> None:
@@ -38,10 +38,10 @@ def test_renamed_nodes_count_once_and_the_commands_shown_tidy_up(capsys: pytest.
 
     first, second = NEW.values()
     with Cluster(2, PORT) as cluster:
-        cluster.promote("n1", 60)
+        cluster.promote("n1")
         level(cluster)
         rename(cluster)
-        cluster.promote(first, 60)
+        cluster.promote(first)
         advice = [
             f"{first} is listed as n1: move the role away, foodctl member remove n1, then foodctl member add {first}",
             f"{second} is listed as n2: foodctl member remove n2, then foodctl member add {second}",
@@ -51,7 +51,7 @@ def test_renamed_nodes_count_once_and_the_commands_shown_tidy_up(capsys: pytest.
             f"losing {second} would stop writes: {first} cannot go on alone while it is listed as n1",
         ]
         line = "; ".join([f"FOOD WARNING - {first} is primary, 2 of 2 in sync", *advice, *obstacles])
-        eventually("check does not say so", lambda: foodctl("check").startswith(f"{line} | members=2 in_sync=2 "))
+        eventually("check says so", lambda: foodctl("check").startswith(f"{line} | members=2 in_sync=2 "))
         assert cluster[first].request("status")["status"].endswith("; ".join(["2 of 2 in sync", *advice]))
         rows = json.loads(foodctl("--output", "json", "status"))["members"]
         assert [(row["node"], row["role"], row["votes"], row["in_sync"]) for row in rows] == [
@@ -63,10 +63,10 @@ def test_renamed_nodes_count_once_and_the_commands_shown_tidy_up(capsys: pytest.
 
         follow("n2")
         cluster[first].request("demote")
-        cluster.promote(second, 60)
-        eventually("the former primary is not named", lambda: "is listed as n1: foodctl" in foodctl("check"))
+        cluster.promote(second)
+        eventually("the former primary is named", lambda: "is listed as n1: foodctl" in foodctl("check"))
         follow("n1")
         tidy = f"FOOD OK - {second} is primary, 2 of 2 in sync | "
-        eventually("something is left over", lambda: foodctl("check").startswith(tidy))
+        eventually("nothing is left over", lambda: foodctl("check").startswith(tidy))
         with client(cluster) as food:
             food.put("lamp", "on")

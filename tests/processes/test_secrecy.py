@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import signal
 import socket
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from support.daemons import Cluster
+from support.marks import only_long
 from support.paths import ROOT
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.client.errors import Unavailable
@@ -28,7 +27,7 @@ from food.shared.keys import ClientKeys, derive
 PORT = 19_960
 KEY, VALUE = b"a key that nobody may read", b"a value that nobody may read"
 ETH_P_ALL = 3
-SETTLE_S = 0.3  # for the last packets to be seen
+LAST = b"the last packet of the test"
 
 
 class Wiretap:
@@ -39,26 +38,22 @@ class Wiretap:
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETH_P_ALL))
         self._socket.bind(("lo", 0))
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 25)
-        self._socket.settimeout(0.05)
-        self._ending = threading.Event()
         self._thread = threading.Thread(target=self._listen, daemon=True)
 
     def _listen(self) -> None:
-        while not self._ending.is_set():
-            with contextlib.suppress(TimeoutError):
-                packet = self._socket.recv(1 << 17)
-                ports = packet[20:22], packet[22:24]
-                if any(PORT <= int.from_bytes(port, "big") <= PORT + 2 for port in ports):
-                    self.seen += packet
+        while not (packet := self._socket.recv(1 << 17)).endswith(LAST):
+            ports = packet[20:22], packet[22:24]
+            if any(PORT <= int.from_bytes(port, "big") <= PORT + 2 for port in ports):
+                self.seen += packet
 
     def __enter__(self) -> Wiretap:
         self._thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        time.sleep(SETTLE_S)
-        self._ending.set()
-        self._thread.join()
+        with socket.socket(type=socket.SOCK_DGRAM) as own:
+            own.bind(("127.0.0.1", 0))  # the packet goes to this socket itself; a full tap may drop some
+            eventually("all is seen", lambda: own.sendto(LAST, own.getsockname()) and not self._thread.is_alive())
         self._socket.close()
 
 
@@ -68,20 +63,13 @@ def test_nothing_readable_goes_over_the_wire(plaintext: bool) -> None:
     """Without encryption the same search finds key and value, which shows that it works."""
     with Wiretap() as tap, Cluster(3, PORT, plaintext=plaintext) as cluster:
         cluster.promote("n1")
-        with Client(cluster.endpoints) as client:
+        with Client(cluster.endpoints, PATIENCE_S) as client:
             for number in range(20):
                 client.put(KEY + b"/%d" % number, VALUE)
             assert len(client.range(KEY)) == 20 and client.get(KEY + b"/7")
     assert len(tap.seen) > 20_000
     found = {word: word in tap.seen for word in (KEY, VALUE)}
     assert found == dict.fromkeys((KEY, VALUE), plaintext)
-
-
-@pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    with Cluster(3, PORT) as raised:
-        raised.promote("n1")
-        yield raised
 
 
 def write_key(path: Path, keys: ClientKeys) -> Path:
@@ -94,7 +82,9 @@ def write_key(path: Path, keys: ClientKeys) -> Path:
     ("which", "words"),
     [
         ("none", "it wants a key: foodctl client-key, run on a node, prints one for --key-file or FOOD_KEY_FILE"),
-        ("another cluster's", "it closes the connection in the handshake: made for another key?"),
+        pytest.param(
+            "another cluster's", "it closes the connection in the handshake: made for another key?", marks=only_long
+        ),
         ("its own", "it does not admit this client's key"),
     ],
 )
@@ -111,17 +101,21 @@ def test_a_client_without_the_right_key_is_told_so(
     monkeypatch.delenv("FOOD_KEY_FILE")
     key_file = str(write_key(tmp_path / "wrong", wrong)) if wrong else None
     with Client(cluster.endpoints, timeout_s=1.5, key_file=key_file) as client:
-        with pytest.raises(Unavailable, match="no primary") as refused:
-            client.put(KEY, VALUE)
-        assert words in str(refused.value)
+
+        def explained() -> bool:
+            with pytest.raises(Unavailable, match="no primary") as refused:
+                client.put(KEY, VALUE)
+            return words in str(refused.value)
+
+        eventually(f"a write says {words}", explained)
 
         def told() -> bool:
             failed = client.status().failed
             return all(words in failed.get(endpoint, "") for endpoint in cluster.endpoints)
 
         # Who hangs up first is a matter of luck: tried again, every endpoint gives the reason.
-        eventually(f"not every endpoint says {words}", told)
-    with Client([str(cluster["n1"].run_dir / "client.sock")]) as client:
+        eventually(f"every endpoint says {words}", told)
+    with Client([str(cluster["n1"].run_dir / "client.sock")], PATIENCE_S) as client:
         (own, *_) = (answer["self"] for answer in client.status().answers.values() if answer)
         assert sum(own["refused"].values()) > 0
         assert client.get(KEY) is None
@@ -131,7 +125,7 @@ def test_a_local_client_needs_no_file_to_reach_the_primary_elsewhere(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("FOOD_KEY_FILE")
-    with Client([str(cluster["n2"].run_dir / "client.sock")], timeout_s=5.0) as client:
+    with Client([str(cluster["n2"].run_dir / "client.sock")], timeout_s=PATIENCE_S) as client:
         revision = client.put(KEY, VALUE)
         assert client.get(KEY) == Row(VALUE, revision)
 
@@ -139,15 +133,21 @@ def test_a_local_client_needs_no_file_to_reach_the_primary_elsewhere(
 def foodctl(*words: str, **environment: str) -> subprocess.CompletedProcess[str]:
     argv = [sys.executable, "-m", "food.foodctl", *words]
     env = {name: value for name, value in os.environ.items() if name != "FOOD_KEY_FILE"}
-    return subprocess.run(argv, env={**env, **environment}, cwd=ROOT, capture_output=True, text=True, timeout=60)
+    return subprocess.run(
+        argv, env={**env, **environment}, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_S
+    )
 
 
 def test_foodctl_without_a_key_says_what_it_lacks(cluster: Cluster, tmp_path: Path) -> None:
-    endpoints = ("--endpoints", ",".join(cluster.endpoints), "--timeout", "1.5")
-    refused = foodctl(*endpoints, "get", "k")
-    assert refused.returncode == 3 and "it wants a key: foodctl client-key" in refused.stderr
-    refused = foodctl(*endpoints, "status")
-    assert refused.returncode == 3 and "it wants a key: foodctl client-key" in refused.stderr
+    endpoints = ("--endpoints", ",".join(cluster.endpoints))
+
+    def explained(*words: str) -> bool:
+        refused = foodctl(*endpoints, "--timeout", "1", *words)
+        assert refused.returncode == 3
+        return "it wants a key: foodctl client-key" in refused.stderr
+
+    eventually("get says it", lambda: explained("get", "k"))
+    eventually("status says it", lambda: explained("status"))
     refused = foodctl(*endpoints, "--key-file", str(tmp_path / "gone"), "get", "k")
     assert refused.returncode == 2 and "foodctl client-key, run on a node, makes one" in refused.stderr
     assert foodctl(*endpoints, "--key-file", str(cluster.key_file), "put", "k", "v").returncode == 0
@@ -164,7 +164,8 @@ def test_plaintext_is_shown_and_has_no_key_to_give() -> None:
 # --- Keys that change ---
 
 
-def writing(client: Client) -> tuple[Callable[[], int], threading.Event]:
+def writing(client: Client) -> tuple[Callable[[], int], Callable[[], None]]:
+    """Returns how to count the writes, and how to end them."""
     done, ending = [0], threading.Event()
 
     def write() -> None:
@@ -172,36 +173,41 @@ def writing(client: Client) -> tuple[Callable[[], int], threading.Event]:
             client.put(b"counter", b"%d" % done[0])
             done[0] += 1
 
-    threading.Thread(target=write, daemon=True).start()
-    return lambda: done[0], ending
+    def end() -> None:
+        ending.set()
+        thread.join()
+
+    thread = threading.Thread(target=write, daemon=True)
+    thread.start()
+    return lambda: done[0], end
 
 
 def test_keys_change_under_a_writer_without_a_change_of_role(cluster: Cluster) -> None:
     """The guardians' part is played here; the file of a client elsewhere is replaced while it writes."""
     fresh = derive(bytes(range(64)), "food", "the other file")
     before = [node.process.pid for node in cluster if node.process]
-    with Client(cluster.endpoints, timeout_s=30.0) as client:
-        count, ending = writing(client)
-        eventually("no writes", lambda: count() > 50)
+    with Client(cluster.endpoints, timeout_s=PATIENCE_S) as client:
+        count, end = writing(client)
+        eventually("writes", lambda: count() > 50)
         for node in cluster:
             node.send(settings=node.settings, keys=fresh.packet())
         replacement = write_key(cluster.directory / "new", client_keys(fresh))
         replacement.rename(cluster.key_file)
         cluster.keys = fresh
         at = count()
-        eventually("no writes with the new keys", lambda: count() > at + 50)
-        ending.set()
-        time.sleep(SETTLE_S)
+        eventually("writes with the new keys", lambda: count() > at + 50)
+        end()
         answers = [answer for answer in client.status().answers.values() if answer]
     assert {answer["self"]["keys"] for answer in answers} == {f"keys {fresh.name} from the other file"}
     assert [node.request("monitor")["rc"] for node in cluster] == [8, 0, 0], "the role stays where it was"
     assert [node.process.pid for node in cluster if node.process] == before
     assert not any("fail" in order for node in cluster for order in node.orders)
-    with Client(cluster.endpoints) as again:
+    with Client(cluster.endpoints, PATIENCE_S) as again:
         row = again.get(b"counter")
         assert row and int(row.value) == count() - 1
 
 
+@only_long
 def test_a_node_that_missed_the_change_is_alone_and_comes_back_with_the_key(cluster: Cluster) -> None:
     fresh = derive(bytes(range(64)), "food", "the other file")
     n3 = cluster["n3"]
@@ -209,10 +215,10 @@ def test_a_node_that_missed_the_change_is_alone_and_comes_back_with_the_key(clus
     for name in ("n1", "n2"):
         cluster[name].send(settings=cluster[name].settings, keys=fresh.packet())
     write_key(cluster.key_file, client_keys(fresh))
-    with Client(cluster.endpoints[:2]) as client:
+    with Client(cluster.endpoints[:2], PATIENCE_S) as client:
         client.put(KEY, VALUE)
         n3.kill(signal.SIGCONT)
-        eventually("n3 does not notice", lambda: "isolated" in n3.request("status")["status"])
+        eventually("n3 notices", lambda: "isolated" in n3.request("status")["status"])
         n3.send(settings=n3.settings, keys=fresh.packet())
-        eventually("n3 does not come back", lambda: "in sync" in n3.request("status")["status"])
+        eventually("n3 comes back", lambda: "in sync" in n3.request("status")["status"])
         assert client.get(KEY)

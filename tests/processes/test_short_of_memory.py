@@ -21,7 +21,7 @@ pytestmark = only_long
 
 
 def fill(cluster: Cluster, prefix: bytes, count: int, byte: bytes = b"x") -> None:
-    with client(cluster, "n1", timeout_s=60) as writer:
+    with client(cluster, "n1") as writer:
         for number in range(count):
             writer.put(b"%b%d" % (prefix, number), byte * MIB)
 
@@ -34,14 +34,14 @@ def test_a_snapshot_that_does_not_fit_beside_the_old_keys_is_installed(tmp_path:
     with Cluster(3, PORT, limited(256), {"FOOD_LOG_DIRECTORY": str(tmp_path)}) as cluster:
         cluster.promote("n1")
         fill(cluster, b"k", 80)
-        level(cluster, within_s=60)
+        level(cluster)
         cluster["n3"].kill()
         fill(cluster, b"k", 80, b"y")
         cluster["n3"].start()
-        level(cluster, within_s=120)
+        level(cluster)
         assert "does not fit beside the old keys" in logged(tmp_path)
         fill(cluster, b"k", 3, b"z")
-        level(cluster, within_s=60)
+        level(cluster)
         peak = mib(cluster["n3"].process.pid, "VmHWM")
         print(f"figure: peak of the node that caught up: {peak:.0f} MiB, with 80 MiB of values")
         assert peak < 190 and all(node.alive for node in cluster)
@@ -56,8 +56,8 @@ def test_a_store_above_what_the_memory_allows_starts_and_can_be_emptied() -> Non
         node.kill()
         node.program = limited(256)  # its quota is about 90 MiB
         node.start()
-        cluster.promote("n1", 60)
-        assert main(["--endpoints", node.endpoint, "--timeout", "30", "del", "--prefix", "k"]) == 0
+        cluster.promote("n1")
+        assert main(["--endpoints", node.endpoint, "--timeout", "60", "del", "--prefix", "k"]) == 0
         fill(cluster, b"new", 5)
         assert node.alive
 
@@ -74,7 +74,7 @@ def test_keys_are_salvaged_from_a_store_that_no_longer_fits(tmp_path: Path, capf
         node.program = limited(150)
         for _ in range(2):
             node.start()
-            eventually("it did not end", lambda: node.exiting)
+            eventually("it ends", lambda: node.exiting)
             assert "out of memory" in node.exiting
             node.process.wait()
         assert "starting without history" in logged(tmp_path)
@@ -85,7 +85,7 @@ def test_keys_are_salvaged_from_a_store_that_no_longer_fits(tmp_path: Path, capf
         node.data_dir.mkdir()
         node.start()
         cluster.promote("n1")
-        assert main(["--endpoints", node.endpoint, "--timeout", "30", "restore", file, "--without", "/junk/"]) == 0
+        assert main(["--endpoints", node.endpoint, "--timeout", "60", "restore", file, "--without", "/junk/"]) == 0
         assert "11 keys written, 130 left out" in capfd.readouterr().out
         with client(cluster) as reader:
             assert reader.get(b"last").value == b"word" and report(node)

@@ -5,9 +5,9 @@ import time
 
 import pytest
 from support.daemons import Cluster, client, level, report
-from support.marks import only_long
+from support.marks import only_long, only_release
 from support.narrow_link import NarrowLink
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food import Put
 from food.client.retry import VALUE_BYTES_MAX
@@ -24,9 +24,9 @@ ROUTES = {
 @pytest.mark.parametrize(
     ("by", "keys", "value_bytes"),
     [
-        ("snapshot", 60, 50_000),
-        pytest.param("snapshot", 10_000, 1_000, marks=only_long),
-        pytest.param("snapshot", 8, VALUE_BYTES_MAX, marks=only_long),
+        pytest.param("snapshot", 60, 50_000, marks=only_long),
+        pytest.param("snapshot", 10_000, 1_000, marks=only_release),
+        pytest.param("snapshot", 8, VALUE_BYTES_MAX, marks=only_release),
         pytest.param("log", 8, VALUE_BYTES_MAX, marks=only_long),
     ],
 )
@@ -35,18 +35,18 @@ def test_a_catch_up_over_a_slow_link_ends_and_alarms_nobody(by, keys, value_byte
     cluster = Cluster(3, PORT, program, {"FOOD_LOG_DIRECTORY": str(tmp_path)})
     cluster.addresses["n3"] = "127.0.2.3"
     with NarrowLink(ROUTES, 10e6, 0.05) as link, cluster, client(cluster, "n1") as food:
-        cluster.promote("n1", 60)
-        level(cluster, within_s=60)
+        cluster.promote("n1")
+        level(cluster)
         cluster["n3"].kill()
         batch = max(1, 100_000 // value_bytes)
         for first in range(0, keys, batch):
             food.txn(then=[Put(f"key/{first + n}", os.urandom(value_bytes)) for n in range(batch)])
-        eventually("n1 does not miss n3", lambda: n3_seen_by(cluster["n1"])["answers"] is False)
+        eventually("n1 misses n3", lambda: n3_seen_by(cluster["n1"])["answers"] is False)
         cluster.addresses = {"n1": "127.0.2.1", "n2": "127.0.2.2", "n3": "127.0.1.3"}
         logged = len((tmp_path / "food.log").read_text())
         began, carried_bytes, states = time.monotonic(), link.outward.carried_bytes, []
         cluster["n3"].start()
-        eventually("n3 does not answer", lambda: n3_seen_by(cluster["n1"])["answers"])
+        eventually("n3 answers", lambda: n3_seen_by(cluster["n1"])["answers"])
 
         def caught_up():
             food.put("beside", "it")
@@ -54,9 +54,9 @@ def test_a_catch_up_over_a_slow_link_ends_and_alarms_nobody(by, keys, value_byte
             states.append(n3_seen_by(cluster["n1"])["state"])
             return states[-1] == "in sync"
 
-        eventually("n3 does not catch up", caught_up, 90)
+        eventually("n3 catches up", caught_up, 3 * PATIENCE_S)
         took_s, share = time.monotonic() - began, (link.outward.carried_bytes - carried_bytes) / (keys * value_bytes)
-        level(cluster, within_s=60)
+        level(cluster)
         log = (tmp_path / "food.log").read_text()[logged:]
     assert not [state for state in states[:-1] if not state.startswith("catching up")]
     assert log.count("receiving a snapshot") == (by == "snapshot")

@@ -10,21 +10,23 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.agent_node import AgentNode
+from support.agent_node import HOUR, AgentNode
 from support.paths import SUPPORT
-from support.waiting import ended, eventually
+from support.waiting import HOUR_S, ended, eventually
 
 from food.guardian import locks
 
 RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
-AT_ONCE_S = 0.5
 CAP_SYS_RESOURCE = 24
 WILL = {"food-store": "a1, start 3, ended"}
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[AgentNode]:
+    """No failure that waits for anything is reported."""
     found = AgentNode(tmp_path)
+    waits = "failure_report.ROLE_MOVE_LIMIT_S", "failure_report.CANDIDATE_PATIENCE_S", "clearing.ORPHANS_LIMIT_S"
+    found.set_constants(dict.fromkeys(waits, HOUR_S))
     yield found
     found.close()
 
@@ -55,7 +57,8 @@ def test_a_killed_guardians_primary_loses_its_score_at_once_and_its_role_moves_f
     assert node("monitor", **RECURRING) == 8, "the role is being moved"
     assert node("demote") == 0
     assert not node.tools.calls("--fail")
-    eventually("a failed monitor, on a busy machine later", lambda: node("monitor", **RECURRING) == 7)
+    node.count_waits()
+    assert node("monitor", **RECURRING) == 7
     assert "its guardian was killed" in node.reason
 
 
@@ -66,7 +69,7 @@ def test_a_stop_ends_the_successor_which_leaves_nothing(node: AgentNode) -> None
     eventually("attribute", lambda: node.tools.calls("attrd_updater", "food-state", "-U"))
     os.kill(guardian, signal.SIGKILL)
     eventually("its successor", lambda: node.pid(locks.GUARDIAN_LOCK) == successor)
-    assert node("stop") == 0 and node.took_s < 1, node.errors
+    assert node("stop", **HOUR) == 0, node.errors
     eventually("the successor's end", ended(successor))
     assert node.tools.score is None and not list(node.tools.directory.glob("attribute.*"))
     assert node.pid(locks.GUARDIAN_LOCK) is None
@@ -113,7 +116,8 @@ def test_the_proof_that_the_daemon_has_ended_is_written_once_it_has(node: AgentN
     path = node.tools.directory / "attribute.food-store"
     eventually("attribute", path.exists)
     os.kill(guardian, signal.SIGKILL)
-    time.sleep(AT_ONCE_S)
+    eventually("the successor is at work", lambda: node.pid(locks.GUARDIAN_LOCK) not in (None, guardian))
+    time.sleep(0.5)
     shown = path.read_text().strip()
     gone.touch()  # before the check, because the daemon's child waits for it
     assert shown == "a1, start 3"

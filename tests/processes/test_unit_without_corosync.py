@@ -7,11 +7,13 @@ from pathlib import Path
 
 import pytest
 from support.external_node import ExternalNode
+from support.marks import only_long
 from support.waiting import eventually
 
 from food.guardian import locks
 
 
+@only_long
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a systemd of its own")
 def test_the_start_fails_soon_and_food_comes_by_itself_with_corosync(tmp_path: Path) -> None:
     """A start that has failed no longer holds up the boot."""

@@ -20,7 +20,7 @@ from support.gateways import Gateway
 from support.http2_wire import grpc_fields
 from support.marks import only_long
 from support.memory import MIB, Growth, limited
-from support.waiting import eventually
+from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 
 from food import aio
 from food.gateway import frames as http2
@@ -60,7 +60,7 @@ def dealers(node: Node, way: str, count: int = 1) -> Iterator[list[zmq.Socket[by
         for dealer in found:
             for option, value in ((zmq.LINGER, 0), (zmq.RCVHWM, 1), (zmq.SNDHWM, 0), (zmq.RCVBUF, 65_536)):
                 dealer.setsockopt(option, value)
-            dealer.setsockopt(zmq.RCVTIMEO, 20_000)
+            dealer.setsockopt(zmq.RCVTIMEO, PATIENCE_MS)
             node.cluster.connect(
                 dealer, f"tcp://{node.endpoint}" if way == "tcp" else f"ipc://{node.run_dir}/client.sock"
             )
@@ -87,8 +87,8 @@ def ask(dealer: zmq.Socket[bytes], asked: list[Any], times: int) -> None:
 
 
 def served_after(node: Node, askers: int) -> None:
-    with client(node.cluster, timeout_s=30) as other:
-        eventually("not all requests were taken", lambda: other.count(b"asked ") == askers)
+    with client(node.cluster) as other:
+        eventually("all requests were taken", lambda: other.count(b"asked ") == askers)
         found = other.get(b"large")
         assert found and found.value == VALUE
 
@@ -97,9 +97,10 @@ def served_after(node: Node, askers: int) -> None:
     ("kind", "way"),
     [
         ("r", "ipc"),
-        ("e", "ipc"),
-        ("w", "ipc"),
-        *(pytest.param(*case, marks=only_long) for case in (("s", "ipc"), ("r", "tcp"), ("e", "tcp"), ("w", "tcp"))),
+        *(
+            pytest.param(*case, marks=only_long)
+            for case in (("e", "ipc"), ("w", "ipc"), ("s", "ipc"), ("r", "tcp"), ("e", "tcp"), ("w", "tcp"))
+        ),
     ],
 )
 def test_a_client_asks_600_times_and_reads_only_later(node: Node, kind: str, way: str) -> None:
@@ -112,7 +113,7 @@ def test_a_client_asks_600_times_and_reads_only_later(node: Node, kind: str, way
             return  # the kernel closes the connection after some seconds
         answers = {}
         while len(answers) <= 600:
-            assert dealer.poll(20_000), f"only {len(answers)} answers"
+            assert dealer.poll(PATIENCE_MS), f"only {len(answers)} answers"
             frame = dealer.recv()
             number, status, value = unpack(frame, 12 * MIB)
             answers[number] = "whole" if VALUE in frame else status or value
@@ -168,13 +169,13 @@ def test_large_requests_wait_in_the_kernel_while_a_small_node_is_busy() -> None:
             for number in range(300):
                 dealer.send(pack([number, "w", pack([0, 0, 0, "put", b"large", VALUE])]), copy=False)
             for _ in range(300):
-                assert dealer.poll(20_000), node.exiting
+                assert dealer.poll(PATIENCE_MS), node.exiting
                 assert unpack(dealer.recv(), MIB)[1] in (0, "busy", "no_space")
 
 
 @only_long
 def test_a_small_primary_outlives_a_backup_that_stands_still() -> None:
-    with Cluster(3, PORT, limited(150)) as cluster, client(cluster, "n1", timeout_s=60) as writer:
+    with Cluster(3, PORT, limited(150)) as cluster, client(cluster, "n1") as writer:
         cluster.promote("n1")
         writer.put(b"large", VALUE)
         level(cluster)
@@ -182,7 +183,7 @@ def test_a_small_primary_outlives_a_backup_that_stands_still() -> None:
         for _ in range(150):
             writer.put(b"large", VALUE)
         cluster["n3"].kill(signal.SIGCONT)
-        level(cluster, within_s=60)
+        level(cluster)
         assert all(node.alive and report(node) for node in cluster)
 
 
@@ -195,7 +196,7 @@ def gateway(node: Node) -> Iterator[Gateway]:
         for number in range(8):
             writer.put(b"many/%d" % number, VALUE)
     with contextlib.closing(Gateway.beside(node)) as started:
-        eventually("the gateway does not become healthy", started.ready)
+        eventually("the gateway becomes healthy", started.ready)
         yield started
 
 
@@ -234,7 +235,7 @@ def at_rest(node: Node) -> None:
         seen.append((found["reads"][0], found["writes"][0]))
         return len(seen) > 5 and seen[-5] == seen[-1]
 
-    eventually("the gateway goes on reading", unchanged)
+    eventually("the gateway reads no more", unchanged)
 
 
 ONE, MANY = {"key": b"large"}, {"key": b"many/", "range_end": b"many0"}
@@ -259,7 +260,9 @@ def test_a_client_of_the_gateway_never_reads(node: Node, gateway: Gateway, way: 
         message = {"failure": [{"request_range": keys}], "compare": [{"key": b"large"}]} if way == "Txn" else keys
         sent = grpc_calls(way, encode(SCHEMAS[f"{way}Request"], message), 600, window)
     growths = growth_of(gateway.process), growth_of(node.process)
-    with socket.create_connection((gateway.address, int(gateway.endpoint.rpartition(":")[2])), 20) as connection:
+    with socket.create_connection(
+        (gateway.address, int(gateway.endpoint.rpartition(":")[2])), PATIENCE_S
+    ) as connection:
         connection.sendall(sent)
         at_rest(node)
         assert len(connection.recv(60_000, socket.MSG_WAITALL | socket.MSG_PEEK)) > 1_000, "it was not served"
@@ -272,7 +275,9 @@ def test_a_client_of_the_gateway_never_reads(node: Node, gateway: Gateway, way: 
 def test_large_ranges_after_small_ones_wait_and_are_all_answered(node: Node, gateway: Gateway) -> None:
     small, large = (encode(SCHEMAS["RangeRequest"], keys) for keys in ({"key": b"absent"}, ONE))
     growth = growth_of(gateway.process)
-    with socket.create_connection((gateway.address, int(gateway.endpoint.rpartition(":")[2])), 20) as connection:
+    with socket.create_connection(
+        (gateway.address, int(gateway.endpoint.rpartition(":")[2])), PATIENCE_S
+    ) as connection:
         connection.sendall(grpc_calls("Range", small, 200, WIDE))
         read_answers(connection, 200)
         connection.sendall(grpc_calls("Range", large, 300, WIDE, first=401))

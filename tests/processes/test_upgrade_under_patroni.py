@@ -126,7 +126,7 @@ class Nodes:
         if not any(report(node).get("role") == "primary" for node in self.cluster):
             lead(self.cluster)
         for node in nodes:
-            eventually(f"{node.name}'s gateway does not become healthy", self.gateways[node.name].ready)
+            eventually(f"{node.name}'s gateway becomes healthy", self.gateways[node.name].ready)
             self.serving.append(self.gateways[node.name])
 
     def replace(self, node, tree):

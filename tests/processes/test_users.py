@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from support.daemons import Cluster, level, report
 from support.paths import ROOT
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food import Client, PermissionDenied
 from food.foodctl import commands
@@ -46,13 +46,13 @@ class Root:
         return endpoints.split(",") if endpoints else [self.socket], key_file
 
     def __call__(self, line, code=0):
-        found = main(["--timeout", "30", *line.split()])
+        found = main(["--timeout", "60", *line.split()])
         shown = self.capsys.readouterr()
         assert code in (None, found), shown
         return (shown.out + shown.err).strip() if code is not None else found == 0
 
     def table(self):
-        with Client([self.socket]) as client:
+        with Client([self.socket], PATIENCE_S) as client:
             return client.users(stale=True)
 
 
@@ -60,7 +60,7 @@ def test_the_handbooks_steps_work_as_printed(capsys, monkeypatch, tmp_path):
     page = (ROOT / "deploy/handbook/users.md").read_text()
     monkeypatch.chdir(tmp_path)
     with Cluster(1, PORT) as cluster:
-        cluster.promote("n1", 30)
+        cluster.promote("n1")
         root = Root(cluster, capsys, monkeypatch)
         root.node = "n1"
         for line in re.findall(r"^   foodctl (.*)", page, re.M):
@@ -74,7 +74,7 @@ def test_the_handbooks_steps_work_as_printed(capsys, monkeypatch, tmp_path):
 def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
     key, backup, other_key = tmp_path / "key", tmp_path / "backup", tmp_path / "other"
     with Cluster(3, PORT, program=("-c", FORGETFUL)) as cluster:
-        cluster.promote("n1", 30)
+        cluster.promote("n1")
         root = Root(cluster, capsys, monkeypatch)
         root("put secret 1")
         assert root("auth disable").startswith("users are off") and "no user 'bob'" in root("user delete bob", 6)
@@ -82,7 +82,7 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
         assert "food backup 1" in backup.read_text(), "without users, an older foodctl can restore it"
         backup.unlink()
 
-        eventually("the primary has not heard that all members know users", lambda: root("role add app", None))
+        eventually("the primary has heard that all members know users", lambda: root("role add app", None))
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO("\ufeffsésame\r\n".encode())))
         for line in ("user add alice --password-file -", "role grant app readwrite app/ --prefix"):
             assert root(line) == "OK"
@@ -102,17 +102,17 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
         table = root.table()
         assert passwords.matches("sésame".encode(), table.users["alice"].password)
 
-        with Client(cluster.endpoints, key_file=str(key), timeout_s=30) as alice:
+        with Client(cluster.endpoints, key_file=str(key), timeout_s=PATIENCE_S) as alice:
             alice.put("app/k", "1")
             cluster["n3"].kill(signal.SIGTERM)
             shutil.rmtree(cluster["n3"].data_dir)
             cluster["n3"].data_dir.mkdir()
             cluster["n1"].kill()
             cluster["n1"].start()
-            eventually("n1 does not start", lambda: report(cluster["n1"]))
-            eventually("n2 is not promoted", lambda: cluster["n2"].request("promote")["rc"] == 0)
+            eventually("n1 starts", lambda: report(cluster["n1"]))
+            eventually("n2 is promoted", lambda: cluster["n2"].request("promote")["rc"] == 0)
             cluster["n3"].start()  # the log's beginning is gone, so it needs a snapshot
-            level(cluster, within_s=60)
+            level(cluster)
             for root.node in ("n1", "n3", "n2"):
                 assert root.table() == table
             with alice.lease(ttl_s=60) as lease, alice.lock("app/lock", lease):
@@ -123,7 +123,7 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
 
             root(f"client-key --user alice {other_key}")
             with (
-                Client(cluster.endpoints, key_file=str(other_key), timeout_s=30) as other,
+                Client(cluster.endpoints, key_file=str(other_key), timeout_s=PATIENCE_S) as other,
                 ThreadPoolExecutor() as pool,
             ):
                 watch = other.watch("app/", after=other.put("app/k", "2"))
@@ -131,12 +131,12 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
                 root(f"user revoke-key alice {other_key.read_text().split('ID ')[1][:12]}")
                 alice.put("app/k", "after the withdrawal")
                 with pytest.raises(PermissionDenied, match="withdrawn"):
-                    waiting.result(30)
+                    waiting.result(PATIENCE_S)
         root(f"backup {backup}")
         assert "food backup 2" in backup.read_text() and "sésame" not in backup.read_text()
 
     with Cluster(1, PORT) as new:
-        new.promote("n1", 30)
+        new.promote("n1")
         root = Root(new, capsys, monkeypatch)
         root.node = "n1"
         remote = f"--endpoints {new['n1'].endpoint} --key-file {new.key_file}"

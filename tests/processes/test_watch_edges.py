@@ -6,19 +6,18 @@ import contextlib
 import http.client
 import json
 import os
-import re
 import signal
 import socket
 import subprocess
 import sys
 from base64 import b64encode
 from functools import partial
-from pathlib import Path
 
 from support.daemons import Cluster, client, lead, level, report
 from support.etcd_watchers import watchers
 from support.gateways import Follower, Gateway, gateways
 from support.marks import only_long
+from support.memory import mib
 from support.paths import ROOT
 from support.waiting import eventually
 
@@ -44,7 +43,7 @@ def restart(cluster, nodes, names):
     if len(names) > 1:
         lead(cluster)
     for name in names:
-        eventually(f"{name}'s gateway does not become healthy", nodes[name].ready)
+        eventually(f"{name}'s gateway becomes healthy", nodes[name].ready)
     level(cluster)
 
 
@@ -97,11 +96,6 @@ def nginx(stack, directory, port, gateway):
     return process
 
 
-def peak_mib(process):
-    (kib,) = re.findall(r"^VmHWM:\s+(\d+)", Path(f"/proc/{process.pid}/status").read_text(), re.MULTILINE)
-    return int(kib) // 1024
-
-
 def read_keys(lines, count):
     """Of etcdctl's output."""
     keys = []
@@ -141,12 +135,15 @@ def test_watchers_that_do_not_read_hold_little_memory_and_miss_nothing(tmp_path)
         stopped = [*programs[:2], proxies[1]]
         for process in stopped:
             process.send_signal(signal.SIGSTOP)
-        before = [peak_mib(process) for process in (daemon, gateway.process)]
+        before = [mib(process.pid, "VmHWM") for process in (daemon, gateway.process)]
         for key in keys:
             food.put(key, VALUE)
         assert "header" in gateway.call("kv/put", key=b"other", value=b"served")
         eventually("another watcher is served", lambda: other.events == [("other", "served")])
-        growth = [peak_mib(process) - mib for process, mib in zip((daemon, gateway.process), before, strict=True)]
+        growth = [
+            round(mib(process.pid, "VmHWM") - peak)
+            for process, peak in zip((daemon, gateway.process), before, strict=True)
+        ]
         print(f"figure: watchers that do not read: the daemon grows by {growth[0]} MiB, the gateway by {growth[1]} MiB")
         assert max(growth) < GROWTH_MIB_MAX
         for process in stopped:

@@ -14,18 +14,17 @@ from pathlib import Path
 
 import pytest
 from support.fake_tools import write_secret
+from support.marks import only_long
 from support.real_node import ADDRESS, RealNode
-from support.waiting import eventually
+from support.waiting import HOUR_S, eventually
 
-from food.guardian.start_check import EVERY_S
-
-REHEARSED_S = EVERY_S + 10  # food-state follows after a moment
 RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[RealNode]:
     found = RealNode(tmp_path)
+    found.set_constants({"start_check.EVERY_S": 1})
     yield found
     found.close()
 
@@ -91,6 +90,7 @@ def test_what_food_state_says_after_an_update_is_what_holds_after_the_next_start
     eventually("nothing is wrong any more", lambda: state(node).endswith("1 of 1 in sync"))
 
 
+@only_long
 def test_a_first_start_with_a_wrong_value_uses_the_default(node: RealNode) -> None:
     wrong = parameters(watchdog_ms="2s", isolation_ms="--5")  # which must not be taken for an option
     node.up(**wrong)
@@ -113,6 +113,7 @@ def test_plaintext_never_returns_by_itself(node: RealNode) -> None:
     assert node.report()["self"]["keys"].startswith("keys ")
 
 
+@only_long
 def test_a_configuration_file_that_breaks_is_noticed_and_the_next_start_survives_it(node: RealNode) -> None:
     config = node.directory / "food.toml"
     port = node.environment.pop("OCF_RESKEY_port")
@@ -138,6 +139,7 @@ def test_a_secret_that_is_lost_is_noticed_before_the_next_start(node: RealNode) 
 
 def test_food_says_at_once_if_it_could_not_start_again(node: RealNode) -> None:
     """Its only key file is gone, so nothing can replace the wrong one."""
+    node.set_constants({"start_check.EVERY_S": HOUR_S})
     node.up()
     Path(node.environment["OCF_RESKEY_key_file"]).unlink()
     wrong = parameters(key_file="/nowhere/key")

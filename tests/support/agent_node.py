@@ -10,18 +10,28 @@ import re
 import signal
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import msgpack
 from support.fake_tools import FakeTools, write_secret
 from support.paths import AGENT, ROOT, SUPPORT
-from support.processor_time import ProcessorTime
-from support.waiting import eventually
+from support.waiting import HOUR_S, PATIENCE_MS, PATIENCE_S, eventually
 
 from food.guardian import locks
 
 PYTHON = [sys.executable, "-Es"]  # the agent's first line names the system's Python; tests run it with their own
+HOUR = {"OCF_RESKEY_CRM_meta_timeout": str(1000 * HOUR_S)}  # for an action that must not wait for its timeout
+
+
+def setting(constants: Mapping[str, float]) -> str:
+    """A line of Python that changes constants of the guardian, each named as "module.NAME"."""
+    statements = ["import food"]
+    for name, value in constants.items():
+        module = f"food.guardian.{name.partition('.')[0]}"
+        statements += [f"import {module}", f"food.guardian.{name}", f"food.guardian.{name} = {value}"]  # it must exist
+    return "; ".join(statements)
 
 
 class AgentNode:
@@ -31,14 +41,10 @@ class AgentNode:
         self.directory = directory
         self.tools = FakeTools(directory / "tools")
         self.run_dir = directory / "run" / "food"
-        command = directory / "food"
-        lines = [f"#!{sys.executable} -Es", "import sys", f"sys.path.insert(0, {str(ROOT)!r})"]
-        lines += ["from food.guardian.__main__ import main", "sys.exit(main())"]
-        command.write_text("\n".join(lines))
-        command.chmod(0o755)
+        self.set_constants({})
         self.environment = {
             **self.tools.environment(),
-            "FOOD_COMMAND": str(command),
+            "FOOD_COMMAND": str(directory / "food"),
             "FOOD_RUN_DIR": str(directory / "run"),
             "FAKE_DAEMON": "agent",
             "OCF_RESOURCE_INSTANCE": "food",
@@ -46,22 +52,40 @@ class AgentNode:
             "OCF_RESKEY_user": pwd.getpwuid(os.geteuid()).pw_name,
             "OCF_RESKEY_key_file": str(write_secret(directory / "secret")),
             "OCF_RESKEY_daemon": str(SUPPORT / "fake_daemon.py"),
-            "OCF_RESKEY_CRM_meta_timeout": "20000",
+            "OCF_RESKEY_CRM_meta_timeout": str(PATIENCE_MS),
             "OCF_RESKEY_CRM_meta_on_node": "n1",
             "OCF_RESKEY_CRM_meta_promoted_max": "1",
         }
         self.program = [*PYTHON, str(AGENT)]
         self.errors = ""
-        self.took_s = 0.0
+
+    def set_constants(self, constants: Mapping[str, float]) -> None:
+        """For the guardians that start from now on."""
+        lines = [f"#!{sys.executable} -Es", "import sys", f"sys.path.insert(0, {str(ROOT)!r})", setting(constants)]
+        lines += ["from food.guardian.__main__ import main", "sys.exit(main())"]
+        (self.directory / "food").write_text("\n".join(lines))
+        (self.directory / "food").chmod(0o755)
+
+    def count_waits(self) -> None:
+        """From now on only the agent's own waits advance its clock, and it takes the machine for idle."""
+        self.program = [*PYTHON, str(SUPPORT / "counted_agent.py"), str(self.directory / "waited")]
+
+    @property
+    def waited_s(self) -> float:
+        """By the last action, after `count_waits`."""
+        return float((self.directory / "waited").read_text())
 
     def __call__(self, *action: str, **environment: str) -> int:
         argv = [*self.program, *action]
-        given = ProcessorTime()
         done = subprocess.run(
-            argv, env={**self.environment, **environment}, capture_output=True, text=True, check=False, timeout=60
+            argv,
+            env={**self.environment, **environment},
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=2 * PATIENCE_S,
         )
-        self.took_s, self.errors = given.passed_s - given.waited_s, done.stderr  # without what the machine lacked
-        self.output = done.stdout
+        self.output, self.errors = done.stdout, done.stderr
         return done.returncode
 
     @property

@@ -21,14 +21,14 @@ from types import TracebackType
 from typing import Self, TextIO, cast
 
 from faults.failpoints import Point
-from faults.provocations import LAUNCHER, PROVOCATIONS, SERVES_S, WRITING
+from faults.provocations import LAUNCHER, PROVOCATIONS, WRITING
 from support.agent_node import AgentNode
 from support.fake_tools import FakeTools, write_secret
 from support.load import Final, Report, _parser, check, read_history
 from support.load import Load as Writers
 from support.paths import ROOT
 from support.real_node import RealNode
-from support.waiting import eventually
+from support.waiting import HOUR_S, PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.client.errors import FoodError
@@ -40,7 +40,7 @@ from food.shared.keys import KeyUnusable, derive
 PORT = 18_700
 NODES = ("n1", "n2", "n3")
 KILLING = ("die", "both", "parent")
-ENDS_S = 0.3  # a process that a failed call ends has ended by then
+ENDS_S = 0.3  # for a daemon that a failed call ends. One that takes longer answers no monitor meanwhile
 RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
 LOG_SHOWN = 3_000  # characters of each node's log, in the message of a failure
 
@@ -69,6 +69,7 @@ class Node(RealNode):
             "OCF_RESKEY_port": str(PORT),
             "OCF_RESKEY_watchdog_ms": "5000",  # a busy machine must not fail the test
             "OCF_RESKEY_CRM_meta_on_node": name,
+            "OCF_RESKEY_CRM_meta_timeout": "20000",  # some points make an action wait for all of it
         }
 
     @property
@@ -119,7 +120,7 @@ class Load:
         argv = ["--endpoints", ",".join(node.endpoint for node in clone), "--key-file", str(clone.key_file)]
         argv += [
             "--seconds",
-            "600",
+            str(HOUR_S),
             "--name",
             name,
             "--writers",
@@ -145,7 +146,7 @@ class Load:
 
     def end(self) -> Report:
         self._writers.stop = True
-        self._thread.join(SERVES_S)
+        self._thread.join(2 * PATIENCE_S)
         assert self.complete, "the load came to no end"
         self.out.close()
         self.history, final = read_history(self.out.path)
@@ -172,18 +173,16 @@ class Tally:
     reads: int = 0
     promotions: int = 0
     starts: int = 0
-    slowest_start_s: float = 0.0
 
     def __iadd__(self, other: Tally) -> Self:
         for name, value in vars(other).items():
-            slowest = name == "slowest_start_s"
-            setattr(self, name, max(getattr(self, name), value) if slowest else getattr(self, name) + value)
+            setattr(self, name, getattr(self, name) + value)
         return self
 
     def __str__(self) -> str:
         return (
             f"{self.points} times passed, {self.acknowledged} writes acknowledged, {self.reads} reads,"
-            f" {self.promotions} promotions, {self.starts} starts, the slowest {self.slowest_start_s:.1f} s"
+            f" {self.promotions} promotions, {self.starts} starts"
         )
 
 
@@ -240,7 +239,7 @@ class Clone:
 
     def client(self, node: Node | None = None) -> Client:
         endpoints = [str(node.run_dir / "client.sock")] if node else [node.endpoint for node in self]
-        return Client(endpoints, timeout_s=SERVES_S, key_file=str(self.key_file))
+        return Client(endpoints, timeout_s=PATIENCE_S, key_file=str(self.key_file))
 
     # --- What Pacemaker does ---
 
@@ -248,7 +247,6 @@ class Clone:
         """Must succeed at once, whatever an earlier death has left behind."""
         assert node("start") == 0, f"{node.name} does not start: {node.errors}"
         self.tally.starts += 1
-        self.tally.slowest_start_s = max(self.tally.slowest_start_s, node.took_s)
 
     def stop(self, node: Node) -> None:
         assert node("stop") == 0, f"{node.name} does not stop: {node.errors}"
@@ -258,21 +256,22 @@ class Clone:
 
     def lead(self, without: Node | None = None) -> Node:
         """Promotes the node with the best score, as Pacemaker does."""
-        deadline = time.monotonic() + SERVES_S
-        while time.monotonic() < deadline:
+
+        def promoted() -> Node | None:
             able = [node for node in self if node is not without and node.lives and (node.score or -1) >= 0]
-            if able:
-                best = max(able, key=lambda node: node.score or 0)
-                if best("promote") == 0:
-                    self.primary = best
-                    self.tally.promotions += 1
-                    return best
-                # For example it did not know yet that it is no member any more. Pacemaker restarts it.
-                best("demote")
-                self.stop(best)
-                self.start(best)
-            time.sleep(0.02)
-        raise AssertionError(f"nobody could be promoted: {[(node.name, node.score, node.errors) for node in self]}")
+            best = max(able, key=lambda node: node.score or 0, default=None)
+            if best is None or best("promote") == 0:
+                return best
+            # For example it did not know yet that it is no member any more. Pacemaker restarts it.
+            best("demote")
+            self.stop(best)
+            self.start(best)
+            return None
+
+        best: Node = eventually("a promotion", promoted)
+        self.primary = best
+        self.tally.promotions += 1
+        return best
 
     def recover(self, hurt: Node, needed: bool) -> None:
         """What Pacemaker does after a failed action or monitor: demote, promote another node, stop, start."""
@@ -366,9 +365,7 @@ class Clone:
     def _failed(self, hurt: Node, point: Point) -> bool:
         """Whether the daemon has ended after a call that failed. If so it must say why; if not, it must work."""
         said = point.words or hurt.reason
-        give_up = time.monotonic() + ENDS_S
-        while hurt.lives and time.monotonic() < give_up:
-            time.sleep(0.01)
+        time.sleep(ENDS_S)
         status = hurt("monitor", **RECURRING)
         if hurt.lives and status == (8 if hurt is self.primary else 0):
             return False

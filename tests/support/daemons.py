@@ -9,13 +9,13 @@ import contextlib
 import json
 import os
 import select
+import shutil
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
@@ -23,16 +23,19 @@ from typing import Any, Self
 
 import zmq
 from support.paths import ROOT
-from support.waiting import eventually
+from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.client.key_file import client_file
 from food.core.durable import Recovered
 from food.daemon.store import Store
+from food.daemon.store_errors import StoreBroken
 from food.guardian.look_keeper import read_process
 from food.shared.codec import pack, unpack
 from food.shared.curve import client_keys, encrypt_connection
 from food.shared.keys import ClientKeys, derive
+
+SLICE_MS = 100  # between two looks whether a daemon that was asked still lives
 
 
 class Node:
@@ -126,16 +129,26 @@ class Node:
         assert self._pipe
         self._pipe.send(json.dumps(packet).encode())
 
-    def request(self, action: str, timeout_ms: int = 10_000, **more: Any) -> dict[str, Any]:
-        """Asks the daemon as the agent does. Raises TimeoutError."""
+    def request(self, action: str, timeout_ms: int = PATIENCE_MS, **more: Any) -> dict[str, Any]:
+        """Asks the daemon as the agent does, and gives it so much time. Raises TimeoutError."""
         with zmq.Context() as context, context.socket(zmq.REQ) as req:
             req.setsockopt(zmq.LINGER, 0)
             req.connect(f"ipc://{self.run_dir}/control.sock")
             req.send(pack({"v": 1, "action": action, "timeout_ms": timeout_ms, **more}))
-            if not req.poll(timeout_ms):
-                raise TimeoutError(f"{self.name} did not answer {action} within {timeout_ms} ms")
+            if not self.answers(req, timeout_ms + PATIENCE_MS):
+                raise TimeoutError(f"{self.name} did not answer {action}")
             found: dict[str, Any] = unpack(req.recv(), 1 << 20)
             return found
+
+    def answers(self, socket: zmq.Socket[bytes], within_ms: int) -> bool:
+        """Whether something arrives. For a daemon that has ended, nobody waits."""
+        for _ in range(0, within_ms, SLICE_MS):
+            lived = self.alive
+            if socket.poll(SLICE_MS):
+                return True
+            if not lived:
+                break
+        return False
 
     @property
     def alive(self) -> bool:
@@ -230,15 +243,15 @@ class Cluster:
     def endpoints(self) -> list[str]:
         return [node.endpoint for node in self]
 
-    def promote(self, name: str, within_s: float = 10.0) -> None:
+    def promote(self, name: str, within_s: float = PATIENCE_S) -> None:
         """Waits for the node's score, as Pacemaker would, then promotes it."""
-        eventually(f"{name} has no score: {self[name].why}", lambda: self[name].score is not None)
+        eventually(f"a score for {name}", lambda: self[name].score is not None, within_s)
         answer = self[name].request("promote")
         assert answer["rc"] == 0, answer
 
 
 @contextlib.contextmanager
-def client(cluster: Cluster, *names: str, timeout_s: float = 10.0) -> Iterator[Client]:
+def client(cluster: Cluster, *names: str, timeout_s: float = PATIENCE_S) -> Iterator[Client]:
     endpoints = [cluster[name].endpoint for name in names] or cluster.endpoints
     with Client(endpoints, timeout_s=timeout_s) as opened:
         yield opened
@@ -250,29 +263,34 @@ def report(node: Node) -> dict[str, Any]:
     return answer[2] if answer else {}
 
 
-def ask(node: Node, request: list[Any], within_ms: int = 10_000) -> Any:
+def ask(node: Node, request: list[Any], within_ms: int = PATIENCE_MS) -> Any:
     """Sends one request to this node only. Returns the reply, or None."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.setsockopt(zmq.LINGER, 0)
         node.cluster.connect(dealer, f"tcp://{node.endpoint}")
         dealer.send(pack(request))
-        return unpack(dealer.recv(), 1 << 22) if dealer.poll(within_ms) else None
+        return unpack(dealer.recv(), 1 << 22) if node.answers(dealer, within_ms) else None
 
 
-def lead(cluster: Cluster, within_s: float = 60.0) -> Node:
+def lead(cluster: Cluster) -> Node:
     """Promotes the node with the best score, as Pacemaker does, until a promote succeeds."""
-    deadline = time.monotonic() + within_s
-    while time.monotonic() < deadline:
+
+    def promoted() -> Node | None:
         best = max(cluster, key=lambda node: (node.alive and node.score) or -1)
-        if best.alive and best.score is not None:
-            with contextlib.suppress(TimeoutError):
-                if best.request("promote", timeout_ms=5_000)["rc"] == 0:
-                    return best
-        time.sleep(0.02)
-    raise AssertionError(f"nobody could be promoted: {[(node.name, node.score, node.why) for node in cluster]}")
+        with contextlib.suppress(TimeoutError):
+            if best.alive and best.score is not None and best.request("promote", timeout_ms=5_000)["rc"] == 0:
+                return best
+        return None
+
+    try:
+        found: Node = eventually("a promotion", promoted)
+    except AssertionError as error:
+        error.add_note(str([(node.name, node.score, node.why) for node in cluster]))
+        raise
+    return found
 
 
-def level(cluster: Cluster, *names: str, within_s: float = 10.0) -> None:
+def level(cluster: Cluster, *names: str, within_s: float = PATIENCE_S) -> None:
     """Waits until these nodes have applied the same state."""
 
     def same() -> bool:
@@ -280,7 +298,7 @@ def level(cluster: Cluster, *names: str, within_s: float = 10.0) -> None:
         states = {(one["applied"], one["self"]["state_hash"]) for one in found if one}
         return len(states) == 1 and all(found)
 
-    eventually(f"{names or list(cluster.nodes)} did not become level", same)
+    eventually(f"{names or list(cluster.nodes)} are level", same, within_s)
 
 
 def recovered(node: Node) -> Recovered:
@@ -288,3 +306,16 @@ def recovered(node: Node) -> Recovered:
     store = Store(node.data_dir, node.name)
     store.close()
     return store.recovered
+
+
+def on_disk(data_dir: Path, condition: Callable[[Recovered], object]) -> Any:
+    """Waits until the condition holds for what a running daemon has saved, and returns its value."""
+
+    def in_a_copy() -> object:
+        with tempfile.TemporaryDirectory() as copy, contextlib.suppress(OSError, StoreBroken):  # copied during a save
+            shutil.copytree(data_dir, copy, dirs_exist_ok=True)
+            with contextlib.closing(Store(Path(copy), "copy")) as store:
+                return condition(store.recovered)
+        return None
+
+    return eventually(f"it is saved in {data_dir}", in_a_copy)

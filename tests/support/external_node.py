@@ -17,14 +17,13 @@ from pathlib import Path
 from support.agent_node import AgentNode
 from support.paths import ROOT
 from support.units import Manager
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.guardian import locks
 
 UNIT = ROOT / "deploy" / "food@.service"
 ADDRESS, PORT = "127.0.1.9", 19_960
-PATIENT_S = 10.0
 
 
 class Loop:
@@ -78,6 +77,11 @@ class ExternalNode(AgentNode):
         socket = self.run_dir / "control.sock"
         eventually("daemon", lambda: self.pid(locks.DAEMON_LOCK) not in (None, 0, *before) and socket.exists())
 
+    def hold(self, held: bool) -> None:
+        """While the unit is held, it starts no other guardian."""
+        assert self.unit is not None
+        self.unit.process.send_signal(signal.SIGSTOP if held else signal.SIGCONT)
+
     def disable(self, number: int = signal.SIGTERM) -> None:
         """systemctl stop; with SIGKILL, the same as a power failure."""
         assert self.unit is not None
@@ -111,5 +115,5 @@ class ExternalNode(AgentNode):
 
     @contextlib.contextmanager
     def client(self) -> Iterator[Client]:
-        with Client([str(self.run_dir / "client.sock")], timeout_s=PATIENT_S) as client:
+        with Client([str(self.run_dir / "client.sock")], timeout_s=PATIENCE_S) as client:
             yield client

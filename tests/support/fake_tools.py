@@ -16,7 +16,7 @@ SCRIPT = """#!/bin/sh
 tool=${0##*/}
 cd "$FAKE_TOOLS" || exit 1
 echo "$tool $*" >>calls
-[ ! -e "hang.$tool" ] || exec sleep 60
+[ ! -e "hang.$tool" ] || exec sleep 300
 [ ! -e "slow.$tool" ] || sleep 1.2
 if [ -e "fail.$tool" ]; then cat "fail.$tool" >&2; exit 1; fi
 action= name= node= value= file=score

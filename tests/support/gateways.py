@@ -18,10 +18,12 @@ from typing import Any
 
 from support.daemons import Cluster, Node
 from support.paths import ROOT
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 PORT = 23_791
 RETRY_S = 0.1
+# By default it gives up after 2 and 5 s. It refuses an option that is also set here.
+ETCDCTL_ENVIRONMENT = {"ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "60s", "ETCDCTL_COMMAND_TIMEOUT": "60s"}
 
 
 class Endpoint:
@@ -44,7 +46,7 @@ class Endpoint:
         return self._ask("POST", f"/v3/{path}", json.dumps(body))[1]
 
     def _ask(self, verb: str, path: str, body: str | None) -> tuple[int, Any]:
-        connection = http.client.HTTPConnection(self.endpoint, timeout=20)
+        connection = http.client.HTTPConnection(self.endpoint, timeout=PATIENCE_S)
         try:
             connection.request(verb, path, body)
             response = connection.getresponse()
@@ -56,7 +58,7 @@ class Endpoint:
     def watch(self, **fields: Any) -> Iterator[Any]:
         """Every response of a watch, until the stream ends."""
         body = {name: b64encode(value).decode() if type(value) is bytes else value for name, value in fields.items()}
-        connection = http.client.HTTPConnection(self.endpoint, timeout=30)
+        connection = http.client.HTTPConnection(self.endpoint, timeout=PATIENCE_S)
         connection.request("POST", "/v3/watch", json.dumps({"create_request": body}))
         response = connection.getresponse()
         try:
@@ -91,7 +93,7 @@ def gateways(cluster: Cluster, *options: str) -> Iterator[dict[str, Gateway]]:
     found = {node.name: Gateway.beside(node, *options) for node in cluster}
     try:
         for name, gateway in found.items():
-            eventually(f"{name}'s gateway does not become healthy", gateway.ready)
+            eventually(f"{name}'s gateway is healthy", gateway.ready)
         yield found
     finally:
         for gateway in found.values():

@@ -7,6 +7,7 @@ import functools
 from types import SimpleNamespace
 
 from hpack import Decoder, Encoder
+from support.waiting import PATIENCE_S
 
 from food.gateway import frames
 from food.gateway.api import Method
@@ -105,7 +106,7 @@ class Wire(Socket):
     async def answer(self, last="grpc-status"):
         """Waits for this header. Returns all headers until then, and the DATA as "body"."""
         found = {"body": b""}
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(PATIENCE_S):
             while last not in found:
                 await asyncio.sleep(0)
                 for kind, _, payload in self.take():

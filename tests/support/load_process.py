@@ -6,19 +6,19 @@ import json
 import signal
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
 
 from support.daemons import Cluster
 from support.paths import SUPPORT
-from support.waiting import eventually
+from support.waiting import HOUR_S, PATIENCE_S, eventually
 
 
 class Load:
-    """Writes and reads until `end`, which returns the report of load.py."""
+    """Writes and reads until `judge`."""
 
-    def __init__(self, cluster: Cluster, seconds: float):
+    def __init__(self, cluster: Cluster):
         self.out = cluster.directory / "load.jsonl"
         argv = [
             sys.executable,
@@ -28,9 +28,20 @@ class Load:
             "--out",
             str(self.out),
         ]
-        argv += ["--seconds", str(seconds), "--writers", "4", "--readers", "2", "--rate", "100", "--timeout", "30"]
+        argv += [
+            "--seconds",
+            str(HOUR_S),
+            "--writers",
+            "4",
+            "--readers",
+            "2",
+            "--rate",
+            "100",
+            "--timeout",
+            str(PATIENCE_S),
+        ]
         self.process = subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
-        eventually("the load does not begin", lambda: self.out.exists() and self.out.stat().st_size > 0)
+        eventually("the load begins", lambda: self.out.exists() and self.out.stat().st_size > 0)
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -39,12 +50,25 @@ class Load:
         yield
         self.process.send_signal(signal.SIGCONT)
 
-    def end(self) -> dict[str, Any]:
+    def _done(self) -> int:
+        """Acknowledged writes, but at most four for each read."""
+        kinds = Counter(line[2] for line in self.out.read_text().splitlines() if '"ack"' in line)
+        return min(kinds["w"], 4 * kinds["r"])
+
+    def goes_on(self, writes: int = 50) -> None:
+        """Returns when so many more writes were acknowledged, and some reads."""
+        wanted = self._done() + writes
+        eventually("the load goes on", lambda: self._done() >= wanted)
+
+    def judge(self) -> None:
+        """Ends it, once it has gone on after all that happened."""
+        self.goes_on()
         self.process.send_signal(signal.SIGTERM)
-        output, _ = self.process.communicate(timeout=60)
+        output, _ = self.process.communicate(timeout=2 * PATIENCE_S)
         assert self.process.returncode in (0, 1), f"load.py ended with {self.process.returncode}"
-        found: dict[str, Any] = json.loads(output)
-        return found
+        found = json.loads(output)
+        faults = ("lost", "duplicated", "stale_reads", "phantom", "out_of_order")
+        assert not any(found[name] for name in faults), found["problems"]
 
     def __enter__(self) -> Load:
         return self
@@ -53,11 +77,3 @@ class Load:
         if self.process.poll() is None:
             self.process.kill()
             self.process.communicate()
-
-
-def judge(found: dict[str, Any], least: int) -> None:
-    wrong = {
-        name: found[name] for name in ("lost", "duplicated", "stale_reads", "phantom", "out_of_order") if found[name]
-    }
-    assert not wrong, found["problems"]
-    assert found["acknowledged"] >= least and found["reads"] >= least / 4, found

@@ -6,6 +6,8 @@ import socket
 import threading
 import time
 
+from support.waiting import PATIENCE_S
+
 SEGMENT_BYTES = 4096
 BUFFER_BYTES = 64 * 1024  # that the kernel takes from a sender before the link has carried them
 
@@ -38,12 +40,12 @@ class NarrowLink:
 
     def __enter__(self):
         self._thread.start()
-        assert self._listening.wait(30)
+        assert self._listening.wait(PATIENCE_S)
         return self
 
     def __exit__(self, *_):
         self._ending.set()
-        self._thread.join(30)
+        self._thread.join(PATIENCE_S)
 
     async def _run(self):
         servers = []

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from support.agent_node import AgentNode
+from support.waiting import PATIENCE_S
 
 from food.client.client import Client
 
@@ -33,7 +34,7 @@ class RealNode(AgentNode):
             del self.environment[name]
         self.environment |= {"OCF_RESKEY_port": str(PORT), "FOOD_LOG_DIRECTORY": str(self.log_dir)}
 
-    def client(self, timeout_s: float = 5.0) -> Client:
+    def client(self, timeout_s: float = PATIENCE_S) -> Client:
         return Client([str(self.run_dir / "client.sock")], timeout_s=timeout_s)
 
     def up(self, **environment: str) -> None:

@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any, cast
 
+from support.waiting import PATIENCE_S
+
 from food.client.errors import error_of
 from food.client.status import NodeStatus, parse
 from food.core.commands import LOG_VERSION, BadCommand
@@ -116,7 +118,7 @@ def served(test: Callable[[Services, StateDaemons], Awaitable[None]]) -> Callabl
         await identity.known()
         services = Services(state.as_daemons(), identity)
         follower = asyncio.create_task(services.watches.run())
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(PATIENCE_S):
             await test(services, state)
         follower.cancel()
 

@@ -13,7 +13,7 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from support.waiting import eventually
+from support.waiting import PATIENCE_S, eventually
 
 PROGRAM = "/lib/systemd/systemd"
 TARGETS = ("basic.target", "shutdown.target", "exit.target", "systemd-exit.service")
@@ -30,7 +30,6 @@ for root in {" ".join(CGROUPS)}; do
 done
 exec {PROGRAM} --user --unit=basic.target --log-target=console
 """
-PATIENT_S = 10.0
 
 
 def boot(cgroup: str) -> list[str]:
@@ -72,7 +71,11 @@ class Manager:
 
     def __call__(self, *words: str) -> None:
         done = subprocess.run(
-            ["systemctl", "--user", *words], env=self.environment, capture_output=True, text=True, timeout=30
+            ["systemctl", "--user", *words],
+            env=self.environment,
+            capture_output=True,
+            text=True,
+            timeout=2 * PATIENCE_S,
         )
         assert done.returncode == 0, f"{words}: {done.stderr}{(self.directory / 'log').read_text()}"
 
