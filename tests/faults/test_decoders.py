@@ -16,9 +16,12 @@ from faults.decoders import DECODERS, Decoder, _disk, pack, parts
 from faults.fuzzing import INSERTS, Fuzzer, limited, mutated, outcome, within
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from support.long import size
 
 from food.shared import codec
 from food.shared.codec import ITEMS_MAX, BadFrame
+
+pytestmark = pytest.mark.modules
 
 SLOW = {"control": 40, "guardian": 60, "store": 40, "foodctl": 25, "peers": 60, "arguments": 60}
 EXAMPLES = 120
@@ -35,8 +38,7 @@ def test_valid_inputs_are_accepted(decoder: Decoder) -> None:
 @EACH
 def test_changed_inputs_are_accepted_or_refused_as_promised(decoder: Decoder) -> None:
     @settings(
-        max_examples=SLOW.get(decoder.name, EXAMPLES),
-        deadline=None,
+        max_examples=SLOW.get(decoder.name, EXAMPLES) * size(1, 5, 20),
         suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
     )
     @given(st.integers(0, 2**64))
@@ -49,7 +51,7 @@ def test_changed_inputs_are_accepted_or_refused_as_promised(decoder: Decoder) ->
 
 
 @EACH
-@settings(max_examples=20, deadline=None)
+@settings(max_examples=20)
 @given(noise=st.binary(max_size=200))
 def test_random_bytes_are_accepted_or_refused_as_promised(decoder: Decoder, noise: bytes) -> None:
     decoder.run(noise)

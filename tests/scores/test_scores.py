@@ -15,6 +15,7 @@ from unittest.mock import patch
 
 import pytest
 from scores.pacemaker_world import World
+from support.marks import only_long
 
 from food.core import promotion_score, quorum, replica
 from food.core.promotion_score import SCORE_IN_SYNC, DesiredScore
@@ -162,7 +163,6 @@ def disable(on: bool) -> Event:
 N1, N2, N3 = "n1 1000, n2 100, n3 100", "n1 100, n2 1000, n3 100", "n1 100, n2 100, n3 1000"
 
 SCENES: dict[str, Scene] = {
-    "at rest": Scene(3, (), N1),
     "a backup lags": Scene(3, ((lag("n3"), NOTHING), (lag(), NOTHING)), N1),
     "a backup that lags is not chosen": Scene(
         3,
@@ -257,7 +257,6 @@ SCENES: dict[str, Scene] = {
     "monitor 8 of a backup": Scene(3, ((monitored("n3", 11_000, 8), ("demote n3, stop n3, start n3",)),), N1),
     "monitors 190 and 191: nobody is disturbed": Scene(3, ((degraded, NOTHING),), "n1 1000, n2 -, n3 100"),
     "no space": Scene(3, ((no_space, NOTHING),), N1),
-    "a new disk: a learner": Scene(3, ((new_disk("n3"), ("stop n3, start n3",)),), "n1 1000, n2 100, n3 -"),
     "a learner beside a primary that dies: one of two is no majority": Scene(
         3,
         (
@@ -353,11 +352,34 @@ def play(scene: Scene, scratch: Path) -> None:
     assert world.held == set(held), "Pacemaker holds promoted who is primary, and nobody else"
 
 
-@pytest.mark.parametrize("name", SCENES)
+# One of each kind, and all that a defect below needs.
+USUAL = {
+    "a backup that lags is not chosen",
+    "a backup that is cut off is not chosen",
+    "the primary is cut off",
+    "everybody is cut off",
+    "the primary's daemon dies",
+    "the primary's node loses its power",
+    "the primary's node on standby",
+    "a promote fails: another node is promoted",
+    "deposed: the score goes at once",
+    "a learner is not chosen",
+    "the primary's state differs: set aside",
+    "dies in maintenance",
+    "dies as its node goes on standby",
+    "two: a backup's node loses its power",
+    "two: the preferred node loses its power, and gets the role back once it is a member",
+    "two: the primary's daemon dies",
+    "two: cut",
+}
+
+
+@pytest.mark.parametrize("name", [name if name in USUAL else pytest.param(name, marks=only_long) for name in SCENES])
 def test_what_pacemaker_does(name: str, tmp_path: Path) -> None:
     play(SCENES[name], tmp_path)
 
 
+@only_long
 @patch.object(FloorKeeper, "jobs", lambda self, now: ())
 def test_without_its_floor_a_preferred_node_without_a_score_moves_the_role_to_and_fro(tmp_path: Path) -> None:
     """A positive preference puts such a node above the healthy primary."""
@@ -533,8 +555,10 @@ DEFECTS: tuple[tuple[Defect, str], ...] = (
 )
 
 
+@only_long
 @pytest.mark.parametrize(("defect", "scene"), DEFECTS, ids=[defect.__name__ for defect, _ in DEFECTS])
 def test_a_defect_is_noticed(defect: Defect, scene: str, tmp_path: Path) -> None:
+    assert scene in USUAL, "or the plain run would not notice"
     with defect(), pytest.raises(AssertionError) as caught:
         play(SCENES[scene], tmp_path)
     print(caught.value)

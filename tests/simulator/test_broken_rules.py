@@ -30,6 +30,8 @@ from simulator.limits import limited
 from simulator.node import Frame
 from simulator.stage import Stage, founded
 
+pytestmark = pytest.mark.core  # they reach branches that no test of a single module does
+
 
 def heartbeat_over_an_old_tail() -> None:
     """L2: with a new epoch matched begins anew, so an old tail as long as the new log is not acknowledged."""
@@ -734,14 +736,10 @@ RULES: tuple[tuple[Callable[[], None], str], ...] = (
 )
 
 
-@pytest.mark.parametrize("script", [script for script, _ in RULES], ids=lambda script: script.__name__)
-def test_the_rule_holds(script: Callable[[], None]) -> None:
-    script()
-
-
 @pytest.mark.parametrize(("script", "defect"), RULES, ids=[defect for _, defect in RULES])
 def test_the_rule_is_needed(script: Callable[[], None], defect: str) -> None:
     """An invariant or an assertion of the core notices it before the script's own assertions do."""
+    script()
     with DEFECTS[defect](), pytest.raises(AssertionError) as caught:
         script()
     assert caught.type is Violation or "core" in Path(caught.traceback[-1].path).parts

@@ -8,13 +8,12 @@ import re
 import subprocess
 import sys
 from collections import Counter
-from concurrent.futures import ProcessPoolExecutor
-from multiprocessing import get_context
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
-from support.processor_time import stop_at_limit
+from support.long import SEED, size
+from support.marks import only_long
 
 from food.core import replica
 from simulator import invariants
@@ -27,9 +26,12 @@ from simulator.search import broken_by
 from simulator.shown import SHOWN, scripted
 from simulator.trace import USEFUL_LINES
 from simulator.watching import Watching
-from simulator.world import OLD_LOGS, Outcome, counted, run
+from simulator.world import OLD_LOGS, counted, run
+from simulator.worlds import holding, never_met
 
-SEEDS = int(os.environ.get("FOOD_SEEDS", "120"))
+USUAL_SEEDS = range(0, 280, 7)  # spread, because a seed's range decides on applications, users and quotas
+FURTHER_WORLDS, BATCH = size(0, 1_500, 4_000), 100
+KINDS_SEEDS = (671, *range(2_000))  # the first one meets the rarest kind, "log too new", which saves minutes
 DEFECT_SEEDS_MAX = 300
 CLIENTS_SEEDS_MAX = 200
 KINDS = {
@@ -56,26 +58,31 @@ KINDS = {
 }
 
 
-@pytest.mark.processor_time(SEEDS * 3 // 2)  # seconds in each process
-def test_every_seed_holds() -> None:
-    with ProcessPoolExecutor(os.cpu_count(), get_context("spawn"), stop_at_limit) as pool:
-        outcomes: list[Outcome] = list(pool.map(counted, range(SEEDS), chunksize=20))
-    broken = [f"seed {outcome.seed}: {outcome.broken}" for outcome in outcomes if outcome.broken]
-    assert not broken, "\n".join(["simulate --trace --seeds 1 --from SEED shows the schedule", *broken[:10]])
-    # The worlds have done much work, and met many faults.
-    assert sum(outcome.commits for outcome in outcomes) >= 200 * SEEDS
-    assert sum(outcome.acknowledged for outcome in outcomes) >= 100 * SEEDS
-    assert sum(outcome.reads for outcome in outcomes) >= 50 * SEEDS
-    assert sum(outcome.promotions for outcome in outcomes) >= 5 * SEEDS
-    assert sum(outcome.events for outcome in outcomes) >= 20 * SEEDS
-    assert sum(outcome.renewals for outcome in outcomes) >= 4 * SEEDS
-    assert sum(outcome.leases_ended for outcome in outcomes) >= SEEDS // 10
+def test_the_usual_worlds_hold_and_do_much_work() -> None:
+    outcomes, worlds = [holding(seed) for seed in USUAL_SEEDS], len(USUAL_SEEDS)
+    assert sum(outcome.commits for outcome in outcomes) >= 200 * worlds
+    assert sum(outcome.acknowledged for outcome in outcomes) >= 100 * worlds
+    assert sum(outcome.reads for outcome in outcomes) >= 50 * worlds
+    assert sum(outcome.promotions for outcome in outcomes) >= 5 * worlds
+    assert sum(outcome.events for outcome in outcomes) >= 20 * worlds
+    assert sum(outcome.renewals for outcome in outcomes) >= 4 * worlds
+    assert sum(outcome.leases_ended for outcome in outcomes) >= worlds // 10
     kinds = sum((Counter(outcome.faults) for outcome in outcomes), Counter())
-    missing = KINDS - kinds.keys()
-    # Few worlds take a member back that does not follow; a few worlds do not meet the other rare kinds either.
-    assert kinds.keys() <= KINDS and (missing <= {"taken back"} or SEEDS < 1_000), missing
-    assert kinds["member command done"] >= SEEDS and kinds["founded with fewer"] >= SEEDS // 100
-    assert sum(number for name, number in kinds.items() if "message" not in name) >= 30 * SEEDS
+    assert kinds.keys() <= KINDS and kinds["member command done"] >= worlds
+    assert sum(number for name, number in kinds.items() if "message" not in name) >= 30 * worlds
+
+
+@only_long
+@pytest.mark.parametrize("offset", range(0, FURTHER_WORLDS, BATCH))
+def test_further_worlds_hold(offset: int) -> None:
+    for seed in range(SEED + offset, SEED + offset + BATCH):
+        assert holding(seed).faults.keys() <= KINDS, f"seed {seed}"
+
+
+@only_long
+def test_every_kind_of_fault_occurs() -> None:
+    """Two kinds are left to the worlds of two members, which meet them far more often."""
+    assert not never_met(KINDS - {"taken back", "removed while away"}, KINDS_SEEDS)
 
 
 def test_what_broke_is_explained() -> None:
@@ -96,7 +103,9 @@ def test_every_rule_is_checked_and_its_source_exists() -> None:
     assert len(cited) >= 25 and [number for number in sorted(cited) if f"| {number} |" not in protocol] == []
 
 
-@pytest.mark.parametrize("arguments", [("--seeds", "6", "--from", "100"), ("--minutes", "0.02")])
+@pytest.mark.parametrize(
+    "arguments", [("--seeds", "6", "--from", "100"), pytest.param(("--minutes", "0.02"), marks=only_long)]
+)
 def test_simulate(arguments: tuple[str, ...]) -> None:
     simulate = Path(__file__).with_name("simulate")
     done = subprocess.run([sys.executable, simulate, *arguments], capture_output=True, text=True, check=True)
@@ -108,10 +117,15 @@ def test_simulate(arguments: tuple[str, ...]) -> None:
 
 @pytest.mark.parametrize("name", SHOWN)
 def test_a_rule_left_out_is_noticed(name: str) -> None:
-    """In one world, which holds without the defect. If worlds have changed, `simulate --defects` finds others."""
+    """If worlds have changed, `simulate --defects` finds others."""
     shown = SHOWN[name]
     assert broken_by(name, shown.seed, shown.profile), "not in this world: run tests/simulator/simulate --defects"
-    assert counted(shown.seed, BY_NAME[shown.profile] if shown.profile else None).broken is None
+
+
+@only_long
+def test_the_worlds_that_show_a_defect_hold_without_it() -> None:
+    for seed, profile in dict.fromkeys((shown.seed, shown.profile) for shown in SHOWN.values()):
+        holding(seed, BY_NAME[profile] if profile else None)
 
 
 @pytest.mark.parametrize(
@@ -130,7 +144,7 @@ def test_every_defect_is_shown() -> None:
     assert len(DEFECTS) >= 60
 
 
-COUNT_TO, PROMOTIONS_MIN = 5_000, 12  # simulate --counter 1000000 counts further
+COUNT_TO, PROMOTIONS_MIN = size((1_000, 3), (5_000, 12), (5_000, 12))  # simulate --counter 1000000 counts further
 
 
 def test_counters_are_exact() -> None:
@@ -180,7 +194,7 @@ def test_a_seed_replays_exactly() -> None:
             text=True,
             check=True,
         ).stdout
-        for hash_seed in ("0", "1", "4711")
+        for hash_seed in ("0", "4711")
     }
     assert len(found) == 1
     assert len(set(found.pop().split())) == 4

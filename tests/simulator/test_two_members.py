@@ -5,16 +5,12 @@ What the rules are is in food/core/PROTOCOL.md, "Two members".
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from collections.abc import Callable
-from concurrent.futures import ProcessPoolExecutor
-from functools import partial
-from multiprocessing import get_context
 
 import pytest
-from support.long import LONG
-from support.processor_time import stop_at_limit
+from support.long import SEED, size
+from support.marks import only_long
 
 from food.core.messages import Ack, Answer, Ask, Member
 from food.core.proof import Look
@@ -23,26 +19,35 @@ from simulator.false_reports import both_have_written_alone, left_behind, report
 from simulator.lies import BeyondAnyRule
 from simulator.profiles import PAIR
 from simulator.stage import Stage, founded, paired
-from simulator.world import counted
+from simulator.worlds import holding, never_met
 
-WORLDS = 1_400 if LONG else 240  # a quarter of them have a third node, which comes and goes as a member
+USUAL_SEEDS = range(0, 280, 7)  # a quarter of the worlds have a third node, which comes and goes as a member
+FURTHER_WORLDS, BATCH = size(0, 1_000, 1_400), 100
+RARE_SEEDS_MAX = 600
 RARE = (
     *("death after a command beside a cut link", "death at the return", "death after taking back"),
     *("restart half heard", "restored from the time alone", "removed while away", "slow tool"),
     *("frozen and reported as fenced", "went on without a living process", "told that it was left behind"),
     *("old status pushed", "reported as fenced while in Corosync", "partition after a false report"),
-    "in Corosync before its fencing is reported",
+    *("in Corosync before its fencing is reported", "taken back"),
 )
 
 
 def test_no_world_of_two_members_breaks_a_rule() -> None:
-    faults: Counter[str] = Counter()
-    with ProcessPoolExecutor(os.cpu_count(), get_context("spawn"), stop_at_limit) as pool:
-        for outcome in pool.map(partial(counted, steer=PAIR), range(WORLDS), chunksize=20):
-            assert outcome.broken is None, f"simulate --trace --seeds 1 --steer pair --from {outcome.seed}"
-            faults.update(outcome.faults)
-    assert faults["went alone"] > WORLDS // 5 and faults["returned"] > WORLDS // 10, faults
-    assert [kind for kind in RARE if not faults[kind]] == []
+    faults = sum((Counter(holding(seed, PAIR).faults) for seed in USUAL_SEEDS), Counter())
+    assert faults["went alone"] > len(USUAL_SEEDS) // 5 and faults["returned"] > len(USUAL_SEEDS) // 10, faults
+
+
+@only_long
+@pytest.mark.parametrize("offset", range(0, FURTHER_WORLDS, BATCH))
+def test_further_worlds_of_two_members_hold(offset: int) -> None:
+    for seed in range(SEED + offset, SEED + offset + BATCH):
+        holding(seed, PAIR)
+
+
+@only_long
+def test_the_rare_faults_occur() -> None:
+    assert not never_met(RARE, range(RARE_SEEDS_MAX), PAIR)
 
 
 def stopped(node: str, operation: tuple[int, int] = (2, 1)) -> Look:
@@ -361,6 +366,7 @@ SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (
 
 
 @pytest.mark.parametrize(("script", "defect"), SCRIPTS, ids=[defect for _, defect in SCRIPTS])
+@pytest.mark.quick
 def test_the_rule_is_needed(script: Callable[[], None], defect: str) -> None:
     script()
     with DEFECTS[defect](), pytest.raises(AssertionError):

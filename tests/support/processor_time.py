@@ -72,11 +72,10 @@ class OutOfProcessorTime(Exception):
 def limited(seconds: int) -> Iterator[None]:
     """Raises OutOfProcessorTime in the body once this process has computed for so long.
 
-    Each process that the body starts may compute for at least as long, and is killed by SIGXCPU then, unless it calls
-    stop_at_limit.
+    Each process that the body starts may compute for at least as long, and is killed by SIGXCPU then.
     """
     before = resource.getrlimit(resource.RLIMIT_CPU)
-    handler = stop_at_limit()
+    handler = signal.signal(signal.SIGXCPU, _stop)
     try:
         resource.setrlimit(resource.RLIMIT_CPU, (int(time.clock_gettime(LIMIT_CLOCK)) + 1 + seconds, before[1]))
         yield
@@ -84,11 +83,6 @@ def limited(seconds: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_CPU, before)
         signal.signal(signal.SIGXCPU, signal.SIG_IGN)  # discards one that is pending, which would kill the process
         signal.signal(signal.SIGXCPU, handler)
-
-
-def stop_at_limit() -> signal._HANDLER:
-    """Has this process raise OutOfProcessorTime at its limit, which shows where it was. Returns the former handler."""
-    return signal.signal(signal.SIGXCPU, _stop)
 
 
 def _stop(*_: object) -> None:

@@ -14,6 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support import linearizability as linear
 from support.linearizability import check
+from support.marks import only_long
 
 Row = tuple[Any, ...]
 
@@ -186,9 +187,12 @@ def busy(rounds: int, clients: int = 1, keys: int = 1, lost_every: int = 0) -> l
     return rows
 
 
-@pytest.mark.parametrize(("clients", "keys"), [(1, 1), (300, 50), (300, 1)])
+@pytest.mark.parametrize(
+    ("clients", "keys"), [(300, 1), pytest.param(1, 1, marks=only_long), pytest.param(300, 50, marks=only_long)]
+)
+@pytest.mark.processor_time(60)
 def test_long_histories_take_seconds(clients: int, keys: int) -> None:
-    """Bounded by the test's own timeout; tests/support/linearizability.py on a real load's file shows the figure."""
+    """Only processor time is bounded; tests/support/linearizability.py on a real load's file shows the figure."""
     count = 30_000 if keys > 1 else 10_000
     rows = busy(count // clients, clients, keys, lost_every=50)
     assert check(rows) is None
@@ -306,13 +310,13 @@ def executed(draw: st.DrawFn, keys: tuple[str, ...]) -> list[Row]:
     return rows
 
 
-@settings(max_examples=1000, deadline=None)
+@settings(max_examples=1000)
 @given(executed(("k",)))
 def test_one_key_against_all_orders(rows: list[Row]) -> None:
     assert (check(rows) is None) == allowed(rows)
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=300)
 @given(executed(("k", "l")))
 def test_two_keys_never_refused_when_an_order_exists(rows: list[Row]) -> None:
     if check(rows) is not None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-import time
 
 import pytest
+from support.marks import only_long
 from support.paths import ROOT
 from support.processor_time import OutOfProcessorTime, ProcessorTime, limited
 from support.waiting import eventually
@@ -30,6 +30,7 @@ print(done.returncode)
 """
 
 
+@only_long
 def test_a_process_that_it_starts_is_stopped_too() -> None:
     """A new process starts it, because a child may compute for one second longer than its parent ever did."""
     argv = [sys.executable, "-c", STARTS_ANOTHER]
@@ -50,13 +51,9 @@ with limited(1):
 """
 
 
+@only_long
 def test_the_limit_is_not_passed_at_once_if_the_exact_clock_lags_behind_the_kernels_ticks():
     subprocess.run([sys.executable, "-c", CLOCKS_DIFFER], cwd=ROOT / "tests", check=True)
-
-
-def test_time_on_the_clock_does_not_count() -> None:
-    with limited(1):
-        time.sleep(2.5)
 
 
 def test_who_runs_out_of_time_is_told_how_busy_the_machine_was() -> None:

@@ -13,6 +13,8 @@ from food import __version__
 from food.install import files
 from food.install.command import main
 
+pytestmark = pytest.mark.quick
+
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.quick
+
 ROOT = Path(__file__).resolve().parents[2]
 FOOD = sorted((ROOT / "food").rglob("*.py"))
 TESTS = sorted((ROOT / "tests").rglob("*.py"))
@@ -194,15 +196,16 @@ def test_the_guardian_needs_neither_zeromq_nor_msgpack() -> None:
     assert not {name for name in reachable("food.guardian.__main__") if name.startswith("food.core")}
 
 
-@pytest.mark.parametrize("path", FOOD, ids=name_of)
-def test_only_the_client_for_asyncio_and_the_gateway_use_it(path: Path) -> None:
-    uses = "asyncio" in {name.split(".")[0] for name in imports(path)}
-    assert not uses or name_of(path).startswith(("aio.", "gateway."))
+def importing(*packages: str) -> list[str]:
+    return [name_of(path) for path in FOOD if any(name.split(".")[0] in packages for name in imports(path))]
 
 
-@pytest.mark.parametrize("path", FOOD, ids=name_of)
-def test_what_ships_imports_no_tests(path: Path) -> None:
-    assert not {n.split(".")[0] for n in imports(path)} & {"tests", "simulator", "lab", "support", "pytest"}
+def test_only_the_client_for_asyncio_and_the_gateway_use_it() -> None:
+    assert [name for name in importing("asyncio") if not name.startswith(("aio.", "gateway."))] == []
+
+
+def test_what_ships_imports_no_tests() -> None:
+    assert importing("tests", "simulator", "lab", "support", "pytest") == []
 
 
 def test_imports_make_no_circle() -> None:
@@ -215,7 +218,7 @@ def test_imports_make_no_circle() -> None:
 
 def test_no_test_file_is_imported() -> None:
     """What several of them need is in tests/support, or in a module beside them."""
-    importing = set()
+    found = set()
     for path in TESTS:
         text = path.read_text()
         if not re.search(r"(?<!def )\btest_|conftest", text):  # parsing them all takes seconds
@@ -224,5 +227,5 @@ def test_no_test_file_is_imported() -> None:
             if isinstance(node, ast.Import | ast.ImportFrom):
                 words = f"{getattr(node, 'module', None)}.{'.'.join(alias.name for alias in node.names)}".split(".")
                 if any(word.startswith("test_") or word == "conftest" for word in words):
-                    importing.add(str(path.relative_to(ROOT / "tests")))
-    assert importing <= {RUNS_TESTS}
+                    found.add(str(path.relative_to(ROOT / "tests")))
+    assert found <= {RUNS_TESTS}

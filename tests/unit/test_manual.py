@@ -11,6 +11,8 @@ from support.paths import ROOT
 
 from food.foodctl.command_line import parser
 
+pytestmark = pytest.mark.quick
+
 MANUAL = runpy.run_path(str(ROOT / "deploy" / "manual"))
 COMMANDS = dict(MANUAL["commands"](parser()))
 

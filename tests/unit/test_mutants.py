@@ -7,17 +7,19 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.marks import only_long
-from unit.mutants import BROKEN, BY_OWN, EQUIVALENT, SURVIVED, mutants, report
+from support.marks import only_release
+from unit.mutants import BROKEN, BY_OWN, EQUIVALENT, MODULES, SURVIVED, mutants, report
 
 ROOT = Path(__file__).resolve().parents[2]
 
 
-@only_long
-def test_every_mutant_is_noticed_or_accounted_for() -> None:
-    done = subprocess.run(
-        [sys.executable, ROOT / "tests/unit/mutate", "--seeds", "20"], capture_output=True, text=True, check=False
-    )
+@only_release
+@pytest.mark.simulator
+@pytest.mark.timeout(4 * 3600)
+@pytest.mark.parametrize("module", MODULES)
+def test_every_mutant_is_noticed_or_accounted_for(module: str) -> None:
+    argv = [sys.executable, str(ROOT / "tests/unit/mutate"), "--seeds", "20", module]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 

@@ -10,6 +10,8 @@ from support.paths import AGENT, ROOT
 
 from food.foodctl.endpoints import in_memory
 
+pytestmark = pytest.mark.quick
+
 OLD = "import runpy, sys; sys.version_info = (3, 9, 18); sys.version = '3.9.18 (main)'\n"
 # The libraries are loaded before, as they are built for this system.
 ELSEWHERE = """

@@ -21,6 +21,8 @@ from food.core.promotion_score import HOLD_MS
 from food.core.replica import Replica
 from food.core.state_machine import State
 
+pytestmark = pytest.mark.not_quick
+
 N1, N2, N3, N4, N5 = (Member(f"n{number}", f"n{number}.1") for number in range(1, 6))
 E1 = Epoch(1, "n1.1")
 HERE, THERE, ELSEWHERE = 1, 2, 3

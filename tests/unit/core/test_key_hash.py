@@ -2,6 +2,7 @@
 
 import random
 
+import pytest
 from support.commands import Machine
 from support.users import Guarded
 
@@ -20,6 +21,7 @@ def hash_at(machine, revision):
     return found, parts
 
 
+@pytest.mark.not_quick
 def test_an_older_revision_has_the_hash_that_it_had(monkeypatch):
     monkeypatch.setattr(key_hash, "CHANGES_MAX", 4)
     machine, rng, then = Machine(3), random.Random(1), {}

@@ -16,7 +16,7 @@ import msgpack
 import pytest
 from support import etcd_model as etcd
 from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put, Range, Txn, WatchCancelled
-from support.long import LONG
+from support.long import size
 
 from food.core.commands import BadCommand
 from food.core.durable import Durable, blank
@@ -27,7 +27,7 @@ from food.core.snapshot import Assembly, Source
 from food.core.state_machine import Result
 from food.core.watches import WAIT_MS, Watches
 
-OPERATIONS = 1_000_000 if LONG else 20_000
+OPERATIONS = size(20_000, 100_000, 1_000_000)
 SLICES = 8  # each with a seed of its own
 KEYS = [b"a", b"a/1", b"a/2", b"a/3", b"b", b"c", b"c/1", b"d"]
 ENDS = [b"a0", b"b", b"c0", b"d", TO_END]
@@ -337,7 +337,8 @@ class Both:
 
 
 @pytest.mark.parametrize("seed", range(SLICES))
-@pytest.mark.processor_time(900 if LONG else 60)
+@pytest.mark.not_quick
+@pytest.mark.processor_time(size(60, 300, 900))
 def test_every_answer_event_and_older_state_is_as_with_etcd(seed: int) -> None:
     both = Both(seed)
     for _ in range(OPERATIONS // SLICES):

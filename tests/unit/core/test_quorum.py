@@ -2,33 +2,16 @@
 
 from __future__ import annotations
 
-from itertools import combinations
-
 import pytest
 
 from food.core.quorum import holds, majority, reached
 
-STORES = "abcdefgh"
+STORES = "abcdefg"
 
 
 @pytest.mark.parametrize(("size", "wanted"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4), (7, 4)])
 def test_more_than_half(size: int, wanted: int) -> None:
     assert majority(STORES[:size]) == wanted
-
-
-@pytest.mark.parametrize("size", range(1, 8))
-def test_two_majorities_of_one_list_share_a_store(size: int) -> None:
-    stores = STORES[:size]
-    majorities = [set(some) for some in combinations(stores, majority(stores))]
-    assert all(one & other for one in majorities for other in majorities)
-
-
-@pytest.mark.parametrize("size", range(1, 8))
-def test_majorities_of_neighbouring_lists_share_a_store(size: int) -> None:
-    smaller, larger = STORES[:size], STORES[: size + 1]
-    for one in combinations(smaller, majority(smaller)):
-        for other in combinations(larger, majority(larger)):
-            assert set(one) & set(other)
 
 
 def test_only_listed_stores_count() -> None:

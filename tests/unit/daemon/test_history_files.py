@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 from support.commands import FIRST_EPOCH, command
+from support.long import size
 
 from food.core import durable as durable_module
 from food.core.durable import FLUSH_MS, Durable
@@ -197,7 +198,7 @@ def test_revisions_without_changes_do_not_fill_the_disk(node, monkeypatch):
     assert sum(path.stat().st_size for path in node.files) < 4_200
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("FOOD_HISTORY_SEEDS", "12"))))
+@pytest.mark.parametrize("seed", range(size(12, 50, 200)))
 def test_no_start_has_a_gap(tmp_path, monkeypatch, seed):
     """`restart` compares. A node dies at any moment, also between the history's save and the transaction."""
     rng = Random(seed)

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from support.commands import command
 from support.imports import content, shown
-from support.long import LONG
+from support.long import size
 from support.stores import MEMBERS, ONE, founding
 
 from food.core import imports, snapshot
@@ -125,7 +125,7 @@ def small(monkeypatch):
     monkeypatch.setattr(imports, "CHANGED_KEYS_MAX", 8)
 
 
-@pytest.mark.parametrize("seed", range(100 if LONG else 3))
+@pytest.mark.parametrize("seed", range(size(3, 30, 100)))
 def test_a_store_serves_all_of_an_import_or_nothing(tmp_path, seed):
     world = World(tmp_path, Random(seed))
     for _ in range(4):

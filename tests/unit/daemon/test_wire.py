@@ -147,7 +147,6 @@ def test_fields_that_a_newer_food_adds_at_the_end_are_ignored(message: Message) 
     assert decode(pack(longer)).message == message
 
 
-@settings(deadline=None)
 @given(st.binary(max_size=300))
 def test_noise_never_raises_anything_else(noise: bytes) -> None:
     _decode_or_refuse(noise)
@@ -165,13 +164,13 @@ VALUES = st.recursive(
 )
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=300)
 @given(st.integers(0, 14), st.lists(VALUES, max_size=14))
 def test_fields_of_any_shape_never_raise_anything_else(code: int, fields: list[Any]) -> None:
     _decode_or_refuse(frame(*fields, code=code))
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=400)
 @given(st.sampled_from(MESSAGES), st.data())
 def test_a_message_with_one_part_exchanged_never_raises_anything_else(message: Message, data: st.DataObject) -> None:
     whole = unpack(encode("cluster", ME, message), 1 << 20)
@@ -187,7 +186,7 @@ def _exchange(value: list[Any], data: st.DataObject) -> None:
         value[at] = data.draw(VALUES)
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=400)
 @given(st.sampled_from(MESSAGES), st.data())
 def test_a_frame_with_bytes_exchanged_never_raises_anything_else(message: Message, data: st.DataObject) -> None:
     noisy = bytearray(encode("cluster", ME, message))

@@ -9,6 +9,8 @@ import pytest
 from food.shared import codec
 from food.shared.codec import BadFrame, pack, unpack
 
+pytestmark = pytest.mark.quick
+
 VALUES: list[Any] = [
     None,
     True,

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgpack
 import pytest
+from support.marks import only_long
 
 from food.shared import unpack
 
@@ -97,6 +98,7 @@ print("bounded")
 """
 
 
+@only_long
 def test_refusing_the_same_data_many_times_takes_no_memory() -> None:
     """Also with Debian's msgpack, if it is installed: that one lost 8 MB each time."""
     debian = shutil.which("python3", path="/usr/bin") or sys.executable
