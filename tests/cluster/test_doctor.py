@@ -12,7 +12,7 @@ import pytest
 from cluster import doctor, recipes
 from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
 from cluster.pairs import victim_and_survivor, wait_served
-from lab import Lab, layout, packages, seed
+from lab import Lab, layout, seed
 from support.certificates import issue
 from support.marks import only_long, only_release
 from support.misconfigurations import CASES
@@ -57,7 +57,6 @@ def test_two_nodes_lack_only_what_their_recipe_sets(two_nodes: Cluster) -> None:
 
 @pytest.fixture(scope="module")
 def by_recipes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    packages.ensure(("corosync-qdevice", "corosync-qnetd"))
     with Lab("doctor-tests", 2, token_ms=3000, install=True) as lab:
         cluster = Cluster(lab)
         cluster.directory = tmp_path_factory.mktemp("doctor")

@@ -14,7 +14,7 @@ from xml.etree import ElementTree
 import pytest
 from cluster import recipes
 from lab import layout, packages, seed
-from support.marks import only_long, only_release
+from support.marks import only_release
 from support.misconfigurations import CASES, RECORDED, facts_of, recorded
 from support.paths import AGENT
 from support.scratch import in_scratch
@@ -23,7 +23,7 @@ from food.foodctl.doctor import fence_agents
 from food.foodctl.doctor.finding import NOTE, Finding
 from food.foodctl.doctor.judging import judge
 
-pytestmark = [pytest.mark.cluster, only_long]
+pytestmark = [pytest.mark.cluster, only_release]
 
 ROUNDS_MAX = 3
 # pcs wants the agents' metadata. Pacemaker's own tools work on the file that CIB_file names.
@@ -82,12 +82,7 @@ def record(name: str, cib: str) -> None:
     RECORDED.write_text("\n".join(["<cases>", *lines, "</cases>\n"]))
 
 
-FIRST_OF_ITS_KIND = {case.found: name for name, case in reversed(CASES.items())}.values()
-
-
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=() if name in FIRST_OF_ITS_KIND else only_release) for name in CASES]
-)
+@pytest.mark.parametrize("name", CASES)
 def test_the_printed_commands_mend_what_pcs_has_made(files: Files, name: str) -> None:
     cib, case = files.make(name), CASES[name]
     found = examined(cib, case.nodes)

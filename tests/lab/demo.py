@@ -141,7 +141,9 @@ class Demo(Operator):
         event.watched_s = time.monotonic() - event.at  # a slow pcs may move the role only after watch_s
         if heal:
             heal()
-        seconds = self.settle()
+        watched = time.monotonic()
+        self.settle()
+        seconds = time.monotonic() - watched
         event.to_node = self.primary()
         self.say(f"{name}: {event.to_node} is primary, all in sync ({seconds:.0f} s after the watch)")
         if event.name not in ("move", "all_off"):

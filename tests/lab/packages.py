@@ -32,6 +32,8 @@ FOOD = (
     "python3-zmq",
 )
 TESTS = (
+    "corosync-qdevice",
+    "corosync-qnetd",
     "crmsh",
     "curl",
     "debhelper",
