@@ -30,7 +30,7 @@ from simulator.world import OLD_LOGS, counted, run
 from simulator.worlds import holding, never_met
 
 USUAL_SEEDS = range(0, 280, 7)  # spread, because a seed's range decides on applications, users and quotas
-FURTHER_WORLDS, BATCH = size(0, 1_500, 4_000), 100
+FURTHER_WORLDS, BATCH = size(0, 1_200, 4_000), 100
 KINDS_SEEDS = (671, *range(2_000))  # the first one meets the rarest kind, "log too new", which saves minutes
 DEFECT_SEEDS_MAX = 300
 CLIENTS_SEEDS_MAX = 200

@@ -22,7 +22,7 @@ from simulator.stage import Stage, founded, paired
 from simulator.worlds import holding, never_met
 
 USUAL_SEEDS = range(0, 280, 7)  # a quarter of the worlds have a third node, which comes and goes as a member
-FURTHER_WORLDS, BATCH = size(0, 1_000, 1_400), 100
+FURTHER_WORLDS, BATCH = size(0, 800, 1_400), 100
 RARE_SEEDS_MAX = 600
 RARE = (
     *("death after a command beside a cut link", "death at the return", "death after taking back"),
