@@ -55,6 +55,7 @@ def node(tmp_path: Path) -> Iterator[RealNode]:
 def living(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNode]:
     """A primary that runs during all tests of wrong parameters."""
     found = RealNode(tmp_path_factory.mktemp("living"))
+    found.environment["OCF_RESKEY_port"] = str(PORT + 20)  # it may outlast its table
     found.up()
     with found.client() as client:
         client.put(b"before", b"the table")

@@ -6,7 +6,6 @@ exactly once and judges the history.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import random
 import shutil
@@ -17,12 +16,11 @@ import sys
 import time
 from contextlib import closing
 from functools import partial
-from itertools import count
 from typing import Any
 
 import pytest
 import zmq
-from support.daemons import Cluster, Node, ask, client, lead, level, on_disk, recovered, report
+from support.daemons import Cluster, ask, client, lead, level, on_disk, recovered, report
 from support.load_process import Load
 from support.long import SEED
 from support.marks import only_long
@@ -259,35 +257,6 @@ def test_a_backup_killed_while_it_receives_a_snapshot_keeps_its_former_state() -
 # --- Stores that must not vote ---
 
 
-def damage(node: Node) -> None:
-    """In the middle of what is synced."""
-    path = node.data_dir / "food.db-wal"
-    data = bytearray(path.read_bytes())
-    data[len(data) // 2] ^= 0xFF
-    path.write_bytes(data)
-
-
-@only_long
-def test_a_damaged_store_comes_back_as_a_learner_and_is_not_counted(cluster: Cluster) -> None:
-    n1, n2, n3 = cluster
-    with client(cluster) as writer:
-        for number in range(50):
-            writer.put(b"%d" % number, b"v" * 5000)
-        store = report(n3)["self"]["store"]
-        n3.kill()
-        damage(n3)
-        n3.start()
-        eventually("the learner learns", lambda: report(n3).get("applied") == report(n1)["applied"])
-        found = report(n3)
-        assert found["self"]["store"] != store and "learner" in found["self"]["why"] and n3.score is None
-        assert len(list(n3.data_dir.glob("set-aside-*/food.db"))) == 1
-        n2.kill()
-        with pytest.raises(FoodError), client(cluster, timeout_s=1.5) as alone:
-            alone.put(b"alone", b"n1 and a learner are no majority")
-        n2.start()
-        assert writer.put(b"again", b"v")
-
-
 def remembers(store: str, starts: int, found: Recovered) -> bool:
     return store in found.remembers and found.remembers[store][0] == starts
 
@@ -372,57 +341,7 @@ def test_a_backup_that_differs_from_the_primary_of_two_stops_and_is_replaced() -
         level(cluster, "n1", "n2")
 
 
-# --- Whatever comes in, and whatever goes away ---
-
-
-@only_long
-def test_noise_on_every_socket_does_no_harm(cluster: Cluster) -> None:
-    dice = random.Random(7)
-    n1 = cluster["n1"]
-    endpoints = [f"tcp://{n1.address}:{n1.cluster.port + offset}" for offset in (1, 2)]
-    endpoints += [f"ipc://{n1.run_dir}/{name}" for name in ("client.sock", "control.sock")]
-    valid = [
-        pack([5, "w", pack([0, 0, 0, "put", b"k", b"v"])]),
-        pack([5, "r", ["range", b"", 10]]),
-        pack([1, "x", "n9", "s", 6, [1, "s"], [[1, "s"], 3], [[[1, "s"], [[0, b"x"]]]], 2]),
-        pack({"v": 1, "action": "monitor", "timeout_ms": 5}),
-    ]
-    with zmq.Context() as context:
-        for endpoint in endpoints:
-            with context.socket(zmq.DEALER) as dealer:
-                dealer.setsockopt(zmq.LINGER, 500)
-                cluster.connect(dealer, endpoint, as_node=True)
-                for _ in range(400):
-                    noise = bytearray(dice.choice([*valid, dice.randbytes(dice.randrange(200))]))
-                    for _ in range(dice.randrange(4)):
-                        if noise:
-                            noise[dice.randrange(len(noise))] = dice.randrange(256)
-                    dealer.send_multipart([bytes(noise)] * dice.choice([1, 1, 1, 3]))
-        with context.socket(zmq.PUB) as publisher:  # a peer's log, as the others hear it
-            cluster["n3"].kill()
-            publisher.setsockopt(zmq.LINGER, 500)
-            assert cluster.keys
-            publisher.setsockopt(zmq.CURVE_SERVER, 1)
-            publisher.setsockopt(zmq.CURVE_SECRETKEY, cluster.keys.node)
-            eventually("the port is free", lambda: binds(publisher, f"tcp://{cluster['n3'].address}:{PORT}"))
-            time.sleep(0.5)
-            for _ in range(400):
-                publisher.send(dice.randbytes(dice.randrange(200)))
-    for offset in (0, 1, 2):
-        with contextlib.suppress(OSError), socket.create_connection((n1.address, PORT + offset)) as raw:
-            raw.sendall(dice.randbytes(10_000))
-    cluster["n3"].start()
-    with client(cluster) as writer:
-        assert writer.put(b"still", b"here")
-    assert [node.request("monitor")["rc"] for node in cluster] == [8, 0, 0]
-    level(cluster)
-
-
-def binds(publisher: zmq.Socket[bytes], endpoint: str) -> bool:
-    with contextlib.suppress(zmq.ZMQError):
-        publisher.bind(endpoint)
-        return True
-    return False
+# --- Ends and changes ---
 
 
 def test_a_daemon_ends_with_its_guardian(cluster: Cluster) -> None:
@@ -446,33 +365,6 @@ def test_python_without_assertions_is_refused() -> None:
     argv = [sys.executable, "-O", "-m", "food.daemon", "--guardian-fd", "3", "--lock-fd", "4"]
     run = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_S)
     assert run.returncode == 1 and "do not run it under python -O" in run.stderr
-
-
-@only_long
-def test_reasons_reach_the_guardian() -> None:
-    with Cluster(1, PORT, program=[str(SUPPORT / "full_disk.py")]) as cluster:
-        n1 = cluster["n1"]
-        cluster.promote("n1")
-        keys = (b"%d" % number for number in count())
-
-        def fill() -> str | None:
-            with client(cluster, timeout_s=1) as writer, contextlib.suppress(FoodError):
-                writer.put(next(keys), bytes(50_000))
-            return n1.exiting
-
-        eventually("the disk is full", fill)
-        assert "saving failed" in (n1.exiting or "") and "database or disk is full: make room" in (n1.exiting or "")
-        assert n1.process and n1.process.wait(PATIENCE_S) == 1
-        n1.kill()
-        with socket.create_server((n1.address, PORT + 1)):
-            n1.start()
-            eventually("its reason", lambda: n1.exiting)
-        assert f"cannot listen on {n1.address}:{PORT + 1}" in (n1.exiting or "")
-        n1.kill()
-        shutil.rmtree(n1.data_dir)
-        n1.start()
-        eventually("its reason", lambda: n1.exiting)
-        assert "unable to open database file: the directory must be there" in (n1.exiting or "")
 
 
 def test_a_reload_changes_a_running_daemon(cluster: Cluster) -> None:

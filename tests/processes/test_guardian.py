@@ -23,6 +23,7 @@ from support.paths import ROOT, SUPPORT
 from support.waiting import HOUR_S, PATIENCE_S, ended, eventually
 
 from food.guardian import locks
+from food.guardian.gateway_process import BEATS_S_MAX
 from food.shared.keys import INSECURE, derive
 
 DAEMON = SUPPORT / "fake_daemon.py"
@@ -616,6 +617,7 @@ def complaints(guarded: Guarded) -> str:
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=only_long)])
 def test_a_gateway_that_dies_or_stands_still_is_started_again(guarded: Guarded, number: int) -> None:
+    assert BEATS_S_MAX < 5, "food/gateway/README.md promises that its streams end by then"
     guarded.up("backup", 100, "--etcd-port", "23799")
     first = eventually("a gateway", lambda: looping_gateway(guarded))
     time.sleep(1.5)  # now it has told the guardian so

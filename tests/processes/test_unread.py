@@ -43,10 +43,6 @@ def node() -> Iterator[Node]:
         yield cluster["n1"]
 
 
-def growth_of(process: Any) -> Growth:
-    return Growth(process.pid)
-
-
 def assert_small(growth: Growth, what: str) -> None:
     print(f"figure: growth of the {what}: {growth.mib:.0f} MiB (bar: {GROWTH_MIB_MAX})")
     assert growth.mib < GROWTH_MIB_MAX
@@ -104,7 +100,7 @@ def served_after(node: Node, askers: int) -> None:
     ],
 )
 def test_a_client_asks_600_times_and_reads_only_later(node: Node, kind: str, way: str) -> None:
-    asked, growth = request(node, kind), growth_of(node.process)
+    asked, growth = request(node, kind), Growth(node.process.pid)
     with dealers(node, way) as (dealer,):
         ask(dealer, asked, 600)
         served_after(node, 1)
@@ -125,7 +121,7 @@ def test_a_client_asks_600_times_and_reads_only_later(node: Node, kind: str, way
 @only_long
 @pytest.mark.parametrize("way", ["ipc", "tcp"])
 def test_many_clients_never_read(node: Node, way: str) -> None:
-    growth = growth_of(node.process)
+    growth = Growth(node.process.pid)
     with dealers(node, way, 100) as found:
         for _ in range(12):  # in turns, so that all fill their sockets at about the same time
             for dealer in found:
@@ -147,7 +143,7 @@ def test_300_reads_at_once_are_all_answered(node: Node) -> None:
         async with aio.Client([node.endpoint], timeout_s=120) as reader:
             return await asyncio.gather(*(read() for _ in range(300)))
 
-    growth = growth_of(node.process)
+    growth = Growth(node.process.pid)
     assert all(asyncio.run(read_all()))
     assert_small(growth, "daemon")
 
@@ -259,7 +255,7 @@ def test_a_client_of_the_gateway_never_reads(node: Node, gateway: Gateway, way: 
     else:
         message = {"failure": [{"request_range": keys}], "compare": [{"key": b"large"}]} if way == "Txn" else keys
         sent = grpc_calls(way, encode(SCHEMAS[f"{way}Request"], message), 600, window)
-    growths = growth_of(gateway.process), growth_of(node.process)
+    growths = Growth(gateway.process.pid), Growth(node.process.pid)
     with socket.create_connection(
         (gateway.address, int(gateway.endpoint.rpartition(":")[2])), PATIENCE_S
     ) as connection:
@@ -274,7 +270,7 @@ def test_a_client_of_the_gateway_never_reads(node: Node, gateway: Gateway, way: 
 @only_long
 def test_large_ranges_after_small_ones_wait_and_are_all_answered(node: Node, gateway: Gateway) -> None:
     small, large = (encode(SCHEMAS["RangeRequest"], keys) for keys in ({"key": b"absent"}, ONE))
-    growth = growth_of(gateway.process)
+    growth = Growth(gateway.process.pid)
     with socket.create_connection(
         (gateway.address, int(gateway.endpoint.rpartition(":")[2])), PATIENCE_S
     ) as connection:
