@@ -459,7 +459,11 @@ def test_a_command_ends_before_its_lock_can_be_another_machines(
     def wait_by_the_clock(process: subprocess.Popen[bytes], timeout: float | None = None) -> int:
         if timeout is not None:
             clock.sleep(timeout)
-        return wait(process, None if timeout is None else 0)
+            return wait(process, 0)
+        try:
+            return wait(process, PATIENCE_S)
+        finally:
+            process.kill()
 
     clock.runs = lambda: pid.exists() and pid.read_text()
     monkeypatch.setattr(subprocess.Popen, "wait", wait_by_the_clock)

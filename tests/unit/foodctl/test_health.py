@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import time
+from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from food.client.errors import Unavailable
 from food.client.status import Status
-from food.foodctl.health import CRITICAL, OK, UNKNOWN, WARNING, judge, summary
+from food.foodctl.health import CRITICAL, OK, UNKNOWN, WARNING, judge, probe, summary
 from food.foodctl.status_text import describe
 
 A, B = "a:1", "b:1"
@@ -50,6 +53,14 @@ LEARNER = member("n3", voting=False, state="learner, in sync")
 )
 def test_each_status_has_its_level(status: Status, level: int, text: str) -> None:
     assert judge(status)[:2] == (level, text)
+
+
+def test_a_primary_that_answers_no_read_is_critical_whatever_it_says_of_itself() -> None:
+    def get(key: bytes) -> None:
+        raise Unavailable("no majority")
+
+    client = SimpleNamespace(get=get, status=lambda: primary(ITSELF, member("n2")))
+    assert probe(lambda: nullcontext(client))[:2] == (CRITICAL, "n1 is primary, 2 of 2 in sync; but no majority")
 
 
 def test_a_silent_node_is_not_listed_with_its_last_words() -> None:

@@ -1,0 +1,50 @@
+"""Each fault of shell_faults.py is put into a copy of the checkout, where a test of the plain run must fail."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+from faults.shell_faults import FAULTS
+from support.marks import only_long
+from support.paths import ROOT
+
+FOUND_BY = {
+    "score_outlives_daemon": "unit/guardian/test_reconciler.py",
+    "failed_fencing_is_proof": "unit/guardian/test_look.py",
+    "pause_goes_unnoticed": "unit/guardian/test_look.py",
+    "vanished_store_is_forgotten": "unit/guardian/test_had_store.py",
+    "every_local_user_is_admitted": "unit/gateway/test_admission.py",
+    "watch_skips_compacted_change": "unit/gateway/test_watch_worlds.py",
+    "joined_reads_are_stale": "unit/gateway/test_gets.py",
+    "check_passes_without_a_read": "unit/foodctl/test_health.py",
+    "restore_overwrites_a_key": "unit/foodctl/test_restore.py",
+    "command_outlives_its_lock": "unit/foodctl/test_commands.py",
+}
+TESTS_FAILED = 1  # pytest's exit code
+
+each_fault = pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
+
+
+@each_fault
+def test_the_fault_still_fits_the_code(fault):
+    assert (ROOT / fault.path).read_text().count(fault.right) == 1
+
+
+@only_long
+@each_fault
+def test_the_plain_run_finds_it(fault, tmp_path):
+    copy = tmp_path / "checkout"
+    shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns(".*"))
+    argv = [sys.executable, "-m", "pytest", "-q", "-x", f"tests/{FOUND_BY[fault.name]}"]
+
+    def run():
+        environment = {**os.environ, "FOOD_LONG": "no"}
+        return subprocess.run(argv, cwd=copy, env=environment, capture_output=True, text=True, check=False)
+
+    control = run()
+    assert control.returncode == 0, control.stdout
+    (copy / fault.path).write_text((ROOT / fault.path).read_text().replace(fault.right, fault.wrong))
+    broken = run()
+    assert broken.returncode == TESTS_FAILED and "1 failed" in broken.stdout, broken.stdout
