@@ -17,7 +17,6 @@ class Direction:
         self._s_per_byte, self._delay_s = 8 / bits_per_s, delay_s
         self._free_at = 0.0
         self.carried_bytes = 0
-        self.late_s = 0.0  # the longest that a busy machine has held a segment up
 
     async def carry(self, reader, writer):
         loop = asyncio.get_running_loop()
@@ -26,7 +25,6 @@ class Direction:
                 self._free_at = max(self._free_at, time.monotonic() - 0.005) + len(data) * self._s_per_byte
                 self.carried_bytes += len(data)
                 await asyncio.sleep(self._free_at - time.monotonic())
-                self.late_s = max(self.late_s, time.monotonic() - self._free_at)
                 loop.call_later(self._delay_s, lambda data=data: writer.is_closing() or writer.write(data))
         loop.call_later(self._delay_s, writer.close)
 
