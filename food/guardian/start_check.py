@@ -1,6 +1,6 @@
 """Tries out now and then what a start would refuse, and so finds files that were broken or removed while food runs: the
 configuration file, the unit's options and the secret. Otherwise nobody would notice before the next start, perhaps of
-all nodes at once.
+all nodes at once. A fault in the unit's options does not keep a node with a store down, so only this check tells of it.
 """
 
 import contextlib
@@ -45,10 +45,13 @@ class StartCheck:
     ) -> list[str]:
         try:
             choice = self._last_good.start(given)
-            if running["external"]:
-                unit_options(str(running["id"]))
         except ValueError as error:
             return [no_start(shortened(error))]
+        if running["external"]:
+            try:
+                unit_options(str(running["id"]))
+            except ValueError as error:
+                choice.refused.append(shortened(error))
         found = keys_packet(choice.secret, str(running["id"]))
         if found and keys and found["source"] == keys["source"] and found["name"] != keys["name"]:
             text = f"{keys['source']} has changed: a node that starts now could not talk to the others"

@@ -2,7 +2,8 @@
 
 The two differ only in what a fault leads to. `validate` refuses every one. A start replaces a wrong reloadable value
 (last_good.py). And it leaves the address to the daemon, which waits for it a while, and the certificates to the
-gateway, which reports their faults in food-state and loads them again: a certificate must not keep the store down.
+gateway, which reports their faults in food-state and loads them again: a certificate must not keep the store down. Nor
+must a line that systemd skips, with which a node has been running: start_check.py reports that.
 """
 
 import contextlib
@@ -25,7 +26,7 @@ from food.guardian.preflight import (
     read_secret,
 )
 from food.guardian.processes import Owner, package_command
-from food.guardian.store_place import check_place, path_of_note
+from food.guardian.store_place import STORE_FILES, check_place, path_of_note
 from food.shared.unit_options import PATH as OPTIONS_PATH
 from food.shared.unit_options import read_options
 
@@ -40,7 +41,7 @@ GATEWAY_OPTIONS |= {"etcd_progress_s": "--progress-s"}
 def check_start(settled: Mapping[str, Value]) -> Owner:
     """Returns the daemon's user. Changes nothing. Raises Refused, BadParameter."""
     resource, data_dir = str(settled["id"]), str(settled["data_dir"])
-    if settled["external"]:
+    if settled["external"] and not has_store(data_dir):  # a skipped line may name the directory that has it
         unit_options(resource)
     owner = find_owner(str(settled["user"]))
     check_program(settled["daemon"])
@@ -72,6 +73,10 @@ def validate(given: Mapping[str, object]) -> None:
 
 def _settled(given: Mapping[str, object]) -> dict[str, Value]:
     return settle(given, read_config_file(str(given.get("config") or "")))
+
+
+def has_store(data_dir: str) -> bool:
+    return os.path.exists(os.path.join(data_dir, STORE_FILES[0]))
 
 
 def unit_options(resource: str) -> str:

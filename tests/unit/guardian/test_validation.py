@@ -135,6 +135,27 @@ def test_options_that_systemd_would_drop_are_refused_by_both(given):
         validate(given(unit=b'FOOD_OPTIONS="--port many"\n', external="true"))
 
 
+@pytest.mark.parametrize(
+    "unit",
+    [
+        b'PORT=10002\nFOOD_OPTIONS="--port 10002"\n',
+        b'export FOOD_OPTIONS="--port 10002"\n',
+        'FOOD_OPTIONS="--port 10002"\n'.encode("utf-16"),
+        pytest.param(b"#" * (2**20 + 1), id="large"),
+    ],
+)
+def test_a_node_that_has_its_store_starts_with_such_options_and_tells_of_them(given, tmp_path, unit):
+    external = given(unit=unit, external="true", watchdog_ms="2s")
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / "food.db").touch()
+    guardian = Guardian(external, foreground=True)
+    other, told = guardian.start_check._complaints(external, guardian.parameters, None)
+    assert "watchdog_ms" in other and "would not start" not in told
+    with pytest.raises(BadParameter) as caught:
+        validate(given(external="true"))
+    assert str(caught.value).endswith(told) and told.startswith("/etc/default/food@food: ")
+
+
 @as_root
 def test_the_certificates_are_checked_as_the_user_that_loads_them(given, monkeypatch):
     with tempfile.TemporaryDirectory(dir="/tmp") as name:
