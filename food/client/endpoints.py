@@ -6,6 +6,7 @@ from __future__ import annotations
 import errno
 import glob
 import os
+import re
 import socket
 import sys
 from collections.abc import Callable, Sequence
@@ -14,6 +15,9 @@ from food.client.discovery import address
 from food.client.errors import FoodError, Unavailable
 
 RUN_DIR = "/run/food"
+USUAL_NAME = "food"
+PLACE_NOTE = "/etc/food/{}.place"  # the guardian writes one for each clone. Unlike RUN_DIR, they outlast a boot
+PACEMAKER_CIB = "/var/lib/pacemaker/cib/cib.xml"
 ELSEWHERE = "use a container, or a client of etcd with food's etcd_port"
 
 
@@ -50,9 +54,11 @@ def listens(path: str) -> bool:
 
 
 def own_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:
-    """The client.sock of this machine's food; `node_id` chooses one if several run. Raises Unavailable."""
+    """The client.sock of this machine's food; `node_id` chooses one of several. Raises Unavailable."""
     name = glob.escape(node_id) if node_id else "*"
     found = sorted(glob.glob(f"{glob.escape(run_dir)}/{name}/client.sock"))
+    if len(found) == 1 and not node_id:
+        require_only_clone(found[0].split("/")[-2], run_dir)
     found = found or sorted(filter(listens, glob.glob(f"{glob.escape(dev_run_dir())}/{name}/client.sock")))
     if not found and node_id and (others := sorted(glob.glob(f"{glob.escape(run_dir)}/*/client.sock"))):
         names = ", ".join(path.split("/")[-2] for path in others)
@@ -68,6 +74,28 @@ def own_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:
         names = ", ".join(path.split("/")[-2] for path in found)
         raise Unavailable(f"several clones run on this machine ({names}): choose one with --id")
     return found[0]
+
+
+def require_only_clone(running: str, run_dir: str) -> None:
+    """A client that names no clone may mean a stopped one, and must not write into another. Raises Unavailable."""
+    if running == USUAL_NAME:
+        return
+    traces = [*glob.glob(f"{glob.escape(run_dir)}/*/"), *glob.glob(PLACE_NOTE.format("*"))]
+    others = {os.path.basename(path.removesuffix(".place").rstrip("/")) for path in traces} - {running}
+    if others and (stopped := sorted(without_deleted(others))):
+        raise Unavailable(
+            f"this machine has several clones, and {running} runs but {', '.join(stopped)} does not: choose one with "
+            f"--id. If {stopped[0]} was deleted, remove {PLACE_NOTE.format(stopped[0])} and {run_dir}/{stopped[0]}"
+        )
+
+
+def without_deleted(clones: set[str]) -> set[str]:
+    """A deleted clone leaves its traces, as it leaves its data. Only root may read whether Pacemaker still has it."""
+    try:
+        with open(PACEMAKER_CIB, encoding="utf-8", errors="replace") as file:
+            return clones.intersection(re.findall(r'<primitive\b[^>]*\sid="([^"]*)"', file.read()))
+    except OSError:
+        return clones
 
 
 def socket_for_keys(endpoints: Sequence[str], node_id: str | None) -> Callable[[], str]:

@@ -557,6 +557,37 @@ def test_default_endpoints(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     assert default_endpoints("b", run_dir) == [f"{run_dir}/b/client.sock"]
 
 
+@pytest.mark.parametrize(
+    ("running", "traces", "configured", "taken"),
+    [
+        ("kv", "run/kv kv.place", None, True),
+        ("kv", "run/food", None, False),
+        ("kv", "food.place", None, False),  # after a boot
+        ("kv", "locks.place", "kv locks", False),
+        ("kv", "run/food food.place", "kv", True),  # deleted or renamed
+        ("kv", "", "kv food", True),  # it runs on other nodes only
+        ("food", "run/kv kv.place", "kv food", True),
+    ],
+)
+def test_a_client_without_a_name_takes_no_clone_in_place_of_a_stopped_one(
+    running: str, traces: str, configured: str | None, taken: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("FOOD_ENDPOINTS", raising=False)
+    monkeypatch.setattr("food.client.endpoints.PLACE_NOTE", f"{tmp_path}/{{}}.place")
+    monkeypatch.setattr("food.client.endpoints.PACEMAKER_CIB", f"{tmp_path}/cib.xml")
+    own, run_dir = f"run/{running}/client.sock", f"{tmp_path}/run"
+    for name in (own, *traces.split()):
+        (tmp_path / name).mkdir(parents=True, exist_ok=True)
+    if configured:  # otherwise, as for a user who may not read it
+        (tmp_path / "cib.xml").write_text("".join(f'<primitive class="ocf" id="{one}"/>' for one in configured.split()))
+    assert default_endpoints(running, run_dir) == [f"{tmp_path}/{own}"]
+    if taken:
+        assert default_endpoints(None, run_dir) == [f"{tmp_path}/{own}"]
+    else:
+        with pytest.raises(Unavailable, match=r"kv runs but \w+ does not: choose one with --id"):
+            default_endpoints(None, run_dir)
+
+
 # --- Lists of keys ---
 
 
