@@ -9,7 +9,7 @@ Pure: see keeper.py.
 
 from collections.abc import Iterator
 
-from food.guardian.keeper import ORDER_TRIES, Answer, Job, Keeper, Outbox, Retry
+from food.guardian.keeper import Answer, Job, Keeper, Outbox, Retry
 
 # Pacemaker moves the role of a dead primary within 0.15 to 0.2 s after its score is gone. If the failure were reported
 # before that, Pacemaker would restart the instance first and promote another one only then. So wait, but not for ever.
@@ -17,7 +17,7 @@ ROLE_MOVE_LIMIT_S = 3.0
 # The promote of a dead candidate fails by itself when the agent sees the daemon's lock free. A report at the same time
 # would count as a second failure.
 CANDIDATE_PATIENCE_S = 0.5
-# A report that leads to no stop is repeated: Pacemaker may be restarting, or the resource may be unmanaged.
+# A report that leads to no stop is repeated if Pacemaker has lost it.
 REPEAT_FIRST_S = 10.0
 REPEAT_S_MAX = 300.0
 HISTORY_AGAIN_S = 1.0
@@ -33,18 +33,20 @@ class FailureReport(Keeper):
         self._daemon_died = False
         self._withdrawn = False  # what a running tool reports does not matter any more
         self._repeats = 0
-        self._in_history = False  # Pacemaker remembers actions of this instance
+        self._in_history = False  # Pacemaker remembers actions of this instance, and not yet its failure
+        self._failed_at = 0.0
+        self.time_of_day_s = 0.0  # how far it is ahead of the time that is passed in
 
     # Orders
 
     def order(self, number: int, why: str, now: float) -> None:
         """The daemon itself asks to be recovered."""
         self._orders.append(number)
-        self._report(why, now)
+        self._report(why, now, 0.0)
 
     def daemon_died(self, role: str, why: str, now: float) -> None:
         self._daemon_died = True
-        self._report(why, now + {"primary": ROLE_MOVE_LIMIT_S, "candidate": CANDIDATE_PATIENCE_S}.get(role, 0.0))
+        self._report(why, now, {"primary": ROLE_MOVE_LIMIT_S, "candidate": CANDIDATE_PATIENCE_S}.get(role, 0.0))
 
     def role_moved(self, now: float) -> None:
         """Pacemaker has demoted the dead primary, and promotes another one.
@@ -61,8 +63,8 @@ class FailureReport(Keeper):
     def withdraw(self) -> None:
         self.at, self._withdrawn = None, True
 
-    def _report(self, why: str, at: float) -> None:
-        self.why, self.at, self._withdrawn = why, at, False
+    def _report(self, why: str, now: float, wait_s: float) -> None:
+        self.why, self._failed_at, self.at, self._withdrawn = why, now, now + wait_s, False
         self._outbox.failures += 1  # here, because a monitor of Pacemaker's may find the failure before it is reported
 
     def _answer(self, error: str | None) -> None:
@@ -73,14 +75,15 @@ class FailureReport(Keeper):
     # Jobs
 
     def jobs(self, now: float) -> Iterator[Job]:
-        """Before each report, look whether Pacemaker remembers any action of this instance.
+        """Before each report, look whether Pacemaker still takes this instance for healthy.
 
-        After its own restart or `pcs resource cleanup` it does not, until it has probed the node again. A failure that
-        is reported in between gets the call number 999999999. So it stays newer than every later start, and Pacemaker
-        recovers the instance again and again.
+        A failure that a monitor has found would count twice. And after its own restart or `pcs resource cleanup`,
+        Pacemaker remembers nothing until it has probed the node again. A failure that is reported in between gets the
+        call number 999999999, and so stays newer than every later start.
         """
         if self.at is not None and now >= max(self.at, self._tries.at):
-            yield Job("fail", why=self.why) if self._in_history else Job("get_history")
+            since = int(self._failed_at + self.time_of_day_s)
+            yield Job("fail", why=self.why) if self._in_history else Job("get_history", value=since)
 
     def started(self, job: Job, now: float) -> None:
         if job.kind == "get_history":
@@ -123,5 +126,5 @@ class FailureReport(Keeper):
     def _failed(self, answer: Answer, now: float) -> None:
         self._tries.failed(now, answer.error)
         self.at = now
-        if self._tries.failures >= ORDER_TRIES:
+        if self._tries.lasts:
             self._answer(answer.error)

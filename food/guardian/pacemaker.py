@@ -125,14 +125,19 @@ def fail(instance: Instance) -> Argv:
     return ["crm_resource", "--fail", "--resource", instance.resource, "--node", instance.node]
 
 
-def get_history(instance: Instance) -> Argv:
-    """What Pacemaker remembers of the resource's actions on this node. What it knew before the node joined is void."""
-    history = f"//node_state[@uname={quoted(instance.node)}][@join='member']//lrm_resource[@id='{instance.resource}']"
-    return ["cibadmin", "--query", "--xpath", history]
+def get_history(instance: Instance, since: int) -> Argv:
+    """Finds the resource's actions on this node, if Pacemaker takes it for healthy by them. What it knew before the
+    node joined is void. A failure counts from `since`, a time of day: an older one may be of an earlier start."""
+    resource = instance.resource
+    history = f"//node_state[@uname={quoted(instance.node)}][@join='member']//lrm_resource[@id='{resource}']"
+    # A probe that finds food running is listed as a failure, too.
+    failed = f"*[@id='{resource}_last_failure_0'][@last-rc-change >= {since}][@rc-code != 0][@rc-code != 8]"
+    stopped = f"*[@id='{resource}_last_0'][@operation='stop' or @rc-code = 7]"
+    return ["cibadmin", "--query", "--xpath", f"{history}[not({failed})][not({stopped})]"]
 
 
 def read_history(status: int, output: str) -> tuple[bool, bool]:
-    """True: it remembers some."""
+    """True: a failure would be news."""
     return status in (EXIT_OK, EXIT_NO_SUCH), status == EXIT_OK
 
 

@@ -55,8 +55,8 @@ class Scheduler:
                 return (NO_SUCH, "") if pair is None else (0, f"{pair.get('value')}\n")
             case ["crm_attribute", "--promotion=food", "-N", node, "-l", "forever", "--update=-INFINITY"]:
                 self._set_permanent(node, SCORE, "-INFINITY")
-            case ["cibadmin", "--query", "--xpath", path] if path.endswith("//lrm_resource[@id='food']"):
-                return (NO_SUCH if self.root.find(f".{path}") is None else 0), ""
+            case ["cibadmin", "--query", "--xpath", path] if "//lrm_resource[@id='food']" in path:
+                return (NO_SUCH if self.root.find(f".{path.partition('[not(')[0]}") is None else 0), ""
             case ["crm_resource", "--fail", "--resource", "food", "--node", node]:
                 self.result(node, "asyncmon", 0, 1)
             case _:
