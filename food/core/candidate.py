@@ -55,6 +55,7 @@ class Candidate:
         self._fetcher: Fetcher | None = None
         self._matched = 0  # up to here our log equals the donor's
         self._silent: set[str] = set()  # donors that stopped answering
+        self._patience_ms = DONOR_PATIENCE_MS  # the promote's deadline bounds it
         self.epoch: Epoch | None = None  # None while it asks
         # The epoch's first entry, if it is a member list: that of the founding, or of a member that goes on alone.
         self.first_list: MemberList | None = None
@@ -197,7 +198,9 @@ class Candidate:
         better = {store: sealed.last for store, sealed in self._sealed.items() if store not in counted}
         if not better:
             return
-        if self._fetcher and now_ms - self._fetcher.progress_ms >= DONOR_PATIENCE_MS:
+        if self._fetcher and now_ms - self._fetcher.progress_ms >= self._patience_ms:
+            # It may only be slow. Then beginning anew after the same time would never end.
+            self._patience_ms *= 2
             self._silent.add(self._fetcher.source.store)
             self._fetcher = None
         if self._fetcher is None or self._fetcher.source.store not in better:
@@ -234,8 +237,9 @@ class Candidate:
     # --- Time ---
 
     def tick(self, now_ms: int) -> None:
-        if (self.epoch and self._may_proceed({*self._sealed}, now_ms)) or self._pair.take_over_possible():
-            self._majority_ms = now_ms  # or the proof that the other one of two has ended is still to come
+        looks_decide = self._pair.take_over_possible() or self._pair.awaits_look(self.began_ms)  # and may be slow
+        if looks_decide or (self.epoch and self._may_proceed({*self._sealed}, now_ms)):
+            self._majority_ms = now_ms
         if self.epoch is None:
             self._seal_if_answered(now_ms)  # the proof about the other one of two may have come
         if now_ms >= self.deadline_ms:

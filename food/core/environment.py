@@ -25,3 +25,5 @@ class Environment(NamedTuple):
     unpromoted: str = ""  # that Pacemaker promotes nobody although this node is ready, and what to do
     way_back: str = ""  # the commands that bring back a store that this node had; empty if it never had one
     ceiling: int | None = None  # the size that the store may grow to while this process is short of memory
+    # All that is amiss by this node's food-state, each as its kind and its text. The core only passes it on.
+    troubles: tuple[tuple[str, str], ...] = ()

@@ -131,6 +131,8 @@ class Answer(NamedTuple):
     quota: int = 0  # what its memory allows
     ceiling: int | None = None  # what it allows for now, if its process is short of memory
     wanted: int = 0  # the growth of the write that was refused last, while there is no room for it
+    independent: bool = False  # it reaches a majority without the node that asks
+    troubles: tuple[tuple[str, str], ...] = ()  # `Environment.troubles`
 
 
 class Digest(NamedTuple):

@@ -22,7 +22,7 @@ from __future__ import annotations
 from food.core.durable import Durable
 from food.core.messages import START, Answer, Ask, Ended, Member, MemberList, Verdict, start_number
 from food.core.peers import Peer, Peers
-from food.core.proof import Look, Process, Proofs
+from food.core.proof import End, Look, Moment, Process, Proofs
 
 SILENT_MS = 600  # the other member counts as silent after this time, which is two questions without an answer
 # How often to look at what Pacemaker shows of the other node:
@@ -32,8 +32,8 @@ LOOK_CALM_MS = (
 )
 LOOK_LATER_MS = 5_000  # while all is well: its answers can erase only the evidence that was seen
 LONG_SILENT_MS = 60_000
-LOOK_TIMEOUT_MS = 5_000  # a look without a result by then is lost, and the next one is due
-ABSENT_MS = 12_000  # how long the promotion score relies on a look that found no food on a node
+LOOK_TIMEOUT_MS = 5_000  # then the order is repeated, in case it was lost. A look that is under way goes on
+ABSENT_MS = 12_000  # how long the promotion score relies on a quick look that found no food on a node
 SHOWN_WITHIN_MS = 10_000  # a returned process that Pacemaker does not show by then is taken in all the same
 WARN_MS = 3_600_000  # for so long the node's state tells of a false proof
 
@@ -53,12 +53,15 @@ class Pair:
         self._left_behind: dict[str, Process] = {}  # by node: the last process whose proven end this one acted upon
         self._false_proof: tuple[str, Process, str, int] | None = None  # the last one: node, process, how, and when
         self._last_looks: dict[str, Look] = {}  # by node, since the last look that failed
-        self._absent_ms: dict[str, int] = {}  # by node: when a look found no food there
+        self._absent_ms: dict[str, int] = {}  # by node: when the last look began that found no food there
+        self._asked_ms: dict[str, int] = {}  # by node: when food there last asked this process
         # By store: the process that could be taken in again, and since when.
         self._returned: dict[str, tuple[Process, int]] = {}
         self._looked_ms: dict[str, int] = {}  # by node: when the last look at it began
         self._look_ended_ms: int | None = None  # None: the next one is due at once
         self._look_awaited_ms = 0  # until then the result of the last one may still come
+        self._looking_at = ""  # the node of the look that has no result yet
+        self._look_took_ms = 0  # the last one that saw something
         self._looks_since_ms: int | None = None  # when the present series of looks began that somebody waits for
         self._silent_ms: int | None = None  # when the other member was last silent
         self.doubt = ""  # why this process gave its pairing up
@@ -121,14 +124,16 @@ class Pair:
 
     def on_look(self, look: Look | None, now_ms: int) -> None:
         """None: one of Pacemaker's tools failed, so nothing was seen."""
-        self._look_ended_ms, self._look_awaited_ms = now_ms, 0
+        self._look_ended_ms, self._look_awaited_ms, self._looking_at = now_ms, 0, ""
         if look is None:
             self._last_looks.clear()
             return
-        self._last_looks[look.node] = look
+        began = look.began or self.moment(now_ms)
+        self._last_looks[look.node], self._look_took_ms = look._replace(began=began), now_ms - began.ms
         self._proofs.on_look(look, self._peers.round)
-        if look.ended if look.process else look.absent:
-            self._absent_ms[look.node] = now_ms
+        absent = look.ended if look.process else look.absent
+        if absent and self._asked_ms.get(look.node, began.ms) <= began.ms:
+            self._absent_ms[look.node] = began.ms
         elif look.process:
             self._absent_ms.pop(look.node, None)
 
@@ -137,7 +142,7 @@ class Pair:
         process = _named(sender, ended.incarnation)
         if self._proofs.how_ended(sender.node, process) == "fenced":
             self._note_false_proof(sender.node, process, "fenced", now_ms)
-        self._proofs.prove(sender.node, process, "stopped", self._peers.round)
+        self._proofs.prove(sender.node, process, End("stopped", self._peers.round, self._peers.round, own_word=True))
 
     def _refute(self, sender: Member, answer: Answer, now_ms: int) -> None:
         """The sender ran after the question was asked. A list that was made without it is never undone."""
@@ -150,8 +155,9 @@ class Pair:
             self._false_proof = node, process, how, now_ms
             self._durable.log_line(f"FALSE PROOF: {node} was reported as {how}, and its food still answers")
 
-    def on_ask(self, sender: Member) -> None:
+    def on_ask(self, sender: Member, now_ms: int) -> None:
         """Food runs on the sender's node."""
+        self._asked_ms[sender.node] = now_ms
         self._absent_ms.pop(sender.node, None)
 
     def how_ended(self, peer: Peer) -> str:
@@ -279,9 +285,12 @@ class Pair:
     # --- Alone ---
 
     def _gone(self, now_ms: int) -> Member | None:
-        """The other member, if it is silent and its end is proven."""
-        peer = self.silent(now_ms)
-        return peer.member if peer and self.how_ended(peer) else None
+        """The other member, if its end is proven. Pacemaker's word counts only once it is silent, too (T13)."""
+        peer = self.other()
+        if peer is None or not self.how_ended(peer):
+            return None
+        sure = self.silent(now_ms) or self._proofs.has_own_word(peer.member.node, _process(peer))
+        return peer.member if sure else None
 
     def list_without_other(self, now_ms: int) -> MemberList | None:
         """The member list with which this member goes on alone now, or None."""
@@ -354,18 +363,32 @@ class Pair:
                 return f"{node} may hold newer writes: it does not answer, and is not known to be down"
         return ""
 
+    def absent_since(self, now_ms: int) -> int:
+        """`since_ms` for what is no promotion. A slow look counts until the next one at that node can have ended."""
+        return now_ms - ABSENT_MS - 2 * len(self._durable.nodes) * self._look_took_ms
+
+    def awaits_look(self, since_ms: int) -> bool:
+        """Whether `waits_for` lacks a look that has begun since then."""
+        looks = (self._last_looks.get(node) for node in self._unanswered())
+        return any(look is None or look.began is None or look.began.ms < since_ms for look in looks)
+
     def on_lead(self) -> None:
         """This process leads, so it need not ask for a newer list any more."""
         self._list_at_start, self.survivors_list = 0, None
 
     # --- Looks ---
 
+    def moment(self, now_ms: int) -> Moment:
+        """For `Look.began`."""
+        return Moment(now_ms, self._peers.round)
+
     def look_soon(self, now_ms: int) -> None:
         """A promote waits for the next look."""
         self._look_ended_ms, self._look_awaited_ms, self._looks_since_ms = None, now_ms, None
 
     def node_to_look_at(self, now_ms: int) -> str | None:
-        """Which node the shell is to look at now. It answers with `on_look`."""
+        """Which node the shell is to look at now. It answers with `on_look`, unless a look is under way: then that
+        one goes on, and keeps its own beginning."""
         node = self._unknown_node(now_ms)
         if node is None or not self._somebody_waits(now_ms):
             self._looks_since_ms = None
@@ -377,6 +400,7 @@ class Pair:
             return None
         if self._look_ended_ms is not None and now_ms - self._look_ended_ms < self._look_every_ms(now_ms):
             return None
+        node = self._looking_at = self._looking_at or node
         self._looked_ms[node], self._look_awaited_ms = now_ms, now_ms + LOOK_TIMEOUT_MS
         return node
 

@@ -31,7 +31,7 @@ PENDING_MAX = 20_000
 # Of memory for the log. Committed entries take half of it at most (food/core/durable.py). Without a majority the others
 # would grow without end.
 LOG_BYTES_MAX = 1024 * 1024 * 1024
-READ_MS_MAX = 2_000
+READ_MS_MAX = 2_000  # or `isolation_ms`, which an operator raises for slow members
 NEED_KEYS = ("enable", "load", "add_key")  # changes of users
 PLAINTEXT = Result(
     "refused",
@@ -226,11 +226,14 @@ class Primary:
             self._heartbeat_ms = now_ms
             heartbeat = Heartbeat(self.epoch, self._published, self._durable.commit, self._round)
             self._durable.ready.publish.append(heartbeat)
-        while self._reads_sent and now_ms - self._reads_sent[0][1][0].since_ms > READ_MS_MAX:
+        while self._reads_sent and self._is_overdue(self._reads_sent[0][1][0], now_ms):
             for read in self._pop_reads():
                 text = "no majority of the members answers: the data may be out of date"
                 self._refuse(read.request, "no_quorum", text)
         self._serve_reads(now_ms)  # a primary that is the only member waits for no echo
+
+    def _is_overdue(self, read: Read, now_ms: int) -> bool:
+        return now_ms - read.since_ms > max(READ_MS_MAX, self._durable.environment.isolation_ms)
 
     def _publish_entries(self) -> None:
         log, ready = self._durable.log, self._durable.ready
@@ -317,7 +320,7 @@ class Primary:
         """When a majority was last heard, this node included."""
         durable = self._durable
         stores = (*durable.voters, *durable.needed_besides)
-        heard = {store: self._heard_ms.get(store, self._began_ms) for store in stores}
+        heard = {store: self.heard_ms(store) for store in stores}
         return durable.reached({**heard, durable.store: now_ms})
 
     def in_sync(self, since_ms: int) -> list[str]:
@@ -330,6 +333,13 @@ class Primary:
             if store == self._durable.store
             or (heard.get(store, since_ms) > since_ms and matched.get(store, -1) >= enough)
         ]
+
+    def matched(self, store: str) -> int:
+        return self._matched.get(store, 0)
+
+    def heard_ms(self, store: str) -> int:
+        """When `store` last acknowledged anything; at first, when this primary began."""
+        return self._heard_ms.get(store, self._began_ms)
 
     def has_caught_up(self, member: Member, index: int) -> bool:
         """Whether `member` has acknowledged entry `index`, and lacks only the newest ones."""

@@ -63,12 +63,16 @@ class Situation(NamedTuple):
     environment: Environment
     doubt: str = ""  # why this one of two members gave its pairing up
     refuses_founding: bool = False  # this node had a store, and no operator has asked for a founding
+    offers: str = ""  # why this primary offers its role although it is not isolated: food/core/standstill.py
+    stands_back: bool = False  # it has given the role up for that, and nobody has taken it yet
 
 
 def promotion_score(now: Situation) -> DesiredScore | None:
     """The first case that applies decides. None: the score stays as it is."""
     if now.lost_role:  # Pacemaker has to move the role
         return DesiredScore(None, now.lost_role)
+    if now.leads and now.offers:
+        return DesiredScore(None, now.offers, if_replaceable=True)
     if now.leads and not now.isolated:
         return DesiredScore(SCORE_PRIMARY, "primary")
     if now.leads and now.indispensable:  # giving the score up helps nobody: no other node could lead
@@ -80,6 +84,8 @@ def promotion_score(now: Situation) -> DesiredScore | None:
     if now.role == "candidate":  # it keeps the score that it was promoted for
         return None
     backup = _backup_score(now)
+    if now.stands_back and backup.score is not None:
+        return DesiredScore(None, "its entries reached no majority: another node goes first")
     if now.environment.ineligible_reason:
         return DesiredScore(None, f"{now.environment.ineligible_reason}; {backup.why}")
     if now.handing_over and backup.score is not None:  # the new primary's score comes first: a tie keeps the old one

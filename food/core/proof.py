@@ -4,7 +4,11 @@ Pacemaker's word alone is no proof. Fence agents report a suspended machine as o
 section of yesterday. So only what is new counts: new since Pacemaker showed the process running, and new since the
 process last answered.
 
-Invariant: no proof of a process's end rests on anything that was seen before a question which that process answered.
+A look takes time, and nobody knows at which moment of it something was seen. So it has two dates (T12).
+
+Invariants:
+- No proof of a process's end rests on a look that began before a question which that process answered.
+- What a look saw is erased only by the answer to a question that was asked after the look had ended.
 """
 
 from __future__ import annotations
@@ -25,6 +29,13 @@ class Process(NamedTuple):
     start: int
 
 
+class Moment(NamedTuple):
+    """A time of this process, and the round of the last question that it had asked by then."""
+
+    ms: int
+    round: int
+
+
 class Look(NamedTuple):
     """What Pacemaker and Corosync show of another node. The fencing history was read first."""
 
@@ -42,6 +53,8 @@ class Look(NamedTuple):
     joins: int | None = None  # how often it has joined that membership; None if that is unknown
     left: bool = False  # Pacemaker was stopped there in order, so nobody will fence the node
     maintenance: bool = False  # the cluster is in maintenance mode
+    former: Process | None = None  # a process whose death its guardian has noted. Another one may run there by now
+    began: Moment | None = None  # when the look was ordered; None if it took no time
 
 
 class Past(NamedTuple):
@@ -73,6 +86,15 @@ class Past(NamedTuple):
         return look.lost or (None not in (look.joins, self.joins) and look.joins != self.joins)
 
 
+class End(NamedTuple):
+    """What was told of a process's end."""
+
+    how: str  # "stopped" or "fenced"
+    began_round: int  # the last round of questions before the look began
+    ended_round: int  # and before it ended
+    own_word: bool  # the process itself or its guardian has told it, so no fence agent can have lied
+
+
 @dataclass
 class Record:
     """What is known of one process."""
@@ -80,8 +102,12 @@ class Record:
     past: Past | None = None  # None until Pacemaker has shown the process running
     fencing_failed: str = ""  # as it was then
     unanswered: list[tuple[int, Past]] = field(default_factory=list)  # seen since, each after which round of questions
-    ended: str = ""  # "stopped" or "fenced", if that is proven
-    ended_round: int = 0  # the last round of questions before that proof
+    end: End | None = None
+    answered_round: int = 0  # of the last question that it has answered
+
+    @property
+    def proof(self) -> End | None:
+        return self.end if self.end and self.answered_round <= self.end.began_round else None
 
 
 class Proofs:
@@ -95,7 +121,12 @@ class Proofs:
         return self._known(node, process).past is not None
 
     def how_ended(self, node: str, process: Process) -> str:
-        return self._known(node, process).ended
+        proof = self._known(node, process).proof
+        return proof.how if proof else ""
+
+    def has_own_word(self, node: str, process: Process) -> bool:
+        proof = self._known(node, process).proof
+        return proof is not None and proof.own_word
 
     def has_fencing_failed(self, process: Process, look: Look) -> bool:
         """Whether the last attempt to fence the node has failed, and was made after this process was shown."""
@@ -103,8 +134,11 @@ class Proofs:
         return record.past is not None and look.fencing_failed not in ("", record.fencing_failed)
 
     def on_look(self, look: Look, round_: int) -> None:
+        began_round = look.began.round if look.began else round_
+        if look.former:
+            self.prove(look.node, look.former, End("stopped", began_round, round_, own_word=True))
         if look.process and look.ended:
-            self.prove(look.node, look.process, "stopped", round_)
+            self.prove(look.node, look.process, End("stopped", began_round, round_, own_word=True))
         elif look.process and look.operation and not look.stopped:  # after a stop, somebody started it by hand
             record = self._record(look.node, look.process)
             if record.past is None:  # once: a later look may already hold the fencing that ends this process
@@ -112,23 +146,26 @@ class Proofs:
         for (node, process), record in list(self._records.items()):
             if node == look.node and record.past is not None:
                 if how := _how_ended(record.past, look):
-                    self.prove(node, process, how, round_)
+                    self.prove(node, process, End(how, began_round, round_, own_word=False))
                 self._note(record, Past.of(look), round_)
 
-    def prove(self, node: str, process: Process, how: str, round_: int) -> None:
+    def prove(self, node: str, process: Process, end: End) -> None:
+        """The first proof stays."""
         record = self._record(node, process)
-        if not record.ended:
-            record.ended, record.ended_round = how, round_
+        first = record.proof or end
+        record.end = first._replace(own_word=first.own_word or end.own_word)
 
     def on_answer(self, node: str, process: Process, answered_round: int) -> str:
-        """Erases all evidence that is older than the question. Returns a proof that was false, or ""."""
+        """Erases all evidence that is older than the question. Returns how the process was falsely said to have ended,
+        or "". One that has only answered while the look ran may have ended since."""
         record = self._known(node, process)
+        record.answered_round = max(record.answered_round, answered_round)
         while record.unanswered and record.unanswered[0][0] < answered_round:
             _erase_oldest(record)
-        if record.ended_round >= answered_round:
+        if record.end is None or record.end.ended_round >= answered_round:
             return ""
-        false_proof, record.ended = record.ended, ""
-        return false_proof
+        false_report, record.end = record.end.how, None
+        return false_report
 
     def _note(self, record: Record, seen: Past, round_: int) -> None:
         if not record.unanswered or record.unanswered[-1][1] != seen:

@@ -61,12 +61,13 @@ from food.core.messages import (
     Sealed,
     Supports,
 )
-from food.core.pair import ABSENT_MS, Pair
+from food.core.pair import Pair
 from food.core.peers import Peer, Peers
 from food.core.primary import Primary
 from food.core.promotion_score import SCORE_PRIMARY, DesiredScore, Hysteresis, Situation, promotion_score
 from food.core.quota import Quota
 from food.core.ready import Ready
+from food.core.standstill import Standstill
 from food.core.state_machine import Result
 from food.core.watches import NOT_FOLLOWING, Watches
 
@@ -92,6 +93,7 @@ class Replica:
         self.divergence = Divergence(durable, now_ms)
         self.quota = Quota(durable)
         self.donor = Donor(durable)
+        self.standstill = Standstill(durable, self.peers, self.donor)
         self.watches = Watches(durable)
         self.former = FormerPrimary(durable.member, self.peers, self.pair)
         # One of the three, or none before a primary's first message. A candidate that still asks remains a Backup, too.
@@ -215,6 +217,7 @@ class Replica:
         if self.candidate:
             self._step_down(None)
         elif self.primary:
+            self.standstill.on_demote(now_ms)
             self.primary.draining = True
             self._demoted_ms = now_ms
             self._drain_until_ms = now_ms if self._isolated(self.primary, now_ms) else now_ms + drain_ms
@@ -319,7 +322,7 @@ class Replica:
             answer = Result("refused", {"text": text})
         elif with_data:
             answer = Result("refused", {"text": f"not lost, but running with data: {', '.join(with_data)}"})
-        elif durable.is_quorum({durable.store}) and not self.pair.waits_for(now_ms - ABSENT_MS):
+        elif durable.is_quorum({durable.store}) and not self.pair.waits_for(self.pair.absent_since(now_ms)):
             answer = Result("refused", {"text": f"{durable.member.node} needs no other member to go on"})
         else:
             given_up = self.pair.survive(members)
@@ -388,10 +391,11 @@ class Replica:
         if durable.copy_of:
             return  # the others would take this process for the next one of the true store
         self.peers.on_ask(sender, ask)
-        self.pair.on_ask(sender)
+        self.pair.on_ask(sender, now_ms)
         # A peer learns of this incarnation only after it has said what it remembers of our store. If this store is a
         # copy, the peer's memory of the true one is the only evidence, and our answer would overwrite it.
         introduce = sender.store in self.peers.known
+        reached = {durable.store, *self.peers.recent(now_ms, self.environment.isolation_ms)}
         durable.send(
             sender.node,
             Answer(
@@ -415,6 +419,8 @@ class Replica:
                 quota=durable.room.default_quota,
                 ceiling=self.environment.ceiling,
                 wanted=self.quota.wanted,
+                independent=durable.is_quorum(reached - {sender.store}),
+                troubles=self.environment.troubles,
             ),
         )
         durable.send(sender.node, self.divergence.digest())
@@ -588,6 +594,7 @@ class Replica:
             self._check_candidate(self.candidate, now_ms)
         if self.primary:
             self._tick_primary(self.primary, now_ms)
+        self.standstill.tick(self.primary, now_ms)
         self._note_who_serves(now_ms)
         self._update_score(now_ms, role_changed=self._note_role(now_ms))
 
@@ -693,7 +700,7 @@ class Replica:
             fencing=self.pair.fencing,
             take_over_possible=self.pair.take_over_possible(),
             survives=self.pair.survivors_list is not None,
-            waits_for=self.pair.waits_for(now_ms - ABSENT_MS),
+            waits_for=self.pair.waits_for(self.pair.absent_since(now_ms)),
             handing_over=self.desired_score.score == SCORE_PRIMARY and now_ms - self._demoted_ms < HAND_OVER_MS,
             diverged=self.divergence.reason,
             in_sync=self._in_sync(peers, now_ms),
@@ -705,6 +712,8 @@ class Replica:
             peers=peers,
             environment=environment,
             doubt=self.pair.doubt,
+            offers=self.standstill.why if self.standstill.offers else "",
+            stands_back=self.backup is None and self.standstill.stands_back(now_ms),
         )
 
     def _foreign(self, now_ms: int) -> str | None:

@@ -26,7 +26,8 @@ def obstacles(replica: Replica, now_ms: int) -> dict[str, str] | None:
         node, away = replica.durable.member.node, ", ".join(members.away)
         return {node: f"only {node} has the newest writes, until {away} is a member again"}
     outlook = Outlook(replica, primary, members, now_ms)
-    return {outlook.name(member): outlook.without(member) for member in members.members}
+    stuck = replica.standstill.why if replica.standstill.explains else ""
+    return {outlook.name(member): outlook.without(member) or stuck for member in members.members}
 
 
 class Outlook:

@@ -13,13 +13,15 @@ from typing import Any
 from food.core import quorum
 from food.core.messages import MemberList
 from food.core.promotion_score import DesiredScore
-from food.core.proof import Look, Process
+from food.core.proof import Look, Moment, Process
 from food.core.replica import Replica
+from food.daemon.food_state import Part, line, troubles
 from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.status import store_text, summary
+from food.daemon.status import condition, store_text
 from food.daemon.surveys import Survey, Surveys
 
 ATTRIBUTE_QUIET_MS = 1_500  # an attribute that changes during a transition makes Pacemaker compute a new one
+ATTRIBUTE_LATE_MS = 10_000  # then one that keeps changing is written all the same
 ROLE_MOVE_MS = 3_000  # within this time Pacemaker must have moved the role away from a node without a score
 FAIL_AGAIN_MS = 30_000
 
@@ -41,6 +43,8 @@ class GuardianOrders:
         # The guardian's: wrong parameters, and what holds instead; the gateway's trouble.
         self.complaints: list[str] = []
         self.trouble = ""  # what the agent says is wrong with the resource
+        self.links = ""  # why it does not listen on a link that was added
+        self.inodes = ""  # that the data directory has hardly any left
         self.enabled = not external  # whether a resource owns the daemon
         self.role = ""  # as the guardian knows it
         self._external = external
@@ -52,6 +56,7 @@ class GuardianOrders:
         self._score: DesiredScore | None = None  # as ordered last
         self._score_order = 0
         self._summary, self._summary_since_ms = "", now_ms
+        self._outdated_ms: int | None = None  # since when Pacemaker has had another one, at least now and then
         self._attributes = ("", "")  # summary and keys, as ordered last
         self._will = dict[str, str]()  # what the guardian writes once this daemon has died
         self._deposed_ms: int | None = None  # since when the role is here without a right to it
@@ -77,12 +82,13 @@ class GuardianOrders:
             self.role = self._replica.role
             self._pipe.send(role=self.role)
         self._order_survey(now_ms)
+        self._describe(now_ms)
         if self.enabled:
             self._order_score(self._replica.desired_score)
             self._order_attributes(now_ms, acting)
             self._report_deposed(now_ms, acting)
             if node := self._replica.pair.node_to_look_at(now_ms):
-                self._pipe.order(look=node)
+                self._pipe.order(look=node, began=list(self._replica.pair.moment(now_ms)))
 
     def on_look(self, found: dict[str, Any] | None, now_ms: int) -> None:
         """The guardian's answer to an order to look at another node. None: one of Pacemaker's tools failed."""
@@ -92,7 +98,9 @@ class GuardianOrders:
             return
         fields: dict[str, Any] = {name: tuple(value) if type(value) is list else value for name, value in found.items()}
         look = Look(**fields)
-        pair.on_look(look._replace(process=Process(*look.process) if look.process else None), now_ms)
+        process, former = (Process(*one) if one else None for one in (look.process, look.former))
+        began = Moment(*look.began) if look.began else None
+        pair.on_look(look._replace(process=process, former=former, began=began), now_ms)
 
     def on_survey(self, found: dict[str, Any] | None) -> None:
         """The guardian's answer to an order for a survey. None: Pacemaker's tool failed."""
@@ -127,31 +135,59 @@ class GuardianOrders:
         self._score_order = self._pipe.order(score=score.score, why=score.why, if_replaceable=score.if_replaceable)
         self._log("info", f"promotion score {'none' if score.score is None else score.score}: {score.why}")
 
+    def _describe(self, now_ms: int) -> None:
+        """The only source of food-state, and of the troubles."""
+        replica = self._replica
+        parts = [
+            *condition(replica, now_ms),
+            Part("fencing", replica.pair.warning(now_ms)),
+            Part("resource", self.trouble),
+            Part("links", self.links),
+            Part("inodes", self.inodes),
+            Part("pacemaker", replica.environment.unreported),
+            *(Part("guardian", text) for text in self.complaints),
+        ]
+        if (text := line(parts)) == self._summary:
+            return
+        self._summary, self._summary_since_ms = text, now_ms
+        before, found = dict(replica.environment.troubles), troubles(parts)
+        replica.environment = replica.environment._replace(troubles=found)
+        if (why := dict(found).get("writes")) and why != before.get("writes"):
+            self._log("warning", why)
+
     def _order_attributes(self, now_ms: int, acting: bool) -> None:
-        warning = self._replica.pair.warning(now_ms)
-        text = "; ".join(filter(None, [summary(self._replica, now_ms), warning, self.trouble, *self.complaints]))
-        if text != self._summary:
-            self._summary, self._summary_since_ms = text, now_ms
-        quiet = now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS and not acting
+        text, quiet = self._summary, now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS
+        outdated = (text, self.keys) != self._attributes
+        if outdated and self._outdated_ms is None:
+            self._outdated_ms = now_ms
+        elif quiet and not outdated:
+            self._outdated_ms = None
+        late = self._outdated_ms is not None and now_ms - self._outdated_ms >= ATTRIBUTE_LATE_MS
         durable = self._replica.durable
         # A list of two still counts while the list that follows it is not committed.
         one_of_two = len(durable.voters) == 2 or durable.needed_besides
         will = {f"{self._name}-store": store_text(durable, "ended")} if one_of_two else {}
+        if will and self._replica.role == "backup":
+            # Pacemaker may stop and start this instance before the primary has looked, so this one outlives the stop.
+            # A primary does without it: the other one is promoted first, and each attribute would delay that.
+            will[f"{self._name}-ended"] = store_text(durable)
         if will != self._will:  # at once: the other one of two may wait for the proof that this process has ended
             self._will = will
             self._pipe.order(attributes={}, will=will)
-        if quiet and (text, self.keys) != self._attributes:
-            self._attributes = text, self.keys
+        if outdated and (quiet or late) and not acting:
+            self._attributes, self._outdated_ms = (text, self.keys), None
             # `store` shows an operator a store that was copied or rolled back; `keys`, two nodes with different keys.
             store = store_text(durable, "external" if self._external else "")
-            texts = {"state": text, "store": store, "keys": self.keys}
+            texts: dict[str, str | None] = {"state": text, "store": store, "keys": self.keys}
+            if one_of_two:
+                texts["ended"] = None
             attributes = {f"{self._name}-{name}": value for name, value in texts.items()}
             self._pipe.order(attributes=attributes, will=will)
 
     def _report_deposed(self, now_ms: int, acting: bool) -> None:
         """A deposed primary gives its score up at once, so Pacemaker should demote it. If it does not, the node is
         reported as failed."""
-        if not self._replica.deposed or acting:
+        if not self._replica.deposed or acting or not self.score_written:
             self._deposed_ms = None
         elif self._deposed_ms is None:
             self._deposed_ms = now_ms

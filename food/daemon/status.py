@@ -18,46 +18,59 @@ from food.core.promotion_score import ISOLATED
 from food.core.quota import Quota
 from food.core.replica import Replica
 from food.core.snapshot import Progress
+from food.core.standstill import WRITES_WAIT
 from food.core.state_machine import State
 from food.daemon import memory
 from food.daemon.failover import obstacles
+from food.daemon.food_state import Part, line
 from food.daemon.transport import Transport
 from food.shared.keys import DaemonKeys
 
 ESTIMATE_AFTER_MS = 1_000  # of a snapshot; before that its speed says little
-WRITES_WAIT = "writes wait"  # how the reason begins while one of two members waits for the other's end to be proven
 
 
 def summary(replica: Replica, now_ms: int) -> str:
-    """One line for `crm_mon -A`, without numbers that change all the time: every change is a write to the CIB."""
-    text, divergence = _state(replica, now_ms), replica.divergence
-    if divergence.differing and not divergence.reason:  # else the text says it already
-        text += f"; the state of {', '.join(sorted(divergence.differing))} differs"
-    if replica.primary and replica.quota.reached:
-        text += ", at its quota"
-    if replica.primary and replica.durable.state.importing:
-        text += ", import unfinished"
-    return text + (", no space" if replica.environment.no_space else "")
+    return line(condition(replica, now_ms))
 
 
-def _state(replica: Replica, now_ms: int) -> str:
-    epoch = replica.durable.promise.number
-    score = replica.desired_score
+def condition(replica: Replica, now_ms: int) -> list[Part]:
+    """The core's parts of food-state."""
+    divergence, leads = replica.divergence, replica.primary is not None
+    parts = _state(replica, now_ms)
+    if divergence.differing and not divergence.reason:  # else the state says it already
+        parts.append(Part("differs", f"the state of {', '.join(sorted(divergence.differing))} differs"))
+    if leads and replica.quota.reached:
+        parts.append(Part("quota", "at its quota", ", "))
+    if leads and replica.durable.state.importing:
+        parts.append(Part("import", "import unfinished", ", "))
+    if replica.environment.no_space:
+        parts.append(Part("space", "no space", ", "))
+    return parts
+
+
+def _state(replica: Replica, now_ms: int) -> list[Part]:
+    epoch, primary = replica.durable.promise.number, replica.primary
     if replica.deposed:
-        return f"failed in epoch {epoch}: {replica.failure or 'superseded'}"
-    if primary := replica.primary:
-        if score.why == ISOLATED or score.why.startswith(WRITES_WAIT):
-            return f"primary, epoch {epoch}, {score.why}"
-        away, voters = _describe_away(replica, now_ms), replica.durable.voters
-        if away and len(voters) == 1:
-            text = f"{replica.role}, epoch {epoch}, ALONE ({', '.join(away)}): on one disk only"
-        else:
-            in_sync = len(primary.in_sync(now_ms - replica.environment.isolation_ms))
-            text = "; ".join([f"{replica.role}, epoch {epoch}, {in_sync} of {len(voters)} in sync", *away])
-        departed = (_describe_departed(node) for node in departed_members(replica))
-        renamed = (_describe_renamed(replica, former, node) for former, node in renamed_members(replica).items())
-        return "; ".join([text, *departed, *renamed])
-    return f"{replica.role}, epoch {epoch}, {_why(replica)}"
+        return [Part("role", f"failed in epoch {epoch}: {replica.failure or 'superseded'}")]
+    role = Part("role", f"{replica.role}, epoch {epoch}")
+    if primary is None:
+        return [role, Part("role", replica.desired_score.why, ", "), Part("role", replica.environment.unpromoted)]
+    if why := why_writes_wait(replica):
+        return [role, Part("writes", why, ", ")]
+    away, voters = _describe_away(replica, now_ms), replica.durable.voters
+    if away and len(voters) == 1:
+        first, away = f"ALONE ({', '.join(away)}): on one disk only", []
+    else:
+        first = f"{len(primary.in_sync(now_ms - replica.environment.isolation_ms))} of {len(voters)} in sync"
+    departed = (_describe_departed(node) for node in departed_members(replica))
+    renamed = (_describe_renamed(replica, former, node) for former, node in renamed_members(replica).items())
+    return [role, Part("members", first, ", "), *(Part("members", text) for text in (*away, *departed, *renamed))]
+
+
+def why_writes_wait(replica: Replica) -> str:
+    """Of a primary. If members are silent, the reason for its score knows the remedy."""
+    standstill, why = replica.standstill, replica.desired_score.why
+    return why if not standstill.explains and why.startswith((ISOLATED, WRITES_WAIT)) else standstill.why
 
 
 def _why(replica: Replica) -> str:
@@ -208,6 +221,7 @@ def _member(replica: Replica, transport: Transport, member: Member, now_ms: int)
     row["away"] = not voting and member.node in away_nodes(replica)
     row["differs"] = _differs(replica, member)
     row["endpoint"] = transport.client_endpoint(member.node)
+    row["troubles"] = ()  # of a node that is silent, they would be old
     peer = replica.peers.known.get(member.store)
     if member.store == durable.store:
         row |= _this_node(replica, transport, now_ms)
@@ -244,6 +258,7 @@ def _this_node(replica: Replica, transport: Transport, now_ms: int) -> dict[str,
         "state": _with_snapshot(replica.desired_score.why, backup.received_keys if backup else None, now_ms),
         "score": replica.desired_score.score,
         "since_s": (now_ms - replica.role_since_ms) // 1000,
+        "troubles": replica.environment.troubles,
     }
 
 
@@ -275,6 +290,7 @@ def _other_node(replica: Replica, peer: Peer, now_ms: int) -> dict[str, Any]:
         "state": state,
         "score": answer.score,
         "since_s": answer.role_age_ms // 1000,
+        "troubles": answer.troubles,
     }
 
 

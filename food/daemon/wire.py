@@ -138,6 +138,10 @@ def _texts(value: Any) -> tuple[str, ...]:
     return tuple(_text(name) for name in value)
 
 
+def _troubles(value: Any) -> tuple[tuple[str, str], ...]:
+    return tuple((_text(kind), _text(text)) for kind, text in value)
+
+
 def _epoch(value: Any) -> Epoch:
     number, candidate = value
     return Epoch(_int(number), _text(candidate))
@@ -230,7 +234,7 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
             _int,
             _text,
             _incarnation,
-            later=(_int, _bool, _text, _int, _optional_int, _int),
+            later=(_int, _bool, _text, _int, _optional_int, _int, _bool, _troubles),
         ),
     ),
     (3, Seal, _decoder(Seal, _epoch)),

@@ -1,6 +1,7 @@
 """The node attributes that crm_mon shows, such as food-state. They are for people.
 
-Only `food-store` is read by food itself: it tells one of two members that the other one's daemon has ended.
+Only `food-store` and `food-ended` are read by food itself: they tell one of two members that the other one's daemon
+has ended.
 
 Pure: see keeper.py.
 """
@@ -33,6 +34,7 @@ class AttributeKeeper(Keeper):
         self._noting = Retry("noting the node attributes", outbox)
         self._check_at = 0.0
         self._to_check: list[str] = []
+        self._checking = ""  # the attribute that is being read, unless a write has overtaken that
         self.quiet_until = 0.0
         self._waiting_since: float | None = None  # since when there has been something to write
 
@@ -81,7 +83,10 @@ class AttributeKeeper(Keeper):
         self._believed = dict.fromkeys(names, UNKNOWN)
 
     def withdraw(self) -> None:
-        self._desired, self._urgent = dict.fromkeys([*self._desired, *self._believed]), {}
+        """The proof of a backup's death stays, for a primary that has not looked yet. The next daemon deletes it."""
+        proofs = {name for name in self._urgent if name.endswith("-ended")}
+        self._desired = dict.fromkeys(name for name in [*self._desired, *self._believed] if name not in proofs)
+        self._urgent = {}
         self._tries.reset()
 
     def forget(self) -> None:
@@ -139,6 +144,12 @@ class AttributeKeeper(Keeper):
     def _write_at(self, waiting_since: float) -> float:
         return min(self.quiet_until, waiting_since + WAIT_S_MAX)
 
+    def started(self, job: Job, now: float) -> None:
+        if job.kind == "get_attribute":
+            self._checking = job.name
+        elif job.kind in ("set_attribute", "delete_attribute") and job.name == self._checking:
+            self._checking = ""
+
     def dropped(self, job: Job) -> None:
         if job.kind == "set_attribute":
             self._believed[job.name] = UNKNOWN
@@ -166,7 +177,12 @@ class AttributeKeeper(Keeper):
         if self._to_check and self._to_check[0] == job.name:
             self._to_check.pop(0)
         desired = self._desired.get(job.name)
-        if not answer.worked or desired is None or self._believed.get(job.name) != desired:
+        if (
+            not answer.worked
+            or desired is None
+            or self._believed.get(job.name) != desired
+            or job.name != self._checking
+        ):
             return
         if answer.value != desired:
             text = f"node attribute {job.name} was {desired!r}, and is {answer.value!r} in the CIB: restoring it"

@@ -8,13 +8,15 @@ import time
 from food.guardian import locks
 from food.guardian.attribute_keeper import prefixes
 from food.guardian.pacemaker import Instance
-from food.guardian.processes import SignalPipe, ended_children
+from food.guardian.processes import SignalPipe, action_timeout_s, ended_children
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
 from food.guardian.tool_runner import ToolRunner
 
 NOT_CLEARED = "Pacemaker's tools did not delete the score and the attributes in time"
 ORPHANS_LIMIT_S = 2.0  # how long to wait for tools that the killed guardian had started
+# Nobody knows here how slow the tools are. So they get this part of the action's timeout, which an operator can raise.
+TIMEOUT_PART = 1 / 3
 
 
 def clear(files: RunDirectory, identity: str, node: str = "") -> bool:
@@ -31,7 +33,7 @@ def clear(files: RunDirectory, identity: str, node: str = "") -> bool:
     now = time.monotonic()
     reconciler = Reconciler(now, 0, Instance(resource, node or ticket_node or os.uname().nodename))
     reconciler.attributes.recall(files.attributes)
-    reconciler.stop(now)
+    reconciler.stop(now, TIMEOUT_PART * action_timeout_s())
     reconciler.daemon_died("", now)
     tools = ToolRunner(reconciler, poller)
     try:

@@ -93,7 +93,6 @@ class NodeList(Keeper):
         # By node name: the address, or several with commas. Empty until the list is complete and fit for use.
         self.addresses: dict[str, str] = {}
         self.refusal = ""  # why this node could not start with the list as it is now
-        self.moved = ""  # what to do, if this node has got another address since it started
         self._resolve_at = 0.0
         self.error = ""  # why the list could not be read
         self._listed: list[Node] = []
@@ -202,12 +201,6 @@ class NodeList(Keeper):
         found = {node.name: self._links(node) for node in self._listed}
         if self._own_address:
             found[own] = self._own_address
-        self.moved = ""
-        listed, listening = ({*known[own].split(",")} if own in known else set() for known in (found, self.addresses))
-        if listening and listed - listening:  # all daemons listen where they did when they started
-            found |= {node: address for node, address in self.addresses.items() if node in found}
-            how = "restart food on one node after the other" if listed & listening else "disable and enable the clone"
-            self.moved = f"Corosync has other addresses now: {how}, so that food uses them"
         before, self.refusal = self.refusal, refusal(own, found)
         if not self.refusal:
             self.addresses = found

@@ -40,6 +40,7 @@ from food.guardian.preflight import (
 from food.guardian.processes import (
     OOM_NEVER,
     SignalPipe,
+    action_timeout_s,
     describe,
     ended_children,
     package_command,
@@ -100,9 +101,7 @@ class Guardian:
             str(self.parameters["address"] or ""),
             external=self.external,
         )
-        timeout_ms = os.environ.get("OCF_RESKEY_CRM_meta_timeout", "")  # noqa: SIM112  # the name is Pacemaker's
-        if timeout_ms.isdecimal():
-            self.reconciler.watchdog.allow_start(int(timeout_ms) / 1000)
+        self.reconciler.watchdog.allow_start(action_timeout_s())
         self.pauses = Pauses(read_clocks())
         self.tools = ToolRunner(self.reconciler, self.poller)
         self.daemon = DaemonProcess(self.poller, self.log)
@@ -307,13 +306,14 @@ class Guardian:
             self.reload({})
             self.daemon.send({"adopted": None})
         self.reconciler.leave_if_due(now)
-        self.tools.drop(self.reconciler.is_obsolete)
+        self.tools.drop(lambda job: self.reconciler.is_obsolete(job, now))
         self.tools.kill_late(now)
         self.run_tools(now)
         self.flush()
         self.provide_for_own_death(now)
 
     def run_tools(self, now: float) -> None:
+        self.reconciler.report.time_of_day_s = time.time() - time.monotonic()
         while not self.tools.is_full() and (job := self.reconciler.next_job(now)):
             if job.kind == "fail":
                 self.files.remove("moving")  # from now on a monitor may report the failure, too
@@ -467,7 +467,7 @@ class Guardian:
             self.order_attributes(order, message["attributes"], message.get("will") or {})
             self.note_attributes(now)
         elif "look" in message:
-            self.reconciler.order_look(order, plain(str(message["look"])))
+            self.reconciler.order_look(order, plain(str(message["look"])), message.get("began"))
         elif "survey" in message:
             self.reconciler.order_survey(order)
         elif "fail" in message:
@@ -557,7 +557,7 @@ class Guardian:
         """Wrong parameters, the gateway's trouble, and a node list of Corosync's that a start would refuse."""
         nodes = self.reconciler.nodes
         unfit = nodes.refusal and no_start(nodes.refusal)
-        return [*self.refused, *filter(None, [self.gateway.trouble, unfit, nodes.moved, self.had_store.trouble])]
+        return [*self.refused, *filter(None, [self.gateway.trouble, unfit, self.had_store.trouble])]
 
     def reload(self, changed: dict[str, object]) -> None:
         """Takes over the agent's new values, which come through the daemon.

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 RETRY_FIRST_S = 0.2
 RETRY_S_MAX = 10.0
 ORDER_TRIES = 3  # after this many failed tries the daemon gets an error as its answer; the tries go on
+ORDER_S = 8.0  # or after failing for so long: a tool that hangs gets more time with each try
 
 UNKNOWN = object()  # we do not know what Pacemaker has
 LOST = object()  # the CIB has lost what attrd still believes: setting it again does nothing, unless it is deleted first
@@ -77,26 +78,30 @@ class Outbox:
 class Retry:
     """When something that failed may be tried again. Logs the first failure and the success after it, not every try."""
 
-    __slots__ = ("_error", "_outbox", "_what", "at", "failures")
+    __slots__ = ("_error", "_outbox", "_since", "_what", "at", "failures", "lasts")
 
     def __init__(self, what: str, outbox: Outbox) -> None:
         self._what = what
         self._outbox = outbox
         self.at = 0.0
         self.failures = 0
+        self.lasts = False  # a single failure is nothing unusual
+        self._since = 0.0
         self._error = ""
 
     @property
     def trouble(self) -> str:
-        """What keeps failing, and why. Empty at first, because a single failure is nothing unusual."""
-        return f"{self._what} fails: {self._error}" if self.failures >= ORDER_TRIES else ""
+        """What keeps failing, and why."""
+        return f"{self._what} fails: {self._error}" if self.lasts else ""
 
     def failed(self, now: float, error: str) -> None:
         self._error = error
         self.at = now + min(RETRY_FIRST_S * 2 ** min(self.failures, 10), RETRY_S_MAX)
         self.failures += 1
         if self.failures == 1:
+            self._since = now
             self._outbox.log("warning", f"{self._what} failed: {error}; will be tried again")
+        self.lasts = self.failures >= ORDER_TRIES or now - self._since >= ORDER_S
 
     def worked(self) -> None:
         if self.failures:
@@ -105,7 +110,7 @@ class Retry:
 
     def reset(self) -> None:
         """Something else is to be done now, which has not failed yet."""
-        self.at, self.failures = 0.0, 0
+        self.at, self.failures, self.lasts = 0.0, 0, False
 
 
 class Keeper:

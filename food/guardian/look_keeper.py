@@ -24,6 +24,7 @@ class LookKeeper(Keeper):
         self._instance = instance
         self._external = external
         self._node = ""  # to look at; empty if nobody has asked
+        self._began: object = None
         # What the look has found so far:
         self._fencing: Fencing | None = None
         self._state: NodeState | None = None
@@ -33,9 +34,14 @@ class LookKeeper(Keeper):
         self._started_outside: set[str] = set()  # nodes whose food was started outside Pacemaker, as they last showed
         self._tries = Retry("looking at another node in Pacemaker", outbox)
 
-    def order(self, number: int, node: str) -> None:
-        """Answered at once. The result follows in `Outbox.looks`."""
-        self._node, self._fencing, self._state, self._membership, self._begun = node, None, None, None, []
+    def order(self, number: int, node: str, began: object = None) -> None:
+        """Answered at once. The result follows in `Outbox.looks`, and repeats `began`, by which the daemon dates it.
+
+        A look that is under way goes on, with its own date: begun anew at each order, a slow one would never end.
+        """
+        if not self._node:
+            self._node, self._began = node, began
+            self._fencing, self._state, self._membership, self._begun = None, None, None, []
         self._outbox.answer(number)
 
     def forget(self) -> None:
@@ -58,7 +64,7 @@ class LookKeeper(Keeper):
 
     def take(self, job: Job, answer: Answer, now: float) -> None:
         if not self._node or job not in self._begun:
-            return  # the daemon has ordered another look since
+            return  # its look has failed, or was given up
         found = answer.value
         if isinstance(found, History):
             try:
@@ -110,6 +116,8 @@ class LookKeeper(Keeper):
             "joins": membership.joins(state),
             "left": state.left,
             "maintenance": state.maintenance,
+            "former": read_process(state.attributes.get(f"{resource}-ended", ""))[0],
+            "began": self._began,
         }
 
 

@@ -166,6 +166,7 @@ def get_node_state(instance: Instance, node: str) -> Argv:
     paths = (
         state,
         f"{state}/transient_attributes/*/nvpair[@name={quoted(f'{resource}-store')}]",
+        f"{state}/transient_attributes/*/nvpair[@name={quoted(f'{resource}-ended')}]",
         f"{state}/lrm",
         f"{state}/lrm/*/*/lrm_rsc_op[@id={quoted(f'{resource}_last_0')}]",
         f"({state}/lrm/*/*/lrm_rsc_op)[1]",  # whether there is any

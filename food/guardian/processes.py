@@ -102,3 +102,9 @@ def tell_systemd_ready() -> None:
     if name:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
             sender.sendto(b"READY=1", "\0" + name[1:] if name.startswith("@") else name)
+
+
+def action_timeout_s() -> float:
+    """Of the agent's action that has started this process; 0 if there is none."""
+    timeout_ms = os.environ.get("OCF_RESKEY_CRM_meta_timeout", "")  # noqa: SIM112  # the name is Pacemaker's
+    return int(timeout_ms) / 1000 if timeout_ms.isdecimal() else 0.0

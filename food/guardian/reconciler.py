@@ -16,12 +16,13 @@ from food.guardian.floor_keeper import FloorKeeper
 from food.guardian.keeper import RETRY_S_MAX, Answer, Job, Outbox
 from food.guardian.look_keeper import LookKeeper
 from food.guardian.pacemaker import Argv, Instance
+from food.guardian.patience import USUAL_S, Patience
 from food.guardian.score_keeper import ScoreKeeper
 from food.guardian.stall_keeper import StallKeeper
 from food.guardian.survey_keeper import SurveyKeeper
 from food.guardian.watchdog import Watchdog
 
-WITHDRAW_LIMIT_S = 2.0  # how long a stop or a release waits for Pacemaker's tools
+WITHDRAW_LIMIT_S = 2.0  # how long a stop or a release waits for Pacemaker's tools, unless they were seen to be slow
 # With `external`, whoever started the daemon must start it again after it died, even if Pacemaker asks for no stop (in
 # maintenance, for example). So the guardian ends by itself, but only after it has reported the failure.
 LEAVE_S = 15.0
@@ -41,6 +42,9 @@ RUN_BESIDE = (
     "get_node_state",
     "get_membership",
 )
+# Two writes of the same thing never run at once: nobody could tell which one came last.
+OPPOSITES = {"set_score": "delete_score", "set_attribute": "delete_attribute"}
+OPPOSITES |= {delete: write for write, delete in OPPOSITES.items()}
 
 
 class Kind:
@@ -80,8 +84,9 @@ class Reconciler:
         self._role_moved = False  # Pacemaker has demoted the dead primary
         self._leave_at: float | None = None
         self._release: int | None = None  # the daemon's order to release it, until it is answered
-        self._withdrawn_at = 0.0  # when the stop or the release began
-        self._running: list[Job] = []
+        self._give_up_at = 0.0  # when the stop or the release ends in any case
+        self._running: dict[Job, float] = {}  # and since when
+        self.patience = Patience()
         self.watchdog = Watchdog(now, watchdog_ms)
         self.outbox = Outbox()
         self.nodes = NodeList(self.outbox, instance, address)
@@ -170,9 +175,9 @@ class Reconciler:
         if self._accepts(order):
             self.report.order(order, why, now)
 
-    def order_look(self, order: int, node: str) -> None:
+    def order_look(self, order: int, node: str, began: object = None) -> None:
         if self._accepts(order):
-            self.looks.order(order, node)
+            self.looks.order(order, node, began)
 
     def order_survey(self, order: int) -> None:
         if self._accepts(order):
@@ -218,7 +223,7 @@ class Reconciler:
         if self._release is None:
             return False
         done = self.withdrawn(now)
-        if not done and now - self._withdrawn_at < WITHDRAW_LIMIT_S:
+        if not done and now < self._give_up_at:
             return False
         self.outbox.answer(self._release, None if done else "score and attributes could not be deleted in time")
         self._release = None
@@ -228,18 +233,19 @@ class Reconciler:
             self.attributes.forget()
         return done
 
-    def stop(self, now: float) -> None:
+    def stop(self, now: float, limit_s: float = 0.0) -> None:
+        """It waits for Pacemaker's tools for `limit_s` at least."""
         if self.phase == "stopping":
             return
         self.phase = "stopping"
         self.watchdog.stop(now)
-        self._withdraw(now)
+        self._withdraw(now, limit_s)
 
     def stopped(self, now: float) -> bool:
         """Whether the guardian may end."""
         if self.phase != "stopping" or self.daemon_lives:
             return False
-        return now - self._withdrawn_at >= WITHDRAW_LIMIT_S or self.withdrawn(now)
+        return now >= self._give_up_at or self.withdrawn(now)
 
     @property
     def withdrawing(self) -> bool:
@@ -252,8 +258,8 @@ class Reconciler:
         later = now + RETRY_S_MAX  # what waits for its next try is not done
         return not writing and not [*self.score.writes(later), *self.attributes.writes(later)]
 
-    def _withdraw(self, now: float) -> None:
-        self._withdrawn_at = now
+    def _withdraw(self, now: float, limit_s: float = 0.0) -> None:
+        self._give_up_at = now + max(limit_s, WITHDRAW_LIMIT_S, self.patience.working_s)
         if self.adopted:
             self.looks.forget()
             self.surveys.forget()
@@ -326,25 +332,27 @@ class Reconciler:
     def next_job(self, now: float) -> Job | None:
         """The most pressing job that may run now. The caller must run it, and then call `done` or `dropped`.
 
-        One tool runs at a time, with three exceptions: while food withdraws from Pacemaker, for the score of a daemon
-        that died or stands still, and for the kinds in RUN_BESIDE.
+        One tool runs at a time, with four exceptions: while food withdraws from Pacemaker, for the score of a daemon
+        that died or stands still, for the kinds in RUN_BESIDE, and beside a tool that is overdue.
         """
-        busy = any(job.kind not in RUN_BESIDE for job in self._running)
+        busy = any(job.kind not in RUN_BESIDE and not self._is_overdue(job, now) for job in self._running)
         for job in self._due_jobs(now):
             if busy and not self.withdrawing and not self._overtakes(job) and job.kind not in RUN_BESIDE:
                 return None
-            if any(job.kind == other.kind and job.name == other.name for other in self._running):
+            rivals = job.kind, OPPOSITES.get(job.kind)
+            if any(other.kind in rivals and other.name == job.name for other in self._running):
                 continue
-            self._running.append(job)
+            self._running[job] = now
             for keeper in self._keepers:
                 keeper.started(job, now)
             return job
         return None
 
+    def _is_overdue(self, job: Job, now: float) -> bool:
+        return now >= self._running[job] + USUAL_S
+
     def _overtakes(self, job: Job) -> bool:
-        if job.kind == "set_score":  # never beside a deletion: nobody could tell which one came last
-            return self.stalls.stalled and not any(other.kind == "delete_score" for other in self._running)
-        return job.kind == "delete_score" and not self.daemon_lives
+        return self.stalls.stalled if job.kind == "set_score" else job.kind == "delete_score" and not self.daemon_lives
 
     def _due_jobs(self, now: float) -> Iterator[Job]:
         """The most pressing first."""
@@ -376,17 +384,18 @@ class Reconciler:
 
     def done(self, job: Job, status: int, output: str, error: str, now: float) -> None:
         """The job's tool ended with this exit status. `error` says what went wrong, if it did."""
-        self._running.remove(job)
         kind = self._kinds[job.kind]
         worked, value = kind.read(status, output)
+        self.patience.ended(job.kind, now - self._running.pop(job), worked=worked and status >= 0)
         kind.take(job, Answer(worked, value, status, error), now)
 
-    def is_obsolete(self, job: Job) -> bool:
-        """Whether the job's tool must be killed, because food withdraws from Pacemaker.
+    def is_obsolete(self, job: Job, now: float) -> bool:
+        """Whether the job's tool must be killed, because it is in the way of a deletion.
 
-        It sets what is to be deleted, and if both tools ran at once, nobody could tell which one came last. Or it
-        reports the failure of what is being stopped.
+        It sets what is to be deleted, or it reports the failure of what is being stopped.
         """
+        if job.kind == "set_score" and self.score.desired is None and self._is_overdue(job, now):
+            return True
         return self.withdrawing and self._kinds[job.kind].effect == SETS
 
     def may_outlive_daemon(self, job: Job) -> bool:
@@ -395,21 +404,21 @@ class Reconciler:
 
     def dropped(self, job: Job) -> None:
         """The job's tool was killed."""
-        self._running.remove(job)
+        del self._running[job]
         for keeper in self._keepers:
             keeper.dropped(job)
 
     # Time
 
     def wake_at(self, now: float) -> float:
-        """When to look again although nothing happened. A job that is overdue waits for a tool, whose end wakes us."""
-        times = [now + SLEEP_S_MAX]
+        """When to look again although nothing happened. A job that is due may wait for a tool, whose end wakes us."""
+        times = [now + SLEEP_S_MAX, *(since + USUAL_S for since in self._running.values())]
         for keeper in self._keepers:
             times += keeper.wake_times()
         if self.daemon_lives:
             times += [self.watchdog.deadline(), self.watchdog.stalls_at()]
         if self.withdrawing:
-            times.append(self._withdrawn_at + WITHDRAW_LIMIT_S)
+            times.append(self._give_up_at)
         if self._leave_at is not None:
             times.append(self._leave_at)
         if self.awaits_role_move():

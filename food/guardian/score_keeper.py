@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from food.guardian.attribute_keeper import AttributeKeeper
 from food.guardian.corosync import NodeList
-from food.guardian.keeper import LOST, ORDER_TRIES, UNKNOWN, Answer, Job, Keeper, Outbox, Retry
+from food.guardian.keeper import LOST, UNKNOWN, Answer, Job, Keeper, Outbox, Retry
 from food.guardian.pacemaker import EXIT_NOT_FOUND, Instance
 
 CHECK_S = 2.0
@@ -153,7 +153,7 @@ class ScoreKeeper(Keeper):
             if self.believed is not LOST:
                 self.believed = UNKNOWN
             self._tries.failed(now, answer.error)
-            if self._tries.failures >= ORDER_TRIES:
+            if self._tries.lasts:
                 self._answer(answer.error)
             return
         self._tries.worked()

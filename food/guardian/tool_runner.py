@@ -13,8 +13,7 @@ from food.guardian.keeper import Job
 from food.guardian.processes import environment
 from food.guardian.reconciler import Reconciler
 
-TOOL_LIMIT_S = 3.0
-TOOLS_MAX = 8  # only a stop and a release run more than one or two
+TOOLS_MAX = 32  # more than one of each kind, so that tools which hang leave room for a score's deletion
 OUTPUT_BYTES_MAX = 1024 * 1024
 READ_BYTES = 65536
 EXIT_FAILED = 1
@@ -24,12 +23,12 @@ EXIT_NOT_FOUND = 127
 class Tool:
     """A running tool. It has a process group of its own, because crm_master is a shell script with children."""
 
-    __slots__ = ("_chunks", "deadline", "errors", "name", "output", "pid", "status")
+    __slots__ = ("_chunks", "deadline", "errors", "limit_s", "name", "output", "pid", "status")
 
-    def __init__(self, argv: Sequence[str], deadline: float, lock: int = -1) -> None:
+    def __init__(self, argv: Sequence[str], now: float, limit_s: float, lock: int = -1) -> None:
         """The tool holds the descriptor `lock` open while it runs. Raises OSError if no descriptors are left."""
         self.name = argv[0]
-        self.deadline = deadline
+        self.limit_s, self.deadline = limit_s, now + limit_s
         self.status: int | None = None
         self._chunks: tuple[list[bytes], list[bytes]] = ([], [])
         self.output, output_end = _pipe()
@@ -85,7 +84,7 @@ class Tool:
     def error(self) -> str:
         """What went wrong, if the tool failed."""
         if self.status == -signal.SIGKILL:
-            return f"{self.name}: no answer within {TOOL_LIMIT_S:.0f} s"
+            return f"{self.name}: no answer within {self.limit_s:.0f} s"
         last_line = b"".join(self._chunks[1]).decode(errors="replace").strip().split("\n")[-1]
         return f"{self.name}: {last_line or f'exit status {self.status}'}"
 
@@ -116,7 +115,7 @@ class ToolRunner:
     def start(self, job: Job, now: float) -> None:
         argv = self._reconciler.command(job)
         try:
-            tool = Tool(argv, now + TOOL_LIMIT_S, self.lock)
+            tool = Tool(argv, now, self._reconciler.patience.limit_s(job.kind), self.lock)
         except OSError as error:
             self._reconciler.done(job, EXIT_FAILED, "", f"{argv[0]} cannot be run: {error.strerror}", now)
             return
@@ -162,7 +161,7 @@ class ToolRunner:
         for _, tool in self._running:
             if now >= tool.deadline:
                 tool.kill()
-                tool.deadline = now + TOOL_LIMIT_S
+                tool.deadline = now + tool.limit_s
 
     def kill_all(self) -> None:
         for _, tool in self._running:

@@ -274,7 +274,7 @@ def test_attributes_that_cannot_be_noted_are_set_once_they_can(guarded: Guarded)
 
 
 def test_a_hanging_tool_holds_nothing_up(guarded: Guarded) -> None:
-    guarded.constants["tool_runner.TOOL_LIMIT_S"] = HOUR_S
+    guarded.constants["patience.USUAL_S"] = HOUR_S
     guarded.up("primary", 1000, "--watchdog-ms", "500")
     (guarded.tools.directory / "hang.attrd_updater").touch()
     guarded.say({"order": 2, "attributes": {"food-state": "primary"}})

@@ -22,7 +22,7 @@ LATE_MS = 400  # mostly; a fact takes this long at most until it is written, and
 VERY_LATE_MS = 2_500
 LONG_AGO = 0  # every node was fenced once before its world began
 TOOL_MS = 30  # a look runs two tools, one after the other
-SLOW_TOOL_MS = 6_000  # at most, which is longer than the core waits for a look
+SLOW_TOOL_MS = 6_000  # at most, which is longer than the core waits before it repeats its order
 
 
 class Status(NamedTuple):
@@ -34,16 +34,17 @@ class Status(NamedTuple):
     off: bool = False
     left: bool = False
     operation: tuple[int, int] | None = (0, 1)
+    former: Process | None = None
 
     def after(self, what: str, process: Process | None, operation: tuple[int, int]) -> Status:
         if what == "ended":  # its guardian says so, beside the name of the process
-            return self._replace(ended=True)
+            return self._replace(ended=True, former=process or self.former)
         if what == "left":  # Pacemaker was stopped in maintenance mode, and food lives
             return Status(stopped=False, left=True, operation=self.operation)
         if what == "fenced":
             return Status(stopped=False, off=True, left=True, operation=None)
         # After "started by hand", the last operation that Pacemaker knows of is still a stop.
-        return Status(process, stopped=what != "runs", operation=operation)
+        return Status(process, stopped=what != "runs", operation=operation, former=self.former)
 
 
 class Picture:
@@ -76,8 +77,7 @@ class Cluster:
         self._pictures: dict[tuple[str, str], Picture] = {}  # by observer and node
         self.answers = True  # False: whoever uses this class answers the looks itself
         self._fencings = 0
-        # By observer: how to answer its look that is under way. A newer look replaces it.
-        self._looking: dict[str, Callable[[Look | None], None]] = {}
+        self._looking: dict[str, Callable[[Look | None], None]] = {}  # by observer: answers its look that is under way
         self._running: dict[str, Process] = {}  # by node: whose end has not been told yet
         self._calls: dict[str, int] = {}  # by node: the number of its last operation since it booted
         self._lost: set[str] = set()  # nodes that are not in Corosync
@@ -106,6 +106,7 @@ class Cluster:
     def on_start(self, node: Node) -> None:
         self.on_end(node.name, stopped=True)  # Pacemaker stops what is dead before it starts it again
         self.join(node.name)
+        self._looking.pop(node.name, None)
         process = Process(node.disk.member.store, node.disk.starts)
         self._running[node.name] = process
         self._world.after(self._delay_ms(), self._name, node.name, process)
@@ -161,7 +162,7 @@ class Cluster:
     def _end(self, name: str, process: Process) -> None:
         if self._running.get(name) == process:
             if self._rng.random() < 0.3:
-                self._tell(name, "ended")
+                self._tell(name, "ended", process if process.start % 2 else None)  # only a backup's proof stays
                 self._world.after(self._delay_ms(), self._confirm, name, process)
             else:
                 self._confirm(name, process)
@@ -220,18 +221,20 @@ class Cluster:
     # --- Looks ---
 
     def look_if_due(self, observer: Node) -> None:
-        if self.answers and (name := observer.running.pair.node_to_look_at(observer.now)):
+        name = self.answers and observer.running.pair.node_to_look_at(observer.now)
+        if name and observer.name not in self._looking:
             self.look(observer, name)
 
     def look(self, observer: Node, name: str) -> None:
         """Reads the fencing history now, the node's state a little later, and answers later still."""
         picture, incarnation, now_ms = self._picture(observer.name, name), observer.incarnation, self._world.now
+        began = observer.running.pair.moment(observer.now)
 
         def read_state(fenced: tuple[int, ...]) -> None:
             status, lost = picture.status(self._world.now), name in self._lost
             absent = status.process is None and (status.stopped or status.off)
             found = Look(name, status.process, status.ended, status.stopped, status.off, absent, fenced)
-            found = found._replace(operation=status.operation, left=status.left)
+            found = found._replace(operation=status.operation, left=status.left, former=status.former, began=began)
             found = found._replace(lost=lost, joins=self._joins.get(name, 0))
             fails = self._world.chaos and self._rng.random() < 0.1
             self._world.after(self._tool_ms(), answer, None if fails else found)
@@ -249,7 +252,7 @@ class Cluster:
         self._world.after(self._tool_ms(), read_state, picture.fenced(now_ms))
 
     def _tool_ms(self) -> int:
-        if self._world.chaos and self._rng.random() < 0.05:
+        if self._world.chaos and self._rng.random() < self._world.profile.slow_tools:
             self._world.count("slow tool")
             return int(SLOW_TOOL_MS * self._rng.random() ** 3)
         return TOOL_MS

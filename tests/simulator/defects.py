@@ -39,11 +39,11 @@ from food.core.messages import (
     Sealed,
     Verdict,
 )
-from food.core.pair import Pair
+from food.core.pair import ABSENT_MS, Pair
 from food.core.peers import Peer, Peers
 from food.core.primary import Primary, Read
 from food.core.promotion_score import SCORE_IN_SYNC, DesiredScore
-from food.core.proof import Look, Past, Process, Proofs
+from food.core.proof import End, Look, Past, Process, Proofs
 from food.core.ready import Ready, Save
 from food.core.recent_changes import RecentChanges
 from food.core.replica import Replica, StoreUnusable
@@ -145,8 +145,7 @@ def rolled_back_store_votes(original: Any, self: Replica, sender: Member, messag
 def introduced_before_it_was_checked(original: Any, self: Replica, sender: Member, ask: Any, now_ms: int) -> None:
     """A copied store then overwrites what the others remember of the true one, and is not recognised."""
     heard = self.peers.known
-    nothing: Any = None
-    self.peers.known = {sender.store: nothing, **heard}
+    self.peers.known = {sender.store: Peer(sender, ask, -1_000_000), **heard}
     original(self, sender, ask, now_ms)
     self.peers.known = heard
 
@@ -1015,6 +1014,11 @@ def answers_to_a_former_process_count(original: Any, self: Peers, sender: Member
     return original(self, sender, answer._replace(incarnation=self._durable.incarnation, round=self.round))
 
 
+def take_for_fenced(pair, peer):
+    end = End("fenced", pair._peers.round, pair._peers.round, own_word=False)
+    pair._proofs.prove(peer.member.node, Process(peer.member.store, peer.answer.starts), end)
+
+
 @defect(Pair, "on_look")
 def an_end_without_a_beginning(original: Any, self: Pair, look: Look | None, now_ms: int) -> None:
     """An end counts for the process that answered last, whether it was shown running or not."""
@@ -1022,9 +1026,7 @@ def an_end_without_a_beginning(original: Any, self: Pair, look: Look | None, now
     if look and (look.stopped or look.off):
         for peer in self._peers.known.values():
             if peer.member.node == look.node:
-                self._proofs.prove(
-                    look.node, Process(peer.member.store, peer.answer.starts), "fenced", self._peers.round
-                )
+                take_for_fenced(self, peer)
 
 
 @defect(Pair, "on_look")
@@ -1033,7 +1035,7 @@ def a_node_that_left_counts_as_fenced(original: Any, self: Pair, look: Look | No
     original(self, look, now_ms)
     peer = self.other()
     if look and peer and self._is_shown(peer) and look.process is None and not look.absent:
-        self._proofs.prove(look.node, Process(peer.member.store, peer.answer.starts), "fenced", self._peers.round)
+        take_for_fenced(self, peer)
 
 
 @defect(Pair, "on_look")
@@ -1108,7 +1110,7 @@ def taken_back_at_any_time(original: Any, self: Replica, primary: Primary, now_m
 def a_false_proof_is_kept(original, self, node, process, answered_round):
     """Although the process has answered since."""
     if how := original(self, node, process, answered_round):
-        self.prove(node, process, how, answered_round)
+        self.prove(node, process, End(how, answered_round, answered_round, own_word=False))
     return ""
 
 
@@ -1188,3 +1190,37 @@ def any_fencing_counts(original, self, look):
 @defect(Pair, "may_follow")
 def who_wrote_alone_follows_the_other_one(original, self, sender):
     return True
+
+
+# --- Two members: slow looks, and proofs that need no silence ---
+
+
+@defect(Proofs, "on_look")
+def a_look_is_dated_by_its_end(original, self, look, round_):
+    original(self, look._replace(began=None), round_)
+
+
+@defect(Proofs, "on_look")
+def a_look_is_dated_by_its_beginning(original, self, look, round_):
+    """An answer from before a fencing erases it, and it is never new again."""
+    original(self, look, look.began.round if look.began else round_)
+
+
+@defect(Pair, "on_look")
+def an_absence_is_dated_by_its_arrival(original, self, look, now_ms):
+    original(self, look._replace(began=look.began._replace(ms=now_ms)) if look and look.began else look, now_ms)
+
+
+@defect(Pair, "absent_since")
+def a_slow_look_is_always_too_old(original, self, now_ms):
+    return now_ms - ABSENT_MS
+
+
+@defect(Proofs, "has_own_word")
+def every_proof_skips_the_silence(original, self, node, process):
+    return True
+
+
+@defect(Proofs, "on_look")
+def a_former_death_counts_for_the_next_process(original, self, look, round_):
+    original(self, look._replace(ended=True) if look.former else look, round_)

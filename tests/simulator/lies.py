@@ -25,6 +25,9 @@ class Lie:
         self._fencing = fencing
         self._seen: dict[tuple[str, int], int] = {}  # by observer's process: its last question before it saw the report
         self._events: dict[tuple[str, int], set[int]] = {}  # the fencings that it has seen with the report
+        # Its last question before the last such look began, and the last one that the victim has answered:
+        self._began: dict[tuple[str, int], int] = {}
+        self._answered: dict[tuple[str, int], int] = {}
         self._refuted: set[tuple[str, int]] = set()  # observers to which the victim has answered a later one
         self.acted_on = False  # the other member has gone on without the victim
         self.warned_from: int | None = None  # the victim's last question before it learned that it had stood still
@@ -39,6 +42,7 @@ class Lie:
         key = observer.name, observer.incarnation
         if look.node != self.victim.name or not (look.off or self._fencing in look.fenced):
             return
+        self._began[key] = look.began.round if look.began else observer.running.peers.round
         events = self._events.setdefault(key, set())
         if not events.issuperset(look.fenced):
             events.update(look.fenced)
@@ -56,12 +60,13 @@ class Lie:
                 self._reassured = True
         elif sender == self.victim.disk.member and answer.own_incarnation:
             key = receiver.name, receiver.incarnation
+            self._answered[key] = max(self._answered.get(key, 0), answer.round)
             if answer.round > self._seen.get(key, answer.round):
                 self._refuted.add(key)
 
     def misleads(self, observer: Node) -> bool:
         key = observer.name, observer.incarnation
-        return key in self._seen and key not in self._refuted
+        return key in self._seen and key not in self._refuted and self._answered.get(key, 0) <= self._began[key]
 
     @property
     def victim_cannot_know(self) -> bool:

@@ -23,6 +23,7 @@ class Profile(NamedTuple):
     fewer: float = 0.0  # chance that the first start is made with fewer nodes
     sequences: float = 0.0  # share of worlds in which faults also come in an order: tests/simulator/sequences.py
     quiet: float = 0.0  # share of worlds whose clients ask seldom: logs are often equal, and a world takes less time
+    slow_tools: float = 0.05  # share of the tools of a look
     weathers: tuple[Weather, ...] = (
         FAIR,
         Weather(loss=0.02, double=0.02, slow=0.05),
@@ -58,6 +59,7 @@ PAIR = Profile(
     sequences=0.5,
     quiet=0.75,
 )
+SLOW = PAIR._replace(name="slow", slow_tools=0.5, sequences=0.8)
 
 # The following are used only with --steer, to show a defect that other worlds rarely meet.
 # Many messages come late, twice or out of order, from primaries that have been replaced and promoted again by then.
@@ -76,7 +78,7 @@ LATE = Profile(
 ALONE = Profile("alone", (1, 2, 2, 3), faults_ms=(100, 200), strike=0.8, wipes=0.02, lists=0.2, fewer=0.9)
 # Disks are lost and rolled back all the time.
 DISKS = Profile("disks", (3, 3, 4, 5), hostile=0.5, faults_ms=(100, 200), strike=0.5, wipes=0.5, lists=0.2)
-BY_NAME = {profile.name: profile for profile in (*PROFILES, PAIR, LATE, ALONE, DISKS)}
+BY_NAME = {profile.name: profile for profile in (*PROFILES, PAIR, SLOW, LATE, ALONE, DISKS)}
 
 
 def profile(rng: Random) -> Profile:

@@ -43,7 +43,7 @@ def _first(pool: PoolType, defect: str) -> Shown | None:
     if known and (rule := broken_by(defect, known.seed, known.profile)):
         return known._replace(rule=rule)
     for since in range(0, SEEDS_MAX, STRIDE):
-        for profile in (None, *BY_NAME):
+        for profile in dict.fromkeys((known and known.profile, None, *BY_NAME)):
             jobs = [(defect, seed, profile) for seed in range(since, since + STRIDE)]
             for seed, steer, rule in pool.imap(_one, jobs, chunksize=5):
                 if rule:

@@ -13,11 +13,11 @@ from support.long import SEED, size
 from support.marks import only_long
 
 from food.core.messages import Ack, Answer, Ask, Member
-from food.core.proof import Look
+from food.core.proof import Look, Process
 from simulator.defects import DEFECTS
 from simulator.false_reports import both_have_written_alone, left_behind, reported
 from simulator.lies import BeyondAnyRule
-from simulator.profiles import PAIR
+from simulator.profiles import PAIR, SLOW
 from simulator.stage import Stage, founded, paired
 from simulator.worlds import holding, never_met
 
@@ -42,7 +42,7 @@ def test_no_world_of_two_members_breaks_a_rule() -> None:
 @pytest.mark.parametrize("offset", range(0, FURTHER_WORLDS, BATCH))
 def test_further_worlds_of_two_members_hold(offset: int) -> None:
     for seed in range(SEED + offset, SEED + offset + BATCH):
-        holding(seed, PAIR)
+        holding(seed, SLOW if seed % 3 == 0 else PAIR)
 
 
 @only_long
@@ -337,6 +337,112 @@ def test_a_node_that_is_frozen_with_its_clocks_is_beyond_any_rule() -> None:
         assert_n2_waits(stage)
 
 
+# --- Slow looks, and proofs that need no silence ---
+
+
+def fenced(stage: Stage, name: str) -> Look:
+    return stage.look(name)._replace(off=True, absent=True, lost=True, fenced=(7,))
+
+
+def an_answer_while_a_false_report_is_on_its_way() -> None:
+    """T12: the look has seen a false report. Before it arrives, n2 answers, and then its links are cut."""
+    stage = paired()
+    pair = stage.node("n1").running.pair
+    look = fenced(stage, "n2")._replace(began=pair.moment(stage.now))
+    stage.run(500)
+    stage.run(1_000, "n1")
+    pair.on_look(look, stage.now)
+    stage.run(500, "n1")
+
+
+def a_fencing_during_a_look() -> None:
+    """T12: n2 answers after the look has begun, and is then fenced. That answer is slow, too."""
+    stage = paired()
+    pair = stage.node("n1").running.pair
+    began = pair.moment(stage.now)
+    while not stage.waits("n1", "n2", Ask):
+        stage.tick("n1")
+    stage.pass_on("n1", "n2", Ask)
+    late = stage.take_off("n2", "n1", Answer)
+    stage.node("n2").crash()
+    stage.run(1_000, "n1")
+    pair.on_look(fenced(stage, "n2")._replace(began=began), stage.now)
+    stage.late(late)
+    pair.on_look(fenced(stage, "n2"), stage.now)
+    stage.run(500, "n1")
+    assert stage.node("n1").running.durable.voters == ("n1.1",)
+
+
+def restarted_alone() -> Stage:
+    stage = paired()
+    stage.power_off("n2", "n1")
+    stage.restart("n1")
+    return stage
+
+
+def a_promote_during_a_look() -> None:
+    """T5: the look has found no food on n2, but that was before the promote."""
+    stage = restarted_alone()
+    pair = stage.node("n1").running.pair
+    look = fenced(stage, "n2")._replace(began=pair.moment(stage.now))
+    stage.run(500, "n1")
+    stage.promote("n1", "n1")
+    pair.on_look(look, stage.now)
+    stage.run(2_000, "n1")
+    assert stage.role("n1") == "candidate"
+
+
+def a_survivor_restarts_beside_slow_tools() -> None:
+    """T5: each look takes 24 s. It keeps its score, and its promote waits for the next look."""
+    stage = restarted_alone()
+    replica, scores = stage.node("n1").running, set()
+    for looks in range(3):
+        if looks == 2:
+            stage.promote("n1", "n1", ms=60_000)
+        look = fenced(stage, "n2")._replace(began=replica.pair.moment(stage.now))
+        for _ in range(24):
+            stage.run(1_000, "n1")
+            scores |= {replica.desired_score.score} if looks else set()
+        replica.pair.on_look(look, stage.now)
+    stage.run(200, "n1")
+    assert None not in scores and stage.role("n1") == "primary"
+
+
+def a_false_report_while_foods_link_is_up() -> None:
+    """T13: only Corosync is cut, and the fence agent lies. The look arrives between two questions."""
+    stage = paired()
+    reported(stage, "n1", "n2", 7)
+    stage.tick("n1")
+    stage.run(1_000)
+
+
+def a_death_that_is_shown_beside_the_next_process() -> None:
+    """T2: n2's guardian has noted a death, and the next daemon has not deleted that yet. Then the links are cut."""
+    stage = paired()
+    former = Process("n2.1", stage.node("n2").disk.starts)
+    stage.restart("n2")
+    stage.run(1_000)
+    look = stage.look("n2")._replace(process=former._replace(start=former.start + 1), former=former)
+    stage.run(1_000, "n1")
+    stage.node("n1").running.pair.on_look(look, stage.now)
+    stage.run(500, "n1")
+
+
+@pytest.mark.parametrize("word", ["last message", "ended", "former"])
+def test_after_the_own_word_of_its_end_no_silence_is_awaited(word: str) -> None:
+    stage = paired()
+    process = Process("n2.1", stage.node("n2").disk.starts)
+    if word == "last message":
+        stage.node("n2").stop()
+        stage.flow()
+    else:
+        stage.node("n2").crash()
+        told = {"former": process} if word == "former" else {"process": process, "ended": True}
+        stage.node("n1").running.pair.on_look(stage.look("n2")._replace(**told), stage.now)
+    stage.tick("n1")
+    assert stage.node("n1").running.durable.voters == ("n1.1",)
+
+
 SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (
     (node_that_returns_lacks_what_was_written, "alone_without_a_pair"),
     (node_that_returns_lacks_what_was_written, "paired_under_different_lists"),
@@ -362,6 +468,12 @@ SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (
     (an_old_stop_is_pushed, "a_greater_call_is_a_later_operation"),
     (an_old_fencing_is_pushed, "any_fencing_counts"),
     (both_have_written_alone, "who_wrote_alone_follows_the_other_one"),
+    (an_answer_while_a_false_report_is_on_its_way, "a_look_is_dated_by_its_end"),
+    (a_fencing_during_a_look, "a_look_is_dated_by_its_beginning"),
+    (a_promote_during_a_look, "an_absence_is_dated_by_its_arrival"),
+    (a_survivor_restarts_beside_slow_tools, "a_slow_look_is_always_too_old"),
+    (a_false_report_while_foods_link_is_up, "every_proof_skips_the_silence"),
+    (a_death_that_is_shown_beside_the_next_process, "a_former_death_counts_for_the_next_process"),
 )
 
 

@@ -92,6 +92,7 @@ CORE_ORDER = (
     "backup",
     "candidate",
     "primary",
+    "standstill",
     "replica",
     "turn",
 )

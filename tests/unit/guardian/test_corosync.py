@@ -124,24 +124,6 @@ def test_every_link_has_an_address() -> None:
     assert reconciler.nodes.addresses == {"n0": "10.0.0.1,10.9.0.1", "n1": "10.0.0.2,10.9.0.2"}
 
 
-def test_new_addresses_are_used_once_food_has_started_again() -> None:
-    """All daemons listen where they did when they started: a link that was removed is not used any more, a new one is
-    not used yet."""
-    reconciler = Reconciler(0.0, 1500, Instance("food", "n0"))
-    first, second, third = (["10.0.0.1", "10.0.0.2"], ["10.9.0.1", "10.9.0.2"], ["10.7.0.1", "10.7.0.2"])
-    run(reconciler, 1.0, links(first, second), {})
-    known = reconciler.nodes.addresses
-    run(reconciler, 7.0, links(first, third), {})
-    assert reconciler.nodes.addresses == known
-    assert "restart food on one node after the other" in reconciler.nodes.moved
-    run(reconciler, 13.0, links(third), {})
-    assert reconciler.nodes.addresses == known
-    assert "disable and enable the clone" in reconciler.nodes.moved
-    run(reconciler, 19.0, links(second), {})
-    assert reconciler.nodes.addresses == {"n0": "10.9.0.1", "n1": "10.9.0.2"}
-    assert not reconciler.nodes.moved
-
-
 def test_host_names_are_looked_up_again() -> None:
     reconciler = Reconciler(0.0, 1500, Instance("food", "n0"))
     run(reconciler, 1.0, node_list("10.0.0.1", "host1"), {"host1": "10.0.0.2"})

@@ -86,7 +86,6 @@ def test_an_address_that_is_added_to_a_name_parts_nobody() -> None:
     running = guardian()
     assert addresses("", running, ahosts=[V4]) == V4
     assert addresses("", running, 2.0 + RESOLVE_AGAIN_S, ahosts=[V6, V4]) == V4
-    assert not running.nodes.moved
     assert addresses("", ahosts=[V6, V4]) == f"{V6},{V4}", "a food that starts now still meets the one that runs"
 
 

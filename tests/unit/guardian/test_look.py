@@ -239,17 +239,15 @@ def kind_of_next(reconciler: Reconciler) -> str:
     return job.kind if job else ""
 
 
-def test_a_new_order_replaces_one_that_hangs() -> None:
+def test_a_look_that_is_under_way_goes_on_with_its_own_beginning() -> None:
     reconciler = new()
-    reconciler.order_look(1, "n2")
-    late = next_look(reconciler)
-    reconciler.order_look(2, "n3")
-    job = next_look(reconciler)
-    assert (job.kind, job.name) == ("get_fencing", "n3")
-    reconciler.done(late, 0, printed("history"), "", 2.0)
-    assert reconciler.outbox.looks == []
-    reconciler.done(job, 0, printed("history"), "", 2.0)
-    assert next_look(reconciler).name == "n3"
+    reconciler.order_look(1, "n2", [1_000, 4])
+    slow = next_look(reconciler)
+    reconciler.order_look(2, "n2", [6_000, 24])
+    reconciler.done(slow, 0, printed("history"), "", 7.0)
+    reconciler.done(next_look(reconciler, "get_node_state"), 0, printed("running"), "", 7.0)
+    reconciler.done(next_look(reconciler, "get_membership"), 0, "", "", 7.0)
+    assert [found["began"] for found in reconciler.outbox.looks] == [[1_000, 4]]
 
 
 def test_a_state_that_is_older_than_the_history_is_not_used() -> None:
@@ -257,6 +255,7 @@ def test_a_state_that_is_older_than_the_history_is_not_used() -> None:
     reconciler.order_look(1, "n2")
     reconciler.done(next_look(reconciler), 0, printed("history"), "", 1.0)
     late = next_look(reconciler, "get_node_state")
+    reconciler.looks.forget()
     reconciler.order_look(2, "n2")
     reconciler.done(next_look(reconciler), 0, printed("history"), "", 1.0)
     reconciler.done(next_look(reconciler, "get_membership"), 0, "", "", 1.0)

@@ -40,7 +40,7 @@ def run(reconciler: Reconciler, now: float, found: dict[str, Any] | None = None,
     """
     done: list[str] = []
     while (job := reconciler.next_job(now)) is not None:
-        done.append(repr(job)[4:-1])
+        done.append(job.kind if job.kind == "get_history" else repr(job)[4:-1])
         usual = True if job.kind == "get_history" else reconciler.score.desired
         end(reconciler, job, now, (found or {}).get(job.kind + job.name, usual), fails=job.kind == fails)
         assert len(done) < 50
@@ -398,9 +398,9 @@ def test_a_stop_kills_the_tool_that_sets_what_is_to_be_deleted() -> None:
     reconciler.order_attributes(5, {"food-state": "in sync"})
     reconciler.order_score(6, 100, "in sync", False, 5.9)
     job = reconciler.next_job(5.9)
-    assert job is not None and job.kind == "set_score" and not reconciler.is_obsolete(job)
+    assert job is not None and job.kind == "set_score" and not reconciler.is_obsolete(job, 5.0)
     reconciler.stop(6.0)
-    assert reconciler.is_obsolete(job)
+    assert reconciler.is_obsolete(job, 5.0)
     reconciler.dropped(job)
     reconciler.daemon_died("exit status 0", 6.0)
     assert not reconciler.stopped(6.0)
@@ -451,7 +451,7 @@ def test_a_report_does_not_outlive_its_cause() -> None:
     reconciler.order_report(7, "another node is primary", 31.0)
     job = begin_report(reconciler, 31.0)
     reconciler.stop(31.1)
-    assert reconciler.is_obsolete(job), "nobody fails what is being stopped"
+    assert reconciler.is_obsolete(job, 5.0), "nobody fails what is being stopped"
     reconciler.dropped(job)
     assert "fail" not in " ".join(run(reconciler, 31.1))
 

@@ -1,0 +1,87 @@
+"""Commits that stand still although the primary lives: since when, why, and whether another member could do better.
+
+Heartbeats and reads are small, and pass where entries do not: a wrong MTU drops only large packets. So contact with a
+majority does not show that writes work. All this decides only about texts and scores; no write depends on it.
+"""
+
+from __future__ import annotations
+
+from food.core.donor import Donor
+from food.core.durable import Durable
+from food.core.peers import Peers
+from food.core.primary import Primary
+
+WRITES_WAIT = "writes wait"  # how every reason begins for which a primary acknowledges nothing
+STILL_MS = 5_000  # without a commit, while an entry waits for one
+HEARD_AFTER_MS = 2_000  # a member that was heard only before that may have died at the beginning
+# If the fault is not this node's, the role would go round in a circle. So each offer takes twice as long as the last.
+OFFER_MS_MAX, FORGET_MS = 600_000, 3_600_000
+STAND_BACK_MS = 10_000  # after the demote. Its log is the longest, so it would have the best score
+
+
+class Standstill:
+    def __init__(self, durable: Durable, peers: Peers, donor: Donor):
+        self._durable, self._peers, self._donor = durable, peers, donor
+        self.why = ""  # empty while commits go on
+        self.explains = False  # `why` says more than that members are silent
+        self.offers = False  # its role, because another member would have a majority without this one
+        self._at: object = None  # the epoch and commit index at which an entry waits
+        self._since_ms = 0
+        self._progress: tuple[object, int] = None, 0  # what the members have of the log or a snapshot, and since when
+        self._offer_ms = STILL_MS
+        self._gave_way_ms: int | None = None
+
+    def tick(self, primary: Primary | None, now_ms: int) -> None:
+        durable = self._durable
+        at = (primary.epoch, durable.commit) if primary and durable.commit < durable.log.last.index else None
+        if at != self._at:
+            self._at, self._since_ms = at, now_ms
+        self.why, self.explains, self.offers = "", False, False
+        if primary and at:
+            self._judge(primary, now_ms)
+
+    def _judge(self, primary: Primary, now_ms: int) -> None:
+        durable, donor = self._durable, self._donor
+        stores = {*durable.voters, *durable.needed_besides} - {durable.store}
+        lacking = [store for store in sorted(stores) if primary.matched(store) <= durable.commit]
+        held = [(primary.matched(store), donor.sent_keys(store)) for store in lacking]
+        if held != self._progress[0] or now_ms == self._since_ms:
+            self._progress = held, now_ms
+        if now_ms - self._since_ms < STILL_MS or not lacking:
+            return
+        since_ms = max(self._since_ms + HEARD_AFTER_MS, now_ms - STILL_MS)
+        heard = [store for store in lacking if self._heard_ms(primary, store) >= since_ms]
+        names, idle_ms = ", ".join(map(self._name, heard or lacking)), now_ms - self._progress[1]
+        self.explains = bool(heard)
+        if not heard:
+            self.why = f"{WRITES_WAIT}: no answer from {names}"
+        elif idle_ms < STILL_MS:
+            self.why = f"{WRITES_WAIT}: {names} must catch up first"
+        else:
+            self.why = f"{WRITES_WAIT}: entries do not reach {names}; check the network's MTU, and the disk there"
+            if self._gave_way_ms is not None and now_ms - self._gave_way_ms >= FORGET_MS:
+                self._offer_ms, self._gave_way_ms = STILL_MS, None
+            self.offers = idle_ms >= self._offer_ms and self._has_successor(now_ms)
+
+    def _heard_ms(self, primary: Primary, store: str) -> int:
+        peer = self._peers.known.get(store)
+        return max(primary.heard_ms(store), peer.asked_ms if peer else 0, self._donor.fetched_ms(store) or 0)
+
+    def _name(self, store: str) -> str:
+        peer, members = self._peers.known.get(store), self._durable.log.members
+        return peer.member.node if peer else members.node_of(store) if members else store
+
+    def _has_successor(self, now_ms: int) -> bool:
+        """Whether Pacemaker may promote a member that has a majority without this one."""
+        answers = (peer.answer for peer in self._peers.recent(now_ms, STILL_MS).values())
+        return any(answer.score is not None and not answer.obstacle and answer.independent for answer in answers)
+
+    def on_demote(self, now_ms: int) -> None:
+        """Also if it was only isolated: where large packets are lost, connections break now and then."""
+        if self._at and now_ms - self._since_ms >= min(STILL_MS, self._durable.environment.isolation_ms):
+            self._gave_way_ms, self._offer_ms = now_ms, min(2 * self._offer_ms, OFFER_MS_MAX)
+
+    def stands_back(self, now_ms: int) -> bool:
+        """Whether this former primary lets another member go first."""
+        lately = self._gave_way_ms is not None and now_ms - self._gave_way_ms < STAND_BACK_MS
+        return lately and self._has_successor(now_ms)

@@ -1,0 +1,31 @@
+"""How long a tool may run before it is killed, and tried again.
+
+With a fixed limit, a machine on which the tools are slower than that would never get an answer. So the limit follows
+the time that they take.
+
+Pure: the time is passed in.
+"""
+
+USUAL_S = 3.0  # the least limit. A tool that runs for longer is overdue, and holds up no other one
+LIMIT_S_MAX = 120.0  # twice the longest timeout of the agent's actions, unless an operator has raised that
+TIMES = 3  # as long as it took last
+
+
+class Patience:
+    def __init__(self) -> None:
+        self._took_s: dict[str, float] = {}  # by kind of job, also if it was killed; halves with each quick run
+        # Of any tool that has worked: the next one is probably as slow. One that hangs says nothing of the others.
+        self._worked_s = 0.0
+
+    def limit_s(self, kind: str) -> float:
+        return min(max(USUAL_S, TIMES * self._took_s.get(kind, 0.0), self.working_s), LIMIT_S_MAX)
+
+    @property
+    def working_s(self) -> float:
+        """What suffices for a tool that works, by those of late."""
+        return min(TIMES * self._worked_s, LIMIT_S_MAX)
+
+    def ended(self, kind: str, took_s: float, *, worked: bool) -> None:
+        self._took_s[kind] = max(took_s, self._took_s.get(kind, 0.0) / 2)
+        if worked:
+            self._worked_s = max(took_s, self._worked_s * 0.8)
