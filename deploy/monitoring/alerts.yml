@@ -14,6 +14,30 @@ groups:
           summary: No node reaches both a primary and a majority, so nothing can be written or read. Or Prometheus reaches no node.
           remedy: "`crm_mon -A1f` shows what each node waits for; TROUBLESHOOTING.md begins with what to do. If food serves, look at the certificates and the firewall."
 
+      - alert: FoodWritesWait
+        expr: max by (job, cluster) (food_trouble{kind="writes"}) == 1
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            A node is primary, but acknowledges no write.
+            {{- range printf "max by (node, why) (food_trouble{kind='writes', job=%q, cluster=%q})" $labels.job $labels.cluster | query }}
+            {{ .Labels.node }}: {{ .Labels.why }}.
+            {{- end }}
+          remedy: Remove the cause that is named. Writes then go on by themselves.
+
+      - alert: FoodTrouble
+        expr: max by (job, cluster) (food_trouble) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            food-state says that something is amiss.
+            {{- range printf "max by (node, why) (food_trouble{job=%q, cluster=%q}) == 1" $labels.job $labels.cluster | query | sortByLabel "node" }}
+            {{ .Labels.node }}: {{ .Labels.why }}.
+            {{- end }}
+          remedy: "handbook/monitoring.md explains each text, and `foodctl doctor` names a command where there is one."
+
       - alert: FoodTwoPrimaries
         expr: count by (job, cluster) (food_primary == 1) > 1
         for: 1m

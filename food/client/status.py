@@ -14,6 +14,16 @@ from typing import Any, NamedTuple
 AT_MS_MAX = 253_402_300_800_000  # the year 10000: no calendar goes beyond
 
 
+WRITES = "writes"  # the kind of trouble of a primary that acknowledges nothing
+
+
+class Trouble(NamedTuple):
+    """Something that is amiss by a node's food-state. deploy/handbook/monitoring.md lists the kinds."""
+
+    kind: str
+    text: str
+
+
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
     """One store, as the answering node sees it. A node whose disk was replaced has two of them for a while."""
@@ -34,6 +44,7 @@ class MemberStatus:
     received: Mapping[str, Any] = field(default_factory=dict)  # all fields as they came, for JSON output
     renamed_to: str | None = None  # `node` is its name in the member list, and this is what the node is called now
     advice: str = ""  # only in `NodeStatus.stores`: how to bring a renamed node's new name into the member list
+    troubles: tuple[Trouble, ...] = ()
 
     @property
     def in_sync(self) -> bool:
@@ -117,6 +128,16 @@ class NodeStatus:
                 merged = replace(listed, node=present.node, endpoint=present.endpoint, renamed_to=None, advice=advice)
                 rows[present.node, present.store] = merged
         return list(rows.values())
+
+    @property
+    def troubles(self) -> dict[str, tuple[Trouble, ...]]:
+        """By node: this one's, and those of the nodes that answer it."""
+        return {member.node: member.troubles for member in self.stores if member.troubles}
+
+    @property
+    def writes_wait(self) -> str:
+        """Why the primary that this node is, or follows, acknowledges nothing; "" if it does."""
+        return dict(self.troubles.get(self.primary_node or "", ())).get(WRITES, "")
 
     @property
     def reaches_primary(self) -> bool:
@@ -237,6 +258,7 @@ def _member(row: dict[Any, Any]) -> MemberStatus:
         away=row.get("away") is True,
         received=row,
         renamed_to=_text(row.get("renamed_to")),
+        troubles=tuple(Trouble(*one) for one in _list(row.get("troubles")) if [*map(type, _list(one))] == [str, str]),
     )
 
 
@@ -249,7 +271,7 @@ def _texts(value: Any) -> dict[str, str]:
 
 
 def _list(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else []
+    return [*value] if isinstance(value, list | tuple) else []
 
 
 def _timed(value: Any) -> tuple[int, float] | None:
@@ -288,6 +310,14 @@ class Status:
     @property
     def primary(self) -> NodeStatus | None:
         return self.nodes.get(self.leader or "")
+
+    @property
+    def troubles(self) -> dict[str, tuple[Trouble, ...]]:
+        """By node, of all that were asked or answer one that was. Each knows its own best."""
+        nodes = self.nodes.values()
+        told = {name: troubles for node in nodes for name, troubles in node.troubles.items()}
+        told |= {node.node: node.troubles.get(node.node, ()) for node in nodes if node.node}
+        return {name: told[name] for name in sorted(told) if told[name]}
 
     @property
     def best_informed(self) -> NodeStatus | None:

@@ -302,6 +302,8 @@ class Daemon:
 
     def _change_nodes(self, nodes: dict[str, str]) -> None:
         self._addresses |= nodes
+        errors = self._transport.set_links(self._settings.get("address") or self._addresses[self._node])
+        self._orders.links = "; ".join(f"{error}, and restart food here" for error in errors)
         self.replica.environment = self.replica.environment._replace(nodes=tuple(sorted(nodes)))
         self._update_addresses()
         self._logger.notice(f"the cluster's nodes are now {', '.join(sorted(nodes))}")
@@ -340,6 +342,8 @@ class Daemon:
             self._logger.notice("there is space again: all writes are taken")
         no_space = f"no space: {text}: make room there, or delete keys" if space.low else ""
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
+        inodes = f"hardly any inodes are left for {self._data_dir}: delete files there, or food may not start again"
+        self._orders.inodes = inodes if space.few_inodes else ""
         self._check_memory()
         if more_bytes > CALM_BYTES_MAX or self._ceiling.size is not None:
             self._ticks.stir()

@@ -62,6 +62,7 @@ SAVE_BYTES_MIN = 8 * 1024  # even the smallest save adds a page or two to the wr
 RESERVE_BYTES = 256 * 1024 * 1024
 RESERVE_PART = 8  # on a small file system the reserve is this part of it
 # Writes resume a little above the reserve, so that they do not stop and start all the time.
+INODES_MIN = 64  # a start makes a few files, and the history one now and then
 RESERVE_HYSTERESIS = 17 / 16
 HISTORY_RESERVES = 2  # the history's files give way once less than so many times the reserve is left
 
@@ -85,6 +86,7 @@ class Space(NamedTuple):
     left_bytes: int
     reserve_bytes: int
     low: bool  # only what frees space may be written
+    few_inodes: bool = False  # hardly any more files can be made
 
 
 @dataclass(slots=True)
@@ -426,7 +428,7 @@ class Store:
         left += self.history.make_room(HISTORY_RESERVES * reserve - left)
         low = left < (reserve * RESERVE_HYSTERESIS if self._db.low_on_space else reserve)
         self._db.low_on_space = low
-        return Space(left, reserve, low)
+        return Space(left, reserve, low, found.f_files > 0 and found.f_favail < INODES_MIN)  # btrfs has 0 of 0
 
     def close(self) -> None:
         self._db.close()

@@ -14,7 +14,7 @@ FILES_REMEDY = "raise the limit of open files"
 # By SQLite's error name (SQLITE_IOERR_READ is found as SQLITE_IOERR) or the system's.
 REMEDIES = {
     "SQLITE_BUSY": "another process has it open",
-    "SQLITE_CANTOPEN": DIRECTORY_REMEDY,
+    "SQLITE_CANTOPEN": f"{DIRECTORY_REMEDY}, with free inodes (df -i)",
     "SQLITE_CORRUPT": DISK_REMEDY,
     "SQLITE_FULL": "make room",
     "SQLITE_READONLY": DISK_REMEDY,

@@ -237,6 +237,27 @@ class Transport:
         except (OSError, zmq.ZMQError) as error:
             raise CannotListen(f"cannot listen on {path}: {error}; the run directory must be writable") from None
 
+    def set_links(self, address: str) -> list[str]:
+        """This node's addresses have changed. Returns what went wrong, and never waits.
+
+        It goes on listening on the former ones, because the other nodes learn of the change at other moments.
+        """
+        links, errors = address.split(","), []
+        self.endpoint = f"{_bracketed(links[0])}:{self._port + 2}"
+        self._unchecked |= {self.peers, self.clients}
+        for link in (link for link in links if link not in self._links):
+            serves_clients = link in (*self._own_addresses, *self._client_addresses)
+            try:
+                for offset, socket in enumerate((self._publisher, self.peers, self.clients)[: 3 - serves_clients]):
+                    _bind_ahead(socket, link, self._port + offset)
+            except (zmq.ZMQError, OSError) as error:
+                errors.append(_bind_error(link, self._port + offset, error))
+                continue
+            self._links.append(link)
+            self._own_addresses = [*dict.fromkeys([*self._own_addresses, link])]
+            self._client_addresses.discard(link)
+        return errors
+
     def set_client_addresses(self, addresses: Sequence[str]) -> list[str]:
         """Listens for clients on these addresses as well, and no longer on earlier ones. Returns what went wrong.
 

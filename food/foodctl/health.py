@@ -8,10 +8,10 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from food.client.client import Client
-from food.client.errors import FoodError, Refused, Unavailable
+from food.client.errors import FoodError, PermissionDenied, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
-from food.foodctl.status_text import failover_obstacles, lack_of_room, members_of, unfinished_import
+from food.foodctl.status_text import failover_obstacles, further_troubles, lack_of_room, members_of, unfinished_import
 from food.shared.x509 import DAY_S, day
 
 OK, WARNING, CRITICAL, UNKNOWN = range(4)  # the exit codes that Nagios and its successors expect
@@ -44,6 +44,8 @@ def probe(connect: Callable[[], Client]) -> Health:
                 client.get(READ_KEY)
             except Unavailable as error:
                 unserved = str(error)
+            except PermissionDenied:
+                pass  # a majority has confirmed that answer, too
             except Refused as error:
                 if error.reason != "importing":
                     raise
@@ -80,7 +82,7 @@ def judge(status: Status) -> Health:
     text = "; ".join([text, *(f"{_name(node.node)}: {printable(node.no_space)}" for node in full)])
     text = "; ".join([text, *(printable(member.advice) for member in voters if member.advice)])
     obstacles = failover_obstacles(primary)
-    text = "; ".join([text, *obstacles])
+    text = "; ".join([text, *further_troubles(status), *obstacles])
     if primary.failover_ready is not None:
         figures["failover_ready"] = int(primary.failover_ready)
     usage, tight = primary.usage, ""
@@ -91,9 +93,10 @@ def judge(status: Status) -> Health:
     certificates = _certificates(status, time.time())
     text, figures = "; ".join(filter(None, [text, certificates.text])), {**figures, **certificates.figures}
     text = "; ".join(filter(None, [text, unfinished_import(primary)]))
-    if primary.no_space or (usage and usage.full) or primary.importing:
+    if primary.no_space or (usage and usage.full) or primary.importing or primary.writes_wait:
         return Health(CRITICAL, text, figures)
-    return Health(max(WARNING if late or away or full or obstacles or tight else OK, certificates.level), text, figures)
+    amiss = late or away or full or obstacles or tight or status.troubles
+    return Health(max(WARNING if amiss else OK, certificates.level), text, figures)
 
 
 def _certificates(status: Status, now: float) -> Health:
@@ -111,7 +114,9 @@ def _certificates(status: Status, now: float) -> Health:
 
 def _without_primary(status: Status) -> Health:
     if status.nodes:
-        reasons = (f"{_name(node.node)}: {printable(node.why or '?')}" for node in status.nodes.values())
+        reasons = [f"{_name(node.node)}: {printable(node.why or '?')}" for node in status.nodes.values()]
+        told = "; ".join(reasons)
+        reasons += [text for text in further_troubles(status) if text.partition(": ")[2] not in told]
         return Health(CRITICAL, f"nobody is primary; {'; '.join(reasons)}")
     if status.failed:  # for example a wrong key: that says nothing about food
         return Health(UNKNOWN, "; ".join(f"{endpoint}: {why}" for endpoint, why in status.failed.items()))

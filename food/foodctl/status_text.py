@@ -37,6 +37,7 @@ def describe(status: Status) -> str:
         parts.append(table(head, [_member_row(member) for member in members]))
     if unfinished := unfinished_import(status.best_informed):
         parts.append(f"Import: {unfinished}.")
+    parts.append("\n".join(f"{text}." for text in further_troubles(status)))
     parts.append(_size(status.best_informed))
     parts.append(_failover(status.primary))
     parts.append("\n".join(_unanswered(status)))
@@ -123,6 +124,23 @@ def members_of(status: Status) -> list[MemberStatus]:
             last=row.last if node.last is None else node.last,
         )
     return [rows[key] for key in sorted(rows)]
+
+
+def further_troubles(status: Status) -> list[str]:
+    """What the nodes' food-state tells, but for what the status has in more detail."""
+    primary, asked = status.primary, {node.node for node in status.nodes.values()}
+    known = {(node, "space") for node in asked}
+    if primary:
+        known |= {(primary.node, "import")}
+        known |= {(primary.node, "quota")} if primary.usage and lack_of_room(primary.usage) else set()
+        amiss = (member.away or member.advice or (member.voting and not member.in_sync) for member in primary.stores)
+        known |= {(primary.node, "members")} if any(amiss) else set()
+    return [
+        f"{_name(node)}: {printable(trouble.text, OBSTACLE_CHARS_MAX)}"
+        for node, troubles in status.troubles.items()
+        for trouble in troubles
+        if (node, trouble.kind) not in known
+    ]
 
 
 def failover_obstacles(primary: NodeStatus) -> list[str]:

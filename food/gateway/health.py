@@ -39,7 +39,8 @@ def page(identity: Identity, path: str, query: str) -> Response:
     options = parse_qs(query, keep_blank_values=True)
     excluded = options.get("exclude", ())  # alarms, or checks, that the client does not care about
     if path == "/health":
-        fault = _fault(identity, LOCAL if options.get("serializable") == ["true"] else CLUSTER)
+        local = options.get("serializable") == ["true"]
+        fault = _fault(identity, LOCAL) if local else _fault(identity, CLUSTER) or identity.status.writes_wait
         if lacks_space(identity.status) and "NOSPACE" not in excluded:
             fault = "ALARM NOSPACE"
         found = {"health": "false", "reason": fault} if fault else {"health": "true"}

@@ -56,6 +56,7 @@ class Metrics:
         yield from admission(self.refusals, self.expiries)
         yield from counters(self._identity.status)
         yield from failover_obstacles(self._identity.status)
+        yield troubles(self._identity.status)
 
 
 def admission(refusals: Mapping[str, int], expiries: Mapping[str, tuple[int, int]]) -> Iterator[Metric]:
@@ -80,6 +81,19 @@ def failover_obstacles(status: NodeStatus) -> Iterator[Metric]:
         for node, why in status.failover.items():
             blocked.add_metric([node, why], bool(why))
         yield blocked
+
+
+def troubles(status: NodeStatus) -> Metric:
+    """Of all nodes that answer this one, because a node's own gateway may be down."""
+    found = GaugeMetricFamily(
+        "food_trouble", "What is amiss by the food-state of `node`", labels=["node", "kind", "why"]
+    )
+    for member in status.stores:
+        for kind, text in dict.fromkeys(member.troubles):
+            found.add_metric([member.node, kind, text], 1)
+        if member.answers and not member.troubles:
+            found.add_metric([member.node, "", ""], 0)
+    return found
 
 
 def counters(status: NodeStatus) -> Iterator[Metric]:

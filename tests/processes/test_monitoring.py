@@ -41,6 +41,7 @@ HEALTHY = {
     "food_members_differing": "0x40",
     "food_alone": "0x40",
     "food_failover_ready": "1x40",
+    'food_trouble{node="n1"}': "0x40",
     "food_no_space": "0x40",
     "food_size_bytes": "79x40",
     "food_quota_bytes": "100x40",
@@ -55,6 +56,8 @@ HEALTHY = {
 }
 CAUSES = {
     "FoodNobodyServes": {"food_primary_known": "0x40"},
+    "FoodWritesWait": {'food_trouble{kind="writes"}': "_x28 1x12"},
+    "FoodTrouble": {'food_trouble{kind="guardian"}': "1x40"},
     "FoodNodeDown": {"food_up": "0x40"},
     "FoodFailed": {"food_failures_total": "2x20 3x20"},
     "FoodOnOneDisk": {"food_alone": "1x40"},

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from food.client.errors import Unavailable
+from food.client.errors import PermissionDenied, Unavailable
 from food.client.status import Status
 from food.foodctl.health import CRITICAL, OK, UNKNOWN, WARNING, judge, probe, summary
 from food.foodctl.status_text import describe
@@ -55,12 +55,16 @@ def test_each_status_has_its_level(status: Status, level: int, text: str) -> Non
     assert judge(status)[:2] == (level, text)
 
 
-def test_a_primary_that_answers_no_read_is_critical_whatever_it_says_of_itself() -> None:
+@pytest.mark.parametrize(
+    ("error", "level", "end"),
+    [(Unavailable("no majority"), CRITICAL, "; but no majority"), (PermissionDenied(""), OK, "")],
+)
+def test_the_read_must_be_answered_but_needs_no_role(error: Exception, level: int, end: str) -> None:
     def get(key: bytes) -> None:
-        raise Unavailable("no majority")
+        raise error
 
     client = SimpleNamespace(get=get, status=lambda: primary(ITSELF, member("n2")))
-    assert probe(lambda: nullcontext(client))[:2] == (CRITICAL, "n1 is primary, 2 of 2 in sync; but no majority")
+    assert probe(lambda: nullcontext(client))[:2] == (level, f"n1 is primary, 2 of 2 in sync{end}")
 
 
 def test_a_silent_node_is_not_listed_with_its_last_words() -> None:
