@@ -1,8 +1,9 @@
 """`food install`: makes a node of this machine. deploy/install and deploy/package run the same code.
 
-files.py    which file goes where
-python.py   whether a Python can run food
-node.py     what else a node needs: the user, the data directory, systemd
+files.py        which file goes where
+agent_front.py  what is put in front of the agent
+python.py       whether a Python can run food
+node.py         what else a node needs: the user, the data directory, systemd
 
 The installed food is a copy, also of one that pip has installed. So agent, guardian and daemon always change together,
 and `pip install --upgrade` or `pip uninstall` cannot take food away from under Pacemaker.

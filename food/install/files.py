@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from food import __version__
 from food.install import Refused
+from food.install.agent_front import with_front
 
 HERE = Path(__file__).resolve().parent
 PACKAGE = HERE.parent
@@ -82,7 +83,7 @@ def put(root: Path, layout: Layout, python: str, version: str) -> None:
     for place, text in texts.items():
         text = text.replace(f"{LOCAL.prefix}/bin/food", f"{layout.prefix}/bin/food")
         if place == AGENT:
-            text = first_line + _assigned(text.partition("\n")[2], "VERSION", version)
+            text = with_front(_assigned(text.partition("\n")[2], "VERSION", version), python)
         _replace(_below(root, place), text, 0o755 if place == AGENT else 0o644)
 
 

@@ -61,7 +61,8 @@ def test_a_staging_root_gets_all_files_and_a_second_installation_leaves_nothing_
     assert all(path.stat().st_mode & 0o026 == 0o004 for path in (library / "food").rglob("*"))
     assert [*library.glob("food/guardian/__pycache__/guardian.*.pyc")]
     agent = tmp_path / files.AGENT[1:]
-    for program in (agent, tmp_path / "usr/local/bin/food", tmp_path / "usr/local/bin/foodctl"):
+    assert f"exec {sys.executable} -Es " in agent.read_text() and agent.stat().st_mode & 0o777 == 0o755
+    for program in (tmp_path / "usr/local/bin/food", tmp_path / "usr/local/bin/foodctl"):
         assert program.read_text().startswith(f"#!{sys.executable} -Es\n") and program.stat().st_mode & 0o777 == 0o755
     assert f'version="{files.version()}"' in subprocess.check_output([agent, "meta-data"], text=True)
 
@@ -76,8 +77,47 @@ def test_a_package_gets_a_distributions_paths(tmp_path):
     assert not (tmp_path / "usr/local").exists() and not [*tmp_path.rglob("*.pyc")]
     assert '__version__ = "7+8"' in (tmp_path / "usr/lib/site/food/__init__.py").read_text()
     agent = (tmp_path / files.AGENT[1:]).read_text()
-    assert agent.startswith("#!/usr/bin/python3.99 -Es\n") and '"/usr/bin/food"' in agent and '"7+8"' in agent
+    assert "exec /usr/bin/python3.99 -Es " in agent and '"/usr/bin/food"' in agent and '"7+8"' in agent
     assert (tmp_path / "usr/lib/sysusers.d/food.conf").exists()
+
+
+def installed_agent(tmp_path, python=sys.executable):
+    assert main(["--root", str(tmp_path), "--site", "/usr/lib/site", "--python", python]) == 0
+    return tmp_path / files.AGENT[1:]
+
+
+def test_the_installed_agent_gives_its_metadata_without_python(tmp_path):
+    """A cleanup that comes while Pacemaker waits for it ends the controller, so that has to be short."""
+    agent = installed_agent(tmp_path, "/nowhere/python3")
+    assert subprocess.check_output([agent, "meta-data"]) == subprocess.check_output(
+        [sys.executable, AGENT, "meta-data"]
+    )
+    subprocess.run(["sh", "-n", agent], check=True)
+
+
+def test_the_installed_agent_is_compiled_once_and_works_without_that_copy(tmp_path):
+    agent, run = installed_agent(tmp_path), tmp_path / "run"
+    (tmp_path / "fcntl.py").write_text("raise SystemExit('imported from the current directory')")
+
+    def monitor():
+        environment = {"OCF_RESOURCE_INSTANCE": "food", "FOOD_RUN_DIR": str(run)}
+        return subprocess.run([agent, "monitor"], env=environment, cwd=tmp_path, check=False).returncode
+
+    assert monitor() == 7 and not run.exists(), "the guardian makes it, with the right mode"
+    run.mkdir()
+    assert monitor() == 7
+    (copy,) = run.rglob("*.pyc")
+    written = copy.stat()
+    assert monitor() == 7 and os.path.samestat(written, copy.stat())
+    for size in (1000, 3):
+        os.truncate(copy, size)
+        assert monitor() == 7
+    agent.write_text(agent.read_text().replace("    return NOT_RUNNING\n", "    return 77\n"))
+    assert monitor() == 77, "an upgrade"
+    if os.geteuid() == 0:
+        copy.unlink()
+        os.chown(run, 12345, 12345)
+        assert monitor() == 77 and not copy.exists(), "root would run that user's code"
 
 
 @pytest.mark.parametrize(
