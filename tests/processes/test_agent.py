@@ -167,6 +167,37 @@ def test_monitor_of_a_daemon_that_does_not_answer_ends_in_time(node: AgentNode) 
     assert "did not answer monitor within 1.5 s" in node.reason
 
 
+def test_the_time_before_the_agents_first_line_counts(node: AgentNode) -> None:
+    """A slow start of Python would let Pacemaker's timeout come first, which shows no reason."""
+    program = (
+        f"import runpy, time; time.sleep(0.3); print(time.monotonic() - runpy.run_path({str(AGENT)!r})['BEGAN_S'])"
+    )
+    assert float(subprocess.check_output([*PYTHON, "-c", program])) >= 0.3
+
+
+def test_a_start_gives_a_slow_daemon_more_time_with_each_request(node: AgentNode) -> None:
+    node.run_dir.mkdir(parents=True)
+    node.replies(monitor=None)
+
+    def given_ms() -> list[int]:
+        asked = node.asked("monitor") if (node.run_dir / "asked").exists() else []
+        return [msgpack.unpackb(frame)["timeout_ms"] for frame in asked]
+
+    with subprocess.Popen([*node.program, "start"], env=node.environment) as start:
+        eventually("a request", given_ms)
+        node.replies()
+        assert start.wait(PATIENCE_S) == 0
+    assert given_ms()[-1] >= 2 * given_ms()[0]
+
+
+def test_a_long_answer_is_read_and_an_endless_one_is_not(node: AgentNode) -> None:
+    assert node("start") == 0
+    node.replies(monitor=role(1, "x" * 60_000))
+    assert node("monitor") == 1 and node.reason == "x" * 60_000
+    node.replies(monitor=role(0, "x" * 70_000))
+    assert node("monitor") == 1 and "not understood" in node.reason
+
+
 def test_an_answer_that_is_not_understood_is_an_error(node: AgentNode) -> None:
     assert node("start") == 0
     for frame in ("", "c1", "80", "a178", "81a27263a178", "82a2726300a6726561736f6ec0"):
@@ -423,7 +454,7 @@ def test_an_unexpected_error_is_exit_code_1_with_a_reason(node: AgentNode) -> No
     lock = locks.take(str(deep / "food" / locks.DAEMON_LOCK))  # the path is too long for a socket
     assert node("monitor", FOOD_RUN_DIR=str(deep)) == 1
     os.close(lock)
-    assert "agent, monitor: ZMQError" in node.reason
+    assert "agent, monitor: OSError: AF_UNIX path too long" in node.reason
 
 
 def test_metadata_is_complete(node: AgentNode) -> None:
@@ -497,8 +528,8 @@ def test_the_agent_stands_alone() -> None:
 
 
 @only_long
-def test_a_monitor_costs_little_more_than_its_imports(node: AgentNode) -> None:
-    """The whole process, in turn with `python -c "import zmq, msgpack"`: at most 1.6 times as long."""
+def test_a_monitor_costs_less_than_the_import_of_pyzmq(node: AgentNode) -> None:
+    """The whole process, in turn with `python -c "import zmq, msgpack"`: no longer, although it is compiled first."""
     assert node("start") == 0
     ours: list[float] = []
     imports: list[float] = []
@@ -511,4 +542,4 @@ def test_a_monitor_costs_little_more_than_its_imports(node: AgentNode) -> None:
             subprocess.run(argv, env=node.environment, check=True, capture_output=True)
             after = resource.getrusage(resource.RUSAGE_CHILDREN)
             times.append(after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime)
-    assert statistics.median(ours) <= 1.6 * statistics.median(imports)
+    assert statistics.median(ours) <= statistics.median(imports)
