@@ -18,6 +18,7 @@ from food.core.promotion_score import SCORE_IN_SYNC
 from food.core.replica import Replica
 from food.daemon.guardian_orders import GuardianOrders
 from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.hand_over import HandOver
 from food.daemon.status import summary
 from food.shared.codec import REQUEST_ITEMS_MAX, BadFrame, pack, shown, unpack
 
@@ -31,6 +32,7 @@ TIMEOUT_MS_MAX = 24 * 3600 * 1000
 PENDING_MAX = 16  # Pacemaker asks for one action at a time
 # Parts of an action's timeout:
 PROMOTE_SHARE = 0.8  # for the promotion itself; the rest is for writing the score, or for giving up in good order
+HAND_OVER_SHARE = 0.6  # for taking the other one of two members back in before a demote; writes go on meanwhile
 DRAIN_SHARE = 0.2  # for writes in flight when a primary is demoted
 ANSWER_SHARE = 0.95  # after this the agent gets an answer in any case, before Pacemaker kills it
 DRAIN_MS_MAX = 2_000
@@ -120,13 +122,31 @@ class AgentRequests:
             answer(request.reply, OCF_NOT_RUNNING, NOT_ADOPTED)
             return
         self._log("notice", f"promote {request.ordered}")
+        for action in self._pending:
+            if isinstance(action, Demote):  # the later order counts
+                action.hand_over = None
         self.replica.promote(now_ms, now_ms + int(request.timeout_ms * PROMOTE_SHARE), time.time_ns() // 1_000_000)
         self._pending.append(Promote(request, now_ms))
 
     def _demote(self, request: Request, now_ms: int) -> None:
         self._log("notice", f"demote {request.ordered}")
-        self._step_down(request, now_ms)
-        self._pending.append(Demote(request, now_ms))
+        demote = Demote(request, now_ms, HandOver(self.replica, now_ms))
+        self._pending.append(demote)
+        if node := self._step_down_if_due(demote, now_ms):
+            self._log("notice", f"demote: serving until {node} can take over")
+
+    def _step_down_if_due(self, demote: Demote, now_ms: int) -> str:
+        """Returns the node that the demote still waits for, or ""."""
+        if demote.hand_over is None:
+            return ""
+        node = demote.hand_over.waits_for(now_ms)
+        if node and now_ms < demote.step_down_ms:
+            return node
+        if node:
+            self._log("warning", f"demote: {node} cannot take over yet, and the time is up")
+        demote.hand_over = None
+        self._step_down(demote.request, now_ms)
+        return ""
 
     def _step_down(self, request: Request, now_ms: int) -> None:
         self.replica.demote(now_ms, min(int(request.timeout_ms * DRAIN_SHARE), DRAIN_MS_MAX))
@@ -225,6 +245,8 @@ class AgentRequests:
         self._pending = [action for action in self._pending if not self._answered(action, now_ms)]
 
     def _answered(self, action: PendingAction, now_ms: int) -> bool:
+        if isinstance(action, Demote) and self._step_down_if_due(action, now_ms):
+            return False
         outcome = action.outcome(self, late=now_ms >= action.deadline_ms)
         if outcome is None:
             return False
@@ -261,7 +283,13 @@ class Promote(PendingAction):
 
 
 class Demote(PendingAction):
-    """Waits for the score for the same reason."""
+    """Waits for the score for the same reason. Before that, it may wait for a successor."""
+
+    def __init__(self, request: Request, now_ms: int, hand_over: HandOver):
+        super().__init__(request, now_ms)
+        self.request = request
+        self.hand_over: HandOver | None = hand_over  # None once that wait is over
+        self.step_down_ms = now_ms + int(request.timeout_ms * HAND_OVER_SHARE)
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
         demoted = agent.replica.role == "backup" and agent.orders.score_written

@@ -19,9 +19,10 @@ from food.core.pair import Look, Process
 from food.core.ready import Save
 from food.core.replica import HAND_OVER_MS, Replica
 from food.core.state_machine import Result
-from food.daemon.agent_requests import DRAIN_MS_MAX, PENDING_MAX, PROMOTE_SHARE, AgentRequests
+from food.daemon.agent_requests import DRAIN_MS_MAX, HAND_OVER_SHARE, PENDING_MAX, PROMOTE_SHARE, AgentRequests
 from food.daemon.guardian_orders import ATTRIBUTE_QUIET_MS, FAIL_AGAIN_MS, ROLE_MOVE_MS, GuardianOrders
 from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.hand_over import HandOver
 from food.shared.codec import pack, unpack
 
 GOLDEN = json.loads((Path(__file__).parents[2] / "support/agent_requests.json").read_text())
@@ -615,3 +616,22 @@ def test_a_release_that_the_guardian_does_not_carry_out_is_an_error(outside: Nod
 def test_a_daemon_started_by_pacemaker_is_neither_adopted_nor_released(node: Node) -> None:
     for action in ("adopt", "release"):
         assert node.request(action, settings={})[0]["rc"] == 2
+
+
+@pytest.mark.parametrize("ends", ["ready", "late", "promoted"])
+def test_a_demote_serves_until_the_successor_is_ready_but_not_for_ever(
+    primary: Node, monkeypatch: pytest.MonkeyPatch, ends: str
+) -> None:
+    monkeypatch.setattr(HandOver, "waits_for", lambda *_: "n2")
+    reply = primary.request("demote")
+    primary.wait_ms(int(10_000 * HAND_OVER_SHARE) - 500)
+    assert not reply and primary.replica.primary and not primary.replica.primary.draining
+    if ends == "ready":
+        monkeypatch.setattr(HandOver, "waits_for", lambda *_: "")
+    elif ends == "promoted":
+        primary.request("promote")
+    primary.wait_ms(400 if ends == "ready" else 900)
+    assert primary.replica.role == ("primary" if ends == "promoted" else "backup")
+    assert any("the time is up" in line for line in primary.log) == (ends == "late")
+    primary.wait_ms(HAND_OVER_MS)
+    assert ends == "promoted" or reply[0]["rc"] == 0
