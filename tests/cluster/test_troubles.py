@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import re
 import signal
-import subprocess
 import time
 from collections.abc import Iterator
 
@@ -274,29 +273,3 @@ def test_crm_mon_shows_why_food_reported_a_failure_and_the_next_failover_works(l
     cluster.lab.kill(dc)
     cluster.wait_alone(backup)
     wait_served(cluster, load)
-
-
-def test_a_cleanup_ends_the_wait_for_a_monitor_that_failed_at_its_first_run(loaded):
-    """Pacemaker leaves such a monitor in the CIB as pending, and in some versions --wait waits for it."""
-    cluster, _, primary, _ = loaded
-    pending = ["cibadmin", "--query", "--xpath", "//lrm_rsc_op[@rc-code='193'][@operation='monitor']"]
-    cluster.operator("pcs", "resource", "unmanage", CLONE)  # so that new monitors come before the restart
-    cluster.operator("pcs", "resource", "update", RESOURCE, "etcd_port=2379")
-    try:
-        cluster.wait(lambda: any("must restart" in one.reason for one in cluster.failures()), "the failed monitor")
-        cluster.operator("pcs", "resource", "ban", CLONE, primary, "--promoted")  # else that monitor would run again
-        cluster.operator("pcs", "resource", "manage", CLONE)
-        cluster.wait_primary_not(primary)
-        cluster.settle()
-        assert cluster.lab.run(primary, pending, check=False).returncode == 0
-        with cluster.lab.popen(primary, ["crm_resource", "--wait", "--timeout=600s"]) as waiting:
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                waiting.wait(10)
-            print("--wait", "hangs" if waiting.poll() is None else "has ended")
-            cluster.operator("pcs", "resource", "cleanup", RESOURCE)
-            assert waiting.wait() == 0
-        cluster.wait(lambda: cluster.lab.run(primary, pending, check=False).returncode, "no pending monitor")
-    finally:
-        cluster.operator("pcs", "resource", "manage", CLONE)
-        cluster.operator("pcs", "resource", "clear", CLONE)
-        cluster.operator("pcs", "resource", "update", RESOURCE, "etcd_port=")

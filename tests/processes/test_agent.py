@@ -149,15 +149,6 @@ def test_a_monitor_fails_a_dead_primary_whose_role_did_not_move(node: AgentNode)
     assert "killed by signal 9" in node.reason
 
 
-def test_an_instance_that_was_not_restarted_for_new_parameters_is_found_by_its_monitor(node: AgentNode) -> None:
-    assert node("start", OCF_RESKEY_port="9300") == 0
-    changed = {"OCF_RESKEY_CRM_meta_interval": "10000", "OCF_RESKEY_port": "9400", "OCF_RESKEY_watchdog_ms": "2000"}
-    assert node("monitor", **changed) == 1
-    assert "it still runs with --port 9300" in node.reason
-    assert node("monitor", **{**changed, "OCF_RESKEY_port": "9300"}) == 0, "watchdog_ms needs no restart"
-    assert node("monitor", OCF_RESKEY_port="abc") == 0, "a probe looks at no parameter"
-
-
 def test_monitor_of_a_daemon_that_does_not_answer_ends_in_time(node: AgentNode) -> None:
     assert node("start") == 0
     node.replies(monitor=None)

@@ -4,6 +4,7 @@ The guardian starts it because the parameter `daemon` names it. These files are 
 say      from the test: JSON packets for the guardian, one a line, sent as soon as they are appended
 last     from the test: packets to send when it is asked to end
 replies  from the test: a JSON object with the reply to each action of the agent
+loading  from the test: while it is there, the daemon does not come up
 heard    for the test: the guardian's packets
 asked    for the test: the agent's requests, in hex
 """
@@ -14,6 +15,7 @@ import select
 import signal
 import socket
 import sys
+import time
 from pathlib import Path
 from typing import Any, TextIO
 
@@ -38,6 +40,8 @@ def main() -> None:
         return
     run_dir = Path(json.loads(hello)["hello"]["settings"]["run_dir"])
     last = run_dir / "last"
+    while (run_dir / "loading").exists():
+        time.sleep(BEAT_S)
     heard, asked = (run_dir / "heard").open("ab", 0), (run_dir / "asked").open("a", 1)
     heard.write(hello + b"\n")
     control = None

@@ -5,6 +5,7 @@ calls           one line for each call
 score           the promotion score of node n1; score.NODE is another node's
 floor           its permanent promotion score; floor.NODE is another node's
 attribute.NAME  a node attribute of n1; attribute.NAME.NODE is another node's
+output.TOOL     what that tool prints first
 hang.TOOL       makes that tool hang; slow.TOOL makes it take 1.2 s; fail.TOOL makes it fail with the file's text
 """
 
@@ -19,6 +20,7 @@ echo "$tool $*" >>calls
 [ ! -e "hang.$tool" ] || exec sleep 300
 [ ! -e "slow.$tool" ] || sleep 1.2
 if [ -e "fail.$tool" ]; then cat "fail.$tool" >&2; exit 1; fi
+[ ! -e "output.$tool" ] || cat "output.$tool"
 action= name= node= value= file=score
 while [ $# -gt 0 ]; do
     case $1 in

@@ -1,0 +1,113 @@
+"""The agent restarts a backup for new parameters where Pacemaker leaves that out."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.agent_node import AgentNode
+from support.marks import only_long
+from support.waiting import HOUR_S, PATIENCE_S, eventually
+
+from food.guardian import locks
+
+NEW = {"OCF_RESKEY_port": "9400"}
+MONITOR = {"OCF_RESKEY_CRM_meta_interval": "11000", **NEW}
+START_MS = str(1000 * HOUR_S)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[AgentNode]:
+    found = AgentNode(tmp_path)
+    assert found("start", OCF_RESKEY_port="9300", OCF_RESKEY_CRM_meta_timeout=START_MS) == 0
+    yield found
+    assert found("stop") == 0
+    assert not found.pid("restart.lock") and not found.pid(locks.GUARDIAN_LOCK)
+
+
+def of_guardian(node: AgentNode, name: str) -> list[str]:
+    try:
+        return Path(f"/proc/{node.pid(locks.GUARDIAN_LOCK)}/{name}").read_text().split("\0")
+    except OSError:
+        return []
+
+
+def wait_restarted(node: AgentNode) -> None:
+    eventually("the restart's end", lambda: node.pid("restart.lock") is None)
+    assert "9400" in of_guardian(node, "cmdline")
+    assert node("monitor", **MONITOR) == 0
+
+
+def test_a_demote_restarts_in_order_and_the_store_has_the_time_of_a_start_to_load(node: AgentNode) -> None:
+    old = node.pid(locks.GUARDIAN_LOCK)
+    node.say({"order": 1, "score": 100, "why": "test"})
+    eventually("score", lambda: node.tools.score == "100")
+    (node.run_dir / "loading").touch()
+    assert node("demote", **NEW) == 0
+    assert node.pid(locks.GUARDIAN_LOCK) != old and node.tools.score is None, "or Pacemaker would promote it now"
+    eventually("the new guardian", lambda: "9400" in of_guardian(node, "cmdline"))
+    assert f"OCF_RESKEY_CRM_meta_timeout={START_MS}" in of_guardian(node, "environ")
+    assert node("monitor", **MONITOR) == node("monitor", **NEW) == node("demote", **NEW) == 0
+    with subprocess.Popen([*node.program, "promote"], env=node.environment | NEW) as promote:
+        (node.run_dir / "loading").unlink()
+        assert promote.wait(PATIENCE_S) == 0
+    wait_restarted(node)
+
+
+@only_long
+def test_a_demote_whose_time_is_used_up_kills_nothing(node: AgentNode) -> None:
+    """As after a long wait for the other one of two, which needs the daemon's last message."""
+    guardian = node.pid(locks.GUARDIAN_LOCK)
+    node.kill(locks.GUARDIAN_LOCK, signal.SIGSTOP)
+    node.count_waits()
+    eventually("a demote in time", lambda: node("demote", **NEW, OCF_RESKEY_CRM_meta_timeout="1000") == 0)
+    assert node.pid(locks.GUARDIAN_LOCK) == guardian and node.pid("restart.lock")
+    node.kill(locks.GUARDIAN_LOCK, signal.SIGCONT)
+    wait_restarted(node)
+
+
+def test_a_monitor_restarts_a_backup_unless_it_is_unmanaged_and_fails_a_primary(node: AgentNode) -> None:
+    """Pacemaker compares no parameters of an instance whose last action was a demote."""
+    (node.tools.directory / "output.crm_resource").write_text("false\n")
+    assert node("monitor", **MONITOR) == 0 and "9300" in of_guardian(node, "cmdline") and not node.pid("restart.lock")
+    (node.tools.directory / "output.crm_resource").unlink()
+    node.replies(monitor={"v": 1, "rc": 8, "reason": ""})
+    assert node("monitor", **MONITOR) == 1 and "it still runs with --port 9300" in node.reason
+    assert node("monitor", **MONITOR | {"OCF_RESKEY_port": "9300"}, OCF_RESKEY_watchdog_ms="2000") == 8, "reloadable"
+    assert node("monitor", OCF_RESKEY_port="abc") == 8, "a probe looks at no parameter"
+    node.replies()
+    assert node("monitor", **MONITOR) == 0
+    wait_restarted(node)
+
+
+@only_long
+def test_a_promote_that_comes_before_the_monitor_restarts_first(node: AgentNode) -> None:
+    assert node("promote", **NEW) == 0 and "9400" in of_guardian(node, "cmdline")
+
+
+@only_long
+def test_a_stop_ends_a_restart_at_any_point(node: AgentNode) -> None:
+    for number, reached in enumerate((locks.GUARDIAN_LOCK, locks.DAEMON_LOCK, "restart.lock")):
+        (node.run_dir / "loading").touch()
+        assert node("demote", OCF_RESKEY_port=f"95{number}0") == 0
+        eventually(reached, lambda reached=reached: node.pid(reached))
+        assert node("stop") == 0 and node("monitor") == 7 and node.pid(locks.GUARDIAN_LOCK) is None
+        (node.run_dir / "loading").unlink()
+        assert node("start") == 0
+
+
+@only_long
+def test_a_wrong_parameter_fails_no_demote_and_the_next_monitor_names_it(node: AgentNode) -> None:
+    assert node("demote", OCF_RESKEY_args="'") == 0 and "9300" in of_guardian(node, "cmdline")
+    assert node("demote", OCF_RESKEY_port="abc") == 0
+    eventually("the restart's end", lambda: node.pid("restart.lock") is None)
+    assert node("monitor", **MONITOR) == 7 and "with the new parameters: port is 'abc'" in node.reason
+
+
+@only_long
+def test_a_demote_by_hand_restarts_nothing(node: AgentNode) -> None:
+    assert node("demote", **NEW, OCF_RESKEY_CRM_meta_on_node="") == 0
+    assert "9300" in of_guardian(node, "cmdline") and not node.pid("restart.lock")
