@@ -197,6 +197,22 @@ class Cluster(Operator):
         found: dict[str, Any] = next((a for a in answers.values() if a and a["node"] == node), {})
         return found
 
+    def runs(self, node: str) -> bool:
+        """Whether a guardian runs there."""
+        lock = f"/run/food/{self.resource}/guardian.lock"
+        return self.lab.run(node, ["flock", "--nonblock", "--shared", lock, "true"], check=False).returncode == 1
+
+    def runs_with(self, node: str, parameter: str) -> str:
+        """The value on the guardian's command line; "" if it has none, or does not run."""
+        script = f"read pid rest </run/food/{self.resource}/guardian.lock; cat /proc/$pid/cmdline"
+        line = self.lab.run(node, ["sh", "-c", script], check=False).stdout
+        return line.partition(f"\0--{parameter.replace('_', '-')}\0")[2].partition("\0")[0]
+
+    def pending(self) -> list[str]:
+        """The actions that the CIB shows as under way."""
+        argv = ["cibadmin", "--query", "--xpath", "//node_state[@join='member']//lrm_rsc_op[@rc-code='193']"]
+        return re.findall(r'operation_key="(\w+)"', self.lab.run(self.on()[0], argv, check=False).stdout)
+
     def empty_store(self) -> None:
         """Removes the keys and leases that earlier tests on this cluster have left."""
         self.operator("foodctl", "del", "", "--prefix")

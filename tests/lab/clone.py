@@ -100,6 +100,9 @@ class Operator:
         tree = self.lab.crm_mon(self.on()[0])
         return self._settled(tree) and self._idle(tree)
 
+    def idle(self) -> bool:
+        return self._idle(self.lab.crm_mon())
+
     def _idle(self, tree: ElementTree.Element | None) -> bool:
         """Whether Pacemaker has nothing to do. `crm_resource --wait` would sleep for two seconds before it says so."""
         found = tree.find("summary/current_dc") if tree is not None else None

@@ -1,0 +1,125 @@
+"""What must hold while an operator types, and after the commands are undone. Each method raises Violated.
+
+Limits only end the wait for what does not come, and allow for a busy machine (`eventually`).
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable
+
+from cluster.impatience.plan import HARD, Round
+from cluster.impatience.timeline import Timeline
+from cluster.operations import RESOURCE, WAIT_S, Cluster, Load, judge
+from lab import LabError
+
+TOLD_WITHIN_S = 30.0
+CRITICAL = 2
+NO_CAUSE = re.compile(r"nobody is primary(; \S+: \??)*$")
+COUNTED = rf"Setting fail-count-{RESOURCE}#(\w+\[\w+\])[^:]*: \S+ -> (?:[1-9]|INFINITY)"
+CRASHED = r"(Could not initiate start) action for resource"
+FORGOTTEN = r"Result of monitor operation for \S+ on (\w+): .*the parameters have changed"
+
+
+class Violated(Exception):
+    """`kind` names the rule."""
+
+    def __init__(self, kind: str, text: str) -> None:
+        super().__init__(f"{kind}: {text}")
+        self.kind = kind
+
+
+class Oracle:
+    """For one round. Without a load, the resource is ocf:pacemaker:Stateful, which has no writes and no check."""
+
+    def __init__(self, cluster: Cluster, load: Load | None, timeline: Timeline) -> None:
+        self.cluster, self.lab, self.load, self.timeline = cluster, cluster.lab, load, timeline
+        self.off: set[str] = set()  # the nodes that the round itself has turned off
+
+    def nobody_is_fenced(self) -> None:
+        if fenced := {*self.lab.nodes} - {*self.cluster.on()} - self.off:
+            raise Violated("fenced", ", ".join(sorted(fenced)))
+
+    def wait(self, kind: str, what: str, condition: Callable[[], object], limit_s: float = WAIT_S) -> None:
+        try:
+            self.lab.wait(lambda: self.nobody_is_fenced() or condition(), limit_s, what)
+        except LabError as error:
+            self.nobody_is_fenced()
+            raise Violated(kind, f"{error}; {self.cluster.states()}") from None
+
+    def pacemaker_rests(self) -> None:
+        self.wait("restless", "an idle Pacemaker", self.cluster.idle)
+
+    def writes_go_on_or_check_says_why(self) -> None:
+        since = time.monotonic()
+
+        def told() -> bool:
+            if self.load is None or self.load.acknowledged(since):
+                return True
+            done = self.lab.run(self.cluster.on()[0], ["foodctl", "check"], check=False)
+            self.timeline.say(f"foodctl check -> {done.returncode} {done.stdout.strip()}")
+            return done.returncode == CRITICAL and not NO_CAUSE.search(done.stdout.partition(" | ")[0].strip())
+
+        self.wait("silent", "a write, or CRITICAL with a cause", told, TOLD_WITHIN_S)
+
+    def writes_go_on(self) -> None:
+        """By themselves: nobody helps."""
+        self.writes_go_on_or_check_says_why()
+        since = time.monotonic()
+        if load := self.load:
+            self.wait("stopped", "an acknowledged write", lambda: load.acknowledged(since))
+
+    def all_are_back(self) -> None:
+        """With the parameter that was set last."""
+
+        def back() -> bool:
+            if self.load is None:
+                return self.cluster.idle() and self._roles() == ["Promoted", *["Unpromoted"] * len(self.lab.nodes[1:])]
+            return self.cluster.healthy() and not self._outdated()
+
+        self.wait("unsettled", "one primary, and all in sync with the last parameters", back)
+
+    def _roles(self) -> list[str]:
+        tree = self.lab.crm_mon()
+        instances = tree.iterfind(f"resources//resource[@id='{RESOURCE}']") if tree is not None else ()
+        return sorted(instance.get("role", "") for instance in instances)
+
+    def _outdated(self) -> list[str]:
+        found = self.lab.run(self.cluster.on()[0], ["crm_resource", "-r", RESOURCE, "-g", HARD], check=False)
+        wanted = found.stdout.strip()
+        return [node for node in self.lab.nodes if wanted.isdigit() and wanted != self.cluster.runs_with(node, HARD)]
+
+    def no_action_failed_without_a_fault(self, played: Round, victim: str) -> None:
+        """By the log, since a cleanup may have erased it. After a refresh, Pacemaker may forget the restart for a new
+        parameter: Stateful then keeps the old value, and food's primary fails a monitor to get the new one."""
+        excused = {victim, *(self.timeline.found(FORGOTTEN) if played.has("refresh") else ())}
+        counted = self.timeline.found(COUNTED)
+        if failed := sorted(one for one in counted if one.partition("[")[2].rstrip("]") not in excused):
+            raise Violated("failed", f"{failed}; {self.cluster.failures()}")
+
+    def wait_returns(self) -> None:
+        """Only Pacemaker 2.1.7 to 3.0.1 would wait for what is pending, so that is looked up, too."""
+        self.wait("wait", "the end of what is pending", lambda: not self.cluster.pending())
+        argv = ["crm_resource", "--wait", f"--timeout={WAIT_S:.0f}"]
+        if self.lab.run(self.cluster.on()[0], argv, check=False, timeout_s=2 * WAIT_S).returncode:
+            raise Violated("wait", "crm_resource --wait does not return")
+
+    def failover_is_ready(self) -> None:
+        def ready() -> bool:
+            return "Failover: ready" in self.lab.run(self.cluster.on()[0], ["foodctl", "status"], check=False).stdout
+
+        if self.load:
+            self.wait("unready", "Failover: ready", ready)
+
+    def controller_crashed(self) -> bool:
+        """Pacemaker's own fault, which tests/cluster/controller-crash shows without food."""
+        return bool(self.timeline.found(CRASHED))
+
+
+def nothing_is_lost(load: Load) -> int:
+    """Returns how many writes were acknowledged."""
+    verdict = judge(load)
+    if verdict.lost or verdict.duplicated or verdict.stale or verdict.problems:
+        raise Violated("lost", f"{verdict}: {verdict.problems}")
+    return verdict.acknowledged

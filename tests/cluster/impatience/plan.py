@@ -1,0 +1,128 @@
+"""What a round consists of. Pure: the seed and the round's number decide everything.
+
+A round undoes each of its commands, but never ends with a cleanup that is meant to help. In commands, {P} is the node
+that is primary when the round begins, and {B} a backup.
+"""
+
+from __future__ import annotations
+
+import random
+from typing import NamedTuple
+
+# Steps that are no command of a shell:
+SHUT_DOWN, BOOT, CREATE = "shut down", "boot", "create"
+LOOK = "look"  # the operator waits until Pacemaker is idle, and asks `foodctl check` if writes wait
+
+WAIT = " --wait=180"
+TIDY = (
+    "pcs resource cleanup",
+    "pcs resource cleanup food",
+    "crm_resource --cleanup",
+    "crm_resource --cleanup -r food",
+    "pcs resource refresh food",
+    "crm_resource --refresh -r food",
+    "crm_resource --refresh",
+)
+MOVES = (
+    "pcs resource move food-clone --promoted",
+    "crm_resource --move -r food-clone --promoted -N {B}",
+    "pcs resource ban food-clone {P} --promoted",
+)
+NO_CONSTRAINTS = "cibadmin --delete-all --force --xpath //rsc_location"
+AFTER_RESTART = "pcs resource enable food-clone; crm_resource --clear -r food-clone"  # what Ctrl-C leaves behind
+HARD, SOFT = "etcd_progress_s", "history_mib"  # a parameter that needs a restart, and one that is reloaded
+WEIGHTS = {
+    "tidy": 5,
+    "restart": 1,
+    "disable": 2,
+    "standby": 2,
+    "rolling": 2,
+    "maintenance": 2,
+    "unmanage": 2,
+    "move": 3,
+    "update": 3,
+    "reload": 1,
+    "reboot": 1,
+    "recreate": 1,
+}
+COMMANDS_MAX = 3
+TWICE, INTERRUPTED, UNDONE_AT_ONCE, LOOKED_AT, FAULTY, LOSES_A_NODE = 0.2, 0.12, 0.5, 0.4, 0.5, 0.3  # chances
+
+
+class Step(NamedTuple):
+    pause_s: float  # before it
+    command: str
+    interrupt_s: float = 0.0  # Ctrl-C after this time, if any
+
+
+class Fault(NamedTuple):
+    step: int
+    ahead_s: float  # so long before that step's command; below 0, after it has begun
+    node: str
+    part: str
+
+
+class Round(NamedTuple):
+    steps: list[Step]
+    fault: Fault | None
+    lost: str  # the role of the node that loses its power as soon as food says that it may; "" for none
+
+    def __str__(self) -> str:
+        texts = [step.command + " ^C" * bool(step.interrupt_s) for step in self.steps]
+        if self.fault:
+            texts.insert(self.fault.step, f"KILL the {self.fault.part} on {self.fault.node}")
+        return "; ".join(texts + [f"the {self.lost} loses power"] * bool(self.lost))
+
+    def has(self, words: str) -> bool:
+        return any(words in step.command for step in self.steps)
+
+
+def plan(seed: int, number: int) -> Round:
+    dice = random.Random(f"{seed}/{number}")
+    steps: list[Step] = []
+    undo: list[str] = []
+    for kind in dice.choices([*WEIGHTS], [*WEIGHTS.values()], k=dice.randint(1, COMMANDS_MAX)):
+        *commands, back = _commands(kind, dice)
+        if back in undo or (kind == "reboot" and any(step.command.startswith(SHUT_DOWN) for step in steps)):
+            continue
+        for command in commands:
+            if undo:
+                command = command.removesuffix(WAIT)  # it may wait for what an earlier command forbids
+            typed = command.startswith(("pcs", "crm"))
+            interrupt_s = round(dice.uniform(0.3, 4), 2) if typed and dice.random() < INTERRUPTED else 0.0
+            steps += [Step(_pause_s(dice), command, interrupt_s)] * (1 + (typed and dice.random() < TWICE))
+        undo += [back] if back else []
+        if undo and dice.random() < LOOKED_AT:
+            steps.append(Step(0, LOOK))
+        if undo and dice.random() < UNDONE_AT_ONCE:
+            steps.append(Step(_pause_s(dice), undo.pop()))
+    steps += [Step(_pause_s(dice), command) for command in reversed(undo)]
+    part = dice.choice(["daemon", "daemon", "guardian"])
+    fault = Fault(dice.randrange(len(steps)), round(dice.uniform(-1, 2), 2), dice.choice(["{P}", "{B}"]), part)
+    lost = dice.choice(["primary", "backup"]) if dice.random() < LOSES_A_NODE else ""
+    return Round(steps, fault if dice.random() < FAULTY else None, lost)
+
+
+def _commands(kind: str, dice: random.Random) -> tuple[str, ...]:
+    """What is typed, and last what undoes it."""
+    node, value, wait = dice.choice(["{P}", "{B}"]), dice.randrange(100, 200), dice.choice(["", "", WAIT])
+    whole_cluster = "pcs property set maintenance-mode=true", "pcs property set maintenance-mode=false"
+    rolling = f"pcs node standby {{B}}{WAIT}", f"pcs node unstandby {{B}}{WAIT}", "pcs node standby {P}"
+    return {
+        "tidy": (dice.choice(TIDY), ""),
+        "restart": (f"pcs resource restart food-clone{dice.choice(['', f' {node}'])}{WAIT}", AFTER_RESTART),
+        "disable": (f"pcs resource disable food-clone{wait}", "pcs resource enable food-clone"),
+        "standby": (f"pcs node standby {node}{wait}", f"pcs node unstandby {node}"),
+        "rolling": (*rolling, "pcs node unstandby {P} {B}"),
+        "maintenance": dice.choice([whole_cluster, (f"pcs node maintenance {node}", f"pcs node unmaintenance {node}")]),
+        "unmanage": ("pcs resource unmanage food-clone", "pcs resource manage food-clone"),
+        "move": (dice.choice([*MOVES, f"pcs resource ban food-clone {node}"]), NO_CONSTRAINTS),
+        "update": (f"pcs resource update food {HARD}={value}{wait}", ""),
+        "reload": (f"pcs resource update food {SOFT}={value}{wait}", ""),
+        "reboot": (f"{SHUT_DOWN} {node}", f"{BOOT} {node}"),
+        "recreate": ("pcs resource delete food-clone", CREATE),
+    }[kind]
+
+
+def _pause_s(dice: random.Random) -> float:
+    return round(dice.choice([0, dice.uniform(0, 0.5), dice.uniform(0, 3)]), 2)

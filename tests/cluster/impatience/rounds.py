@@ -1,0 +1,189 @@
+"""Plays rounds on a real cluster, and brings it back after one that went wrong."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shlex
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from cluster.impatience import plan
+from cluster.impatience.oracle import Oracle, Violated, nothing_is_lost
+from cluster.impatience.timeline import Timeline
+from cluster.operations import CLONE, RESOURCE, Cluster, Load
+from lab import Lab, LabError
+from lab.clone import COMMAND_S
+
+# No round stalls a process or cuts a link. So a busy machine must not look as if one had.
+TOKEN_MS = 3_000
+FOOD = "ocf:food:food watchdog_ms=15000 isolation_ms=15000"
+RATE = 5  # requests of each client in a second
+STATEFUL = "ocf:pacemaker:Stateful"
+KILL = "flock -n -s {0} true || {{ read pid rest <{0}; kill -KILL $pid; }}"
+KILL_STATEFUL = f"rm -f /run/Stateful-{RESOURCE}.state; crm_resource --fail -r {RESOURCE} -N $(uname -n)"
+TIMED_OUT = re.compile("(?i)timed out|timer expired|waiting timeout|timeout occurred")
+UNDO_ALL = (
+    "cibadmin --delete-all --force --xpath \"//rsc_location | //nvpair[@name='standby' or @name='is-managed'"
+    " or @name='maintenance' or @name='maintenance-mode' or @name='target-role']\""
+)
+
+
+class Outcome(NamedTuple):
+    number: int
+    violated: Violated | None
+    pacemakers_own: bool  # its controller crashed in this round
+
+
+@contextlib.contextmanager
+def operator(
+    name: str, nodes: int, directory: Path, *, stateful: bool = False, tell: Callable[[str], object] = print
+) -> Iterator[ImpatientOperator]:
+    """With a cluster of its own. Histories and timelines go to `directory`."""
+    with Lab(name, nodes, token_ms=TOKEN_MS, install=not stateful, tell=lambda _: None) as lab:
+        cluster = Cluster(lab, tell=lambda _: None)
+        cluster.directory = directory
+        yield ImpatientOperator(cluster, stateful, tell)
+
+
+class ImpatientOperator:
+    def __init__(self, cluster: Cluster, stateful: bool, tell: Callable[[str], object]) -> None:
+        self.cluster, self.lab, self.stateful, self.tell = cluster, cluster.lab, stateful, tell
+        exists = f"pcs resource config {RESOURCE} >/dev/null 2>&1"  # Ctrl-C may have come before the deletion
+        create = f"pcs resource create {RESOURCE} {STATEFUL if stateful else FOOD} promotable"
+        self._create = f"if {exists}; then pcs resource enable {CLONE} {RESOURCE}; else {create}; fi"
+
+    def run(self, seed: int, numbers: Iterable[int]) -> list[Outcome]:
+        """Raises Violated if a write is missing at the end. One load spans all rounds, since a round may lose what an
+        earlier one wrote."""
+        self._recover()
+        with contextlib.nullcontext() if self.stateful else self.cluster.load(writers=2, readers=1, rate=RATE) as load:
+            outcomes = [self._round(seed, number, load) for number in numbers]
+        if load:
+            self.tell(f"none of {nothing_is_lost(load)} acknowledged writes is lost")
+        return outcomes
+
+    def _round(self, seed: int, number: int, load: Load | None) -> Outcome:
+        played, began, violated = plan.plan(seed, number), time.monotonic(), None
+        self.tell(f"round {number}: {played}")
+        oracle = Oracle(self.cluster, load, Timeline(self.lab))
+        try:
+            try:
+                self._play(played, oracle)
+            except LabError as error:
+                oracle.nobody_is_fenced()  # most often it was a command on such a node
+                raise Violated("lab", str(error)) from None
+        except Violated as error:
+            violated = error
+            oracle.timeline.say(f"VIOLATED {error}")
+        finally:
+            (self.cluster.directory / f"{seed}-{number}.log").write_text(f"{played}\n{oracle.timeline}")
+        own = bool(violated) and oracle.controller_crashed()
+        verdict = f"VIOLATED {violated}" + " (Pacemaker's controller crashed)" * own if violated else "holds"
+        self.tell(f"    {verdict} ({time.monotonic() - began:.0f} s)")
+        self._recover()
+        return Outcome(number, violated, own)
+
+    def _play(self, played: plan.Round, oracle: Oracle) -> None:
+        names = {"P": self.cluster.primary(), "B": self.cluster.backups()[0]}
+        fault, killer = played.fault, None
+        victim = fault.node.format(**names) if fault else ""
+        try:
+            for number, step in enumerate(played.steps):
+                pause_s = step.pause_s
+                if fault and fault.step == number:
+                    killer = threading.Timer(max(0, -fault.ahead_s), self._kill, (victim, fault.part, oracle.timeline))
+                    killer.start()
+                    pause_s = max(0, fault.ahead_s)
+                time.sleep(pause_s)
+                oracle.nobody_is_fenced()
+                self._step(step._replace(command=step.command.format(**names)), number, oracle)
+        finally:
+            if killer:
+                killer.join()
+        oracle.writes_go_on()
+        oracle.all_are_back()
+        oracle.failover_is_ready()
+        oracle.no_action_failed_without_a_fault(played, victim)
+        if played.lost:
+            self._lose(self.cluster.primary() if played.lost == "primary" else self.cluster.backups()[0], oracle)
+            oracle.no_action_failed_without_a_fault(played, victim)
+        oracle.wait_returns()
+
+    def _step(self, step: plan.Step, number: int, oracle: Oracle) -> None:
+        node = step.command.rpartition(" ")[2]
+        if step.command == plan.LOOK:
+            oracle.pacemaker_rests()
+            oracle.writes_go_on_or_check_says_why()
+        elif step.command.startswith(plan.SHUT_DOWN):
+            oracle.timeline.say(step.command)
+            oracle.off.add(node)
+            self.lab.shut_down(node)
+        elif step.command.startswith(plan.BOOT):
+            self._boot(node, oracle)
+        else:
+            on = self.cluster.on()
+            self._type(on[number % len(on)], step, oracle.timeline)
+
+    def _type(self, node: str, step: plan.Step, timeline: Timeline) -> None:
+        """A command may fail, for example because an earlier one has deleted the resource. It must not hang."""
+        command = self._create if step.command == plan.CREATE else step.command
+        if self.stateful:  # the same file under another name, and a parameter that can be reloaded
+            command = re.sub(rf"{plan.HARD}=(\d+)", lambda found: f"state={_state_file(int(found[1]))}", command)
+            command = command.replace(plan.SOFT, "notify_delay")
+        if step.interrupt_s:
+            command = f"env --default-signal=INT timeout --signal=INT {step.interrupt_s} sh -c {shlex.quote(command)}"
+        timeline.say(f"{node}# {command}")
+        done = self.lab.run(node, ["sh", "-c", command], check=False, timeout_s=COMMAND_S)
+        text = " | ".join((done.stdout + done.stderr).splitlines())[:300]
+        timeline.say(f"-> {done.returncode} {text}")
+        if done.returncode and "--wait" in command and not step.interrupt_s and TIMED_OUT.search(text):
+            raise Violated("wait", f"{command}: {text}")
+
+    def _kill(self, node: str, part: str, timeline: Timeline) -> None:
+        timeline.say(f"FAULT: the {part} on {node} is killed, if it runs")
+        script = KILL_STATEFUL if self.stateful else KILL.format(f"/run/food/{RESOURCE}/{part}.lock")
+        with contextlib.suppress(LabError):  # the node may be off
+            self.lab.run(node, ["sh", "-c", script])
+
+    def _boot(self, node: str, oracle: Oracle) -> None:
+        oracle.timeline.say(f"{plan.BOOT} {node}")
+        self.lab.start(node)
+        oracle.off.discard(node)
+        oracle.wait("unsettled", f"Pacemaker on {node}", lambda: self.lab.crm_mon(node) is not None)
+
+    def _lose(self, node: str, oracle: Oracle) -> None:
+        oracle.timeline.say(f"FAULT: {node} loses power, after Failover: ready")
+        oracle.off.add(node)
+        self.lab.kill(node)
+        oracle.writes_go_on()
+        self.lab.wait_fenced(node)
+        self._boot(node, oracle)
+        oracle.all_are_back()
+
+    def _recover(self) -> None:
+        """To a healthy cluster without failures. This may help, as no round does."""
+        oracle = Oracle(self.cluster, None, Timeline(self.lab))
+        if off := [node for node in self.lab.nodes if not self.lab.on(node)]:
+            if len(off) == 1:
+                self.lab.wait_fenced(off[0])
+            self.lab.start(*off)
+        self.lab.wait_online()
+        self.lab.run(self.lab.nodes[0], ["sh", "-c", UNDO_ALL], check=False)
+        if self.lab.run(self.lab.nodes[0], ["crm_resource", "-r", RESOURCE, "--query-xml"], check=False).returncode:
+            self.lab.run(self.lab.nodes[0], ["sh", "-c", self._create])
+        oracle.pacemaker_rests()
+        counts = ["cibadmin", "--query", "--xpath", f"//nvpair[starts-with(@name, 'fail-count-{RESOURCE}')]"]
+        if self.cluster.failures() or not self.lab.run(self.lab.nodes[0], counts, check=False).returncode:
+            self.lab.run(self.lab.nodes[0], ["crm_resource", "--cleanup", "--resource", RESOURCE])
+        if self.stateful:
+            oracle.all_are_back()
+        else:
+            self.cluster.settle()
+
+
+def _state_file(value: int) -> str:
+    return f"/run/{'./' * (value % 10 + 1)}Stateful-{RESOURCE}.state"
