@@ -1,0 +1,264 @@
+"""No everyday command makes things worse: each kind at its worst moment, on two nodes.
+
+The commands are Pacemaker's own tools, which pcs calls. test_impatient.py has random moments.
+"""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Iterator
+
+import pytest
+from cluster.gates import Gates
+from cluster.impatience.timeline import Timeline
+from cluster.nemesis.faults import coordinator
+from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
+from cluster.pairs import other, times_logged, wait_served
+from lab import Lab
+from support.marks import only_long
+
+from food.guardian.failure_report import ROLE_MOVE_LIMIT_S
+
+pytestmark = [pytest.mark.cluster, only_long]
+
+HARD = "etcd_progress_s"  # a parameter that needs a restart
+VALUES = itertools.count(700)
+HOUR_FOR_EACH_ACTION = (
+    """cibadmin -Q -o resources | sed -E 's/timeout="[0-9]+s"/timeout="1h"/' | cibadmin -Rpo resources"""
+)
+SCHEDULER = "^/usr/lib(exec)?/pacemaker/pacemaker-schedulerd"
+UNDO = "//rsc_location | //nvpair[@name='standby' or @name='is-managed']"
+
+
+@pytest.fixture(scope="module")
+def gated(tmp_path_factory) -> Iterator[tuple[Cluster, Gates]]:
+    # Under load, Pacemaker would run nothing beside an action that is held.
+    with Lab("commands", 2, token_ms=3000, install=True, properties={"load-threshold": "100000%"}) as lab:
+        cluster = Cluster(lab)
+        cluster.directory = tmp_path_factory.mktemp("commands")
+        gates = Gates(cluster, "stonith_admin")
+        cluster.create("watchdog_ms=15000", "isolation_ms=15000")
+        cluster.operator("sh", "-c", HOUR_FOR_EACH_ACTION)
+        yield cluster, gates
+
+
+@pytest.fixture
+def gates(gated) -> Gates:
+    return gated[1]
+
+
+@pytest.fixture
+def pair(gated) -> Cluster:
+    return gated[0]
+
+
+@pytest.fixture(autouse=True)
+def load(pair, gates):
+    pair.settle()
+    pair.wait(lambda: not pair.lab.run("n1", ["foodctl", "check"], check=False).returncode, "a check without a warning")
+    with pair.load(writers=2, readers=1) as running:
+        try:
+            yield running
+        finally:
+            gates.open_all()
+            pair.lab.run(pair.on()[0], ["cibadmin", "--delete-all", "--force", "--xpath", UNDO], check=False)
+            pair.repair()
+    assert_clean(running)
+
+
+def roles(pair):
+    return pair.primary(), pair.backups()[0]
+
+
+def standby(pair, node, value="on"):
+    pair.operator("crm_attribute", "-t", "nodes", "-N", node, "-n", "standby", "-v", value)
+
+
+def wait_stopped(pair, node):
+    pair.wait(lambda: not pair.runs(node) and pair.idle(), f"the stop on {node}")
+
+
+def kill(pair, node):
+    pair.lab.signal_pids(node, "KILL", pair.daemon(node))
+
+
+def resource(pair, *words, node=None):
+    pair.operator("crm_resource", "--resource", RESOURCE, *words, node=node)
+
+
+def update(pair) -> str:
+    value = str(next(VALUES))
+    resource(pair, "-p", HARD, "-v", value)
+    return value
+
+
+def assert_applied(pair, value):
+    pair.wait(lambda: all(pair.runs_with(node, HARD) == value for node in pair.hosts), "the new value everywhere")
+    pair.settle()
+    assert not pair.failures()
+    assert_wait_returns(pair)
+
+
+def assert_wait_returns(pair):
+    """Only Pacemaker 2.1.7 to 3.0.1 would wait for what is pending."""
+    pair.wait(lambda: not pair.pending(), "the end of what is pending")
+    pair.operator("crm_resource", "--wait")
+
+
+# --- One node returns, and the other one is taken out ---
+
+
+def test_a_demote_first_takes_a_returning_node_back_in(pair, gates, load):
+    """The backup comes back from standby. The primary's standby takes effect when that start has ended."""
+    primary, backup = roles(pair)
+    standby(pair, backup)
+    wait_stopped(pair, backup)
+    pair.wait_alone(primary)
+    gates.close(backup, "start.in")
+    standby(pair, backup, "off")
+    gates.wait_reached(backup, "start.in")
+    standby(pair, primary)
+    gates.open_all()
+    pair.wait_primary_not(primary)
+    wait_stopped(pair, primary)
+    wait_served(pair, load)
+    assert not pair.failures()
+
+
+def test_a_dead_backups_restart_does_not_hold_writes(pair, gates, load):
+    """Pacemaker begins to start it again before the primary has looked, and that start takes long."""
+    primary, backup = roles(pair)
+    gates.close(primary, "stonith_admin.in")
+    gates.close(backup, "start.in")
+    kill(pair, backup)
+    gates.wait_reached(backup, "start.in")
+    gates.open(primary, "stonith_admin.in")
+    wait_served(pair, load)
+
+
+# --- Parameters ---
+
+
+@pytest.mark.parametrize("before", ["nothing", "a move"])
+def test_a_change_of_a_parameter_is_no_failed_action(pair, before):
+    """Pacemaker leaves out an instance whose last action was a demote."""
+    if before == "a move":
+        pair.operator("pcs", "resource", "move", CLONE, "--promoted")
+        pair.settle()
+    assert_applied(pair, update(pair))
+
+
+def test_a_parameter_changes_while_the_other_node_returns(pair, gates):
+    primary, backup = roles(pair)
+    standby(pair, backup)
+    wait_stopped(pair, backup)
+    gates.close(backup, "start.in")
+    standby(pair, backup, "off")
+    gates.wait_reached(backup, "start.in")
+    stops = times_logged(pair, primary, "daemon: stopped")
+    value = update(pair)
+    gates.open_all()
+    assert_applied(pair, value)
+    assert times_logged(pair, primary, "daemon: stopped") > stops, "it was killed, without its last message"
+
+
+def test_an_unmanaged_instance_keeps_its_parameters_until_it_is_managed(pair, gates):
+    daemons = [pair.daemon(node) for node in pair.hosts]
+    resource(pair, "--meta", "-p", "is-managed", "-v", "false")
+    timeline = Timeline(pair.lab)
+    value = update(pair)
+    monitored = rf"Result of monitor operation for {RESOURCE} on (\w+): (?!Cancelled)"
+    pair.wait(lambda: timeline.found(monitored) == {*pair.hosts}, "monitors with the new value")
+    assert [pair.daemon(node) for node in pair.hosts] == daemons and not pair.failures()
+    resource(pair, "--meta", "-d", "is-managed")
+    assert_applied(pair, value)
+
+
+# --- Deaths, and what they leave in Pacemaker ---
+
+
+def test_wait_returns_after_a_dead_primary_was_put_into_standby(pair, gates):
+    """Its monitor after the demote fails at its first run, and never runs again."""
+    primary, _ = roles(pair)
+    gates.close(primary, "stop.in")
+    kill(pair, primary)
+    gates.wait_reached(primary, "stop.in")
+    standby(pair, primary)
+    gates.open_all()
+    wait_stopped(pair, primary)
+    assert_wait_returns(pair)
+    last = f"//node_state[@uname='{primary}']//lrm_rsc_op[@id='{RESOURCE}_last_0'][@operation='stop']"
+    assert pair.operator("cibadmin", "--query", "--xpath", last), "the proof of the stop"
+
+
+def test_a_death_that_a_monitor_has_found_is_not_reported_again(pair, gates):
+    """The stop begins late, as it does behind a service that depends on food."""
+    primary, _ = roles(pair)
+    gates.close(primary, "stop.in")
+    kill(pair, primary)
+    gates.wait_reached(primary, "stop.in")
+    timeline = Timeline(pair.lab)
+    time.sleep(2 * ROLE_MOVE_LIMIT_S)  # a report would be due by then
+    gates.open_all()
+    pair.settle()
+    assert not timeline.found(f"Failing resource ({RESOURCE})")
+
+
+def test_a_failure_that_is_reported_just_after_a_refresh_restarts_food_once(pair):
+    """Neither in a loop, nor again at the next election, when the controller writes down what it remembers."""
+    dc = coordinator(pair.lab.crm_mon()).get("name")
+    node, timeline = other(pair, dc), Timeline(pair.lab)
+    pid = pair.daemon(node)
+    pair.lab.signal(dc, SCHEDULER, "STOP")  # so that no probe comes in between
+    try:
+        resource(pair, "--refresh", "--node", node)
+        resource(pair, "--fail", "--node", node)
+    finally:
+        pair.lab.signal(dc, SCHEDULER, "CONT")
+    pair.wait(lambda: timeline.found("call=(999999999)"), "the report's call number")
+    pair.wait_restarted(node, pid)
+    pair.settle()
+    pid = pair.daemon(node)
+    pair.lab.shut_down(dc)
+    pair.wait_alone(node)
+    pair.wait(pair.idle, "the new coordinator's first transition")
+    assert pair.daemon(node) == pid and not pair.failures()
+
+
+def test_a_start_lifts_a_ban_that_only_attrd_knows(pair):
+    """As a crash of the controller leaves it (controller-crash)."""
+    _, backup = roles(pair)
+    name = f"fail-count-{RESOURCE}#start_0"
+    count = ["attrd_updater", "-N", backup, "-n", name]
+    pair.operator(*count, "-U", "INFINITY")
+    wait_stopped(pair, backup)
+    pair.operator("cibadmin", "--delete", "--xpath", f"//nvpair[@name='{name}']")
+    pair.settle()
+    pair.wait(lambda: "INFINITY" not in pair.lab.run(backup, [*count, "-Q"], check=False).stdout, "attrd without it")
+
+
+# --- Refreshes ---
+
+
+def test_a_refresh_in_every_action(pair, gates):
+    primary, backup = roles(pair)
+    steps = (
+        (primary, "demote.in", ["--ban", "--promoted", "--node", primary]),
+        (backup, "promote.out", []),
+        (primary, "stop.in", ["--ban", "--node", primary]),
+        (primary, "start.out", ["--clear"]),
+    )
+    for node, gate, _ in steps:
+        gates.close(node, gate)
+    for node, gate, words in steps:
+        if words:
+            pair.operator("crm_resource", "--resource", CLONE, *words)
+        gates.wait_reached(node, gate)
+        timeline = Timeline(pair.lab)
+        with pair.lab.popen(node, ["crm_resource", "--refresh", "--resource", RESOURCE, "--node", node]):
+            pair.wait(lambda timeline=timeline: timeline.found(f"Removing resource ({RESOURCE})"), "the refresh")
+            gates.open(node, gate)
+    pair.settle()
+    assert not pair.failures()
+    assert_wait_returns(pair)
