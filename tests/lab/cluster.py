@@ -341,7 +341,9 @@ class Lab:
                 state = states.get(node)
                 if state is None or state.get("online") != "true" or state.get("pending") == "true":
                     return False
-            if self.settings.fencing and asked == nodes[0]:
+            # In maintenance mode, nobody starts a device again that ran on a node which was lost.
+            maintained = tree.find("summary/cluster_options[@maintenance-mode='true']") is not None
+            if self.settings.fencing and asked == nodes[0] and not maintained:
                 device = tree.find(f".//resource[@id='{FENCE_DEVICE}']")
                 if device is not None and device.get("active") != "true":
                     return False
