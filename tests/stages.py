@@ -1,7 +1,7 @@
 """The stages of tests/run: what each one runs, which run side by side, and the verdict.
 
 A run has a few lanes. Each works through its stages in order, and all have the same priority, so none starves. Tests
-of clusters and processes mostly wait; one lane takes all that only computes.
+of clusters and processes mostly wait; what only computes has one lane, or follows them.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ COMPUTING = [STYLE, CORE, MODULES, SIMULATOR]
 LANES = {
     "quick": [[STYLE], [QUICK]],
     "plain": [COMPUTING, [PROCESSES], [THREE_NODES, OWN_CLUSTERS], [TWO_NODES]],
-    "long": [[STYLE, CORE, MODULES, PROCESSES, SIMULATOR], [THREE_NODES], [OWN_CLUSTERS], [TWO_NODES]],
+    "long": [[STYLE, CORE, MODULES], [THREE_NODES, SIMULATOR], [TWO_NODES, PROCESSES], [OWN_CLUSTERS]],
     "kubernetes": [[KUBERNETES]],
 }
 LANES["release"] = LANES["long"]
