@@ -11,11 +11,15 @@ always leave some for the others.
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import select
 import socket as sockets
+import struct
+import termios
 import time
 from collections import deque
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import zmq
 
@@ -24,6 +28,13 @@ MESSAGE_BYTES = 200  # of memory that ZeroMQ takes for a message besides its con
 CLIENTS_MAX = 20_000  # that are remembered although they have nothing unread; nobody says when one has gone
 COUNT_EVERY_S = 0.002  # a look at all that are behind, as long as there is no room
 STALLED_S = 5.0  # as the kernel does for tcp: DEAD_CLIENT_MS in transport.py
+BYTES_ACKED = struct.Struct("120xQ")  # in Linux's struct tcp_info
+
+
+class Mark(NamedTuple):
+    tracker: zmq.MessageTracker
+    size: int  # of the answers that it stands for
+    end: int  # the kernel has all of it no sooner than `_taken` says so
 
 
 @dataclass(slots=True, eq=False)
@@ -33,7 +44,7 @@ class Reader:
     descriptor: int = -1  # ZeroMQ's
     origin: zmq.Frame = field(default_factory=zmq.Frame)  # of the request that is being handled: identities.py
     unmarked: int = 0  # bytes sent since the last mark
-    marks: deque[tuple[zmq.MessageTracker, int]] = field(default_factory=deque)  # with the bytes that each stands for
+    marks: deque[Mark] = field(default_factory=deque)
     held: int = 0  # bytes of the marks, and of what is reserved
     moved_s: float = 0.0  # when the oldest mark became the oldest
 
@@ -96,19 +107,20 @@ class Unread:
         if not reader.marks:
             reader.moved_s = time.monotonic()
             self._behind.add(reader)
-        reader.marks.append((tracked.tracker, reader.unmarked))
+        begin = reader.marks[-1].end if reader.marks else _taken(reader.descriptor) or 0
+        reader.marks.append(Mark(tracked.tracker, reader.unmarked, begin + len(frame)))
         self.reserve(reader, reader.unmarked)
         reader.unmarked = 0
         return tracked
 
     def _count(self, reader: Reader) -> None:
         """CURVE frees a message once it has made an encrypted copy, which stays until the kernel has taken it. So a
-        mark counts until the next one is freed, too, or until the connection takes more."""
+        mark counts until the next one is freed, too, or until the kernel has taken as much."""
         marks = reader.marks
-        while marks and marks[0][0].done:
-            if not (len(marks) > 1 and marks[1][0].done) and _is_full(reader.descriptor):
+        while marks and marks[0].tracker.done:
+            if not (len(marks) > 1 and marks[1].tracker.done) and _holds_copy(reader):
                 break
-            self.reserve(reader, -marks.popleft()[1])
+            self.reserve(reader, -marks.popleft().size)
             reader.moved_s = time.monotonic()
         if not marks:
             self._behind.discard(reader)
@@ -127,6 +139,27 @@ class Unread:
             return 0
         stalled = [reader for reader in self._behind if self._counted_s - reader.moved_s >= STALLED_S]
         return sum(_disconnect(reader.descriptor, local_path) for reader in stalled)
+
+
+def _holds_copy(reader: Reader) -> bool:
+    """ZeroMQ writes a little to each connection in turn, so one that has room may not have got the message yet. That
+    does not last: the descriptor may be another connection's by now."""
+    if _is_full(reader.descriptor):
+        return True
+    taken = _taken(reader.descriptor)
+    return taken is not None and taken < reader.marks[0].end and time.monotonic() - reader.moved_s < STALLED_S
+
+
+def _taken(descriptor: int) -> int | None:
+    """How many bytes were written to a TCP connection so far; None for any other descriptor."""
+    with (
+        contextlib.suppress(OSError, struct.error),
+        sockets.fromfd(descriptor, sockets.AF_INET, sockets.SOCK_STREAM) as copy,
+    ):
+        (acked,) = BYTES_ACKED.unpack(copy.getsockopt(sockets.IPPROTO_TCP, sockets.TCP_INFO, BYTES_ACKED.size))
+        (queued,) = struct.unpack("i", fcntl.ioctl(copy, termios.TIOCOUTQ, bytes(4)))
+        return int(acked + queued)
+    return None
 
 
 def _is_full(descriptor: int) -> bool:
