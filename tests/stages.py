@@ -54,13 +54,15 @@ PROCESSES = Stage("processes", "processes", workers=3)
 THREE_NODES = cluster("three-nodes", "three_nodes")
 TWO_NODES = cluster("two-nodes", "two_nodes")
 OWN_CLUSTERS = cluster("own-clusters", "cluster and not (three_nodes or two_nodes or kubernetes)")
+DOCTOR = cluster("doctor", f"{OWN_CLUSTERS.markers} and doctor")
+OTHER_CLUSTERS = cluster("own-clusters", f"{OWN_CLUSTERS.markers} and not doctor")
 KUBERNETES = cluster("kubernetes", "kubernetes")
 
 COMPUTING = [STYLE, CORE, MODULES, SIMULATOR]
 LANES = {
     "quick": [[STYLE], [QUICK]],
     "plain": [COMPUTING, [PROCESSES], [THREE_NODES, OWN_CLUSTERS], [TWO_NODES]],
-    "long": [[STYLE, CORE, MODULES], [THREE_NODES, SIMULATOR], [TWO_NODES, PROCESSES], [OWN_CLUSTERS]],
+    "long": [[STYLE, PROCESSES, CORE, MODULES], [THREE_NODES, SIMULATOR], [TWO_NODES, DOCTOR], [OTHER_CLUSTERS]],
     "kubernetes": [[KUBERNETES]],
 }
 LANES["release"] = LANES["long"]

@@ -19,7 +19,7 @@ from support.misconfigurations import CASES
 
 from food.foodctl.doctor.finding import Finding
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.doctor]
 
 AUTHKEY = "/etc/corosync/authkey"
 VERSION_FILE = "/usr/local/lib/food/food/__init__.py"

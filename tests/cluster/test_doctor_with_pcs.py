@@ -23,7 +23,7 @@ from food.foodctl.doctor import fence_agents
 from food.foodctl.doctor.finding import NOTE, Finding
 from food.foodctl.doctor.judging import judge
 
-pytestmark = [pytest.mark.cluster, only_release]
+pytestmark = [pytest.mark.cluster, pytest.mark.doctor, only_release]
 
 ROUNDS_MAX = 3
 # pcs wants the agents' metadata. Pacemaker's own tools work on the file that CIB_file names.
