@@ -1,7 +1,7 @@
 """The stages of tests/run: what each one runs, which run side by side, and the verdict.
 
 A run has a few lanes. Each works through its stages in order, and all have the same priority, so none starves. Tests
-of clusters and processes mostly wait; one lane takes all that only computes.
+of clusters and processes mostly wait; what only computes has one lane, or follows them.
 """
 
 from __future__ import annotations
@@ -54,13 +54,15 @@ PROCESSES = Stage("processes", "processes", workers=3)
 THREE_NODES = cluster("three-nodes", "three_nodes")
 TWO_NODES = cluster("two-nodes", "two_nodes")
 OWN_CLUSTERS = cluster("own-clusters", "cluster and not (three_nodes or two_nodes or kubernetes)")
+DOCTOR = cluster("doctor", f"{OWN_CLUSTERS.markers} and doctor")
+OTHER_CLUSTERS = cluster("own-clusters", f"{OWN_CLUSTERS.markers} and not doctor")
 KUBERNETES = cluster("kubernetes", "kubernetes")
 
 COMPUTING = [STYLE, CORE, MODULES, SIMULATOR]
 LANES = {
     "quick": [[STYLE], [QUICK]],
     "plain": [COMPUTING, [PROCESSES], [THREE_NODES, OWN_CLUSTERS], [TWO_NODES]],
-    "long": [[STYLE, CORE, MODULES, PROCESSES, SIMULATOR], [THREE_NODES], [OWN_CLUSTERS], [TWO_NODES]],
+    "long": [[STYLE, PROCESSES, CORE, MODULES], [THREE_NODES, SIMULATOR], [TWO_NODES, DOCTOR], [OTHER_CLUSTERS]],
     "kubernetes": [[KUBERNETES]],
 }
 LANES["release"] = LANES["long"]
