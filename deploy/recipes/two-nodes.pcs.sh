@@ -2,8 +2,11 @@
 #
 # If the nodes lose sight of each other, each tries to fence the other. These lines let the primary win: whoever fences it
 # waits for five seconds first. That is also how much longer writes wait when the primary's node really dies, so choose a
-# time that is little more than your fence device needs to switch a node off. Remove pcmk_delay_base and pcmk_delay_max from
-# your fence devices: Pacemaker adds them to this time, and the primary could lose.
+# time that is little more than your fence device needs to switch a node off.
+#
+# The priorities of the two nodes can be equal, for example with a second clone whose primary is on the other node. Then
+# that delay does not apply. So the last line lets this node win a tie: its fencing always waits for one second more. It
+# replaces the devices' own delays, which Pacemaker adds to the five seconds. Keep them below half of those.
 #
 # Unless you have a quorum device, corosync.conf needs `two_node: 1`, which `pcs cluster setup` writes for two nodes, and no
 # `wait_for_all: 0`: with that, a node that boots alone has quorum and fences the other.
@@ -16,3 +19,4 @@
 
 pcs property set priority-fencing-delay=5s
 pcs resource meta food priority=1
+for device in $(pcs stonith status | awk '/stonith:/ {print $2}'); do pcs stonith update $device pcmk_delay_base=$(crm_node -n):1s pcmk_delay_max=; done

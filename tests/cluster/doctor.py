@@ -21,6 +21,8 @@ def findings(cluster: Cluster, *options: str, node: str = "n1") -> list[Finding]
 
 
 def assert_silent(cluster: Cluster) -> None:
+    """food-state follows a change only after a while, and the doctor tells its troubles."""
     for node in cluster.on():
+        cluster.wait(lambda node=node: all(one.name != "trouble" for one in findings(cluster, node=node)), "no trouble")
         done = cluster.lab.run(node, ["foodctl", "doctor"], check=False, timeout_s=DOCTOR_S)
         assert (done.returncode, done.stdout + done.stderr) == (0, ""), f"{node}: {done.stdout}{done.stderr}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import shlex
 import subprocess
 from collections.abc import Iterator
@@ -15,7 +16,7 @@ from cluster.pairs import victim_and_survivor, wait_served
 from lab import Lab, layout, seed
 from support.certificates import issue
 from support.marks import only_long, only_release
-from support.misconfigurations import CASES
+from support.misconfigurations import CASES, filled_in
 
 from food.foodctl.doctor.finding import Finding
 
@@ -26,11 +27,12 @@ VERSION_FILE = "/usr/local/lib/food/food/__init__.py"
 PATIENT_S = 180.0
 
 
-def the_finding(cluster: Cluster, expected: str) -> Finding:
+def the_finding(cluster: Cluster, expected: str, node: str = "n1") -> Finding:
+    """Beside it, food-state may tell of what follows from the fault."""
     found: list[Finding] = []
 
     def shown() -> bool:
-        found[:] = doctor.findings(cluster)
+        found[:] = [one for one in doctor.findings(cluster, node=node) if one.name != "trouble"]
         print(*(finding.line() for finding in found), sep="\n")
         return [f"{finding.level} {finding.name}" for finding in found] == [expected]
 
@@ -46,13 +48,16 @@ def assert_mended(cluster: Cluster) -> None:
 def test_two_nodes_lack_only_what_their_recipe_sets(two_nodes: Cluster) -> None:
     two_nodes.settle()
     finding = the_finding(two_nodes, "danger no-fencing-delay")
-    assert finding.command.split(" && ") == recipes.shell("two-nodes.pcs.sh")
+    *settings, tie = finding.command.split(" && ")
+    assert settings == recipes.shell("two-nodes.pcs.sh")[:-1]
+    assert tie == f"pcs stonith update {seed.FENCE_DEVICE} pcmk_delay_base=n1:1s"
     try:
         two_nodes.operator("sh", "-ec", finding.command)
         doctor.assert_silent(two_nodes)
     finally:
         two_nodes.operator("crm_attribute", "--name=priority-fencing-delay", "--delete")
         two_nodes.operator("crm_resource", "--resource", RESOURCE, "--meta", "--delete-parameter=priority")
+        two_nodes.operator("crm_resource", "--resource", seed.FENCE_DEVICE, "--delete-parameter=pcmk_delay_base")
 
 
 @pytest.fixture(scope="module")
@@ -76,7 +81,7 @@ def test_the_printed_command_mends_the_cluster(by_recipes: Cluster, name: str) -
     try:
         cluster.operator("sh", "-ec", CASES[name].typed)
         command = the_finding(cluster, CASES[name].found).command
-        cluster.operator("sh", "-ec", command.replace("NAME AGENT", "power fence_lab").replace("OPTIONS", ""))
+        cluster.operator("sh", "-ec", filled_in(command))
         assert_mended(cluster)
     finally:
         if cluster.operator("cibadmin", "--query", "--scope", "configuration") != saved:
@@ -106,11 +111,40 @@ def test_different_keys(by_recipes: Cluster) -> None:
     right, wrong = cluster.primary(), cluster.backups()[0]
     lab.run(wrong, ["dd", "if=/dev/urandom", f"of={AUTHKEY}", "bs=256", "count=1"])
     cluster.operator("pcs", "resource", "restart", CLONE, wrong)
-    finding = the_finding(cluster, "danger keys-differ")
-    copy, restart = finding.command.split(" && ")
-    assert (finding.remedy, copy) == (f"Run on {right}", f"scp -p {AUTHKEY} {wrong}:{AUTHKEY}")
+    for node, files in ((wrong, f"{right}:{AUTHKEY} {AUTHKEY}"), (right, f"{AUTHKEY} {wrong}:{AUTHKEY}")):
+        copy, restart = the_finding(cluster, "danger keys-differ", node).command.split(" && ")
+        assert copy == f"scp -3p {files}"
     lab.run(wrong, ["sh", "-c", f"base64 -d >{AUTHKEY}"], input=lab.run(right, ["base64", AUTHKEY]).stdout)  # no sshd
     cluster.operator("sh", "-ec", restart)
+    assert_mended(cluster)
+
+
+@only_long
+def test_a_secret_that_was_changed_on_all_nodes(by_recipes: Cluster) -> None:
+    """The second time, key_file is set already. Each node's command is run once."""
+    cluster = by_recipes
+    for node in cluster.hosts:
+        primary, backup, secret = cluster.primary(), cluster.backups()[0], os.urandom(64).hex()
+        for host in cluster.hosts:
+            cluster.lab.run(host, ["tee", AUTHKEY], input=secret)
+        cluster.wait_state(primary, "has changed")
+        cluster.wait(lambda node=node: doctor.findings(cluster, node=node), "the trouble")
+        [command] = {one.command for one in doctor.findings(cluster, node=node)}
+        cluster.operator("pcs", "resource", "restart", CLONE, backup)
+        assert the_finding(cluster, "danger keys-differ", node).command == command
+        cluster.operator("sh", "-ec", command, node=node)
+        assert_mended(cluster)
+
+
+@only_long
+def test_a_fail_count_that_only_attrd_has(by_recipes: Cluster) -> None:
+    cluster, name = by_recipes, f"fail-count-{RESOURCE}#start_0"
+    cluster.operator("attrd_updater", "--node", "n2", "--name", name, "--update", "1")
+    in_the_cib = ("cibadmin", "--xpath", f"//nvpair[@name='{name}']")
+    cluster.wait(lambda: name in cluster.operator("cibadmin", "--query"), "the count in the CIB")
+    doctor.assert_silent(cluster)
+    cluster.operator(*in_the_cib, "--delete")
+    cluster.operator("sh", "-ec", the_finding(cluster, "danger hidden-failure").command)
     assert_mended(cluster)
 
 

@@ -1,10 +1,12 @@
-"""pcs makes the configurations that the doctor's quick tests read, and the doctor's commands mend them.
+"""pcs makes the configurations that the doctor's quick tests read, and the doctor's commands mend them: those for
+pcs, and those for a node without it.
 
 pcs works on a file here, so no fence agent is run for more than its metadata.
 """
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import re
 import subprocess
@@ -15,7 +17,7 @@ import pytest
 from cluster import recipes
 from lab import layout, packages, seed
 from support.marks import only_release
-from support.misconfigurations import CASES, RECORDED, facts_of, recorded
+from support.misconfigurations import CASES, RECORDED, facts_of, filled_in, recorded
 from support.paths import AGENT
 from support.scratch import in_scratch
 
@@ -32,6 +34,7 @@ install -D {AGENT} /usr/lib/ocf/resource.d/food/food
 install {layout.PACKAGE}/guest/fence_lab /usr/sbin
 export CIB_file=/run/cib.xml
 pcs() {{ command pcs -f $CIB_file "$@"; }}
+crm_node() {{ echo n1; }}
 """
 
 
@@ -44,7 +47,7 @@ class Files:
         """Returns the CIB after the commands."""
         path = self.directory / "cib.xml"
         path.write_text(cib)
-        steps = [f"cp {path} $CIB_file", *filter(None, commands.split("; ")), f"cp $CIB_file {path}"]
+        steps = [f"cp {path} $CIB_file", *filter(None, re.split(r"; (?!do)", commands)), f"cp $CIB_file {path}"]
         done = in_scratch(self.directory, ON_A_FILE + " && ".join(steps))
         assert done.returncode == 0, f"{commands}: {done.stdout}{done.stderr}"
         return path.read_text()
@@ -67,8 +70,8 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
     return Files(tmp_path_factory.mktemp("pcs"))
 
 
-def examined(cib: str, nodes: int) -> list[Finding]:
-    return judge(facts_of(ElementTree.fromstring(cib), nodes))
+def examined(cib: str, nodes: int, has_pcs: bool = True) -> list[Finding]:
+    return judge(dataclasses.replace(facts_of(ElementTree.fromstring(cib), nodes, forecast=True), has_pcs=has_pcs))
 
 
 def record(name: str, cib: str) -> None:
@@ -90,16 +93,26 @@ def test_the_printed_commands_mend_what_pcs_has_made(files: Files, name: str) ->
     if os.environ.get("FOOD_RECORD") == "yes":
         record(name, cib)
     else:
-        assert found == judge(facts_of(recorded(name), case.nodes))
+        assert found == judge(facts_of(recorded(name), case.nodes, forecast=True))
+    for has_pcs in (True, False):
+        assert_mended(files, cib, case.nodes, has_pcs)
+
+
+def assert_mended(files: Files, cib: str, nodes: int, has_pcs: bool) -> None:
+    found = examined(cib, nodes, has_pcs)
     for _ in range(ROUNDS_MAX):
+        assert has_pcs or not [one for one in found if "pcs " in one.line()]
         # What mends the watchdog changes corosync.conf: see test_doctor.py.
         left = [one for one in found if one.level != NOTE and one.name != "watchdog-only"]
         if not left:
             return
-        cib = files.run(cib, left[0].command.replace("NAME AGENT", "power fence_lab").replace("OPTIONS", ""))
-        found = examined(cib, case.nodes)
+        if not left[0].command:
+            assert (has_pcs, left[0].name) == (False, "not-promotable"), "only pcs can put a clone around a resource"
+            return
+        cib = files.run(cib, filled_in(left[0].command))
+        found = examined(cib, nodes, has_pcs)
         assert left[0] not in found
-    assert found == []
+    assert [one for one in found if one.level != NOTE] == []
 
 
 def test_the_rule_keeps_food_off_remote_and_guest_nodes(files: Files) -> None:

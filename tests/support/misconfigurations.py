@@ -1,17 +1,22 @@
 """Configurations for `foodctl doctor`: what an operator types after the recipes, and what the doctor must find then.
 
-misconfigurations.xml has what pcs made of each, so that quick tests need no pcs. tests/cluster/test_doctor.py compares
-it with what pcs makes, or writes it anew if FOOD_RECORD=yes, and runs the commands that the doctor prints.
+misconfigurations.xml has what pcs made of each, so that quick tests need no pcs. tests/cluster/test_doctor_with_pcs.py
+compares it with what pcs makes, or writes it anew if FOOD_RECORD=yes, and runs the commands that the doctor prints.
 """
 
 from __future__ import annotations
 
+import dataclasses
 import functools
+import re
+import tempfile
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 from xml.etree import ElementTree
 
+from food.foodctl.doctor import scheduler
 from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.facts import Facts, Food, resources_of_food
 
@@ -25,6 +30,7 @@ class Case(NamedTuple):
     found: str  # "level name, level name"
     nodes: int = 2
     live: bool = False  # it does no harm in a running cluster: its only fence agent is the lab's
+    forecast: bool = False  # only the scheduler's forecast leads to what is found
 
 
 LOGIN = f"ip=127.0.0.1 username=admin password={PASSWORD}"
@@ -34,8 +40,11 @@ SBD = "pcs stonith create sbd fence_sbd devices=/dev/null"
 KDUMP = "pcs stonith create kdump fence_kdump pcmk_host_list=n1"
 ONLY_N2 = "pcs stonith update fencing pcmk_host_list=n2"
 NO_DEVICE = "pcs stonith delete fencing"
-NO_DELAY = "pcs property set priority-fencing-delay="
-WATCHDOG = "crm_attribute --name stonith-watchdog-timeout --update 10"  # pcs sets it only while sbd runs
+NO_TIE_DELAY = "pcs stonith update fencing pcmk_delay_base="
+NO_DELAY = f"{NO_TIE_DELAY}; pcs property set priority-fencing-delay="
+SECOND = "pcs resource create kv ocf:food:food port=10002 meta priority=1 promotable"
+# Only while sbd runs does pcs set the first, and Pacemaker the second.
+WATCHDOG = "crm_attribute --name stonith-watchdog-timeout --update 10; crm_attribute --name have-watchdog --update true"
 OTHER = "pcs resource create other ocf:pacemaker:Dummy"
 RULE = "pcs constraint location food-clone rule"
 REMOTE = "pcs resource create r1 ocf:pacemaker:remote server=127.0.0.1 --force"
@@ -99,6 +108,9 @@ CASES = {
         f"pcs stonith create vm fence_virsh {LOGIN} pcmk_host_list=n1 missing_as_off=1",
         "danger missing-as-off, note virtual-machines",
     ),
+    "an agent for which it always does": Case(
+        f"pcs stonith create vm fence_zvmip {LOGIN} pcmk_host_list=n1", "note missing-as-off, note virtual-machines"
+    ),
     # sbd
     "sbd with a disk": Case(f"{NO_DEVICE}; {SBD}", ""),
     "sbd with a disk, and the watchdog is trusted": Case(f"{SBD}; {WATCHDOG}", "danger watchdog-trusted"),
@@ -109,7 +121,23 @@ CASES = {
     "external, three nodes": Case("pcs resource update food external=true", "", nodes=3),
     # The fence race
     "no delay": Case(f"{NO_DELAY}; pcs resource meta food priority=", "danger no-fencing-delay", live=True),
-    "a delay without a priority": Case("pcs resource meta food priority=", "danger no-fencing-delay"),
+    "a delay without a priority": Case(f"{NO_TIE_DELAY}; pcs resource meta food priority=", "danger no-fencing-delay"),
+    "only the priority's delay": Case(NO_TIE_DELAY, ""),
+    "only a plain clone has a priority": Case(
+        f"{NO_TIE_DELAY}; pcs resource meta food priority=; {OTHER} meta priority=10 clone", "danger no-fencing-delay"
+    ),
+    "two clones": Case(SECOND, ""),
+    "two clones can tie": Case(
+        f"{NO_TIE_DELAY}; {SECOND}; pcs constraint colocation add Promoted kv-clone with Promoted food-clone 5",
+        "warning no-fencing-delay, warning colocation",
+    ),
+    "another resource makes a tie": Case(
+        f"{NO_TIE_DELAY}; {OTHER} meta priority=1; "
+        "pcs constraint colocation add other with Promoted food-clone -INFINITY",
+        "danger no-fencing-delay",
+        forecast=True,
+    ),
+    "a priority that cannot tie": Case(f"{NO_TIE_DELAY}; {OTHER} meta priority=10", ""),
     "the same delay for both": Case(
         f"{NO_DELAY}; pcs stonith update fencing pcmk_delay_base=2s", "danger no-fencing-delay"
     ),
@@ -129,7 +157,7 @@ CASES = {
     "a rule about the promotion score": Case(f"{RULE} role=Promoted score=-INFINITY not_defined master-food", ""),
     "only one node may be promoted": Case(f"{RULE} role=Promoted score=-INFINITY '#uname' ne n1", "danger ban"),
     "one of three may not be promoted": Case(
-        f"{RULE} role=Promoted score=-INFINITY '#uname' eq n3", "warning ban", nodes=3
+        f"{RULE} role=Promoted score=-INFINITY '#uname' eq n3", "warning ban", nodes=3, forecast=True
     ),
     "an opt-in cluster": Case(
         "pcs property set symmetric-cluster=false; pcs constraint location food-clone prefers n1=10 n2=10",
@@ -147,6 +175,13 @@ CASES = {
         "danger left-by-move",
     ),
     "a remote and a guest node": Case(f"{REMOTE}; {GUEST}", "danger remote-nodes"),
+    "a remote node, and exclusive constraints": Case(
+        f"{REMOTE}; "
+        + "; ".join(
+            f"pcs constraint location add on-{n} food-clone {n} 0 resource-discovery=exclusive" for n in ("n1", "n2")
+        ),
+        "",
+    ),
     "a ban in a group, with other names": Case(
         f"{IN_A_GROUP}; pcs resource ban store n2 --promoted", "danger left-by-move"
     ),
@@ -158,12 +193,31 @@ CASES = {
     ),
     "maintenance by default": Case("pcs resource defaults update maintenance=true", "danger maintenance"),
     "standby": Case("pcs node standby n2", "danger standby", live=True),
+    "standby, five nodes": Case("pcs node standby n2", "warning standby", nodes=5, forecast=True),
     "disabled": Case("pcs resource disable food-clone", "danger disabled"),
     "a low migration-threshold": Case("pcs resource meta food migration-threshold=1", "warning migration-threshold"),
     "no clone": Case("pcs resource unclone food-clone", "danger not-promotable"),
     "a plain clone": Case("pcs resource meta food-clone promotable=", "danger not-promotable"),
     "no food": Case("pcs resource delete food", "danger no-resource", nodes=3),
+    # What only the scheduler finds
+    "a dead daemon blocks": Case(
+        "pcs resource op defaults update on-fail=block", "danger no-failover, danger no-failover", forecast=True
+    ),
+    "a red node": Case(
+        "pcs property set node-health-strategy=migrate-on-red; pcs node attribute n2 '#health-disk=red'",
+        "danger no-failover",
+        live=True,
+        forecast=True,
+    ),
+    "nobody may be promoted": Case("pcs resource meta food-clone promoted-max=0", "danger no-failover", forecast=True),
+    "all resources are stopped": Case("pcs property set stop-all-resources=true", "danger no-failover", forecast=True),
 }
+
+
+def filled_in(command: str) -> str:
+    """The words in capitals, for the lab's fence agent."""
+    words = {"NAME": "power", "AGENT": "fence_lab", "OPTIONS": "", "OPTION": "pcmk_host_check", "VALUE": "static-list"}
+    return re.sub(r"\b[A-Z]+\b", lambda word: words.get(word[0], word[0]), command)
 
 
 @functools.cache
@@ -172,13 +226,27 @@ def _recorded() -> dict[str, bytes]:
 
 
 def recorded(name: str) -> ElementTree.Element:
-    return ElementTree.fromstring(_recorded()[name])
+    cib = ElementTree.fromstring(_recorded()[name])
+    cib.attrib |= {"validate-with": "pacemaker-3.7", "admin_epoch": "0", "epoch": "1", "num_updates": "0"}
+    ElementTree.SubElement(cib, "status")
+    return cib
 
 
-def facts_of(cib: ElementTree.Element, nodes: int = 2, **quorum: str) -> Facts:
-    """With Corosync as `pcs cluster setup` leaves it, but for `quorum`, and with daemons of one version."""
+def facts_of(
+    cib: ElementTree.Element, nodes: int = 2, *, forecast: bool = False, members: Sequence[str] = (), **quorum: str
+) -> Facts:
+    """With Corosync as `pcs cluster setup` leaves it, but for `quorum`, and with daemons of one version.
+
+    A forecast takes half a second.
+    """
     names, read = [f"n{number}" for number in range(1, nodes + 1)], Cib(cib)
     keys = {f"nodelist.node.{place}.name": name for place, name in enumerate(names)} | {"nodelist.local_node_pos": "0"}
     keys |= {f"quorum.{key}": value for key, value in ({"two_node": str(int(nodes == 2))} | quorum).items()}
-    foods = [Food(resource, dict.fromkeys(names, VERSION)) for resource in resources_of_food(read)]
-    return Facts(read, keys, foods, time.time(), VERSION)
+    foods = [Food(resource, dict.fromkeys(names, VERSION), members) for resource in resources_of_food(read)]
+    facts = Facts(read, keys, foods, time.time(), VERSION)
+    if forecast:
+        facts = scheduler.ask(facts)
+        assert facts.forecast
+        return facts
+    with tempfile.TemporaryDirectory() as directory:
+        return dataclasses.replace(facts, locations=scheduler.Scheduler(facts, directory).locations())

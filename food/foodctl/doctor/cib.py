@@ -7,8 +7,6 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from xml.etree.ElementTree import Element
 
-from food.foodctl.doctor.finding import pcs
-
 INFINITY = 1_000_000
 PROMOTED = ("Promoted", "Master")
 # Pacemaker 3.0.2 has new names for these options. If both are set, the new one holds.
@@ -69,14 +67,24 @@ class Resource:
     def option(self, name: str) -> str:
         return self.meta.get(name, ("", ""))[0]
 
+    def monitors(self, promoted: bool) -> list[dict[str, str]]:
+        """The recurring ones for a role, also those that are disabled."""
+        found = (one for one in self.operations if one.get("name") == "monitor" and seconds(one.get("interval")))
+        return [one for one in found if (one.get("role") in PROMOTED) == promoted]
+
+    def monitor_s(self, promoted: bool) -> float:
+        """The interval of an enabled one; 0 if there is none."""
+        enabled = (one for one in self.monitors(promoted) if not is_false(one.get("enabled")))
+        return seconds(next(enabled, {}).get("interval"))
+
 
 class Cib:
     def __init__(self, root: Element) -> None:
-        self._root = root
+        self.root = root
         self._by_id = {element.get("id"): element for element in root.iterfind("configuration//*[@id]")}
         sets = root.findall("configuration/crm_config/cluster_property_set")
         self._options = self._pairs(sets, first="cib-bootstrap-options")
-        self._in_later_sets = self._pairs(sets[1:]).keys()
+        self.in_later_sets = self._pairs(sets[1:]).keys()
         self.resources = list(self._resources(root.iterfind("configuration/resources/*"), []))
         self._stands_for = {
             tag.get("id", ""): [one.get("id", "") for one in tag] for tag in root.iterfind("configuration/tags/tag")
@@ -101,30 +109,30 @@ class Cib:
     def option(self, name: str) -> str:
         return self._options.get(self.option_name(name), "")
 
-    def command_to_set(self, name: str, value: str) -> str:
-        """Sets a cluster option, or removes it. pcs changes only the first set of options, and may lack a new name."""
-        if self.option_name(name) == name and name not in self._in_later_sets:
-            return pcs("property", "set", f"{name}={value}")
-        return f"crm_attribute --name {self.option_name(name)} {f'--update {value}' if value else '--delete'}"
+    def attributes(self, node: str) -> dict[str, str]:
+        """As the scheduler sees them."""
+        return self.permanent.get(node, {}) | self.transient.get(node, {})
 
-    def remote_nodes(self) -> dict[str, str]:
-        """The value of #kind for each remote and guest node. Pacemaker keeps resources off bundles by itself."""
-        found = {one.id: "remote" for one in self.resources if (one.provider, one.agent) == ("pacemaker", "remote")}
-        return found | {one.option("remote-node"): "container" for one in self.resources if one.option("remote-node")}
+    def remote_nodes(self) -> set[str]:
+        """Also guest nodes. Pacemaker keeps resources off bundles by itself."""
+        found = {one.id for one in self.resources if (one.provider, one.agent) == ("pacemaker", "remote")}
+        return found | {one.option("remote-node") for one in self.resources if one.option("remote-node")}
 
     def named(self, name: str) -> set[str]:
         """The resources that an id in a constraint stands for: it may be that of a tag or of a template."""
         return {name, *self._stands_for.get(name, ())}
 
-    def resolved(self, element: Element) -> Element:
+    def _resolved(self, element: Element) -> Element:
         return self._by_id.get(element.get("id-ref"), element)
 
     def _pairs(self, sets: Iterable[Element], first: str = "") -> dict[str, str]:
         """Of several values, the one in the set with the highest score holds. Sets with a rule are left out."""
         found: dict[str, str] = {}
-        for one in sorted(map(self.resolved, sets), key=lambda one: (one.get("id") != first, -score(one.get("score")))):
+        for one in sorted(
+            map(self._resolved, sets), key=lambda one: (one.get("id") != first, -score(one.get("score")))
+        ):
             for pair in one.iterfind("nvpair") if one.find("rule") is None else ():
-                source = self.resolved(pair)
+                source = self._resolved(pair)
                 if source.get("value"):
                     found.setdefault(pair.get("name") or source.get("name", ""), source.get("value", ""))
         return found
@@ -139,11 +147,12 @@ class Cib:
     def _primitive(self, element: Element, around: list[Element]) -> Resource:
         template = self._by_id.get(element.get("template"))
         own = [element] if template is None else [element, template]
-        defaults = self._pairs(self._root.findall("configuration/rsc_defaults/meta_attributes"))
+        defaults = self._pairs(self.root.findall("configuration/rsc_defaults/meta_attributes"))
         meta = {name: (value, "") for name, value in defaults.items()}
         for source in reversed([*own, *around]):
             owner = (element if source is template else source).get("id", "")
             meta |= {name: (value, owner) for name, value in self._pairs(source.findall("meta_attributes")).items()}
+        for_operations = self.root.findall("configuration/op_defaults/meta_attributes")
         clone = next((one for one in around if one.tag != "group"), Element("none"))
         return Resource(
             family=tuple(one.get("id", "") for one in (element, *around)),
@@ -152,7 +161,11 @@ class Cib:
             agent=own[-1].get("type", ""),
             parameters=self._pairs(found for source in own for found in source.iterfind("instance_attributes")),
             meta=meta,
-            operations=[op.attrib for source in own for op in source.iterfind("operations/op")],
+            operations=[
+                self._pairs([*op.findall("meta_attributes"), *for_operations]) | op.attrib
+                for source in own
+                for op in source.iterfind("operations/op")
+            ],
             clone=clone.get("id", ""),
             promotable=clone.tag == "master"
             or is_true(self._pairs(clone.findall("meta_attributes")).get("promotable")),

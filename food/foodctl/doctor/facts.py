@@ -6,7 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from food.client.status import Trouble
 from food.foodctl.doctor.cib import Cib, Resource
+from food.foodctl.doctor.commands import Commands
 
 
 class Certificates(NamedTuple):
@@ -27,6 +29,33 @@ class Food(NamedTuple):
     primary: str = ""
     certificates: Sequence[Certificates] = ()
     open_port: str = ""  # etcd_port, if it serves every local user
+    troubles: Sequence[tuple[str, Trouble]] = ()  # each with its node
+    hidden_failures: Sequence[tuple[str, str]] = ()  # node and name of the fail counts that attrd has and the CIB lacks
+
+
+class Location(NamedTuple):
+    """What a constraint says about one node."""
+
+    id: str
+    resource: str
+    node: str
+    score: int
+    promoted: bool  # it is about the promoted role only
+    exclusive: bool  # the resource runs only on nodes that have such a constraint
+
+
+class Outage(NamedTuple):
+    """A failure that food would not get over."""
+
+    text: str
+    event: Sequence[str]  # the options with which crm_simulate shows it
+
+
+class Forecast(NamedTuple):
+    """What Pacemaker's scheduler would do."""
+
+    outages: Mapping[str, Sequence[Outage]]  # by food's id
+    fencing_delays_s: Mapping[str, int]  # how long the others would wait for a node's priority, before they fence it
 
 
 @dataclass(frozen=True)
@@ -39,6 +68,14 @@ class Facts:
     device_votes: bool = False  # whether a quorum device gives this node its vote
     # By node: which devices this node's fencer would use against it. Only the fencer knows for those without a list.
     fencer: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    has_pcs: bool = True
+    # None if the scheduler could not be asked.
+    locations: Sequence[Location] | None = None
+    forecast: Forecast | None = None
+
+    @property
+    def commands(self) -> Commands:
+        return Commands(self.cib, self.has_pcs)
 
     @property
     def nodes(self) -> list[str]:

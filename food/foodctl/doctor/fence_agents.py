@@ -17,6 +17,7 @@ KDUMP = "fence_kdump"  # succeeds only if the node's kernel has crashed
 WATCHDOG = "fence_watchdog"
 SBD = frozenset({"fence_sbd", "external/sbd"})  # with a shared disk
 CYCLE_BY_DEFAULT = _agents("gce")  # so is fence_sbd, but it waits until the node must have reset itself
+ALWAYS_MISSING_AS_OFF = _agents("zvmip")  # whatever its parameter says
 VIRTUAL = _agents(
     "aliyun aws azure_arm docker ecloud gce hetzner_cloud ibm_powervs ibm_vpc kubevirt ldom lpar nutanix_ahv openstack "
     "ovm pve rhevm skalar vbox virsh virt vmware vmware_rest vmware_soap vmware_vcloud xenapi xvm zvm zvmip"

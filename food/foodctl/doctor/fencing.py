@@ -13,12 +13,14 @@ from xml.etree.ElementTree import Element
 
 from food.foodctl.doctor import fence_agents
 from food.foodctl.doctor.cib import Cib, Resource, is_false, is_true, seconds
+from food.foodctl.doctor.commands import in_turn
 from food.foodctl.doctor.facts import Facts
-from food.foodctl.doctor.finding import DANGER, NOTE, Finding, in_turn, pcs
-from food.foodctl.doctor.locations import LEFT_BY_A_MOVE, locations, matches, may_run
+from food.foodctl.doctor.finding import DANGER, NOTE, Finding
+from food.foodctl.doctor.locations import LEFT_BY_A_MOVE, locations, may_run
 
 LOSS = "so acknowledged writes can be lost"
 HARMLESS = "which is safe for food unless it has exactly two members"
+CLASSES = {"digit": "0-9", "alpha": "a-zA-Z", "alnum": "a-zA-Z0-9", "lower": "a-z", "upper": "A-Z"}
 
 
 class Way(NamedTuple):
@@ -26,7 +28,7 @@ class Way(NamedTuple):
 
     number: str
     ids: list[str]
-    by_name: bool  # a level that is for this node only
+    own_id: str  # of a level that is for this node only
 
 
 def devices(cib: Cib) -> list[Resource]:
@@ -62,7 +64,7 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
         harm = (
             "if one of the two nodes dies, writes wait" if pair else "a node that cannot stop food blocks the failover"
         )
-        command = facts.cib.command_to_set("stonith-enabled", "true")
+        command = facts.commands.option("stonith-enabled", "true")
         yield Finding(
             DANGER, "fencing-off", f"fencing is off: {harm}", "Once every node has a device, turn it on", command
         )
@@ -74,7 +76,7 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
             yield _missing(facts, node)
         yield from _left_running(facts, node, pair)
     for device in in_use.values():
-        yield from _unchecked(device, _ordered(facts), pair)
+        yield from _unchecked(facts, device, pair)
     if virtual := [device for device in in_use.values() if device.agent in fence_agents.VIRTUAL]:
         harm = "a suspended machine can count as fenced" if pair else "a reverted disk lacks writes that it confirmed"
         never = "suspend, save or revert one of the two nodes" if pair else "revert a node to a snapshot"
@@ -125,16 +127,29 @@ def _ways(facts: Facts, node: str) -> list[Way]:
     named = [level for level in facts.cib.levels if level.get("target", "").lower() == node.lower()]
     levels = named or [level for level in facts.cib.levels if _selects(facts, level, node)]
     if levels:
-        return sorted(Way(one.get("index", ""), one.get("devices", "").split(","), bool(named)) for one in levels)
+        return sorted(
+            Way(one.get("index", ""), one.get("devices", "").split(","), one.get("id", "") if named else "")
+            for one in levels
+        )
     single = sorted(_able(facts, node).values(), key=lambda device: device.agent != fence_agents.KDUMP)
-    return [Way(str(index), [device.id], False) for index, device in enumerate(single, 1)]
+    return [Way(str(index), [device.id], "") for index, device in enumerate(single, 1)]
 
 
 def _selects(facts: Facts, level: Element, node: str) -> bool:
     if pattern := level.get("target-pattern"):
-        return matches(pattern, node)
+        return _matches(pattern, node)
     value = facts.cib.permanent.get(node, {}).get(level.get("target-attribute", ""))
     return value is not None and value == level.get("target-value")
+
+
+def _matches(pattern: str, name: str) -> bool:
+    """Pacemaker's patterns are POSIX's. Python lacks their named classes."""
+    for posix, python in CLASSES.items():
+        pattern = pattern.replace(f"[:{posix}:]", python)
+    try:
+        return re.search(pattern, name) is not None
+    except re.error:
+        return False
 
 
 def waits_for_a_crash(way: list[Resource]) -> bool:
@@ -148,10 +163,6 @@ def _listed(found: list[Resource]) -> str:
     return ", ".join(f"{device.id}: {device.agent}" for device in found)
 
 
-def _new_device(node: str) -> str:
-    return pcs("stonith", "create", "NAME", "AGENT", f"pcmk_host_list={node}", "OPTIONS")
-
-
 def _missing(facts: Facts, node: str) -> Finding:
     def finding(why: str, remedy: str, command: str) -> Finding:
         return Finding(DANGER, "no-fence-device", f"{why}, so there is no failover if {node} dies", remedy, command)
@@ -161,23 +172,29 @@ def _missing(facts: Facts, node: str) -> Finding:
             continue
         if not _is_enabled(device):
             return finding(
-                f"the fence device {device.id} is disabled", "Enable it", pcs("stonith", "enable", device.id)
+                f"the fence device {device.id} is disabled", "Enable it", facts.commands.enable_device(device.id)
             )
         if not _others_may_use(facts, device, node):
             others = [other for other in facts.nodes if other != node]
-            bans = [one for other in others for one in locations(facts, device, other) if one.score < 0]
+            bans = [one for one in locations(facts, device, *others) if one.score < 0]
             bans.sort(key=lambda one: not one.id.startswith(LEFT_BY_A_MOVE))
-            allow = ("delete", bans[0].id) if bans else ("location", device.top, "prefers", f"{others[0]}=0")
+            allow = (
+                facts.commands.delete("rsc_location", bans[0].id)
+                if bans
+                else facts.commands.allow(device.top, others[0])
+            )
             why = f"no other node may use the fence device {device.id} against {node}"
-            return finding(why, "Allow it", pcs("constraint", *allow))
+            return finding(why, "Allow it", allow)
     for device in _able(facts, node).values():
         if device.agent != fence_agents.KDUMP:  # so the node has levels
             ways = _ways(facts, node)
             index = next((str(index) for index in range(1, 10) if all(way.number != str(index) for way in ways)), "9")
             why = f"no fencing level of {node} has only devices that can turn it off"
-            return finding(why, "Add one", pcs("stonith", "level", "add", index, node, device.id))
+            return finding(why, "Add one", facts.commands.level(node, index, [device.id]))
     return finding(
-        f"no fence device can turn {node} off", "Add one (`pcs stonith list` shows the agents)", _new_device(node)
+        f"no fence device can turn {node} off",
+        "Add one (`stonith_admin --list-installed` shows the agents)",
+        facts.commands.create_device(node),
     )
 
 
@@ -196,32 +213,34 @@ def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
         return
     strong = next((way for index, way in working.items() if index not in weak and not waits_for_a_crash(way)), None)
     if strong is None:
-        remedy, command = "Add a device that turns it off, then run the doctor again", _new_device(node)
+        remedy, command = (
+            "Add a device that turns it off, then run the doctor again",
+            facts.commands.create_device(node),
+        )
     else:
         added = [device.id for device in strong if not fence_agents.leaves_running(device, ordered)]
-        remedy, command = f"Let {', '.join(added)} turn it off as well", _with_devices(node, ways, [*weak], added)
+        remedy, command = f"Let {', '.join(added)} turn it off as well", _with_devices(facts, node, [*weak], added)
     yield Finding(DANGER, "node-left-running", f"{text}, {LOSS}", remedy, command)
 
 
-def _with_devices(node: str, ways: list[Way], indexes: list[str], added: list[str]) -> str:
+def _with_devices(facts: Facts, node: str, indexes: list[str], added: list[str]) -> str:
     """Adds devices to these ways. The weak devices stay, because other resources may need them for shared storage."""
-    commands = []
-    for way in ways:
-        if way.by_name and way.number in indexes:
-            commands.append(pcs("stonith", "level", "delete", way.number, "target", node))
-        if not way.by_name or way.number in indexes:
-            more = added if way.number in indexes else []
-            commands.append(pcs("stonith", "level", "add", way.number, node, *way.ids, *more))
+    commands = (
+        facts.commands.level(node, way.number, way.ids + (added if way.number in indexes else []), way.own_id)
+        for way in _ways(facts, node)
+        if not way.own_id or way.number in indexes
+    )
     return in_turn(*commands)
 
 
-def _unchecked(device: Resource, ordered: str, pair: bool) -> Iterator[Finding]:
+def _unchecked(facts: Facts, device: Resource, pair: bool) -> Iterator[Finding]:
     level, harm = (DANGER, LOSS) if pair else (NOTE, HARMLESS)
-    if fence_agents.cycles(device, ordered) and not fence_agents.leaves_running(device, ordered):
+    if fence_agents.cycles(device, _ordered(facts)) and not fence_agents.leaves_running(device, _ordered(facts)):
         text = f"the fence device {device.id} uses method=cycle and does not check that the node has gone off, {harm}"
-        yield Finding(level, "method-cycle", text, "Change it", pcs("stonith", "update", device.id, "method=onoff"))
-    if is_true(device.parameters.get("missing_as_off")):
-        text = f"the fence device {device.id} reports success for a machine that it cannot find, {harm}"
-        yield Finding(
-            level, "missing-as-off", text, "Change it", pcs("stonith", "update", device.id, "missing_as_off=")
-        )
+        yield Finding(level, "method-cycle", text, "Change it", facts.commands.parameters(device, method="onoff"))
+    text = f"the fence device {device.id} reports success for a machine that it cannot find, {harm}"
+    if device.agent in fence_agents.ALWAYS_MISSING_AS_OFF:
+        remedy = f"{device.agent} always does: test the fencing of each node, and again whenever a machine is renamed"
+        yield Finding(NOTE, "missing-as-off", text, remedy)
+    elif is_true(device.parameters.get("missing_as_off")):
+        yield Finding(level, "missing-as-off", text, "Change it", facts.commands.parameters(device, missing_as_off=""))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import NamedTuple
 
 DANGER = "danger"  # endangers data or failover
@@ -24,11 +23,3 @@ class Finding(NamedTuple):
         """The command comes last, so that it is easy to copy."""
         end = f": {self.command}" if self.command else "."
         return f"{self.level.upper()} {self.name}: {self.text}. {self.remedy}{end}"
-
-
-def pcs(*words: str) -> str:
-    return shlex.join(["pcs", *words])
-
-
-def in_turn(*commands: str) -> str:
-    return " && ".join(commands)

@@ -8,18 +8,21 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from food.foodctl.doctor.cib import Resource, is_true
+from food.foodctl.doctor.commands import in_turn
 from food.foodctl.doctor.facts import Certificates, Facts, Food
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding, in_turn, pcs
+from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.shared import x509
+from food.shared.keys import CLUSTER_SECRET
 
 PLAINTEXT = "PLAINTEXT"
+SECRET_CHANGED = "has changed: a node that starts now could not talk to the others"  # as food-state says it
 
 
 def examine(facts: Facts, food: Food) -> Iterator[Finding]:
     yield from _versions(facts, food)
-    yield from _keys(facts, food)
+    yield from _keys(facts, food.resource)
     if food.open_port:
-        yield _open_port(food)
+        yield _open_port(facts, food)
     for certificates in food.certificates:
         yield from _certificates(certificates, facts.now)
 
@@ -30,11 +33,11 @@ def _by_value(values: Mapping[str, str]) -> str:
     return "; ".join(sorted(f"{', '.join(names)}: {value}" for value, names in nodes.items()))
 
 
-def _restart(resource: Resource, node: str) -> str:
+def _restart(facts: Facts, resource: Resource, node: str) -> str:
     if not is_true(resource.parameters.get("external")):
-        return pcs("resource", "restart", resource.top, node)
-    unit = shlex.join(["systemctl", "--host", node, "restart", f"food@{resource.id}"])
-    return in_turn(pcs("node", "standby", node, "--wait"), unit, pcs("node", "unstandby", node))
+        return facts.commands.restart(resource.top, node)
+    unit = ["systemctl", *(() if node == facts.local else ("--host", node)), "restart", f"food@{resource.id}"]
+    return in_turn(facts.commands.begin_standby(node), shlex.join(unit), facts.commands.end_mode(node, "standby"))
 
 
 def _versions(facts: Facts, food: Food) -> Iterator[Finding]:
@@ -51,47 +54,71 @@ def _versions(facts: Facts, food: Food) -> Iterator[Finding]:
             f"the nodes run different versions of {name} ({_by_value(food.versions)})",
             f"Install the same one everywhere (this node has {facts.version}), and restart one node at a time, "
             "beginning with",
-            _restart(food.resource, node),
+            _restart(facts, food.resource, node),
         )
 
 
-def _keys(facts: Facts, food: Food) -> Iterator[Finding]:
-    """From the node attributes, because a daemon with other keys does not answer this node."""
-    resource, names, files = food.resource, {}, {}
+def _keys_in_use(facts: Facts, resource: Resource) -> tuple[dict[str, str], dict[str, str]]:
+    """Their names and files by node. From the CIB, because a daemon with other keys does not answer this node."""
+    names, files = {}, {}
     for node in facts.nodes:
-        text = facts.cib.transient.get(node, {}).get(f"{resource.id}-keys", "")
+        text = facts.cib.attributes(node).get(f"{resource.id}-keys", "")
         if found := re.fullmatch(r"keys (\w+) from (.+)", text):
             names[node], files[node] = found[1], found[2]
         elif text.startswith(PLAINTEXT):
             names[node] = PLAINTEXT
+    return names, files
+
+
+def _keys(facts: Facts, resource: Resource) -> Iterator[Finding]:
+    names, files = _keys_in_use(facts, resource)
     if PLAINTEXT in names.values():
         text = f"{resource.id} runs without encryption keys, so whoever reaches its ports can read and write everything"
-        command = pcs("resource", "update", resource.id, "plaintext=no")
+        command = facts.commands.parameters(resource, plaintext="no")
         yield Finding(
             WARNING, "plaintext", text, "Turn them on, and give clients on other machines a key file", command
         )
+    if len({*names.values()}) > 1:
+        text = f"the nodes have different keys for {resource.id} ({_by_value(names)}), so they cannot replicate"
+        yield Finding(DANGER, "keys-differ", text, *_same_keys(facts, resource, names, files))
+
+
+def _same_keys(facts: Facts, resource: Resource, names: dict[str, str], files: dict[str, str]) -> tuple[str, str]:
+    """Rests on the CIB alone, so that every node advises the same."""
+    states = {node: facts.cib.attributes(node).get(f"{resource.id}-state", "") for node in names}
+    if any(SECRET_CHANGED in state for state in states.values()):  # so the files may be equal already
+        return read_secret_again(facts, resource)
     counts = Counter(names.values())
-    if len(counts) > 1:
-        right = max(files, key=lambda node: (counts[names[node]], node == food.primary, node == facts.local))
-        wrong = [node for node in names if names[node] != names[right]]
-        copies = (shlex.join(["scp", "-p", files[right], f"{node}:{files.get(node, files[right])}"]) for node in wrong)
-        yield Finding(
-            DANGER,
-            "keys-differ",
-            f"the nodes have different keys for {resource.id} ({_by_value(names)}), so they cannot replicate",
-            f"Run on {right}",
-            in_turn(*copies, *(_restart(resource, node) for node in wrong)),
-        )
+    right = max(files, key=lambda node: (counts[names[node]], states[node].startswith("primary")))
+    wrong = [node for node in names if names[node] != names[right]]
+
+    def place(node: str) -> str:
+        return ("" if node == facts.local else f"{node}:") + files.get(node, files[right])
+
+    copies = (shlex.join(["scp", "-3p", place(right), place(node)]) for node in wrong)
+    return f"Take those of {right}", in_turn(*copies, *(_restart(facts, resource, node) for node in wrong))
 
 
-def _open_port(food: Food) -> Finding:
+def read_secret_again(facts: Facts, resource: Resource) -> tuple[str, str]:
+    """food reads the file when key_file changes, if only to another spelling of the same path."""
+    first = "Clients on other machines and users will need new key files. Once the new file is on every node"
+    if is_true(resource.parameters.get("external")):
+        return f"{first}, restart food@{resource.id} on all of them", ""
+    if path := resource.parameters.get("key_file"):
+        path = path.removeprefix("/.") if path.startswith("/./") else f"/.{path}"
+    else:  # the configuration file may name one
+        path = min(_keys_in_use(facts, resource)[1].values(), default=CLUSTER_SECRET)
+    return f"{first}, have food read it", facts.commands.parameters(resource, key_file=path)
+
+
+def _open_port(facts: Facts, food: Food) -> Finding:
     name = food.resource.id
     text = f"every local user of a node can read and write every key of {name}, at port {food.open_port}"
     remedy = "Add the users of its clients to the group food on every node. Then"
     if is_true(food.resource.parameters.get("external")):
         remedy += f" add --etcd-local group to the options of food@{name}.service, and restart one node at a time"
         return Finding(WARNING, "etcd-open", text, remedy)
-    command = pcs("resource", "update", name, "etcd_local=group")
+    command = facts.commands.parameters(food.resource, etcd_local="group")
     return Finding(WARNING, "etcd-open", text, f"{remedy} close the port, which restarts food", command)
 
 

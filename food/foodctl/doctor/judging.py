@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from food.foodctl.doctor import fencing, installation, management, placement, quorum
+from food.foodctl.doctor import failover, fencing, installation, management, placement, quorum, troubles
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import LEVELS, Finding
 from food.foodctl.doctor.locations import is_pair
@@ -11,7 +11,10 @@ from food.foodctl.doctor.locations import is_pair
 def judge(facts: Facts) -> list[Finding]:
     """The worst come first, and none comes twice."""
     pair = any(is_pair(facts, food) for food in facts.foods) if facts.foods else len(facts.nodes) == 2
-    found = [*management.examine_cluster(facts), *fencing.examine(facts, pair), *quorum.examine(facts)]
+    general = [*management.examine_cluster(facts), *fencing.examine(facts, pair), *quorum.examine(facts)]
+    found = list(general)
     for food in facts.foods:
-        found += [*management.examine(facts, food), *placement.examine(facts, food), *installation.examine(facts, food)]
+        own = [*management.examine(facts, food), *placement.examine(facts, food)]
+        found += [*own, *failover.examine(facts, food, general + own), *installation.examine(facts, food)]
+        found += troubles.examine(facts, food)
     return sorted(dict.fromkeys(found), key=lambda finding: LEVELS.index(finding.level))

@@ -7,10 +7,11 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 from xml.etree.ElementTree import Element
 
+from food.foodctl.doctor import failover
 from food.foodctl.doctor.cib import INFINITY, PROMOTED, Resource, score
-from food.foodctl.doctor.facts import Facts, Food
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding, pcs
-from food.foodctl.doctor.locations import LEFT_BY_A_MOVE, Location, hosts, locations, may_run
+from food.foodctl.doctor.facts import Facts, Food, Location
+from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+from food.foodctl.doctor.locations import LEFT_BY_A_MOVE, hosts, locations, may_run
 
 # food's promotion scores, to which Pacemaker adds those of the constraints.
 PRIMARY, IN_SYNC, BEHIND = 1000, 100, 10
@@ -26,11 +27,11 @@ class Colocation(NamedTuple):
 
 def examine(facts: Facts, food: Food) -> Iterator[Finding]:
     resource = food.resource
-    for one in (resource, *_followers(facts, resource)):
+    for one in (resource, *followers(facts, resource)):
         yield from _left_by_moves(facts, one, resource)
     nodes = sorted({*hosts(facts, resource), *food.members} & {*facts.nodes})
-    found = [one for node in nodes for one in locations(facts, resource, node) if not one.id.startswith(LEFT_BY_A_MOVE)]
-    yield from _preferences(resource, nodes, found)
+    found = [one for one in locations(facts, resource, *nodes) if not one.id.startswith(LEFT_BY_A_MOVE)]
+    yield from _preferences(facts, resource, nodes, found)
     yield from _bans(facts, resource, nodes, found)
     yield from _colocated(facts, resource)
     yield from _remote_nodes(facts, resource)
@@ -44,7 +45,7 @@ def _by_constraint(found: Iterable[Location]) -> Iterator[tuple[Location, str]]:
 
 
 def _left_by_moves(facts: Facts, moved: Resource, food: Resource) -> Iterator[Finding]:
-    found = (one for node in facts.nodes for one in locations(facts, moved, node) if one.id.startswith(LEFT_BY_A_MOVE))
+    found = (one for one in locations(facts, moved, *facts.nodes) if one.id.startswith(LEFT_BY_A_MOVE))
     for one, nodes in _by_constraint(found):
         what = f"the promoted role of {one.resource}" if one.promoted else one.resource
         what += "" if moved is food else f", which is colocated with the primary of {food.id},"
@@ -54,10 +55,10 @@ def _left_by_moves(facts: Facts, moved: Resource, food: Resource) -> Iterator[Fi
             text = (
                 f"a move has left the constraint {one.id}, so {what} goes back to {nodes} even if that is not in sync"
             )
-        yield Finding(DANGER, "left-by-move", text, "Remove it", pcs("resource", "clear", one.resource or moved.top))
+        yield Finding(DANGER, "left-by-move", text, "Remove it", facts.commands.clear(one.resource))
 
 
-def _preferences(resource: Resource, nodes: list[str], found: list[Location]) -> Iterator[Finding]:
+def _preferences(facts: Facts, resource: Resource, nodes: list[str], found: list[Location]) -> Iterator[Finding]:
     """Equal scores for all nodes prefer none: a cluster with symmetric-cluster=false needs them."""
     totals = {node: sum(max(one.score, 0) for one in found if one.node == node) for node in nodes}
     least = min(totals.values(), default=0)
@@ -69,7 +70,7 @@ def _preferences(resource: Resource, nodes: list[str], found: list[Location]) ->
             "preference",
             f"the constraint {one.id} prefers {names} for {resource.top}, so Pacemaker may {harm}",
             "To prefer a node, give the others a score of -5 for the promoted role. Remove this one",
-            pcs("constraint", "delete", one.id),
+            facts.commands.delete("rsc_location", one.id),
         )
 
 
@@ -77,14 +78,13 @@ def _bans(facts: Facts, resource: Resource, nodes: list[str], found: list[Locati
     """`nodes` are members or are meant to run food, so that it is no fault to keep food off the others."""
     stopped = {node for node in nodes if not may_run(facts, resource, node, after_clear=True)}
     bans = [one for one in found if (one.score <= -BEHIND if one.promoted else one.score < 0 and one.node in stopped)]
-    left = {*nodes} - {one.node for one in bans}
     for one, names in _by_constraint(bans):
         if one.promoted:
             text = f"the constraint {one.id} can keep Pacemaker from promoting {resource.top} on {names}"
         else:
             text = f"the constraint {one.id} keeps {resource.top} off {names}, whose store is a member"
-        level = WARNING if one.promoted and len(left) > 1 else DANGER
-        yield Finding(level, "ban", text, "Remove it", pcs("constraint", "delete", one.id))
+        remove = facts.commands.delete("rsc_location", one.id)
+        yield Finding(failover.level(facts, resource), "ban", text, "Unless you mean that, remove it", remove)
 
 
 def _colocated(facts: Facts, resource: Resource) -> Iterator[Finding]:
@@ -99,11 +99,11 @@ def _colocated(facts: Facts, resource: Resource) -> Iterator[Finding]:
                 f"the constraint {one.id} places {resource.top} according to where {one.leader} runs, "
                 "so Pacemaker may demote a healthy primary or promote nobody",
                 f"Colocate {one.leader} with food's promoted role instead, and remove this one",
-                pcs("constraint", "delete", one.id),
+                facts.commands.delete("rsc_colocation", one.id),
             )
 
 
-def _followers(facts: Facts, food: Resource) -> list[Resource]:
+def followers(facts: Facts, food: Resource) -> list[Resource]:
     """Those that must be where the primary is. Pacemaker counts their preferences when it chooses the primary."""
     tied = (one for one in _colocations(facts) if one.with_promoted and one.score == INFINITY)
     names = {one.follower for one in tied if one.leader in food.family}
@@ -135,13 +135,12 @@ def _pairs(constraint: Element) -> Iterator[tuple[str, str, str | None]]:
 
 
 def _remote_nodes(facts: Facts, resource: Resource) -> Iterator[Finding]:
-    if allowed := sorted(node for node in facts.cib.remote_nodes() if may_run(facts, resource, node, after_clear=True)):
-        # pcs 0.11 takes the rule only as several words. pcs 0.12 takes that too, with a warning.
-        rule = ("resource-discovery=never", "score=-INFINITY", "#kind", "ne", "cluster")
+    allowed = sorted(node for node in facts.cib.remote_nodes() if may_run(facts, resource, node, after_clear=True))
+    if allowed and facts.locations is not None:
         yield Finding(
             DANGER,
             "remote-nodes",
             f"Pacemaker may start {resource.top} on {', '.join(allowed)}, but food cannot run on remote or guest nodes",
             "Keep it off them",
-            pcs("constraint", "location", resource.top, "rule", *rule),
+            facts.commands.keep_on_cluster_nodes(resource.top),
         )

@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 
 from food.foodctl.doctor import fencing
-from food.foodctl.doctor.cib import Resource, is_false, score, seconds
+from food.foodctl.doctor.cib import Cib, Resource, is_false, score, seconds
+from food.foodctl.doctor.commands import in_turn, pcs
 from food.foodctl.doctor.facts import Facts
-from food.foodctl.doctor.finding import DANGER, WARNING, Finding, in_turn, pcs
+from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 
 PRIORITY_DELAY = "priority-fencing-delay"
 DELAYS = ("pcmk_delay_base", "pcmk_delay_max", "delay")  # the last one is the agents' own
+PRIORITY_DELAY_S, TIE_DELAY_S = 5, 1  # as in the recipe
 
 
 def examine(facts: Facts) -> Iterator[Finding]:
     two = len(facts.nodes) == 2
     if facts.cib.option("no-quorum-policy") == "ignore" and len(facts.nodes) > 1:
         text = "no-quorum-policy is ignore, so a node that is cut off or boots alone fences the healthy ones"
-        yield Finding(DANGER, "quorum-ignored", text, "Unset it", facts.cib.command_to_set("no-quorum-policy", ""))
+        yield Finding(DANGER, "quorum-ignored", text, "Unset it", facts.commands.option("no-quorum-policy", ""))
     if facts.has_quorum_device:
         if not facts.device_votes:
             harm = "there is no failover" if two else "the cluster survives the loss of fewer nodes"
@@ -35,7 +38,7 @@ def examine(facts: Facts) -> Iterator[Finding]:
             "watchdog-only",
             "sbd has only a watchdog, so when one of the two nodes dies, the other one may reset itself",
             "Give sbd a shared disk, or add a quorum device on a third machine",
-            pcs("quorum", "device", "add", "model", "net", "host=HOST", "algorithm=ffsplit"),
+            facts.commands.only_pcs(pcs("quorum", "device", "add", "model", "net", "host=HOST", "algorithm=ffsplit")),
         )
     elif two:
         yield from _two_node(facts)
@@ -44,7 +47,7 @@ def examine(facts: Facts) -> Iterator[Finding]:
         if fencing.trusts_watchdog(facts.cib):
             name = facts.cib.option_name("stonith-watchdog-timeout")
             text = f"with {name}, a node that is cut off counts as fenced although sbd's disk keeps it running"
-            command = facts.cib.command_to_set("stonith-watchdog-timeout", "")
+            command = facts.commands.option("stonith-watchdog-timeout", "")
             yield Finding(DANGER, "watchdog-trusted", f"{text}, {fencing.LOSS}", "Unset it", command)
 
 
@@ -52,9 +55,11 @@ def _two_node(facts: Facts) -> Iterator[Finding]:
     def update(*options: str) -> str:
         """Whenever pcs changes these options, it also writes two_node if that fits, which implies wait_for_all."""
         stop, start = (pcs("cluster", verb, "--all") for verb in ("stop", "start"))
-        return in_turn(stop, pcs("quorum", "update", *options), start)
+        return facts.commands.only_pcs(stop, pcs("quorum", "update", *options), start)
 
-    remedy = "Change corosync.conf, which requires stopping the whole cluster"
+    remedy = (
+        "Stop the whole cluster, and give each corosync.conf `two_node: 1` without auto_tie_breaker and wait_for_all"
+    )
     if facts.corosync.get("quorum.auto_tie_breaker") == "1":
         text = "with auto_tie_breaker, only one of the two nodes can continue alone"
         yield Finding(DANGER, "no-two-node", text, remedy, update("auto_tie_breaker=0", "wait_for_all="))
@@ -75,25 +80,54 @@ def _race(facts: Facts) -> Iterator[Finding]:
     first = [next((way for way in found if not fencing.waits_for_a_crash(way)), found[0]) for found in ways]
     one, other = (_delay_s(way, node) for way, node in zip(first, facts.nodes, strict=True))
     lead_s = max(one[1] - other[0], other[1] - one[0])  # by how much the devices' own delays can favour a node
-    priority_s = seconds(facts.cib.option(PRIORITY_DELAY))
-    has_priority = any(score(resource.option("priority")) > 0 for resource in facts.cib.resources)
-    if priority_s and has_priority:
-        if 2 * lead_s > priority_s:  # the margin that Pacemaker's manual asks for
-            delayed = {
-                device.id: [name for name in DELAYS if name in device.parameters] for way in first for device in way
-            }
-            unset = (
-                pcs("stonith", "update", device, *map("{}=".format, names))
-                for device, names in delayed.items()
-                if names
-            )
-            text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
-            yield Finding(WARNING, "competing-delays", text, "Remove them", in_turn(*unset))
-    elif not lead_s:
-        commands = [] if priority_s else [facts.cib.command_to_set(PRIORITY_DELAY, "5s")]
-        commands += [] if has_priority else [pcs("resource", "meta", facts.foods[0].resource.id, "priority=1")]
+    priority_s, weights = seconds(facts.cib.option(PRIORITY_DELAY)), _weights(facts.cib)
+    if facts.forecast and not any(facts.forecast.outages.values()):
+        waits = len({*facts.forecast.fencing_delays_s.values()}) > 1
+    else:  # food does not run as it should, so its priority says nothing yet
+        waits = bool(priority_s and weights)
+    recipe = _as_in_the_recipe(facts, first, priority_s)
+    if not lead_s and not waits:
         text = "neither node waits before it fences the other, so a broken link can turn both off"
-        yield Finding(DANGER, "no-fencing-delay", text, "Let the primary win", in_turn(*commands))
+        yield Finding(DANGER, "no-fencing-delay", text, "Let one of them win", recipe)
+    elif not lead_s and _can_be_equal(weights):
+        text = "a move can give both nodes the same priority, and then neither waits before it fences the other"
+        yield Finding(WARNING, "no-fencing-delay", text, "Let one of them win then", recipe)
+    elif priority_s and weights and 2 * lead_s > priority_s:  # the margin that Pacemaker's manual asks for
+        text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
+        yield Finding(WARNING, "competing-delays", text, "Keep only a small one", recipe)
+
+
+def _weights(cib: Cib) -> list[int]:
+    """What each resource adds to the priority of only one node. An instance adds to both, and 1 more if promoted."""
+    weights: Counter[str] = Counter()
+    for one in cib.resources:
+        if priority := score(one.option("priority")):
+            weights[one.top] += int(one.promotable) if one.clone else abs(priority)
+    return [weight for weight in weights.values() if weight]
+
+
+def _can_be_equal(weights: list[int]) -> bool:
+    sums = 1  # bit n is set if some of the weights add up to n
+    for weight in weights:
+        sums |= sums << weight
+    half, odd = divmod(sum(weights), 2)
+    return not odd and bool(sums >> half & 1)
+
+
+def _as_in_the_recipe(facts: Facts, first: list[list[Resource]], priority_s: float) -> str:
+    """The primary wins. If the priorities are equal, the first node does."""
+    commands, food = [], facts.foods[0].resource
+    if priority_s < 2 * TIE_DELAY_S:
+        commands.append(facts.commands.option(PRIORITY_DELAY, f"{PRIORITY_DELAY_S}s"))
+    if not score(food.option("priority")):
+        commands.append(facts.commands.meta(food.id, "priority", "1"))
+    for device in {device.id: device for way in first for device in way}.values():
+        values = {name: "" for name in DELAYS if name in device.parameters}
+        if device.id == first[0][0].id:
+            values["pcmk_delay_base"] = f"{facts.nodes[0]}:{TIE_DELAY_S}s"
+        if values:
+            commands.append(facts.commands.parameters(device, **values))
+    return in_turn(*commands)
 
 
 def _delay_s(way: list[Resource], node: str) -> tuple[float, float]:

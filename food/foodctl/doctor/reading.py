@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import os
 import re
-import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -14,30 +13,31 @@ from xml.etree import ElementTree
 from food import __version__
 from food.client.client import Client
 from food.client.errors import FoodError, Unavailable
-from food.foodctl.doctor import fencing
-from food.foodctl.doctor.cib import Cib, Resource
+from food.foodctl.doctor import fencing, scheduler
+from food.foodctl.doctor.cib import Cib, Resource, score
 from food.foodctl.doctor.facts import Certificates, Facts, Food, resources_of_food
+from food.foodctl.doctor.tools import is_installed, run
 from food.foodctl.endpoints import whom_to_ask
 from food.foodctl.parameters import in_effect, on_command_line
 from food.shared import x509
 from food.shared.pem import CERTIFICATE, read_pem
 
-TOOL_S = 20.0
 DAEMONS_S = 3.0
-SBIN = "/usr/sbin:/sbin"  # which cron does not search
+NO_SUCH = (1, 105)  # how attrd_updater ends for an attribute that no node has
 
 
 def read(resource: str | None, timeout_s: float | None = None) -> Facts:
     """About all of food's resources, or the one named. Raises Unavailable, and ValueError for an unknown name."""
     if os.geteuid() != 0:
         raise Unavailable("only root can read the cluster's configuration: run `sudo foodctl doctor` on a node")
+    has_pcs = is_installed("pcs")
     try:
-        cib = Cib(ElementTree.fromstring(run("cibadmin", "--query")))
+        cib = read_cib()
         corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist."))
     except (Unavailable, ElementTree.ParseError) as error:
         raise Unavailable(
             f"the cluster's configuration cannot be read ({error}). Run this on a node where Pacemaker runs, or start "
-            "it here: pcs cluster start"
+            f"it here: {'pcs cluster start' if has_pcs else 'systemctl start pacemaker'}"
         ) from None
     known = resources_of_food(cib)
     chosen = [one for one in known if resource is None or resource in one.family]
@@ -45,24 +45,38 @@ def read(resource: str | None, timeout_s: float | None = None) -> Facts:
         raise ValueError(
             f"{resource} is not a food resource; the cluster has {', '.join(one.id for one in known) or 'none'}"
         )
-    facts = Facts(cib, corosync, [ask_daemons(one, timeout_s or DAEMONS_S) for one in chosen], time.time(), __version__)
+    foods = [
+        ask_daemons(one, timeout_s or DAEMONS_S)._replace(hidden_failures=hidden_failures(cib, one)) for one in chosen
+    ]
+    facts = scheduler.ask(Facts(cib, corosync, foods, time.time(), __version__, has_pcs=has_pcs))
     votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
     return dataclasses.replace(facts, device_votes=votes, fencer=dict(ask_fencer(facts)))
 
 
-def run(*argv: str, accepted: tuple[int, ...] = (0,)) -> str:
-    """Raises Unavailable. Its text never has the tool's output, which may have passwords."""
-    env = {**os.environ, "PATH": f"{os.environ.get('PATH', os.defpath)}:{SBIN}", "LC_ALL": "C"}
+def read_cib() -> Cib:
+    return Cib(ElementTree.fromstring(run("cibadmin", "--query")))
+
+
+def hidden_failures(cib: Cib, resource: Resource) -> list[tuple[str, str]]:
+    """The CIB loses a node's attributes when its controller exits. attrd keeps them, and writes them again later."""
+    intervals_ms = (round(resource.monitor_s(promoted) * 1000) for promoted in (True, False))
+    actions = {"start_0", "stop_0", "promote_0", "demote_0", "asyncmon_0", "monitor_0"}
+    counts: dict[tuple[str, str], int] = {}
     try:
-        done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=TOOL_S, env=env, check=False)
-    except subprocess.TimeoutExpired:
-        raise Unavailable(f"{argv[0]}: no answer within {TOOL_S:g} s") from None
-    except OSError as error:
-        raise Unavailable(f"{argv[0]}: {error.strerror}") from None
-    if done.returncode not in accepted:
-        said = done.stderr.decode(errors="replace").strip().partition("\n")[0].removeprefix(f"{argv[0]}: ")
-        raise Unavailable(f"{argv[0]}: {said or f'exit code {done.returncode}'}")
-    return done.stdout.decode(errors="replace")
+        for action in sorted(actions | {f"monitor_{interval_ms}" for interval_ms in intervals_ms}):
+            name = f"fail-count-{resource.id}#{action}"
+            answer = run("attrd_updater", "--query", "--all", "--name", name, accepted=(0, *NO_SUCH))
+            counts |= {(node, name): score(value) for node, value in re.findall(r'host="(.*?)" value="(.*?)"', answer)}
+
+        def lacking(cib: Cib) -> set[tuple[str, str]]:
+            return {
+                (node, name) for (node, name), count in counts.items() if count > score(cib.attributes(node).get(name))
+            }
+
+        # The first CIB is older than attrd's answer, so it also lacks a failure that has just happened.
+        return sorted(lacking(cib) and lacking(cib) & lacking(read_cib()))
+    except (Unavailable, ElementTree.ParseError):
+        return []
 
 
 def parse_keys(output: str) -> dict[str, str]:
@@ -101,6 +115,7 @@ def ask_daemons(resource: Resource, timeout_s: float) -> Food:
         versions={one.node: one.version or "an older one" for one in status.nodes.values() if one.node},
         members=sorted({one.node for one in best.members if one.voting or one.away}) if best else (),
         primary=(status.primary.node or "") if status.primary else "",
+        troubles=[(node, one) for node, troubles in status.troubles.items() for one in troubles],
     )
 
 

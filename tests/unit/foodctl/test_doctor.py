@@ -9,23 +9,34 @@ import re
 import ssl
 import subprocess
 import time
+from collections import defaultdict
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
 from support.certificates import issue
+from support.long import LONG
+from support.marks import only_long
 from support.misconfigurations import CASES, PASSWORD, VERSION, facts_of, recorded
 from support.paths import ROOT
 
+from food.client.status import Trouble
 from food.foodctl.command_line import main
-from food.foodctl.doctor import command, reading
+from food.foodctl.doctor import command, reading, scheduler, tools
 from food.foodctl.doctor.cib import seconds
-from food.foodctl.doctor.facts import Certificates, Facts, Food
-from food.foodctl.doctor.judging import judge
+from food.foodctl.doctor.facts import Certificates, Facts, Food, Forecast
+from food.foodctl.doctor.finding import Finding
+from food.foodctl.doctor.installation import SECRET_CHANGED
+from food.foodctl.doctor.judging import judge as with_remark
 from food.shared import x509
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
 DAY_S = 86_400
+
+
+def judge(facts: Facts) -> list[Finding]:
+    """Most tests do without a forecast."""
+    return [finding for finding in with_remark(facts) if finding.name != "no-forecast"]
 
 
 def names(facts: Facts) -> str:
@@ -51,23 +62,29 @@ def with_food(facts: Facts, **fields) -> Facts:
     return dataclasses.replace(facts, foods=[facts.foods[0]._replace(**fields)])
 
 
-def with_attribute(name: str, attribute: str, **by_node: str) -> Facts:
-    """A transient one."""
-    pair = '<transient_attributes><instance_attributes><nvpair name="{}" value="{}"/></instance_attributes>'
+def with_attribute(name: str, attribute: str, state: str = "", **by_node: str) -> Facts:
+    """A transient one. `state` is the food-state of n1."""
+    pairs = {node: f'<nvpair name="{attribute}" value="{value}"/>' for node, value in by_node.items()}
+    pairs["n1"] = pairs.get("n1", "") + f'<nvpair name="food-state" value="{state}"/>'
     states = (
-        f'<node_state uname="{node}">{pair.format(attribute, value)}</transient_attributes></node_state>'
-        for node, value in by_node.items()
+        f'<node_state uname="{node}"><transient_attributes><instance_attributes>{inner}</instance_attributes>'
+        "</transient_attributes></node_state>"
+        for node, inner in pairs.items()
     )
-    return changed(name, "</cib>", f"<status>{''.join(states)}</status></cib>")
+    return changed(name, "<status />", f"<status>{''.join(states)}</status>")
 
 
 # --- Pacemaker's configuration ---
 
 
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=[only_long] * one.forecast) for name, one in CASES.items()])
 def test_findings(name: str) -> None:
-    assert names(case(name)) == CASES[name].found
-    assert PASSWORD not in repr(judge(case(name)))
+    """The plain run asks for a forecast only in tests/scores/test_forecast.py."""
+    for forecast in {CASES[name].forecast, LONG}:
+        facts = facts_of(recorded(name), CASES[name].nodes, forecast=forecast)
+        assert names(facts) == CASES[name].found
+        assert PASSWORD not in repr(judge(facts))
+    assert not [one for one in judge(dataclasses.replace(facts, has_pcs=False)) if "pcs " in one.line()]
 
 
 def test_the_page_has_a_row_for_every_finding() -> None:
@@ -134,6 +151,12 @@ def test_a_failed_start_keeps_food_off_a_node() -> None:
     assert (names(failed), commands(failed)) == ("danger failed", ["pcs resource cleanup food node=n2"])
 
 
+def test_a_standby_until_the_reboot_is_found() -> None:
+    facts = with_attribute(TWO, "standby", n2="on")
+    assert names(facts) == "danger standby"
+    assert commands(facts) == ["crm_attribute --node n2 --name standby --delete --lifetime reboot"]
+
+
 @pytest.mark.parametrize(("text", "expected"), [("5", 5), ("2min", 120), ("500ms", 0.5), ("PT5S", 5), ("soon", 0)])
 def test_times(text: str, expected: float) -> None:
     assert seconds(text) == expected
@@ -180,12 +203,47 @@ def test_of_the_nodes_with_another_version_a_backup_is_restarted_first() -> None
 def test_the_keys_of_the_majority_are_the_right_ones() -> None:
     odd, usual = "keys 11111111 from /etc/key", "keys 22222222 from /etc/key"
     [finding] = judge(with_attribute(THREE, "food-keys", n1=odd, n2=usual, n3=usual))
-    assert (finding.level, finding.name, finding.remedy) == ("danger", "keys-differ", "Run on n2")
-    assert finding.command == "scp -p /etc/key n1:/etc/key && pcs resource restart food-clone n1"
+    assert (finding.level, finding.name, finding.remedy) == ("danger", "keys-differ", "Take those of n2")
     assert names(with_attribute(TWO, "food-keys", n1=usual, n2=usual)) == ""
     assert (
         names(with_attribute(TWO, "food-keys", n1="PLAINTEXT, anyone", n2="PLAINTEXT, anyone")) == "warning plaintext"
     )
+
+
+@pytest.mark.parametrize(
+    ("place", "copy"), [("0", "n2:/etc/key /etc/key"), ("1", "/etc/key n1:/etc/key"), ("2", "n2:/etc/key n1:/etc/key")]
+)
+def test_every_node_copies_the_keys_in_the_same_direction(place: str, copy: str) -> None:
+    facts = with_attribute(
+        THREE, "food-keys", n1="keys 1 from /etc/key", **dict.fromkeys(("n2", "n3"), "keys 2 from /etc/key")
+    )
+    facts = dataclasses.replace(facts, corosync={**facts.corosync, "nodelist.local_node_pos": place})
+    assert commands(facts) == [f"scp -3p {copy} && pcs resource restart food-clone n1"]
+
+
+@pytest.mark.parametrize(("given", "path"), [("", "/etc/key"), ("/etc/key", "/./etc/key"), ("/./etc/key", "/etc/key")])
+def test_a_changed_secret_is_read_again_and_not_copied(given: str, path: str) -> None:
+    text = f"/etc/key {SECRET_CHANGED}"
+    assert SECRET_CHANGED in (ROOT / "food" / "guardian" / "start_check.py").read_text()
+    facts = with_attribute(TWO, "food-keys", text, n1="keys 1 from /etc/key", n2="keys 2 from /etc/key")
+    facts.foods[0].resource.parameters["key_file"] = given
+    facts = with_food(facts, troubles=[("n1", Trouble("guardian", text))])
+    assert names(facts) == "danger keys-differ, warning trouble"
+    assert commands(facts) == 2 * [f"pcs resource update food key_file={path}"]
+
+
+def test_each_trouble_of_each_node_is_a_finding() -> None:
+    troubles = [
+        ("n2", Trouble("of a newer food", "one")),
+        ("n2", Trouble("space", "two")),
+        ("n1", Trouble("writes", "three")),
+    ]
+    found = judge(with_food(case(TWO), troubles=troubles))
+    assert [(one.level, one.text) for one in found] == [
+        ("danger", "food on n1 says: three"),
+        ("warning", "food on n2 says: one"),
+        ("warning", "food on n2 says: two"),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -256,7 +314,7 @@ def test_certificates_are_found_wherever_parameters_are_set(tmp_path: Path, monk
 
 
 class Node:
-    """Stand-ins for cibadmin and corosync-cmapctl."""
+    """Stand-ins for the tools that ask a running cluster."""
 
     def __init__(self, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
         self.directory, self.capsys = directory, capsys
@@ -279,7 +337,11 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capture
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(reading, "ask_daemons", lambda resource, _: Food(resource, {"n1": VERSION}))
-    return Node(tmp_path, capsys)
+    monkeypatch.setattr(scheduler.Scheduler, "forecast", lambda *_: Forecast(defaultdict(list), {"n1": 5, "n2": 0}))
+    node = Node(tmp_path, capsys)
+    for name in ("attrd_updater", "pcs"):
+        node.tool(name, "exit 1")
+    return node
 
 
 def test_only_a_danger_ends_with_1(node: Node) -> None:
@@ -306,12 +368,34 @@ def test_id_chooses_a_resource_by_any_of_its_names(node: Node) -> None:
     assert node.doctor("--id", "food") == (2, "foodctl: food is not a food resource; the cluster has kv\n")
 
 
+def test_a_fail_count_that_only_attrd_has_is_found(node: Node) -> None:
+    node.has(TWO)
+    node.tool(
+        "attrd_updater", """case $* in *start_0) echo 'name="x" host="n2" value="INFINITY"' ;; *) exit 105; esac"""
+    )
+    code, said = node.doctor()
+    assert code == 1 and said.startswith("DANGER hidden-failure: ")
+    assert said.endswith(": attrd_updater --node n2 --name 'fail-count-food#start_0' --delete\n")
+    # A failure that comes between the first look at the CIB and the question to attrd
+    later = with_attribute(TWO, "fail-count-food#start_0", n2="INFINITY").cib.root
+    ElementTree.ElementTree(later).write(node.directory / "later.xml")
+    node.tool("cibadmin", f"cd {node.directory}; cat cib.xml; cp later.xml cib.xml")
+    assert node.doctor() == (0, "")
+
+
+def test_it_says_that_the_scheduler_could_not_be_asked(node: Node) -> None:
+    node.has("an opt-in cluster")
+    node.tool("crm_resource", f"echo {PASSWORD} >&2; exit 78")
+    code, said = node.doctor()
+    assert (code, said.count("\n")) == (0, 1) and said.startswith("WARNING no-forecast: ") and PASSWORD not in said
+
+
 def test_it_says_why_it_cannot_examine(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.tool("cibadmin", f"echo {PASSWORD}; echo 'Could not connect to the CIB' >&2; exit 102")
     code, said = node.doctor()
     assert code == 3 and "(cibadmin: Could not connect to the CIB)" in said and said.endswith("pcs cluster start\n")
     assert PASSWORD not in said and command.report() in said
-    monkeypatch.setattr(reading, "TOOL_S", 0.1)
+    monkeypatch.setattr(tools, "TOOL_S", 0.1)
     node.tool("cibadmin", "exec sleep 3600")
     assert "cibadmin: no answer within 0.1 s" in node.doctor()[1]
     assert node.doctor("--endpoints", "127.0.0.1:1")[0] == 2

@@ -1,0 +1,60 @@
+"""Findings for a failover that Pacemaker's scheduler would not make. The settings known here only supply remedies."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+
+from food.foodctl.doctor.cib import Resource, is_true, score
+from food.foodctl.doctor.commands import crm_resource, modify
+from food.foodctl.doctor.facts import Facts, Food
+from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+
+# Other findings that are reason enough for the scheduler's answer, and have their own remedies.
+EXPLAINING = frozenset(
+    {"ban", "colocation", "disabled", "failed", "left-by-move", "maintenance", "no-fence-device", "not-promotable"}
+    | {"preference", "standby"}
+)
+# The clone's options that limit its instances, with the least that food needs.
+LIMITS = {"promoted-max": 1, "promoted-node-max": 1, "master-max": 1, "master-node-max": 1, "clone-node-max": 1}
+
+
+def level(facts: Facts, resource: Resource) -> str:
+    """Of something that takes a node out: the scheduler knows whether the others are enough."""
+    return WARNING if facts.forecast and not facts.forecast.outages[resource.id] else DANGER
+
+
+def examine(facts: Facts, food: Food, others: Sequence[Finding]) -> Iterator[Finding]:
+    if facts.locations is None:
+        text = "crm_resource gives no answer, so the location constraints were not checked"
+        show = crm_resource(food.resource.top, "--constraints")
+        yield Finding(WARNING, "no-forecast", text, "See why", show)
+    if facts.forecast is None:
+        text = "crm_simulate gives no answer, so the failover was not checked"
+        yield Finding(WARNING, "no-forecast", text, "See why", "crm_simulate --live-check --run")
+        return
+    for text, event in facts.forecast.outages[food.resource.id][:1]:
+        remedies = list(_remedies(facts, food))
+        if not remedies and not any(one.level == DANGER and one.name in EXPLAINING for one in others):
+            show = shlex.join(["crm_simulate", "--live-check", "--run", "--show-scores", *event])
+            remedies = [("Look for the cause in its plan", show)]
+        yield from (Finding(DANGER, "no-failover", text, *remedy) for remedy in remedies)
+
+
+def _remedies(facts: Facts, food: Food) -> Iterator[tuple[str, str]]:
+    resource, cib, commands = food.resource, facts.cib, facts.commands
+    for one in resource.operations:
+        if one.get("name") == "monitor" and one.get("on-fail") in ("block", "ignore", "stop"):
+            restart = modify(f'<op id="{one.get("id")}" on-fail="restart"/>')
+            yield f"Replace on-fail={one['on-fail']} of the monitor {one.get('id')}", restart
+    for name, least in (LIMITS | {"clone-max": len(food.members)}).items():
+        if resource.option(name) and score(resource.option(name)) < max(least, 1):
+            yield f"Lift {name}={resource.option(name)}", commands.unset_meta(resource, name, str(max(least, 1)))
+    if is_true(cib.option("stop-all-resources")):
+        yield "Unset stop-all-resources", commands.option("stop-all-resources", "")
+    if cib.option("node-health-strategy") not in ("", "none") and not is_true(resource.option("allow-unhealthy-nodes")):
+        for node in facts.nodes:
+            for name, value in cib.attributes(node).items():
+                if name.startswith("#health") and (value.lower() in ("red", "yellow") or score(value) < 0):
+                    allow = commands.meta(resource.top, "allow-unhealthy-nodes", "true")
+                    yield f"Mend what makes {name} {value} on {node}, or let {resource.id} run there anyway", allow

@@ -1,0 +1,161 @@
+"""Asks Pacemaker's scheduler where resources may run, and what it would do after a failure.
+
+It gets a copy of the CIB in which every node is up and every member is in sync. During a catch-up there is no failover
+for a good reason, and `foodctl check` tells of that.
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import NamedTuple
+from xml.etree import ElementTree
+from xml.etree.ElementTree import Element, SubElement
+
+from food.client.errors import Unavailable
+from food.foodctl.doctor import fencing, locations, placement
+from food.foodctl.doctor.cib import PROMOTED, Resource, score
+from food.foodctl.doctor.facts import Facts, Food, Forecast, Location, Outage
+from food.foodctl.doctor.tools import run
+
+NOT_RUNNING = 7  # the result of a monitor that finds no daemon
+FAILED = (Unavailable, OSError, ElementTree.ParseError)
+
+
+class Outcome(NamedTuple):
+    """Of an event."""
+
+    graph: Element  # what Pacemaker does first
+    status: Element  # as crm_mon would show it in the end
+
+    def roles(self, resource: Resource) -> dict[str, bool]:
+        """Whether it is promoted, for each node on which it runs."""
+        instances = (one for one in self.status.iter("resource") if _is(one, resource))
+        return {node.get("name", ""): one.get("role") in PROMOTED for one in instances for node in one.iterfind("node")}
+
+    def recovers(self, resource: Resource, node: str) -> bool:
+        """A demote is enough: food's own report then leads to the restart."""
+        return any(
+            action.get("operation") == "stonith"
+            or (action.get("operation") in ("stop", "demote") and any(_is(one, resource) for one in action))
+            for action in self.graph.iterfind("synapse/action_set/*")
+            if action.get("on_node") == node
+        )
+
+    @property
+    def fencing_delay_s(self) -> int:
+        delays = (score(one.get("CRM_meta_priority_fencing_delay")) for one in self.graph.iter("attributes"))
+        return max(delays, default=0)
+
+
+def _is(instance: Element, resource: Resource) -> bool:
+    return instance.get("id", "").partition(":")[0] == resource.id
+
+
+def ask(facts: Facts) -> Facts:
+    """Adds the locations and the forecast, as far as Pacemaker's tools give them."""
+    # A CIB has passwords, so only this user may see the copies, and those that crm_simulate makes.
+    with suppress(*FAILED), tempfile.TemporaryDirectory(prefix="foodctl-doctor-") as directory:
+        scheduler = Scheduler(facts, directory)
+        with suppress(*FAILED):
+            facts = dataclasses.replace(facts, locations=scheduler.locations())
+        facts = dataclasses.replace(facts, forecast=scheduler.forecast(facts))
+    return facts
+
+
+class Scheduler:
+    def __init__(self, facts: Facts, directory: str) -> None:
+        self._facts, self._directory = facts, directory
+        self._cib, self._graph = f"{directory}/cib.xml", f"{directory}/graph.xml"
+        root = copy.deepcopy(facts.cib.root)
+        root.attrib.pop("crm_feature_set", None)  # crm_simulate aborts on a CIB that a newer Pacemaker has written
+        for node in facts.nodes:
+            set_attribute(root, node, "shutdown", "0")
+            for food in facts.foods:
+                name = f"master-{food.resource.id}"
+                shown = max(score(facts.cib.attributes(node).get(name)), placement.IN_SYNC)
+                set_attribute(root, node, name, str(shown) if node in (food.members or facts.nodes) else "-INFINITY")
+        self._write(root)
+
+    def locations(self) -> list[Location]:
+        """With Pacemaker's verdict on each rule, pattern, tag and set."""
+        cib, foods = self._facts.cib, [food.resource for food in self._facts.foods]
+        named = {one.get("rsc") for one in cib.constraints if one.tag == "rsc_location"}
+        followers = (one for food in foods for one in placement.followers(self._facts, food))
+        relevant = (*foods, *followers, *fencing.devices(cib)) if named else ()
+        asked = {name for one in relevant for name in one.family if name == one.top or name in named}
+        found = []
+        for name in sorted(asked):  # without --force, it answers for the outermost resource
+            answer = run("crm_resource", "-r", name, "--constraints", "--force", "--output-as=xml", CIB_file=self._cib)
+            for one in ElementTree.fromstring(answer).iterfind("constraints/rsc_location"):
+                if one.get("rsc", "").partition(":")[0] == name:  # and not of a resource that is colocated with it
+                    found.append(locations.read(cib, name, one))
+        return found
+
+    def forecast(self, facts: Facts) -> Forecast:
+        usual = self._after("--quorum", "true", *(f"--node-up={node}" for node in facts.nodes))
+        root = ElementTree.parse(self._cib).getroot()
+        losses = {node: self._failure(root, node, facts.foods, "--node-fail", node) for node in facts.nodes}
+        outages = {food.resource.id: list(self._outages(facts, food, root, usual, losses)) for food in facts.foods}
+        return Forecast(outages, {node: loss.fencing_delay_s for node, loss in losses.items()})
+
+    def _outages(
+        self, facts: Facts, food: Food, root: Element, usual: Outcome, losses: dict[str, Outcome]
+    ) -> Iterator[Outage]:
+        name, size, roles = food.resource.id, locations.size(facts, food), usual.roles(food.resource)
+
+        def harm(outcome: Outcome, victim: str) -> str:
+            after = outcome.roles(food.resource)
+            left = [after[node] for node in food.members or facts.nodes if node in after and node != victim]
+            if not any(left):
+                return f"Pacemaker would promote {name} on no other node"
+            return f"no majority of {name} would be left" if size > 2 and 2 * len(left) <= size else ""
+
+        if not any(roles.values()):
+            yield Outage(f"Pacemaker promotes {name} on no node", ())
+            return
+        for node in sorted(roles.keys() & losses) if size > 1 else ():
+            if why := harm(losses[node], node):
+                yield Outage(f"if {node} were lost, {why}", ("--node-fail", node))
+            elif interval_s := food.resource.monitor_s(roles[node]):
+                event = ("--op-inject", f"{name}_monitor_{round(interval_s * 1000)}@{node}={NOT_RUNNING}")
+                outcome = self._failure(root, node, [food], *event)
+                left_dead = "" if outcome.recovers(food.resource, node) else "Pacemaker would not restart it"
+                if why := harm(outcome, node) or left_dead:
+                    yield Outage(f"if the daemon on {node} died, {why}", event)
+
+    def _failure(self, root: Element, victim: str, foods: Iterable[Food], *event: str) -> Outcome:
+        root = copy.deepcopy(root)
+        for food in foods:  # food deletes a dead daemon's score, and then the permanent one counts
+            set_attribute(root, victim, f"master-{food.resource.id}", "-INFINITY")
+        self._write(root)
+        return self._after(*event)
+
+    def _after(self, *event: str) -> Outcome:
+        """Plays two transitions, since a promote may follow a probe or a restart only in the next one."""
+        play = ("crm_simulate", "--xml-file", self._cib, "--simulate", "--save-output", self._cib)
+        run(*play, "--save-graph", self._graph, *event, CIB_shadow_dir=self._directory)
+        answer = ElementTree.fromstring(run(*play, "--output-as=xml", CIB_shadow_dir=self._directory))
+        statuses = [*answer.iterfind("cluster_status"), *answer.iterfind("revised_cluster_status")]
+        if not statuses:
+            raise Unavailable("crm_simulate shows no status")
+        return Outcome(ElementTree.parse(self._graph).getroot(), statuses[-1])
+
+    def _write(self, root: Element) -> None:
+        ElementTree.ElementTree(root).write(self._cib)
+
+
+def set_attribute(root: Element, node: str, name: str, value: str) -> None:
+    """Makes it a permanent one, since a node that is down has no others."""
+    own = [
+        one for one in (*root.iterfind("configuration/nodes/*"), *root.iter("node_state")) if one.get("uname") == node
+    ]
+    for pairs in (pairs for one in own for pairs in one.iter("instance_attributes")):
+        pairs[:] = [pair for pair in pairs if pair.get("name") != name]
+    if own and own[0].tag == "node":
+        unique = f"doctor-{own[0].get('id')}-{len(own[0])}"
+        pairs = SubElement(own[0], "instance_attributes", id=unique)
+        SubElement(pairs, "nvpair", id=f"{unique}-value", name=name, value=value)

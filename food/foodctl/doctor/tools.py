@@ -1,0 +1,35 @@
+"""Runs the tools of Pacemaker and Corosync."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+
+from food.client.errors import Unavailable
+
+TOOL_S = 20.0
+SBIN = "/usr/sbin:/sbin"  # which cron does not search
+
+
+def _path() -> str:
+    return f"{os.environ.get('PATH', os.defpath)}:{SBIN}"
+
+
+def is_installed(name: str) -> bool:
+    return shutil.which(name, path=_path()) is not None
+
+
+def run(*argv: str, accepted: tuple[int, ...] = (0,), **variables: str) -> str:
+    """Raises Unavailable. Its text never has the tool's output, which may have passwords."""
+    env = {**os.environ, "PATH": _path(), "LC_ALL": "C", **variables}
+    try:
+        done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=TOOL_S, env=env, check=False)
+    except subprocess.TimeoutExpired:
+        raise Unavailable(f"{argv[0]}: no answer within {TOOL_S:g} s") from None
+    except OSError as error:
+        raise Unavailable(f"{argv[0]}: {error.strerror}") from None
+    if done.returncode not in accepted:
+        said = done.stderr.decode(errors="replace").strip().partition("\n")[0].removeprefix(f"{argv[0]}: ")
+        raise Unavailable(f"{argv[0]}: {said or f'exit code {done.returncode}'}")
+    return done.stdout.decode(errors="replace")

@@ -1,0 +1,169 @@
+"""The doctor finds a danger wherever Pacemaker's scheduler would not fail over, whatever setting is to blame.
+
+The oracle plays each failure on a saved cluster, until that is at rest. It shares no code with the doctor.
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import os
+import random
+import subprocess
+import xml.etree.ElementTree as ET
+from pathlib import Path
+
+import pytest
+from scores.scheduler import Scheduler
+from support.long import SEED, size
+from support.marks import only_long
+from support.misconfigurations import facts_of
+
+from food.foodctl.doctor.finding import DANGER, Finding
+from food.foodctl.doctor.judging import judge
+
+TRANSITIONS_MAX = 5
+OPTIONS, CLONE, MONITOR = ".//cluster_property_set", ".//clone/meta_attributes", ".//op[@role='Promoted']"
+CONSTRAINTS, RESOURCES = ".//constraints", ".//resources"
+LAST = ".//node_state[last()]/transient_attributes/instance_attributes"
+
+
+def pair(name: str, value: str) -> str:
+    return f'<nvpair id="new-{name.strip("#")}" name="{name}" value="{value}"/>'
+
+
+def other(name: str, inner: str = "") -> str:
+    return f'<primitive id="{name}" class="ocf" provider="pacemaker" type="Dummy">{inner}</primitive>'
+
+
+def meta(name: str, value: str) -> str:
+    return f'<meta_attributes id="set-{name}">{pair(name, value)}</meta_attributes>'
+
+
+def only_with(name: str, attribute: str) -> str:
+    return (
+        f'<rsc_location id="{name}" rsc="food-clone"><rule id="{name}-rule" role="Promoted" score="-INFINITY">'
+        f'<expression id="{name}-is" attribute="{attribute}" operation="not_defined"/></rule></rsc_location>'
+    )
+
+
+# Each adds elements to the CIB. For the first ones the doctor has a remedy, of the next it knows nothing, and the last
+# ones do no harm.
+KNOWN = {
+    "standby until the reboot": {LAST: pair("standby", "on")},
+    "a failed start": {LAST: pair("fail-count-food#start_0", "INFINITY")},
+    "on-fail=block": {MONITOR: meta("on-fail", "block")},
+    "a red node": {OPTIONS: pair("node-health-strategy", "migrate-on-red"), LAST: pair("#health-disk", "red")},
+    "promoted-max=0": {CLONE: pair("promoted-max", "0")},
+    "stop-all-resources": {OPTIONS: pair("stop-all-resources", "true")},
+    "an attribute that no node has": {CONSTRAINTS: only_with("connected", "pingd")},
+}
+UNKNOWN = {
+    "a ticket": {CONSTRAINTS: '<rsc_ticket id="ticket" rsc="food-clone" rsc-role="Promoted" ticket="site"/>'},
+    "no capacity": {
+        OPTIONS: pair("placement-strategy", "utilization"),
+        ".//clone/primitive": f'<utilization id="needs">{pair("cpu", "1")}</utilization>',
+    },
+    "promoted after what is stopped": {
+        RESOURCES: other("off", meta("target-role", "Stopped")),
+        CONSTRAINTS: '<rsc_order id="order" first="off" then="food-clone" then-action="promote"/>',
+    },
+}
+HARMLESS = {
+    "stickiness": {CLONE: pair("resource-stickiness", "100")},
+    "a rule about the score": {CONSTRAINTS: only_with("scored", "master-food")},
+    "a follower": {
+        RESOURCES: other("address"),
+        CONSTRAINTS: '<rsc_colocation id="with" rsc="address" with-rsc="food-clone" with-rsc-role="Promoted" '
+        'score="INFINITY"/>',
+    },
+    "after a clone": {
+        RESOURCES: f'<clone id="disks">{other("disk")}</clone>',
+        CONSTRAINTS: '<rsc_order id="after" first="disks" then="food-clone"/>',
+    },
+    "on-fail=fence": {".//op[@role='Unpromoted']": meta("on-fail", "fence").replace('id="', 'id="backup-')},
+}
+SETTINGS = KNOWN | UNKNOWN | HARMLESS
+
+
+def cluster_with(names: list[str], nodes: int, scratch: Path) -> Scheduler:
+    cluster = Scheduler(nodes, scratch)
+    for node in cluster.nodes:
+        cluster.set_score(node, 1000 if node == "n1" else 100)
+    for path, xml in (part for name in names for part in SETTINGS[name].items()):
+        cluster.root.find(path).append(ET.fromstring(xml))
+    return cluster
+
+
+def at_rest(cluster: Scheduler) -> tuple[tuple[str, ...], set[str]]:
+    """Who is promoted, and where food runs."""
+    for _ in range(TRANSITIONS_MAX):
+        plan = cluster.plan()
+        if not plan.steps:
+            status = tool(cluster, "crm_resource --resource food-clone --locate --quiet")
+            return plan.promoted, {*status.split()} & {*cluster.nodes}
+    raise AssertionError(f"it does not come to rest: {plan}")
+
+
+def tool(cluster: Scheduler, command: str) -> str:
+    path = cluster._scratch / "changed.xml"
+    ET.ElementTree(cluster.root).write(path)
+    env = {**os.environ, "CIB_file": str(path)}
+    said = subprocess.run(command, shell=True, env=env, check=True, capture_output=True, text=True).stdout
+    cluster.root = ET.parse(path).getroot()
+    return said
+
+
+def fails_over(cluster: Scheduler) -> bool:
+    cluster = copy.deepcopy(cluster)
+    promoted, _ = at_rest(cluster)
+    for node, event in [(node, "node") for node in cluster.nodes] + [(node, "daemon") for node in promoted]:
+        trial = copy.deepcopy(cluster)
+        trial.set_score(node, None)
+        trial.fails(node) if event == "node" else trial.result(node, "monitor", 10_000, 7)
+        primaries, running = at_rest(trial)
+        if not {*primaries} - {node} or len(running - {node}) < len(cluster.nodes) - 1:
+            return False
+    return bool(promoted)
+
+
+def dangers(cluster: Scheduler) -> list[Finding]:
+    """With a parameter, which changes no placement. But crm_simulate then restarts food in every transition."""
+    root = copy.deepcopy(cluster.root)
+    ET.SubElement(root.find(".//clone/primitive"), "instance_attributes", id="own").append(
+        ET.fromstring(pair("port", "1"))
+    )
+    facts = facts_of(root, len(cluster.nodes), forecast=True, members=cluster.nodes)
+    found = judge(dataclasses.replace(facts, has_pcs=False))
+    return [one for one in found if one.level == DANGER and one.name != "no-fencing-delay"]
+
+
+def test_a_setting_that_the_doctor_does_not_know(tmp_path: Path) -> None:
+    [found] = dangers(cluster_with(["promoted after what is stopped"], 2, tmp_path))
+    assert (found.name, found.command.split()[0]) == ("no-failover", "crm_simulate")
+
+
+@pytest.mark.parametrize("name", [pytest.param(name, marks=[only_long] * (name != "on-fail=block")) for name in KNOWN])
+def test_the_remedy_lets_pacemaker_fail_over(name: str, tmp_path: Path) -> None:
+    cluster = cluster_with([name], 2, tmp_path)
+    [found] = dangers(cluster)
+    if "--cleanup" not in found.command:  # which needs a running cluster
+        tool(cluster, found.command)
+        assert dangers(cluster) == []
+
+
+@only_long
+@pytest.mark.parametrize("name", SETTINGS)
+def test_each_setting_is_what_it_is_said_to_be(name: str, tmp_path: Path) -> None:
+    cluster = cluster_with([name], 2, tmp_path)
+    assert fails_over(cluster) == (name in HARMLESS) == (not dangers(cluster))
+
+
+@only_long
+@pytest.mark.parametrize("seed", range(SEED, SEED + size(0, 12, 100)))
+def test_the_doctor_agrees_with_the_scheduler(seed: int, tmp_path: Path) -> None:
+    choice = random.Random(seed)
+    names = choice.sample(sorted(HARMLESS), choice.randrange(4))
+    names += choice.sample(sorted(KNOWN | UNKNOWN), choice.choice((0, 0, 1, 2)))
+    cluster = cluster_with(names, choice.choice((2, 3)), tmp_path)
+    assert fails_over(cluster) == (not dangers(cluster)), names
