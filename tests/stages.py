@@ -1,7 +1,7 @@
 """The stages of tests/run: what each one runs, which run side by side, and the verdict.
 
 A run has a few lanes. Each works through its stages in order, and all have the same priority, so none starves. Tests
-of clusters and processes mostly wait; what only computes has one lane, or follows them.
+of clusters and processes mostly wait; one lane takes all that only computes.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ COMPUTING = [STYLE, CORE, MODULES, SIMULATOR]
 LANES = {
     "quick": [[STYLE], [QUICK]],
     "plain": [COMPUTING, [PROCESSES], [THREE_NODES, OWN_CLUSTERS], [TWO_NODES]],
-    "long": [[STYLE, PROCESSES, CORE, MODULES], [THREE_NODES, SIMULATOR], [TWO_NODES, DOCTOR], [OTHER_CLUSTERS]],
+    "long": [COMPUTING, [THREE_NODES, DOCTOR], [TWO_NODES, PROCESSES], [OTHER_CLUSTERS]],
     "kubernetes": [[KUBERNETES]],
 }
 LANES["release"] = LANES["long"]
@@ -100,7 +100,10 @@ class Running:
         self._seen_s = 0.0
         with self.log.open("a") as log:
             argv = self._commands.pop(0)
-            self.process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0)
+            # Linux may share the processors among sessions, of which a cluster has many. So each stage gets its own.
+            self.process = subprocess.Popen(
+                argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
 
     def look(self) -> None:
         """Counts processor time before it reaps: nobody reaps the processes of a node that loses its power."""
