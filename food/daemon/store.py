@@ -302,6 +302,8 @@ class Store:
             self.history.save(save.history, self.room.history)
             self._db.feed_watchdog()
         try:
+            if self.history.complaint:  # if the directory was moved, its state must not pass its history's last mark
+                self._db.check_files()
             self._db.execute("BEGIN IMMEDIATE")
             self._write(save)
             self._db.execute("COMMIT")
