@@ -18,7 +18,8 @@ pytestmark = pytest.mark.cluster
 TOKEN_MS = 1_500
 ALONE = "going on ALONE"  # in food's log
 PACEMAKER = "^(pacemakerd|/usr/lib(exec)?/pacemaker/)"
-EVERYTHING = "^(corosync|pacemakerd|/usr/lib(exec)?/pacemaker/|/usr/bin/python3 .*(bin/food|food.daemon))"
+FOOD = "/usr/bin/python3 .*(bin/food|food.daemon)"
+EVERYTHING = f"^(corosync|pacemakerd|/usr/lib(exec)?/pacemaker/|{FOOD})"
 # With /run/fence-answer it ends with that status and touches nothing. While /run/fence-hold is there, it does not end.
 FENCE_AGENT = """#!/bin/sh
 [ $# = 0 ] || exec /run/fence_real "$@"
@@ -136,16 +137,18 @@ def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
 @only_long
 @one_role_first
 def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
-    """So the report comes when the node runs again."""
+    """So the report comes when food runs again. Corosync wakes last: its return may erase the report unseen."""
     cluster = pair
     victim, survivor = victim_and_survivor(cluster, role)
     with cluster.load() as load:
         sh(cluster, survivor, "touch /run/fence-hold")
         freeze(cluster, victim, survivor)
         wait_agent_called(cluster, survivor)
-        resume(cluster, victim)
+        cluster.lab.heal()
+        cluster.lab.signal(victim, f"^{FOOD}", "CONT")
         sh(cluster, survivor, "rm /run/fence-hold")
         wait_says(cluster, survivor, f"{victim} was reported as fenced while its food ran")
+        resume(cluster, victim)
         wait_served(cluster, load)
         if not cluster.lab.pids_of(victim, "^pacemakerd"):  # it ends if it is back in time to hear of its fencing
             cluster.lab.kill(victim)
