@@ -20,7 +20,7 @@ from food.shared.claims import PROOF_BYTES
 from food.shared.codec import BadFrame, pack, unpack
 from food.shared.keys import KEY_BYTES, ClientKeys, KeyUnusable
 
-LOCAL_WAIT_MS = 500  # for the answer of this machine's daemon
+LOCAL_WAIT_MS, LOCAL_WAIT_MS_MAX = 500, 4_000  # for the answer of this machine's daemon; doubles until one comes
 RENEW_EVERY_S = 1.0
 ANSWER_BYTES_MAX = 4096
 
@@ -42,6 +42,7 @@ class Keyring:
         self._keys = read_client_file(self._path) if self._path else None
         self.loaded = self._path is not None
         self._renewed_at = 0.0
+        self._wait_ms = LOCAL_WAIT_MS
 
     @property
     def from_file(self) -> ClientKeys | None:
@@ -66,12 +67,15 @@ class Keyring:
 
     def _load(self, context: zmq.Context[zmq.Socket[bytes]]) -> ClientKeys | None:
         try:
-            return read_client_file(self._path) if self._path else ask(context, self._local_socket())
-        except (KeyUnusable, Unavailable):
-            return self._keys  # somebody may be replacing the file just now, or the daemon is restarting
+            keys = read_client_file(self._path) if self._path else ask(context, self._local_socket(), self._wait_ms)
+        except (KeyUnusable, Unavailable):  # somebody may be replacing the file just now, or the daemon is restarting
+            self._wait_ms = min(2 * self._wait_ms, LOCAL_WAIT_MS_MAX)
+            return self._keys
+        self._wait_ms = LOCAL_WAIT_MS
+        return keys
 
 
-def ask(context: zmq.Context[zmq.Socket[bytes]], endpoint: str) -> ClientKeys | None:
+def ask(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, wait_ms: int = 0) -> ClientKeys | None:
     """Asks the daemon behind a client.sock for the clients' keys. None: it runs in plaintext. Raises Unavailable."""
     place = address(endpoint)
     if not listens(place.removeprefix("ipc://")):
@@ -81,7 +85,7 @@ def ask(context: zmq.Context[zmq.Socket[bytes]], endpoint: str) -> ClientKeys | 
         socket.setsockopt(zmq.MAXMSGSIZE, ANSWER_BYTES_MAX)
         socket.connect(place)
         socket.send(pack([1, "k", None]))
-        if not socket.poll(LOCAL_WAIT_MS):
+        if not socket.poll(wait_ms or LOCAL_WAIT_MS):
             raise Unavailable(f"food at {endpoint} does not answer")
         try:
             return given(socket.recv())

@@ -19,7 +19,7 @@ from food.core.snapshot import ITEM_BYTES, Progress, Source
 RANGE_BYTES_MAX = 256 * 1024
 # A reader gets one Range a turn, in which every client may add an entry. So of large entries a Range has more bytes.
 LARGE_ENTRY_BYTES, LARGE_RANGE_ENTRIES = 4 * 1024, 64
-READER_PATIENCE_MS = 1_000  # a reader that is silent for this long loses its turn to another
+READER_PATIENCE_MS = 1_000  # a reader that is silent for this long loses its turn to another; doubles each time
 HOLD_PATIENCE_MS = 5_000  # and after this long, writes no longer wait for it: its turns can be long
 CAUGHT_UP_MS = 700  # a reader that lacks something asks again sooner, whenever it hears from the primary
 SOURCE_IDLE_MS = 10_000  # this long after the last request, the snapshot is closed and the reader's log let go
@@ -34,6 +34,7 @@ class Donor:
         self._source: Source | None = None  # the snapshot that is being read out
         self._reader = ""  # the store that it is for
         self._opened_ms = self._read_ms = 0
+        self._patience_ms = READER_PATIENCE_MS
         self._next = NOBODY  # the store that was turned away first, and when it asked
         self._positions: dict[str, tuple[int, int]] = {}  # by reader: where its log ends, and when it last asked
         self._waiting: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
@@ -136,7 +137,8 @@ class Donor:
 
     def _is_its_turn(self, store: str, now_ms: int) -> bool:
         """One reader at a time; the one that was turned away first comes next."""
-        reading = self._source is not None and not self._source.ended and now_ms - self._read_ms < READER_PATIENCE_MS
+        unfinished = self._source is not None and not self._source.ended
+        reading = unfinished and now_ms - self._read_ms < self._patience_ms
         if reading and store == self._reader:
             return True
         first, asked_ms = self._next
@@ -145,7 +147,8 @@ class Donor:
             if not others_turn:
                 self._next = (store, now_ms)
             return False
-        if store != self._reader:
+        if store != self._reader:  # two that are only slow would make each other begin again for ever
+            self._patience_ms = min(2 * self._patience_ms, SOURCE_IDLE_MS) if unfinished else READER_PATIENCE_MS
             self._close()
             self._reader, self._next, self._holding = store, NOBODY, False
         return True

@@ -14,7 +14,7 @@ from food.core.messages import Answer, Ask, Member, start_number
 
 ASK_MS = 250
 ASK_EAGER_MS = 50  # until a majority has answered this process: a start should not wait for the next question
-ROUNDS_KEPT_MAX = 64
+ROUNDS_KEPT_MAX = 512  # an answer to an older question is lost: 25 s even of eager ones
 
 
 class Peer(NamedTuple):

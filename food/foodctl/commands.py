@@ -18,7 +18,7 @@ from food.client.client import Client
 from food.client.endpoints import own_socket
 from food.client.errors import FoodError, OlderNode, TooLarge
 from food.client.key_file import client_file
-from food.client.keyring import ask
+from food.client.keyring import LOCAL_WAIT_MS_MAX, ask
 from food.client.keys import TIMEOUT_S
 from food.client.listing import Item
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
@@ -229,7 +229,7 @@ def do_client_key(options: argparse.Namespace) -> int:
     if options.endpoints or options.key_file:
         raise ValueError("client-key asks this machine's own food: leave out --endpoints and --key-file")
     with zmq.Context() as context:
-        keys = ask(context, own_socket(options.id))
+        keys = ask(context, own_socket(options.id), LOCAL_WAIT_MS_MAX)
     if keys is None:
         return fail(options, f"there are no encryption keys: food runs with plaintext={INSECURE}", REFUSED)
     comment = f"of {options.id or 'food'}, from {os.uname().nodename}"

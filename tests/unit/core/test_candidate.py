@@ -348,6 +348,21 @@ def fetching_n3() -> tuple[Stage, Wired]:
     return stage, stage.take_off("n2", "n3", Range)
 
 
+def test_a_donor_that_is_only_slow_gets_more_time() -> None:
+    with limited(small=True):
+        stage, piece = fetching_n3()
+        for _ in range(8):
+            stage.drop()
+            stage.run(DONOR_PATIENCE_MS + 100, "n3")
+            stage.late(piece)
+            stage.tick("n3", ms=300)
+            if stage.role("n3") != "candidate" or not stage.waits("n3", "n2", Fetch):
+                break
+            stage.pass_on("n3", "n2", Fetch)
+            piece = stage.take_off("n2", "n3", Range)
+    assert stage.values("n3")[:4] == ["list", b"a", b"b", b"c"]
+
+
 def test_a_piece_that_does_not_fit_what_was_matched_is_not_adopted() -> None:
     with limited(small=True):  # so that each piece has one entry
         stage, first = fetching_n3()

@@ -134,11 +134,13 @@ def test_the_reader_that_was_turned_away_first_is_served_next(durable: Durable, 
     read_to_the_end(durable, donor, D, 6)
 
 
-def test_a_silent_reader_loses_its_turn(durable: Durable, donor: Donor) -> None:
+def test_a_silent_reader_loses_its_turn_and_the_next_one_has_more_time(durable: Durable, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     given(durable)
     donor.on_fetch(C, Fetch(EPOCH, 0), READER_PATIENCE_MS)
     assert chunk_for(durable, "n3")
+    donor.on_fetch(B, Fetch(EPOCH, 0), 3 * READER_PATIENCE_MS - 1)
+    assert not given(durable)
 
 
 def test_a_reader_that_lost_the_last_piece_gets_it_again(durable: Durable, donor: Donor) -> None:
