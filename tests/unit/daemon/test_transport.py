@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from random import Random
+from socket import create_server
 from types import SimpleNamespace
 
 import pytest
@@ -275,6 +276,19 @@ def test_one_of_several_links_may_be_down(run_dir: Path) -> None:
     opened = Transport(f"{HERE},{ELSEWHERE}", PORT, run_dir, keys=KEYS)
     try:
         assert [listening(PORT + offset) for offset in range(3)] == [{HERE, ELSEWHERE}] * 3
+        assert opened.change_keys(derive(bytes(32), "food", "/new")) == []
+    finally:
+        opened.close()
+
+
+def test_a_link_that_is_added_is_listened_on_or_named(run_dir: Path) -> None:
+    opened = Transport(HERE, PORT, run_dir, keys=KEYS)
+    try:
+        assert opened.set_client_addresses([THERE]) == [] and opened.set_links(f"{THERE},{ELSEWHERE}") == []
+        assert [listening(PORT + offset) for offset in range(3)] == [{HERE, THERE, ELSEWHERE}] * 3
+        assert opened.endpoint == f"{THERE}:{PORT + 2}"
+        with create_server((ALSO_THERE, PORT)):
+            assert "has that port" in opened.set_links(f"{THERE},{ALSO_THERE}")[0]
         assert opened.change_keys(derive(bytes(32), "food", "/new")) == []
     finally:
         opened.close()

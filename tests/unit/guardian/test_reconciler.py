@@ -8,6 +8,7 @@ from typing import Any
 from food.guardian.failure_report import HISTORY_AGAIN_S, REPEAT_FIRST_S, ROLE_MOVE_LIMIT_S
 from food.guardian.keeper import Job
 from food.guardian.pacemaker import EXIT_NO_SUCH, Instance
+from food.guardian.patience import USUAL_S
 from food.guardian.reconciler import LEAVE_S, WITHDRAW_LIMIT_S, Reconciler
 from food.guardian.score_keeper import CIB_LAG_S
 from food.guardian.watchdog import START_LIMIT_S, STOP_LIMIT_S
@@ -390,6 +391,28 @@ def test_a_stop_removes_score_and_attributes_and_waits_for_the_daemon() -> None:
     assert not reconciler.stopped(6.1)
     reconciler.daemon_died("exit status 0", 6.1)
     assert reconciler.stopped(6.1)
+
+
+def test_a_tool_that_hangs_holds_up_a_deletion_no_longer_than_usual() -> None:
+    reconciler = up()
+    reconciler.patience.ended("set_score", 30.0, worked=False)
+    reconciler.order_score(2, 1000, "primary", False, 2.0)
+    hanging = reconciler.next_job(2.0)
+    reconciler.order_score(3, None, "isolated", False, 3.0)
+    assert not reconciler.is_obsolete(hanging, 3.0) and reconciler.is_obsolete(hanging, 2.0 + USUAL_S)
+    assert "delete_score isolated" not in run(reconciler, 2.0 + USUAL_S), "beside the tool that sets it"
+    reconciler.dropped(hanging)
+    assert "delete_score isolated" in run(reconciler, 2.0 + USUAL_S)
+
+
+def test_the_proof_of_a_backups_death_outlives_the_stop() -> None:
+    reconciler = up()
+    will = {"food-store": "a, start 3, ended", "food-ended": "a, start 3"}
+    reconciler.order_attributes(2, {}, will)
+    reconciler.daemon_died("killed", 5.0)
+    assert "set_attribute food-ended a, start 3" in run(reconciler, 5.0)
+    reconciler.stop(6.0)
+    assert run(reconciler, 6.0) == ["delete_attribute food-store"] and reconciler.stopped(6.0)
 
 
 def test_a_stop_kills_the_tool_that_sets_what_is_to_be_deleted() -> None:

@@ -1,0 +1,64 @@
+"""Each of the cluster's tools works, but takes seconds more, as on a machine that swaps."""
+
+import pytest
+from cluster.operations import CLONE, RESOURCE, WAIT_S, Cluster
+from cluster.pairs import victim_and_survivor
+from lab import Lab
+from support.marks import only_long, only_release
+
+pytestmark = [pytest.mark.cluster, only_long]
+
+TOOLS = "crm_master crm_attribute attrd_updater crm_resource crm_mon cibadmin stonith_admin corosync-cmapctl"
+# Only for what Pacemaker has started, and not again for what a tool calls.
+WRAPPER = """#!/bin/sh
+[ -z "$PCMK_service" ] || {{ touch /run/slowed; sleep {}; }}
+PCMK_service= exec "/usr/sbin/${{0##*/}}" "$@"
+"""
+RAISED = "cibadmin -Q -o resources | sed -E 's/timeout=.[0-9]+s./timeout=\"120s\"/' | cibadmin -R -o resources -p"
+
+
+@pytest.mark.parametrize("slower_s", [4, pytest.param(12, marks=only_release)])
+def test_food_starts_fails_over_and_leads_alone_again(slower_s, tmp_path):
+    with Lab("slow-tools", 2, token_ms=3000, install=True) as lab:
+        cluster = Cluster(lab)
+        for node in lab.nodes:
+            install = f'cat >/run/slow; for tool in {TOOLS}; do install /run/slow "/usr/local/sbin/$tool"; done'
+            lab.run(node, ["sh", "-c", install], input=WRAPPER.format(slower_s))
+        cluster.operator("pcs", "resource", "create", RESOURCE, "ocf:food:food", "promotable", "--disabled")
+        if slower_s > 4:
+            cluster.operator("sh", "-c", RAISED)
+        cluster.operator("pcs", "resource", "enable", CLONE, RESOURCE)
+        written = []
+
+        def wait(condition, what):
+            cluster.wait(condition, what, WAIT_S + 20 * slower_s)
+
+        def foodctl(node, *words):
+            return lab.run(node, ["foodctl", "--timeout=3", *words], check=False)
+
+        def write(node):
+            wait(lambda: not foodctl(node, "put", f"key{len(written)}", node).returncode, f"a write at {node}")
+            written.append(node)
+
+        def whole():
+            return cluster.healthy() and not foodctl("n1", "check").returncode
+
+        write("n1")
+        wait(whole, "Failover: ready")
+        assert not cluster.failures() and all(lab.path(node, "/run/slowed").exists() for node in lab.nodes)
+
+        victim, left = victim_and_survivor(cluster, "primary")
+        cluster.operator("kill", "-KILL", str(cluster.daemon(victim)), node=victim)
+        write(left)
+        wait(whole, "the killed daemon's return")
+
+        victim, left = victim_and_survivor(cluster, "primary")
+        lab.kill(victim)
+        write(left)
+
+        cluster.operator("pcs", "resource", "disable", CLONE)
+        wait(lambda: not lab.path(left, f"/run/food/{RESOURCE}/attributes").exists(), "the stop")
+        assert cluster.score(left) is None and left not in cluster.states()
+        cluster.operator("pcs", "resource", "enable", CLONE)
+        write(left)
+        assert [foodctl(left, "get", f"key{number}").stdout.strip() for number in range(len(written))] == written

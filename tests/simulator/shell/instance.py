@@ -1,0 +1,146 @@
+"""food on one node. The guardian's turn, its tool runner and the daemon's orders are the real ones."""
+
+import json
+from unittest.mock import patch
+
+from food.daemon.agent_requests import AgentRequests
+from food.daemon.guardian_orders import GuardianOrders
+from food.guardian import tool_runner
+from food.guardian.guardian import Guardian
+from food.guardian.pacemaker import Instance as Names
+from food.guardian.reconciler import Reconciler
+from food.shared.codec import pack, unpack
+from simulator.shell.tools import VirtualTool
+
+
+class Nothing:
+    """Stands in for files, processes and sockets: every call does nothing, and every attribute is false."""
+
+    def __getattr__(self, name):
+        return self
+
+    def __call__(self, *args, **more):
+        return 0
+
+    def __bool__(self):
+        return False
+
+
+NOTHING = Nothing()
+
+
+class Runner(tool_runner.ToolRunner):
+    def __init__(self, world, node, reconciler):
+        super().__init__(reconciler, NOTHING)
+        self._make = lambda argv, now, limit_s, lock: VirtualTool(world, node, argv, now, limit_s)
+
+    def start(self, job, now):
+        with patch.object(tool_runner, "Tool", self._make):
+            super().start(job, now)
+
+    @property
+    def tools(self):
+        return [tool for _, tool in self._running]
+
+    def reap(self, now):
+        for tool in self.tools:
+            if (status := tool.wait_status(now)) is not None:
+                self.ended(tool.pid, status, now)
+
+
+class Instance(Guardian):
+    def __init__(self, world, name):
+        self.world, self.node = world, world.stage.node(name)
+        self.identity, self.instance, self.external, self.stop_asked = "food", Names("food", name), False, False
+        self.reconciler = Reconciler(world.now, 1_500, self.instance)
+        self.reconciler.watchdog.allow_start(2 * world.timeout_s)
+        self.tools = Runner(world, name, self.reconciler)
+        self.files = self.gateway = self.had_store = self.last_good = self.start_check = self.pauses = NOTHING
+        self.arguments = self.parameters = self.sent_keys = self.sent_complaints = None
+        self.gateway_command = self.send_expiries = self.provide_for_own_death = NOTHING
+        self.sent_addresses, self.sent_unreported = {}, ""
+        self.daemon = Daemon(self)
+
+    def log(self, level, text):
+        self.world.note(self.node.name, text)
+
+    def send_addresses(self):
+        if self.reconciler.nodes.addresses and not self.sent_addresses and self.reconciler.daemon_lives:
+            self.sent_addresses = self.reconciler.nodes.addresses
+            self.daemon.start()
+
+    def turn(self):
+        now = self.world.now
+        if self.node.up:
+            self.daemon.turn()
+        self.tools.reap(now)
+        self.act(now)
+
+    def kill(self):
+        self.node.crash()
+        if self.reconciler.daemon_lives:
+            self.recover("killed", self.world.now)
+
+    def ask(self, action):
+        """As the agent. Returns a function that gives the exit status once it is known."""
+        replies = []
+        request = {"v": 1, "action": action, "timeout_ms": int(1000 * self.world.timeout_s)}
+        self.daemon.requests.handle(pack(request), replies.append, self.node.now)
+        return lambda: unpack(replies[0], 1 << 16)["rc"] if replies else None
+
+
+class Daemon:
+    """As its guardian sees it."""
+
+    def __init__(self, guardian):
+        self._guardian, self._node = guardian, guardian.node
+        self.pipe, self._inbox = Pipe(guardian), []
+        self.flush = NOTHING
+
+    def start(self):
+        self._node.start()
+        replica, log = self._node.running, self._guardian.log
+        self._orders = GuardianOrders(replica, self.pipe, "food", log, self._node.now, external=False)
+        self.requests = AgentRequests(replica, self.pipe, self._orders, log)
+
+    @property
+    def state(self):
+        return self._orders._summary
+
+    def send(self, packet):
+        self._inbox.append(json.loads(json.dumps(packet, default=bool)))
+
+    def signal(self, number):
+        if self._guardian.stop_asked:
+            self._node.stop()
+        self._guardian.kill()
+
+    def turn(self):
+        replica, now_ms = self._node.running, self._node.now
+        packets, self._inbox = self._inbox, []
+        for packet in packets:
+            self.pipe.pending.discard(packet.get("done"))
+            if "look" in packet:
+                self._orders.on_look(packet["look"], now_ms)
+            if "unreported" in packet:
+                replica.environment = replica.environment._replace(unreported=packet["unreported"])
+        self._guardian.reconciler.watchdog.beat(self._guardian.world.now)
+        self._orders.order_changes(now_ms, acting=self.requests.busy)
+        self.requests.answer_finished(now_ms)
+
+
+class Pipe:
+    def __init__(self, guardian):
+        self._guardian, self._orders, self.pending = guardian, 0, set()
+
+    def order(self, **fields):
+        self._orders += 1
+        self.pending.add(self._orders)
+        self.send(order=self._orders, **fields)
+        return self._orders
+
+    def send(self, **fields):
+        self._guardian.take_packet(json.dumps(fields).encode(), self._guardian.world.now)
+
+    def is_pending(self, order):
+        return order in self.pending

@@ -1,0 +1,50 @@
+"""Guardian and daemon against tools that are slow, fail or hang. simulator/shell/world.py has the oracle."""
+
+import pytest
+from support.long import SEED, size
+from support.marks import only_long
+
+from food.core.pair import ABSENT_MS, Pair
+from food.core.standstill import Standstill
+from food.daemon import guardian_orders
+from food.guardian import patience
+from food.guardian.look_keeper import LookKeeper
+from food.guardian.reconciler import Reconciler
+from simulator.shell.world import play
+
+WORLDS, BATCH = size(8, 160, 2_000), 8
+WORLDS_MAX = 200  # until a defect shows
+
+
+@pytest.mark.parametrize("first", range(SEED, SEED + WORLDS, BATCH))
+def test_no_world_breaks_a_rule(first):
+    for seed in range(first, first + BATCH):
+        play(seed)
+
+
+def anew(keeper, *order, original=LookKeeper.order):
+    keeper.forget()
+    original(keeper, *order)
+
+
+DEFECTS = {
+    "a tool's limit is fixed": (patience, "TIMES", 0),
+    "a stop does not wait for slow tools": (patience.Patience, "working_s", 0.0),
+    "each order begins a look anew": (LookKeeper, "order", anew),
+    "a slow look is too old for a score": (Pair, "absent_since", lambda _, now_ms: now_ms - ABSENT_MS),
+    "a promote does not wait for its look": (Pair, "awaits_look", lambda *_: False),
+    "commits are not watched": (Standstill, "_judge", lambda *_: None),
+    "the role is not offered": (Standstill, "_has_successor", lambda *_: False),
+    "the former primary does not stand back": (Standstill, "stands_back", lambda *_: False),
+    "a tool delays the deletion of a dead daemon's score": (Reconciler, "may_outlive_daemon", lambda *_: True),
+    "a text bypasses the check": (guardian_orders, "troubles", lambda parts: ()),
+}
+
+
+@only_long
+@pytest.mark.parametrize("defect", DEFECTS)
+def test_the_oracle_finds(defect, monkeypatch):
+    monkeypatch.setattr(*DEFECTS[defect])
+    with pytest.raises(AssertionError):
+        for seed in range(WORLDS_MAX):
+            play(seed)
