@@ -190,8 +190,8 @@ POINTS = [
         ("mark-demoted", "agent:mark_demoted", "demote the dead"),
         ("reload", "agent:ask", "reload"),
     ),
-    Point("agent", "promoting", "agent:Exchange.read_frame", "promote", mode="late", at=2),  # the request is sent
-    Point("agent", "demoting", "agent:Exchange.read_frame", "demote", mode="late", at=2),
+    Point("agent", "promoting", "zmq:Socket.poll", "promote", mode="late"),  # the request has been sent
+    Point("agent", "demoting", "zmq:Socket.poll", "demote", mode="late"),
     *_sides("foodctl", ("members", "food.client:Client.change_members", "change members")),
     # --- Guardian and daemon die together, or all nodes ---
     Point("daemon", "publish", DAEMON + "publish", "write at primary", "Append", "after", "both"),

@@ -10,8 +10,10 @@ import sys
 import time
 from pathlib import Path
 
+import zmq
+
 _began_s, waited_s = time.monotonic(), 0.0
-_sleep, _poller = time.sleep, select.poll
+_sleep, _socket_poll, _poller = time.sleep, zmq.Socket.poll, select.poll
 
 
 def counted(found, limit_ms):
@@ -33,6 +35,7 @@ class Poller:
 
 time.monotonic = lambda: _began_s + waited_s
 time.sleep = lambda seconds: counted(_sleep(seconds), 1000 * seconds)
+zmq.Socket.poll = lambda socket, limit_ms: counted(_socket_poll(socket, limit_ms), limit_ms)
 time.clock_gettime = lambda _: 0.0  # so the process has no age
 select.poll = Poller
 os.getloadavg = lambda: (float(os.environ.get("FAKE_LOAD", "0")),) * 3
