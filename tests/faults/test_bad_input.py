@@ -887,6 +887,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("status_text.py", "time.strftime"),
         ("food", "time.strftime"),
         ("guardian.py", "time.strftime"),  # in the attribute food-last-failure
+        ("guardian.py", "time.time"),  # to compare with Pacemaker's times: a jump can only repeat or spare a report
         ("pauses.py", "time.time"),
         ("call_times.py", "time.time"),  # Prometheus shows when a series began
         ("watch_feed.py", "asyncio.get_running_loop().time"),  # which is monotonic

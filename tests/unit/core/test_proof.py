@@ -51,6 +51,13 @@ def test_only_what_is_new_since_the_showing_proves_an_end(look, how):
     assert ended(after(RUNS, look)) == how
 
 
+def test_a_guardians_word_of_a_former_process_says_nothing_of_the_next():
+    later = Process("store", 4)
+    proofs = after(RUNS, RUNS._replace(process=later, former=PROCESS))
+    assert ended(proofs) == "stopped" and proofs.has_own_word("n2", PROCESS)
+    assert proofs.is_shown("n2", later) and not proofs.how_ended("n2", later)
+
+
 def test_nothing_is_shown_without_an_operation():
     assert not after(RUNS._replace(operation=None)).is_shown("n2", PROCESS)
 

@@ -18,6 +18,7 @@ from food.core.recent_changes import Unsaved
 from food.core.room import LARGE
 from food.daemon import history_files
 from food.daemon.store import Store
+from food.daemon.store_errors import StoreBroken
 
 
 class Node:
@@ -176,6 +177,17 @@ def test_a_failing_write_ends_nothing_and_is_told_once(node, monkeypatch):
     node.write(2)
     node.restart()
     assert node.recent.since == 23
+
+
+def test_the_history_comes_back_with_a_directory_that_was_moved(node, tmp_path_factory):
+    away = tmp_path_factory.mktemp("away")
+    node("put", b"k2", b"last")
+    node.directory.rename(away)
+    with pytest.raises(StoreBroken, match="was moved"):
+        node.flush()
+    away.rename(node.directory)
+    node.restart()
+    assert (node.recent.since, node.store.history.complaint) == (0, "")
 
 
 def test_keys_come_first_on_a_full_disk(node):
