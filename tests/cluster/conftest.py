@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from cluster.operations import RESOURCE, Cluster
 from lab import Lab, LabError
+from support.long import size
 
 FIGURES: list[str] = []
 
@@ -43,8 +44,12 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="session")
 def two_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Two nodes with fencing, food and two links between them."""
-    with Lab("two-nodes-tests", 2, install=True, links=2) as lab:
+    """Two nodes with fencing, food and two links between them.
+
+    A guardian that does not run for a token's time takes its node for paused, so a busy machine needs a longer token
+    than the one with which --release measures Patroni's figures.
+    """
+    with Lab("two-nodes-tests", 2, token_ms=size(1000, 1000, 500), install=True, links=2) as lab:
         found = Cluster(lab)
         found.directory = tmp_path_factory.mktemp("two-nodes")
         found.create()
