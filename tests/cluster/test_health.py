@@ -16,7 +16,7 @@ METRICS = "http://127.0.0.1:2381"
 
 @pytest.fixture(scope="module")
 def lab_of_two(tmp_path_factory):
-    with Lab("health", 2, token_ms=3000, install=True) as lab:
+    with Lab("health", 2, token_ms=3000, install=True, disk_mib=128) as lab:
         cluster = Cluster(lab)
         cluster.directory = tmp_path_factory.mktemp("health")
         cluster.create("metrics_port=2381")
@@ -69,7 +69,7 @@ def large_packets_lost(cluster, source):
 
 def test_a_wrong_mtu_between_two_is_critical(two):
     primary, backup = victim_and_survivor(two, "primary")
-    with two.load() as load:
+    with two.load("--shared") as load:
         with large_packets_lost(two, primary):
             wait_told(two, primary, CRITICAL, f"entries do not reach {backup}")
             two.wait(lambda: "MTU" in shell(two, primary, f"curl -s {METRICS}/health"), "the cause at /health")
@@ -81,7 +81,7 @@ def test_a_wrong_mtu_between_two_is_critical(two):
 
 def test_two_of_three_go_on_without_a_primary_whose_large_packets_are_lost(settled):
     old = settled.primary()
-    with settled.load() as load, large_packets_lost(settled, old):
+    with settled.load("--shared") as load, large_packets_lost(settled, old):
         settled.wait_primary_not(old)
         wait_served(settled, load)
     assert_clean(load)

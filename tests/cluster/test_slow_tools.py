@@ -40,12 +40,15 @@ def test_food_starts_fails_over_and_leads_alone_again(slower_s, tmp_path):
             wait(lambda: not foodctl(node, "put", f"key{len(written)}", node).returncode, f"a write at {node}")
             written.append(node)
 
+        def exists(node, path):
+            return not lab.run(node, ["test", "-e", path], check=False).returncode
+
         def whole():
             return cluster.healthy() and not foodctl("n1", "check").returncode
 
         write("n1")
         wait(whole, "Failover: ready")
-        assert not cluster.failures() and all(lab.path(node, "/run/slowed").exists() for node in lab.nodes)
+        assert not cluster.failures() and all(exists(node, "/run/slowed") for node in lab.nodes)
 
         victim, left = victim_and_survivor(cluster, "primary")
         cluster.operator("kill", "-KILL", str(cluster.daemon(victim)), node=victim)
@@ -57,7 +60,7 @@ def test_food_starts_fails_over_and_leads_alone_again(slower_s, tmp_path):
         write(left)
 
         cluster.operator("pcs", "resource", "disable", CLONE)
-        wait(lambda: not lab.path(left, f"/run/food/{RESOURCE}/attributes").exists(), "the stop")
+        wait(lambda: not exists(left, f"/run/food/{RESOURCE}/attributes"), "the stop")
         assert cluster.score(left) is None and left not in cluster.states()
         cluster.operator("pcs", "resource", "enable", CLONE)
         write(left)
