@@ -1,6 +1,6 @@
 """For whom the running task asks the daemons. Each call has its own task, and the tasks that it starts inherit this.
 
-So no part of a call, such as a later page or the clean-up of a lock, can forget its user. The default is nobody.
+So no part of a call, such as a later page, can forget its user. The default is nobody.
 """
 
 from __future__ import annotations

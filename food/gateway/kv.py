@@ -7,9 +7,8 @@ prev_kv (a get before the write), and the revision in the answers inside a trans
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Any
 
@@ -73,7 +72,6 @@ class Kv:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._daemons, self._identity = daemons, identity
         self._gets = Gets(daemons)
-        self._background: set[asyncio.Task[None]] = set()
 
     # --- Reading ---
 
@@ -218,7 +216,7 @@ class Kv:
             raise
         refuse(answers is None, TIMED_OUT)  # it was executed, but its answer is no longer known
         wrote = has_written(then if succeeded else otherwise, answers)
-        seen = Seen(revision, revision - wrote, old)
+        seen = Seen(revision - wrote, revision, old)
         try:
             responses = await self._responses(request["success" if succeeded else "failure"], iter(answers), seen)
         except EtcdError:  # other errors would mean that nothing was changed
@@ -227,27 +225,17 @@ class Kv:
 
     async def _ranges(self, requests: Sequence[Message]) -> Message:
         """A transaction that only reads: all ranges at one revision. It needs no place in the log, and has no limit."""
-        first = await self._range(requests[0] | {"serializable": False})
+        stale = {"serializable": all(request["serializable"] for request in requests)}
+        first = await self._range(requests[0] | stale)
         revision = first["header"]["revision"]
-        others = (
-            self._range(request | {"revision": request["revision"] or revision, "serializable": False})
-            for request in requests[1:]
-        )
+        others = (self._range(one | stale | {"revision": one["revision"] or revision}) for one in requests[1:])
         found = [first, *await asyncio.gather(*others)]  # one after the other, 128 would take as many round trips
         responses = [{"response_range": one | {"header": {"revision": revision}}} for one in found]
         return {"header": self._identity.header(revision), "succeeded": True, "responses": responses}
 
     async def delete_written(self, key: bytes, revision: int) -> None:
-        """Deletes a key that was last written at this revision, if there is a primary."""
-        with suppress(EtcdError):
-            await self._daemons.write("txn", [["revision", "=", revision, key]], [["del", key]], [])
-
-    def in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Does this even if the client that asked for it has gone."""
-        task = asyncio.create_task(work)
-        self._background.add(task)
-        task.add_done_callback(self._background.discard)
-        return task
+        """Deletes a key if it was last written at this revision."""
+        await self._daemons.write("txn", [["revision", "=", revision, key]], [["del", key]], [])
 
     async def compact(self, request: Message) -> Message:
         revision = await self._daemons.write("compact", max(0, request["revision"]))
@@ -270,13 +258,13 @@ class Kv:
                 case "request_put", request:
                     before = next(answers) if request["prev_kv"] else None
                     next(answers)
-                    seen.visible = seen.revision
+                    seen.written.append((request["key"], request["key"] + b"\0"))
                     response = {"header": {"revision": seen.visible}, "prev_kv": before and shown(before)}
                     found.append({"response_put": response})
                 case "request_delete_range", request:
                     rows = await self._whole(request, next(answers), seen) if request["prev_kv"] else []
                     deleted = next(answers)
-                    seen.visible = seen.revision if deleted else seen.visible
+                    seen.written += [span(request)] if deleted else []
                     response = {"header": {"revision": seen.visible}, "deleted": deleted}
                     found.append({"response_delete_range": response | {"prev_kvs": KeyValues(rows)}})
                 case "request_txn", request:
@@ -291,25 +279,46 @@ class Kv:
         return found
 
     async def _whole(self, request: Message, page: Any, seen: Seen) -> list[Row]:
-        """All rows of a transaction's read. `page` has the first ones, at most KEYS_MAX.
+        """All rows of a transaction's read. `page` has the first ones; the others are read now.
 
-        The others are read now, as they were before the transaction or after it. So they are wrong in one case: if the
-        transaction had written something before this read, and changed these rows after it.
+        A transaction changes a key at most once. So the read saw those that were written before it as they are
+        afterwards, and all others as they were before.
         """
         rows: list[Row] = page[0]
-        following: bytes | None = page[1]
-        if following is not None:
-            rows += (await self.rest(following, span(request)[1], False, seen.visible, False))[0]
-        return rows
+        if page[1] is None:
+            return rows
+        rest = page[1], span(request)[1]
+        written = [keys for keys in seen.written if overlap(keys, rest)]
+        before, _ = await self.rest(*rest, False, seen.before, False)
+        if not written:
+            return rows + before
+        after, _ = await self.rest(*rest, False, seen.revision, False)
+        changed = [row for row in after if any(holds(keys, row[0]) for keys in written)]
+        kept = [row for row in before if not any(holds(keys, row[0]) for keys in written)]
+        return rows + sorted(kept + changed)
 
 
 @dataclass(slots=True)
 class Seen:
-    """Which revisions a transaction has seen."""
+    """What a transaction's operation has seen, while its response is made."""
 
+    before: int  # the revision before the transaction
     revision: int  # after it
-    visible: int  # to the operation whose response is being made
     old: Old
+    written: list[Span] = field(default_factory=list)  # by the operations so far
+
+    @property
+    def visible(self) -> int:
+        return self.revision if self.written else self.before
+
+
+def holds(keys: Span, key: bytes) -> bool:
+    first, end = keys
+    return first <= key and (end is None or key < end)
+
+
+def overlap(one: Span, other: Span) -> bool:
+    return holds(one, other[0]) or holds(other, one[0])
 
 
 # --- Into food's terms ---

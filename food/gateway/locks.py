@@ -7,12 +7,14 @@ deleted. Go's client library writes the same keys by itself, so its users wait i
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import aclosing, suppress
 from itertools import groupby
 from typing import Any
 
-from food.gateway.errors import COMPACTED, UNKNOWN, EtcdError, refuse
+from food.gateway.asker import GATEWAY, asking_as
+from food.gateway.daemons import TIMEOUT_S
+from food.gateway.errors import COMPACTED, UNAVAILABLE, UNKNOWN, EtcdError, refuse
 from food.gateway.events import PUT
 from food.gateway.kv import Kv
 from food.gateway.leases import Leases
@@ -20,6 +22,8 @@ from food.gateway.messages import SCHEMAS, Message
 from food.gateway.watches import Watches
 
 LEASE_S = 60  # for a client that names no lease, as in etcd
+OUTAGE_S_MAX = 300.0  # a waiter outlasts any failover, but a node that stays cut off does not hold it for ever
+AGAIN_S = 0.2
 ASCEND, DESCEND, BY_CREATION = 1, 2, 2  # SortOrder, SortTarget
 CREATION = 1  # CompareTarget
 NO_LEADER = UNKNOWN, "election: no leader"
@@ -36,9 +40,23 @@ def queue(name: bytes) -> Message:
     return {"key": name + b"/", "range_end": name + b"0"}
 
 
+async def outlasting(step: Callable[[], Awaitable[Message]]) -> Message:
+    """Repeats the step while there is no primary."""
+    clock = asyncio.get_running_loop().time
+    give_up = clock() + OUTAGE_S_MAX
+    while True:
+        try:
+            return await step()
+        except EtcdError as error:
+            if error.code != UNAVAILABLE or clock() >= give_up:
+                raise
+        await asyncio.sleep(AGAIN_S)
+
+
 class Locks:
     def __init__(self, kv: Kv, leases: Leases, watches: Watches):
         self._kv, self._leases, self._watches = kv, leases, watches
+        self._clean_ups: set[asyncio.Task[None]] = set()  # at most one for each call
 
     # --- The service Lock ---
 
@@ -116,50 +134,74 @@ class Locks:
         absent = message("Compare", key=key, target=CREATION)
         put = {"request_put": message("PutRequest", key=key, value=value, lease=lease)}
         get = {"request_range": message("RangeRequest", key=key)}
-        join = self._kv.txn(message("TxnRequest", compare=[absent], success=[put], failure=[get, put]))
-        joining = asyncio.create_task(join)
-        try:
-            done = await asyncio.shield(joining)
-        except asyncio.CancelledError:
-            self._kv.in_background(self._leave(joining, key))
-            raise
+        join = message("TxnRequest", compare=[absent], success=[put], failure=[get, put])
+        done = await outlasting(lambda: self._join(join, key))
         # Each call writes the key, and deletes only what it has written itself. The client may have lost its connection
         # and be in the queue, or hold the lock, by a later call to another node.
         created = written = to_delete = done["header"]["revision"]
         if not done["succeeded"]:  # this lease is in the queue already, or holds the lock
             created, to_delete = done["responses"][0]["response_range"]["kvs"][0]["create_revision"], 0
         try:
-            while (before := await self._last_before(name, created))["kvs"]:
+            while (before := await outlasting(lambda: self._last_before(name, created)))["kvs"]:
                 to_delete = written
                 await self._deletion(before["kvs"][0]["key"], before["header"]["revision"])
-            own = await self._kv.range(message("RangeRequest", key=key))
+            own = await outlasting(lambda: self._kv.range(message("RangeRequest", key=key)))
         except asyncio.CancelledError:  # the client has gone: nobody shall wait for it
-            self._kv.in_background(self._kv.delete_written(key, to_delete))
+            self._clean_up(self._remove(key, to_delete))
             raise
         except EtcdError:  # first its key goes, then it is refused: it may try again at once, and would find the key
-            await asyncio.wait([self._kv.in_background(self._kv.delete_written(key, to_delete))])
+            await asyncio.wait([self._clean_up(self._remove(key, to_delete))], timeout=TIMEOUT_S)
             raise
         if not own["kvs"] or own["kvs"][0]["create_revision"] != created:
             raise EtcdError(*EXPIRED)
         return own["header"], {"name": name, "key": key, "rev": created, "lease": lease}
+
+    async def _join(self, request: Message, key: bytes) -> Message:
+        joining = asyncio.create_task(self._kv.txn(request))
+        try:
+            return await asyncio.shield(joining)
+        except asyncio.CancelledError:
+            self._clean_up(self._leave(joining, key))
+            raise
 
     async def _leave(self, joining: asyncio.Task[Message], key: bytes) -> None:
         """The client has gone before it knew that it is in the queue."""
         with suppress(EtcdError):
             done = await joining
             if done["succeeded"]:
-                await self._kv.delete_written(key, done["header"]["revision"])
+                await self._remove(key, done["header"]["revision"])
+
+    async def _remove(self, key: bytes, written: int) -> None:
+        """Until it is done: a key that stayed would get the lock for a client that does not know it."""
+        with asking_as(GATEWAY):  # the user has written it, but may have lost that right since
+            while written:
+                with suppress(EtcdError):
+                    await self._kv.delete_written(key, written)
+                    return
+                await asyncio.sleep(AGAIN_S)
+
+    def _clean_up(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Goes on when the call has ended."""
+        task = asyncio.create_task(work)
+        self._clean_ups.add(task)
+        task.add_done_callback(self._clean_ups.discard)
+        return task
 
     async def _last_before(self, name: bytes, created: int) -> Message:
         last = {"sort_order": DESCEND, "sort_target": BY_CREATION, "limit": 1, "max_create_revision": created - 1}
         return await self._kv.range(message("RangeRequest", **queue(name), **last))
 
     async def _deletion(self, key: bytes, revision: int) -> None:
-        """Waits for one after this revision. Also returns if the changes after it are no longer known."""
-        async with aclosing(self._watch({"key": key, "filters": [PUT]}, revision)) as responses:
-            async for response in responses:
-                if response.get("events") or response.get("canceled"):
-                    return
+        """Waits for one after this revision. Also returns if one may have been missed."""
+        try:
+            async with aclosing(self._watch({"key": key, "filters": [PUT]}, revision)) as responses:
+                async for response in responses:
+                    if response.get("events") or response.get("canceled"):
+                        return
+        except EtcdError as error:
+            if error.code != UNAVAILABLE:
+                raise
+            await asyncio.sleep(AGAIN_S)
 
     def _watch(self, fields: Message, after: int) -> AsyncGenerator[Message, None]:
         async def only() -> AsyncIterator[Message]:

@@ -891,6 +891,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("pauses.py", "time.time"),
         ("call_times.py", "time.time"),  # Prometheus shows when a series began
         ("watch_feed.py", "asyncio.get_running_loop().time"),  # which is monotonic
+        ("locks.py", "asyncio.get_running_loop().time"),
         ("etcd_import.py", "time.time"),  # how far an import raises the revision, beyond a fixed least
         ("responses.py", "time.time"),  # HTTP's header Date
         ("reading.py", "time.time"),  # for `foodctl doctor`

@@ -215,6 +215,7 @@ async def caught_up(told: list[Any], expected: list[Any]) -> None:
 @pytest.mark.parametrize("seed", range(4))
 def test_every_answer_error_and_event_is_as_with_etcd(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kv, "PAGE_KEYS", 2)  # so even a few keys need several pages
+    monkeypatch.setattr(kv, "KEYS_MAX", 1 + seed)  # also those that a transaction reads between its writes
     seen = asyncio.run(compare(seed))
     refusals = {text for text in seen if text.startswith("etcdserver: ")}
     assert len(refusals) >= 9 and seen["compact"], seen
@@ -272,3 +273,22 @@ async def test_a_transaction_that_only_reads_has_no_limit(services: Services, st
     state.read = then_write  # type: ignore[method-assign]  # replaced
     found = await gateway.do(Txn(success=[Range(b"\0", TO_END)] * 2))
     assert [len(result.rows) for result in found.results] == [5, 5], "both as they were at the same revision"
+
+
+@served
+async def test_a_transaction_returns_all_the_megabytes_that_it_has_deleted(services, state):
+    gateway = Gateway(Api(services, lambda node, address: address))
+    for number in range(20):
+        await state.write("put", b"q/%02d" % number, bytes(100_000))
+    found = await gateway.do(Txn(success=[Put(b"cursor", b"1"), Delete(b"q/", b"q0", True)]))
+    assert found.results[1].total == len(found.results[1].rows) == 20
+
+
+@served
+async def test_a_transaction_needs_no_majority_if_all_its_reads_are_serializable(services, state):
+    gateway, read, asked = Gateway(Api(services, lambda node, address: address)), state.read, []
+    state.read = lambda *query, stale=False: asked.append(stale) or read(*query, stale=stale)
+    for ways in [True, True], [True, False]:
+        asked.clear()
+        await gateway.call("kv/txn", success=[{"request_range": {"key": "YQ==", "serializable": way}} for way in ways])
+        assert {*asked} == {all(ways)}

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import contextmanager
 from typing import Any
+from unittest import mock
 
 import pytest
 from support.state_daemons import StateDaemons, served
 from support.virtual_time import settled, until
 
 from food.client.errors import Compacted
+from food.gateway import locks as locks_module
 from food.gateway.api import Services
-from food.gateway.errors import STOPPED, EtcdError
+from food.gateway.errors import DENIED, NO_LEADER, STOPPED, TIMED_OUT, EtcdError
 from food.gateway.locks import Locks
 from food.gateway.messages import Message
 
@@ -191,7 +194,7 @@ async def test_a_call_that_ends_late_takes_no_lock_from_a_later_one(locks: Locks
     await settled()
     lost.cancel()
     await asyncio.wait([lost])
-    await asyncio.gather(*locks._kv._background)
+    await asyncio.gather(*locks._clean_ups)
     await locks.unlock({"key": first["key"]})
     assert (await later)["key"] == b"l/2" and [*state.state.rows] == [b"l/2"]
 
@@ -202,8 +205,8 @@ async def test_who_is_refused_while_it_waits_has_left_the_queue(locks: Locks, st
     second = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
     await has_keys(state, 2)
     await settled()
-    locks._watches.feed.end_all(EtcdError(*STOPPED))
-    with pytest.raises(EtcdError, match="server stopped"):
+    locks._watches.feed.end_all(EtcdError(*DENIED))
+    with pytest.raises(EtcdError, match="permission denied"):
         await second
     assert [*state.state.rows] == [b"l/1"], "if it tries again at once, it finds no key of its own"
 
@@ -218,5 +221,75 @@ async def test_who_gives_up_at_once_leaves_no_key_but_keeps_its_lock(locks: Lock
             await asyncio.sleep(0)
         call.cancel()
         await asyncio.wait([call])
-        await asyncio.gather(*locks._kv._background)
+        await asyncio.gather(*locks._clean_ups)
         assert [*state.state.rows] == [b"l/1"]
+
+
+@contextmanager
+def outage(locks, state):
+    """Yields the refusals so far."""
+    refused = []
+
+    async def refuse(op, *_, **__):
+        refused.append(op)
+        raise EtcdError(*NO_LEADER)
+
+    with mock.patch.multiple(state, read=refuse, write=refuse), mock.patch.object(locks_module, "AGAIN_S", 0.001):
+        locks._watches.feed.end_all(EtcdError(*STOPPED))
+        yield refused
+
+
+async def holder_and_waiter(locks, state):
+    await locks.lock({"name": b"l", "lease": 1})
+    waiter = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
+    await has_keys(state, 2)
+    await settled()
+    return waiter
+
+
+@with_locks
+async def test_waiters_outlast_a_failover_and_keep_their_places(locks, state):
+    second = await holder_and_waiter(locks, state)
+    with outage(locks, state) as refused:
+        third = asyncio.create_task(locks.campaign({"name": b"l", "lease": 3, "value": b"came meanwhile"}))
+        await until(lambda: refused.count("rows") > 3 and refused.count("txn") > 3)
+    await has_keys(state, 3)
+    await locks.unlock({"key": b"l/1"})
+    assert (await second)["key"] == b"l/2" and not third.done()
+    await locks.unlock({"key": b"l/2"})
+    assert (await third)["leader"]["key"] == b"l/3"
+
+
+@with_locks
+async def test_who_gives_up_in_an_outage_leaves_the_queue_after_it(locks, state):
+    waiter = await holder_and_waiter(locks, state)
+    with outage(locks, state) as refused:
+        waiter.cancel()
+        await until(lambda: refused.count("txn") > 3)
+    await has_keys(state, 1)
+
+
+@with_locks
+async def test_a_node_that_stays_cut_off_lets_its_waiters_go(locks, state):
+    waiter = await holder_and_waiter(locks, state)
+    limits = mock.patch.multiple(locks_module, OUTAGE_S_MAX=0.01, TIMEOUT_S=0.01)
+    with limits, outage(locks, state), pytest.raises(EtcdError, match="no leader"):
+        await waiter
+    await has_keys(state, 1)
+
+
+@with_locks
+async def test_a_join_of_unknown_outcome_is_repeated(locks, state):
+    await locks.lock({"name": b"l", "lease": 1})
+    write = state.write
+
+    async def unanswered(*command):
+        state.write = write
+        await write(*command)
+        raise EtcdError(*TIMED_OUT)
+
+    state.write = unanswered
+    waiter = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
+    await has_keys(state, 2)
+    await locks.unlock({"key": b"l/1"})
+    assert (await waiter)["key"] == b"l/2"
