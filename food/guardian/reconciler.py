@@ -259,7 +259,7 @@ class Reconciler:
         return not writing and not [*self.score.writes(later), *self.attributes.writes(later)]
 
     def _withdraw(self, now: float, limit_s: float = 0.0) -> None:
-        self._give_up_at = now + max(limit_s, WITHDRAW_LIMIT_S, self.patience.working_s)
+        self._give_up_at = now + max(limit_s, WITHDRAW_LIMIT_S, self.patience.withdrawal_s)
         if self.adopted:
             self.looks.forget()
             self.surveys.forget()

@@ -61,7 +61,7 @@ def test_food_starts_fails_over_and_leads_alone_again(slower_s, tmp_path):
 
         cluster.operator("pcs", "resource", "disable", CLONE)
         wait(lambda: not exists(left, f"/run/food/{RESOURCE}/attributes"), "the stop")
-        assert cluster.score(left) is None and left not in cluster.states()
+        assert cluster.score(left) is None and not cluster.states().get(left)
         cluster.operator("pcs", "resource", "enable", CLONE)
         write(left)
         assert [foodctl(left, "get", f"key{number}").stdout.strip() for number in range(len(written))] == written

@@ -29,7 +29,7 @@ def anew(keeper, *order, original=LookKeeper.order):
 
 DEFECTS = {
     "a tool's limit is fixed": (patience, "TIMES", 0),
-    "a stop does not wait for slow tools": (patience.Patience, "working_s", 0.0),
+    "a stop does not wait for slow tools": (patience.Patience, "withdrawal_s", 0.0),
     "each order begins a look anew": (LookKeeper, "order", anew),
     "a slow look is too old for a score": (Pair, "absent_since", lambda _, now_ms: now_ms - ABSENT_MS),
     "a promote does not wait for its look": (Pair, "awaits_look", lambda *_: False),
