@@ -243,7 +243,7 @@ class Candidate:
         if self.epoch is None:
             self._seal_if_answered(now_ms)  # the proof about the other one of two may have come
         if now_ms >= self.deadline_ms:
-            self.failed = f"no promotion in the time given: {self._missing()}"
+            self.failed = f"no promotion in the time given: {self.missing()}"
         elif now_ms - self._majority_ms >= self._isolation_ms:
             # Pacemaker restarts daemons that died only after this promote has ended: do not wait for them.
             self.failed = f"isolated: {self._unanswered()}"
@@ -254,8 +254,8 @@ class Candidate:
                 self._send_seals(now_ms)
                 self._count(now_ms)
 
-    def _missing(self) -> str:
-        """What the promotion waited for: a log, or members by name."""
+    def missing(self) -> str:
+        """What the promotion waits for: a log, or members by name."""
         if self._fetcher:
             return f"the log of {self._fetcher.source.node} is better and did not arrive"
         return self._unanswered()

@@ -75,7 +75,8 @@ def why_writes_wait(replica: Replica) -> str:
 
 def _why(replica: Replica) -> str:
     """The reason for this node's score, and why it is not promoted if it should be."""
-    return "; ".join(filter(None, [replica.desired_score.why, replica.environment.unpromoted]))
+    waits = replica.candidate and f"being promoted: {replica.candidate.missing()}"
+    return "; ".join(filter(None, [replica.desired_score.why, waits, replica.environment.unpromoted]))
 
 
 def departed_members(replica: Replica) -> list[str]:

@@ -19,6 +19,8 @@ WORDS = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
 READ_KEY = b"foodctl check"  # which need not exist
 # In the order of the line. A new one goes to the end, because some monitoring systems store them by position.
 FIGURES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size", "quota", "certificate_days")
+READY = ("in sync", "catching up")
+PACEMAKERS_TURN = "Pacemaker has not promoted one yet: crm_mon -A1 shows what it is doing"
 
 
 class Health(NamedTuple):
@@ -117,6 +119,8 @@ def _without_primary(status: Status) -> Health:
         reasons = [f"{_name(node.node)}: {printable(node.why or '?')}" for node in status.nodes.values()]
         told = "; ".join(reasons)
         reasons += [text for text in further_troubles(status) if text.partition(": ")[2] not in told]
+        if all(node.why in READY for node in status.nodes.values()):  # a node tells why only after a survey
+            reasons.append(PACEMAKERS_TURN)
         return Health(CRITICAL, f"nobody is primary; {'; '.join(reasons)}")
     if status.failed:  # for example a wrong key: that says nothing about food
         return Health(UNKNOWN, "; ".join(f"{endpoint}: {why}" for endpoint, why in status.failed.items()))

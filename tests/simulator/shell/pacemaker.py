@@ -17,7 +17,7 @@ class Pacemaker:
         self._world, self._cib = world, world.cib
         self.standby = set()
         self.failures = []  # of actions
-        self.idle = False
+        self.idle = self.busy_elsewhere = False
         self._monitor_at = dict.fromkeys(world.cib, 0.0)
         self._steps = self._run()
 
@@ -46,7 +46,7 @@ class Pacemaker:
     def _run(self):
         while True:
             plan = self._plan()
-            self.idle = plan is None
+            self.idle, self.busy_elsewhere = plan is None, plan is not None and plan[0] != self._promote
             if plan:
                 action, name = plan
                 self._world.note(name, action.__name__.strip("_").upper())

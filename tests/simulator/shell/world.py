@@ -15,7 +15,7 @@ from random import Random
 from food.client.status import Status
 from food.core.messages import Append, Range
 from food.daemon.status import report
-from food.foodctl.health import CRITICAL, OK, judge
+from food.foodctl.health import CRITICAL, OK, PACEMAKERS_TURN, judge
 from simulator.shell import tools
 from simulator.shell.instance import NOTHING
 from simulator.shell.pacemaker import Pacemaker
@@ -197,7 +197,9 @@ class World:
                 assert ROUTINE.fullmatch(rest), f"{instance.daemon.state!r} tells more than its troubles"
         if self.now - self._told_at > TOLD_WITHIN_S / 2:
             health = self._check()
-            if health.level == CRITICAL and not NO_CAUSE.fullmatch(health.text):
+            # To point at Pacemaker names the cause only while that is busy with another action.
+            text = health.text if self.pacemaker.busy_elsewhere else health.text.removesuffix(f"; {PACEMAKERS_TURN}")
+            if health.level == CRITICAL and not NO_CAUSE.fullmatch(text):
                 self._told_at = self.now
             assert self.now - self._told_at <= TOLD_WITHIN_S, f"no writes, and the check says: {health.line()}"
 

@@ -47,6 +47,11 @@ LEARNER = member("n3", voting=False, state="learner, in sync")
         ),
         (primary(ITSELF, no_space="no space: x"), CRITICAL, "n1 is primary, 1 of 1 in sync; n1: no space: x"),
         (Status(None, {A: {"node": "n1", "self": {"why": "isolated"}}}), CRITICAL, "nobody is primary; n1: isolated"),
+        (
+            Status(None, {A: {"node": "n1", "self": {"why": "in sync"}}}),
+            CRITICAL,
+            "nobody is primary; n1: in sync; Pacemaker has not promoted one yet: crm_mon -A1 shows what it is doing",
+        ),
         (Status(None, {A: None, B: None}), CRITICAL, "no node answers: a:1, b:1"),
         (Status(None, {A: None}, {A: "it wants a key"}), UNKNOWN, "a:1: it wants a key"),
     ],
