@@ -315,8 +315,8 @@ class Guardian:
     def run_tools(self, now: float) -> None:
         self.reconciler.report.time_of_day_s = time.time() - time.monotonic()
         while not self.tools.is_full() and (job := self.reconciler.next_job(now)):
-            if job.kind == "fail":
-                self.files.remove("moving")  # from now on a monitor may report the failure, too
+            if job.kind == "get_history":  # a report begins, and may never get through: let a monitor tell, too
+                self.files.remove("moving")
             self.tools.start(job, now)
 
     def flush(self) -> None:

@@ -10,7 +10,7 @@ from food.daemon import guardian_orders
 from food.guardian import patience
 from food.guardian.look_keeper import LookKeeper
 from food.guardian.reconciler import Reconciler
-from simulator.shell.world import play
+from simulator.shell.world import World, play
 
 WORLDS, BATCH = size(8, 160, 2_000), 8
 WORLDS_MAX = 200  # until a defect shows
@@ -20,6 +20,12 @@ WORLDS_MAX = 200  # until a defect shows
 def test_no_world_breaks_a_rule(first):
     for seed in range(first, first + BATCH):
         play(seed)
+
+
+def test_a_monitor_finds_a_dead_primary_whose_tools_fail():
+    world = World(0)
+    world.tell(world.dead_primary_without_tools())
+    assert any(failure.startswith("monitor") for failure in world.pacemaker.failures)
 
 
 def anew(keeper, *order, original=LookKeeper.order):

@@ -29,6 +29,16 @@ class Nothing:
 NOTHING = Nothing()
 
 
+class Files(Nothing):
+    moving = False  # while it is there, the agent hides a primary's death
+
+    def write_moving(self, now):
+        self.moving = True
+
+    def remove(self, name):
+        self.moving &= name != "moving"
+
+
 class Runner(tool_runner.ToolRunner):
     def __init__(self, world, node, reconciler):
         super().__init__(reconciler, NOTHING)
@@ -55,7 +65,8 @@ class Instance(Guardian):
         self.reconciler = Reconciler(world.now, 1_500, self.instance)
         self.reconciler.watchdog.allow_start(2 * world.timeout_s)
         self.tools = Runner(world, name, self.reconciler)
-        self.files = self.gateway = self.had_store = self.last_good = self.start_check = self.pauses = NOTHING
+        self.files = Files()
+        self.gateway = self.had_store = self.last_good = self.start_check = self.pauses = NOTHING
         self.arguments = self.parameters = self.sent_keys = self.sent_complaints = None
         self.gateway_command = self.send_expiries = self.provide_for_own_death = NOTHING
         self.sent_addresses, self.sent_unreported = {}, ""

@@ -34,7 +34,7 @@ class Pacemaker:
         if instance.node.up:
             healthy = instance.daemon.requests.monitor(instance.node.now)[0] == wanted
         else:
-            healthy = instance.reconciler.awaits_role_move()  # the agent hides that death
+            healthy = instance.reconciler.awaits_role_move() and instance.files.moving
         if not healthy and not state.failed:
             self._fail(name, "monitor")
 

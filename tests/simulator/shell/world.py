@@ -80,7 +80,10 @@ class World:
             yield
 
     def run(self):
-        for _ in self._story():
+        return self.tell(self._story())
+
+    def tell(self, story):
+        for _ in story:
             self.stage.tick(ms=TURN_MS)
             self.stage.flow()
             for instance in list(self.instances.values()):
@@ -102,6 +105,13 @@ class World:
         yield from self._until("the end of the faults", self._is_whole)
         assert self.harmed or not self.pacemaker.failures, f"failed without a fault: {self.pacemaker.failures}"
         yield from self._lose(self.dice.choice(self.names))
+
+    def dead_primary_without_tools(self):
+        yield from self._until("the first start", self._is_whole)
+        primary = self._primary()
+        self.tool_faults = {(primary, tool): "fails" for tool in tools.NAMES}
+        yield from self._kill(primary)
+        yield from self._until("the death", lambda: self.pacemaker.failures)
 
     # --- Faults ---
 
