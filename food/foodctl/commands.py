@@ -27,8 +27,8 @@ from food.client.text import escaped, show
 from food.foodctl.backup_file import named
 from food.foodctl.bench import Figures, bench
 from food.foodctl.collect import collect
-from food.foodctl.endpoints import whom_to_ask
-from food.foodctl.health import WORDS, judge, probe, summary
+from food.foodctl.endpoints import is_deleted, whom_to_ask
+from food.foodctl.health import CRITICAL, UNKNOWN, WORDS, Health, judge, probe, summary
 from food.foodctl.interface import (
     NOT_THERE,
     REFUSED,
@@ -221,6 +221,9 @@ def do_history(options: argparse.Namespace) -> int:
 def do_check(options: argparse.Namespace) -> int:
     options.timeout = options.timeout or CHECK_S
     health = probe(lambda: client_of(options))
+    is_named = options.endpoints or os.environ.get("FOOD_ENDPOINTS")
+    if health.level == UNKNOWN and not is_named and is_deleted(options.id):
+        health = Health(CRITICAL, "Pacemaker has no such clone any more: create it again, the stores are still there")
     say(options, health.line(), {"level": WORDS[health.level], "text": health.text, **health.figures})
     return health.level
 

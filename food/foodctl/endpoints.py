@@ -7,11 +7,12 @@ Corosync nor Pacemaker has to run.
 
 from __future__ import annotations
 
+import glob
 import os
 import re
 import socket
 
-from food.client.endpoints import default_endpoints, listens, split_endpoints
+from food.client.endpoints import PLACE_NOTE, default_endpoints, listens, split_endpoints
 from food.client.errors import Unavailable
 from food.client.key_file import client_file
 from food.foodctl.messages import tell
@@ -44,6 +45,16 @@ def whom_to_ask(named: str | None, resource: str | None, key_file: str | None) -
         raise down
     tell("food is down on this machine; asking the other nodes")
     return endpoints, key_file or its_key_file
+
+
+def is_deleted(resource: str | None) -> bool:
+    """Whether food has run on this node, and Pacemaker has no such clone any more. Only root can tell."""
+    try:
+        clones = read_clones(PACEMAKER_CIB)
+    except Unreadable:
+        return False
+    has_run = glob.glob(PLACE_NOTE.format(glob.escape(resource) if resource else "*"))
+    return bool(has_run) and (resource not in clones if resource else not clones)
 
 
 def find(resource: str | None) -> tuple[list[str], str | None]:

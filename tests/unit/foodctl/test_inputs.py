@@ -388,6 +388,15 @@ def configured(tmp_path, monkeypatch):
     return configure
 
 
+@pytest.mark.parametrize(("has_run", "level"), [(True, "CRITICAL"), (False, "UNKNOWN")])
+def test_the_check_knows_a_deleted_clone(configured, tmp_path, monkeypatch, capsys, has_run, level):
+    monkeypatch.setattr(endpoints, "PLACE_NOTE", f"{tmp_path}/{{}}.place")
+    (tmp_path / "cib").write_text("<cib/>")
+    (tmp_path / ("gone.place" if has_run else "other.place")).touch()
+    main(["--id", "gone", "check"])
+    assert capsys.readouterr().out.startswith(f"FOOD {level}")
+
+
 @pytest.fixture(scope="module")
 def agent():
     return runpy.run_path(str(AGENT))
