@@ -75,7 +75,7 @@ def why_writes_wait(replica: Replica) -> str:
 
 def _why(replica: Replica) -> str:
     """The reason for this node's score, and why it is not promoted if it should be."""
-    waits = replica.candidate and f"being promoted: {replica.candidate.missing()}"
+    waits = f"being promoted: {replica.candidate.missing()}" if replica.candidate else ""
     return "; ".join(filter(None, [replica.desired_score.why, waits, replica.environment.unpromoted]))
 
 
