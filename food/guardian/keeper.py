@@ -78,7 +78,7 @@ class Outbox:
 class Retry:
     """When something that failed may be tried again. Logs the first failure and the success after it, not every try."""
 
-    __slots__ = ("_error", "_outbox", "_since", "_what", "at", "failures", "lasts")
+    __slots__ = ("_error", "_is_slow", "_outbox", "_since", "_what", "at", "failures", "lasts")
 
     def __init__(self, what: str, outbox: Outbox) -> None:
         self._what = what
@@ -86,16 +86,17 @@ class Retry:
         self.at = 0.0
         self.failures = 0
         self.lasts = False  # a single failure is nothing unusual
+        self._is_slow = False  # its tool was killed: the next tries may take half a minute
         self._since = 0.0
         self._error = ""
 
     @property
     def trouble(self) -> str:
         """What keeps failing, and why."""
-        return f"{self._what} fails: {self._error}" if self.lasts else ""
+        return f"{self._what} fails: {self._error}" if self.lasts or self._is_slow else ""
 
-    def failed(self, now: float, error: str) -> None:
-        self._error = error
+    def failed(self, now: float, error: str, *, is_slow: bool = False) -> None:
+        self._error, self._is_slow = error, is_slow
         self.at = now + min(RETRY_FIRST_S * 2 ** min(self.failures, 10), RETRY_S_MAX)
         self.failures += 1
         if self.failures == 1:
@@ -110,7 +111,7 @@ class Retry:
 
     def reset(self) -> None:
         """Something else is to be done now, which has not failed yet."""
-        self.at, self.failures, self.lasts = 0.0, 0, False
+        self.at, self.failures, self.lasts, self._is_slow = 0.0, 0, False, False
 
 
 class Keeper:

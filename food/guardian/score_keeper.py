@@ -78,7 +78,7 @@ class ScoreKeeper(Keeper):
 
     @property
     def trouble(self) -> str:
-        """Why Pacemaker lacks the score that is desired; empty unless that has failed several times."""
+        """Why Pacemaker lacks the score that is desired; empty unless that has failed several times, or is slow."""
         return "" if self._settled() else self._tries.trouble
 
     def withdraw(self) -> None:
@@ -152,7 +152,7 @@ class ScoreKeeper(Keeper):
         if not answer.worked:
             if self.believed is not LOST:
                 self.believed = UNKNOWN
-            self._tries.failed(now, answer.error)
+            self._tries.failed(now, answer.error, is_slow=answer.status < 0)
             if self._tries.lasts:
                 self._answer(answer.error)
             return
