@@ -27,7 +27,7 @@ RESULT, ERROR = "result.json", "error.txt"
 
 # Each event an odd number of times, so that its median is a gap that the picture can show.
 THREE_NODES = (*("move", "kill") * 2, "stop", "links_cut", *("move", "kill", "power_off") * 3, "all_off")
-TWO_NODES = ("power_off", "kill", "power_off", "backup_off", "power_off", "fence_race")  # the last changes settings
+TWO_NODES = (*("move", "kill") * 5, *("power_off",) * 3, "backup_off", "fence_race")  # the last changes settings
 VERSIONS = """
 import importlib.metadata, platform, food, msgpack, zmq
 found = f"Python {platform.python_version()}, pyzmq {zmq.__version__}, msgpack {'.'.join(map(str, msgpack.version))}"
