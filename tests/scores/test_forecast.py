@@ -143,7 +143,7 @@ def test_a_setting_that_the_doctor_does_not_know(tmp_path: Path) -> None:
     assert (found.name, found.command.split()[0]) == ("no-failover", "crm_simulate")
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=[only_long] * (name != "on-fail=block")) for name in KNOWN])
+@pytest.mark.parametrize("name", [pytest.param(name, marks=[only_long] * (name != "a failed start")) for name in KNOWN])
 def test_the_remedy_lets_pacemaker_fail_over(name: str, tmp_path: Path) -> None:
     cluster = cluster_with([name], 2, tmp_path)
     [found] = dangers(cluster)

@@ -446,7 +446,7 @@ def failure_injected_first() -> Iterator[None]:
 def stop_does_not_cancel_a_failure() -> Iterator[None]:
     jobs, withdraw = Reconciler._due_jobs, Reconciler._withdraw
 
-    def keeping(self: Reconciler, now: float) -> None:
+    def keeping(self: Reconciler, now: float, limit_s: float = 0.0) -> None:
         pending = self.report.at
         withdraw(self, now)
         self.report.at = pending and 0.0
@@ -462,7 +462,7 @@ def stop_does_not_cancel_a_failure() -> Iterator[None]:
 
 @contextmanager
 def stop_leaves_its_score() -> Iterator[None]:
-    def leaving(self: Reconciler, now: float) -> None:
+    def leaving(self: Reconciler, now: float, limit_s: float = 0.0) -> None:
         self.report.withdraw()
         self.score.desired = self.score.believed
 

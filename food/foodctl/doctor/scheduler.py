@@ -22,6 +22,8 @@ from food.foodctl.doctor.facts import Facts, Food, Forecast, Location, Outage
 from food.foodctl.doctor.tools import run
 
 NOT_RUNNING = 7  # the result of a monitor that finds no daemon
+# Older than Pacemaker 2.1's. crm_simulate aborts on a newer one than its own, and without any reads no fail count.
+FEATURE_SET = "3.10.0"
 FAILED = (Unavailable, OSError, ElementTree.ParseError)
 
 
@@ -71,7 +73,7 @@ class Scheduler:
         self._facts, self._directory = facts, directory
         self._cib, self._graph = f"{directory}/cib.xml", f"{directory}/graph.xml"
         root = copy.deepcopy(facts.cib.root)
-        root.attrib.pop("crm_feature_set", None)  # crm_simulate aborts on a CIB that a newer Pacemaker has written
+        root.set("crm_feature_set", FEATURE_SET)
         for node in facts.nodes:
             set_attribute(root, node, "shutdown", "0")
             for food in facts.foods:
