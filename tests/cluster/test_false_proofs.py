@@ -68,10 +68,11 @@ def program(cluster, node, path, text):
 
 
 def wait_ready(cluster):
-    """Until each could go on without the other."""
+    """Until each could go on without the other. The check may still warn of a false report."""
 
     def ready():
-        return cluster.lab.run(cluster.on()[0], ["foodctl", "check"], check=False).returncode == 0
+        said = cluster.lab.run(cluster.on()[0], ["foodctl", "check"], check=False).stdout
+        return "2 of 2 in sync" in said and "failover_ready=1" in said
 
     cluster.wait(ready, "a cluster that could fail over")
 
