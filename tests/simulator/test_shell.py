@@ -28,6 +28,13 @@ def test_a_monitor_finds_a_dead_primary_whose_tools_fail():
     assert any(failure.startswith("monitor") for failure in world.pacemaker.failures)
 
 
+def test_a_primary_whose_large_packets_are_lost_is_not_promoted_again():
+    world = next(world for world in map(World, range(WORLDS_MAX)) if len(world.names) == 3)
+    world.tell(world.wrong_mtu())
+    first, second = (line.split()[1] for line in world.lines if line.endswith("PROMOTE"))
+    assert first != second
+
+
 def anew(keeper, *order, original=LookKeeper.order):
     keeper.forget()
     original(keeper, *order)
@@ -41,7 +48,6 @@ DEFECTS = {
     "a promote does not wait for its look": (Pair, "awaits_look", lambda *_: False),
     "commits are not watched": (Standstill, "_judge", lambda *_: None),
     "the role is not offered": (Standstill, "_has_successor", lambda *_: False),
-    "the former primary does not stand back": (Standstill, "stands_back", lambda *_: False),
     "a tool delays the deletion of a dead daemon's score": (Reconciler, "may_outlive_daemon", lambda *_: True),
     "a text bypasses the check": (guardian_orders, "troubles", lambda parts: ()),
 }

@@ -113,6 +113,9 @@ class World:
         yield from self._kill(primary)
         yield from self._until("the death", lambda: self.pacemaker.failures)
 
+    def wrong_mtu(self):
+        yield from self._narrow(None)
+
     # --- Faults ---
 
     def _kill(self, name):
