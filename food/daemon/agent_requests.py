@@ -198,7 +198,10 @@ class AgentRequests:
         settings = request.fields.get("settings")
         if settings is not None:
             # New values mean that Pacemaker forgot a reload, because it computed a new transition in between.
-            if self._resource_parameters not in (None, settings):
+            # That may have happened before the first monitor, and only the guardian knows the values of the start.
+            if self._resource_parameters is None:
+                self.pipe.send(monitored=settings)
+            elif self._resource_parameters != settings:
                 self.pipe.send(reload=settings)
             self._resource_parameters = settings
         answer(request.reply, *self.monitor(now_ms), role=self.replica.role)

@@ -449,6 +449,8 @@ class Guardian:
             self.had_store.known = True
         if "reload" in message:
             self.reload(dict(message["reload"]))
+        if "monitored" in message and self.would_change(dict(message["monitored"])):
+            self.reload(dict(message["monitored"]))
         if "order" in message:
             self.take_order(message, now)
 
@@ -559,15 +561,20 @@ class Guardian:
         unfit = nodes.refusal and no_start(nodes.refusal)
         return [*self.refused, *filter(None, [self.gateway.trouble, unfit, self.had_store.trouble])]
 
+    def reloaded(self, changed: dict[str, object]) -> dict[str, str]:
+        fallback = self.given if self.external else {}
+        return {name: str(changed.get(name) or fallback.get(name) or "") for name in RELOADABLE}
+
+    def would_change(self, changed: dict[str, object]) -> bool:
+        return any(str(self.arguments.get(name) or "") != value for name, value in self.reloaded(changed).items())
+
     def reload(self, changed: dict[str, object]) -> None:
         """Takes over the agent's new values, which come through the daemon.
 
         A parameter that the agent does not set falls back to the configuration file. With `external`, it falls back to
         the command line first. Instead of a wrong value another one holds (last_good.py).
         """
-        fallback = self.given if self.external else {}
-        reloaded = {name: str(changed.get(name) or fallback.get(name) or "") for name in RELOADABLE}
-        self.arguments = {**self.given, **reloaded}
+        self.arguments = {**self.given, **self.reloaded(changed)}
         self.start_check.soon()
         try:
             choice = self.last_good.choose(self.arguments)

@@ -90,6 +90,12 @@ def test_what_food_state_says_after_an_update_is_what_holds_after_the_next_start
     eventually("nothing is wrong any more", lambda: state(node).endswith("1 of 1 in sync"))
 
 
+def test_the_first_monitor_replaces_a_reload_that_never_came(node: RealNode) -> None:
+    node.up(**parameters(log_level="info"))
+    assert node("monitor", **RECURRING, **parameters(log_level="loud")) == 8
+    eventually("the new value has arrived", lambda: "log_level is 'loud'" in state(node))
+
+
 @only_long
 def test_a_first_start_with_a_wrong_value_uses_the_default(node: RealNode) -> None:
     wrong = parameters(watchdog_ms="2s", isolation_ms="--5")  # which must not be taken for an option
