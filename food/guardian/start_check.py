@@ -21,24 +21,25 @@ class StartCheck:
         self._last_good = last_good
         self._task = ChildTask()
         self._at = 0.0
+        self._is_outdated = False  # the check under way has the former parameters
 
     def begin_if_due(
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None, now: float
     ) -> None:
         """`given` are the parameters that a start would get now; `running` and `keys` are those in use."""
         if now >= self._at and not self._task.under_way:
-            self._at = now + EVERY_S
+            self._at, self._is_outdated = now + EVERY_S, False
             with contextlib.suppress(OSError):
                 self._task.start(lambda: json.dumps(self._complaints(given, running, keys)))
 
     def soon(self) -> None:
         """The parameters have changed."""
-        self._at = 0.0
+        self._at, self._is_outdated = 0.0, True
 
     def ended(self, pid: int) -> list[str] | None:
         """What a start would refuse or do differently now, if this was the check's process."""
         answer = self._task.ended(pid)
-        return json.loads(answer) if answer else None
+        return json.loads(answer) if answer and not self._is_outdated else None
 
     def _complaints(
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None
