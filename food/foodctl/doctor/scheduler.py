@@ -17,7 +17,7 @@ from xml.etree.ElementTree import Element, SubElement
 
 from food.client.errors import Unavailable
 from food.foodctl.doctor import fencing, locations, placement
-from food.foodctl.doctor.cib import PROMOTED, Resource, score
+from food.foodctl.doctor.cib import PROMOTED, Resource, is_true, score
 from food.foodctl.doctor.facts import Facts, Food, Forecast, Location, Outage
 from food.foodctl.doctor.tools import run
 
@@ -122,6 +122,8 @@ class Scheduler:
         for node in sorted(roles.keys() & losses) if size > 1 else ():
             if why := harm(losses[node], node):
                 yield Outage(f"if {node} were lost, {why}", ("--node-fail", node))
+            elif is_true(facts.cib.attributes(node).get("maintenance")):
+                continue  # no monitor runs there, and crm_simulate makes an invalid transition of one that fails
             elif interval_s := food.resource.monitor_s(roles[node]):
                 event = ("--op-inject", f"{name}_monitor_{round(interval_s * 1000)}@{node}={NOT_RUNNING}")
                 outcome = self._failure(root, node, [food], *event)
