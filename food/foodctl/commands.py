@@ -223,7 +223,7 @@ def do_check(options: argparse.Namespace) -> int:
     health = probe(lambda: client_of(options))
     is_named = options.endpoints or os.environ.get("FOOD_ENDPOINTS")
     if health.level == UNKNOWN and not is_named and is_deleted(options.id):
-        health = Health(CRITICAL, "Pacemaker has no such clone any more: create it again, the stores are still there")
+        health = Health(CRITICAL, "the clone was deleted from Pacemaker: create it again with the same name")
     say(options, health.line(), {"level": WORDS[health.level], "text": health.text, **health.figures})
     return health.level
 

@@ -119,7 +119,7 @@ def _without_primary(status: Status) -> Health:
         reasons = [f"{_name(node.node)}: {printable(node.why or '?')}" for node in status.nodes.values()]
         told = "; ".join(reasons)
         reasons += [text for text in further_troubles(status) if text.partition(": ")[2] not in told]
-        if all(node.why in READY for node in status.nodes.values()):  # a node tells why only after a survey
+        if all(node.why in READY for node in status.nodes.values()):  # none has found a cause in Pacemaker yet
             reasons.append(PACEMAKERS_TURN)
         return Health(CRITICAL, f"nobody is primary; {'; '.join(reasons)}")
     if status.failed:  # for example a wrong key: that says nothing about food

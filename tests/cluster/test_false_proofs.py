@@ -5,6 +5,7 @@ because most leave Pacemaker with wrong beliefs.
 """
 
 import os
+import re
 import time
 
 import pytest
@@ -17,6 +18,9 @@ pytestmark = pytest.mark.cluster
 
 TOKEN_MS = 1_500
 ALONE = "going on ALONE"  # in food's log
+ONLY_A_FALSE_REPORT = re.compile(
+    r"FOOD WARNING - n\d is primary, 2 of 2 in sync(; n\d: n\d was reported as [^;|]*)+\| .*failover_ready=1"
+)
 PACEMAKER = "^(pacemakerd|/usr/lib(exec)?/pacemaker/)"
 FOOD = "/usr/bin/python3 .*(bin/food|food.daemon)"
 EVERYTHING = f"^(corosync|pacemakerd|/usr/lib(exec)?/pacemaker/|{FOOD})"
@@ -68,11 +72,11 @@ def program(cluster, node, path, text):
 
 
 def wait_ready(cluster):
-    """Until each could go on without the other. The check may still warn of a false report."""
+    """Until each could go on without the other. A false report is the only thing that the check may still warn of."""
 
     def ready():
-        said = cluster.lab.run(cluster.on()[0], ["foodctl", "check"], check=False).stdout
-        return "2 of 2 in sync" in said and "failover_ready=1" in said
+        done = cluster.lab.run(cluster.on()[0], ["foodctl", "check"], check=False)
+        return done.returncode == 0 or ONLY_A_FALSE_REPORT.match(done.stdout)
 
     cluster.wait(ready, "a cluster that could fail over")
 

@@ -59,7 +59,8 @@ def large_packets_lost(cluster, source):
     for node in lab.nodes:
         lab.run(node, ["nft", table])
     try:
-        shell(cluster, source, f"foodctl --timeout 1 put large {'x' * 6000}")
+        # Its condition fails only once it is in the log. So it takes no revision, and the load can count its own.
+        shell(cluster, source, f"foodctl --timeout 1 put --if-revision 1 large {'x' * 6000}")
         yield
     finally:
         for node in lab.nodes:
@@ -69,7 +70,7 @@ def large_packets_lost(cluster, source):
 
 def test_a_wrong_mtu_between_two_is_critical(two):
     primary, backup = victim_and_survivor(two, "primary")
-    with two.load("--shared") as load:
+    with two.load() as load:
         with large_packets_lost(two, primary):
             wait_told(two, primary, CRITICAL, f"entries do not reach {backup}")
             two.wait(lambda: "MTU" in shell(two, primary, f"curl -s {METRICS}/health"), "the cause at /health")
@@ -81,7 +82,7 @@ def test_a_wrong_mtu_between_two_is_critical(two):
 
 def test_two_of_three_go_on_without_a_primary_whose_large_packets_are_lost(settled):
     old = settled.primary()
-    with settled.load("--shared") as load, large_packets_lost(settled, old):
+    with settled.load() as load, large_packets_lost(settled, old):
         settled.wait_primary_not(old)
         wait_served(settled, load)
     assert_clean(load)

@@ -22,7 +22,8 @@ from food.foodctl.doctor.facts import Facts, Food, Forecast, Location, Outage
 from food.foodctl.doctor.tools import run
 
 NOT_RUNNING = 7  # the result of a monitor that finds no daemon
-# Older than Pacemaker 2.1's. crm_simulate aborts on a newer one than its own, and without any reads no fail count.
+# crm_simulate aborts on a CIB whose feature set is newer than its own, and ignores the fail counts of a CIB that names
+# none. Every Pacemaker from 2.1 on takes this one.
 FEATURE_SET = "3.10.0"
 FAILED = (Unavailable, OSError, ElementTree.ParseError)
 
