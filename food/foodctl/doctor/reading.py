@@ -23,7 +23,7 @@ from food.shared import x509
 from food.shared.pem import CERTIFICATE, read_pem
 
 DAEMONS_S = 3.0
-NO_SUCH = (1, 105)  # how attrd_updater ends for an attribute that no node has
+NO_SUCH = (1, 78, 105)  # how attrd_updater ends for an attribute that no node has; Pacemaker 2.1.5 with 78
 
 
 def read(resource: str | None, timeout_s: float | None = None) -> Facts:
