@@ -210,9 +210,9 @@ def _run(options: argparse.Namespace, term: Term, lease: Lease) -> int | None:
     """Runs the command while the term goes on, and returns its exit code. None: the term was over first."""
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     if not command:
-        say(options, f"{options.key}: held, token {term.token}", {**named("key", term.key), "token": term.token})
-        sys.stdout.flush()
-        try:
+        try:  # whoever reads this line may interrupt at once
+            say(options, f"{options.key}: held, token {term.token}", {**named("key", term.key), "token": term.token})
+            sys.stdout.flush()
             term.wait()
         except KeyboardInterrupt:
             return 0
