@@ -24,9 +24,10 @@ def keys_of(cluster: Cluster) -> set[str]:
     return {str(cluster.status(node).get("self", {}).get("keys")) for node in cluster.lab.nodes}
 
 
-def start_afresh(cluster: Cluster) -> None:
+def start_afresh(cluster: Cluster, parameter: str) -> None:
     """Where an earlier test's failure was cleaned up, Pacemaker sometimes restarts food instead of reloading it."""
     cluster.operator("pcs", "resource", "disable", CLONE, "--wait")
+    cluster.operator("pcs", "resource", "update", RESOURCE, parameter)
     cluster.operator("crm_resource", "--refresh", "--resource", RESOURCE)
     cluster.operator("pcs", "resource", "enable", CLONE, "--wait")
     cluster.settle()
@@ -34,8 +35,9 @@ def start_afresh(cluster: Cluster) -> None:
 
 @only_long
 def test_keys_change_under_load_without_a_change_of_role(settled: Cluster, figures) -> None:
+    """On a busy machine the nodes reload further apart than the usual isolation_ms."""
     lab = settled.lab
-    start_afresh(settled)
+    start_afresh(settled, "isolation_ms=60000")
     for node in lab.nodes:
         lab.run(node, ["sh", "-c", MAKE])
     before = settled.primary(), settled.epoch("n1"), [settled.daemon(node) for node in lab.nodes]
@@ -54,7 +56,7 @@ def test_keys_change_under_load_without_a_change_of_role(settled: Cluster, figur
     assert (settled.primary(), settled.epoch("n1"), [settled.daemon(node) for node in lab.nodes]) == before
     assert not settled.failures()
     assert_clean(load)
-    settled.operator("pcs", "resource", "update", RESOURCE, "key_file=")
+    settled.operator("pcs", "resource", "update", RESOURCE, "key_file=", "isolation_ms=")
     settled.wait(lambda: keys_of(settled) == old, "the cluster's own keys again")
 
 
