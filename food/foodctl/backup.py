@@ -179,7 +179,7 @@ def _open(path: str) -> IO[bytes]:
         raise type(error)(f"{path} cannot be read: {error.strerror}") from None
 
 
-def check(file: IO[bytes], name: str, copy: IO[bytes] | None = None) -> About:
+def check(file: IO[bytes], name: str, copy: IO[bytes] | None = None, look: Callable[..., None] | None = None) -> About:
     """Reads the whole file. Raises BadBackup if a byte is wrong or missing, Unavailable if this machine cannot tell."""
     _require_hash()
     try:
@@ -187,6 +187,8 @@ def check(file: IO[bytes], name: str, copy: IO[bytes] | None = None) -> About:
         with Progress("checked", reader.about.keys) as progress:
             for piece in reader.pieces():
                 progress.add(len(piece))
+                if look:
+                    look(piece)
     except MemoryError:
         raise Unavailable(f"out of memory: {name} was not checked: free memory, and try again") from None
     return reader.about

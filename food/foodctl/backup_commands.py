@@ -8,7 +8,7 @@ from contextlib import closing
 from food.client.keys import TIMEOUT_S
 from food.foodctl import restore, restore_users
 from food.foodctl.backup import check, checked, opened, save, stream
-from food.foodctl.backup_file import About, Reader
+from food.foodctl.backup_file import About, Pair, Reader
 from food.foodctl.client_pool import ClientPool
 from food.foodctl.endpoints import whom_to_ask
 from food.foodctl.interface import STANDARD_STREAM, client_of, say, typed
@@ -34,13 +34,22 @@ def do_backup(options: argparse.Namespace) -> int:
 def do_check_backup(options: argparse.Namespace) -> int:
     from food.foodctl import etcd_import, file_kind  # other commands need not load their modules
 
+    without, left_out = tuple(map(typed, options.without)), 0
+
+    def count_left_out(piece: list[Pair]) -> None:
+        nonlocal left_out
+        left_out += sum(key.startswith(without) for key, _ in piece)
+
     with opened(options.file) as (file, name):
         file, is_etcd = file_kind.sniffed(file)
         if is_etcd:
             return etcd_import.check(options, file, name)
         _refuse_no_users(options, name)
-        about = check(file, name)
-    say(options, _summary(about), about._asdict())
+        about = check(file, name, look=count_left_out if without else None)
+    if without:
+        say(options, f"{_summary(about)}; {left_out:,} would be left out", about._asdict() | {"left_out": left_out})
+    else:
+        say(options, _summary(about), about._asdict())
     return 0
 
 

@@ -27,6 +27,7 @@ from food.client.errors import FoodError
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX, Request, check
 from food.client.users import NO_USERS, Users, users_of
 from food.shared.codec import pack, unpack
+from food.shared.file_kinds import other_kind
 from food.shared.text_file import encoding_of, size_text
 
 KIND, KIND_WITH_USERS = "food backup 1", "food backup 2"
@@ -38,7 +39,6 @@ READ_BYTES = 64 * 1024
 LINE = b'{"key": "%b", "value": "%b", "revision": %d}\n'
 PLAIN = bytes(range(32, 127)).translate(None, b'"\\')  # what JSON does not escape
 BLANKS = b" \t"
-UNPACKERS = {b"\x1f\x8b": "gzip", b"\xfd7zXZ": "xz", b"\x28\xb5\x2f\xfd": "zstd", b"BZh": "bzip2"}  # by magic number
 
 Pair = tuple[bytes, bytes]  # a key and its value
 
@@ -258,9 +258,8 @@ class Reader:
 
     def _as_utf8(self, file: IO[bytes]) -> Iterator[bytes]:
         chunk = file.read(READ_BYTES)
-        for magic, program in UNPACKERS.items():
-            if chunk.startswith(magic):
-                raise BadBackup(f"{self._name} is compressed: unpack it with {program} -dc, and pipe that to foodctl")
+        if kind := other_kind(chunk, ", and pipe that to foodctl"):
+            raise BadBackup(f"{self._name} is {kind}")
         encoding = encoding_of(chunk)
         decoder = None if encoding.startswith("utf-8") else codecs.getincrementaldecoder(encoding)("replace")
         chunk = chunk.removeprefix(codecs.BOM_UTF8)

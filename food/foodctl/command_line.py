@@ -202,7 +202,7 @@ def parser() -> argparse.ArgumentParser:
         help="leave out the keys with this prefix; may be given several times",
     )
     checking.add_argument(
-        "--without", action="append", default=[], metavar="PREFIX", help="of a snapshot of etcd: as for restore"
+        "--without", action="append", default=[], metavar="PREFIX", help="count the keys that restore would leave out"
     )
     for made in (checking, restoring):
         made.add_argument("--no-users", action="store_true", help="of a snapshot of etcd: leave out users and roles")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import errno
 import os
 import sys
 from collections.abc import Callable
@@ -22,6 +23,10 @@ PASSWORD_FILE_BYTES_MAX = 4 * passwords.PASSWORD_BYTES_MAX + 16  # as UTF-32, wi
 SHARED_IS_ROOT = (
     f"the clients' shared key and the group food can still do everything: foodctl user revoke-role {SHARED} {ROOT}"
     " ends that"
+)
+NO_PASSWORD_FILE = (
+    "there is no such password file in this directory. A password itself is never an argument, where every local user"
+    " could read it: give --password-file FILE, or - for standard input, or leave the option out to be asked"
 )
 EXAMPLES = {
     "user": "user list",
@@ -51,7 +56,7 @@ def add_parsers(group: Callable[[str, str], Verb]) -> None:
     verb("show", do_user_show, "Shows a user's roles, keys and permissions.").add_argument("user")
     for name, run, text in (
         ("add", do_user_add, "Adds a user, and asks for its password."),
-        ("passwd", do_user_passwd, "Sets a user's password, which ends all its logins."),
+        ("passwd", do_user_passwd, "Sets a user's password. A new one ends all its logins."),
     ):
         made = verb(name, run, text)
         made.add_argument("user")
@@ -153,21 +158,36 @@ def do_user_show(options: argparse.Namespace) -> int:
 
 
 def do_user_add(options: argparse.Namespace) -> int:
-    return _change(options, "add_user", _name(options.user), _password_hash(options))
+    name, colon, _ = _name(options.user).partition(":")
+    if colon and not options.no_password:
+        raise ValueError(
+            f"what follows {name!r} and the colon would be part of the name, which `user list` shows: leave it out."
+            " For a name with a colon, give --no-password, and then run `foodctl user passwd`"
+        )
+    password = _password(options)
+    return _change(options, "add_user", options.user, password and passwords.hashed(password))
 
 
 def do_user_passwd(options: argparse.Namespace) -> int:
-    return _change(options, "set_password", _name(options.user), _password_hash(options))
+    """The same password again, as tools for configuration set it, ends no login. But it replaces etcd's hash."""
+    name, password = _name(options.user), _password(options)
+    user = _table(options).users.get(name)
+    if password and user and not passwords.is_bcrypt(user.password) and passwords.matches(password, user.password):
+        say(options, "OK", {"done": True})
+        return 0
+    return _change(options, "set_password", name, password and passwords.hashed(password))
 
 
-def _password_hash(options: argparse.Namespace) -> bytes:
-    """A password is never an argument, because every local user could read it there."""
+def _password(options: argparse.Namespace) -> bytes:
+    """Empty for none. A password is never an argument, because every local user could read it there."""
     if options.no_password:
         return b""
     password = _read_password(options.password_file) if options.password_file else _ask_password(options.user)
     if not 0 < len(data := typed(password)) <= passwords.PASSWORD_BYTES_MAX or "\n" in password:
         raise ValueError(f"a password is one line of 1 to {passwords.PASSWORD_BYTES_MAX} bytes; or give --no-password")
-    return passwords.hashed(data)
+    if password != password.strip():
+        tell("the password begins or ends with a blank, which counts: if that is not meant, run foodctl user passwd")
+    return data
 
 
 def _read_password(path: str) -> str:
@@ -178,6 +198,8 @@ def _read_password(path: str) -> str:
             data = read_bytes(path, PASSWORD_FILE_BYTES_MAX, pipe=True)[0]
         return decoded(data).rstrip("\n")
     except Unreadable as error:
+        if error.errno == errno.ENOENT and "/" not in path:  # --password is short for --password-file
+            raise ValueError(NO_PASSWORD_FILE) from None
         raise ValueError(f"the password cannot be read from {path}: {error}") from None
 
 

@@ -25,6 +25,11 @@ UNSPECIFIED = ("0.0.0.0", "::")
 LOG_LEVELS = ("debug", "info", "notice", "warning", "error")
 YES = ("true", "yes", "on", "1")
 NO = ("false", "no", "off", "0")
+FACTORS: dict[str, dict[str, float]] = {  # by a parameter's unit, and by one that people write
+    "MiB": {f"{unit}{end}": 1024**power for power, unit in enumerate("mgt") for end in ("", "b", "i", "ib")},
+    "ms": {"ms": 1, "s": 1_000, "sec": 1_000, "m": 60_000, "min": 60_000},
+    "s": {"ms": 0.001, "s": 1, "sec": 1, "m": 60, "min": 60, "h": 3_600},
+}
 
 
 class BadParameter(ValueError):
@@ -57,6 +62,17 @@ class Parameter:
         return "--" + self.name.replace("_", "-")
 
 
+def _in_unit(text: str, unit: str) -> int | None:
+    """What a number with a unit of its own, such as 2G or 1.5s, is in this unit; None unless that is a whole one."""
+    number = text.strip().lower().rstrip("abcdefghijklmnopqrstuvwxyz")
+    factor = FACTORS.get(unit, {}).get(text.strip().lower().removeprefix(number))
+    try:
+        found = float(number) * factor if factor else None
+    except ValueError:
+        return None
+    return int(found) if found is not None and found.is_integer() else None
+
+
 def whole(low: int, high: int, unit: str = "") -> Callable[[str, object], Value]:
     def check(name: str, raw: object) -> Value:
         limits = f"a whole number from {low} to {high}{unit and ' ' + unit}"
@@ -64,7 +80,9 @@ def whole(low: int, high: int, unit: str = "") -> Callable[[str, object], Value]
         if isinstance(raw, str) and raw.strip().isascii() and raw.strip().isdigit():
             value = int(raw.strip().lstrip("0")[:12] or 0)
         if isinstance(value, bool) or not isinstance(value, int):
-            raise BadParameter(f"{name} is {raw!r}: must be {limits}")
+            meant = _in_unit(str(raw), unit)
+            advice = f"; write {meant}" if meant is not None and low <= meant <= high else ""
+            raise BadParameter(f"{name} is {raw!r}: must be {limits}{advice}")
         if not low <= value <= high:
             raise BadParameter(f"{name} is {value}: must be {limits}")
         return value

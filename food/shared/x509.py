@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
 INTEGER, UTC_TIME, GENERALIZED_TIME, SEQUENCE, VERSION = 0x02, 0x17, 0x18, 0x30, 0xA0  # tags of DER
+BARE_BASE64 = re.compile(rb"M[A-Za-z0-9+/\s]{40,}={0,2}")
 DAY_S = 86_400
 WARNING_S = 30 * DAY_S  # before a certificate expires
 
@@ -46,8 +47,16 @@ def serial(der: bytes) -> int:
     return int.from_bytes(_fields(der)[0], signed=True)
 
 
+def issuer_and_subject(der: bytes) -> tuple[bytes, bytes]:
+    """Of a certificate, in DER."""
+    _, _, issuer, _, subject, *_ = _fields(der)
+    return issuer, subject
+
+
 def revoked_serials(data: bytes) -> frozenset[int]:
-    """Of one list in DER, or of any number in PEM. Raises ValueError."""
+    """Of one list in DER or in base64, as cfssl prints it, or of any number in PEM. Raises ValueError."""
+    if BARE_BASE64.fullmatch(data.strip()):
+        data = b"-----BEGIN X509 CRL-----%b-----END X509 CRL-----" % data
     found = _blocks(data, b"X509 CRL")
     if not found and not data.startswith(bytes([SEQUENCE])):
         raise ValueError("it has no revocation list in PEM or DER format: make one with openssl ca -gencrl")

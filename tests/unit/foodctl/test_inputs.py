@@ -9,6 +9,8 @@ import os
 import runpy
 import shlex
 import sys
+import tarfile
+import zipfile
 from types import SimpleNamespace
 from xml.sax.saxutils import quoteattr
 
@@ -293,9 +295,20 @@ def test_the_longest_line_that_a_backup_can_have_is_read():
     assert restored(saved(rows)) == rows
 
 
+def zipped(data):
+    with zipfile.ZipFile(packed := io.BytesIO(), "w") as archive:
+        archive.writestr("food.backup", data)
+    return packed.getvalue()
+
+
 BAD_BACKUPS = {
     "it is empty": lambda: b"",
     "is compressed: unpack it with gzip -dc": lambda: gzip.compress(saved()),
+    "is a zip archive: unpack it with unzip": lambda: zipped(saved()),
+    "is a tar archive": lambda: tarfile.TarInfo("food.backup").tobuf() + saved(),
+    "SQLite: if it is a node's food.db, food salvage": lambda: b"SQLite format 3\0" + bytes(4080),
+    "is a web page": lambda: b"<!DOCTYPE html>\n<title>404</title>",
+    "decrypt it with age -d": lambda: b"age-encryption.org/v1\n",
     '"food backup 3", and this foodctl reads up to': lambda: b'{"kind": "food backup 3"}\n',
     "line 2 is not UTF-8: was it saved in another": lambda: saved().replace("ä".encode(), b"\xe4"),
     "line 2 is not a key with its value": lambda: saved().replace(b'"value"', b'"Value"'),
@@ -317,6 +330,25 @@ BAD_BACKUPS = {
 def test_a_backup_is_refused_with_the_true_cause(cause):
     with pytest.raises(backup_file.BadBackup, match=cause):
         restored(BAD_BACKUPS[cause]())
+
+
+def test_check_backup_counts_what_would_be_left_out(foodctl, tmp_path):
+    (tmp_path / "file").write_bytes(saved({b"a/1": b"", b"a/2": b"", b"b": b""}))
+    assert "2 would be left out" in foodctl("check-backup", "file", "--without", "a/").out
+
+
+# --- Passwords ---
+
+
+@pytest.mark.parametrize("typed", ["app:s3cret --password-file -", "app --password s3cret", "app:s3cret"])
+def test_a_password_in_the_command_line_is_neither_stored_nor_repeated(foodctl, cluster, typed):
+    done = foodctl("user", "add", *typed.split(), stdin=io.BytesIO(b"other"))
+    assert done.code == 2 and "s3cret" not in done.out + done.err and not cluster.state.access.in_use
+
+
+def test_a_blank_at_a_passwords_end_is_named(foodctl):
+    done = foodctl("user", "add", "app", "--password-file", "-", stdin=io.BytesIO(b"s3cret \r\n"))
+    assert done.code == 0 and "ends with a blank" in done.err
 
 
 # --- Key files ---

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import gzip
 import ssl
 import subprocess
 from types import SimpleNamespace
 
 import pytest
-from support.certificates import issue
+from support.certificates import issue, revoke
 from support.commands import Machine
 from support.saved_forms import FORMS
 
@@ -19,6 +20,7 @@ from food.core.state_machine import Session
 from food.gateway import json_api
 from food.gateway.errors import DUPLICATE_KEY, INVALID_ARGUMENT, TOO_LARGE, reason_of, translated
 from food.gateway.messages import SCHEMAS, BadMessage
+from food.gateway.revocation import read_crl
 from food.gateway.tls import context
 
 
@@ -135,6 +137,10 @@ def issued(tmp_path_factory):
     (directory / "node.der").write_bytes(ssl.PEM_cert_to_DER_cert((directory / "node.pem").read_text()))
     (directory / "cut.pem").write_bytes((directory / "ca.pem").read_bytes()[:200])
     (directory / "pasted.pem").write_text((directory / "ca.pem").read_text().replace("\n", " "))
+    (directory / "joined.pem").write_text((directory / "ca.pem").read_text().rstrip() * 2)
+    chain = subprocess.check_output(["openssl", "crl2pkcs7", "-nocrl", "-certfile", directory / "ca.pem"])
+    (directory / "windows.cer").write_bytes(chain.replace(b"PKCS7", b"CERTIFICATE"))
+    (directory / "ca.gz").write_bytes(gzip.compress((directory / "ca.pem").read_bytes()))
     return directory
 
 
@@ -160,6 +166,9 @@ def test_a_pem_file_is_read_or_its_form_is_named(issued, tmp_path, name, form):
         ("node.der node.key ca.pem", "etcd_cert .* it is DER"),
         ("node.pem node.key cut.pem", "etcd_ca .*cut.pem cannot be used: it is cut off"),
         ("node.pem node.key pasted.pem", "etcd_ca .* has lost its line ends"),
+        ("node.pem node.key joined.pem", "etcd_ca .* two files were joined"),
+        ("node.pem node.key windows.cer", "etcd_ca .* it is PKCS #7: convert it"),
+        ("node.pem node.key ca.gz", "etcd_ca .* it is compressed"),
         ("node.pem node.key /dev/zero", "etcd_ca .* larger than the limit of 4 MiB"),
         ("node.pem gone.key ca.pem", "etcd_key .* No such file"),
     ],
@@ -167,3 +176,9 @@ def test_a_pem_file_is_read_or_its_form_is_named(issued, tmp_path, name, form):
 def test_a_wrong_pem_file_is_named_with_the_true_cause(issued, files, words):
     with pytest.raises(OSError, match=words):
         context(*(str(issued / name) for name in files.split()))
+
+
+def test_a_revocation_list_may_be_bare_base64_as_cfssl_prints_it(issued, tmp_path):
+    crl = revoke(issued, tmp_path, "client")
+    (tmp_path / "bare").write_text("".join(crl.read_text().splitlines()[1:-1]) + "\n")
+    assert read_crl(str(tmp_path / "bare")) == read_crl(str(crl)) != frozenset()
