@@ -46,7 +46,7 @@ class Delete(NamedTuple):
 
 
 class Get(NamedTuple):
-    """Reads a key, or with `prefix` the first keys that start with it: at most GET_KEYS_MAX, and about 1 MiB."""
+    """Reads a key, or with `prefix` the first keys that start with it: at most GET_KEYS_MAX, and 4 MiB."""
 
     key: Text
     prefix: bool = False

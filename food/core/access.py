@@ -14,9 +14,9 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from food.core import callers, users
-from food.core.commands import KEY_BYTES_MAX, TOGETHER_MAX
+from food.core.commands import KEY_BYTES_MAX, TOGETHER_MAX, BadCommand
 from food.core.leases import Lease
-from food.core.transaction import span
+from food.core.transaction import check_form, span
 from food.core.users import READ, WRITE, Table
 
 CACHED_MAX = 10_000  # callers
@@ -232,7 +232,13 @@ def of_query(op: object, args: Sequence[Any]) -> Iterable[Need]:
             type(query) is list and query and query[0] != op for query in queries
         ):
             return [*ANY_USER, *chain.from_iterable(of_query(query[0], query[1:]) for query in queries)]
-        case "leases", []:
+        case "txn", _:
+            try:
+                check_form(args)
+            except BadCommand:  # the answer says what is wrong, and nothing else
+                return ANY_USER
+            return of_command("txn", args, b"")
+        case "leases", [] | ["by end"]:
             return [(LEASE_READ, None, None)]
         case "lease" | "renew", [int(number)]:
             return [(LEASE_READ if op == "lease" else LEASE_WRITE, number, None)]

@@ -143,6 +143,10 @@ class LeaseClock:
         countdown = lease and self._countdown(number, lease, asked_ms)
         return countdown.lease.ttl_ms if countdown and not countdown.revoked and countdown.ends_ms > now_ms else 0
 
+    def by_end(self, now_ms: int) -> list[int]:
+        """The leases' numbers, with the one that ends first in front."""
+        return sorted(self._leases, key=lambda number: self._countdown(number, self._leases[number], now_ms).ends_ms)
+
     def describe(self, number: int, asked_ms: int, now_ms: int) -> list[Any] | None:
         """[remaining time, full time, keys] of a lease; None if it is over."""
         ttl_ms = self.renewed(number, asked_ms, now_ms)

@@ -307,6 +307,9 @@ class Primary:
                 found = self.leases.describe(number, read.since_ms, now_ms)
                 self._durable.state.work += len(found[2]) if found else 0
                 return Result(0, found)
+            case "leases", ["by end"]:
+                self._durable.state.work += len(self._durable.state.leases)
+                return Result(0, self.leases.by_end(now_ms))
         return self._durable.query(read.op, read.args)
 
     def _pop_reads(self) -> list[Read]:

@@ -539,6 +539,8 @@ class State:
                 return Result(0, self.count(start, end))
             case "count", [bytes(start), None | bytes() as end, revision] if is_whole(revision):
                 return past.count_at(self, revision or self.revision, start, end)
+            case "txn", _:
+                return self._read_txn(args)
             case "hash", _:
                 return key_hash.query(self, args)
             case "leases", []:
@@ -567,22 +569,38 @@ class State:
         )
         return Result("bad_request", {"text": text})
 
+    def _read_txn(self, args: list[Any]) -> Result:
+        """A transaction that cannot write is answered as the command would be, without a place in the log."""
+        try:
+            transaction.check_form(args)
+            if not transaction.only_reads(args[1:]):
+                raise BadCommand("bad_request", "a transaction with put or del is a command: send it as a write")
+            self.work += transaction.check_compares(self, *args)
+            chosen = transaction.choose(self, *args)
+            transaction.check_chosen(self, chosen)
+        except BadCommand as error:
+            return Result(error.code, error.fields)
+        return Result(0, [self.revision, chosen.succeeded, transaction.run(self, chosen)])
+
     def count(self, start: bytes, end: bytes | None) -> int:
         first: int = self.keys.bisect_left(start)
         stop: int = len(self.keys) if end is None else self.keys.bisect_left(end)
         return max(0, stop - first)
 
-    def page(self, start: bytes, end: bytes | None, limit: int, keys_only: bool) -> tuple[list[Any], bytes | None]:
+    def page(
+        self, start: bytes, end: bytes | None, limit: int, keys_only: bool, room: int = 0
+    ) -> tuple[list[Any], bytes | None]:
         """One page: `Row.shown` of the keys from `start` on and before `end`, and the next page's first key.
 
-        A page ends at the limit, at SCAN_MAX keys, or with the key that takes it beyond SCAN_BYTES_MAX.
+        A page ends at the limit, at SCAN_MAX keys, or with the key that takes it beyond SCAN_BYTES_MAX and `room`.
         """
-        return self.shown(self.keys.irange(start, end, inclusive=(True, False)), self.rows, limit, keys_only)
+        return self.shown(self.keys.irange(start, end, inclusive=(True, False)), self.rows, limit, keys_only, room)
 
     def shown(
-        self, keys: Iterator[bytes], rows: Mapping[bytes, Row], limit: int, keys_only: bool
+        self, keys: Iterator[bytes], rows: Mapping[bytes, Row], limit: int, keys_only: bool, room: int = 0
     ) -> tuple[list[Any], bytes | None]:
-        found, size = shown_rows(islice(keys, max(0, min(limit, SCAN_MAX))), rows, keys_only, SCAN_BYTES_MAX)
+        first = islice(keys, max(0, min(limit, SCAN_MAX)))
+        found, size = shown_rows(first, rows, keys_only, max(SCAN_BYTES_MAX, room))
         self.work += len(found) + (size >> 10)
         self.read_bytes += size
         return found, next(keys, None)
@@ -658,7 +676,7 @@ class State:
 
 
 def _is_single(query: Any) -> bool:
-    return type(query) is list and bool(query) and query[0] != "together"
+    return type(query) is list and bool(query) and query[0] not in ("together", "txn")
 
 
 def _without_large_reads(result: Result) -> Result:

@@ -46,6 +46,7 @@ class State(Protocol):
 
     rows: dict[bytes, Row]
     keys: SortedList
+    read_bytes: int
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
         """Returns the revision that all that the transaction writes will have."""
@@ -56,8 +57,10 @@ class State(Protocol):
     def count(self, start: bytes, end: bytes | None) -> int:
         """How many keys a range has."""
 
-    def page(self, start: bytes, end: bytes | None, limit: int, keys_only: bool) -> tuple[list[Any], bytes | None]:
-        """Rows, and the next key if there are more."""
+    def page(
+        self, start: bytes, end: bytes | None, limit: int, keys_only: bool, room: int = 0
+    ) -> tuple[list[Any], bytes | None]:
+        """Rows, and the next key if there are more. `room`: bytes, if it may have more than other pages."""
 
     def check_lease(self, number: int, puts: int) -> None:
         """Raises BadCommand unless the lease may get so many more keys."""
@@ -90,15 +93,25 @@ class Written(NamedTuple):
 
 def check(state: State, args: Sequence[Any]) -> None:
     """Raises BadCommand if the transaction is malformed, writes a key twice, or keeps too large values."""
-    count = _check_lists(args, PARTS_MAX)
-    if count > OPS_MAX:
-        raise BadCommand("too_large", f"{count} operations and compares: a transaction has at most {OPS_MAX}")
+    check_form(args)
     for branch in args[1:]:
         _written(branch)
     kept = _kept_bytes(state, args[1:])
     if kept > KEPT_BYTES_MAX:
         text = f"the transaction would write {kept} bytes of values anew, the limit is {KEPT_BYTES_MAX}: split it"
         raise BadCommand("too_large", text, "kept_size")
+
+
+def check_form(args: Sequence[Any]) -> None:
+    """Raises BadCommand."""
+    count = _check_lists(args, PARTS_MAX)
+    if count > OPS_MAX:
+        raise BadCommand("too_large", f"{count} operations and compares: a transaction has at most {OPS_MAX}")
+
+
+def only_reads(branches: Sequence[Any]) -> bool:
+    """Of a transaction that is well formed."""
+    return all(only_reads(op[2:]) if op[0] == "txn" else op[0] in ("get", "refuse") for op in chain(*branches))
 
 
 def _kept_bytes(state: State, branches: Sequence[Any]) -> int:
@@ -310,11 +323,21 @@ def _check_reads(state: State, gets: Sequence[Any], put_bytes: int) -> None:
 
 
 def run(state: State, chosen: Chosen) -> list[Any]:
-    """Returns each operation's answer. A get sees what the operations before it have written."""
-    return [[op.succeeded, run(state, op)] if isinstance(op, Chosen) else _run(state, op) for op in chosen.ops]
+    """Returns each operation's answer. A get sees what the operations before it have written.
+
+    It has all that `_check_reads` has admitted: what a client would have to read afterwards may be compacted by then.
+    """
+    return _answers(state, chosen.ops, state.read_bytes + READ_BYTES_MAX)
 
 
-def _run(state: State, op: Sequence[Any]) -> Any:
+def _answers(state: State, ops: Sequence[Any], read_max: int) -> list[Any]:
+    return [
+        [op.succeeded, _answers(state, op.ops, read_max)] if isinstance(op, Chosen) else _run(state, op, read_max)
+        for op in ops
+    ]
+
+
+def _run(state: State, op: Sequence[Any], read_max: int) -> Any:
     if op[0] == "put":
         _, key, value, lease = op
         if value is None or lease is None:
@@ -330,4 +353,5 @@ def _run(state: State, op: Sequence[Any]) -> Any:
     if len(args) == 1:
         row = state.rows.get(args[0])
         return row.shown(args[0]) if row else None
-    return state.page(*args)
+    first, end, limit, keys_only = args
+    return state.page(first, end, limit, keys_only, read_max - state.read_bytes)

@@ -63,6 +63,8 @@ DENIED = _known(PERMISSION_DENIED, "permission denied")
 DENIALS = {NO_USER: "InvalidArgument", OLD_LOGIN: "Unauthenticated", DENIED: "PermissionDenied"}  # with gRPC's names
 
 IMPORTING = "importing"  # the reason of a daemon that serves no keys until an import has ended
+# The reasons for which an older daemon refuses a query that it does not know. To a user it says that this needs root.
+NOT_KNOWN = "unknown_operation", "needs_root"
 
 BY_CODE = {  # the codes of food's daemons
     "no_key": KEY_NOT_FOUND,
@@ -111,7 +113,7 @@ def translated(error: FoodError) -> EtcdError:
     """Etcd's error for one of food's."""
     reason = reason_of(error)
     if reason in BY_REASON:
-        return EtcdError(*BY_REASON[reason])
+        return EtcdError(*BY_REASON[reason], "needs_root" if "needs the role root" in str(error) else "")
     if error.code == "too_large" or reason == "key_size":
         return EtcdError(INVALID_ARGUMENT, f"food: {error}", reason)  # a limit that etcd does not have
     if reason == IMPORTING:  # as in a failover, clients may try again

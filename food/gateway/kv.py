@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from operator import itemgetter
 from typing import Any
 
@@ -23,6 +24,7 @@ from food.gateway.errors import (
     LEASE_GIVEN,
     NO_KEY,
     NO_LEASE,
+    NOT_KNOWN,
     SORT_OPTION,
     TIMED_OUT,
     TOO_MANY_OPS,
@@ -96,7 +98,7 @@ class Kv:
     async def _range(self, request: Message) -> Message:
         revision, stale = request["revision"], request["serializable"]
         first, end = span(request)
-        keys_only = request["count_only"] or (request["keys_only"] and request["sort_target"] != VALUE)
+        keys_only = needs_no_values(request)
         enough = 1 if request["count_only"] else request["limit"] + 1 if limit_comes_first(request) else 0
         page: list[Any] = ["rows", first, end, min(enough or PAGE_KEYS, PAGE_KEYS + 1), keys_only, max(0, revision)]
         count: int | None = None
@@ -202,30 +204,57 @@ class Kv:
 
     async def txn(self, request: Message) -> Message:
         check_txn(request)
-        kinds = {kind_of(op)[0] for op in request["success"]}
-        if kinds == {"request_range"} and not request["compare"] and not request["failure"]:
-            ranges = [op["request_range"] for op in request["success"]]
-            return await self._at_one_moment(any(ask["revision"] for ask in ranges), lambda: self._ranges(ranges))
-        old = {id(ask): await self._range_or_refusal(ask) for ask in ranges_at_revisions(request)}
+        steps = [*steps_of(request)]
+        ranges = [ask for kind, ask in steps if kind == "request_range"]
+        if len(ranges) < len(steps):
+            return await self._write_txn(request)
+        stale = bool(ranges) and all(ask["serializable"] for ask in ranges)
+        is_plain = all(op.get("request_range") for op in request["success"])
+        if ranges and is_plain and not request["compare"] and not request["failure"]:
+            read = partial(self._ranges, ranges, stale)
+        else:
+            read = partial(self._read_txn, request, stale)
+        return await self._at_one_moment(any(ask["revision"] for ask in ranges), read)
+
+    async def _write_txn(self, request: Message) -> Message:
+        seen, succeeded, answers = await self._send_txn(request, self._daemons.write)
+        refuse(answers is None, TIMED_OUT)  # it was executed, but its answer is no longer known
+        try:
+            return await self._txn_response(request, seen, succeeded, answers)
+        except EtcdError:  # other errors would mean that nothing was changed
+            raise EtcdError(*TIMED_OUT) from None
+
+    async def _read_txn(self, request: Message, stale: bool) -> Message:
+        """One that cannot write needs no place in the log."""
+        try:
+            seen, succeeded, answers = await self._send_txn(request, partial(self._daemons.read, stale=stale))
+        except EtcdError as error:
+            if error.reason not in NOT_KNOWN:
+                raise
+            return await self._write_txn(request)
+        seen.stale = stale
+        return await self._txn_response(request, seen, succeeded, answers)
+
+    async def _send_txn(self, request: Message, send: Callable[..., Awaitable[Any]]) -> tuple[Seen, bool, Any]:
+        at_revisions = (ask for kind, ask in steps_of(request) if kind == "request_range" and ask["revision"])
+        old = {id(ask): await self._range_or_refusal(ask) for ask in [*at_revisions]}
         compares, then, otherwise = txn_of(request, old)
         try:
-            revision, succeeded, answers = await self._daemons.write("txn", compares, then, otherwise)
+            revision, succeeded, answers = await send("txn", compares, then, otherwise)
         except EtcdError as error:
             for refusal in (COMPACTED, FUTURE):
                 refuse(refusal[1] in error.text, refusal)
             raise
-        refuse(answers is None, TIMED_OUT)  # it was executed, but its answer is no longer known
-        wrote = has_written(then if succeeded else otherwise, answers)
-        seen = Seen(revision - wrote, revision, old)
-        try:
-            responses = await self._responses(request["success" if succeeded else "failure"], iter(answers), seen)
-        except EtcdError:  # other errors would mean that nothing was changed
-            raise EtcdError(*TIMED_OUT) from None
-        return {"header": self._identity.header(revision), "succeeded": succeeded, "responses": responses}
+        wrote = answers is not None and has_written(then if succeeded else otherwise, answers)
+        return Seen(revision - wrote, revision, old), succeeded, answers
 
-    async def _ranges(self, requests: Sequence[Message]) -> Message:
-        """A transaction that only reads: all ranges at one revision. It needs no place in the log, and has no limit."""
-        stale = {"serializable": all(request["serializable"] for request in requests)}
+    async def _txn_response(self, request: Message, seen: Seen, succeeded: bool, answers: Sequence[Any]) -> Message:
+        responses = await self._responses(request["success" if succeeded else "failure"], iter(answers), seen)
+        return {"header": self._identity.header(seen.revision), "succeeded": succeeded, "responses": responses}
+
+    async def _ranges(self, requests: Sequence[Message], serializable: bool) -> Message:
+        """A transaction that is only a list of ranges: all at one revision, of any size."""
+        stale = {"serializable": serializable}
         first = await self._range(requests[0] | stale)
         revision = first["header"]["revision"]
         others = (self._range(one | stale | {"revision": one["revision"] or revision}) for one in requests[1:])
@@ -262,7 +291,7 @@ class Kv:
                     response = {"header": {"revision": seen.visible}, "prev_kv": before and shown(before)}
                     found.append({"response_put": response})
                 case "request_delete_range", request:
-                    rows = await self._whole(request, next(answers), seen) if request["prev_kv"] else []
+                    rows = await self._whole(request, next(answers), False, seen) if request["prev_kv"] else []
                     deleted = next(answers)
                     seen.written += [span(request)] if deleted else []
                     response = {"header": {"revision": seen.visible}, "deleted": deleted}
@@ -274,11 +303,12 @@ class Kv:
                 case "request_range", request:
                     shown_range = seen.old.get(id(request))
                     if type(shown_range) is not dict:
-                        shown_range = answer(request, await self._whole(request, next(answers), seen))
+                        rows = await self._whole(request, next(answers), needs_no_values(request), seen)
+                        shown_range = answer(request, rows)
                     found.append({"response_range": shown_range | {"header": {"revision": seen.visible}}})
         return found
 
-    async def _whole(self, request: Message, page: Any, seen: Seen) -> list[Row]:
+    async def _whole(self, request: Message, page: Any, keys_only: bool, seen: Seen) -> list[Row]:
         """All rows of a transaction's read. `page` has the first ones; the others are read now.
 
         A transaction changes a key at most once. So the read saw those that were written before it as they are
@@ -289,10 +319,10 @@ class Kv:
             return rows
         rest = page[1], span(request)[1]
         written = [keys for keys in seen.written if overlap(keys, rest)]
-        before, _ = await self.rest(*rest, False, seen.before, False)
+        before, _ = await self.rest(*rest, keys_only, seen.before, seen.stale)
         if not written:
             return rows + before
-        after, _ = await self.rest(*rest, False, seen.revision, False)
+        after, _ = await self.rest(*rest, keys_only, seen.revision, seen.stale)
         changed = [row for row in after if any(holds(keys, row[0]) for keys in written)]
         kept = [row for row in before if not any(holds(keys, row[0]) for keys in written)]
         return rows + sorted(kept + changed)
@@ -306,6 +336,7 @@ class Seen:
     revision: int  # after it
     old: Old
     written: list[Span] = field(default_factory=list)  # by the operations so far
+    stale: bool = False  # any node may answer for it
 
     @property
     def visible(self) -> int:
@@ -354,7 +385,7 @@ def ops_of(ops: Sequence[Message], old: Old) -> list[Any]:
             case "request_range", request:
                 response = old.get(id(request))
                 if response is None:
-                    found.append(["get", *span(request), KEYS_MAX, False])
+                    found.append(["get", *span(request), KEYS_MAX, needs_no_values(request)])
                 elif type(response) is str:
                     found.append(["refuse", response])
     return found
@@ -373,6 +404,10 @@ def has_written(ops: Sequence[Any], answers: Sequence[Any]) -> bool:
 
 
 # --- Answers to a range ---
+
+
+def needs_no_values(request: Message) -> bool:
+    return bool(request["count_only"] or (request["keys_only"] and request["sort_target"] != VALUE))
 
 
 def limit_comes_first(request: Message) -> bool:
@@ -437,10 +472,11 @@ def check_txn(request: Message, left: int = OPS_MAX) -> None:
             check(inner, kind)
 
 
-def ranges_at_revisions(request: Message) -> Iterator[Message]:
+def steps_of(request: Message) -> Iterator[tuple[str, Message]]:
+    """The puts, deletions and ranges of both branches, at any depth."""
     for op in (*request["success"], *request["failure"]):
         kind, inner = kind_of(op)
         if kind == "request_txn":
-            yield from ranges_at_revisions(inner)
-        elif kind == "request_range" and inner["revision"]:
-            yield inner
+            yield from steps_of(inner)
+        else:
+            yield kind, inner

@@ -72,12 +72,13 @@ READS = {
         ["get", b"logs/a"], ["scan", *APP, 1, False], ["rows", b"", b"", 1, True, 0], ["count", *APP, 1],
         ["range", b"app/", 1], ["export", *APP], ["lease", OWN_LEASE], ["lease", 99], ["renew", SCATTERED_LEASE],
         ["together", ["get", b"app/k"], ["count", *APP]], ["may", "write", b"drop", b"drop\0"], ["may", "log in"],
+        [*txn(["get", b"app/k"])], ["txn", "the answer says that this is malformed"],
     ],
     False: [
         ["get", b"drop"], ["rows", b"app/", None, 1, True, 1], ["count", b"app/", b"logs0"], ["range", b"app", 1],
         ["export"], ["history"], ["leases"], ["lease", OTHERS_LEASE], ["lease", SCATTERED_LEASE],
         ["renew", OTHERS_LEASE], ["together", ["get", b"app/k"], ["get", b"secret"]], ["together", ["together"]],
-        ["together", *[["get", b"app/k"]] * 5],
+        ["together", *[["get", b"app/k"]] * 5], [*txn(otherwise=[["get", b"secret"]])], ["leases", "by end"],
         ["may", "administer"], ["may", "read", b"drop", b"drop\0"], ["auth"], ["auth", "login", "root"], ["new one"],
     ],
 }  # fmt: skip
@@ -201,6 +202,8 @@ def test_reads_are_judged_where_they_are_answered():
     cluster = Members()
     cluster.ask("propose", command("grant", 7, 60_000), ROOT)
     assert cluster.ask("read", "renew", [7], ALICE).value == 60_000
+    cluster.ask("propose", command("grant", 8, 10_000), ROOT)
+    assert cluster.ask("read", "leases", ["by end"], ALICE).value == [8, 7]
     cluster.ask("propose", command(*txn(["put", b"secret", b"", 7])), ROOT)
     for how, node in (("read", "n1"), ("read_stale", "n2")):
         assert cluster.ask(how, "get", [b"app/k"], ALICE, node=node).status == 0

@@ -199,3 +199,29 @@ def test_new_keys_that_are_put_together_have_the_same_effect_as_one_by_one(monke
             [results, changes, [*state.keys], [*state.recent.after(1)], state.recent.size, state.work, kept]
         )
     assert outcomes[0] == outcomes[1] and 20 < len(together) < 75
+
+
+def test_one_that_cannot_write_is_a_query_too(machine):
+    machine("put", b"k", b"v")
+    for args in (
+        [[["version", "=", 1, b"k"]], [nested(2), ["get", b"", None, 5, True]], []],
+        [[["version", "=", 2, b"k"]], [], [["refuse", "no"]]],
+    ):
+        assert machine.state.query("txn", args) == machine("txn", *args)
+    for op, *args in (
+        ["txn", [], [], [["txn", [], [["del", b"k"]], []]]],
+        ["txn", [], [["put", b"k", b"", 0]], []],
+        ["txn", []],
+        ["together", nested(0)],
+    ):
+        assert machine.state.query(op, args).status == "bad_request"
+
+
+def test_its_answer_has_all_that_was_admitted_and_little_more(machine):
+    """A deletion in front of a get brings keys within its limit that were not counted."""
+    for number in range(9):
+        machine("put", b"a%d" % number, b"")
+        machine("put", b"b%d" % number, bytes(1_000_000))
+    assert machine("txn", [], [["get", b"b", b"b4", 9, False]], []).value[2][0][1] is None
+    _, first, second = machine("txn", [], [["del", b"a", b"b"], *[["get", b"", None, 9, False]] * 2], []).value[2]
+    assert (len(first[0]), len(second[0])) == (5, 2)

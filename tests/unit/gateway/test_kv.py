@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 import pytest
-from support.state_daemons import StateDaemons, served
+from support.state_daemons import StateDaemons, refusal, served
 
 from food.core import transaction
 from food.gateway import kv
 from food.gateway.api import Services
-from food.gateway.errors import COMPACTED, NO_LEADER, TIMED_OUT, EtcdError
+from food.gateway.errors import COMPACTED, DENIED, NO_LEADER, TIMED_OUT, EtcdError
 from food.gateway.kv import PAGE_KEYS
 from food.gateway.messages import SCHEMAS, Message
 
@@ -55,16 +56,50 @@ async def test_a_read_begins_again_if_somebody_compacts_between_its_pages(
 @served
 async def test_a_write_whose_answer_is_lost_is_not_called_undone(services: Services, state: StateDaemons) -> None:
     """Etcd's clients take "no leader" for "was not executed"."""
-    for number in range(3):
-        await state.write("put", b"k%d" % number, bytes(900_000))
+    await put_keys(state, range(3))
 
     async def no_primary(op: str, *args: Any, stale: bool = False) -> Any:
         raise EtcdError(*NO_LEADER)
 
     state.read = no_primary  # type: ignore[method-assign]  # replaced
-    with pytest.raises(EtcdError) as caught:
+    with mock.patch.object(kv, "KEYS_MAX", 2), pytest.raises(EtcdError) as caught:
         await services.kv.delete_range(request("DeleteRangeRequest", **ALL, prev_kv=True))
     assert caught.value.args == TIMED_OUT and not state.state.rows
+
+
+@served
+async def test_no_compaction_can_take_the_megabytes_that_a_transaction_has_deleted(services, state):
+    for number in range(4):
+        await state.write("put", b"k%d" % number, bytes(1_000_000))
+    state.read = None
+    assert len((await services.kv.delete_range(request("DeleteRangeRequest", **ALL, prev_kv=True)))["prev_kvs"]) == 4
+
+
+def compare_and_get(*serializable):
+    gets = [{"request_range": request("RangeRequest", **ALL, serializable=one)} for one in serializable]
+    return request("TxnRequest", compare=[request("Compare", key=b"k")], success=gets[:1], failure=gets[1:])
+
+
+@served
+async def test_a_transaction_that_only_reads_stays_out_of_the_log_and_is_as_stale_as_all_its_reads(services, state):
+    read, asked = state.read, []
+    state.write, state.read = None, lambda *query, stale: asked.append(stale) or read(*query)
+    for ways in (), (True, True), (True, False):
+        assert (await services.kv.txn(compare_and_get(*ways)))["succeeded"]
+    assert asked == [False, True, False]
+
+
+@served
+async def test_an_older_daemon_gets_it_as_a_write(services, state):
+    for code, fields in (
+        ("bad_request", {"text": "a query is get [key]"}),
+        ("denied", {"text": "the user 'app' needs the role root for this", "reason": "permission"}),
+    ):
+        state.read = mock.AsyncMock(side_effect=refusal(code, fields))
+        assert (await services.kv.txn(compare_and_get(False)))["succeeded"]
+    state.read = mock.AsyncMock(side_effect=refusal("denied", {"text": "may not read 'k'", "reason": "permission"}))
+    with pytest.raises(EtcdError, match=DENIED[1]):
+        await services.kv.txn(compare_and_get(False))
 
 
 @pytest.fixture(autouse=True)
