@@ -80,6 +80,7 @@ class Request(NamedTuple):
     args: tuple[Any, ...]
     endpoint: str | None = None  # set: only this node is asked, whichever is primary
     claim: bytes | None = None  # for whom a gateway asks: food/shared/claims.py
+    until_known: bool = False  # of a write: once it may have been executed, no timeout ends it
 
     def __str__(self) -> str:
         if self.kind == "m":
@@ -464,7 +465,7 @@ class Requester:
         refusals = self.call.compacted
         if refusals and (error := refusals.verdict(now, self.finder, last_chance=now >= self.deadline)):
             return self._end(Outcome(None, error))
-        if now < self.deadline:
+        if now < self.deadline or (self.request and self.request.until_known and self.call.uncertain):
             return None
         if self.call.endpoint:
             text = f"{self.request}: no answer from {self.call.endpoint}"

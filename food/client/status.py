@@ -140,11 +140,14 @@ class NodeStatus:
         return dict(self.troubles.get(self.primary_node or "", ())).get(WRITES, "")
 
     @property
+    def reaches_majority(self) -> bool:
+        voting = [member for member in self.members if member.voting]
+        return 2 * sum(member.answers for member in voting) > len(voting)
+
+    @property
     def reaches_primary(self) -> bool:
         """Whether this node reaches a majority and a primary. `primary_node` may have died since."""
-        voting = [member for member in self.members if member.voting]
-        majority = 2 * sum(member.answers for member in voting) > len(voting)
-        return majority and any(member.answers and member.role == "primary" for member in self.members)
+        return self.reaches_majority and any(member.answers and member.role == "primary" for member in self.members)
 
 
 def parse(answer: Any) -> NodeStatus:

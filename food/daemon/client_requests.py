@@ -32,6 +32,7 @@ from food.daemon.unread import Reader
 from food.shared.claims import MAGIC
 from food.shared.codec import BadFrame, pack, unpack_request
 from food.shared.curve import client_keys
+from food.shared.token_ends import TokenEnds
 
 WRONG_FORM = (
     "a request's kind and body are w and bytes, r or s and [op, args…], e and [from, to] or [cluster, from, to, after],"
@@ -64,6 +65,7 @@ class ClientRequests:
         self._unread = transport.unread
         self._identities = Identities(transport.keys)
         self.denials = Denials()
+        self._token_ends = TokenEnds()
         self._saves = saves
         self._dropped = dropped
         self._answered = {"w": Timed(), "r": Timed()}  # by kind, without what was refused
@@ -137,7 +139,11 @@ class ClientRequests:
 
     def _read_stale(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         op, *args = _nonempty_list(body)
-        self._replica.read_stale(request, op, args, request.caller)
+        if op == "tokens" and len(args) == 1 and request.caller == callers.GATEWAY:  # no part of the replicated state
+            self._token_ends.merge(args[0], time.time())
+            self.answer(request, Result(0, self._token_ends.pack()))
+        else:
+            self._replica.read_stale(request, op, args, request.caller)
 
     def _watch(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         self._replica.watch(request, _nonempty_list(body), now_ms, request.caller)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from dataclasses import dataclass
+from contextlib import AbstractAsyncContextManager, nullcontext
+from dataclasses import dataclass, replace
 from functools import partial
 from importlib.util import find_spec
 from inspect import isasyncgenfunction
@@ -13,7 +14,8 @@ from typing import cast
 from food.gateway import health
 from food.gateway.auth import Auth
 from food.gateway.daemons import Daemons
-from food.gateway.errors import UNIMPLEMENTED, EtcdError
+from food.gateway.errors import NO_LEADER, UNIMPLEMENTED, EtcdError, refuse
+from food.gateway.heads import Head
 from food.gateway.identity import Identity
 from food.gateway.kv import LARGE_KEYS, Kv
 from food.gateway.leases import Leases
@@ -21,6 +23,7 @@ from food.gateway.locks import Locks
 from food.gateway.logins import Logins
 from food.gateway.maintenance import Maintenance
 from food.gateway.messages import SCHEMAS, Message, Schema
+from food.gateway.reach import Reach
 from food.gateway.reports import Refusals
 from food.gateway.snapshots import Snapshots
 from food.gateway.unfinished import Unfinished
@@ -44,12 +47,13 @@ PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}  # by service
 BY_DAEMONS, ANYBODY, USER, ROOT = "", "anybody", "log in", "administer"
 NEEDS = {
     **dict.fromkeys(("KV", "Watch", "Lease", "Lock", "Election", "Auth"), BY_DAEMONS),
-    **dict.fromkeys(("Cluster/MemberList", "Maintenance/Status", "Maintenance/Alarm", "Lease/LeaseTimeToLive"), USER),
-    "Auth/Authenticate": ANYBODY,
+    **dict.fromkeys(("Cluster/MemberList", "Maintenance/Alarm", "Lease/LeaseTimeToLive"), USER),
+    **dict.fromkeys(("Auth/Authenticate", "Maintenance/Status"), ANYBODY),
     **dict.fromkeys(("Maintenance/Hash", "Maintenance/Defragment"), ROOT),
     **dict.fromkeys(("Maintenance/HashKV", "Maintenance/Snapshot"), BY_DAEMONS),
 }
 BOTH_WAYS = ("Watch/Watch", "Lease/LeaseKeepAlive")  # streams of requests, too
+WAITING = ("Watch/Watch", "Election/Observe", "Election/Campaign", "Lock/Lock")  # for what other clients do
 PAGES_UNFINISHED_BYTES = 4 * 1024 * 1024
 
 
@@ -60,6 +64,12 @@ class Method:
     unary: Unary | None = None
     streaming: Streaming | None = None
     one_request: bool = False  # only its responses are a stream
+    waits: bool = False
+    scope: Callable[[], AbstractAsyncContextManager[None]] = nullcontext  # in which a server runs the stream
+    led: Method | None = None  # the same for a client that needs a leader
+
+    def asked_by(self, head: Head) -> Method:
+        return self.led if head.needs_leader and self.led else self
 
 
 async def converted(convert: Callable[[Schema, Message], bytes], schema: Schema, response: Message) -> bytes:
@@ -80,7 +90,7 @@ class Services:
         self.kv = Kv(daemons, identity)
         self.leases = Leases(daemons, identity)
         self.watches = Watches(daemons, identity)
-        self.locks = Locks(self.kv, self.leases, self.watches)
+        self.locks = Locks(self.kv, self.leases, self.watches, identity.reach)
         self.maintenance = Maintenance(daemons, identity)
         self.snapshots = Snapshots(daemons, identity)
         self.unfinished = Unfinished()
@@ -160,7 +170,7 @@ class Api:
         for line, handler in table.items():
             name, json_path, request, response = line.split()
             package = PACKAGES.get(name.partition("/")[0], "etcdserverpb")
-            method = Method(SCHEMAS[request], SCHEMAS[response])
+            method = Method(SCHEMAS[request], SCHEMAS[response], waits=name in WAITING)
             need = NEEDS[name if name in NEEDS else name.partition("/")[0]]  # a call without a rule fails here
             if isasyncgenfunction(handler):
                 assert need == BY_DAEMONS
@@ -171,12 +181,23 @@ class Api:
                     method.unary = partial(_checked, services.logins, need, method.unary)
                 if self.metrics:
                     method.unary = self.metrics.counted(name, method.unary)
+            method.led = _led(method, identity.reach)
             self.by_path[f"/{package}.{name}"] = self.by_json_path[json_path] = method
         checks = partial(Method, SCHEMAS["HealthCheckRequest"], SCHEMAS["HealthCheckResponse"])  # of load balancers
         self.by_path["/grpc.health.v1.Health/Check"] = checks(partial(health.check, identity))
         self.by_path["/grpc.health.v1.Health/Watch"] = checks(None, partial(health.watch, identity), one_request=True)
         for name in ("revoke", "timetolive", "leases"):  # etcd has these twice
             self.by_json_path[f"kv/lease/{name}"] = self.by_json_path[f"lease/{name}"]
+
+
+def _led(method: Method, reach: Reach) -> Method:
+    async def unary(request: Message) -> Message:
+        assert method.unary
+        refuse(reach.is_cut_off(method.waits), NO_LEADER)
+        async with reach.with_leader(True) if method.waits else nullcontext():
+            return await method.unary(request)
+
+    return replace(method, unary=unary if method.unary else None, scope=partial(reach.with_leader, method.waits))
 
 
 async def _checked(logins: Logins, need: str, call: Unary, request: Message) -> Message:

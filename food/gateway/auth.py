@@ -89,7 +89,11 @@ class Auth:
         return await self._change("delete_user", request["name"])
 
     async def change_password(self, request: Message) -> Message:
-        return await self._change("set_password", request["name"], await self._hash_of(request))
+        """The same one again, as tools for configuration set it, ends no login."""
+        hashed = await self._hash_of(request)
+        if await self._logins.has_password(request["name"], request["password"]):
+            return {"header": self._identity.header()}
+        return await self._change("set_password", request["name"], hashed)
 
     async def grant_role(self, request: Message) -> Message:
         return await self._change("grant_role", request["user"], request["role"])

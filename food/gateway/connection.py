@@ -11,10 +11,12 @@ from importlib.util import find_spec
 from typing import Any, cast
 
 from food.gateway.api import Api
+from food.gateway.handshakes import TLS_AT_PLAIN_PORT
 from food.gateway.http1 import Http1
 from food.gateway.local_users import LocalUsers, owner_of_peer
 from food.gateway.peer import Peer
 from food.gateway.reports import Refusals
+from food.gateway.responses import text
 from food.gateway.revocation import Revocations
 
 if find_spec("hpack"):  # metrics_port alone works without it
@@ -22,7 +24,7 @@ if find_spec("hpack"):  # metrics_port alone works without it
 
 CONNECTIONS_MAX = 20_000
 GUESTS_MAX = 200  # connections that anybody can make, at one door. The one that was idle longest gives way
-HTTP2_BEGINS = b"PRI "
+HTTP2_BEGINS, TLS_BEGINS = b"PRI ", b"\x16\x03"
 
 
 @dataclass
@@ -127,10 +129,19 @@ class Connection(asyncio.Protocol):
                 return
             if len(self._first) < len(HTTP2_BEGINS):
                 return
+            if self._first.startswith(TLS_BEGINS):  # it would wait for ever for the end of its "head"
+                self._door.refusals.add_handshake(self._transport.get_extra_info("peername"), TLS_AT_PLAIN_PORT)
+                self._gone = True
+                Http1(self._transport, self._api, self.peer).whole(text(400, "this port speaks no TLS: use http://"))
+                return
             grpc = self._first.startswith(HTTP2_BEGINS) and self._door.api is not self._door.pages
             self._protocol = (Http2 if grpc else Http1)(self._transport, self._api, self.peer)
             data, self._first = self._first, b""
         self._protocol.receive(data)
+
+    def eof_received(self) -> bool:
+        """Whether the connection stays open for answers. asyncio's TLS cannot do that."""
+        return isinstance(self._protocol, Http1) and not self.peer.tls and self._protocol.on_last_request()
 
     def pause_writing(self) -> None:
         if self._protocol:

@@ -6,7 +6,9 @@ Every read and write names the user of the running call (asker.py).
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Sequence
+from contextvars import ContextVar
 from typing import Any
 
 from food.aio.channels import Channels
@@ -18,6 +20,8 @@ from food.gateway.asker import ASKER, GATEWAY
 from food.gateway.errors import EtcdError, translated
 
 TIMEOUT_S = 7.0  # etcd's
+EXCHANGE_S = 1.0
+UNTIL_KNOWN = ContextVar("until_known", default=False)  # this task's writes: see Request
 
 
 class Daemons:
@@ -27,7 +31,7 @@ class Daemons:
         self._channels = Channels(Settings(endpoints, None, None))
 
     def write(self, op: str, *args: Any) -> Awaitable[Any]:
-        return self._run(Request("w", op, args, None, ASKER.get().claim))
+        return self._run(Request("w", op, args, None, ASKER.get().claim, UNTIL_KNOWN.get()))
 
     def read(self, op: str, *args: Any, stale: bool = False) -> Awaitable[Any]:
         """With `stale`, any node answers, usually this one."""
@@ -36,6 +40,12 @@ class Daemons:
     def read_own(self, op: str, *args: Any) -> Awaitable[Any]:
         """Only this node's daemon answers."""
         return self._run(Request("s", op, args, self._own, ASKER.get().claim))
+
+    async def exchange_token_ends(self, packed: bytes) -> list[Any]:
+        """Gives this table to all daemons, and returns the tables of those that have one and answer soon."""
+        requests = (Request("s", "tokens", (packed,), endpoint, GATEWAY.claim) for endpoint in self.endpoints)
+        found = await asyncio.gather(*(self._channels.run(one, EXCHANGE_S) for one in requests), return_exceptions=True)
+        return [table for table in found if not isinstance(table, Exception)]
 
     async def _run(self, request: Request) -> Any:
         try:
@@ -71,3 +81,7 @@ class Daemons:
         """This node's status; all fields are empty if its daemon does not answer."""
         found = await self._channels.status(TIMEOUT_S)
         return parse(found.answers.get(self._own))
+
+    async def statuses(self) -> list[NodeStatus]:
+        """Of all daemons that answer."""
+        return [*(await self._channels.status(TIMEOUT_S)).nodes.values()]

@@ -71,9 +71,10 @@ class GrpcCalls:
         # No browser speaks HTTP/2 without TLS, or sends gRPC without Origin. So any name of the host will do.
         if refusal := self._peer.refusal("", head.has_origin):
             return self._refuse(stream, refusal)
-        stream.method = method = self._api.by_path.get(head.path)
+        method = self._api.by_path.get(head.path)
         if method is None:
             return self._refuse(stream, missing(head.path))
+        stream.method = method = method.asked_by(head)
         if head.encoding and head.encoding != "gzip":
             text = f"food: the compression {head.encoding!a} is not known: use gzip, or none"
             return self._refuse(stream, EtcdError(UNIMPLEMENTED, text), ACCEPTED)
@@ -196,7 +197,7 @@ class GrpcCalls:
         schema = method.response
         self._api.begin_call(stream.head.token, self._peer.common_name)
         try:
-            async with aclosing(method.streaming(self._requests(stream))) as responses:
+            async with method.scope(), aclosing(method.streaming(self._requests(stream))) as responses:
                 async for response in responses:
                     if not streams.writable.is_set():
                         await streams.ready()

@@ -41,6 +41,7 @@ class Head:
     encoding: str  # of gRPC's compressed messages; "" if there are none
     length: int | None  # of the body, if it was announced
     expects_continue: bool  # the client sends the body only once it is told to
+    needs_leader: bool = False  # see reach.py
 
 
 def joined(fields: Sequence[Field]) -> dict[bytes, bytes]:
@@ -79,6 +80,7 @@ def head_of(verb: bytes, target: bytes, host: bytes, headers: dict[bytes, bytes]
         encoding="" if encoding == "identity" else encoding,
         length=_length(headers[b"content-length"]) if b"content-length" in headers else None,
         expects_continue=headers.get(b"expect", b"").lower() == b"100-continue",
+        needs_leader=(headers.get(b"hasleader") or headers.get(b"grpc-metadata-hasleader")) == b"true",
     )
 
 

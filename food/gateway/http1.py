@@ -28,6 +28,7 @@ class Http1:
         self._task: asyncio.Task[None] | None = None
         self._kept = 0  # bytes that `Unfinished` knows of
         self._continued = False
+        self._sends_no_more = False
         self._room = asyncio.Event()
         self._room.set()
 
@@ -53,6 +54,15 @@ class Http1:
             self._transport.abort()
         else:
             self.whole(refusal(EtcdError(*TOO_MANY_REQUESTS)))
+
+    def on_last_request(self) -> bool:
+        """The client has closed its sending side. Returns whether it is still owed an answer.
+
+        It may as well have gone. So a call that waits ends: a lock must not go to a client that is not there.
+        """
+        self._sends_no_more = True
+        method = self._request and self._api.by_json_path.get(self._request.head.call)
+        return self._task is not None and not (method and method.waits)
 
     def lost(self) -> None:
         self._requests.clear()
@@ -87,10 +97,13 @@ class Http1:
         finally:
             self._task = self._request = None
         if not self._transport.is_closing():
-            self._transport.resume_reading()
+            if not self._sends_no_more:
+                self._transport.resume_reading()
             if self._requests.buffer:
                 self._next()
                 self._keep()
+            if self._sends_no_more and not self.on_last_request():
+                self._transport.close()
 
     # --- The reply ---
 

@@ -12,6 +12,7 @@ from food.client.status import MemberStatus, NodeStatus, parse
 from food.gateway.daemons import Daemons
 from food.gateway.errors import STOPPED, UNIMPLEMENTED, refuse
 from food.gateway.messages import Message
+from food.gateway.reach import Reach
 
 ASK_EVERY_S, RETRY_S = 1.0, 0.1
 FRESH_S = 0.2  # a status takes longer only if a node is down
@@ -46,6 +47,7 @@ class Identity:
         self._daemons = daemons
         self.status: NodeStatus = parse(None)  # empty while the daemon does not answer
         self._last_answer = self.status
+        self.reach = Reach(daemons)
         self.cluster = self.node = ""
         # The last known ones: Go's client forgets all addresses if there are none.
         self._members: Sequence[MemberStatus] = ()
@@ -67,6 +69,8 @@ class Identity:
             self.health_changed.clear()
         self.status = status
         self._remember(status)
+        if self.cluster:
+            await self.reach.on_status(status)
         if not status.cluster:
             return
         if status.cluster != self.cluster and self.cluster:
@@ -87,9 +91,11 @@ class Identity:
             await asyncio.sleep(0 if self.cluster else RETRY_S)
 
     async def run(self) -> None:
+        clock = asyncio.get_running_loop().time
         while True:
-            await self.ask()
-            await asyncio.sleep(ASK_EVERY_S)
+            began = clock()
+            await self.ask()  # which waits for nodes that are down
+            await asyncio.sleep(max(RETRY_S, began + ASK_EVERY_S - clock()))
 
     async def _fresh(self) -> NodeStatus:
         """A client that has just been refused, or has just made room, expects to see that."""
@@ -112,7 +118,8 @@ class Identity:
         """Equal on all nodes that have applied the same commands."""
         status = await self._daemons.status()
         refuse(status.state_hash is None, STOPPED)
-        return {"header": self.header(status.revision or 0), "hash": int(status.state_hash or "", 16) & 0xFFFF_FFFF}
+        number = int(status.state_hash or "", 16) & 0xFFFF_FFFF or 1  # 0 would look as if there were none
+        return {"header": self.header(status.revision or 0), "hash": number}
 
     async def describe(self, request: Message) -> Message:
         status = await self._fresh()

@@ -54,6 +54,7 @@ async def answer(api: Api, peer: Peer, head: Head, timeout: bytes | None, body: 
         method = api.by_json_path.get(head.call)
         if method is None:
             raise missing(head.path) if api.by_json_path else EtcdError(*ONLY_PAGES)
+        method = method.asked_by(head)
         left_s = seconds_of(timeout) if timeout else None
         refuse(timeout and left_s is None, (INVALID_ARGUMENT, BAD_TIMEOUT))
         messages = messages_of(method, body)
@@ -77,7 +78,8 @@ async def _stream(method: Method, messages: Sequence[Message], left_s: float | N
     assert method.streaming
     begun = False
     try:
-        async with asyncio.timeout(left_s or None), aclosing(method.streaming(_each(messages))) as responses:
+        responses = method.streaming(_each(messages))
+        async with asyncio.timeout(left_s or None), method.scope(), aclosing(responses):
             async for response in responses:
                 await reply.ready()
                 if not begun:

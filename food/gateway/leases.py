@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from food.aio.leases import now_s
 from food.gateway.asker import ASKER, GATEWAY, Asker, asking_as
 from food.gateway.daemons import Daemons
-from food.gateway.errors import TTL_TOO_LARGE, refuse
+from food.gateway.errors import NOT_KNOWN, TTL_TOO_LARGE, EtcdError, refuse
 from food.gateway.identity import Identity
 from food.gateway.messages import Message
 
@@ -69,10 +69,15 @@ class Leases:
 
         Patroni 3.0 does not log in again when a renewal is refused: it would demote PostgreSQL at each token's end.
         """
-        asked_s = now_s()  # food counts from the question
+
+        async def renew() -> float:
+            asked_s = now_s()  # food counts from the question
+            left_ms: int = await self._daemons.read("renew", number)
+            return asked_s + left_ms / 1000
+
         asker = ASKER.get()
         with asking_as(Asker(asker.expired) if asker.expired else asker):
-            return number, asked_s + await self._daemons.read("renew", number) / 1000
+            return number, await self._identity.reach.outlast(renew)
 
     async def time_to_live(self, request: Message) -> Message:
         number = request["ID"]
@@ -85,5 +90,10 @@ class Leases:
         return response | {"grantedTTL": ttl_ms // 1000, "keys": keys if request["keys"] else []}
 
     async def all(self, request: Message) -> Message:
-        leases = await self._daemons.read("leases")
+        try:
+            leases = await self._daemons.read("leases", "by end")
+        except EtcdError as error:
+            if error.reason not in NOT_KNOWN:
+                raise
+            leases = await self._daemons.read("leases")
         return {"header": self._identity.header(), "leases": [{"ID": number} for number in leases]}

@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from food.gateway import handshakes
 from food.gateway.api import Api, Services
 from food.gateway.connection import Connection, Door
 from food.gateway.identity import Identity
@@ -144,22 +145,25 @@ class Listeners:
         with listener:
             while True:
                 try:
-                    client, _ = await asyncio.get_running_loop().sock_accept(listener)
+                    client, address = await asyncio.get_running_loop().sock_accept(listener)
                 except OSError:  # for example, this process has no file descriptor left
                     await asyncio.sleep(ACCEPT_PAUSE_S)
                     continue
-                self._handshakes[client] = asyncio.create_task(self._shake_hands(client, door))
+                self._handshakes[client] = asyncio.create_task(self._shake_hands(client, address, door))
                 crowded = len(self._handshakes) > HANDSHAKES_MAX
                 if crowded:
                     self._handshakes.pop(next(iter(self._handshakes))).cancel()
                 await asyncio.sleep(ACCEPT_PAUSE_S if crowded else 0)
 
-    async def _shake_hands(self, client: socket.socket, door: Door) -> None:
+    async def _shake_hands(self, client: socket.socket, address: object, door: Door) -> None:
         assert self._tls, "without a context, the client would be served without a certificate"
-        with contextlib.suppress(OSError):  # the client has no valid certificate, is silent, or has left
+        try:
             await asyncio.get_running_loop().connect_accepted_socket(
                 partial(Connection, door), client, ssl=self._tls, ssl_handshake_timeout=HANDSHAKE_S
             )
+        except OSError as error:
+            if cause := handshakes.cause(error):
+                door.refusals.add_handshake(address, cause)
         self._handshakes.pop(client, None)
 
     def _remote_url(self, node: str, address: str) -> str:

@@ -9,21 +9,21 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import aclosing, suppress
+from functools import partial
 from itertools import groupby
 from typing import Any
 
 from food.gateway.asker import GATEWAY, asking_as
-from food.gateway.daemons import TIMEOUT_S
-from food.gateway.errors import COMPACTED, UNAVAILABLE, UNKNOWN, EtcdError, refuse
+from food.gateway.daemons import TIMEOUT_S, UNTIL_KNOWN
+from food.gateway.errors import COMPACTED, TIMED_OUT, UNAVAILABLE, UNKNOWN, EtcdError, refuse
 from food.gateway.events import PUT
 from food.gateway.kv import Kv
 from food.gateway.leases import Leases
 from food.gateway.messages import SCHEMAS, Message
+from food.gateway.reach import AGAIN_S, OUTAGE_S_MAX, Reach
 from food.gateway.watches import Watches
 
 LEASE_S = 60  # for a client that names no lease, as in etcd
-OUTAGE_S_MAX = 300.0  # a waiter outlasts any failover, but a node that stays cut off does not hold it for ever
-AGAIN_S = 0.2
 ASCEND, DESCEND, BY_CREATION = 1, 2, 2  # SortOrder, SortTarget
 CREATION = 1  # CompareTarget
 NO_LEADER = UNKNOWN, "election: no leader"
@@ -41,7 +41,8 @@ def queue(name: bytes) -> Message:
 
 
 async def outlasting(step: Callable[[], Awaitable[Message]]) -> Message:
-    """Repeats the step while there is no primary."""
+    """Repeats the step while there is no primary, even at a node that is cut off: elsewhere the client might lose its
+    place. One that prefers that sends `hasleader`."""
     clock = asyncio.get_running_loop().time
     give_up = clock() + OUTAGE_S_MAX
     while True:
@@ -54,8 +55,8 @@ async def outlasting(step: Callable[[], Awaitable[Message]]) -> Message:
 
 
 class Locks:
-    def __init__(self, kv: Kv, leases: Leases, watches: Watches):
-        self._kv, self._leases, self._watches = kv, leases, watches
+    def __init__(self, kv: Kv, leases: Leases, watches: Watches, reach: Reach):
+        self._kv, self._leases, self._watches, self._reach = kv, leases, watches, reach
         self._clean_ups: set[asyncio.Task[None]] = set()  # at most one for each call
 
     # --- The service Lock ---
@@ -102,7 +103,7 @@ class Locks:
         If changes of the queue were compacted before the client has read them, it ends with that error.
         """
         async for request in requests:
-            found = await self._oldest(request["name"], limit=0)
+            found = await self._reach.outlast(partial(self._oldest, request["name"], limit=0))
             waiting = {kv["key"]: kv for kv in found["kvs"]}  # the oldest one first
             if told := next(iter(waiting.values()), None):
                 yield {"header": found["header"], "kv": told}
@@ -129,7 +130,7 @@ class Locks:
 
     async def _reach_front(self, name: bytes, lease: int, value: bytes) -> tuple[Message, Message]:
         """Joins the queue, and returns when the client's key is the oldest one."""
-        lease = lease or (await self._leases.grant({"TTL": LEASE_S, "ID": 0}))["ID"]
+        lease = lease or (await outlasting(lambda: self._leases.grant({"TTL": LEASE_S, "ID": 0})))["ID"]
         key = b"%b/%x" % (name, lease)
         absent = message("Compare", key=key, target=CREATION)
         put = {"request_put": message("PutRequest", key=key, value=value, lease=lease)}
@@ -157,12 +158,18 @@ class Locks:
         return own["header"], {"name": name, "key": key, "rev": created, "lease": lease}
 
     async def _join(self, request: Message, key: bytes) -> Message:
-        joining = asyncio.create_task(self._kv.txn(request))
+        async def write() -> Message:
+            UNTIL_KNOWN.set(True)  # or nobody could tell whether the key is this call's, and must go with it
+            return await self._kv.txn(request)
+
+        joining = asyncio.create_task(write())
         try:
-            return await asyncio.shield(joining)
-        except asyncio.CancelledError:
+            await asyncio.wait([joining], timeout=OUTAGE_S_MAX)
+            refuse(not joining.done(), TIMED_OUT)
+        except BaseException:
             self._clean_up(self._leave(joining, key))
             raise
+        return joining.result()
 
     async def _leave(self, joining: asyncio.Task[Message], key: bytes) -> None:
         """The client has gone before it knew that it is in the queue."""

@@ -8,8 +8,8 @@ import time
 TROUBLE = "trouble: "  # is shown in food-state, while it is repeated
 NOTE = "note: "  # is logged
 EXPIRES = "expires: "  # when the certificates do, in seconds since 1970: for `foodctl check`
-REASONS = ("user", "origin", "host", "revoked", "login")
-LOG_EVERY_S = 60.0  # for each reason: anybody can cause refusals
+REASONS = ("user", "origin", "host", "revoked", "login", "handshake")
+LOG_EVERY_S = 60.0  # for each reason and cause: anybody can cause refusals
 
 
 def tell(kind: str, text: object) -> None:
@@ -21,10 +21,15 @@ class Refusals:
 
     def __init__(self) -> None:
         self.counts = dict.fromkeys(REASONS, 0)
-        self._quiet_until = dict.fromkeys(REASONS, 0.0)
+        self._quiet_until: dict[tuple[str, str], float] = {}
 
-    def add(self, reason: str, text: str) -> None:
+    def add(self, reason: str, text: str, cause: str = "") -> None:
+        """`cause` is one of few texts: no client can make one up."""
         self.counts[reason] += 1
-        if (now := time.monotonic()) >= self._quiet_until[reason]:
-            self._quiet_until[reason] = now + LOG_EVERY_S
+        if (now := time.monotonic()) >= self._quiet_until.get((reason, cause), 0.0):
+            self._quiet_until[reason, cause] = now + LOG_EVERY_S
             tell(NOTE, f"refused a client: {text}")
+
+    def add_handshake(self, address: object, cause: str) -> None:
+        host = address[0] if isinstance(address, tuple) else "an unknown address"
+        self.add("handshake", f"no TLS with {host}: {cause}", cause)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ssl
 from functools import lru_cache
+from itertools import islice
 from typing import Any
 
 from food.shared import x509
@@ -38,11 +39,31 @@ class Revocations:
         if not tls.session_reused:
             if len(self._chains) >= CHAINS_MAX:
                 del self._chains[next(iter(self._chains))]
-            self._chains[own] = tuple(map(x509.serial, [own, *_verified_chain(tls)[1:-1]]))
+            self._chains[own] = tuple(map(x509.serial, [own, *_authorities(tls)]))
         return self._chains.get(own, ())
 
     def withdrawn(self, chain: tuple[int, ...]) -> int | None:
         return next((serial for serial in chain if serial in self.serials), None)
+
+
+def _authorities(tls: ssl.SSLObject) -> list[bytes]:
+    """Without a root, whose number may be that of another certificate on its own list.
+
+    OpenSSL stops at the first authority that is in etcd_ca. One above it may be there, too, and be withdrawn.
+    """
+    chain = _verified_chain(tls)
+    for certificate in islice(chain, len(chain) - 1, None):  # it grows meanwhile
+        issuer, _ = x509.issuer_and_subject(certificate)
+        chain.extend([one for one in _by_subject(tls.context).get(issuer, ()) if one not in chain])
+    return [one for one in chain[1:] if len({*x509.issuer_and_subject(one)}) > 1]
+
+
+@lru_cache(1)
+def _by_subject(context: ssl.SSLContext) -> dict[bytes, list[bytes]]:
+    found: dict[bytes, list[bytes]] = {}
+    for certificate in context.get_ca_certs(binary_form=True):
+        found.setdefault(x509.issuer_and_subject(certificate)[1], []).append(certificate)
+    return found
 
 
 def _verified_chain(tls: Any) -> list[bytes]:

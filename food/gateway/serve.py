@@ -44,7 +44,7 @@ async def serve(args: argparse.Namespace) -> None:
         services = Services(daemons, identity)
         if args.progress_s:
             services.watches.feed.progress_s = args.progress_s
-        await services.logins.fetch_secret()
+        await services.logins.refresh()
         tasks.create_task(services.logins.run())
         tasks.create_task(identity.run())
         tasks.create_task(services.watches.run())

@@ -29,6 +29,7 @@ def context(cert: str, key: str, ca: str, tls12: bool = False) -> ssl.SSLContext
     found.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION  # a connection keeps the certificate that it began with
     found.num_tickets = 0
     found.verify_mode = ssl.CERT_REQUIRED
+    found.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Go, an authority is trusted without its root
     # The first one that the client supports is used. A proxy that offers both may carry gRPC, which needs h2.
     found.set_alpn_protocols(["h2", "http/1.1"])
     try:

@@ -14,17 +14,18 @@ from food.gateway.asker import Asker, asking_as
 from food.gateway.daemons import Daemons
 from food.gateway.errors import DENIALS, STOPPED, EtcdError
 from food.gateway.kv import Span
+from food.gateway.reach import Reach
 
 AT_ONCE = 64  # questions
 REFUSED = "rpc error: code = "  # how the reason of such a watch's end begins, as in etcd
 
 
 class Guard:
-    def __init__(self, daemons: Daemons):
+    def __init__(self, daemons: Daemons, reach: Reach):
         # The feed sets both. They deal in watch_stream.py's Watcher, which imports this file.
         self.watchers: Callable[[], Iterable[Any]] = tuple
         self.cancel: Callable[[Any, str], None] = lambda watcher, reason: None
-        self._daemons = daemons
+        self._daemons, self._reach = daemons, reach
         self._rounds = 0  # that have begun. None does in a cluster that never had a user
         self._judged_by: int | None = None  # the users' hash
         self._judging = asyncio.Lock()
@@ -61,7 +62,7 @@ class Guard:
     async def _ask(self, asker: Asker, keys: Span) -> str:
         try:
             with asking_as(asker):
-                await self._daemons.read("may", "read", *keys)
+                await self._reach.outlast(lambda: self._daemons.read("may", "read", *keys))
         except EtcdError as error:
             if error.args not in DENIALS:
                 raise EtcdError(*STOPPED) from None

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from food.client.errors import Compacted, Refused, Unavailable
@@ -18,9 +19,9 @@ from food.gateway.identity import Identity
 from food.gateway.kv import Span, shown
 from food.gateway.watch_guard import Guard
 
-# If no daemon has answered a question for so long, all streams end. Daemons answer after 1 s at the latest, and after
-# 1.2 s another one is asked. A node that is cut off answers for another isolation_ms (1.5 s) before it refuses to.
-# Clients are promised that both together take less than 5 s.
+# If no daemon has answered a question for so long, all streams end, unless a failover is the reason (reach.py). Daemons
+# answer after 1 s at the latest, and after 1.2 s another one is asked. A node that is cut off answers for another
+# isolation_ms (1.5 s) before it refuses to. Clients are promised that both together take about 5 s.
 FOLLOW_S = 3.3
 RETRY_S = 1.0  # the pause for a client that would be told "compacted" again at once
 SAME_HISTORY_MAX = 10**9 // 2  # revisions jump by more after `foodctl member survive`
@@ -32,7 +33,7 @@ Changes = tuple[int, Sequence[Any]]  # a revision, and [row, row before] of all 
 class History:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._daemons, self._identity = daemons, identity
-        self.guard = Guard(daemons)
+        self.guard = Guard(daemons, identity.reach)
 
     async def now(self, resumed: bool = False) -> int:
         """The revision after which a new watch begins. Raises EtcdError.
@@ -61,7 +62,8 @@ class History:
             raise
 
     async def _watch(self, *args: Any) -> Changes:
-        revision, changes, *users = await self._daemons.watch(*args, timeout_s=FOLLOW_S)
+        ask = partial(self._daemons.watch, *args, timeout_s=FOLLOW_S)
+        revision, changes, *users = await self._identity.reach.outlast(ask)
         if users:
             await self.guard.on_users(users[0])
         return revision, changes
@@ -109,7 +111,8 @@ class History:
         """Rows as they were at this revision, as in food/core/state_machine.py; None if they are no longer known."""
         for stale in (True, False) if revision else (False,):  # this node may know more than the primary, or less
             try:
-                return await self._daemons.read("rows", *keys, limit, False, revision, stale=stale)
+                ask = partial(self._daemons.read, "rows", *keys, limit, False, revision, stale=stale)
+                return await self._identity.reach.outlast(ask)
             except EtcdError as error:
                 if error.args not in (COMPACTED, FUTURE):
                     raise EtcdError(*STOPPED) from None

@@ -1,7 +1,8 @@
 """Etcd's Watch service: a client's requests.
 
-**A client whose watch is silent believes that nothing has changed.** So if no daemon answers, all streams end with an
-error, and clients go on at another gateway from the revision that they have reached.
+**A client whose watch is silent believes that nothing has changed.** In a failover that is so, and watches stay. If no
+daemon answers for another reason, all streams end with an error, and clients go on at another gateway from the revision
+that they have reached.
 
 watch_feed.py     takes the changes to the watches
 watch_history.py  asks the daemons

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
+import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from cluster.operations import CLONE, RESOURCE, Cluster
 from support.etcd_watchers import watchers
+from support.long import size
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
@@ -59,6 +62,45 @@ def test_etcdctl_watches_and_writes_while_the_primarys_node_dies(served: Cluster
         watch.kill()
         watch.wait()
     assert log.read_text().split() == ["PUT", "lamp", "on", "PUT", "lamp", "off"]
+
+
+@only_long
+def test_a_node_that_is_cut_off_sends_its_clients_elsewhere(settled: Cluster, figures) -> None:
+    """Only food's links are cut, so Pacemaker ends nothing. A busy machine needs longer leases than --release has."""
+    lab, ttl_s = settled.lab, size(0, 30, 10)
+    settled.operator("pcs", "resource", "update", RESOURCE, f"etcd_port={PORT}", "plaintext=insecure-no-keys")
+    with contextlib.ExitStack() as stack:
+        stack.callback(settled.operator, "pcs", "resource", "update", RESOURCE, "etcd_port=", "plaintext=")
+        stack.callback(settled.repair)
+        settled.settle()
+        for node in settled.hosts:
+            wait_healthy(settled, node)
+        primary, cut_off = settled.primary(), settled.backups()[0]
+
+        def start(nodes, *words):
+            endpoints = ",".join(f"{lab.address(node)}:{PORT}" for node in nodes)
+            log = settled.directory / "-".join(words)
+            with log.open("w") as file:
+                started = lab.popen_client(
+                    ["etcdctl", "--endpoints", endpoints, *words], env=ETCD, stdout=file, stderr=file
+                )
+            stack.callback(started.wait)
+            stack.callback(started.kill)
+            return log
+
+        leases, logs = [], []
+        for _ in range(20):
+            leases.append(etcdctl(settled, primary, "lease", "grant", str(ttl_s)).split()[1])
+            logs.append(start(settled.hosts, "lease", "keep-alive", leases[-1]))
+        watch = start([cut_off], "watch", "lamp")
+        settled.wait(lambda: etcdctl(settled, primary, "put", "lamp", "on") and watch.read_text(), "the watch")
+        lab.cut(cut_off, "food")
+        began = time.monotonic()
+        settled.wait(lambda: "no leader" in watch.read_text(), "the end of the watch")
+        figures("a watch at a node that is cut off ends after", round(time.monotonic() - began, 1), "s")
+        time.sleep(ttl_s + 5)
+        assert {*leases} <= {*etcdctl(settled, primary, "lease", "list").split()}
+        assert not any("expired" in log.read_text() for log in logs)
 
 
 @only_long

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import json
 import os
 import re
+import subprocess
 import time
 from base64 import b64encode
 from collections.abc import Iterator
@@ -23,6 +25,7 @@ from cluster.recipes import VIP, assert_sane
 from lab import Lab, layout
 from support.kubernetes_api import NO_ANSWER, Refused, collection, named, versions
 from support.kubernetes_programs import API_SERVER
+from support.waiting import PATIENCE_S
 
 pytestmark = [
     pytest.mark.cluster,
@@ -105,6 +108,24 @@ def no_watch_is_cancelled(plane: ControlPlane, watchers: dict[str, Watcher]) -> 
     before = counts()
     yield
     assert counts() == before
+
+
+@contextlib.contextmanager
+def waiter_gets_its_turn(plane: ControlPlane, node: str) -> Iterator[None]:
+    """A client waits in etcd's service Lock on this node meanwhile, and is told afterwards that it holds the lock."""
+    holder, waiter = (plane.etcdctl(node, "lease grant 3600")["ID"] for _ in range(2))
+    plane.etcdctl(node, f"put --lease={holder:x} q/{holder:x} first")
+    files = "/etc/food/kubernetes"
+    tls = "--cacert", f"{files}/ca.pem", "--cert", f"{files}/client.pem", "--key", f"{files}/client.key"
+    request = "https://127.0.0.1:2379/v3/lock/lock", "-d", json.dumps({"name": "cQ==", "lease": waiter})
+    argv = ["curl", "-sS", "-H", "Grpc-Metadata-Hasleader: true", *tls, *request]
+    call = plane.lab.popen(node, argv, stdout=subprocess.PIPE, text=True)
+    plane.wait(lambda: len(plane.stored(node, "q/")) == 2, "the waiter's key")
+    yield
+    assert call.poll() is None
+    plane.etcdctl(node, f"lease revoke {holder:x}")
+    assert json.loads(call.communicate(timeout=PATIENCE_S)[0]).get("key") == b64encode(b"q/%x" % waiter).decode()
+    plane.etcdctl(node, f"lease revoke {waiter:x}")
 
 
 def assert_schedules(plane: ControlPlane, name: str) -> float:
@@ -284,9 +305,10 @@ class Events:
     def power_loss(self, node: str) -> None:
         plane, survivor = self._plane, self._plane.other(node)
         led, mark = plane.leaders(survivor) == {node}, self._cluster.mark()[survivor]
-        plane.power_off(node)
-        plane.wait(lambda: self._fenced_at(node, mark), f"the fencing of {node}")
-        self.wait_served(survivor)
+        with waiter_gets_its_turn(plane, survivor):
+            plane.power_off(node)
+            plane.wait(lambda: self._fenced_at(node, mark), f"the fencing of {node}")
+            self.wait_served(survivor)
         fenced = self._fenced_at(node, mark)
         after_ms = round((self._writers[survivor].acknowledged(fenced)[0] - fenced) * 1000)
         self._figures(f"{self.title}: a write after the fencing's report", after_ms)

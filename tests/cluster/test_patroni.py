@@ -24,7 +24,7 @@ from lab import layout
 from support.marks import only_long, only_release
 from support.paths import ROOT
 
-from food.gateway.tokens import TOKEN_S
+from food.gateway.tokens import STEP_S, TOKEN_S
 
 pytestmark = pytest.mark.cluster
 
@@ -348,12 +348,12 @@ def postgres(two_nodes: Cluster, request: pytest.FixtureRequest) -> Iterator[Pos
 @only_release
 @pytest.mark.timeout(TOKEN_S + 900)
 @pytest.mark.parametrize("postgres", [Postgres], ids=["food"], indirect=True)
-def test_patroni_keeps_its_leader_through_a_failover_of_food_and_its_tokens_end(postgres: Postgres) -> None:
+def test_patroni_keeps_its_leader_through_a_failover_of_food_and_keeps_its_token(postgres: Postgres) -> None:
     cluster = postgres.cluster
     leader = postgres.wait_in_sync()
     log = postgres.log(leader)
     (login, *_) = re.findall(r"(\d{4}-\d\d-\d\d [\d:]+),\d+ INFO: Trying to authenticate", log.read_text())
-    expired = datetime.fromisoformat(login).timestamp() + TOKEN_S + 10  # a login takes less than Patroni's timeout
+    expired = datetime.fromisoformat(login).timestamp() + TOKEN_S + STEP_S + 10  # had it not been used
 
     def configure(number: int) -> None:
         config = json.loads(cluster.operator("foodctl", "get", "/service/main/config"))
@@ -375,11 +375,10 @@ def test_patroni_keeps_its_leader_through_a_failover_of_food_and_its_tokens_end(
     rounds = log.read_text().count("the leader with the lock")
     cluster.wait(lambda: log.read_text().count("the leader with the lock") > rounds, "a renewal of the lease")
     postgres.sql("CREATE TABLE t (n int)")  # Patroni writes the new position in the WAL to the store
-    cluster.wait(lambda: "Invalid auth token" in log.read_text(), "a write with the expired token")
     configure(2)
     wait_seen(2)
     assert postgres.wait_in_sync() == leader and postgres.page(leader, "patroni")["timeline"] == 1
-    assert not re.search(r"(?i)demot|failed to update leader lock", log.read_text())
+    assert not re.search(r"(?i)demot|failed to update leader lock|Invalid auth token", log.read_text())
 
     # Without its watch, Patroni shows no keys rather than old ones. It then finds the change that it was not told.
     cluster.operator("foodctl", "user", "revoke-role", "patroni", "patroni")

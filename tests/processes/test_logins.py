@@ -1,18 +1,25 @@
 """Users through real gateways, by etcd's JSON: logins, tokens, and watches that lose their permission."""
 
+import asyncio
 import http.client
 import json
 import os
+import subprocess
+import sys
 import time
 from base64 import b64encode
 from contextlib import closing, contextmanager
+from unittest import mock
 
 import pytest
 from support.daemons import Cluster, report
 from support.gateways import gateways
 from support.waiting import PATIENCE_S, eventually
 
+from food.gateway.daemons import Daemons
+from food.gateway.identity import Identity
 from food.gateway.logins import PENALTY_S
+from food.gateway.tokens import Tokens
 
 PORT = 21_720
 DENIED, NO_USER = "etcdserver: permission denied", "etcdserver: user name is empty"
@@ -73,10 +80,11 @@ def world():
 
 def test_without_a_login_only_the_pages_are_open(world):
     nobody = Login(world[1]["n3"])
-    calls = ["lease/leases", "lease/grant", "lease/timetolive", "cluster/member/list", "maintenance/status"]
+    calls = ["lease/leases", "lease/grant", "lease/timetolive", "cluster/member/list"]
     calls += ["maintenance/alarm", "maintenance/hash", "kv/txn", "kv/compaction", "auth/user/list", "auth/disable"]
     assert {nobody(path) for path in calls} == {NO_USER} == {nobody("kv/range", key=b"k", serializable=True)}
     assert [nobody.gateway.get(path)[0] for path in ("/health", "/version", "/metrics")] == [200] * 3
+    assert nobody.ok("maintenance/status")["leader"]
     nobody.token = "made.up"
     assert nobody("kv/range", key=b"k") == OLD_LOGIN
 
@@ -117,6 +125,37 @@ def test_a_withdrawn_permission_ends_a_watch_before_the_next_change(world):
         (ended,) = (json.loads(line)["result"] for line in watch)
         assert ended["canceled"] and ended["cancel_reason"].endswith(DENIED) and "events" not in ended
     root.ok("auth/user/grant", user="alice", role="app")
+
+
+def test_the_same_password_again_ends_no_login(world):
+    root, alice = Login(world[1]["n1"], "root"), Login(world[1]["n3"], "alice")
+    root.ok("auth/user/changepw", name="alice", password="secret")
+    argv = [sys.executable, "-m", "food.foodctl", f"--endpoints={world[0]['n1'].run_dir}/client.sock"]
+    subprocess.run([*argv, "user", "passwd", "alice", "--password-file=-"], input=b"secret", check=True)
+    alice.ok("kv/put", key=b"app/k")
+
+
+def test_a_tokens_end_that_one_gateway_has_put_off_reaches_the_others(world):
+    cluster, found = world
+
+    async def used_elsewhere():
+        daemons = Daemons([f"{cluster['n2'].run_dir}/client.sock", cluster["n1"].endpoint, cluster["n3"].endpoint])
+        identity, elsewhere = Identity(daemons), Tokens()
+        await identity.known()
+        elsewhere.use_secret(await daemons.secret(), identity.cluster)
+        with mock.patch("time.time", return_value=time.time() - 400):
+            idle, busy = (elsewhere.issue(name, 0) for name in ("root", "alice"))
+        with mock.patch("time.time", return_value=time.time() - 200):
+            assert elsewhere.asker(busy, None).name
+        while not await daemons.exchange_token_ends(elsewhere.ends.pack()):
+            pass
+        await daemons._channels.close()
+        return idle, busy
+
+    idle, busy = Login(found["n3"]), Login(found["n3"])
+    idle.token, busy.token = asyncio.run(used_elsewhere())
+    eventually("it is known there", lambda: busy("kv/range", key=b"app/k") != OLD_LOGIN)
+    assert busy.ok("kv/range", key=b"app/k") and idle("kv/range", key=b"app/k") == OLD_LOGIN
 
 
 def test_a_token_outlives_a_failover_but_not_its_password(world):

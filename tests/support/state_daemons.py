@@ -61,6 +61,8 @@ class StateDaemons:
             return self.leases.renewed(args[0], now_ms(), now_ms())
         if op == "lease":
             return self.leases.describe(args[0], now_ms(), now_ms())
+        if (op, args) == ("leases", ("by end",)):
+            return self.leases.by_end(now_ms())
         _, *sent = unpack(pack([op, *args]), 1 << 24)
         return self._value(self.state.query(op, sent))
 
@@ -71,6 +73,9 @@ class StateDaemons:
         own = {"state_hash": f"{self.state.hash:016x}"}
         found = {"cluster": CLUSTER, "epoch": [1, "s"], "node": "n1", "primary": node, "members": [node], "self": own}
         return parse(found)
+
+    async def statuses(self) -> list[NodeStatus]:
+        return []
 
     async def watch(self, *args: Any, timeout_s: float) -> tuple[int, Any]:
         answer: asyncio.Future[Result] = asyncio.get_running_loop().create_future()

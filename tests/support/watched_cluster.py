@@ -237,6 +237,9 @@ class NodeDaemons(Daemons):
         durable = self._member.durable
         return parse({"cluster": durable.log.members.cluster, "revision": durable.state.revision})
 
+    async def statuses(self):
+        return []
+
 
 class Gateway:
     """As its guardian does, it is started again when it has ended."""

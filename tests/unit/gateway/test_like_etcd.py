@@ -6,170 +6,22 @@ Behind the gateway are the core's state and watches, without processes. food/gat
 from __future__ import annotations
 
 import asyncio
-from base64 import b64decode, b64encode
 from collections import Counter
-from collections.abc import AsyncIterator
 from random import Random
 from typing import Any
 
 import pytest
-from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put, Range, Result, Row, Txn
+from support.etcd_model import TO_END, Delete, Etcd, EtcdError, Put, Range, Txn
+from support.etcd_requests import Gateway, plain, some_step
 from support.long import size
 from support.state_daemons import StateDaemons, served
 from support.virtual_time import until
 
-from food.gateway import errors, kv
+from food.gateway import kv
 from food.gateway.api import Api, Services
 from food.gateway.identity import Identity
-from food.gateway.messages import Message, from_json, to_json
 
 OPERATIONS = size(1_500, 15_000, 100_000)  # for each seed
-KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"c", b"c\xff", b"\xff"]  # with more, equal rows come in no certain order
-ENDS = [b"", b"", b"", b"", TO_END, TO_END, TO_END, b"b", b"c", b"aa", b"a\0", b"ab\0", b"d", b"\xff"]
-VALUES = [b"", b"0", b"1", b"10", b"\xff"]
-LEASES = [1, 2**63 - 1]
-PATHS = {Put: "kv/put", Delete: "kv/deleterange", Range: "kv/range", Txn: "kv/txn"}
-FIELDS = {Put: "request_put", Delete: "request_delete_range", Range: "request_range", Txn: "request_txn"}
-RESULTS = {"=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER"}
-TARGETS = {"create_revision": "CREATE", "mod_revision": "MOD"}  # the others are called as the row's fields are
-
-
-# --- The model's requests as etcd's JSON, and its answers ---
-
-
-def plain(value: Any) -> Any:
-    return b64encode(value).decode() if isinstance(value, bytes) else value if isinstance(value, bool) else str(value)
-
-
-def written(op: Op) -> Message:
-    if isinstance(op, Txn):
-        branches = {"success": op.success, "failure": op.failure}
-        ops = {name: [{FIELDS[type(inner)]: written(inner)} for inner in found] for name, found in branches.items()}
-        return {"compare": [*map(written_compare, op.compare)], **ops}
-    body = {name: plain(getattr(op, name)) for name in op._fields}
-    if isinstance(op, Range):
-        body["sort_order"] = body.pop("order").upper()
-        body["sort_target"] = TARGETS.get(op.target, body.pop("target").upper())
-    return body
-
-
-def written_compare(c: Compare) -> Message:
-    what = {"target": TARGETS.get(c.target, c.target.upper()), "result": RESULTS[c.result], c.target: plain(c.operand)}
-    return {"key": plain(c.key), "range_end": plain(c.range_end), **what}
-
-
-def read_row(kv: dict[str, str]) -> Row:
-    created, changed, version, lease = (int(kv.get(name, 0)) for name in Row._fields if name not in ("key", "value"))
-    return Row(b64decode(kv["key"]), created, changed, version, b64decode(kv.get("value", "")), lease)
-
-
-def read(answer: Message) -> Result:
-    rows = answer.get("kvs") or answer.get("prev_kvs") or ([answer["prev_kv"]] if "prev_kv" in answer else [])
-    return Result(
-        revision=int(answer["header"].get("revision", 0)),
-        rows=tuple(map(read_row, rows)),
-        total=int(answer.get("count") or answer.get("deleted") or 0),
-        more=answer.get("more", False),
-        succeeded=answer.get("succeeded", False),
-        results=tuple(read(inner) for response in answer.get("responses", ()) for inner in response.values()),
-    )
-
-
-class Gateway:
-    """With the model's methods."""
-
-    def __init__(self, api: Api):
-        self._api = api
-
-    async def call(self, path: str, **fields: Any) -> Message:
-        method = self._api.by_json_path[path]
-        assert method.unary
-        try:
-            return to_json(method.response, await method.unary(from_json(method.request, fields)))
-        except errors.EtcdError as error:
-            raise EtcdError(error.code, error.text) from None
-
-    async def do(self, op: Op) -> Result:
-        return read(await self.call(PATHS[type(op)], **written(op)))
-
-    async def compact(self, revision: int) -> None:
-        await self.call("kv/compaction", revision=revision)
-
-    async def grant(self, lease: int, ttl: int, now: float) -> int:
-        return int((await self.call("lease/grant", ID=lease, TTL=ttl))["TTL"])
-
-    async def revoke(self, lease: int) -> None:
-        await self.call("lease/revoke", ID=lease)
-
-    async def watch(self, told: list[Any], created: asyncio.Event, **fields: Any) -> None:
-        method = self._api.by_json_path["watch"]
-        assert method.streaming
-        async for response in method.streaming(only(from_json(method.request, {"create_request": fields}))):
-            created.set()
-            events = to_json(method.response, response).get("events", ())
-            told += [(read_row(e["kv"]), read_row(e["prev_kv"]) if "prev_kv" in e else None) for e in events]
-
-
-async def only(message: Message) -> AsyncIterator[Message]:
-    yield message
-
-
-# --- Chance ---
-
-
-def near(r: Random, model: Etcd) -> int:
-    """A revision of interest: near the newest one, or just where the history begins."""
-    if r.random() < 0.2:
-        return max(1, model.compacted + r.choice([-1, 0, 0, 1]))
-    return max(1, model.revision + 2 - int(r.expovariate(0.1)))
-
-
-def some_put(r: Random) -> Put:
-    ignore_value, ignore_lease, wrong = r.random() < 0.1, r.random() < 0.1, r.random() < 0.05
-    value = b"" if ignore_value and not wrong else r.choice(VALUES)
-    lease = r.choice([*LEASES, *LEASES, 9]) if r.random() < 0.4 and (wrong or not ignore_lease) else 0
-    key = r.choice(KEYS) if r.random() < 0.998 else b""
-    return Put(key, value, lease, r.random() < 0.3, ignore_value, ignore_lease)
-
-
-def some_range(r: Random, model: Etcd) -> Range:
-    order = r.choice(["none", "none", "ascend", "descend"])
-    target = r.choice(["key", "key", "version", "create_revision", "mod_revision", "value"])
-    bounds = [near(r, model) if r.random() < 0.1 else 0 for _ in range(4)]
-    keys, revision = (r.choice([b"\0", *KEYS]), r.choice(ENDS)), near(r, model) if r.random() < 0.4 else 0
-    return Range(*keys, r.choice([0, 0, 1, 2, 3]), revision, order, target, r.random() < 0.1, r.random() < 0.1, *bounds)
-
-
-def some_compare(r: Random, model: Etcd) -> Compare:
-    key, target = r.choice(KEYS), r.choice(["version", "create_revision", "mod_revision", "value", "lease"])
-    operand = getattr(model.row(key, model.revision) or Row(key), target)
-    if r.random() < 0.4:
-        operand = r.choice(VALUES) if target == "value" else r.choice([0, 1, 2, near(r, model)])
-    return Compare(
-        key, target, r.choice(["=", "=", "!=", "<", ">"]), operand, r.choice(ENDS) if r.random() < 0.3 else b""
-    )
-
-
-def some_op(r: Random, model: Etcd, depth: int = 0) -> Op:
-    kind = r.choices(["put", "delete", "range", "txn"], [5, 2, 3, 3 if depth < 3 else 0])[0]
-    if kind == "txn":
-        compares = [some_compare(r, model) for _ in range(r.choice([0, 1, 1, 2]))]
-        return Txn(compares, *([some_op(r, model, depth + 1) for _ in range(r.randrange(5))] for _ in range(2)))
-    if kind == "delete":
-        return Delete(r.choice(KEYS), r.choice(ENDS), r.random() < 0.5)
-    return some_put(r) if kind == "put" else some_range(r, model)
-
-
-def some_step(r: Random, model: Etcd) -> tuple[str, list[Any]]:
-    """A method's name, and its arguments."""
-    chance, lease = r.random(), r.choice(LEASES)
-    if chance < 0.05:
-        return "do", [Txn(success=[some_range(r, model) for _ in range(r.choice([1, 2, 3]))])]
-    if chance < 0.85:
-        return "do", [some_op(r, model)]
-    if chance < 0.86:
-        return "compact", [near(r, model)]
-    return ("grant", [lease, r.choice([600, 9_000_000_001]), 0.0]) if chance < 0.93 else ("revoke", [lease])
 
 
 async def compare(seed: int) -> Counter[str]:

@@ -1,13 +1,16 @@
 """Tokens: every gateway of the cluster takes one until its end, and none takes another."""
 
 import asyncio
+from random import Random
 from types import SimpleNamespace
 
 from food.gateway import tokens
 from food.gateway.asker import ASKER, NOBODY, Asker
+from food.gateway.identity import Identity
 from food.gateway.leases import Leases
-from food.gateway.tokens import INVALID, TOKEN_S, Tokens
-from food.shared import claims
+from food.gateway.tokens import INVALID, STEP_S, TOKEN_S, Tokens
+from food.shared import claims, token_ends
+from food.shared.token_ends import TokenEnds
 
 
 def gateway(secret=b"secret", cluster="c"):
@@ -21,8 +24,42 @@ def test_a_token_names_its_user_until_its_end(monkeypatch):
     token, other = gateway().issue("é" * 64, 7), gateway()
     assert other.asker(token, "certificate") == other.asker(f"Bearer {token}", None)
     assert other.asker(token, None) == (claims.of_user("é" * 64, 7), "é" * 64, b"")
-    monkeypatch.setattr(tokens, "time", SimpleNamespace(time=lambda: 1_000 + TOKEN_S))
+    monkeypatch.setattr(tokens, "time", SimpleNamespace(time=lambda: 1_000 + TOKEN_S + STEP_S))
     assert other.asker(token, "certificate") == INVALID._replace(expired=claims.of_user("é" * 64, 7))
+
+
+def test_use_at_any_gateway_extends_a_token_and_no_restart_revives_one(monkeypatch):
+    r, clock = Random(1), SimpleNamespace(time=lambda: now)
+    monkeypatch.setattr(tokens, "time", clock)
+    now, gateways, daemons = 1_000, [gateway() for _ in range(3)], [TokenEnds() for _ in range(3)]
+    used = {}  # when each token was last accepted
+    for _ in range(1_000):
+        now += r.choice([1, 5, 20])
+        if r.random() < 0.1 or not used:
+            used[r.choice(gateways).issue("alice", 7)] = now
+        token = r.choice([*used][-8:])
+        if r.choice(gateways).asker(token, None).name:
+            assert now < used[token] + TOKEN_S + STEP_S
+            used[token] = now
+        else:
+            assert now >= used[token] + TOKEN_S
+        for _ in range(2):
+            for one in gateways:
+                for daemon in daemons:
+                    daemon.merge(one.ends.pack(), now)
+                    one.ends.merge(daemon.pack(), now)
+        if r.random() < 0.1:  # a node restarts, and its gateway asks before it serves
+            at = r.randrange(3)
+            gateways[at], daemons[at] = gateway(), TokenEnds()
+            gateways[at].ends.merge(daemons[at - 1].pack(), now)
+
+
+def test_the_table_of_ends_is_bounded_and_takes_nothing_else(monkeypatch):
+    monkeypatch.setattr(token_ends, "TOKENS_MAX", 2)
+    table = TokenEnds({b"%012d" % end: end for end in (5, 30, 10, 20)})
+    for other in (None, b"cut off", [1], "x" * 20):
+        table.merge(other, 7)
+    assert sorted(table.values()) == [20, 30]
 
 
 def test_no_other_token_counts():
@@ -52,13 +89,13 @@ def test_an_expired_token_renews_a_lease_as_its_user_and_does_nothing_else(monke
         async def requests():
             yield {"ID": 1}
 
-        leases = Leases(SimpleNamespace(read=ask, write=ask), SimpleNamespace(header=lambda *_: {}))
+        leases = Leases(SimpleNamespace(read=ask, write=ask), Identity(None))
         ASKER.set(asker)
         assert [answer["ID"] async for answer in leases.keep_alive(requests())] == [1]
         await leases.revoke({"ID": 1})
 
     own = gateway()
-    monkeypatch.setattr(tokens, "TOKEN_S", -1)
+    monkeypatch.setattr(tokens, "TOKEN_S", -1 - STEP_S)
     for token in (own.issue("alice", 7), gateway(b"another").issue("alice", 7)):
         asyncio.run(calls(own.asker(token, None)))
     assert asked_as == [claims.of_user("alice", 7), *[INVALID.claim] * 3]
