@@ -166,7 +166,7 @@ def run(lanes: list[list[Stage]], depth: str, records: Path) -> list[Running]:
 def options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="tests/run")
     depths = parser.add_mutually_exclusive_group()
-    for option in ("--quick", "--long", "--release", "--kubernetes"):
+    for option in ("--quick", "--long", "--release", "--kubernetes", "--etcd-suite"):
         depths.add_argument(option, dest="depth", action="store_const", const=option.lstrip("-"))
     parser.add_argument("--fast", action="store_true")
     parser.add_argument("--resume", action="store_true")
@@ -193,6 +193,8 @@ def begin(depth: str, resume: bool) -> Path:
 
 def main() -> int:
     given, began_s = options(), time.monotonic()
+    if given.depth == "etcd-suite":  # Go's tests, which pytest cannot run
+        os.execv(PYTHON, [PYTHON, str(ROOT / "tests" / "etcd_suite" / "run"), *["--resume"] * given.resume])
     for number in (signal.SIGINT, signal.SIGTERM):  # a shell ignores the first for what it runs in the background
         signal.signal(number, signal.default_int_handler)
     records, lanes = begin(given.depth, given.resume), LANES[given.depth]

@@ -421,3 +421,8 @@ def test_quoted_messages_are_in_the_code(page: Path, minimum: int) -> None:
 )
 def test_wrong_quotes_are_found(quote: str) -> None:
     assert not is_in_the_code(quote)
+
+
+def test_each_of_etcds_tests_that_is_excused_names_a_listed_difference():
+    page, excused = (ROOT / "food/gateway/README.md").read_text(), (ROOT / "tests/etcd_suite/excused.txt").read_text()
+    assert [line for line in excused.splitlines()[1:] if line.split(None, 1)[1] not in page] == []
