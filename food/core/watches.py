@@ -29,7 +29,9 @@ from food.shared.unpack import is_whole
 
 WAIT_MS = 1_000  # then a watch is answered even if nothing has changed
 WATCHES_MAX = 20_000
-EVENTS_BYTES_MAX = 64 * 1024  # an answer ends with the revision that takes it beyond this
+EVENTS_BYTES_MAX = (
+    128 * 1024
+)  # an answer ends with the revision that takes it beyond this: 1,000 small ones, as in etcd
 ANSWER_BYTES_MAX = 11 * 1024 * 1024  # a single revision may be that large; clients take 12 MiB (food/client/retry.py)
 EVENT_BYTES = 50
 LOOK_BACK_MAX = 10_000  # changes that are looked at in one turn for watches that are new: about 20 ms

@@ -20,7 +20,7 @@ from food.gateway.asker import ASKER, GATEWAY
 from food.gateway.errors import EtcdError, translated
 
 TIMEOUT_S = 7.0  # etcd's
-EXCHANGE_S = 1.0
+EXCHANGE_S = STATUS_S = 1.0
 UNTIL_KNOWN = ContextVar("until_known", default=False)  # this task's writes: see Request
 
 
@@ -79,8 +79,10 @@ class Daemons:
 
     async def status(self) -> NodeStatus:
         """This node's status; all fields are empty if its daemon does not answer."""
-        found = await self._channels.status(TIMEOUT_S)
-        return parse(found.answers.get(self._own))
+        try:
+            return parse(await self._channels.run(Request("i", "", (), self._own), STATUS_S))
+        except FoodError:
+            return parse(None)
 
     async def statuses(self) -> list[NodeStatus]:
         """Of all daemons that answer."""

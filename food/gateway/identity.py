@@ -14,8 +14,8 @@ from food.gateway.errors import STOPPED, UNIMPLEMENTED, refuse
 from food.gateway.messages import Message
 from food.gateway.reach import Reach
 
-ASK_EVERY_S, RETRY_S = 1.0, 0.1
-FRESH_S = 0.2  # a status takes longer only if a node is down
+ASK_EVERY_S, ASK_AGAIN_S, RETRY_S = 1.0, 0.2, 0.1
+FRESH_S = 0.2  # a status takes longer only if the daemon is down, or very busy
 NO_SPACE = 1  # AlarmType
 ACTIVATE = 1  # AlarmAction
 NO_ALARM_BY_HAND = UNIMPLEMENTED, "food: only a lack of space raises an alarm; to stop writes, disable the clone"
@@ -91,11 +91,9 @@ class Identity:
             await asyncio.sleep(0 if self.cluster else RETRY_S)
 
     async def run(self) -> None:
-        clock = asyncio.get_running_loop().time
         while True:
-            began = clock()
-            await self.ask()  # which waits for nodes that are down
-            await asyncio.sleep(max(RETRY_S, began + ASK_EVERY_S - clock()))
+            await self.ask()
+            await asyncio.sleep(ASK_EVERY_S if is_ready(self.status) else ASK_AGAIN_S)
 
     async def _fresh(self) -> NodeStatus:
         """A client that has just been refused, or has just made room, expects to see that."""

@@ -658,11 +658,12 @@ def test_only_items_go_on_at_another_moment_if_theirs_is_forgotten(
         client.snapshot()
 
 
-def test_a_get_with_a_prefix_names_the_first_key_that_it_left_out(client: Client, cluster: StandIn) -> None:
+def test_a_get_with_a_prefix_names_the_first_key_that_it_left_out(client, cluster, monkeypatch):
     cluster.state.log_version = 9
-    for name in ("a/1", "a/2", "a/3"):
-        client.put(name, b"x" * 600_000)
-    for key, following in (("a/", b"a/3"), ("a/3", None)):
+    monkeypatch.setattr("food.client.transaction.GET_KEYS_MAX", 3)
+    for number in range(1, 5):
+        client.put(f"a/{number}", b"x" * 600_000)
+    for key, following in (("a/", b"a/4"), ("a/4", None)):
         answers = client.txn(then=[Get(key, prefix=True)]).answers
         assert answers and answers[0].next == following
 
