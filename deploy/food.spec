@@ -53,6 +53,8 @@ systemd-tmpfiles --create food.conf
 /usr/bin/foodctl
 /usr/lib/ocf/resource.d/food
 /usr/lib/systemd/system/food@.service
+/usr/lib/systemd/system/food-backup@.service
+/usr/lib/systemd/system/food-backup@.timer
 /usr/lib/systemd/system/pacemaker.service.d/food.conf
 /usr/lib/sysusers.d/food.conf
 /usr/lib/tmpfiles.d/food.conf

@@ -27,7 +27,7 @@ groups:
           remedy: Remove the cause that is named. Writes then go on by themselves.
 
       - alert: FoodTrouble
-        expr: max by (job, cluster) (food_trouble) == 1
+        expr: max by (job, cluster) (food_trouble{kind!="backup"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -126,6 +126,13 @@ groups:
         annotations:
           summary: An import of an etcd snapshot is unfinished, and no key is served until it ends.
           remedy: "`foodctl status` shows how far it is. If it was interrupted, run the same `foodctl restore` again, or `foodctl restore --give-up`."
+
+      - alert: FoodBackupMissing
+        expr: max by (job, cluster, node, why) (food_trouble{kind="backup"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }}: {{ $labels.why }}."
+          remedy: "`journalctl -u 'food-backup@*'` on that node shows each run. The next good backup ends the alert."
 
       - alert: FoodCertificateExpires
         expr: food_etcd_certificate_renewal_timestamp_seconds < time()

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from food.aio.keys import Keys
+from food.aio.keys import Keys, Pieces
 from food.aio.leases import Lease, Locking, Queue, Term, terms
 from food.client.conditions import Text
 from food.client.errors import BadRequest, FoodError, ProtocolError, Refused
@@ -115,6 +115,13 @@ class Client(Keys):
             return bool((await self._run(Request("r", "auth", ("status",))))[0])
         except BadRequest:  # an older food has none
             return False
+
+    async def export_with_users(self, stale: bool = False, whole: bool = False) -> tuple[Pieces, Users]:
+        """As `export_pieces`, with the users and roles of the same moment. Raises Refused if they have just changed."""
+        users, export = await self.users(stale), await self.export_pieces(stale, whole)
+        if await self.users(stale) != users:
+            raise Refused("users or roles were changed while the backup began: begin again")
+        return export, users
 
     async def users(self, stale: bool = False) -> Users:
         """All users and roles. Raises PermissionDenied without the role root."""

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from food.client.conditions import Text
 from food.client.errors import BadRequest, FoodError, ProtocolError, Refused
-from food.client.keys import Keys
+from food.client.keys import Keys, Pieces
 from food.client.leases import Lease, Locking, Queue, Term, terms
 from food.client.retry import Request
 from food.client.status import Promotion, Status, parse_history
@@ -116,6 +116,13 @@ class Client(Keys):
             return bool((self._run(Request("r", "auth", ("status",))))[0])
         except BadRequest:  # an older food has none
             return False
+
+    def export_with_users(self, stale: bool = False, whole: bool = False) -> tuple[Pieces, Users]:
+        """As `export_pieces`, with the users and roles of the same moment. Raises Refused if they have just changed."""
+        users, export = self.users(stale), self.export_pieces(stale, whole)
+        if self.users(stale) != users:
+            raise Refused("users or roles were changed while the backup began: begin again")
+        return export, users
 
     def users(self, stale: bool = False) -> Users:
         """All users and roles. Raises PermissionDenied without the role root."""

@@ -53,6 +53,8 @@ LATE_AFTER_S, LATE_AFTER_S_MIN, LATE_AFTER_USUAL_TIMES = 0.2, 0.05, 8
 # The primary still says that it is primary, but has not answered: the request may be lost, so send it again. The delay
 # doubles each time, because the primary may only be slow.
 RESEND_AFTER_S, RESEND_AFTER_S_MAX = 0.5, 8.0
+# A node is asked for room before each attempt of a larger write, since it cannot refuse what it has not received.
+LARGE_BYTES, LARGE_RESEND_AFTER_S = 64 * 1024, 2.0
 REFUSED_PAUSE_S = 0.02  # before the next attempt at an endpoint that refused one
 BUSY_PAUSE_S, BUSY_PAUSE_S_MAX = 0.01, 0.2
 WATCH_S = 1.0  # a watch is answered by then, even if nothing has changed
@@ -185,9 +187,9 @@ class Call:
     """
 
     __slots__ = (
-        "attempts", "body", "compacted", "denied", "endpoint", "first", "kind", "last_attempt", "late_at",
-        "maybe_executed", "open_attempts", "pause_until", "resend_after_s", "sent_at", "sent_to", "target_version",
-        "why",
+        "asked", "asks", "attempts", "body", "compacted", "denied", "endpoint", "first", "is_large", "kind",
+        "last_attempt", "late_at", "maybe_executed", "open_attempts", "pause_until", "resend_after_s", "room_at",
+        "sent_at", "sent_to", "target_version", "why",
     )  # fmt: skip
 
     def __init__(self, kind: str, body: Any, endpoint: str | None = None):
@@ -206,7 +208,11 @@ class Call:
         self.late_at = 0.0
         self.target_version = -1
         self.pause_until = 0.0
-        self.resend_after_s = RESEND_AFTER_S
+        self.is_large = kind == "w" and len(body) > LARGE_BYTES
+        self.asks = False  # the attempt that is due only asks for room
+        self.asked = 0  # the attempt that has, until it is answered
+        self.room_at: str | None = None  # for the next attempt
+        self.resend_after_s = LARGE_RESEND_AFTER_S if self.is_large else RESEND_AFTER_S
         self.why = ""  # the text of the last refusal
 
     @property
@@ -252,7 +258,10 @@ class Call:
         return next((one for one in endpoints[turn:] + endpoints[:turn] if one not in asked), None)
 
     def sent(self, attempt: int, endpoint: str, now: float, finder: PrimaryFinder) -> None:
-        self.open_attempts[attempt] = endpoint
+        if self.asks:
+            self.asked = attempt
+        else:
+            self.open_attempts[attempt], self.room_at, self.asked = endpoint, None, 0
         self.attempts += 1
         self.last_attempt = attempt
         self.sent_to, self.sent_at, self.target_version = endpoint, now, finder.version
@@ -271,6 +280,8 @@ class Call:
         """Takes a reply. Returns None if the request goes on, or if the reply belongs to an earlier call."""
         endpoint = self.open_attempts.get(attempt)
         if endpoint is None:
+            if self.asked and attempt == self.asked and self.sent_to:
+                self._on_room(self.sent_to, code, result, now, finder)
             return None
         if code == 0:
             if self.kind in ANYWHERE and not self.endpoint:
@@ -302,6 +313,16 @@ class Call:
         if attempt == self.last_attempt:  # the refusal of an older attempt says nothing about the one under way
             self.sent_to, self.pause_until = None, now + pause_s
         return None
+
+    def _on_room(self, endpoint: str, code: Any, result: Any, now: float, finder: PrimaryFinder) -> None:
+        self.asked, self.sent_to, self.pause_until = 0, None, now
+        if code not in ("busy", "not_primary"):
+            self.room_at = endpoint
+            return
+        fields = result if isinstance(result, dict) else {}
+        text = printable(fields.get("text", "no text"))
+        self.why = f"{endpoint}: {text}"
+        self.pause_until += self._pause_s(code, endpoint, fields.get("primary"), text, now, finder)
 
     def _on_compacted(self, error: Compacted, endpoint: str, now: float, finder: PrimaryFinder) -> Compacted | None:
         """Some nodes remember changes for longer, so all are asked before a watch is told that it comes too late."""
@@ -425,13 +446,18 @@ class Requester:
         return self.busy  # another thread may have closed the last one just now
 
     def due(self, now: float) -> str | None:
-        return self.call.due(now, self.finder) if self.call else None
+        call = self.call
+        target = call.due(now, self.finder) if call else None
+        if call and call.is_large:
+            call.asks = target != call.room_at
+        return target
 
     def frame(self) -> bytes:
         """The next attempt. Its id is never used again, so that a reply always shows which attempt it answers."""
         assert self.call
         self._attempts += 1
-        frame: bytes = pack([self._attempts, self.call.kind, self.call.body])
+        kind, body = ("i", len(self.call.body)) if self.call.asks else (self.call.kind, self.call.body)
+        frame: bytes = pack([self._attempts, kind, body])
         return frame
 
     def sent(self, endpoint: str, now: float) -> None:

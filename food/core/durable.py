@@ -474,6 +474,9 @@ class Durable:
             self._applied_work = self._read_bytes = 0
         return ready
 
+    def flush_soon(self) -> None:
+        self._flushed_ms -= FLUSH_MS
+
     def _flush(self, now_ms: int) -> None:
         """Now and then the state tables catch up with the log; then old entries can be removed."""
         behind, appended = self.state.applied - self._flushed_index, self.log.appended_bytes

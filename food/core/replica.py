@@ -255,7 +255,10 @@ class Replica:
         assert members is not None
         known = known | {self.durable.store: self.environment.log_version}
         nodes = [*(one.node for one in members.members if known.get(one.store, 1) < ON_DEMAND), *members.away]
-        return Result("refused", {"text": f"{why}: update or start {', '.join(nodes)}", "reason": "older_member"})
+        remedy = "".join(f"; if {node} is lost for good, run foodctl member remove {node}" for node in members.away)
+        return Result(
+            "refused", {"text": f"{why}: update or start {', '.join(nodes)}{remedy}", "reason": "older_member"}
+        )
 
     def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         if self.primary:

@@ -1,6 +1,7 @@
 """How a node shares out its memory. Every bound in bytes that depends on the node's size is worked out here.
 
-    an eighth        spare: exports, replies, messages, entries that wait, and what the allocator cannot use again
+    an eighth        spare: exports, replies, messages, entries that wait, what the allocator cannot use again, and the
+                     gateway's large calls (food/gateway/budget.py)
     PROCESS_BYTES    Python, its libraries, SQLite's cache, and what one turn needs
     kept log         entries for backups that fell behind
     history          changes for watches and for reads at older revisions
@@ -22,6 +23,7 @@ LOG_BYTES_MAX = 1024 * MIB
 SPARE_PART = 8
 VIEWS_PART = 16
 LEAN_BYTES = MIB  # of history and of kept log stay, however large the state is
+SHORT_PART = 4  # of history and of kept log stay while the process is really short of memory
 ANSWERS_BYTES_MAX, ANSWERS_PART = 16 * MIB, 32
 STATE_PERCENT = 110  # a state takes up to this much of what the quota counts
 QUOTA_BYTES_MIN = 4 * MIB  # of the default: a node that is too small for this formula still takes some keys
@@ -39,7 +41,7 @@ class Room(NamedTuple):
     log: int  # all entries, uncommitted ones included
     spare: int
     views: int  # old rows that exports and a snapshot keep
-    answers: int  # that clients have not read yet
+    answers: int  # that clients have not read yet; and as much again for large requests on their way
 
     @property
     def turn(self) -> int:
@@ -80,6 +82,14 @@ class Room(NamedTuple):
         history, kept_log = (
             max(min(part, LEAN_BYTES), part - part * excess // shared) for part in (self.history, self.kept_log)
         )
+        return self.keeping(history, kept_log)
+
+    def when_short(self) -> Room:
+        """Small changes that the history drops leave nothing behind that large ones could use."""
+        history, kept_log = (max(min(part, LEAN_BYTES), part // SHORT_PART) for part in (self.history, self.kept_log))
+        return self.keeping(history, kept_log)
+
+    def keeping(self, history: int, kept_log: int) -> Room:
         less = self.kept_log - kept_log
         return self._replace(history=history, kept_log=kept_log, reader_log=self.reader_log - less, log=self.log - less)
 

@@ -13,6 +13,7 @@ import socket as sockets
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Set
+from contextlib import suppress
 
 import zmq
 
@@ -40,7 +41,7 @@ UNKNOWN = "an unknown address"
 
 # Why a connection was refused. Clients without a key usually disconnect as soon as they see that one is required, and
 # ZeroMQ reports that like any early disconnect: so the first reason covers both.
-NO_KEY, WANTS_KEY, HUNG_UP, OTHER_KEY, NOT_ADMITTED, NO_ZMTP, SILENT = (
+NO_KEY, WANTS_KEY, HUNG_UP, OTHER_KEY, NOT_ADMITTED, NO_ZMTP, SILENT, TOO_MANY = (
     "no key, or hung up",
     "it has a key, and here is none",
     "hung up",
@@ -48,18 +49,23 @@ NO_KEY, WANTS_KEY, HUNG_UP, OTHER_KEY, NOT_ADMITTED, NO_ZMTP, SILENT = (
     "key not admitted",
     "no ZMTP",
     "silent",
+    "too many connections for this node's memory",
 )
+
+Admits = Callable[[str, int], bool]  # a new connection, by its address and by how many are open
 
 
 class Listener:
     """Follows the connections to one listening socket until their handshakes are over."""
 
-    def __init__(self, port: str, encrypted: bool):
+    def __init__(self, port: str, encrypted: bool, admits: Admits | None = None, number: int = 0):
+        self._admits, self._number = admits, number  # the port's
         self._port = port
         self._encrypted = encrypted
         self._opened: dict[int, tuple[str, int]] = {}  # descriptor: (address, value of `_finished` at that time)
         self._finished = 0  # handshakes that succeeded or were refused by the authenticator
         self._reason = ""
+        self._hung_up: set[int] = set()
 
     def on_event(self, event: int, value: int) -> tuple[str, str] | None:
         """Returns (reason, address and port) once a connection was refused.
@@ -67,7 +73,12 @@ class Listener:
         ZeroMQ reports a failure without the connection, and then the disconnect with it, one right after the other.
         """
         if event == ACCEPTED:
-            self._opened[value] = (_address(value), self._finished)
+            self._opened[value] = (address := _address(value), self._finished)
+            if self._admits and not self._admits(address, len(self._opened)):
+                del self._opened[value]
+                self._hung_up.add(value)
+                _hang_up(value, self._number)
+                return TOO_MANY, f"from {address} on the {self._port}"
         elif event in (SUCCEEDED, FAILED_AUTH):  # FAILED_AUTH is our own refusal, which is counted already
             self._finished += 1
         elif event == FAILED_PROTOCOL and value == MISMATCH:
@@ -79,6 +90,9 @@ class Listener:
         elif event == DISCONNECTED:
             address, finished = self._opened.pop(value, (UNKNOWN, -1))
             reason, self._reason = self._reason, ""
+            if value in self._hung_up:  # it was counted then
+                self._hung_up.remove(value)
+                return None
             if not reason and finished == self._finished:
                 reason = NO_ZMTP  # no handshake at all has finished since this connection was opened
             if reason:
@@ -110,10 +124,12 @@ class Authenticator:
         node, self._client_key = public_of(keys.node), public_of(keys.client)
         self._admitted = {PEERS: {node}, CLIENTS: {node, self._client_key}}
 
-    def watch(self, socket: zmq.Socket[bytes], port: str, encrypted: bool) -> zmq.Socket[bytes]:
+    def watch(
+        self, socket: zmq.Socket[bytes], port: str, encrypted: bool, admits: Admits | None = None, number: int = 0
+    ) -> zmq.Socket[bytes]:
         """Counts refusals at a listening socket, from before its bind. Returns the socket that must be polled."""
         events = Events(self._context, socket, ACCEPTED | SUCCEEDED | FAILED | DISCONNECTED)
-        self.listeners[events.socket] = events, Listener(port, encrypted)
+        self.listeners[events.socket] = events, Listener(port, encrypted, admits, number)
         return events.socket
 
     def unwatch_all(self) -> None:
@@ -171,6 +187,13 @@ class Authenticator:
         self._lately_by_reason[reason] += 1
         text = f"{where}: {reason}"
         self.refused[text if text in self.refused or len(self.refused) < KINDS_MAX else f"elsewhere: {reason}"] += 1
+
+
+def _hang_up(descriptor: int, port: int) -> None:
+    """ZeroMQ has no call for it, and may have closed the descriptor already. At worst another client connects again."""
+    with suppress(OSError), sockets.fromfd(descriptor, sockets.AF_INET6, sockets.SOCK_STREAM) as copy:
+        if copy.getsockname()[1:2] == (port,) and copy.getpeername():  # a listener has no peer
+            copy.shutdown(sockets.SHUT_RDWR)
 
 
 def _address(descriptor: int) -> str:

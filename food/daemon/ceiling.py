@@ -9,6 +9,7 @@ from food.core import growth
 from food.core.durable import Durable
 
 STEPS = 8  # of the margin
+LEAN_MS = 600_000  # for so long after a shortage, history and log stay small: they would cause the next one
 
 
 class Ceiling:
@@ -20,10 +21,11 @@ class Ceiling:
 
     def __init__(self) -> None:
         self.size: int | None = None
+        self.lean_until_ms = 0
         self._left = 0  # when the size was set
         self._state = 0  # the id of the state that had it: a reference would keep that in memory after a snapshot
 
-    def look(self, durable: Durable, left: int) -> None:
+    def look(self, durable: Durable, left: int, now_ms: int = 0) -> None:
         """`left`: by how many bytes the process can still grow."""
         margin, state = durable.room.spare // 2, durable.state
         step = margin // STEPS
@@ -34,3 +36,5 @@ class Ceiling:
             self._left, self._state = left, id(state)
         elif left < self._left - step:
             self.size, self._left = min(self.size, growth.size(state)), left
+        if self.size is not None:
+            self.lean_until_ms = now_ms + LEAN_MS

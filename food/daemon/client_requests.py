@@ -25,8 +25,9 @@ from food.daemon.answer_size import expected_bytes
 from food.daemon.denials import Denials
 from food.daemon.dropped_frames import DroppedFrames
 from food.daemon.identities import Identities
+from food.daemon.request_room import RequestRoom
 from food.daemon.status import report
-from food.daemon.store import Timed
+from food.daemon.store import Store, Timed
 from food.daemon.transport import Transport
 from food.daemon.unread import Reader
 from food.shared.claims import MAGIC
@@ -36,13 +37,14 @@ from food.shared.token_ends import TokenEnds
 
 WRONG_FORM = (
     "a request's kind and body are w and bytes, r or s and [op, args…], e and [from, to] or [cluster, from, to, after],"
-    " m and [op, list, node, store, force], [found, nodes] or [survive], i and nil or 1, or k and nil"
+    " m and [op, list, node, store, force], [found, nodes] or [survive], i and a number or nil, or k and nil"
 )
 SMALL_BYTES = 1_024  # an answer of this size is worth no refusal, and a request no reservation
 # A client that looks for the primary asks every 100 ms. A node that becomes primary tells it without that delay.
 SEEKING, SEEKING_MS, SEEKERS_MAX = 1, 150, 1_000
 REPEATABLE = frozenset("rse")  # the kinds that change nothing
 UNREAD = Result("busy", {"text": "too many answers wait at this node until their clients read them: try again"})
+NO_ROOM = Result("busy", {"text": "too many large writes are on their way to this node: try again"})
 
 
 class ClientRequest(NamedTuple):
@@ -59,14 +61,15 @@ class ClientRequest(NamedTuple):
 
 
 class ClientRequests:
-    def __init__(self, replica: Replica, transport: Transport, saves: Timed, dropped: DroppedFrames):
+    def __init__(self, replica: Replica, transport: Transport, store: Store, dropped: DroppedFrames):
         self._replica = replica
         self._transport = transport
         self._unread = transport.unread
         self._identities = Identities(transport.keys)
         self.denials = Denials()
         self._token_ends = TokenEnds()
-        self._saves = saves
+        self._store = store
+        self._room = RequestRoom(replica.durable.room.answers)
         self._dropped = dropped
         self._answered = {"w": Timed(), "r": Timed()}  # by kind, without what was refused
         self._received_s = self._answering_s = 0.0
@@ -131,6 +134,8 @@ class ClientRequests:
     def _write(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         if type(body) is not bytes:
             raise BadFrame(WRONG_FORM)
+        if self._room.promises:
+            self._room.on_command(request.reader, len(body))
         self._replica.propose(request, body, request.caller)
 
     def _read(self, request: ClientRequest, body: Any, now_ms: int) -> None:
@@ -142,8 +147,19 @@ class ClientRequests:
         if op == "tokens" and len(args) == 1 and request.caller == callers.GATEWAY:  # no part of the replicated state
             self._token_ends.merge(args[0], time.time())
             self.answer(request, Result(0, self._token_ends.pack()))
+        elif op == "defragment":
+            self.answer(request, self._defragment(request.caller, begins=args == ["begin"]))
         else:
             self._replica.read_stale(request, op, args, request.caller)
+
+    def _defragment(self, caller: bytes, begins: bool) -> Result:
+        """The answer says whether it is still under way."""
+        if refusal := self._replica.durable.refusal(caller, "may", ["administer"]):
+            return refusal
+        if begins:
+            self._store.begin_defragmenting()
+        why = self._store.not_defragmented
+        return Result("refused", {"text": why}) if why else Result(0, self._store.defragmenting > 0)
 
     def _watch(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         self._replica.watch(request, _nonempty_list(body), now_ms, request.caller)
@@ -163,9 +179,17 @@ class ClientRequests:
                 raise BadFrame(WRONG_FORM)
 
     def _report_status(self, request: ClientRequest, body: Any, now_ms: int) -> None:
+        if type(body) is int and body > SEEKING:
+            return self._give_room(request, body, now_ms)
         if body == SEEKING and self._replica.role != "primary":
             self._seekers.append((now_ms, request))
-        self.answer(request, self._status(now_ms))
+        return self.answer(request, self._status(now_ms))
+
+    def _give_room(self, request: ClientRequest, size: int, now_ms: int) -> None:
+        """For a command of this size. An older daemon answers with its status, which clients take for a yes."""
+        if not self._replica.primary:
+            return self._replica.read(request, "", [], now_ms)  # which names the primary
+        return self.answer(request, Result(0, None) if self._room.ask(request.reader, size, now_ms) else NO_ROOM)
 
     def tell_seekers(self, now_ms: int) -> None:
         """Call it every tick, and when the role has changed."""
@@ -178,7 +202,7 @@ class ClientRequests:
 
     def _status(self, now_ms: int) -> Result:
         found = report(self._replica, self._transport, now_ms)
-        timed = {"saves": self._saves, "writes": self._answered["w"], "reads": self._answered["r"]}
+        timed = {"saves": self._store.saves, "writes": self._answered["w"], "reads": self._answered["r"]}
         found |= {name: [each.number, each.seconds] for name, each in timed.items()}
         found["users_on"] = self._replica.durable.state.access.table.enabled
         if self._replica.durable.log.members is None:

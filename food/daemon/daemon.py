@@ -22,9 +22,8 @@ from food.core.messages import Ended, Message
 from food.core.quota import in_mib
 from food.core.ready import Save
 from food.core.replica import Replica
-from food.core.room import Room
+from food.core.room import LEAN_BYTES, Room
 from food.core.state_machine import Result, State
-from food.daemon import memory
 from food.daemon.agent_requests import AgentRequests
 from food.daemon.ceiling import Ceiling
 from food.daemon.client_requests import ClientRequest, ClientRequests
@@ -39,6 +38,7 @@ from food.daemon.store_errors import StoreBroken, StoreCorrupt
 from food.daemon.ticks import LIMIT_MS_MIN, Ticks
 from food.daemon.transport import Transport
 from food.daemon.wire import LENIENT, decode, encode
+from food.shared import memory
 from food.shared.codec import BadFrame
 from food.shared.keys import DaemonKeys
 from food.shared.logger import Logger
@@ -97,7 +97,7 @@ class Daemon:
         self._orders = GuardianOrders(self.replica, pipe, self._settings["id"], log, now_ms, external=external)
         self._orders.complaints = hello["complaints"]
         self._agent_requests = AgentRequests(self.replica, pipe, self._orders, log, external=external)
-        self._client_requests = ClientRequests(self.replica, self._transport, self._store.saves, self._dropped)
+        self._client_requests = ClientRequests(self.replica, self._transport, self._store, self._dropped)
         self._client_requests.failures = hello.get("failures", 0)
         for error in self._apply_settings():  # as after a reload: the others' addresses work
             self._logger.error(error)
@@ -121,8 +121,13 @@ class Daemon:
 
     def _share_memory(self) -> Room:
         durable = self.replica.durable
-        durable.room = self._store.room = self._room().beside(growth.size(durable.state))
-        return durable.room
+        room = self._room().beside(growth.size(durable.state))
+        if self._orders.lean:
+            room = room.when_short()
+        if self._store.defragmenting:
+            room = room.keeping(room.history, min(room.kept_log, LEAN_BYTES))
+        durable.room = self._store.room = room
+        return room
 
     def _quarantine(self, why: str, empty: bool = False) -> None:
         place = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
@@ -169,6 +174,8 @@ class Daemon:
                 self._orders.order_changes(now_ms, acting=agent_requests.busy)
                 agent_requests.answer_finished(now_ms)
             self._store.checkpoint_if_due()
+            if self._store.defragmenting:
+                self._defragment(ticking)
             self._feed_watchdog()
             self._check_space(now_ms)
             if ticking:
@@ -329,6 +336,7 @@ class Daemon:
         if now_ms - self._space_checked_ms < every_ms and more_bytes < SPACE_CHECK_BYTES:
             return
         self._space_checked_ms, self._space_checked_bytes = now_ms, written_bytes
+        self._check_memory(now_ms)
         self._share_memory()
         environment, space = self.replica.environment, self._store.measure_space()
         if self._store.history.complaint:
@@ -344,13 +352,21 @@ class Daemon:
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
         inodes = f"hardly any inodes are left for {self._data_dir}: delete files there, or food may not start again"
         self._orders.inodes = inodes if space.few_inodes else ""
-        self._check_memory()
         if more_bytes > CALM_BYTES_MAX or self._ceiling.size is not None:
             self._ticks.stir()
 
-    def _check_memory(self) -> None:
+    def _defragment(self, ticking: bool) -> None:
+        self._ticks.stir()
+        self._store.defragment_some()
+        if ticking and self._store.sweep_due:
+            self._share_memory()
+            self.replica.environment = self.replica.environment._replace(sweep_due=True)
+            self.replica.durable.flush_soon()
+
+    def _check_memory(self, now_ms: int) -> None:
         durable, left = self.replica.durable, self._limits.left(memory.use())
-        self._ceiling.look(durable, left)
+        self._ceiling.look(durable, left, now_ms)
+        self._orders.lean = now_ms < self._ceiling.lean_until_ms
         before, ceiling = durable.environment.ceiling, self._ceiling.size
         if ceiling is not None and before is None:
             text = f"{max(0, left) // MIB} of {durable.room.memory // MIB} MiB are left"

@@ -70,6 +70,8 @@ class Database:
 
     def _configure(self) -> None:
         self.execute("PRAGMA locking_mode=EXCLUSIVE")
+        if not self.execute("PRAGMA page_count").fetchone()[0]:  # only a new file can get the map for defragmenter.py
+            self.execute("PRAGMA auto_vacuum=INCREMENTAL")
         mode = self.execute("PRAGMA journal_mode=WAL").fetchone()[0]
         self.execute("PRAGMA synchronous=FULL")
         level = self.execute("PRAGMA synchronous").fetchone()[0]
@@ -96,6 +98,11 @@ class Database:
     def execute(self, statement: str, *values: Any) -> sqlite3.Cursor:
         assert self._connection is not None
         return self._connection.execute(statement, values)
+
+    def run_script(self, statements: str) -> None:
+        """Outside a transaction. Unlike `execute`, it runs each statement to its end."""
+        assert self._connection is not None and not self._connection.in_transaction
+        self._connection.executescript(statements)
 
     def execute_many(self, statement: str, rows: Iterable[tuple[Any, ...]]) -> None:
         assert self._connection is not None

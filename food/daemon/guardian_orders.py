@@ -19,11 +19,13 @@ from food.daemon.food_state import Part, line, troubles
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.status import condition, store_text
 from food.daemon.surveys import Survey, Surveys
+from food.shared.marks import BACKUP
 
 ATTRIBUTE_QUIET_MS = 1_500  # an attribute that changes during a transition makes Pacemaker compute a new one
 ATTRIBUTE_LATE_MS = 10_000  # then one that keeps changing is written all the same
 ROLE_MOVE_MS = 3_000  # within this time Pacemaker must have moved the role away from a node without a score
 FAIL_AGAIN_MS = 30_000
+LEAN = "short of memory, so it keeps little history and log: delete keys, or give it more memory"
 
 
 class GuardianOrders:
@@ -42,6 +44,7 @@ class GuardianOrders:
         self.keys = ""
         # The guardian's: wrong parameters, and what holds instead; the gateway's trouble.
         self.complaints: list[str] = []
+        self.lean = False  # memory is short, or was lately
         self.trouble = ""  # what the agent says is wrong with the resource
         self.links = ""  # why it does not listen on a link that was added
         self.inodes = ""  # that the data directory has hardly any left
@@ -144,8 +147,9 @@ class GuardianOrders:
             Part("resource", self.trouble),
             Part("links", self.links),
             Part("inodes", self.inodes),
+            Part("memory", LEAN if self.lean else ""),
             Part("pacemaker", replica.environment.unreported),
-            *(Part("guardian", text) for text in self.complaints),
+            *(Part("backup" if text.startswith(BACKUP) else "guardian", text) for text in self.complaints),
         ]
         if (text := line(parts)) == self._summary:
             return

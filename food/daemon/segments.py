@@ -27,6 +27,7 @@ STORED_MAX, STORED_LOW_SPACE_MAX = 2.0, 1.1
 SLACK_BYTES, SLACK_LOW_SPACE_BYTES = 1024 * 1024, 64 * 1024
 # One flush sweeps this much, plus twice the size of the log entries that it covers. More would delay writers.
 SWEEP_BYTES_MAX, SWEEP_LOW_SPACE_BYTES_MAX = 256 * 1024, 4 * 1024 * 1024
+DROP_BYTES_MAX = 64 * 1024 * 1024  # and during a defragmentation so much more, of which nothing is current
 
 StateRow = tuple[Any, ...]  # the arguments of `Row.of`, or (key, None, 0) for a deleted key
 
@@ -64,9 +65,9 @@ class Segments:
         for number, data, stored in self._db.rows(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC"):
             yield from _unpack(number, data, stored)
 
-    def flush(self, changes: Changes, log_bytes: int) -> None:
+    def flush(self, changes: Changes, log_bytes: int, thorough: bool = False) -> None:
         """Appends the changed keys. `log_bytes`: the size of the log entries that changed them."""
-        swept = self._sweep(changes, log_bytes)
+        swept = self._sweep(changes, log_bytes, thorough)
         self.append(chain(swept, stored_rows(changes.rows)))
 
     def append(self, rows: Iterable[StateRow]) -> None:
@@ -87,13 +88,12 @@ class Segments:
 
     # --- Sweeping ---
 
-    @property
-    def sweep_due(self) -> bool:
-        low = self._db.low_on_space
+    def needs_sweep(self, thorough: bool) -> bool:
+        low = thorough or self._db.low_on_space
         multiple, slack = (STORED_LOW_SPACE_MAX, SLACK_LOW_SPACE_BYTES) if low else (STORED_MAX, SLACK_BYTES)
         return self.stored_bytes > multiple * self._current_bytes + slack
 
-    def _sweep(self, changes: Changes, log_bytes: int) -> list[StateRow]:
+    def _sweep(self, changes: Changes, log_bytes: int, thorough: bool) -> list[StateRow]:
         """Deletes the oldest segments while too much is stored, and returns the rows that were current in them.
 
         A row is current if its revision is that of the key in the state. Then no other segment has it, and the key is
@@ -101,12 +101,14 @@ class Segments:
         """
         current = changes.live
         self._current_bytes = changes.live_bytes + ROW_BYTES * len(current)
-        sweep_max = SWEEP_LOW_SPACE_BYTES_MAX if self._db.low_on_space else SWEEP_BYTES_MAX
+        sweep_max = SWEEP_LOW_SPACE_BYTES_MAX if thorough or self._db.low_on_space else SWEEP_BYTES_MAX
         budget_bytes = sweep_max + 2 * log_bytes
         kept: list[StateRow] = []
-        while self.sweep_due and budget_bytes > 0:
+        dropped_bytes = DROP_BYTES_MAX if thorough else 0
+        while self.needs_sweep(thorough) and budget_bytes > 0:
             query = f"SELECT number, data, sum FROM {self._table} ORDER BY number LIMIT 1"
             number, data, stored = self._db.execute(query).fetchone()
+            before = len(kept)
             kept += [
                 row
                 for row in _unpack(number, data, stored)
@@ -114,7 +116,10 @@ class Segments:
             ]
             self._db.execute(f"DELETE FROM {self._table} WHERE number = ?", number)
             self.stored_bytes -= len(data)
-            budget_bytes -= len(data)
+            if len(kept) == before and dropped_bytes > 0:
+                dropped_bytes -= len(data)
+            else:
+                budget_bytes -= len(data)
             self._db.feed_watchdog()
         return kept
 

@@ -20,11 +20,12 @@ from food.core.replica import Replica
 from food.core.snapshot import Progress
 from food.core.standstill import WRITES_WAIT
 from food.core.state_machine import State
-from food.daemon import memory
 from food.daemon.failover import obstacles
 from food.daemon.food_state import Part, line
 from food.daemon.transport import Transport
+from food.shared import memory
 from food.shared.keys import DaemonKeys
+from food.shared.marks import RESTORE_LEASE
 
 ESTIMATE_AFTER_MS = 1_000  # of a snapshot; before that its speed says little
 
@@ -43,6 +44,8 @@ def condition(replica: Replica, now_ms: int) -> list[Part]:
         parts.append(Part("quota", "at its quota", ", "))
     if leads and replica.durable.state.importing:
         parts.append(Part("import", "import unfinished", ", "))
+    if leads and RESTORE_LEASE in replica.durable.state.leases:
+        parts.append(Part("restore", "restore unfinished: wait for foodctl restore, or run it again"))
     if replica.environment.no_space:
         parts.append(Part("space", "no space", ", "))
     return parts

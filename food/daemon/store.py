@@ -6,6 +6,7 @@ top of them. A save that fails must end the process, because the node may have p
 database.py     the SQLite file: opening, checks, checkpoints
 segments.py     the state's keys
 staging.py      snapshots that are being received
+defragmenter.py gives unused space back
 history_files.py the history, beside the database
 store_errors.py what an operator reads when the disk fails
 """
@@ -37,7 +38,7 @@ from food.core.room import LARGE, Room
 from food.core.rows import Numbers
 from food.core.snapshot import Snapshot
 from food.core.state_machine import IMPORT, Changes, State
-from food.daemon import first_format
+from food.daemon import defragmenter, first_format
 from food.daemon.database import FILES, Database, checksum, verify
 from food.daemon.history_files import HistoryFiles
 from food.daemon.segments import Segments
@@ -87,6 +88,7 @@ class Space(NamedTuple):
     reserve_bytes: int
     low: bool  # only what frees space may be written
     few_inodes: bool = False  # hardly any more files can be made
+    disk_bytes: int = 0  # that the file system has free
 
 
 @dataclass(slots=True)
@@ -120,6 +122,8 @@ class Store:
         self.lean = lean
         self.written_bytes = 0  # of log entries, by this process
         self.saves = Timed()
+        self.defragmenting = 0  # 0, or how many flushes must come before it may end, and one more
+        self.not_defragmented = ""  # why the last time failed
         self._flushed_bytes = 0  # how much of that the state's tables contain
         self._format = FORMAT
         self.recovered = self._open(node)
@@ -361,7 +365,8 @@ class Store:
         """The state's tables catch up with the log."""
         if changes.emptied:  # an import brings old revisions, by which a sweep would take a former row for current
             self._segments = self._staging.empty_segments()
-        self._segments.flush(changes, self.written_bytes - self._flushed_bytes)
+        self._segments.flush(changes, self.written_bytes - self._flushed_bytes, thorough=self.defragmenting > 0)
+        self.defragmenting -= self.defragmenting > 1
         closed = ((number,) for number, data in changes.records.items() if data is None)
         self._db.execute_many("DELETE FROM sessions WHERE id = ?", closed)
         changed = ((number, data) for number, data in changes.records.items() if data is not None)
@@ -407,7 +412,19 @@ class Store:
     @property
     def sweep_due(self) -> bool:
         """Whether the next flush should come soon, even without changes, to free space."""
-        return self._segments.sweep_due
+        return self.defragmenting > 1 or self._segments.needs_sweep(thorough=self.defragmenting > 0)
+
+    def begin_defragmenting(self) -> None:
+        """The first flush tells the segments what is current, and the second shortens the log."""
+        self.defragmenting, self.not_defragmented = 3, ""
+
+    def defragment_some(self) -> None:
+        """Raises StoreBroken."""
+        if not self.sweep_due:
+            try:
+                self.defragmenting = int(not defragmenter.free_some(self._db, self.measure_space().disk_bytes))
+            except defragmenter.Unfit as why:
+                self.defragmenting, self.not_defragmented = 0, str(why)
 
     def measure_space(self) -> Space:
         """What is left once the write-ahead log is checkpointed and the state's tables have caught up with the log.
@@ -430,7 +447,7 @@ class Store:
         left += self.history.make_room(HISTORY_RESERVES * reserve - left)
         low = left < (reserve * RESERVE_HYSTERESIS if self._db.low_on_space else reserve)
         self._db.low_on_space = low
-        return Space(left, reserve, low, found.f_files > 0 and found.f_favail < INODES_MIN)  # btrfs has 0 of 0
+        return Space(left, reserve, low, found.f_files > 0 and found.f_favail < INODES_MIN, free)  # btrfs has 0 of 0
 
     def close(self) -> None:
         self._db.close()
@@ -441,7 +458,7 @@ class _Sample(Store):
 
     def __init__(self) -> None:
         self.path, self._format, self.room, self.lean = Path("sample"), FORMAT, LARGE, False
-        self.written_bytes = self._flushed_bytes = 0
+        self.written_bytes = self._flushed_bytes = self.defragmenting = 0
         self._db = Database(self.path)
         self._segments, self._staging = Segments(self._db), Staging(self._db)
 

@@ -47,6 +47,7 @@ CLIENT_QUEUE_MAX = 50_000  # of answers. They are bounded in bytes: unread.py
 # ZeroMQ cannot bound requests and published entries in bytes. So a connection queues as many of them as would fit into
 # this part of the memory if each had the largest size, but within these numbers. The rest waits in the kernel.
 QUEUE_PART, QUEUE_MIN, QUEUE_MAX = 16, 8, 128
+CONNECTIONS_MIN, CONNECTION_BYTES = 1_500, 256 * 1024  # at the clients' port: one for so much of the memory
 PUBLISHED_BETWEEN_LOOKS = 4
 FETCHED_QUEUE_MAX = 4  # large messages to one node. It asks for one at a time, so more are only repetitions
 ROUTE_PARTS_MAX, ROUTE_PART_BYTES_MAX = 16, 255  # in front of a message. Each proxy adds one, a routing id
@@ -109,6 +110,7 @@ class Transport:
         atexit.register(self._context.destroy, 0)
         self.unread = Unread(room.answers)
         self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, room.memory // QUEUE_PART // FRAME_BYTES_MAX))
+        self._connections_max = max(CONNECTIONS_MIN, room.memory // CONNECTION_BYTES)
         self._published = 0
         self._fetched: dict[str, list[zmq.MessageTracker]] = {}  # by node: the large messages that have not left
         self._local_path = str(run_dir / "client.sock")
@@ -161,7 +163,8 @@ class Transport:
         ):
             if keys:
                 encrypt_listener(socket, keys, domain)
-            events = self.authenticator.watch(socket, port, encrypted=keys is not None)
+            admits = self._admits if socket is self.clients else None
+            events = self.authenticator.watch(socket, port, keys is not None, admits, self._port + 2)
             self._watch(int(events.FD), events)
         for address in self._links:
             self._bind_tcp(self._publisher, address, self._port)
@@ -170,6 +173,12 @@ class Transport:
             self._bind_tcp(self.clients, address, self._port + 2)
         for socket in (self.published, self.peers, self.clients):
             self._watch(int(socket.FD), socket)
+
+    def _admits(self, address: str, connections: int) -> bool:
+        """The nodes always get in: their gateways, and root's foodctl. Another client tries again by itself."""
+        if connections <= self._connections_max or address in self._own_addresses:
+            return True
+        return any(address in links for links in self._peer_links.values())
 
     def change_keys(self, keys: DaemonKeys | None) -> list[str]:
         """Closes and reopens every tcp socket. Answers on their way to clients are lost.

@@ -27,7 +27,7 @@ from food.etcd_snapshot.pages import (
 
 PAGE_BYTES = 4096  # bbolt reads it on a machine with larger pages, too
 FREE_LIST_PAGE, FIRST_PAGE = 2, 3
-CHILDREN = 100  # of a branch. One more still fits, since no key here has more than 18 bytes
+CHILDREN = 100  # of a branch. One more still fits into a page, but for long names of users and roles
 CHILDREN_MIN = 2  # etcd restores a branch with a single child, and crashes at a later compaction
 
 # A key, its value's size, and the value or a number for which `fetch` returns it. In a branch: a key, 0, and a page.

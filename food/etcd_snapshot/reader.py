@@ -11,13 +11,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from hashlib import sha256
 from struct import Struct
-from typing import IO, NamedTuple
+from typing import IO
 from zlib import crc32
 
 from food.etcd_snapshot import records
+from food.etcd_snapshot.auth import Permission, User, role_of, user_of
 from food.etcd_snapshot.bolt_reader import Bolt, Element, newest_meta
 from food.etcd_snapshot.pages import HASH_BYTES, HEAD, MAGIC, Damaged, Meta
-from food.etcd_snapshot.records import PLACE, Row, as_bytes, as_number, fields
+from food.etcd_snapshot.records import PLACE, Row, as_number, fields
 
 FILE_BYTES_MAX = 128 * 1024**3  # etcd advises 8 GiB at most
 INDEX_BYTES_MAX = 4 * 1024**3  # of memory for the keys: about 17 million short ones
@@ -28,7 +29,7 @@ READ_BYTES = 1024 * 1024
 PROGRESS_RECORDS = 4_096
 CHANGED = "it was changed while it was read"
 
-_BUCKETS = records.KEYS, records.LEASES, records.MARKS, records.AUTH, records.USERS, records.ROLES
+_BUCKETS = records.KEYS, records.LEASES, records.MARKS, records.AUTH, records.USERS, records.ROLES, records.FOOD
 _ENTRY = Struct("=QIIqqqq")  # the value's position, size and CRC; revision, created, version, lease
 
 Progress = Callable[[int, int], None]  # done, and all that there is to do
@@ -40,17 +41,6 @@ class BadSnapshot(ValueError):
 
 class NoHash(BadSnapshot):
     """The file looks whole, but most damage to it would go unnoticed."""
-
-
-class User(NamedTuple):
-    password: bytes  # as bcrypt hashes it; empty if there is none
-    roles: list[bytes]
-
-
-class Permission(NamedTuple):
-    kind: int  # 0: read, 1: write, 2: both
-    key: bytes
-    end: bytes  # empty: only that key; b"\0": up to the last key
 
 
 class _File:
@@ -85,6 +75,8 @@ class Snapshot:
     auth_enabled: bool
     users: dict[bytes, User]
     roles: dict[bytes, list[Permission]]
+    made_s: int | None  # since 1970, if food has written it, or a snapshot from which its etcd was restored
+    table: bytes  # food's users and roles at that time, packed; or empty
     _file: _File = field(repr=False)
     _index: dict[bytes, bytes] = field(repr=False)  # an _ENTRY for each key
 
@@ -154,12 +146,15 @@ def _read(file: _File, need_hash: bool, progress: Progress) -> Snapshot:
     enabled = [value for _, key, value, _ in bolt.take(records.AUTH) if key == records.AUTH_ENABLED]
     if enabled not in ([], [b"\0"], [b"\1"]):
         raise Damaged("it does not say whether users must log in")
-    users = {name: _user(found) for name, found in _named(bolt.take(records.USERS), "users", file.name)}
-    roles = {name: _role(found) for name, found in _named(bolt.take(records.ROLES), "roles", file.name)}
+    users = {name: user_of(found) for name, found in _named(bolt.take(records.USERS), "users", file.name)}
+    roles = {name: role_of(found) for name, found in _named(bolt.take(records.ROLES), "roles", file.name)}
+    own = {key: value for _, key, value, _ in bolt.take(records.FOOD) if key in (records.MADE, records.TABLE)}
+    made_s = int.from_bytes(own[records.MADE][:8]) if records.MADE in own else None
     if file.stamp_now() != file.stamp:
         raise Damaged(CHANGED)
     # A compaction removes a deletion even if it is the last change. Then only the marks have the revision.
-    return Snapshot(max(1, revision, *marks), digest, has_hash, leases, enabled == [b"\1"], users, roles, file, index)
+    revision, auth = max(1, revision, *marks), (enabled == [b"\1"], users, roles)
+    return Snapshot(revision, digest, has_hash, leases, *auth, made_s, own.get(records.TABLE, b""), file, index)
 
 
 def _has_hash(size: int, meta: Meta) -> bool:
@@ -239,16 +234,3 @@ def _named(found: Iterator[Element], what: str, name: str) -> Iterator[tuple[byt
         if size > AUTH_BYTES_MAX:
             raise BadSnapshot(f"{name} has more than {AUTH_BYTES_MAX // 2**20} MiB of {what}: delete some in etcd")
         yield key, fields(record, AUTH_BYTES_MAX // 16)
-
-
-def _user(found: list[records.Field]) -> User:
-    return User(as_bytes(dict(found).get(2, b"")), [as_bytes(role) for number, role in found if number == 3])
-
-
-def _role(found: list[records.Field]) -> list[Permission]:
-    permissions = []
-    for one in (dict(fields(as_bytes(record))) for number, record in found if number == 2):
-        if (kind := as_number(one.get(1, 0))) not in (0, 1, 2):
-            raise Damaged("a permission is neither to read nor to write")
-        permissions.append(Permission(kind, as_bytes(one.get(2, b"")), as_bytes(one.get(3, b""))))
-    return permissions

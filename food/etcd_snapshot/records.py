@@ -8,7 +8,8 @@ from food.etcd_snapshot.pages import Damaged
 
 KEYS, LEASES, MARKS, AUTH, USERS, ROLES = b"key", b"lease", b"meta", b"auth", b"authUsers", b"authRoles"
 COMPACTED = b"finishedCompactRev", b"scheduledCompactRev"  # in MARKS
-AUTH_ENABLED = b"authEnabled"  # in AUTH
+AUTH_ENABLED, AUTH_REVISION = b"authEnabled", b"authRevision"  # in AUTH
+FOOD, MADE, TABLE = b"food", b"made", b"users"  # a bucket that etcd keeps and ignores, and its records
 PLACE = Struct(">qcq")  # a record's key in KEYS: the revision, "_", and a number within the revision
 DELETION = b"t"  # after a place
 LEASE_NUMBER = Struct(">q")  # a record's key in LEASES
@@ -93,6 +94,15 @@ def pack_row(key: bytes, value: bytes, revision: int, created: int, version: int
         value,
         b"\x30" + _varint(lease) if lease else b"",
     )
+
+
+def pack_fields(*given: Field) -> bytes:
+    return b"".join([
+        bytes([number << 3]) + _varint(value)
+        if isinstance(value, int)
+        else bytes([number << 3 | _BYTES]) + _varint(len(value)) + value
+        for number, value in given
+    ])  # fmt: skip
 
 
 def pack_lease(number: int, ttl_s: int) -> bytes:

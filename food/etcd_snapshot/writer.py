@@ -1,4 +1,4 @@
-"""Writes a snapshot that etcd 3.4 to 3.6 restores: the keys and leases of one revision, without history and users.
+"""Writes a snapshot that etcd 3.4 to 3.6 restores: the keys, leases and users of one revision, without history.
 
 etcd will be one revision further, which changes nothing, and will have compacted all before. So a watcher that has seen
 everything goes on, and every other one is told "compacted". At the revision itself, one could miss its deletions.
@@ -6,12 +6,15 @@ everything goes on, and every other one is told "compacted". At the revision its
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from hashlib import sha256
 from typing import Any
 
-from food.etcd_snapshot import records
+import msgpack
+
+from food.etcd_snapshot import auth, records
 from food.etcd_snapshot.bolt_writer import PAGE_BYTES, Buckets, Item, count_pages, make_pages
 from food.etcd_snapshot.pages import HASH_BYTES
 from food.etcd_snapshot.records import LEASE_NUMBER, PLACE
@@ -25,8 +28,12 @@ EMPTY_BUCKETS = b"alarm", records.AUTH, records.ROLES, records.USERS, b"cluster"
 class Writer:
     """First `add` all rows, then take the `chunks`, then `close`. Raises NoRoom (spool.py)."""
 
-    def __init__(self, revision: int, leases: Mapping[int, int]):
-        """`leases`: seconds to live, by number."""
+    def __init__(self, revision: int, leases: Mapping[int, int], users: Sequence[Any] = ()):
+        """`leases`: seconds to live, by number. `users`: food's table in its form on the wire, if there are any."""
+        self._small = {records.FOOD: {records.MADE: int(time.time()).to_bytes(8)}}  # buckets
+        if users:
+            self._small[records.FOOD][records.TABLE] = msgpack.packb(users)
+            self._small |= dict(auth.buckets(auth.for_etcd(users)))
         self.revision = revision + 1  # the file's
         self.keys = 0
         self.leases = leases
@@ -65,12 +72,12 @@ class Writer:
 
     def _buckets(self) -> Buckets:
         mark = PLACE.pack(self.revision, b"_", 0)
-        leases = [(LEASE_NUMBER.pack(number), records.pack_lease(number, s)) for number, s in self.leases.items()]
+        leases = {LEASE_NUMBER.pack(number): records.pack_lease(number, s) for number, s in self.leases.items()}
+        small = self._small | {records.LEASES: leases, records.MARKS: dict.fromkeys(records.COMPACTED, mark)}
         return {
             **dict.fromkeys(EMPTY_BUCKETS, ()),
+            **{name: [(key, len(one), one) for key, one in sorted(found.items())] for name, found in small.items()},
             records.KEYS: self._changes(mark),
-            records.LEASES: [(key, len(record), record) for key, record in sorted(leases)],
-            records.MARKS: [(name, len(mark), mark) for name in records.COMPACTED],
         }
 
     def _changes(self, mark: bytes) -> Iterator[Item]:
@@ -82,10 +89,17 @@ class Writer:
         yield mark + records.DELETION, 0, b""
 
 
-def filled(revision: int, keys: int, leases: Iterable[Sequence[int]], pieces: Iterable[Iterable[Any]]) -> Writer:
+def filled(
+    revision: int,
+    keys: int,
+    leases: Iterable[Sequence[int]],
+    pieces: Iterable[Iterable[Any]],
+    users: Sequence[Any] = (),
+) -> Writer:
     """With all of one of food's exports, which has so many keys, and leases as [number, ms]. The caller closes it."""
     with ExitStack() as stack:
-        writer = stack.enter_context(closing(Writer(revision, {number: -(-ms // 1000) for number, ms in leases})))
+        seconds = {number: -(-ms // 1000) for number, ms in leases}
+        writer = stack.enter_context(closing(Writer(revision, seconds, users)))
         for rows in pieces:
             writer.add(rows)
         assert writer.keys == keys, f"the export had {writer.keys} keys, but had announced {keys}"

@@ -35,19 +35,23 @@ def _require_hash() -> None:
 # --- Backup ---
 
 
-def save(client: Client, path: str, tell: Tell, stale: bool = False) -> About:
+def save(client: Client, path: str, tell: Tell, stale: bool = False, with_users: bool = True) -> About:
     """`stale`: without a primary, what the only node that answers has."""
     with new_file(path) as file:
-        for _ in range(0 if stale else TRIES_MAX - 1):
-            try:
-                return _save(client, file, tell, stale)
-            except Refused as error:
-                if error.reason == "importing":  # that takes longer
-                    raise
-                tell(str(error))
-                file.seek(0)
-                file.truncate()
-        return _save(client, file, tell, stale)
+        return save_to(client, file, tell, stale, with_users)
+
+
+def save_to(client: Client, file: IO[bytes], tell: Tell, stale: bool = False, with_users: bool = True) -> About:
+    for _ in range(0 if stale else TRIES_MAX - 1):
+        try:
+            return _save(client, file, tell, stale, with_users)
+        except Refused as error:
+            if error.reason == "importing":  # that takes longer
+                raise
+            tell(str(error))
+            file.seek(0)
+            file.truncate()
+    return _save(client, file, tell, stale, with_users)
 
 
 @contextmanager
@@ -69,7 +73,7 @@ def new_file(path: str) -> Iterator[IO[bytes]]:
         finally:  # also if somebody interrupts it
             with suppress(FileNotFoundError):
                 os.unlink(part)
-    _sync_directory(path)
+    sync_directory(path)
 
 
 def _rename(part: str, path: str) -> None:
@@ -84,7 +88,7 @@ def _rename(part: str, path: str) -> None:
         os.rename(part, path)
 
 
-def _sync_directory(path: str) -> None:
+def sync_directory(path: str) -> None:
     directory = os.open(os.path.dirname(os.path.abspath(path)), os.O_RDONLY)
     try:
         os.fsync(directory)  # else the name may be lost with the power
@@ -101,11 +105,12 @@ def require_one_node(client: Client) -> None:
 
 
 @contextmanager
-def exported(client: Client, stale: bool = False, whole: bool = False) -> Iterator[Pieces]:
+def exported(client: Client, stale: bool = False, whole: bool = False) -> Iterator[tuple[Pieces, Users]]:
     """An export that stays open while the output stalls: ssh may ask for a password, or an upload be tried again."""
     if stale:
         require_one_node(client)
-    export, ended, keeps = client.export_pieces(stale, whole), threading.Event(), 0
+    export, users = client.export_with_users(stale, whole)
+    ended, keeps = threading.Event(), 0
 
     def pieces() -> Iterator[list[list[Any]]]:
         nonlocal keeps
@@ -124,15 +129,15 @@ def exported(client: Client, stale: bool = False, whole: bool = False) -> Iterat
     keeper = threading.Thread(target=keep_open, daemon=True)
     keeper.start()
     try:
-        yield export._replace(pieces=pieces())
+        yield export._replace(pieces=pieces()), users
     finally:
         ended.set()
         keeper.join()
 
 
-def _save(client: Client, file: IO[bytes], tell: Tell, stale: bool) -> About:
-    with exported(client, stale) as export:
-        return write(export, file, tell, client.users(stale))
+def _save(client: Client, file: IO[bytes], tell: Tell, stale: bool, with_users: bool) -> About:
+    with exported(client, stale) as (export, users):
+        return write(export, file, tell, users if with_users else NO_USERS)
 
 
 def write(export: Pieces, file: IO[bytes], tell: Tell, users: Users = NO_USERS) -> About:
@@ -148,11 +153,11 @@ def write(export: Pieces, file: IO[bytes], tell: Tell, users: Users = NO_USERS) 
     return about
 
 
-def stream(client: Client, tell: Tell, stale: bool = False) -> About:
+def stream(client: Client, tell: Tell, stale: bool = False, with_users: bool = True) -> About:
     """Writes to standard output. That cannot be taken back, so a failure leaves a backup without its checksum."""
     _require_hash()
     try:
-        return _save(client, sys.stdout.buffer, tell, stale)
+        return _save(client, sys.stdout.buffer, tell, stale, with_users)
     except BrokenPipeError:  # which other commands take for the normal end of `| head`
         raise FoodError("the backup is incomplete: the program that reads standard output has closed it") from None
 
@@ -195,8 +200,8 @@ def check(file: IO[bytes], name: str, copy: IO[bytes] | None = None, look: Calla
 
 
 @contextmanager
-def checked(file: IO[bytes], name: str) -> Iterator[Reader]:
-    """Checks the whole backup, and then reads it again: nothing of a damaged one may be restored.
+def checked(file: IO[bytes], name: str, look: Callable[..., None] | None = None) -> Iterator[Callable[[], Reader]]:
+    """Checks the whole backup. Yields what reads it again: nothing of a damaged one may be restored.
 
     It is opened once, so that what is restored is what was checked. A pipe is copied to a temporary file meanwhile.
     """
@@ -206,7 +211,7 @@ def checked(file: IO[bytes], name: str) -> Iterator[Reader]:
         copy = None if file.seekable() else stack.enter_context(TemporaryFile())
         start = 0 if copy else file.tell()
         try:
-            check(file, name, copy)
+            check(file, name, copy, look)
             (copy or file).seek(start)
         except OSError as error:
             if copy is None:
@@ -214,4 +219,9 @@ def checked(file: IO[bytes], name: str) -> Iterator[Reader]:
             with suppress(OSError):  # it fails again, which would hide this error
                 copy.close()
             raise OSError(f"{name} cannot be copied to a temporary file: {error.strerror}; set TMPDIR") from None
-        yield Reader(copy or file, name)
+
+        def again() -> Reader:
+            (copy or file).seek(start)
+            return Reader(copy or file, name)
+
+        yield again

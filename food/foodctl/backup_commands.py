@@ -3,19 +3,31 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Iterator
 from contextlib import closing
+from typing import IO
 
 from food.client.keys import TIMEOUT_S
-from food.foodctl import restore, restore_users
+from food.client.users import NO_USERS
+from food.foodctl import restore, restore_steps
 from food.foodctl.backup import check, checked, opened, save, stream
 from food.foodctl.backup_file import About, Pair, Reader
 from food.foodctl.client_pool import ClientPool
 from food.foodctl.endpoints import whom_to_ask
 from food.foodctl.interface import STANDARD_STREAM, client_of, say, typed
 from food.foodctl.messages import tell
+from food.foodctl.restore_plan import KEPT
 
 
 def do_backup(options: argparse.Namespace) -> int:
+    if options.keep:
+        from food.foodctl.backup_series import do_series  # other commands need not load it
+
+        if options.format == "etcd" or options.stale or options.no_users:
+            raise ValueError("--keep makes whole backups in food's format: leave out --format, --stale and --no-users")
+        return do_series(options)
+    if options.overdue_h:
+        raise ValueError("--overdue-h is for a series of backups: add --keep N")
     if options.format == "etcd":
         from food.foodctl.etcd_backup import do_etcd_backup  # other commands need not load its modules
 
@@ -23,10 +35,10 @@ def do_backup(options: argparse.Namespace) -> int:
     if options.file == STANDARD_STREAM:
         options.output = "text"  # so that an error goes to standard error, and not into the backup
         with client_of(options) as client:
-            tell(_summary(stream(client, tell, options.stale)))
+            tell(_summary(stream(client, tell, options.stale, not options.no_users)))
         return 0
     with client_of(options) as client:
-        about = save(client, options.file, tell, options.stale)
+        about = save(client, options.file, tell, options.stale, not options.no_users)
     say(options, _summary(about), about._asdict())
     return 0
 
@@ -44,18 +56,12 @@ def do_check_backup(options: argparse.Namespace) -> int:
         file, is_etcd = file_kind.sniffed(file)
         if is_etcd:
             return etcd_import.check(options, file, name)
-        _refuse_no_users(options, name)
         about = check(file, name, look=count_left_out if without else None)
     if without:
         say(options, f"{_summary(about)}; {left_out:,} would be left out", about._asdict() | {"left_out": left_out})
     else:
         say(options, _summary(about), about._asdict())
     return 0
-
-
-def _refuse_no_users(options: argparse.Namespace, name: str) -> None:
-    if options.no_users:
-        raise ValueError(f"--no-users is for a snapshot of etcd, and {name} is none")
 
 
 def _summary(about: About) -> str:
@@ -75,25 +81,35 @@ def do_restore(options: argparse.Namespace) -> int:
         file, is_etcd = file_kind.sniffed(file)
         if is_etcd:
             return etcd_import.restore(options, file, name)
-        _refuse_no_users(options, name)
-        with checked(file, name) as reader:
-            return _restore(options, reader)
+        return _restore(options, file, name)
 
 
-def _restore(options: argparse.Namespace, reader: Reader) -> int:
-    with client_of(options) as client:
-        marked = restore.prepare(client, reader.about, options.missing)
-        has_users = not reader.users.empty and restore_users.begin(client, reader.users)
-        done = _write_keys(options, reader)
-        if has_users:
-            restore_users.finish(client, reader.users)
-        elif not reader.users.empty:
-            tell(restore_users.KEPT)
-        if marked:
-            restore.remove_mark(client, reader.about)
+def _restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
+    without, size = tuple(map(typed, options.without)), 0
+
+    def wanted(piece: list[Pair]) -> list[Pair]:
+        return [pair for pair in piece if not pair[0].startswith(without)] if without else piece
+
+    def measure(piece: list[Pair]) -> None:
+        nonlocal size
+        size += restore_steps.size_of(wanted(piece))
+
+    with checked(file, name, measure) as read, client_of(options) as client:
+
+        def pieces() -> Iterator[list[Pair]]:
+            return map(wanted, read().pieces())
+
+        reader = read()
+        users = NO_USERS if options.no_users else reader.users
+        how = {"missing": options.missing, "above": options.above}
+        begun = restore_steps.begin(client, reader.about, users, size, pieces, **how)
+        done = _write_keys(options, read())
+        restore_steps.finish(client, begun, users)
+    if not users.empty and not begun.with_users:
+        tell(KEPT)
     text = f"{done.written:,} keys written" + (f", {done.present:,} already existed" if done.present else "")
     fields = {"written": done.written, "present": done.present}
-    if has_users:
+    if begun.with_users:
         text, fields = f"{text}, and the users and roles", fields | {"users": True}
     if options.without:
         text, fields = f"{text}, {done.left_out:,} left out", fields | {"left_out": done.left_out}

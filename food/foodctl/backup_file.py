@@ -17,7 +17,7 @@ import codecs
 import json
 import re
 from collections.abc import Iterator, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
 from hashlib import blake2b
 from itertools import chain, islice
 from json.encoder import encode_basestring, encode_basestring_ascii
@@ -55,8 +55,9 @@ class About(NamedTuple):
     made: str
 
     @property
-    def age_s(self) -> int:
-        return max(0, round((datetime.now(UTC) - datetime.fromisoformat(self.made)).total_seconds()))
+    def made_s(self) -> float:
+        """Since 1970."""
+        return datetime.fromisoformat(self.made).timestamp()
 
 
 def named(name: str, data: bytes) -> dict[str, str]:

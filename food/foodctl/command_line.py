@@ -31,6 +31,8 @@ from food.shared.text_file import size_text
 from food.shared.unpack import NUMBER_MAX
 
 WAIT_S_MAX = 1_000_000  # of a timeout
+HOURS_MAX = 24 * 366
+ABOVE_MAX = 2**61  # half of what the revision can be raised to
 TTL_S_MAX = 10**10  # of a lease, as the servers have it
 
 # For --help and the man page. A command that is not here is its own example.
@@ -168,7 +170,20 @@ def parser() -> argparse.ArgumentParser:
     saving = command(
         "backup", backup_commands.do_backup, "Saves the users, and all keys without a lease as of one moment."
     )
-    saving.add_argument("file", help="must not exist yet; - writes to standard output")
+    saving.add_argument("file", help="must not exist yet; - writes to standard output. With --keep, a directory")
+    saving.add_argument(
+        "--keep",
+        type=_whole(NUMBER_MAX, 1),
+        metavar="N",
+        help="add a checked backup to the directory, and keep the newest N of this node's",
+    )
+    saving.add_argument(
+        "--overdue-h",
+        type=_whole(HOURS_MAX, 1),
+        metavar="HOURS",
+        help="with --keep, as root on a node: `check` warns if this backup fails, or none follows in time",
+    )
+    saving.add_argument("--no-users", action="store_true", help="leave out users and roles")
     saving.add_argument(
         "--stale", action="store_true", help="if there is no primary: back up the only node that answers"
     )
@@ -176,8 +191,7 @@ def parser() -> argparse.ArgumentParser:
         "--format",
         choices=("food", "etcd"),
         default="food",
-        help="etcd: a snapshot that etcd restores, with leases and their keys, but without users; needs room in "
-        "TMPDIR, or /var/tmp",
+        help="etcd: a snapshot that etcd restores, with leases and their keys; needs room in TMPDIR, or /var/tmp",
     )
     checking = command(
         "check-backup",
@@ -205,12 +219,21 @@ def parser() -> argparse.ArgumentParser:
         "--without", action="append", default=[], metavar="PREFIX", help="count the keys that restore would leave out"
     )
     for made in (checking, restoring):
-        made.add_argument("--no-users", action="store_true", help="of a snapshot of etcd: leave out users and roles")
+        made.add_argument(
+            "--no-users", action="store_true", help="leave out users and roles, even if keys lie open then"
+        )
         made.add_argument(
             "--no-hash", action="store_true", help="accept a copy of etcd's member/snap/db, which has no SHA-256"
         )
     restoring.add_argument(
-        "--give-up", action="store_true", help="delete what an unfinished import of a snapshot of etcd has brought"
+        "--above",
+        type=_whole(ABOVE_MAX),
+        default=0,
+        metavar="REVISION",
+        help="the highest one that a client may have seen",
+    )
+    restoring.add_argument(
+        "--give-up", action="store_true", help="end an unfinished restore. The keys of a snapshot of etcd are deleted"
     )
     status = command(
         "status", commands.do_status, "Shows every member: role, epoch, position, lag, score, time in role."

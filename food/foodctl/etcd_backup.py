@@ -15,13 +15,18 @@ from typing import IO, Any
 
 from food.client.client import Client
 from food.client.errors import FoodError, Refused
+from food.client.users import Users
 from food.etcd_snapshot.writer import Writer, filled
 from food.foodctl.backup import TRIES_MAX, exported, new_file
 from food.foodctl.interface import STANDARD_STREAM, client_of, say
 from food.foodctl.messages import tell
 from food.foodctl.progress import Progress
 
-NO_USERS = "the file has no users or roles: a cluster that is restored from it is open to every client that reaches it"
+OPEN = "the file has no users or roles: a cluster that is restored from it is open to every client that reaches it"
+CLOSED = (
+    "etcd cannot check food's passwords: if you restore the file there, only certificates log in until root sets new"
+    " ones. --no-users gives an open etcd instead"
+)
 
 
 def do_etcd_backup(options: argparse.Namespace) -> int:
@@ -32,12 +37,11 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
             raise ValueError("- means standard output, which is closed or a terminal: pipe it on, or name a file")
     with nullcontext(sys.stdout.buffer) if piped else new_file(options.file) as file:
         with client_of(options) as client:
-            has_users = not client.users(options.stale).empty
-            writer = _fetched(client, options.stale)
+            writer, users = _fetched(client, options)
         with closing(writer):
             _write(writer, file)
-    if has_users:
-        tell(NO_USERS)
+    if users.enabled:
+        tell(OPEN if options.no_users else CLOSED)
     revision, made = writer.revision - 1, datetime.now(UTC).isoformat(timespec="seconds")
     text = f"{writer.keys:,} keys and {len(writer.leases):,} leases at revision {revision}, saved {made} for etcd"
     if piped:
@@ -47,15 +51,16 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
     return 0
 
 
-def _fetched(client: Client, stale: bool, tries: int = TRIES_MAX) -> Writer:
+def _fetched(client: Client, options: argparse.Namespace, tries: int = TRIES_MAX) -> tuple[Writer, Users]:
     try:
-        with exported(client, stale, whole=True) as export, Progress("fetched", export.keys) as progress:
-            return filled(export.revision, export.keys, export.leases, _counted(export.pieces, progress))
+        with exported(client, options.stale, whole=True) as (export, users), Progress("fetched", export.keys) as done:
+            table = () if users.empty or options.no_users else users.for_loading()
+            return filled(export.revision, export.keys, export.leases, _counted(export.pieces, done), table), users
     except Refused as error:
-        if tries == 1 or stale or error.reason == "importing":  # an import outlasts the next tries
+        if tries == 1 or options.stale or error.reason == "importing":  # an import outlasts the next tries
             raise
         tell(str(error))
-    return _fetched(client, stale, tries - 1)
+    return _fetched(client, options, tries - 1)
 
 
 def _counted(pieces: Iterable[list[Any]], progress: Progress) -> Iterator[list[Any]]:

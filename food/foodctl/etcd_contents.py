@@ -4,23 +4,25 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from hashlib import sha256
 from typing import NamedTuple
 
+from food.client.errors import ProtocolError
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from food.client.text import show
-from food.client.users import KINDS, NO_USERS, ROOT, SHARED, TO_END, Permission, User, Users
-from food.etcd_snapshot import reader
+from food.client.users import KINDS, NO_USERS, ROOT, SHARED, TO_END, Permission, User, Users, users_of
+from food.etcd_snapshot import auth, reader
 from food.etcd_snapshot.records import Row
+from food.foodctl.restore_plan import KEY_BYTES, LEASE_BYTES
 from food.shared import passwords
 from food.shared.claims import NAME_BYTES_MAX
-from food.shared.codec import pack
+from food.shared.codec import BadFrame, pack, unpack
 
-# The daemons' limits, and what the quota counts for a key and a lease. tests/unit/foodctl/test_etcd_import.py compares.
+# The daemons' limits. tests/unit/foodctl/test_etcd_import.py compares.
 LEASES_MAX, LEASE_KEYS_MAX = 16_000, 10_000
 TTL_MS_MIN, TTL_MS_MAX = 1_000, 10**13
 TABLE_BYTES_MAX, TABLE_ITEMS_MAX = 512 * 1024, 16_000
-KEY_BYTES, LEASE_BYTES = 320, 1024
 REVISION_MAX = 2**61  # half of what the revision can be raised to
 NUMBER_BYTES = 8  # by which a packed number may grow
 READ_WRITE = KINDS.index("readwrite")
@@ -53,7 +55,7 @@ class Contents:
             self._note(f"its revision is {snapshot.revision}, the limit is {REVISION_MAX}")
         self._measure_keys()
         self.leases = self._leases()
-        self.users = self._users() if with_users else NO_USERS
+        self.users = (self._own_users() or self._users()) if with_users else NO_USERS
 
     @property
     def left_out(self) -> int:
@@ -102,6 +104,15 @@ class Contents:
 
     # --- Users and roles ---
 
+    def _own_users(self) -> Users | None:
+        """Those that food has saved, with all passwords and keys. etcd keeps them, even if its own are changed."""
+        snapshot = self.snapshot
+        with suppress(BadFrame, ProtocolError):
+            found = users_of(unpack(snapshot.table, TABLE_BYTES_MAX))
+            if auth.for_etcd(found.for_loading()) == (snapshot.auth_enabled, snapshot.users, snapshot.roles):
+                return found
+        return None
+
     def _users(self) -> Users:
         """The built-in user keeps the role root, as after `foodctl auth enable`."""
         snapshot = self.snapshot
@@ -133,7 +144,7 @@ class Contents:
             )
         return text
 
-    def _permissions(self, role: bytes, given: Sequence[reader.Permission]) -> list[Permission]:
+    def _permissions(self, role: bytes, given: Sequence[auth.Permission]) -> list[Permission]:
         """Older etcds also store an empty key, which is before all others, and ranges that hold no key."""
         kinds: dict[tuple[bytes, bytes], int] = {}
         for kind, key, end in given:

@@ -17,23 +17,23 @@ from typing import IO, Any
 
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
-from food.client.users import Users
+from food.client.users import ROOT, SHARED
 from food.etcd_snapshot import reader
 from food.etcd_snapshot.records import Row
+from food.foodctl import restore_plan as plan
+from food.foodctl import restore_steps
 from food.foodctl.backup_file import named
 from food.foodctl.etcd_contents import Contents
 from food.foodctl.interface import REFUSED, client_of, say, typed
 from food.foodctl.messages import tell
 from food.foodctl.progress import MIB, Progress
-from food.foodctl.restore import RAISED_BY, WRITES_S_MAX
-from food.foodctl.restore_users import KEPT
 from food.shared.codec import pack
 from food.shared.hashing import hash_refusal
+from food.shared.marks import RESTORE_LEASE
 
 PIECE_BYTES, PIECE_ITEMS = 256 * 1024, 4_000  # a piece ends with the row that reaches either
 ROW_BYTES = 40  # of a packed row, besides its key and value
 OBSTACLES_SHOWN = 20  # by `restore`
-CLOCK_BEGINS_S = 1_767_225_600  # 2026-01-01: see `_raised_revision`
 
 UNFINISHED = "the import is unfinished: run the same command again, or foodctl restore --give-up"
 OPEN = (
@@ -55,7 +55,7 @@ SHARED_IS_ROOT = (
 
 @contextmanager
 def _contents(options: argparse.Namespace, file: IO[bytes], name: str) -> Iterator[tuple[Contents, float]]:
-    """Checks the whole file. Also gives its age in seconds, as far as that is known."""
+    """Checks the whole file. Also gives when it was made, as far as that is known."""
     if refusal := hash_refusal():
         raise Unavailable(refusal)
     with ExitStack() as stack:
@@ -70,7 +70,7 @@ def _contents(options: argparse.Namespace, file: IO[bytes], name: str) -> Iterat
             raise Refused(str(error)) from None
         except MemoryError:
             raise Unavailable(f"out of memory: {name} was not checked: free memory, and try again") from None
-        yield contents, time.time() - status.st_mtime
+        yield contents, status.st_mtime if snapshot.made_s is None else snapshot.made_s
 
 
 def _copied(pipe: IO[bytes], name: str, copy: IO[bytes]) -> IO[bytes]:
@@ -125,12 +125,14 @@ def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
 def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
     if options.missing:
         raise ValueError(f"{name} is a snapshot of etcd, which only an empty cluster takes: leave out --missing")
-    with _contents(options, file, name) as (contents, age_s):
+    with _contents(options, file, name) as (contents, made_s):
         _require_fit(contents, name)
         with client_of(options) as client:
             present = client.users()
-            loads = _loads_users(contents.users, present)
-            had = _import(client, contents, _raised_revision(contents.snapshot.revision, age_s), loads)
+            loads = plan.loads_users(contents.users, present, in_use=False)
+            _remove_lone_mark(client, contents)
+            saved = plan.Saved(contents.snapshot.revision, made_s)
+            had = _import(client, contents, plan.first_revision(saved, time.time(), options.above), loads)
     users = contents.users if loads else present
     has_users = not contents.users.empty and users == contents.users
     text = f"{_counted(contents.keys, 'key')} and {_counted(len(contents.leases), 'lease')} imported"
@@ -141,8 +143,8 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         text, fields = f"{text}, {contents.left_out:,} left out", fields | {"left_out": contents.left_out}
     say(options, text + (f"; an earlier run had brought {had:,} of the keys" if had else ""), fields)
     if not contents.users.empty and not has_users:
-        tell(KEPT)
-    if loads or not users.enabled:
+        tell(plan.KEPT)
+    if not users.enabled or (loads and ROOT in users.users[SHARED].roles):
         tell(SHARED_IS_ROOT if users.enabled else OPEN)
     return 0
 
@@ -154,23 +156,11 @@ def _require_fit(contents: Contents, name: str) -> None:
         raise Refused(f"{name} cannot be restored, and nothing was changed: {'; '.join(texts)}")
 
 
-def _loads_users(saved: Users, present: Users) -> bool:
-    """A cluster keeps users of its own, as with any restore. But keys that were protected must not lie open."""
-    if saved.enabled and not present.empty and not present.enabled:
-        raise Refused(
-            "the snapshot's keys are protected by its users, but the cluster has users or roles of its own, which are"
-            " off: turn them on, or delete them, or accept an open cluster with --no-users"
-        )
-    return present.empty and not saved.empty
-
-
-def _raised_revision(revision: int, age_s: float) -> int:
-    """Above all that a client may have seen since the snapshot, in etcd or after an earlier import of it.
-
-    The file has no date of its own, and a copy or a pipe makes it look new. So the clock sets a floor, too.
-    """
-    by_age = revision + RAISED_BY + WRITES_S_MAX * max(0, round(age_s))
-    return max(by_age, WRITES_S_MAX * round(time.time() - CLOCK_BEGINS_S))
+def _remove_lone_mark(client: Client, contents: Contents) -> None:
+    """A restore of food's own backup has not got as far as a key, or its keys were deleted. Its mark would bar this."""
+    with suppress(Refused):  # an import is under way
+        if client.leases() == [RESTORE_LEASE] and not client.count() and RESTORE_LEASE not in dict(contents.leases):
+            restore_steps.give_up(client)
 
 
 def _import(client: Client, contents: Contents, revision: int, with_users: bool) -> int:
@@ -233,7 +223,13 @@ def _telling(remedy: str) -> Iterator[None]:
 
 def give_up(options: argparse.Namespace) -> int:
     with client_of(options) as client:
-        left = client.import_step("give_up")
+        try:
+            left = client.import_step("give_up")
+        except Refused as error:
+            if error.reason != "no_import" or not restore_steps.give_up(client):
+                raise
+            say(options, "the restore was given up: the keys that it has written stay", {"given_up": True})
+            return 0
         with (
             _telling("the import is not quite given up: run the same command again"),
             Progress("deleted", left) as done,

@@ -1,9 +1,7 @@
 """Writes the keys of a backup into a cluster, many in each transaction.
 
-Invariants:
-- Every put is guarded by a compare that its key is absent, in the same transaction. So no key is ever overwritten.
-- A cluster that has keys gets none without --missing, unless it holds this backup's mark: a lease without keys, which
-  a restore takes while the cluster is empty, and revokes at its end.
+Invariant: every put is guarded by a compare that its key is absent, in the same transaction. So no key is ever
+overwritten. restore_steps.py has what comes before and after.
 """
 
 from __future__ import annotations
@@ -11,14 +9,11 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Sequence
-from contextlib import suppress
-from hashlib import blake2b
 from typing import Any
 
-from food.client.client import Client
-from food.client.errors import FoodError, LeaseLost, OutcomeUnknown, ProtocolError, Refused, TooLarge, Unavailable
+from food.client.errors import FoodError, OutcomeUnknown, ProtocolError, TooLarge, Unavailable
 from food.client.retry import TXN_PARTS_MAX, Outcome, Request
-from food.foodctl.backup_file import About, Pair, Reader
+from food.foodctl.backup_file import Pair, Reader
 from food.foodctl.client_pool import ClientPool, PooledClient
 from food.foodctl.messages import tell
 from food.foodctl.progress import Progress
@@ -30,38 +25,6 @@ CAREFUL_KEYS = 64  # with a compare for each: the servers keep no more answers f
 CAREFUL_ROUNDS = 16  # after a key was in the way
 LOOK_EVERY_S = 0.5  # for clients that only read
 CLOSE_WAIT_S = 5.0
-MARK_TTL_MS = 24 * 3_600_000
-# A restored cluster's revisions begin above all that clients may have seen since the backup: WRITES_S_MAX for each
-# second, and RAISED_BY for what an operator's command `survive` added. So no client sees a revision twice, even if the
-# same backup is restored again.
-WRITES_S_MAX, RAISED_BY = 100_000, 10**10
-
-
-def mark_of(about: About) -> int:
-    """The number of the lease that says: a restore of this backup has begun, and has not ended."""
-    return (int.from_bytes(blake2b(b"%a" % (tuple(about),), digest_size=8).digest(), "big") >> 2) + 1
-
-
-def prepare(client: Client, about: About, missing: bool) -> bool:
-    """Makes sure that the cluster may take the keys, and raises its revision. Returns whether it holds the mark."""
-    keys, marked = client.count(), mark_of(about) in client.leases()
-    if keys and not (missing or marked):
-        raise Refused(
-            f"the cluster has {keys} keys: a backup is restored into an empty one. To add only the missing keys, "
-            "use --missing"
-        )
-    client.raise_revision(about.revision + RAISED_BY + WRITES_S_MAX * about.age_s)
-    if not (missing or marked):
-        client.grant(MARK_TTL_MS / 1000, number=mark_of(about))
-    return marked or not missing
-
-
-def remove_mark(client: Client, about: About) -> None:
-    try:
-        with suppress(LeaseLost):
-            client.revoke(mark_of(about))
-    except Unavailable as error:  # which would mean that nothing was changed
-        raise OutcomeUnknown(f"{error}; all keys were written: run the same command again to finish") from None
 
 
 class Restore:
@@ -89,13 +52,10 @@ class Restore:
                 while batches := self._next_batches():
                     self._round(batches)
                     progress.add(self.written + self.present + self.left_out - progress.done)
-        except (Unavailable, OutcomeUnknown) as error:
-            if self.written or error.executed:  # Unavailable would mean that nothing was changed
-                raise OutcomeUnknown(f"{error}; {self._remedy}") from None
-            raise
+        except (Unavailable, OutcomeUnknown) as error:  # the first would mean that nothing was changed
+            raise OutcomeUnknown(f"{error}; {self._remedy}") from None
         except (FoodError, KeyboardInterrupt):
-            if self.written:
-                tell(self._remedy)
+            tell(self._remedy)
             raise
         now_s = time.monotonic()
         self._wait(sum(client.finish(now_s, CLOSE_WAIT_S) for client in self._clients))

@@ -13,6 +13,7 @@ from typing import cast
 
 from food.gateway import health
 from food.gateway.auth import Auth
+from food.gateway.budget import Budget
 from food.gateway.daemons import Daemons
 from food.gateway.errors import NO_LEADER, UNIMPLEMENTED, EtcdError, refuse
 from food.gateway.heads import Head
@@ -26,8 +27,10 @@ from food.gateway.messages import SCHEMAS, Message, Schema
 from food.gateway.reach import Reach
 from food.gateway.reports import Refusals
 from food.gateway.snapshots import Snapshots
+from food.gateway.unfinished import BYTES_MAX as UNFINISHED_BYTES_MAX
 from food.gateway.unfinished import Unfinished
 from food.gateway.watches import Watches
+from food.shared import memory
 
 HAS_METRICS = find_spec("prometheus_client") is not None
 if HAS_METRICS:
@@ -93,7 +96,8 @@ class Services:
         self.locks = Locks(self.kv, self.leases, self.watches, identity.reach)
         self.maintenance = Maintenance(daemons, identity)
         self.snapshots = Snapshots(daemons, identity)
-        self.unfinished = Unfinished()
+        self.budget = Budget(memory.limits(), lambda: identity.status.resident_bytes or 0)
+        self.unfinished = Unfinished(min(UNFINISHED_BYTES_MAX, self.budget.bytes_max))
         self.refusals = Refusals()
         self.logins = Logins(daemons, identity, self.refusals)
         self.auth = Auth(daemons, identity, self.logins)
@@ -112,7 +116,7 @@ class Api:
 
     def __init__(self, services: Services, url_of: Callable[[str, str], str] | None):
         self.identity = identity = services.identity
-        self.metrics, self.unfinished = services.metrics, services.unfinished
+        self.metrics, self.unfinished, self.budget = services.metrics, services.unfinished, services.budget
         self.begin_call = services.logins.begin_call
         self.connections = 0
         kv, leases, watches, locks, auth = services.kv, services.leases, services.watches, services.locks, services.auth

@@ -11,6 +11,7 @@ from importlib.util import find_spec
 from typing import Any, cast
 
 from food.gateway.api import Api
+from food.gateway.budget import Account
 from food.gateway.handshakes import TLS_AT_PLAIN_PORT
 from food.gateway.http1 import Http1
 from food.gateway.local_users import LocalUsers, owner_of_peer
@@ -22,7 +23,6 @@ from food.gateway.revocation import Revocations
 if find_spec("hpack"):  # metrics_port alone works without it
     from food.gateway.http2 import Http2
 
-CONNECTIONS_MAX = 20_000
 GUESTS_MAX = 200  # connections that anybody can make, at one door. The one that was idle longest gives way
 HTTP2_BEGINS, TLS_BEGINS = b"PRI ", b"\x16\x03"
 
@@ -57,6 +57,7 @@ class Connection(asyncio.Protocol):
     def __init__(self, door: Door):
         self._door = door
         self.peer = Peer(door.loopback, hosts=door.hosts, on_refusal=door.refusals.add)
+        self.peer.account = Account(door.api.budget, self.abort)
         self._transport: asyncio.Transport
         self._api: Api | None = None  # until it is known who the client is, nothing of its requests is looked at
         self._first = b""
@@ -91,15 +92,17 @@ class Connection(asyncio.Protocol):
     def _admit(self, unwelcome: str) -> None:
         if self._gone:
             return
-        door, self.peer.unwelcome = self._door, unwelcome
+        door = self._door
+        if not unwelcome and door.api is not door.pages and door.api.connections >= door.api.budget.connections_max:
+            unwelcome = f"this node has {door.api.connections} connections, all that its memory allows: close some"
+            self.peer.crowded = True
+        self.peer.unwelcome = unwelcome
         self._api = door.pages if unwelcome else door.api
         self._api.connections += 1
         if self._api is door.pages:
             self._be_guest()
         else:
             door.guests.pop(self, None)
-            if self._api.connections > CONNECTIONS_MAX:
-                self.abort()
         if self._first and not self._gone:
             self._transport.resume_reading()
             self.data_received(b"")
@@ -155,6 +158,7 @@ class Connection(asyncio.Protocol):
         self._gone = True
         self._door.guests.pop(self, None)
         self._door.certified.pop(self, None)
+        self.peer.account = None  # which refers to this connection
         if self._api:
             self._api.connections -= 1
         if self._protocol:

@@ -132,5 +132,7 @@ def translated(error: FoodError) -> EtcdError:
 
 def unexpected(error: Exception) -> EtcdError:
     """For a bug in this program. The guardian logs the traceback."""
+    if isinstance(error, MemoryError):  # as for a write that has timed out, the outcome is unknown
+        return EtcdError(UNAVAILABLE, "food: the gateway lacks the memory for this call: ask for less at a time")
     traceback.print_exception(error)
     return EtcdError(INTERNAL, f"food: the gateway failed, please report it: {type(error).__name__}: {error}")

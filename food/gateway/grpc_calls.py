@@ -11,6 +11,7 @@ from struct import Struct
 from time import monotonic
 from urllib.parse import quote
 
+from food.gateway import budget
 from food.gateway.api import Api, Method, converted, missing
 from food.gateway.deadlines import BAD_TIMEOUT, TOO_LATE, seconds_of
 from food.gateway.errors import (
@@ -160,10 +161,12 @@ class GrpcCalls:
         method = stream.method
         assert method and method.unary
         self._api.begin_call(stream.head.token, self._peer.common_name)
+        budget.begin_call(None if method.waits else self._peer.account, budget.GRPC_COPIES)
         try:
             sent = stream.requests.pop()
             if stream.kept:
                 self._streams.release(stream)  # from here on it may be executed, so nobody may refuse it
+            budget.charge(len(sent))
             if sent[0]:
                 response = await self._call_compressed(method, sent)
             else:
@@ -180,7 +183,9 @@ class GrpcCalls:
         if (small := _inflated(sent, SMALL_BYTES_MAX)) is not None:
             return await method.unary(decode(method.request, small))
         async with self._large_calls:
-            return await method.unary(decode(method.request, await _inflated_in_thread(sent)))
+            message = await _inflated_in_thread(sent)
+            budget.charge(len(message))
+            return await method.unary(decode(method.request, message))
 
     def _respond(self, stream: Stream, message: bytes) -> None:
         streams, number, size = self._streams, stream.id, len(message) + 5

@@ -13,6 +13,7 @@ from food.gateway.http1_requests import Request, Requests
 from food.gateway.peer import Peer
 from food.gateway.responses import JSON, Response, date, refusal, text
 
+LINGER_S = 10.0
 REASONS = {status.value: status.phrase for status in HTTPStatus}
 
 
@@ -28,12 +29,12 @@ class Http1:
         self._task: asyncio.Task[None] | None = None
         self._kept = 0  # bytes that `Unfinished` knows of
         self._continued = False
-        self._sends_no_more = False
+        self._sends_no_more = self._discards = False
         self._room = asyncio.Event()
         self._room.set()
 
     def receive(self, data: bytes) -> None:
-        if self._transport.is_closing():
+        if self._transport.is_closing() or self._discards:
             return
         self._requests.buffer += data
         if self._task is None:
@@ -52,8 +53,10 @@ class Http1:
         self._requests.clear()
         if self._task or self._transport.is_closing():
             self._transport.abort()
-        else:
+        else:  # if the connection were closed while the client sends, it would get a reset in place of the answer
+            self._discards = True
             self.whole(refusal(EtcdError(*TOO_MANY_REQUESTS)))
+            asyncio.get_running_loop().call_later(LINGER_S, self._transport.close)
 
     def on_last_request(self) -> bool:
         """The client has closed its sending side. Returns whether it is still owed an answer.
@@ -94,6 +97,7 @@ class Http1:
         try:
             await self._room.wait()  # or else the answers to a client that does not read would fill the memory
             await json_api.answer(self._api, self.peer, request.head, request.timeout, body, self)
+            await self._room.wait()  # it is charged to this task until it has left
         finally:
             self._task = self._request = None
         if not self._transport.is_closing():
@@ -114,7 +118,7 @@ class Http1:
         more = f"Content-Length: {len(response.body)}\r\n" + (response.allow and f"Allow: {response.allow}\r\n")
         body = b"" if request and request.head.verb == "HEAD" else response.body
         self._write(_head(response.status, response.kind, more, keep) + body)
-        if not keep:
+        if not (keep or self._discards):
             self._transport.close()
 
     def begin(self) -> None:

@@ -9,7 +9,7 @@ from contextlib import aclosing
 from decimal import Decimal
 from typing import Protocol
 
-from food.gateway import pages
+from food.gateway import budget, pages
 from food.gateway.api import Api, Method, converted, missing
 from food.gateway.deadlines import BAD_TIMEOUT, TOO_LATE, seconds_of
 from food.gateway.errors import INVALID_ARGUMENT, NOT_FOUND, EtcdError, refuse, unexpected
@@ -57,6 +57,9 @@ async def answer(api: Api, peer: Peer, head: Head, timeout: bytes | None, body: 
         method = method.asked_by(head)
         left_s = seconds_of(timeout) if timeout else None
         refuse(timeout and left_s is None, (INVALID_ARGUMENT, BAD_TIMEOUT))
+        if method.unary and not method.waits:
+            budget.begin_call(peer.account, budget.JSON_COPIES)
+            budget.charge(len(body))
         messages = messages_of(method, body)
         api.begin_call(head.token, peer.common_name)
         if method.streaming:

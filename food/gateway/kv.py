@@ -15,6 +15,7 @@ from typing import Any
 
 from food.gateway.answer_room import turn_for_pages
 from food.gateway.asker import GATEWAY, asking_as
+from food.gateway.budget import charge, charge_rows
 from food.gateway.daemons import Daemons
 from food.gateway.errors import (
     COMPACTED,
@@ -81,6 +82,7 @@ class Kv:
         check(request, "request_range")
         if not any(BEYOND_A_GET(request)):  # most reads: one key as it is now, so neither limit nor order matters
             rows, _, at = await self._gets.get(request["key"], request["serializable"])
+            charge(len(rows[0][1]) if rows else 0)
             return {"header": self._identity.header(at), "kvs": [*map(shown, rows)], "more": False, "count": len(rows)}
         return await self._at_one_moment(request["revision"], lambda: self._range(request))
 
@@ -109,6 +111,7 @@ class Kv:
         else:
             rows, following, at = await self._daemons.read(*page, stale=stale)
             newest = at
+        charge_rows(rows)
         if following is not None:
             most = max(0, enough - len(rows)) if enough else None
             more, following = await self.rest(following, end, keys_only, at, stale, most)
@@ -149,6 +152,7 @@ class Kv:
             size = PAGE_KEYS if most is None else min(PAGE_KEYS, most - len(found))
             page = following, end, size, keys_only, revision
             rows, following, _ = await self._daemons.read("rows", *page, stale=stale)
+            charge_rows(rows)
             found += rows
         return found, following
 
@@ -315,6 +319,7 @@ class Kv:
         afterwards, and all others as they were before.
         """
         rows: list[Row] = page[0]
+        charge_rows(rows, refusable=False)  # the transaction may have written
         if page[1] is None:
             return rows
         rest = page[1], span(request)[1]

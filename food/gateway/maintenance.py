@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from food.gateway.daemons import Daemons
-from food.gateway.errors import FUTURE, STOPPED, refuse
+from food.gateway.errors import FUTURE, STOPPED, EtcdError, refuse
 from food.gateway.identity import Identity
 from food.gateway.messages import Message
 
 NEVER_COMPACTED = -1
+ASK_EVERY_S = 0.05
 
 
 class Maintenance:
@@ -30,10 +33,14 @@ class Maintenance:
         }
 
     async def defragment(self, request: Message) -> Message:
-        """Scripts call it so that deleted keys no longer count against the quota. In food they never do.
-
-        So it is done if the daemon runs. The database file keeps its size, and food uses its free pages again.
-        """
-        status = await self._daemons.status()
-        refuse(status.revision is None, STOPPED)
-        return {"header": self._identity.header(status.revision or 0)}
+        """Returns when this node's database file has shrunk. The daemon goes on if the client gives up."""
+        refuse((await self._daemons.status()).revision is None, STOPPED)
+        try:
+            under_way = await self._daemons.read_own("defragment", "begin")
+            while under_way:
+                await asyncio.sleep(ASK_EVERY_S)
+                under_way = await self._daemons.read_own("defragment")
+        except EtcdError as error:
+            if error.reason != "unknown_operation":  # an older daemon's file does not shrink
+                raise
+        return {"header": self._identity.header()}

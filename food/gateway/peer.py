@@ -10,7 +10,8 @@ import re
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
-from food.gateway.errors import PERMISSION_DENIED, EtcdError
+from food.gateway.budget import Account
+from food.gateway.errors import PERMISSION_DENIED, RESOURCE_EXHAUSTED, EtcdError
 from food.shared.addresses import is_numeric_address
 
 SHOWN_CHARS_MAX = 100  # of a header, in a refusal
@@ -24,12 +25,17 @@ class Peer:
     common_name: str | None = None  # in that certificate
     uid: int | None = None  # of its socket; known only with etcd_local=group
     unwelcome: str = ""  # why none of its requests is served
+    crowded: bool = False  # that is for want of memory
     hosts: Collection[str] = ()  # the names that it may call this node by on loopback, in lower case
     on_refusal: Callable[[str, str], None] = lambda reason, text: None
+    account: Account | None = None
     _good_host: str = ""  # of its last request
 
     def refusal(self, host: str, has_origin: bool) -> EtcdError | None:
         """Of a request with these headers. Both servers ask before they look at anything else."""
+        if self.crowded:
+            self.on_refusal("connections", self.unwelcome)
+            return EtcdError(RESOURCE_EXHAUSTED, f"food: {self.unwelcome}")
         if self.unwelcome:
             return self._refused("user", self.unwelcome)
         if self.tls:

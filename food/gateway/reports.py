@@ -8,7 +8,7 @@ import time
 TROUBLE = "trouble: "  # is shown in food-state, while it is repeated
 NOTE = "note: "  # is logged
 EXPIRES = "expires: "  # when the certificates do, in seconds since 1970: for `foodctl check`
-REASONS = ("user", "origin", "host", "revoked", "login", "handshake")
+REASONS = ("user", "origin", "host", "revoked", "login", "handshake", "connections")
 LOG_EVERY_S = 60.0  # for each reason and cause: anybody can cause refusals
 
 

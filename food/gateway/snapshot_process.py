@@ -59,8 +59,9 @@ def main() -> None:
 
 def _fetched(client: Client, tries: int = TRIES_MAX) -> Writer:
     try:
-        export = client.export_pieces(whole=True)
-        return filled(export.revision, export.keys, export.leases, export.pieces)
+        export, users = client.export_with_users(whole=True)
+        table = () if users.empty else users.for_loading()
+        return filled(export.revision, export.keys, export.leases, export.pieces, table)
     except Refused:
         if tries == 1:
             raise

@@ -21,7 +21,7 @@ NOTE = "note: "  # a line for the log, which is no reason for a later end
 EXPIRES = "expires: "  # JSON follows: when its certificates do
 TROUBLE_S_MAX = 70.0  # a fault that was not repeated for so long is over
 ERRORS_BYTES_MAX = 64 * 1024
-OOM_EARLY = 300  # if memory runs out, the kernel kills it before any daemon
+OOM_EARLY = 1000  # if memory runs out, the kernel kills it before a daemon of any size
 
 
 class GatewayProcess:

@@ -1,10 +1,13 @@
 """Tries out now and then what a start would refuse, and so finds files that were broken or removed while food runs: the
 configuration file, the unit's options and the secret. Otherwise nobody would notice before the next start, perhaps of
 all nodes at once. A fault in the unit's options does not keep a node with a store down, so only this check tells of it.
+
+It also reads the note that a scheduled backup has left, since it runs in a process that may wait for a disk.
 """
 
 import contextlib
 import json
+import time
 from collections.abc import Mapping
 
 from food.guardian.child_task import ChildTask
@@ -12,6 +15,7 @@ from food.guardian.last_good import LastGood, in_use, shortened
 from food.guardian.parameters import IN_CONFIG, Value
 from food.guardian.preflight import keys_packet
 from food.guardian.validation import unit_options
+from food.shared.marks import BACKUP_NOTE, read_backup_note
 
 EVERY_S = 10.0
 
@@ -30,7 +34,7 @@ class StartCheck:
         if now >= self._at and not self._task.under_way:
             self._at, self._is_outdated = now + EVERY_S, False
             with contextlib.suppress(OSError):
-                self._task.start(lambda: json.dumps(self._complaints(given, running, keys)))
+                self._task.start(lambda: json.dumps(self._complaints(given, running, keys) + _of_backups(running)))
 
     def soon(self) -> None:
         """The parameters have changed."""
@@ -61,6 +65,11 @@ class StartCheck:
         changes = [in_use(name, choice.parameters) for name in IN_CONFIG if choice.parameters[name] != running[name]]
         changed = f"the configuration file has changed: the next start uses {', '.join(changes)}"
         return [*choice.refused, changed] if changes else choice.refused
+
+
+def _of_backups(running: Mapping[str, Value]) -> list[str]:
+    note = read_backup_note(BACKUP_NOTE.format(running["id"]))
+    return [note[0]] if note and time.time() >= note[1] else []
 
 
 def no_start(why: str) -> str:

@@ -23,6 +23,7 @@ CARRIED = (
     "agent/food",
     "deploy/*.conf",
     "deploy/*.service",
+    "deploy/*.timer",
     "deploy/man/*",
     "deploy/completion/*",
     "deploy/debian/food.postrm",
@@ -43,7 +44,8 @@ LOCAL = Layout("/usr/local", "/usr/local/lib/food", packaged=False)
 def places(layout: Layout) -> Iterator[tuple[str, str]]:
     """(path below SOURCE, installed path) of everything but the library and the commands."""
     units, shared = f"{layout.prefix}/lib/systemd/system", f"{layout.prefix}/share"
-    yield "deploy/food@.service", f"{units}/food@.service"
+    for unit in ("food@.service", "food-backup@.service", "food-backup@.timer"):
+        yield f"deploy/{unit}", f"{units}/{unit}"
     yield "deploy/pacemaker.conf", f"{units}/pacemaker.service.d/food.conf"
     yield "deploy/needrestart.conf", f"/etc/needrestart/conf.d/food{'' if layout.packaged else '-local'}.conf"
     for page in ("foodctl.1", "ocf_food_food.7", "food.8"):

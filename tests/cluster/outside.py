@@ -16,27 +16,27 @@ HOME = units.lives_in("/run/systemd-of-food", "/usr/local/lib/systemd/system")
 
 
 class Units:
-    """food@food.service on every node."""
+    """One unit on any nodes."""
 
-    def __init__(self, lab: Lab) -> None:
-        self.lab = lab
+    def __init__(self, lab: Lab, unit: str = UNIT) -> None:
+        self.lab, self._unit = lab, unit
         self.running: dict[str, Inside] = {}
 
     def _cgroup(self, node: str) -> str:
         return f"food-{self.lab.settings.name}-{node}"
 
-    def _systemctl(self, node: str, *words: str) -> None:
-        self.lab.run(node, ["systemctl", "--user", *words], env=HOME)
+    def systemctl(self, node: str, *words: str, check: bool = True) -> str:
+        return self.lab.run(node, ["systemctl", "--user", *words], env=HOME, check=check).stdout
 
     def start(self, node: str) -> None:
         if node not in self.running:
             self.running[node] = self.lab.popen(node, units.boot(self._cgroup(node)), env=HOME)
             socket = ["test", "-S", f"{HOME['XDG_RUNTIME_DIR']}/systemd/private"]
             eventually("systemd", lambda: not self.lab.run(node, socket, check=False).returncode)
-        self._systemctl(node, "start", UNIT)
+        self.systemctl(node, "start", self._unit)
 
     def stop(self, node: str) -> None:
-        self._systemctl(node, "stop", UNIT)
+        self.systemctl(node, "stop", self._unit)
 
     def powered_off(self, node: str) -> None:
         self.running.pop(node).wait()

@@ -1,11 +1,13 @@
-"""The handbook's way back after all disks are lost: a new cluster, and a backup that was made under load."""
+"""The handbook's way back after all disks are lost: a new cluster, and a backup that was made under load; the timer."""
 
 from __future__ import annotations
 
 import shutil
+from contextlib import ExitStack, closing
 
 import pytest
 from cluster.operations import RESOURCE, Cluster
+from cluster.outside import HOME, Units
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
@@ -34,3 +36,49 @@ def test_all_disks_are_lost_and_a_backup_is_restored(settled: Cluster) -> None:
     assert settled.operator("foodctl", "get", "lamp", node=node) == "on"
     assert settled.status(node)["revision"] > revision
     settled.assert_converged()
+
+
+@only_long
+def test_the_timer_goes_on_through_a_failover_and_tells_of_a_full_disk(settled: Cluster) -> None:
+    """The installed units under a real systemd. Only their schedule is another."""
+    lab, node, old = settled.lab, settled.backups()[0], settled.primary()
+    timer, directory, home = "food-backup@food.timer", "/var/backups/food", HOME["XDG_RUNTIME_DIR"]
+    often = "[Timer]\\nOnCalendar=\\nOnActiveSec=1\\nOnUnitInactiveSec=2\\nAccuracySec=0.1\\nRandomizedDelaySec=0"
+
+    def shell(line):
+        return lab.run(node, ["sh", "-ec", line]).stdout
+
+    def files():
+        return {*shell(f"ls {directory}").split()} - {"filler"}
+
+    def check():
+        return lab.run(settled.primary(), ["foodctl", "check"], check=False)
+
+    settled.empty_store()
+    settled.operator("foodctl", "put", "lamp", "on")
+    shell(f"mkdir -p {directory} {home}/{timer}.d; printf '{often}' >{home}/{timer}.d/often.conf")
+    shell(f"mount -t tmpfs -o size=1m tmpfs {directory}; echo KEEP=2 >/etc/default/food-backup@food")
+    with ExitStack() as stack:
+        stack.callback(shell, f"umount {directory}; rm -f /etc/food/food.backup-note /etc/default/food-backup@food")
+        units = stack.enter_context(closing(Units(lab, timer)))
+        stack.callback(units.systemctl, node, "stop", timer, "food-backup@food")
+        units.start(node)
+        settled.wait(lambda: len(files()) >= 2, "two backups")
+        before = files()
+        settled.operator("kill", "-KILL", str(settled.daemon(old)), node=old)
+        settled.wait_primary_not(old)
+        settled.wait(lambda: len(files()) == 2 and not files() & before, "two newer ones in their place")
+        settled.repair()
+
+        settled.wait(
+            lambda: shell(f"cat /dev/zero >>{directory}/filler || true") or "No space left" in check().stdout,
+            "the warning",
+        )
+        good = files()
+        assert check().returncode == 1 and len(good) == 2
+        for name in good:
+            assert "1 keys" in shell(f"foodctl check-backup {directory}/{name}")
+        settled.operator("foodctl", "del", "lamp")
+        assert shell(f"foodctl restore {directory}/{max(good)}; foodctl get lamp") == "1 keys written\non"
+        shell(f"rm {directory}/filler")
+        settled.wait(lambda: check().returncode == 0 and files() != good, "the next good backup")

@@ -395,7 +395,7 @@ class _Shell:
             _dropped=self.dropped,
             _ticks=Ticks(replica, NOW_MS),
         )
-        self.requests = ClientRequests(replica, transport, Timed(), self.dropped)
+        self.requests = ClientRequests(replica, transport, SimpleNamespace(saves=Timed()), self.dropped)
         vars(self.requests).update(answer=lambda request, result: self.answers.append((request, result)))
 
 

@@ -16,6 +16,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
+from support.certificates import issue
 from support.daemons import Cluster, client, lead, level
 from support.gateways import ETCDCTL_ENVIRONMENT, Endpoint, Gateway, gateways
 from support.long import size
@@ -30,13 +31,15 @@ from food.gateway.snapshots import AT_ONCE_MAX, UNREAD_S_MAX
 
 ETCD, PEER = "127.0.2.1:23792", "http://127.0.2.1:23793"
 MEMBER = "--name=n1", "--data-dir=etcd", f"--initial-cluster=n1={PEER}", f"--initial-advertise-peer-urls={PEER}"
+ETCD_TLS = "https://127.0.2.1:23794"
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 
-def etcdctl(*words, at=None, fails=False, cwd=None):
+def etcdctl(*words, at=None, fails=False, cwd=None, typed=""):
     argv = ["etcdctl", *([f"--endpoints={at.endpoint}"] if at else []), *map(str, words)]
     environment = {**os.environ, **ETCDCTL_ENVIRONMENT}
-    done = subprocess.run(argv, env=environment, cwd=cwd, capture_output=True, text=True, errors="replace", timeout=200)
+    how = {"capture_output": True, "text": True, "errors": "replace", "timeout": 200}
+    done = subprocess.run(argv, env=environment, cwd=cwd, input=typed, **how)
     assert bool(done.returncode) == fails, done.stdout + done.stderr
     return done.stderr if fails else done.stdout
 
@@ -97,12 +100,13 @@ def beside(node, port=23_796):
 
 
 @contextmanager
-def restored(file, directory):
+def restored(file, directory, *options):
     etcdctl("snapshot", "restore", file, *MEMBER, cwd=directory)
-    urls = f"--listen-client-urls=http://{ETCD}", f"--advertise-client-urls=http://{ETCD}", f"--listen-peer-urls={PEER}"
+    listens = f"http://{ETCD}" + f",{ETCD_TLS}" * bool(options)
+    urls = f"--listen-client-urls={listens}", f"--advertise-client-urls=http://{ETCD}", f"--listen-peer-urls={PEER}"
     fast = "--heartbeat-interval=10", "--election-timeout=100"
     with (directory / "log").open("w") as log:
-        server = subprocess.Popen(["etcd", *MEMBER, *urls, *fast], stdout=log, stderr=log, cwd=directory)
+        server = subprocess.Popen(["etcd", *MEMBER, *urls, *fast, *options], stdout=log, stderr=log, cwd=directory)
     try:
         eventually("etcd is healthy", Endpoint(ETCD).ready)
         yield Endpoint(ETCD)
@@ -161,7 +165,7 @@ def test_etcd_restores_a_snapshot_from_a_backup_node_and_goes_on(shared, tmp_pat
         assert content(etcd) == (newest, *left) and 0 < len(left[0]) < len(keys) / 2
 
 
-def test_foodctl_and_json_give_the_same_file(shared, tmp_path):
+def test_foodctl_and_json_give_the_same_keys(shared, tmp_path):
     cluster, _, backup = shared
     with unread_snapshot(backup) as response:
         lines = [json.loads(line)["result"] for line in response]
@@ -174,7 +178,9 @@ def test_foodctl_and_json_give_the_same_file(shared, tmp_path):
     assert json.loads(done.stdout)["keys"] == len(rows_in(tmp_path / "food.db")) and not done.stderr
     assert (tmp_path / "food.db").stat().st_mode & 0o777 == 0o600
     piped = foodctl(cluster["n1"], "backup", "--format", "etcd", "-")
-    assert (tmp_path / "food.db").read_bytes() == piped.stdout == b"".join(blobs)
+    (tmp_path / "piped.db").write_bytes(piped.stdout)
+    (tmp_path / "json.db").write_bytes(b"".join(blobs))
+    assert rows_in(tmp_path / "food.db") == rows_in(tmp_path / "piped.db") == rows_in(tmp_path / "json.db")
     assert b" leases at revision" in piped.stderr
 
 
@@ -246,7 +252,7 @@ def test_a_client_that_never_reads_loses_its_place(alone):
     assert "its client read nothing" in json.loads(last)["error"]["message"]
 
 
-def test_with_users_on_it_needs_the_role_root(shared, tmp_path):
+def test_with_users_on_it_needs_the_role_root_and_keeps_them(shared, tmp_path):
     cluster, primary, backup = shared
     for name in ("root", "alice"):
         primary.call("auth/user/add", name=name, password="secret")
@@ -262,10 +268,47 @@ def test_with_users_on_it_needs_the_role_root(shared, tmp_path):
         for words in (["snapshot", "save", tmp_path / "food.db"], ["endpoint", "hashkv"], ["defrag"]):
             assert "permission denied" in etcdctl("--user=alice:secret", *words, at=backup, fails=True)
         etcdctl("--user=root:secret", "snapshot", "save", tmp_path / "food.db", at=backup)
-        done = foodctl(cluster["n1"], "backup", "--format", "etcd", "-")
-        assert done.stdout == (tmp_path / "food.db").read_bytes() and b"the file has no users" in done.stderr
+        done = foodctl(cluster["n1"], "backup", "--format", "etcd", "--no-users", tmp_path / "open.db")
+        assert b"the file has no users" in done.stderr
     finally:
         assert foodctl(cluster["n1"], "auth", "disable").returncode == 0
+        for words in ("user delete root", "user delete alice", "role delete all"):
+            assert foodctl(cluster["n1"], *words.split()).returncode == 0
+    with (tmp_path / "open.db").open("rb") as file:
+        assert not read(file, "it").auth_enabled
+    assert_closed_in_food(tmp_path / "food.db", {"root": "secret", "alice": "secret"})
+    assert_closed_in_etcd_until_root_comes_by_certificate(tmp_path)
+
+
+def assert_closed_in_food(file, passwords):
+    with Cluster(1, 19_970) as cluster:
+        del os.environ["FOOD_KEY_FILE"]
+        cluster.promote("n1")
+        assert foodctl(cluster["n1"], "restore", file).returncode == 0
+        with beside(cluster["n1"]) as gateway:
+            assert "user name is empty" in etcdctl("get", "leased", at=gateway, fails=True)
+            for name, password in passwords.items():
+                assert etcdctl(f"--user={name}:{password}", "get", "leased", at=gateway) == "leased\n1\n"
+            if "root" not in passwords:
+                assert "authentication failed" in etcdctl("--user=root:secret", "get", "a", at=gateway, fails=True)
+            assert "permission denied" in etcdctl(
+                f"--user=alice:{passwords['alice']}", "defrag", at=gateway, fails=True
+            )
+
+
+def assert_closed_in_etcd_until_root_comes_by_certificate(directory):
+    """As deploy/handbook/backup.md says. Then food takes etcd's users, not its own older ones that etcd has kept."""
+    issue(directory, "127.0.2.1", client="root")
+    tls = "--cert-file=node.pem", "--key-file=node.key", "--trusted-ca-file=ca.pem", "--client-cert-auth"
+    as_root = f"--endpoints={ETCD_TLS}", "--cacert=ca.pem", "--cert=client.pem", "--key=client.key"
+    with restored(directory / "food.db", directory, *tls) as etcd:
+        assert "user name is empty" in etcdctl("get", "leased", at=etcd, fails=True)
+        for password in ("secret", ""):
+            assert "token" not in etcd.call("auth/authenticate", name="alice", password=password)
+        etcdctl(*as_root, "user", "passwd", "alice", "--interactive=false", cwd=directory, typed="new\n")
+        assert etcdctl("--user=alice:new", "get", "leased", at=etcd) == "leased\n1\n"
+        etcdctl(*as_root, "snapshot", "save", "back.db", cwd=directory)
+    assert_closed_in_food(directory / "back.db", {"alice": "new"})
 
 
 @only_long

@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 
-def issue(directory: Path, address: str) -> None:
+def issue(directory: Path, address: str, client: str = "client") -> None:
     """Writes NAME.pem and NAME.key: `ca` signs those of `node`, which is for this address, and `client`; `stranger`
     signs its own."""
     new = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2"]
@@ -15,7 +15,7 @@ def issue(directory: Path, address: str) -> None:
         signed = ["-CA", "ca.pem", "-CAkey", "ca.key"] if name in ("node", "client") else []
         addresses = ["-addext", f"subjectAltName=IP:{address}"] if name == "node" else []
         files = ["-keyout", f"{name}.key", "-out", f"{name}.pem"]
-        argv = ["openssl", *new, "-subj", f"/CN={name}", *signed, *addresses, *files]
+        argv = ["openssl", *new, "-subj", f"/CN={client if name == 'client' else name}", *signed, *addresses, *files]
         subprocess.run(argv, cwd=directory, check=True, capture_output=True)
 
 

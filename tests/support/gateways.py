@@ -71,17 +71,25 @@ class Endpoint:
 class Gateway(Endpoint):
     """A process. `daemons` are those that it knows, its own first. `tree` has its source."""
 
-    def __init__(self, address: str, daemons: Sequence[str], *options: str, port: int = PORT, tree: Path = ROOT):
+    def __init__(
+        self,
+        address: str,
+        daemons: Sequence[str],
+        *options: str,
+        port: int = PORT,
+        tree: Path = ROOT,
+        program: Sequence[str] = ("-m", "food.gateway"),
+    ):
         super().__init__(f"{address}:{port}")
         self.address = address
-        argv = [sys.executable, "-P", "-m", "food.gateway", "--daemons", ",".join(daemons), "--port", str(port)]
+        argv = [sys.executable, "-P", *program, "--daemons", ",".join(daemons), "--port", str(port)]
         environment = {**os.environ, "PYTHONPATH": str(tree)}
         self.process = subprocess.Popen([*argv, "--addresses", address, *(options or ["--plaintext"])], env=environment)
 
     @classmethod
-    def beside(cls, node: Node, *options: str, tree: Path = ROOT) -> Gateway:
+    def beside(cls, node: Node, *options: str, **how: Any) -> Gateway:
         others = [other.endpoint for other in node.cluster if other is not node]
-        return cls(node.address, [f"{node.run_dir}/client.sock", *others], *options, tree=tree)
+        return cls(node.address, [f"{node.run_dir}/client.sock", *others], *options, **how)
 
     def close(self) -> None:
         self.process.kill()

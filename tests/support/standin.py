@@ -15,6 +15,7 @@ import zmq
 
 from food.core.commands import BadCommand
 from food.core.exports import Exports
+from food.core.leases import LeaseClock
 from food.core.state_machine import Result, State
 from food.shared.codec import BadFrame, pack, unpack
 
@@ -129,6 +130,8 @@ class StandIn:
     def _execute(self, kind: str, body: Any) -> Result:
         if kind == "r" and body[0] == "export":
             return self.exports.query(self.state, body[1:])
+        if kind == "r" and body[0] == "lease":
+            return Result(0, LeaseClock(self.state.leases).describe(body[1], 0, 0))
         if kind == "r":
             return self.state.query(body[0], body[1:])
         try:

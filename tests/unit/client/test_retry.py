@@ -293,3 +293,19 @@ def test_an_old_primary_that_still_claims_the_role_is_left_soon(timed: Timed) ->
 def test_a_lost_request_or_reply_makes_the_client_send_again(timed: Timed, fault: str) -> None:
     timed.cluster.faults.append(fault)
     assert 0.5 <= timed.put() < 0.6
+
+
+def test_each_attempt_of_a_large_write_asks_for_room_and_asking_is_no_attempt():
+    requester = Requester(PrimaryFinder([A]))
+    requester.session.opened(7)
+    requester.finder.on_info(A, {"node": "n1", "role": "primary", "epoch": [1, "s"]}, 0.0)
+    requester.submit(Request("w", "put", (b"k", bytes(100_000))), 0.0, 50.0)
+    sent = []
+    for now, answer in enumerate([("busy", {}), (0, {"role": "an older daemon's status"}), ("busy", {}), ("busy", {})]):
+        assert requester.due(now) == A
+        attempt, kind, _ = unpack(requester.frame(), 1 << 20)
+        requester.sent(A, now)
+        sent.append(kind)
+        assert requester.call.uncertain == (kind == "w")
+        assert requester.receive(A, pack([attempt, *answer]), now) is None
+    assert sent == ["i", "i", "w", "i"] and type(requester.expire(50.0).error) is Unavailable

@@ -252,6 +252,10 @@ def test_state_tables_follow_in_strides(durable: Durable, monkeypatch: pytest.Mo
     late = saved(durable, 10_030 + local_module.FLUSH_MS).changes
     assert late
     assert late.applied == 6
+    durable.append([put_entry(7)])
+    durable.advance(7)
+    durable.flush_soon()
+    assert saved(durable, 10_030 + local_module.FLUSH_MS).changes
 
 
 def test_old_entries_are_removed_once_they_were_flushed(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -32,3 +32,9 @@ def test_history_is_taken_from_the_default_quota_but_not_from_one_that_was_set()
 def test_a_history_that_does_not_fit_leaves_half_to_the_state():
     room = Room.of(400 * MIB, history_mib=4096)
     assert (room.history // MIB, room.quota // MIB) == (114, 104)
+
+
+def test_history_and_log_give_way_while_memory_is_short_and_the_quota_stays():
+    short = Room.of(256 * MIB).when_short()
+    assert (short.history // MIB, short.kept_log // MIB, short.log // MIB) == (4, 4, 36)
+    assert short.quota == Room.of(256 * MIB).quota

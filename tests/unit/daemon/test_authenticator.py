@@ -237,3 +237,15 @@ def test_only_what_was_refused_lately_is_shown(run_dir: Path, monkeypatch: pytes
         assert node.authenticator.lately == {authenticator.SILENT: 1}
         monkeypatch.setattr(authenticator, "LATELY_S", -1.0)
         assert not node.authenticator.lately
+
+
+def test_beyond_the_bound_a_client_waits_unless_it_is_on_a_node(run_dir):
+    with opened(run_dir) as node:
+        node._connections_max = 0
+        with connecting(CLIENTS, CLIENT) as own:
+            until(lambda: got_through(node, CLIENTS, own), node)
+        with socket.create_connection((HERE, PORT + CLIENTS), source_address=(THERE, 0)) as other:
+            until(lambda: authenticator.TOO_MANY in node.authenticator.lately, node)
+            with contextlib.suppress(ConnectionResetError):
+                while other.recv(100):
+                    pass

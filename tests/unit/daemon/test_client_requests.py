@@ -36,7 +36,7 @@ class Node:
         environment = Environment(("n1", "n2"), 1_500)
         self.replica = Replica(Durable(blank(Member("n1", "a")), "nonce", environment), 0)
         self.dropped = DroppedFrames()
-        self.requests = ClientRequests(self.replica, cast(Any, self), Timed(), self.dropped)
+        self.requests = ClientRequests(self.replica, cast(Any, self), SimpleNamespace(saves=Timed()), self.dropped)
 
     def reply(self, socket: object, route: list[bytes], frame: bytes, reader: object) -> bool:
         assert route == [b"route"]

@@ -163,7 +163,7 @@ def test_a_backup_outlasts_an_output_that_stalls(cluster: StandIn, monkeypatch: 
 
     times_ms = iter(range(0, 10**9, 2 * exports.IDLE_MS))
     monkeypatch.setattr(Client, "keep_export", keep_and_let_time_pass)
-    with Client(cluster.endpoints) as client, backup.exported(client) as export:
+    with Client(cluster.endpoints) as client, backup.exported(client) as (export, _):
         assert all(asked.acquire(timeout=PATIENCE_S) for _ in range(5))
         assert not asked.acquire(timeout=0.1), "not for ever"
         assert backup.write(export, io.BytesIO(), print).keys == len(KEYS)

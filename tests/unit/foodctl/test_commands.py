@@ -260,8 +260,8 @@ def test_a_command_that_was_done_in_part_does_not_claim_that_nothing_was_changed
         foodctl("put", key, "v")
     file = str(tmp_path / "backup")
     assert foodctl("backup", file).code == 0
-    for words in (["del", "--prefix", ""], ["restore", "--missing", file]):
-        cluster.faults.extend(["ok"] * 6 + ["busy"] * 99)
+    for words, answered in ((["del", "--prefix", ""], 6), (["restore", "--missing", file], 9)):
+        cluster.faults.extend(["ok"] * answered + ["busy"] * 99)
         with timing_out(lambda asking: "busy" in asking.call.why and not asking.call.uncertain):
             result = foodctl(*words)
         assert (result.code, "no primary answered" in result.err) == (4, True)

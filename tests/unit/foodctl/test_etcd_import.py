@@ -19,6 +19,7 @@ from food.foodctl import etcd_backup, etcd_contents, etcd_import
 from food.foodctl.command_line import main
 from food.foodctl.etcd_contents import Contents
 from food.foodctl.file_kind import sniffed
+from food.foodctl.restore_plan import Saved, first_revision, loads_users
 from food.shared.codec import pack
 
 
@@ -81,8 +82,7 @@ def test_a_damaged_file_is_refused(tmp_path, capsys, command):
 def test_wrong_usage(tmp_path):
     (tmp_path / "own").write_text("{}")
     assert main(["restore", "--missing", str(content(0).save(tmp_path / "etcd.db"))]) == 2
-    assert main(["restore"]) == main(["restore", "--no-users", str(tmp_path / "own")]) == 2
-    assert main(["check-backup", "--no-users", str(tmp_path / "own")]) == 2
+    assert main(["restore"]) == 2
     assert main(["restore", "--give-up", str(tmp_path / "own")]) == 2
 
 
@@ -98,7 +98,7 @@ def test_a_backup_for_etcd_says_once_that_an_import_is_unfinished(tmp_path, caps
         error.reason = "importing"
         raise error
 
-    client = SimpleNamespace(users=lambda _: NO_USERS, export_pieces=export_pieces)
+    client = SimpleNamespace(export_with_users=export_pieces)
     monkeypatch.setattr(etcd_backup, "client_of", lambda _: nullcontext(client))
     assert main(["backup", "--format", "etcd", str(tmp_path / "food.db")]) == 6
     assert capsys.readouterr().err == "foodctl: an import is unfinished\n"
@@ -136,17 +136,17 @@ def test_odd_permissions_allow_what_they_did(snapshot):
 
 def test_protected_keys_are_not_laid_open(snapshot):
     saved, own = Contents(snapshot, [], True, True).users, NO_USERS._replace(roles={"own": []})
-    assert etcd_import._loads_users(saved, NO_USERS) and not etcd_import._loads_users(saved, own._replace(enabled=True))
+    assert loads_users(saved, NO_USERS, False) and not loads_users(saved, own._replace(enabled=True), False)
     with pytest.raises(etcd_import.Refused, match="--no-users"):
-        etcd_import._loads_users(saved, own)
+        loads_users(saved, own, False)
 
 
-def test_a_later_import_of_a_fresh_copy_has_a_higher_revision(monkeypatch):
-    found = []
-    for now_s, age_s in ((1.8e9, 86_400), (1.8e9 + 60, 0)):
-        monkeypatch.setattr(etcd_import.time, "time", lambda now_s=now_s: now_s)
-        found.append(etcd_import._raised_revision(20, age_s))
-    assert 10**10 < found[0] <= found[1] - 60 * 100_000
+def test_a_later_import_of_a_fresh_copy_has_a_higher_revision():
+    old, fresh = (
+        first_revision(Saved(20, 1.8e9 - 86_400), 1.8e9, 0),
+        first_revision(Saved(20, 1.8e9 + 60), 1.8e9 + 60, 0),
+    )
+    assert 10**10 < old <= fresh - 60 * 100_000
 
 
 @pytest.mark.parametrize("size", [0, 5, 30_000])
@@ -170,7 +170,7 @@ def test_an_import_that_was_done_without_users_does_not_claim_them(
         error.reason = "imported"
         raise error
 
-    client = SimpleNamespace(users=lambda: next(tables), import_step=import_step)
+    client = SimpleNamespace(users=lambda: next(tables), leases=list, import_step=import_step)
     monkeypatch.setattr(etcd_import, "client_of", lambda _: nullcontext(client))
     code = main(["restore", str(sample("history-auth-3.5", tmp_path)[0])])
     said = "".join(capsys.readouterr())

@@ -156,7 +156,7 @@ def test_a_dash_is_standard_output_and_standard_input(foodctl, cluster, tmp_path
 
 def test_a_backup_to_a_pipe_that_fails_is_no_success(foodctl, cluster, monkeypatch):
     foodctl("put", "k", "v")
-    cluster.faults.extend(["ok", "ok", "refused"])
+    cluster.faults.extend(["ok", "ok", "ok", "refused"])
     failed = foodctl("--output", "json", "backup", "-")
     assert failed.code == 6 and failed.out.count("\n") == 1, "neither a checksum nor the error follows the first line"
 

@@ -177,10 +177,20 @@ def test_if_the_kernel_does_not_tell_nobody_is_served(monkeypatch, capfd):
     assert "trouble: etcd_local=group, but the kernel" in capfd.readouterr().err
 
 
+def test_beyond_the_bound_on_connections_a_client_is_told_so(monkeypatch):
+    monkeypatch.setattr("food.gateway.budget.CONNECTIONS_MAX", 1)
+
+    def client(port):
+        with connect(port):
+            assert "all that its memory allows" in str(once(connect(port)))
+
+    visit(client)
+
+
 @as_root
 def test_refused_users_do_not_crowd_out_the_others(monkeypatch):
     monkeypatch.setattr(connection, "GUESTS_MAX", 2)
-    monkeypatch.setattr(connection, "CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("food.gateway.budget.CONNECTIONS_MAX", 2)
 
     def client(port):
         with contextlib.ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""How much memory this process may take, and how much it has taken. What other programs take is not known here."""
+"""How much memory this process may take, and how much it has taken."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
-PROC = Path("/proc/self")
+PROC, MEMINFO = Path("/proc/self"), Path("/proc/meminfo")
 UNLIMITED = 2**63
 # Addresses without memory behind them, which RLIMIT_AS counts, too: libraries, and the threads' stacks and arenas.
 UNUSED_ADDRESS_BYTES = 160 * 1024 * 1024
@@ -49,8 +49,21 @@ def use() -> Use:
 
 
 def limits() -> Limits:
-    machine = os.sysconf("SC_PHYS_PAGES") * mmap.PAGESIZE  # MemTotal
-    return Limits(min([machine, *_cgroup_limits()]), _rlimit(resource.RLIMIT_DATA), _rlimit(resource.RLIMIT_AS))
+    """In a container of LXC, the limit may show only in MEMINFO."""
+    resident = min([os.sysconf("SC_PHYS_PAGES") * mmap.PAGESIZE, _meminfo("MemTotal"), *_cgroup_limits()])
+    return Limits(resident, _rlimit(resource.RLIMIT_DATA), _rlimit(resource.RLIMIT_AS))
+
+
+def available() -> int:
+    """What the machine could still give to any process."""
+    return _meminfo("MemAvailable")
+
+
+def _meminfo(name: str) -> int:
+    """UNLIMITED if it is not known. Some versions of lxcfs show 0."""
+    with contextlib.suppress(OSError, ValueError, IndexError):
+        return int(MEMINFO.read_text().partition(f"{name}:")[2].split()[0]) * 1024 or UNLIMITED
+    return UNLIMITED
 
 
 def _rlimit(kind: int) -> int:

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from food.core.room import MIB
-from food.daemon import memory
-from food.daemon.memory import UNLIMITED, Limits, Use
+from food.shared import memory
+from food.shared.memory import UNLIMITED, Limits, Use
 
 MACHINE = int(Path("/proc/meminfo").read_text().split()[1]) * 1024
 
@@ -43,6 +43,13 @@ def test_a_container_sees_its_cgroup_of_version_1_as_the_root(limit_with):
 
 def test_without_cgroups_the_machine_is_the_limit(limit_with):
     assert memory.limits().resident == MACHINE
+
+
+@pytest.mark.parametrize(("total_kib", "found"), [(200 * 1024, 200 * MIB), (0, MACHINE), (2**40, MACHINE)])
+def test_a_container_may_show_its_limit_only_in_meminfo(limit_with, tmp_path, monkeypatch, total_kib, found):
+    (tmp_path / "meminfo").write_text(f"MemTotal: {total_kib} kB\nMemFree: 1 kB\n")
+    monkeypatch.setattr(memory, "MEMINFO", tmp_path / "meminfo")
+    assert memory.limits().resident == found
 
 
 def test_resource_limits_count(monkeypatch):

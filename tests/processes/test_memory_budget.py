@@ -1,0 +1,154 @@
+"""Three daemons and their gateways, each under a limit on its data: no client can end one, and refusals are clear."""
+
+import os
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from random import Random
+from resource import RLIMIT_NOFILE, getrlimit, setrlimit
+
+import pytest
+from bench import grpc_client as grpc
+from bench.systems import BenchError
+from support.daemons import Cluster, client, level
+from support.gateways import Gateway
+from support.long import SEED, size
+from support.marks import only_long, only_release
+from support.memory import MIB, limited, mib
+from support.waiting import PATIENCE_S, eventually
+
+from food import NoSpace, Put
+from food.client.retry import Request
+from food.foodctl.client_pool import ClientPool
+
+PORT = 19_340
+WRITERS, RANGES, MIXES = size(150, 500, 500), size(10, 50, 50), size(0, 2, 20)
+VALUE = os.urandom(MIB)
+CLEAR = "too many requests", "memory for large requests and answers is in use", "lacks the memory", "space exceeded"
+CLEAR += "request timed out", "no leader"  # on a busy machine
+
+
+@contextmanager
+def capped(memory_mib):
+    setrlimit(RLIMIT_NOFILE, (getrlimit(RLIMIT_NOFILE)[1],) * 2)
+    with Cluster(3, PORT, limited(memory_mib)) as cluster, ExitStack() as stack:
+        cluster.promote("n1")
+        program = limited(memory_mib, "food.gateway")
+        doors = [stack.enter_context(closing(Gateway.beside(node, program=program))) for node in cluster]
+        for door in doors:
+            eventually("the gateway is healthy", door.ready)
+        try:
+            yield cluster, doors
+        finally:
+            assert [node.exiting for node in cluster if not node.alive] == []
+            assert [door.process.poll() for door in doors] == [None] * 3
+        with client(cluster) as food:
+            food.delete_all("")
+            assert food.put("afterwards", VALUE)
+        assert all("header" in door.call("kv/put", key=b"k", value=VALUE) for door in doors)
+        level(cluster)
+        peaks = [round(mib(one.process.pid, "VmHWM")) for one in (*cluster, *doors)]
+        print(f"under {memory_mib} MiB, daemons and gateways took {peaks} MiB")
+
+
+@pytest.fixture(params=[256, pytest.param(1024, marks=only_release)])
+def memory_mib(request):
+    return request.param
+
+
+def at_once(count, call):
+    """How many succeeded. All others must have been refused clearly."""
+    with ThreadPoolExecutor(count) as threads:
+        found = Counter(threads.map(call, range(count)))
+    assert [text for text in found if text and not any(words in text for words in CLEAR)] == []
+    print(dict(found))
+    return found[""]
+
+
+def by_json(door, path, **fields):
+    return door.call(path, **fields).get("message", "")
+
+
+def by_grpc(door, path, *fields):
+    with closing(grpc.Connection(door.endpoint)) as connection:
+        connection.socket.settimeout(PATIENCE_S)
+        try:
+            connection.call(path, grpc.encode(*fields))
+        except BenchError as error:
+            return str(error)
+    return ""
+
+
+def own_clients_write(cluster, count, value=VALUE):
+    """Each has a connection of its own. They wait, and all are served unless the store is full."""
+    outcomes = []
+    with closing(ClientPool(cluster.endpoints, count)) as pool:
+        for number in range(count):
+            writer = pool.add(lambda _, outcome, now: outcomes.append(outcome.error))
+            writer.submit(Request("w", "put", (b"k%d" % (number % 40), value)), time.monotonic(), 10 * PATIENCE_S)
+        while len(outcomes) < count and all(node.alive for node in cluster):
+            pool.round(0.1)
+    assert [error for error in outcomes if error and not isinstance(error, NoSpace)] == []
+
+
+def fill(food, share):
+    for number in range(int(share * food.status().primary.usage.quota) // MIB):
+        food.put(f"k{number}", VALUE)
+
+
+def test_many_write_a_megabyte_at_once_and_many_read_the_whole_store(memory_mib):
+    with capped(memory_mib) as (cluster, doors), client(cluster) as food:
+        fill(food, 0.5)
+        own_clients_write(cluster, WRITERS)
+        assert at_once(WRITERS, lambda n: by_json(doors[0], "kv/put", key=b"k%d" % (n % 40), value=VALUE))
+        assert at_once(WRITERS, lambda n: by_grpc(doors[1], grpc.PUT, (1, b"k%d" % (n % 40)), (2, VALUE)))
+        at_once(RANGES, lambda _: by_json(doors[0], "kv/range", key=b"\0", range_end=b"\0"))
+        at_once(RANGES, lambda _: by_grpc(doors[1], grpc.RANGE, (1, b"\0"), (2, b"\0")))
+        assert at_once(RANGES, lambda _: by_grpc(doors[2], grpc.RANGE, (1, b"k1"), (2, b"k3")))
+
+
+def add_until_full(food, prefix, value, batch):
+    """Returns how many batches fitted."""
+    for number in range(10**6):
+        try:
+            food.txn(then=[Put(f"{prefix}/{number % 8}/{number}/{n}", value) for n in range(batch)])
+        except NoSpace:
+            return number
+    raise AssertionError("there is no quota")
+
+
+def overwrite(food, prefix, batches, value, times):
+    for number in range(times if batches else 0):
+        try:
+            food.put(f"{prefix}/{number % batches % 8}/{number % batches}/0", value)
+        except NoSpace:
+            time.sleep(0.01)
+
+
+@only_long
+def test_large_values_are_overwritten_where_small_ones_have_been():
+    with capped(256) as (cluster, _), client(cluster) as food:
+        add_until_full(food, "small", bytes(400), 128)
+        for group in range(1, 8):
+            food.delete_all(f"small/{group}/")
+        overwrite(food, "large", add_until_full(food, "large", VALUE[:100_000], 1), VALUE[:100_000], 600)
+
+
+@only_long
+@pytest.mark.parametrize("seed", range(SEED, SEED + MIXES))
+def test_a_mix_of_sizes_overwrites_deletions_and_ranges(seed):
+    r = Random(seed)
+    with capped(1024 if seed % 10 == 9 else 256) as (cluster, doors), client(cluster) as food:
+        for step in range(3):
+            value = VALUE[: r.choice([1_500, 5_000, 30_000, 100_000, MIB])]
+            batches = add_until_full(food, step, value, min(128, MIB // len(value)))
+            with ThreadPoolExecutor() as threads:
+                keys = {"key": b"%d/%d" % (step, r.randrange(8)), "range_end": r.choice([b"\0", b"%d/8" % step])}
+                door = r.choice(doors)
+                reads = threads.submit(at_once, 8, lambda _, door=door, keys=keys: by_json(door, "kv/range", **keys))
+                overwrite(food, step, batches, value, 100)
+                reads.result()
+            for group in r.sample(range(8), r.randrange(4, 8)):
+                food.delete_all(f"{step}/{group}/")
+            own_clients_write(cluster, 50, VALUE[: r.choice([60_000, MIB])])
