@@ -66,6 +66,10 @@ class Model:
         self.executed: dict[
             tuple[int, int], tuple[Any, Any]
         ] = {}  # (session, seq): status and value, which never change
+        self.importing: list[Any] | None = None  # as it was announced
+        self.imported: tuple[str, int] | None = None  # the name of the last whole import, and its revision
+        self.served: dict[int, dict[bytes, list[Any]]] = {1: {}}  # the rows of each revision
+        self.keeps_served = False  # that takes too long for other worlds than those of importing.py
         self.prints: list[bytes] = [self._print()]  # by index
 
     def skip(self, revisions: int = 0) -> None:
@@ -100,6 +104,10 @@ class Model:
     def _execute(self, op: str, args: list[Any]) -> tuple[Any, Any]:
         if not self._may(op, args):
             return "denied", None
+        if op.startswith("import_"):
+            return self._import(op.removeprefix("import_"), *args)
+        if self.importing and op not in ("open", "close"):
+            return "refused", None
         if op == "txn" and args[1] and args[1][0][0] == "refuse":
             return "refused", None
         if op == "auth":
@@ -158,7 +166,39 @@ class Model:
             self.changes.append(self._events)
             self._changed_at.append(self.revision)
             self._events = []
+            self._serve()
         return self.revision
+
+    def _serve(self) -> None:
+        if self.keeps_served:
+            self.served[self.revision] = {key: [key, *row] for key, row in self.rows.items()}
+
+    def _import(self, step: str, name: str = "", *args: Any) -> tuple[Any, Any]:
+        """Only what importers here send: no users, and the same keys under the same name."""
+        if step == "begin" and not (
+            self.importing or self.rows or self.leases or self.imported == (name, self.revision)
+        ):
+            self.importing = [name, *args]
+        if not self.importing or (step != "give_up" and name != self.importing[0]):
+            return "refused", None
+        _, keys, leases, _, revision, _ = self.importing
+        if step == "begin":
+            self.importing[4] = max(revision, args[3])
+        elif step == "rows":
+            rows = {key: Row(*row) for key, *row in msgpack.unpackb(args[1])}
+            if any(row.lease not in (0, *self.leases) for row in rows.values()):
+                return "no_lease", None
+            self.leases |= dict(msgpack.unpackb(args[0]))
+            self.rows |= rows
+        elif step == "give_up":
+            self.importing, self.imported, self.rows, self.leases = None, None, {}, {}
+        elif (keys, leases) == (len(self.rows), len(self.leases)):
+            self.revision = self.compacted = max(revision, self.revision + 2)
+            self.importing, self.imported = None, (name, self.revision)
+            self._serve()
+        else:
+            return "refused", None
+        return 0, self.revision if step == "end" else len(self.rows)
 
     def _transact(self, compares: list[Any], then: list[Any], otherwise: list[Any]) -> tuple[Any, Any]:
         """Only what clients here send: compares of a key's version, and plain operations."""

@@ -1,0 +1,216 @@
+"""Worlds in which two snapshots are imported, and given up, while nodes fail and other clients go on.
+
+The simulator's invariants compare each node's state with the model's after every entry. Here, readers and a watcher
+at any node must see only what the store has had outside an import.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+from typing import Any
+
+import msgpack
+
+from food.core.commands import LOG_VERSION
+from simulator.invariants import must
+from simulator.limits import SMALL, bounded
+from simulator.model import Model
+from simulator.node import Frame
+from simulator.rules import Rule
+from simulator.stage import Stage, founded
+
+NO_PART_SHOWN = Rule("nobody sees a part of an import", "food/core/imports.py")
+WATCHER_TOLD = Rule("a watcher is told that an import has changed its keys", "food/core/imports.py")
+ENDS_WHOLE = Rule("an import that is run again ends with all that it has announced", "food/core/imports.py")
+
+STEPS, TTL_MS = 250, 10**9
+ALL = [b"", None]
+
+
+class Importer:
+    """As foodctl: it sends one step after the other, and all again after a failure."""
+
+    def __init__(self, name: str, rng: Random) -> None:
+        self.name, self.rng = name, rng
+        self.leases = [[number, TTL_MS] for number in rng.sample([-3, 5, 9], rng.randrange(3))]
+        self.rows = [
+            [b"k%d" % key, name.encode() * rng.randrange(30), 9 + key, 5, 3, rng.choice([[0], *self.leases])[0]]
+            for key in sorted(rng.sample(range(30), rng.randrange(1, 14)))
+        ]
+        self.left: list[list[Any]] = []
+        self.waits = ""
+
+    def steps(self) -> list[list[Any]]:
+        size, none = sum(len(row[0]) + len(row[1]) for row in self.rows), msgpack.packb([])
+        pieces = [self.rows[at : at + 2] for at in range(0, len(self.rows), 2)]
+        return [
+            ["import_begin", self.name, len(self.rows), len(self.leases), size, self.rng.randrange(40, 400), b""],
+            ["import_rows", self.name, msgpack.packb(self.leases), none],
+            *(["import_rows", self.name, none, msgpack.packb(piece)] for piece in pieces),
+            ["import_end", self.name],
+        ]
+
+    def go_on(self, stage: Stage, node: str) -> None:
+        result = stage.result(self.waits)
+        if self.left and result is None and self.rng.random() < 0.8:
+            return
+        if not (self.left and result and result.status == 0):
+            self.left = self.steps()
+        self.waits = stage.send(node, *self.left.pop(0))
+
+
+class World:
+    def __init__(self, seed: int) -> None:
+        self.rng = rng = Random(seed)
+        self.stage = founded(rng.choice([1, 3, 3, 5]), LOG_VERSION)
+        self.model: Model = self.stage.watch.model
+        self.model.keeps_served = True
+        self.stage.send("n1", "open")
+        self.stage.run(100)
+        [self.session] = self.model.sessions
+        self.importers = [Importer(name, rng) for name in "ab"]
+        self.importer = self.importers[0]
+        self.cut_off: list[str] = []
+        self.view: tuple[int, dict[bytes, list[Any]]] | None = None  # the watcher's revision, and its rows
+        self.watching: object = None  # its request
+        self.seen: Counter[str] = Counter()
+
+    def run(self) -> Counter[str]:
+        acts = {self.import_on: 30, self.time_passes: 12, self.read: 10, self.watch: 6, self.write: 2, self.empty: 2}
+        acts |= {self.give_up: 0.5, self.other_importer: 0.5, self.restart: 1.5, self.cut: 1.5, self.fail_over: 1.5}
+        for act in self.rng.choices([*acts], [*acts.values()], k=STEPS):
+            act()
+            self.carry()
+            self.judge()
+        self.finish()
+        self.seen["snapshots"] = self.stage.watch.snapshots
+        return self.seen
+
+    def primary(self) -> str:
+        names = [name for name in self.stage.names if self.stage.role(name) == "primary"]
+        return self.rng.choice(names or self.stage.names)
+
+    def reachable(self) -> list[str]:
+        return [name for name in self.stage.names if name not in self.cut_off]
+
+    def carry(self) -> None:
+        """Some messages arrive, in any order; some are lost, and the others wait."""
+        stage = self.stage
+        for _ in range(self.rng.choice([0, 3, 40, 40])):
+            if stage.wire:
+                wired = self.rng.choice(stage.wire[:3])
+                if self.rng.random() < 0.02 or {wired.source, wired.target} & {*self.cut_off}:
+                    stage.wire.remove(wired)
+                else:
+                    stage.deliver(wired)
+
+    # --- Clients ---
+
+    def import_on(self) -> None:
+        self.importer.go_on(self.stage, self.primary())
+
+    def other_importer(self) -> None:
+        self.importer = self.rng.choice(self.importers)
+
+    def give_up(self) -> None:
+        self.stage.send(self.primary(), "import_give_up")
+
+    def write(self) -> None:
+        self.stage.send(self.primary(), "put", b"k%d" % self.rng.randrange(30), b"own")
+
+    def empty(self) -> None:
+        node, seq = self.stage.node(self.primary()), self.model.sessions[self.session].seq
+        self.stage.send(node.name, "txn", [], [["del", *ALL]], [])
+        for at, number in enumerate([*self.model.leases], seq + 1):  # without a session, only a primary ends leases
+            node.take(Frame("revoke", msgpack.packb([self.session, at, at - 1, "revoke", number]), None))
+            node.turn()
+
+    def read(self) -> None:
+        node, query = self.stage.node(self.rng.choice(self.stage.names)), [["rows", *ALL, 99, False, 0], ["leases"]]
+        node.running.read_stale("read", "together", query)
+        node.turn()
+
+    def watch(self) -> None:
+        node = self.stage.node(self.rng.choice(self.stage.names))
+        if self.view and not self.watching:
+            self.watching = object()
+            node.running.watch(self.watching, [self.model.cluster, *ALL, self.view[0]], node.now)
+            node.turn()
+
+    def judge(self) -> None:
+        answers = self.stage.answers
+        self.stage.answers = [one for one in answers if one[0] == self.importer.waits]
+        for request, (status, value) in answers:
+            asked = "read" if request == "read" else "watch" if request and request is self.watching else "other"
+            self.seen[f"{asked} {status}"] += 1
+            if asked == "read" and status == 0:
+                (rows, _, revision), leases = value
+                shown = {row[0]: [*row] for row in rows}
+                must(self.model.served[revision] == shown and {row[5] for row in rows} <= {0, *leases}, NO_PART_SHOWN)
+                self.view = self.view or (revision, shown)
+            elif asked == "watch":
+                self.on_watch(status, value)
+
+    def on_watch(self, status: Any, value: Any) -> None:
+        assert self.view
+        self.watching = None
+        if status == "compacted":
+            self.view = None
+        elif status == 0:
+            _, revision, events = value
+            rows = self.view[1] | {event[0]: [*event] for event in events}
+            self.view = revision, {key: row for key, row in rows.items() if row[1] is not None}
+            must(self.view[1] == self.model.served[revision], WATCHER_TOLD)
+
+    # --- Faults ---
+
+    def time_passes(self) -> None:
+        self.stage.tick(ms=self.rng.choice([50, 50, 300]))
+        if not any(self.stage.role(name) == "primary" for name in self.reachable()):
+            self.fail_over()
+
+    def restart(self) -> None:
+        self.seen["restarts in an import"] += self.model.importing is not None
+        self.stage.restart(self.rng.choice(self.stage.names))
+        self.watching = None
+
+    def cut(self) -> None:
+        self.cut_off = self.rng.sample(self.stage.names, self.rng.randrange(len(self.stage.names) // 2 + 1))
+
+    def fail_over(self) -> None:
+        self.seen["failovers in an import"] += self.model.importing is not None
+        self.stage.promote(self.rng.choice(self.reachable()), *self.reachable())
+
+    def finish(self) -> None:
+        """Without faults, whatever has happened, an operator can import a snapshot."""
+        stage, self.cut_off = self.stage, []
+        stage.run(6_000)
+        for name in stage.names:
+            if not any(stage.role(one) == "primary" for one in stage.names):
+                stage.promote(name)
+                stage.run(6_000)
+        last = Importer("last", self.rng)
+        for act in (self.give_up, self.empty):
+            act()
+            stage.run(200)
+        steps = last.steps()
+        stage.send(self.primary(), *steps[0])  # it may only raise the log's version
+        stage.run(200)
+        for step in steps:
+            asked = stage.send(self.primary(), *step)
+            stage.run(200)
+            result = stage.result(asked)
+            must(result is not None and result.status == 0, ENDS_WHOLE)
+        stage.run(3_000)
+        for node in stage.nodes:
+            must(
+                [row.shown(key) for key, row in sorted(node.running.durable.state.rows.items())] == sorted(last.rows),
+                ENDS_WHOLE,
+            )
+
+
+def run(seed: int) -> Counter[str]:
+    """Returns what has happened. Raises Violation."""
+    with bounded(SMALL):
+        return World(seed).run()

@@ -1,0 +1,35 @@
+"""Imports hold in generated worlds, and those notice if a rule is left out."""
+
+from collections import Counter
+
+import pytest
+from support.marks import only_long
+
+from food.core import imports
+from food.core.state_machine import State
+from simulator.importing import NO_PART_SHOWN, WATCHER_TOLD, run
+from simulator.invariants import Violation
+from simulator.rules import STATE_IS_FOLD
+
+
+@pytest.mark.parametrize("seeds", [range(5), pytest.param(range(5, 200), marks=only_long)], ids=len)
+def test_imports_hold(seeds):
+    seen = sum(map(run, seeds), Counter())
+    met = "snapshots", "restarts in an import", "failovers in an import", "read refused", "watch compacted", "watch 0"
+    assert all(seen[what] for what in met), seen
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "defect", "rule"),
+    [
+        (imports, "KEYLESS_READS", ("together",), NO_PART_SHOWN),
+        (imports, "allows", lambda *_: True, STATE_IS_FOLD),
+        (State, "begin_history", lambda *_: None, WATCHER_TOLD),
+    ],
+)
+@only_long
+def test_a_rule_left_out_is_noticed(monkeypatch, owner, name, defect, rule):
+    monkeypatch.setattr(owner, name, defect)
+    with pytest.raises(Violation, match=rule.sentence):
+        for seed in range(50):
+            run(seed)
