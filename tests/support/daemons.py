@@ -272,7 +272,7 @@ def ask(node: Node, request: list[Any], within_ms: int = PATIENCE_MS) -> Any:
         return unpack(dealer.recv(), 1 << 22) if node.answers(dealer, within_ms) else None
 
 
-def lead(cluster: Cluster) -> Node:
+def lead(cluster: Cluster, within_s: float = PATIENCE_S) -> Node:
     """Promotes the node with the best score, as Pacemaker does, until a promote succeeds."""
 
     def promoted() -> Node | None:
@@ -283,7 +283,7 @@ def lead(cluster: Cluster) -> Node:
         return None
 
     try:
-        found: Node = eventually("a promotion", promoted)
+        found: Node = eventually("a promotion", promoted, within_s)
     except AssertionError as error:
         error.add_note(str([(node.name, node.score, node.why) for node in cluster]))
         raise
