@@ -870,7 +870,7 @@ def test_wall_clock_time_decides_nothing() -> None:
     """It can be set back or forward. food only shows it: in logs, backups, `foodctl history` and names of quarantined
     stores. The guardian takes a jump of it for a possible pause, which only makes food more careful."""
     found, in_doctor = set(), ("x509.py", "locations.py")
-    in_backups = "backup.py", "backup_file.py", "etcd_backup.py"
+    in_backups = "backup.py", "backup_file.py", "backup_series.py", "etcd_backup.py"
     for path in [*(ROOT / "food").rglob("*.py"), AGENT]:
         for part in ast.walk(ast.parse(path.read_text())):
             if isinstance(part, ast.Attribute) and part.attr in ("time", "time_ns", "strftime", "localtime", "gmtime"):
@@ -891,13 +891,21 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("pauses.py", "time.time"),
         ("call_times.py", "time.time"),  # Prometheus shows when a series began
         ("watch_feed.py", "asyncio.get_running_loop().time"),  # which is monotonic
-        ("locks.py", "asyncio.get_running_loop().time"),
         ("etcd_import.py", "time.time"),  # how far an import raises the revision, beyond a fixed least
+        ("restore_steps.py", "time.time"),  # the same for a restore, as the next one
+        ("writer.py", "time.time"),
+        ("backup_series.py", "datetime.fromtimestamp(about.made_s, UTC).strftime"),  # in a backup's name
+        ("backup_series.py", "time.time"),  # to warn of an overdue backup, as the next one
+        ("start_check.py", "time.time"),
+        ("reach.py", "asyncio.get_running_loop().time"),
+        ("budget.py", "call.task.get_loop().time"),
         ("responses.py", "time.time"),  # HTTP's header Date
         ("reading.py", "time.time"),  # for `foodctl doctor`
         ("health.py", "time.time"),  # to warn of a certificate's end, as the next two
         ("listeners.py", "time.time"),
-        ("tokens.py", "time.time"),  # a login's end, which every gateway must be able to check
+        ("tokens.py", "time.time"),  # a login's end, which every gateway must be able to check; so the next two
+        ("logins.py", "time.time"),
+        ("client_requests.py", "time.time"),
         ("x509.py", "datetime.fromtimestamp(end, UTC).strftime"),
         ("node_state.py", "time.astimezone(UTC).strftime"),  # Pacemaker's times, compared with one another
     }

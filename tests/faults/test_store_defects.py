@@ -114,8 +114,8 @@ def promise_not_saved(original: Any, self: Store, name: str, value: Any) -> None
         original(self, name, value)
 
 
-def current_rows_swept(original: Any, self: Segments, changes: Any, log_bytes: int) -> list[Any]:
-    original(self, changes, log_bytes)
+def current_rows_swept(original: Any, self: Segments, *args: Any) -> list[Any]:
+    original(self, *args)
     return []
 
 

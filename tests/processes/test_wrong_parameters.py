@@ -69,7 +69,7 @@ def test_what_food_state_says_after_an_update_is_what_holds_after_the_next_start
     expected = [
         "key_file /nowhere/key is not there: put the same file on every node, or unset key_file;"
         f" using key_file={secret}",
-        "watchdog_ms is '2s': must be a whole number from 300 to 600000 ms; using watchdog_ms=2000",
+        "watchdog_ms is '2s': must be a whole number from 300 to 600000 ms; write 2000; using watchdog_ms=2000",
         "isolation_ms is '15OO': must be a whole number from 300 to 600000 ms; using isolation_ms=3000",
         "separated by commas; using client_addresses=127.0.3.9",
         "degraded is 'perhaps': must be true or false; using degraded=true",

@@ -1,5 +1,7 @@
 """Finding the daemon's memory limit."""
 
+import gc
+import mmap
 import resource
 from pathlib import Path
 
@@ -65,5 +67,8 @@ def test_what_is_left_goes_by_the_nearest_limit():
 
 
 def test_the_use_grows_with_what_is_allocated():
-    before, held = memory.use(), b"x" * (40 * MIB)
-    assert all(after - was > len(held) // 2 for after, was in zip(memory.use(), before, strict=True))
+    gc.collect()
+    before = memory.use()
+    with mmap.mmap(-1, 40 * MIB, mmap.MAP_PRIVATE) as held:  # the heap may have as much free
+        held[::4096] = bytes(len(held) // 4096)
+        assert all(after - was > len(held) // 2 for after, was in zip(memory.use(), before, strict=True))
