@@ -9,8 +9,9 @@ import select
 import time
 import warnings
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import zmq
@@ -18,11 +19,23 @@ import zmq
 from food.client.channels import CLOSE_WAIT_S, EVENTS, POLLIN, ROUND_MS, Settings, Sockets, StatusQuery
 from food.client.connection import Connection
 from food.client.errors import FoodError, OutcomeUnknown
-from food.client.retry import REQUESTER_SHIFT, Outcome, Reply, Request, Requester, read_reply
+from food.client.retry import REQUESTER_SHIFT, Outcome, Request, Requester, is_reply, read_reply
 from food.client.status import Status
+from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, joined
 
 SIGNALS_MAX = 16  # at a time. The event loop reports the others next
 ROUND_S = ROUND_MS / 1000
+BATCH_ID = 1 << 61  # which no attempt has
+
+Done = Callable[[Outcome], None]
+
+
+class Batch:
+    __slots__ = ("bytes", "frames")
+
+    def __init__(self) -> None:
+        self.frames: dict[Requester, bytes] = {}
+        self.bytes = 0
 
 
 class WatchedSockets(Sockets):
@@ -43,6 +56,38 @@ class WatchedSockets(Sockets):
             used, self._used = self._used, set()
             return [(socket, POLLIN) for socket in used if int(socket.get(EVENTS)) & POLLIN]
         return [(self._by_descriptor[descriptor], POLLIN) for descriptor, _ in self.epoll.poll(0, SIGNALS_MAX)]
+
+    def send_all_due(self, requesters: Iterable[Requester], now: float) -> None:
+        """Small requests of one user to one node share a message, if that node has said that it takes batches."""
+        batches: dict[tuple[str, bytes | None], Batch] = {}
+        for requester in requesters:
+            if not (target := requester.due(now)):
+                continue
+            frame, to = requester.frame(), (target, requester.request and requester.request.claim)
+            if len(frame) >= BATCH_BYTES or not requester.may_join:
+                self._send_batch(*to, {requester: frame}, now)
+                continue
+            batch = batches.get(to)
+            if batch is None:
+                if not self.finder.infos.get(target, {}).get("batches"):
+                    self._send_batch(*to, {requester: frame}, now)
+                    continue
+                batch = batches[to] = Batch()
+            batch.frames[requester] = frame
+            batch.bytes += len(frame)
+            if batch.bytes >= BATCH_BYTES or len(batch.frames) == BATCH_PARTS_MAX:
+                self._send_batch(*to, batches.pop(to).frames, now)
+        for to, batch in batches.items():
+            self._send_batch(*to, batch.frames, now)
+
+    def _send_batch(self, target: str, claim: bytes | None, frames: dict[Requester, bytes], now: float) -> None:
+        parts = [*frames.values()]
+        if self._send(target, joined(BATCH_ID, "b", parts) if len(parts) > 1 else parts[0], claim):
+            for requester in frames:
+                requester.sent(target, now)
+        else:
+            for requester in frames:
+                requester.unsendable(now)
 
     def close(self) -> None:
         self.epoll.close()
@@ -100,6 +145,11 @@ class _Release:
         self.now()
 
 
+def _resolve(answer: asyncio.Future[Outcome], outcome: Outcome) -> None:
+    if not answer.done():
+        answer.set_result(outcome)
+
+
 def _call_if_alive(reference: weakref.WeakMethod[Callable[[], None]]) -> None:
     if method := reference():
         method()
@@ -113,9 +163,9 @@ class Channels:
         self._abandoned: list[int] = []  # sessions to close before the next write, whichever requester that takes
         self._requesters = [Requester(self._sockets.finder, self._abandoned)]
         self._idle = self._requesters[:]
-        self._outcomes: dict[Requester, asyncio.Future[Outcome]] = {}  # of the requests under way
+        self._under_way: dict[Requester, Done] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._due: list[Requester] = []  # those that have something to send in the next `_exchange`
+        self._due: dict[Requester, None] = {}  # those that have something to send in the next `_exchange`
         self._ticking: asyncio.TimerHandle | None = None  # calls `_tick`, at this time:
         self._tick_at = math.inf
         self._closed = False
@@ -130,17 +180,36 @@ class Channels:
 
     async def run(self, request: Request, timeout_s: float) -> Any:
         """Returns the answer. Raises FoodError."""
+        answer: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        done = partial(_resolve, answer)
+        requester = self.start(request, timeout_s, done)
+        try:
+            value, error = await answer
+        except BaseException:
+            self.cancel(requester, done)
+            raise
+        if error:
+            raise error
+        return value
+
+    def start(self, request: Request, timeout_s: float, done: Done) -> Requester:
+        """As `run`, without a task: `done` is called later, and must not raise. Raises FoodError."""
         self._begin()
         requester = self._idle.pop() if self._idle else self._new_requester()
-        try:
-            outcome = requester.submit(request, time.monotonic(), timeout_s) or await self._outcome(requester)
-        finally:
-            self._outcomes.pop(requester, None)
-            requester.interrupt()  # matters only if the task was cancelled: otherwise the request has ended
+        if refused := requester.submit(request, time.monotonic(), timeout_s):
             self._idle.append(requester)
-        if outcome.error:
-            raise outcome.error
-        return outcome.value
+            assert refused.error
+            raise refused.error
+        self._under_way[requester] = done
+        self._send_soon(requester)
+        return requester
+
+    def cancel(self, requester: Requester, done: Done) -> None:
+        """Gives up what `start` has begun, unless it has ended: the requester may have another request by now."""
+        if self._under_way.get(requester) is done:
+            requester.interrupt()
+            del self._under_way[requester]
+            self._idle.append(requester)
 
     async def status(self, timeout_s: float, everybody: bool = False) -> Status:
         self._begin()
@@ -156,17 +225,20 @@ class Channels:
         if self._closed:
             return
         self._closed = True
-        for requester in self._outcomes:
-            self._end(requester, Outcome(None, OutcomeUnknown("the Client was closed meanwhile")))
         for requester in self._requesters:
             requester.interrupt()
             requester.session.abandon()
+        for requester in [*self._under_way]:
+            self._end(requester, Outcome(None, OutcomeUnknown("the Client was closed meanwhile")))
         closer = self._new_requester()
         try:
             if self._loop is asyncio.get_running_loop() and closer.finish(time.monotonic(), CLOSE_WAIT_S):
-                await self._outcome(closer)
+                closed: asyncio.Future[Outcome] = self._loop.create_future()
+                self._under_way[closer] = partial(_resolve, closed)
+                self._send_soon(closer)
+                await closed
         finally:
-            self._outcomes.pop(closer, None)
+            self._under_way.clear()
             self._release.now()
 
     # --- Inside ---
@@ -185,33 +257,24 @@ class Channels:
         self._requesters.append(Requester(self._sockets.finder, self._abandoned, len(self._requesters)))
         return self._requesters[-1]
 
-    def _outcome(self, requester: Requester) -> asyncio.Future[Outcome]:
-        """The caller removes it from `_outcomes` in the end."""
-        assert self._loop
-        outcome: asyncio.Future[Outcome] = self._loop.create_future()
-        self._outcomes[requester] = outcome
-        self._send_soon(requester)
-        return outcome
-
     def _end(self, requester: Requester, outcome: Outcome) -> None:
-        waiting = self._outcomes[requester]
-        if not waiting.done():
-            waiting.set_result(outcome)
+        self._idle.append(requester)
+        self._under_way.pop(requester)(outcome)
 
     def _tick(self) -> None:
         """Asks the retry rules each round, as long as there are requests. Watches that merely wait need no rounds."""
         self._ticking, self._tick_at = None, math.inf
-        if not self._outcomes or self._sockets.closed:
+        if not self._under_way or self._sockets.closed:
             return
         now = time.monotonic()
-        for requester in self._outcomes:
+        for requester in [*self._under_way]:
             if outcome := requester.expire(now):
                 self._end(requester, outcome)
         self._sockets.send_probes(now)
-        for requester in self._outcomes:
-            self._sockets.send_due(requester, now)
+        self._sockets.send_all_due(self._under_way, now)
         self._take_all(self._sockets.poller.poll(0), now)
-        self._tick_by(max(now + ROUND_S, min(requester.rests_until for requester in self._outcomes)), now)
+        if self._under_way:
+            self._tick_by(max(now + ROUND_S, min(requester.rests_until for requester in self._under_way)), now)
 
     def _tick_by(self, at: float, now: float) -> None:
         assert self._loop
@@ -225,15 +288,14 @@ class Channels:
         assert self._loop
         if not self._due:
             self._loop.call_soon(self._exchange)
-        self._due.append(requester)
+        self._due[requester] = None
 
     def _exchange(self) -> None:
         """Sends, then receives: sending may use up the signal that something has arrived."""
         if self._sockets.closed:
             return
-        due, self._due, now = self._due, [], time.monotonic()
-        for requester in due:
-            self._sockets.send_due(requester, now)
+        due, self._due, now = self._due, {}, time.monotonic()
+        self._sockets.send_all_due(due, now)
         if self._sockets.finder.wanted:
             self._sockets.send_probes(now)
         self._receive()
@@ -244,16 +306,22 @@ class Channels:
         now = time.monotonic()
         if ready := self._sockets.readable():
             self._take_all(ready, now)
-        if self._outcomes:
+        if self._under_way:
             self._tick_by(now + ROUND_S, now)
 
     def _take_all(self, ready: list[tuple[Any, int]], now: float) -> None:
         for endpoint, frame in self._sockets.receive(ready):
-            if reply := read_reply(frame):
+            reply = read_reply(frame)
+            if reply and reply.attempt != BATCH_ID:
                 self._take(endpoint, reply, now)
+            elif reply and reply.code == 0 and type(reply.result) is list:
+                for part in filter(is_reply, reply.result):
+                    self._take(endpoint, part, now)
+            elif reply:  # an older food has taken that node's place. The parts count as lost, and are sent alone
+                self._sockets.finder.infos.get(endpoint, {}).pop("batches", None)
 
-    def _take(self, endpoint: str, reply: Reply, now: float) -> None:
-        number = reply.attempt >> REQUESTER_SHIFT
+    def _take(self, endpoint: str, reply: Sequence[Any], now: float) -> None:
+        number = reply[0] >> REQUESTER_SHIFT
         # An answer that belongs to no requester is a node's status, which any of them understands.
         requester = self._requesters[number if number < len(self._requesters) else 0]
         outcome = requester.take(endpoint, reply, now)

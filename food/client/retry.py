@@ -17,6 +17,7 @@ that close before all later writes, so a write of unknown outcome cannot take ef
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -103,9 +104,11 @@ def read_reply(frame: bytes) -> Reply | None:
         reply = unpack(frame, REPLY_BYTES_MAX)
     except BadFrame:
         return None
-    if type(reply) is list and len(reply) == 3 and type(reply[0]) is int:  # `match` takes three times as long
-        return Reply(*reply)
-    return None
+    return Reply(*reply) if is_reply(reply) else None
+
+
+def is_reply(value: Any) -> bool:
+    return type(value) is list and len(value) == 3 and type(value[0]) is int  # `match` takes three times as long
 
 
 # --- Checks before anything is sent ---
@@ -210,7 +213,7 @@ class Call:
         self.pause_until = 0.0
         self.is_large = kind == "w" and len(body) > LARGE_BYTES
         self.asks = False  # the attempt that is due only asks for room
-        self.asked = 0  # the attempt that has, until it is answered
+        self.asked: dict[int, str] | None = None  # those that have, and where, until they are answered
         self.room_at: str | None = None  # for the next attempt
         self.resend_after_s = LARGE_RESEND_AFTER_S if self.is_large else RESEND_AFTER_S
         self.why = ""  # the text of the last refusal
@@ -259,9 +262,9 @@ class Call:
 
     def sent(self, attempt: int, endpoint: str, now: float, finder: PrimaryFinder) -> None:
         if self.asks:
-            self.asked = attempt
+            self.asked = (self.asked or {}) | {attempt: endpoint}
         else:
-            self.open_attempts[attempt], self.room_at, self.asked = endpoint, None, 0
+            self.open_attempts[attempt], self.room_at, self.asked = endpoint, None, None
         self.attempts += 1
         self.last_attempt = attempt
         self.sent_to, self.sent_at, self.target_version = endpoint, now, finder.version
@@ -280,8 +283,8 @@ class Call:
         """Takes a reply. Returns None if the request goes on, or if the reply belongs to an earlier call."""
         endpoint = self.open_attempts.get(attempt)
         if endpoint is None:
-            if self.asked and attempt == self.asked and self.sent_to:
-                self._on_room(self.sent_to, code, result, now, finder)
+            if self.asked and attempt in self.asked:
+                self._on_room(self.asked.pop(attempt), attempt, code, result, now, finder)
             return None
         if code == 0:
             if self.kind in ANYWHERE and not self.endpoint:
@@ -314,11 +317,14 @@ class Call:
             self.sent_to, self.pause_until = None, now + pause_s
         return None
 
-    def _on_room(self, endpoint: str, code: Any, result: Any, now: float, finder: PrimaryFinder) -> None:
-        self.asked, self.sent_to, self.pause_until = 0, None, now
+    def _on_room(self, endpoint: str, attempt: int, code: Any, result: Any, now: float, finder: PrimaryFinder) -> None:
+        """A late yes counts: a busy node may answer each question only after the next one was sent."""
         if code not in ("busy", "not_primary"):
-            self.room_at = endpoint
+            self.room_at, self.sent_to, self.pause_until = endpoint, None, now
             return
+        if attempt != self.last_attempt or self.room_at == endpoint:
+            return
+        self.sent_to, self.pause_until = None, now
         fields = result if isinstance(result, dict) else {}
         text = printable(fields.get("text", "no text"))
         self.why = f"{endpoint}: {text}"
@@ -418,6 +424,12 @@ class Requester:
         return self.call is not None
 
     @property
+    def may_join(self) -> bool:
+        """Whether the attempt that is due may be part of a batch. Later ones go alone: a batch is lost as a whole."""
+        call = self.call
+        return call is not None and call.kind in "wrs" and not call.attempts and not call.is_large
+
+    @property
     def rests_until(self) -> float:
         """Before this time `due` and `expire` have nothing new to say, unless a frame arrives. 0 but for a watch."""
         call = self.call
@@ -473,7 +485,7 @@ class Requester:
         reply = read_reply(frame)
         return self.take(endpoint, reply, now) if reply else None
 
-    def take(self, endpoint: str, reply: Reply, now: float) -> Outcome | None:
+    def take(self, endpoint: str, reply: Sequence[Any], now: float) -> Outcome | None:
         attempt, code, result = reply
         if attempt & PROBE_BIT:
             if code == 0:

@@ -14,7 +14,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from food.core import callers, users
-from food.core.commands import KEY_BYTES_MAX, TOGETHER_MAX, BadCommand
+from food.core.commands import KEY_BYTES_MAX, TOGETHER_MAX, BadCommand, are_gets
 from food.core.leases import Lease
 from food.core.transaction import check_form, span
 from food.core.users import READ, WRITE, Table
@@ -222,6 +222,8 @@ def of_query(op: object, args: Sequence[Any]) -> Iterable[Need]:
     match op, args:
         case "get", [bytes(key)]:
             return [(READ, key, key + b"\0")]
+        case "gets", keys if are_gets(keys):
+            return [(READ, key, key + b"\0") for key in keys]
         case "scan" | "rows" | "count" | "export", [bytes(first), None | bytes() as end, *_]:
             return [(READ, first, end)]
         case "range", [bytes(prefix), _]:

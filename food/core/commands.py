@@ -22,6 +22,7 @@ PARTS_MAX = 128  # in one list, so also the operations in one list of a transact
 RAISED_REVISION_MAX = 2**62  # leaves as many for writes
 TTL_MS_MIN, TTL_MS_MAX = 1_000, 10**13  # of a lease
 SCAN_MAX = 10_000  # keys in one page
+GETS_MAX, GETS_VALUE_BYTES_MAX = 128, 16 * 1024  # keys in the query `gets`, and of each value that it shows
 TOGETHER_MAX = 4  # queries in one request, which all see the same state
 
 # The newest version that this food can apply. Whatever changes the effect of a command needs a newer one, even another
@@ -110,6 +111,11 @@ def decode_committed(command: bytes) -> tuple[int, int, int, str, list[Any]]:
     """As `decode`, and faster: the primary checked the command before it entered the log. Skips its caller."""
     parts = msgpack.unpackb(split(command)[1])
     return parts[0], parts[1], parts[2], parts[3], parts[4:]
+
+
+def are_gets(keys: Sequence[Any]) -> bool:
+    """The arguments of the query `gets`."""
+    return len(keys) <= GETS_MAX and {*map(type, keys)} == {bytes}
 
 
 def check_key(key: bytes) -> None:

@@ -32,6 +32,7 @@ from food.core import access, imports, key_hash, past, transaction, users
 from food.core.access import Access, Rights
 from food.core.callers import MARK, NODE
 from food.core.commands import (
+    GETS_VALUE_BYTES_MAX,
     IMPORT_OPS,
     KEY_BYTES_MAX,
     ON_DEMAND,
@@ -45,6 +46,7 @@ from food.core.commands import (
     TTL_MS_MIN,
     BadCommand,
     NeedsVersion,
+    are_gets,
     check_key,
     check_value,
     decode,
@@ -53,7 +55,18 @@ from food.core.imports import NO_IMPORT, Import
 from food.core.leases import LEASES_MAX, Lease, pack_record, record_of, unpack_record
 from food.core.recent_changes import RecentChanges
 from food.core.result import Result as Result
-from food.core.rows import HASH_OF_ROW, NUMBERS_OF_ROW, Draft, Numbers, Records, Row, View, first_rows, shown_rows
+from food.core.rows import (
+    HASH_OF_ROW,
+    NUMBERS_OF_ROW,
+    VALUE_AT,
+    Draft,
+    Numbers,
+    Records,
+    Row,
+    View,
+    first_rows,
+    shown_rows,
+)
 from food.shared.unpack import NUMBER_MAX, is_signed, is_whole, unpacked
 
 SESSIONS_MAX = 10_000
@@ -291,6 +304,10 @@ class State:
             self.put(args[0], args[1])
             return Result(0, self._finish())
         try:
+            if op == "txn" and (put := transaction.guarded_put(args)) and transaction.may_run(self, put):
+                self.work += 1
+                revision = self.put(*put[2:])
+                return Result(0, [self._finish(), True, [revision]])
             return self._execute_other(index, op, args)
         except BadCommand as error:
             assert not self._has_written, "a command that is refused changes nothing"
@@ -521,13 +538,15 @@ class State:
     # --- Readers ---
 
     def query(self, op: object, args: list[Any]) -> Result:
-        """food/client/WIRE.md lists the queries. `together` is for the gateway, `range` for older clients."""
+        """food/client/WIRE.md lists the queries. `together` and `gets` are the gateway's, `range` older clients'."""
         match op, args:
             case "get", [bytes(key)]:
                 row = self.rows.get(key)
                 self.work += 1 + (row.size >> 10 if row else 0)
                 self.read_bytes += row.size if row else 0
                 return Result(0, [row.value, row.revision] if row else None)
+            case "gets", keys if are_gets(keys):
+                return Result(0, self._gets(keys))
             case "scan", [bytes(start), None | bytes() as end, int(limit), bool(keys_only)] if limit > 0:
                 rows, following = self.page(start, end, limit, keys_only)
                 return Result(0, ([row[:3] for row in rows], following))
@@ -568,6 +587,21 @@ class State:
             f" count [from, to], leases, or up to {TOGETHER_MAX} of them together"
         )
         return Result("bad_request", {"text": text})
+
+    def _gets(self, keys: list[bytes]) -> list[Any]:
+        """The revision, and for each key `Row.shown` without the key; None if it is absent, False if it is large."""
+        found: list[Any] = []
+        size = 0
+        for row in map(self.rows.get, keys):
+            if row and len(row) <= VALUE_AT + GETS_VALUE_BYTES_MAX:
+                _, revision, created, version, lease = NUMBERS_OF_ROW(row)
+                found.append((row[VALUE_AT:], revision, created, version or 1, lease))
+                size += len(row)
+            else:
+                found.append(row and False)
+        self.work += len(keys) + (size >> 10)
+        self.read_bytes += size
+        return [self.revision, found]
 
     def _read_txn(self, args: list[Any]) -> Result:
         """A transaction that cannot write is answered as the command would be, without a place in the log."""
@@ -676,7 +710,7 @@ class State:
 
 
 def _is_single(query: Any) -> bool:
-    return type(query) is list and bool(query) and query[0] not in ("together", "txn")
+    return type(query) is list and bool(query) and query[0] not in ("together", "txn", "gets")
 
 
 def _without_large_reads(result: Result) -> Result:
@@ -684,4 +718,6 @@ def _without_large_reads(result: Result) -> Result:
     if result.status != 0:
         return result
     revision, succeeded, answers = result.value
+    if len(answers) == 1 and type(answers[0]) is int:
+        return result
     return result if len(msgpack.packb(answers)) <= RESULT_BYTES_MAX else Result(0, [revision, succeeded, None])

@@ -24,7 +24,7 @@ from typing import Any, NamedTuple, Protocol
 
 from sortedcontainers import SortedList
 
-from food.core.commands import PARTS_MAX, SCAN_MAX, BadCommand, check_key, check_value
+from food.core.commands import KEY_BYTES_MAX, PARTS_MAX, SCAN_MAX, VALUE_BYTES_MAX, BadCommand, check_key, check_value
 from food.core.rows import Row
 from food.shared.unpack import is_signed, is_whole
 
@@ -81,6 +81,44 @@ def holds(covering: Span, key: bytes) -> bool:
     return first <= key and (end is None or key < end)
 
 
+# --- The commonest transaction: Kubernetes writes no other. It has the same outcome on the general way ---
+
+GuardedPut = tuple[str, int, bytes, bytes, int]  # the compare's target and operand; key, value and lease
+GUARDED_PUT_TYPES = list, list, int, bytes, bytes, int
+
+
+def guarded_put(args: Sequence[Any]) -> GuardedPut | None:
+    """If it is well formed, compares one number of a key, then puts that key, and otherwise at most gets it."""
+    try:
+        [compare], [put], otherwise = args
+        [target, relation, operand, key], [name, put_key, value, lease] = compare, put
+    except (TypeError, ValueError):
+        return None
+    if (
+        (name, relation, put_key) == ("put", "=", key)
+        and target in NUMBERS
+        and (type(compare), type(put), type(operand), type(key), type(value), type(lease)) == GUARDED_PUT_TYPES
+        and 0 <= operand < 2**63
+        and lease < 2**63
+        and 0 < len(key) <= KEY_BYTES_MAX
+        and len(value) <= VALUE_BYTES_MAX
+        and (not otherwise or otherwise == [["get", key]])
+    ):
+        return target, operand, key, value, lease
+    return None
+
+
+def may_run(state: State, put: GuardedPut) -> bool:
+    """Whether its compare holds. Raises BadCommand if its lease is in the way then."""
+    target, operand, key, _, lease = put
+    row = state.rows.get(key)
+    if (getattr(row, target) if row else 0) != operand:
+        return False
+    if lease:
+        state.check_lease(lease, int(row is None or row.lease != lease))
+    return True
+
+
 # --- Before the transaction enters the log ---
 
 
@@ -93,6 +131,8 @@ class Written(NamedTuple):
 
 def check(state: State, args: Sequence[Any]) -> None:
     """Raises BadCommand if the transaction is malformed, writes a key twice, or keeps too large values."""
+    if guarded_put(args):
+        return
     check_form(args)
     for branch in args[1:]:
         _written(branch)

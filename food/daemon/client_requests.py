@@ -3,6 +3,9 @@
 A request is msgpack [id, kind, body], where the kind is one letter; the answer is [id, status, value]. The core answers
 when it can, in any order, and passes the request back with each answer.
 
+A batch is [id, "b", [request…]]. Its parts are handled as if each had come alone, but small answers that follow one
+another share the message [id, 0, [answer…]].
+
 A client that has too much unread (unread.py) is told "busy", which promises that nothing was executed. So a read's
 answer can be replaced by it at the last moment, whereas a write must reserve room for its answer before it is taken.
 """
@@ -11,6 +14,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import zmq
@@ -31,13 +35,14 @@ from food.daemon.store import Store, Timed
 from food.daemon.transport import Transport
 from food.daemon.unread import Reader
 from food.shared.claims import MAGIC
-from food.shared.codec import BadFrame, pack, unpack_request
+from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, BadFrame, joined, pack, unpack_request
 from food.shared.curve import client_keys
 from food.shared.token_ends import TokenEnds
 
 WRONG_FORM = (
     "a request's kind and body are w and bytes, r or s and [op, args…], e and [from, to] or [cluster, from, to, after],"
-    " m and [op, list, node, store, force], [found, nodes] or [survive], i and a number or nil, or k and nil"
+    " m and [op, list, node, store, force], [found, nodes] or [survive], i and a number or nil, k and nil,"
+    f" or b and up to {BATCH_PARTS_MAX} requests of the kinds w, r and s"
 )
 SMALL_BYTES = 1_024  # an answer of this size is worth no refusal, and a request no reservation
 # A client that looks for the primary asks every 100 ms. A node that becomes primary tells it without that delay.
@@ -58,6 +63,11 @@ class ClientRequest(NamedTuple):
     reader: Reader | None = None
     caller: bytes = callers.UNKNOWN
     reserved: int = 0  # bytes, until it is answered
+    batch: ClientRequest | None = None  # of which it is a part
+
+
+Handlers = Mapping[str, Callable[[ClientRequest, Any, int], None]]
+_new = tuple.__new__  # takes a third of the time of a NamedTuple's own
 
 
 class ClientRequests:
@@ -76,10 +86,13 @@ class ClientRequests:
         self._seekers: deque[tuple[int, ClientRequest]] = deque(maxlen=SEEKERS_MAX)  # and when they asked
         self.expiries: object = None  # of the etcd port's certificates, as the gateway tells them
         self.failures = 0  # of food on this node, as the guardian counts them
+        self._turns_status: Result | None = None
+        self._joining: ClientRequest | None = None  # the batch whose answers were the last ones
+        self._joined: list[bytes] = []
+        self._joined_bytes = 0
+        self._part_handlers = {"w": self._write, "r": self._read, "s": self._read_stale}
         self._handlers = {
-            "w": self._write,
-            "r": self._read,
-            "s": self._read_stale,
+            **self._part_handlers,
             "e": self._watch,
             "m": self._change_members,
             "i": self._report_status,
@@ -90,46 +103,68 @@ class ClientRequests:
         """All requests of a turn arrive at one time and all answers leave at one: reading it for each would be slow."""
         self._received_s, self._answering_s = time.monotonic(), 0.0
 
-    def handle(self, socket: zmq.Socket[bytes], frames: list[bytes], now_ms: int) -> None:
-        route, request_id = frames[:-1], 0
+    def handle(self, socket: zmq.Socket[bytes], frames: list[bytes], now_ms: int) -> int:
+        """Returns how many requests the message had."""
+        route = frames[:-1]
         if not route:
-            return self._dropped.count("from a client: a request with too many parts, or too large ones, in front")
+            self._dropped.count("from a client: a request with too many parts, or too large ones, in front")
+            return 1
         reader = self._unread.reader(socket, route[0])
         claim = route.pop() if len(route) > 1 and route[-1].startswith(MAGIC) else b""
         caller = callers.UNKNOWN  # finding out takes a twentieth of a write's time
         if self._replica.durable.state.log_version >= ON_DEMAND:
             caller = self._current_identities().caller(socket is self._transport.local_clients, reader.origin, claim)
         try:
-            match unpack_request(frames[-1]):
-                case [number, kind, body] if isinstance(number, int):  # `int(number)` would take three times as long
-                    request_id = number
-                case _:
-                    raise BadFrame("a request is [id, kind, body]")
-            handler = self._handlers.get(kind) if type(kind) is str else None
+            found = unpack_request(frames[-1])
+            if not _is_request(found):
+                raise BadFrame("a request is [id, kind, body]")
+        except BadFrame as error:
+            self._refuse(ClientRequest(socket, route, 0, reader=reader), error)
+            return 1
+        number, kind, body = found
+        now_s, size = self._received_s, sum(map(len, frames))
+        request = ClientRequest(socket, route, number, kind, now_s, reader, caller)
+        if (
+            kind != "b"
+            or type(body) is not list
+            or not 0 < len(body) <= BATCH_PARTS_MAX
+            or not all(map(_is_request, body))
+        ):
+            self._take(request, self._handlers, body, size, now_ms)
+            return 1
+        size //= len(body)
+        for number, kind, part in body:
+            one = _new(ClientRequest, (socket, route, number, kind, now_s, reader, caller, 0, request))
+            self._take(one, self._part_handlers, part, size, now_ms)
+        return len(body)
+
+    def _take(self, request: ClientRequest, handlers: Handlers, body: Any, size: int, now_ms: int) -> None:
+        """Until it is answered, a read holds its own `size`, and a write the room for its answer."""
+        kind = request.kind
+        try:
+            handler = handlers.get(kind) if type(kind) is str else None
             if handler is None:
                 raise BadFrame(WRONG_FORM)
-            request = ClientRequest(socket, route, request_id, kind, self._received_s, reader, caller)
-            if (size := self._needed_bytes(kind, body, frames)) <= SMALL_BYTES:
+            if kind == "w":
+                size = expected_bytes(self._replica.durable.state, body) if type(body) is bytes else 0
+            if size <= SMALL_BYTES or not (kind == "w" or kind in REPEATABLE):
                 return handler(request, body, now_ms)
-            if not self._unread.has_room(reader, size):
+            assert request.reader
+            if not self._unread.has_room(request.reader, size):
                 return self.answer(request, UNREAD)
             handler(request._replace(reserved=size), body, now_ms)
-            return self._unread.reserve(reader, size)  # the core answers at the end of a turn, never at once
+            return self._unread.reserve(request.reader, size)
         except BadFrame as error:
-            self._dropped.count(f"from a client: {error}")
-            refusal = Result("bad_request", {"text": str(error)})
-            return self.answer(ClientRequest(socket, route, request_id, reader=reader), refusal)
+            return self._refuse(request, error)
+
+    def _refuse(self, request: ClientRequest, error: BadFrame) -> None:
+        self._dropped.count(f"from a client: {error}")
+        self.answer(request, Result("bad_request", {"text": str(error)}))
 
     def _current_identities(self) -> Identities:
         if self._identities.keys is not self._transport.keys:
             self._identities = Identities(self._transport.keys)
         return self._identities
-
-    def _needed_bytes(self, kind: str, body: Any, frames: list[bytes]) -> int:
-        """What a request holds until it is answered: a read its own arguments, a write the room for its answer."""
-        if kind == "w":
-            return expected_bytes(self._replica.durable.state, body) if type(body) is bytes else 0
-        return sum(map(len, frames)) if kind in REPEATABLE else 0
 
     def _write(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         if type(body) is not bytes:
@@ -183,7 +218,8 @@ class ClientRequests:
             return self._give_room(request, body, now_ms)
         if body == SEEKING and self._replica.role != "primary":
             self._seekers.append((now_ms, request))
-        return self.answer(request, self._status(now_ms))
+        self._turns_status = self._turns_status or self._status(now_ms)  # clients that wait ask ten times a second
+        return self.answer(request, self._turns_status)
 
     def _give_room(self, request: ClientRequest, size: int, now_ms: int) -> None:
         """For a command of this size. An older daemon answers with its status, which clients take for a yes."""
@@ -204,7 +240,7 @@ class ClientRequests:
         found = report(self._replica, self._transport, now_ms)
         timed = {"saves": self._store.saves, "writes": self._answered["w"], "reads": self._answered["r"]}
         found |= {name: [each.number, each.seconds] for name, each in timed.items()}
-        found["users_on"] = self._replica.durable.state.access.table.enabled
+        found |= {"users_on": self._replica.durable.state.access.table.enabled, "batches": True}
         if self._replica.durable.log.members is None:
             found["had_store"] = bool(self._replica.environment.way_back)
         if self.expiries:
@@ -242,17 +278,44 @@ class ClientRequests:
             self._answering_s = self._answering_s or time.monotonic()
             answered.number += 1
             answered.seconds += self._answering_s - request.received_s
-        if not self._transport.reply(request.socket, request.route, frame, reader):
-            self._dropped.count("for a client that is gone or does not read")
-        elif result is UNREAD:
+        if request.batch and len(frame) < BATCH_BYTES:
+            self._join(request.batch, frame)
+        elif not self._send(request, frame):
+            return None
+        if result is UNREAD:
             self._dropped.count("for clients that have too much unread, which were told to ask again")
         return None
+
+    def _join(self, batch: ClientRequest, frame: bytes) -> None:
+        if batch is not self._joining or self._joined_bytes >= BATCH_BYTES:
+            self._send_joined()
+            self._joining = batch
+        self._joined.append(frame)
+        self._joined_bytes += len(frame)
+
+    def end_turn(self) -> None:
+        self._turns_status = None
+        self._send_joined()
+
+    def _send_joined(self) -> None:
+        if batch := self._joining:
+            self._send(batch, joined(batch.id, 0, self._joined))
+            self._joining, self._joined, self._joined_bytes = None, [], 0
+
+    def _send(self, request: ClientRequest, frame: bytes) -> bool:
+        if not (sent := self._transport.reply(request.socket, request.route, frame, request.reader)):
+            self._dropped.count("for a client that is gone or does not read")
+        return sent
 
     def _primary_hint(self) -> dict[str, str]:
         """Tells the client where to go instead."""
         backup = self._replica.backup
         endpoint = backup and self._transport.client_endpoint(backup.primary.node)
         return {"node": self._replica.durable.member.node} | ({"primary": endpoint} if endpoint else {})
+
+
+def _is_request(value: Any) -> bool:
+    return type(value) is list and len(value) == 3 and isinstance(value[0], int)
 
 
 def _nonempty_list(body: Any) -> list[Any]:

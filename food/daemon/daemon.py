@@ -13,6 +13,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+import zmq
+
 from food import __version__
 from food.core import growth, turn
 from food.core.commands import LOG_VERSION
@@ -36,7 +38,7 @@ from food.daemon.status import keys_text
 from food.daemon.store import Store, quarantine
 from food.daemon.store_errors import StoreBroken, StoreCorrupt
 from food.daemon.ticks import LIMIT_MS_MIN, Ticks
-from food.daemon.transport import Transport
+from food.daemon.transport import BATCH_MAX, Transport
 from food.daemon.wire import LENIENT, decode, encode
 from food.shared import memory
 from food.shared.codec import BadFrame
@@ -62,7 +64,7 @@ class Daemon:
         self._logger = Logger(self._settings["id"], "daemon", self._settings["log_level"])
         self._pipe = pipe
         self._stopping = False
-        self._handled = 0  # clients' requests and answers
+        self._handled = 0  # clients' requests and answers, since the last beat
         self._dropped = DroppedFrames()
         self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
         self._data_dir = Path(self._settings["data_dir"])
@@ -136,10 +138,11 @@ class Daemon:
     def _feed_watchdog(self) -> None:
         self._pipe.feed_watchdog(monotonic_ms())
 
-    def _count_handled(self) -> None:
+    def _count_handled(self, count: int = 1) -> None:
         """Thousands of large answers in one turn take longer than the guardian's watchdog waits."""
-        self._handled += 1
-        if self._handled % BEAT_EVERY == 0:
+        self._handled += count
+        if self._handled >= BEAT_EVERY:
+            self._handled = 0
             self._feed_watchdog()
 
     # --- The loop ---
@@ -166,6 +169,7 @@ class Daemon:
                 if stalled := transport.disconnect_stalled():
                     self._logger.warning(f"disconnected {stalled} local clients that do not read their answers")
             turn.finish_turn(replica, self, now_ms)
+            self._client_requests.end_turn()
             if replica.durable.log.members is not self._members:
                 self._update_addresses()
             if ticking or self._orders.role != replica.role:
@@ -203,12 +207,18 @@ class Daemon:
                 self._step(frames[-1], now_ms)
         for socket in (transport.clients, transport.local_clients):
             if socket in ready:
-                for frames in transport.receive(socket, transport.unread):
-                    self._client_requests.handle(socket, frames, now_ms)
-                    self._count_handled()
+                self._receive_from_clients(socket, now_ms)
         if transport.agent in ready:
             for frames in transport.receive(transport.agent):
                 self._handle_agent_request(frames, now_ms)
+
+    def _receive_from_clients(self, socket: zmq.Socket[bytes], now_ms: int) -> None:
+        requests = 0
+        for frames in self._transport.receive(socket, self._transport.unread):
+            requests += (handled := self._client_requests.handle(socket, frames, now_ms))
+            self._count_handled(handled)
+            if requests >= BATCH_MAX:
+                break
 
     def _stop(self, *_: object) -> None:
         self._stopping = True

@@ -176,7 +176,7 @@ class Transport:
 
     def _admits(self, address: str, connections: int) -> bool:
         """The nodes always get in: their gateways, and root's foodctl. Another client tries again by itself."""
-        if connections <= self._connections_max or address in self._own_addresses:
+        if connections <= self._connections_max or address in ("127.0.0.1", *self._own_addresses):
             return True
         return any(address in links for links in self._peer_links.values())
 
@@ -578,9 +578,11 @@ def receive(socket: zmq.Socket[bytes], unread: Unread | None = None) -> Generato
                 yield [b""]
                 return False
             frames.append(recv(_NOBLOCK))
-        yield frames
-        if reader:
-            reader.origin = _NO_ORIGIN  # or each client that has ever asked would keep its last request in memory
+        try:
+            yield frames
+        finally:
+            if reader:
+                reader.origin = _NO_ORIGIN  # or each client that has ever asked would keep its last request in memory
         size += len(frames[-1])
         if size >= BATCH_BYTES_MAX:
             break

@@ -14,8 +14,9 @@ from typing import cast
 from food.gateway import health
 from food.gateway.auth import Auth
 from food.gateway.budget import Budget
-from food.gateway.daemons import Daemons
+from food.gateway.daemons import Cancel, Daemons
 from food.gateway.errors import NO_LEADER, UNIMPLEMENTED, EtcdError, refuse
+from food.gateway.express import Done, Express, Start
 from food.gateway.heads import Head
 from food.gateway.identity import Identity
 from food.gateway.kv import LARGE_KEYS, Kv
@@ -70,6 +71,8 @@ class Method:
     waits: bool = False
     scope: Callable[[], AbstractAsyncContextManager[None]] = nullcontext  # in which a server runs the stream
     led: Method | None = None  # the same for a client that needs a leader
+    express: Start | None = None  # tried first, by gRPC
+    count: Callable[[int, float], None] | None = None  # takes the status code and the seconds of an express call
 
     def asked_by(self, head: Head) -> Method:
         return self.led if head.needs_leader and self.led else self
@@ -91,6 +94,7 @@ class Services:
     def __init__(self, daemons: Daemons, identity: Identity):
         self.identity = identity
         self.kv = Kv(daemons, identity)
+        self.express = Express(daemons, identity, self.kv.gets)
         self.leases = Leases(daemons, identity)
         self.watches = Watches(daemons, identity)
         self.locks = Locks(self.kv, self.leases, self.watches, identity.reach)
@@ -117,7 +121,7 @@ class Api:
     def __init__(self, services: Services, url_of: Callable[[str, str], str] | None):
         self.identity = identity = services.identity
         self.metrics, self.unfinished, self.budget = services.metrics, services.unfinished, services.budget
-        self.begin_call = services.logins.begin_call
+        self.begin_call, self.asker = services.logins.begin_call, services.logins.tokens.asker
         self.connections = 0
         kv, leases, watches, locks, auth = services.kv, services.leases, services.watches, services.locks, services.auth
         self.by_path: dict[str, Method] = {}  # gRPC's
@@ -171,10 +175,12 @@ class Api:
             "Election/Observe election/observe LeaderRequest LeaderResponse": locks.observe,
             "Election/Resign election/resign ResignRequest HeaderOnly": locks.resign,
         }
+        express = services.express
+        starts: dict[str, Start] = {"KV/Range": express.range, "KV/Put": express.put, "KV/Txn": express.txn}
         for line, handler in table.items():
             name, json_path, request, response = line.split()
             package = PACKAGES.get(name.partition("/")[0], "etcdserverpb")
-            method = Method(SCHEMAS[request], SCHEMAS[response], waits=name in WAITING)
+            method = Method(SCHEMAS[request], SCHEMAS[response], waits=name in WAITING, express=starts.get(name))
             need = NEEDS[name if name in NEEDS else name.partition("/")[0]]  # a call without a rule fails here
             if isasyncgenfunction(handler):
                 assert need == BY_DAEMONS
@@ -184,7 +190,7 @@ class Api:
                 if need in (USER, ROOT):
                     method.unary = partial(_checked, services.logins, need, method.unary)
                 if self.metrics:
-                    method.unary = self.metrics.counted(name, method.unary)
+                    method.unary, method.count = self.metrics.counted(name, method.unary), self.metrics.counter(name)
             method.led = _led(method, identity.reach)
             self.by_path[f"/{package}.{name}"] = self.by_json_path[json_path] = method
         checks = partial(Method, SCHEMAS["HealthCheckRequest"], SCHEMAS["HealthCheckResponse"])  # of load balancers
@@ -201,7 +207,11 @@ def _led(method: Method, reach: Reach) -> Method:
         async with reach.with_leader(True) if method.waits else nullcontext():
             return await method.unary(request)
 
-    return replace(method, unary=unary if method.unary else None, scope=partial(reach.with_leader, method.waits))
+    def express(request: Message, claim: bytes, done: Done) -> Cancel | None:
+        return method.express(request, claim, done) if method.express and not reach.is_cut_off(False) else None
+
+    scope = partial(reach.with_leader, method.waits)
+    return replace(method, unary=method.unary and unary, scope=scope, express=method.express and express)
 
 
 async def _checked(logins: Logins, need: str, call: Unary, request: Message) -> Message:

@@ -29,8 +29,19 @@ class CallTimes:
     def __init__(self) -> None:
         self._series: dict[str, defaultdict[int, Series]] = {}  # by call and status code
 
-    def counted(self, name: str, call: Unary) -> Unary:
+    def counter(self, name: str) -> Callable[[int, float], None]:
+        """Returns what takes a call's status code and its seconds."""
         by_code = self._series.setdefault(name, defaultdict(Series))
+
+        def note(code: int, took_s: float) -> None:
+            series = by_code[code]
+            series.counts[bisect_left(BUCKETS_S, took_s)] += 1
+            series.seconds += took_s
+
+        return note
+
+    def counted(self, name: str, call: Unary) -> Unary:
+        note = self.counter(name)
 
         async def count(request: Message) -> Message:
             began, code = time.monotonic(), CANCELLED  # unless it ends
@@ -42,9 +53,7 @@ class CallTimes:
                 code = error.code
                 raise
             finally:
-                series, took_s = by_code[code], time.monotonic() - began
-                series.counts[bisect_left(BUCKETS_S, took_s)] += 1
-                series.seconds += took_s
+                note(code, time.monotonic() - began)
 
         return count
 

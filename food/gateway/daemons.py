@@ -7,11 +7,12 @@ Every read and write names the user of the running call (asker.py).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
-from food.aio.channels import Channels
+from food.aio.channels import Channels, Done
 from food.client.channels import Settings
 from food.client.errors import FoodError
 from food.client.retry import Request
@@ -22,6 +23,8 @@ from food.gateway.errors import EtcdError, translated
 TIMEOUT_S = 7.0  # etcd's
 EXCHANGE_S = STATUS_S = 1.0
 UNTIL_KNOWN = ContextVar("until_known", default=False)  # this task's writes: see Request
+
+Cancel = Callable[[], None]
 
 
 class Daemons:
@@ -36,6 +39,13 @@ class Daemons:
     def read(self, op: str, *args: Any, stale: bool = False) -> Awaitable[Any]:
         """With `stale`, any node answers, usually this one."""
         return self._run(Request("s" if stale else "r", op, args, None, ASKER.get().claim))
+
+    def start(self, request: Request, done: Done) -> Cancel:
+        """Without a task. `done` gets an outcome whose error is food's. Raises EtcdError."""
+        try:
+            return partial(self._channels.cancel, self._channels.start(request, TIMEOUT_S, done), done)
+        except FoodError as error:
+            raise translated(error) from None
 
     def read_own(self, op: str, *args: Any) -> Awaitable[Any]:
         """Only this node's daemon answers."""

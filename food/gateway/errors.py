@@ -109,8 +109,10 @@ def reason_of(error: FoodError) -> str:
     return error.reason or next(found, "")
 
 
-def translated(error: FoodError) -> EtcdError:
+def translated(error: FoodError | EtcdError) -> EtcdError:
     """Etcd's error for one of food's."""
+    if isinstance(error, EtcdError):
+        return error
     reason = reason_of(error)
     if reason in BY_REASON:
         return EtcdError(*BY_REASON[reason], "needs_root" if "needs the role root" in str(error) else "")

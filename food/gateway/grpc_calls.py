@@ -7,14 +7,17 @@ import math
 import zlib
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from contextvars import Context
 from struct import Struct
 from time import monotonic
 from urllib.parse import quote
 
 from food.gateway import budget
 from food.gateway.api import Api, Method, converted, missing
+from food.gateway.daemons import Cancel
 from food.gateway.deadlines import BAD_TIMEOUT, TOO_LATE, seconds_of
 from food.gateway.errors import (
+    CANCELLED,
     INTERNAL,
     RESOURCE_EXHAUSTED,
     TOO_MANY_REQUESTS,
@@ -49,6 +52,32 @@ ACCEPTED = literal(b"grpc-accept-encoding", b"gzip")
 # The three frames of a small answer, around its message. What does not depend on the call is packed already.
 _BEFORE, _AFTER = Struct(f">5sL{len(RESPONSE)}sLBLBL"), Struct(f">5sL{len(SUCCESS)}s")
 _OPENS, _CLOSES = frame(HEADERS, END_HEADERS, 0, RESPONSE)[:5], frame(HEADERS, END_HEADERS | END_STREAM, 0, SUCCESS)[:5]
+
+
+class ExpressCall:
+    """Stands for a stream's task."""
+
+    __slots__ = ("began", "calls", "stop", "stream")
+
+    def __init__(self, calls: GrpcCalls, stream: Stream):
+        self.calls, self.stream, self.began = calls, stream, monotonic()
+        self.stop: Cancel | None = None  # while it is under way
+
+    def done(self, found: Message | EtcdError | None) -> None:
+        if self.stop:
+            self.stop = self.stream.task = None
+            self._count(self.calls.end_express(self.stream, found))
+
+    def cancel(self) -> None:
+        if stop := self.stop:
+            self.stop = None
+            stop()
+            self._count(CANCELLED)
+
+    def _count(self, code: int | None) -> None:
+        method = self.stream.method
+        if method and method.count and code is not None:
+            method.count(code, monotonic() - self.began)
 
 
 class GrpcCalls:
@@ -96,7 +125,7 @@ class GrpcCalls:
         is_whole = stream.ended and not stream.news and not stream.kept and len(data) >= 5
         if is_whole and PREFIX.unpack_from(data) == (0, len(data) - 5):  # as nearly every call comes
             stream.requests.append(data)
-            return self._start(stream)
+            return None if self._start_express(stream, data) else self._start(stream)
         if refusal := self._split(stream, data):
             return self._give_up(stream, refusal)
         if stream.news:
@@ -137,6 +166,40 @@ class GrpcCalls:
             stream.task = self._loop.create_task(self._streams.in_turn(room, self._answer, stream))
         else:
             stream.task = self._loop.create_task(self._answer(stream))
+
+    # --- Calls without a task: express.py ---
+
+    def _start_express(self, stream: Stream, sent: bytes) -> bool:
+        method = stream.method
+        assert method
+        if not method.express or not self._streams.flows:
+            return False
+        call = ExpressCall(self, stream)
+        try:
+            claim = self._api.asker(stream.head.token, self._peer.common_name).claim
+            call.stop = method.express(decode(method.request, sent, 5), claim, call.done)
+        except Exception:  # the ordinary way says what is wrong
+            return False
+        if call.stop:
+            stream.task = call
+        return call.stop is not None
+
+    def end_express(self, stream: Stream, found: Message | EtcdError | None) -> int | None:
+        """Returns the status code, or None if the call goes on in a task."""
+        assert stream.method
+        must_wait = not self._streams.flows and stream.method.response.name == "RangeResponse"  # and hold no value
+        if found is None or must_wait:
+            Context().run(self._start, stream)  # whichever task has last used the daemons has left its own here
+            return None
+        try:
+            if isinstance(found, EtcdError):
+                raise found
+            message = encode(stream.method.response, found)
+        except Exception as error:
+            self._refuse(stream, status := _as_status(error))
+            return status.code
+        self._respond(stream, message)
+        return 0
 
     # --- Deadlines ---
 

@@ -9,7 +9,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from food.gateway.answer_room import READS_MAX, WRITES_MAX, AnswerRoom, Call
 from food.gateway.api import Method
@@ -36,6 +36,10 @@ DROPPED_KEPT = 1_000
 # A client that is answered before it has sent everything is told to stop only after so long. If RST_STREAM follows at
 # once, curl and haproxy throw the answer away.
 LINGER_S = 1.0
+
+
+class Cancellable(Protocol):
+    def cancel(self) -> object: ...
 
 
 class Stream:
@@ -75,7 +79,7 @@ class Stream:
         self.begun = False  # the response's first headers were sent
         self.ended = False  # by the client
         self.news: asyncio.Event | None = None  # if its task takes the requests as they come
-        self.task: asyncio.Task[object] | None = None
+        self.task: Cancellable | None = None
         self.drained: asyncio.Event | None = None
 
 
@@ -98,6 +102,11 @@ class Streams:
         self._unfinished = unfinished
         self._written: list[bytes] = []  # frames written in one turn of the event loop are sent together
         self._streamed = 0  # bytes of DATA among them
+
+    @property
+    def flows(self) -> bool:
+        """Whether the client takes what is sent."""
+        return not self.blocked and self.writable.is_set()
 
     # --- Requests ---
 
@@ -208,6 +217,9 @@ class Streams:
         del self.open[stream.id]
         if self.open or self._written:  # the responses to other calls may join it in one write
             self.write(frames)
+            self._streamed += size
+            if self._streamed >= FLUSH_BYTES:
+                self.flush()  # only then does the socket say that it is full
         elif not self._transport.is_closing():
             self._transport.write(frames)
         return True

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 from typing import Any, overload
 
 Row = list[Any]  # key, value, revision, created, version, lease
 LOW_BITS = 14  # two bytes of a varint
 LOW = 2**LOW_BITS - 1
+FIELDS_KEPT = 4_000
 
 
 def shown(row: Row) -> dict[str, Any]:
@@ -44,9 +46,7 @@ class KeyValues(Sequence[dict[str, Any]]):
     def encoded(self, tag: bytes) -> list[bytes]:
         """As a repeated field with this tag."""
         parts: list[bytes] = []
-        items, keys, values = _Fields(tag), _Fields(b"\x0a"), _Fields(b"\x2a")
-        versions, leases, highs, lows = _Fields(b"\x20"), _Fields(b"\x30"), _Fields(b""), _LOWS
-        values[0] = leases[0] = b""  # defaults are not sent
+        items, (keys, versions, values, leases, highs), lows = _items(tag), _FIELDS, _LOWS
         join = b"".join
         for key, value, revision, created, version, lease in self._rows:
             changed = lows[revision & LOW] + highs[revision >> LOW_BITS] if revision > LOW else highs[revision]
@@ -63,17 +63,19 @@ class KeyValues(Sequence[dict[str, Any]]):
 
 
 class _Fields(dict[int, bytes]):
-    """A tag followed by a number, by the number. Most of them come again and again within one answer."""
+    """A tag followed by a number, by the number. Most of them come again and again."""
 
-    def __init__(self, tag: bytes):
-        self._tag = tag
+    def __init__(self, tag: bytes, sends_zero: bool = True):
+        self._tag, self._sends_zero = tag, sends_zero
 
     def __missing__(self, number: int) -> bytes:
+        if len(self) >= FIELDS_KEPT:
+            self.clear()
         found, left = bytearray(self._tag), number & (2**64 - 1)
         while left >= 0x80:
             found.append(left & 0x7F | 0x80)
             left >>= 7
-        self[number] = field = bytes(found) + bytes((left,))
+        self[number] = field = bytes(found) + bytes((left,)) if number or self._sends_zero else b""
         return field
 
 
@@ -85,4 +87,5 @@ class _Lows(dict[int, bytes]):
         return found
 
 
-_LOWS = _Lows()
+_LOWS, _items = _Lows(), cache(_Fields)
+_FIELDS = _Fields(b"\x0a"), _Fields(b"\x20"), _Fields(b"\x2a", False), _Fields(b"\x30", False), _Fields(b"")

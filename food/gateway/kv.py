@@ -60,7 +60,8 @@ COLUMNS = (0, 4, 3, 2, 1)  # of a row, by SortTarget
 NONE, ASCEND, DESCEND = 0, 1, 2  # SortOrder
 KEY, VALUE = 0, 4  # SortTarget
 BOUNDS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
-BEYOND_A_GET = itemgetter("range_end", "revision", "keys_only", "count_only", *BOUNDS)
+BEYOND_A_GET = itemgetter("range_end", "revision", "keys_only", "count_only", "sort_order", "sort_target", *BOUNDS)
+BEYOND_A_PUT = itemgetter("prev_kv", "ignore_value", "ignore_lease")
 
 
 def span(request: Message) -> Span:
@@ -71,19 +72,28 @@ def span(request: Message) -> Span:
     return key, None if end == TO_END else end
 
 
+def is_get(request: Message) -> bool:
+    """Most ranges are one key as it is now, so that no limit matters."""
+    return bool(request["key"]) and not any(BEYOND_A_GET(request))
+
+
+def got(header: Message, rows: list[Row]) -> Message:
+    return {"header": header, "kvs": KeyValues(rows), "more": False, "count": len(rows)}
+
+
 class Kv:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._daemons, self._identity = daemons, identity
-        self._gets = Gets(daemons)
+        self.gets = Gets(daemons)
 
     # --- Reading ---
 
     async def range(self, request: Message) -> Message:
         check(request, "request_range")
-        if not any(BEYOND_A_GET(request)):  # most reads: one key as it is now, so neither limit nor order matters
-            rows, _, at = await self._gets.get(request["key"], request["serializable"])
+        if is_get(request):
+            rows, at = await self.gets.get(request["key"], request["serializable"])
             charge(len(rows[0][1]) if rows else 0)
-            return {"header": self._identity.header(at), "kvs": [*map(shown, rows)], "more": False, "count": len(rows)}
+            return got(self._identity.header(at), rows)
         return await self._at_one_moment(request["revision"], lambda: self._range(request))
 
     async def _at_one_moment(self, revision: int, read: Callable[[], Awaitable[Message]]) -> Message:
@@ -159,7 +169,7 @@ class Kv:
     # --- Writing ---
 
     async def put(self, request: Message) -> Message:
-        if not (request["lease"] or request["prev_kv"] or request["ignore_value"] or request["ignore_lease"]):
+        if not (request["lease"] or any(BEYOND_A_PUT(request))):
             refuse(not request["key"], NO_KEY)
             revision = await self._daemons.write("put", request["key"], request["value"])
             return {"header": self._identity.header(revision)}

@@ -28,7 +28,7 @@ class Metrics:
         self.expiries: Mapping[str, tuple[int, int]] = {}
         self._registry = CollectorRegistry()
         self._calls = CallTimes()
-        self.counted = self._calls.counted
+        self.counted, self.counter = self._calls.counted, self._calls.counter
         self._registry.register(self)
 
     async def page(self) -> bytes:

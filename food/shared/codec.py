@@ -7,7 +7,7 @@ new decoder, because msgpack's Unpacker must not be used again after it has rais
 from __future__ import annotations
 
 import reprlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
 from typing import Any, NoReturn
 
@@ -20,6 +20,8 @@ FRAME_BYTES_MAX = 2 * 1024 * 1024  # of a request by a client or by the agent, a
 # to a thousand such headers: without these limits a frame of 2 MiB kept Debian's msgpack 1.0.3 busy for five seconds.
 REQUEST_ITEMS_MAX = 1_000
 ITEMS_MAX = 16 * 1024  # in a reply: more than a range has rows
+# A batch joins small requests, or their replies. It ends with the part that takes it to either limit.
+BATCH_PARTS_MAX, BATCH_BYTES = 128, 64 * 1024
 PACKER_BYTES_MAX = 64 * 1024  # a Packer keeps its buffer, so it is not used again after a larger frame
 _idle_packers: list[Any] = []  # to make one takes twice as long as to pack a small frame
 _SHORT = reprlib.Repr()
@@ -43,6 +45,11 @@ def pack(value: Any) -> bytes:
     if len(packed) <= PACKER_BYTES_MAX:
         _idle_packers.append(packer)
     return packed
+
+
+def joined(number: int, kind: str | int, parts: Sequence[bytes]) -> bytes:
+    """[number, kind, [part…]], of parts that are packed already."""
+    return b"".join((pack((number, kind, None))[:-1], b"\xdc", len(parts).to_bytes(2), *parts))
 
 
 def unpack(frame: bytes, limit_bytes: int, items_max: int = ITEMS_MAX) -> Any:

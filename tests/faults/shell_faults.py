@@ -62,8 +62,8 @@ FAULTS = (
         name="joined_reads_are_stale",
         promise="A read returns the latest acknowledged write, or an error (README.md).",
         path="food/gateway/gets.py",
-        right="*group.queries, stale=kind[1])",
-        wrong="*group.queries, stale=True)",
+        right='Request("s" if stale else "r", "gets"',
+        wrong='Request("s", "gets"',
     ),
     Fault(
         name="check_passes_without_a_read",

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from base64 import b64decode, b64encode
+from collections import Counter
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from random import Random
 from typing import Any
 
@@ -12,7 +14,7 @@ from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put
 
 from food.gateway import errors
 from food.gateway.api import Api
-from food.gateway.messages import Message, from_json, to_json
+from food.gateway.messages import Message, encode, from_json, to_json
 
 KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"c", b"c\xff", b"\xff"]  # with more, equal rows come in no certain order
 ENDS = [b"", b"", b"", b"", TO_END, TO_END, TO_END, b"b", b"c", b"aa", b"a\0", b"ab\0", b"d", b"\xff"]
@@ -68,16 +70,27 @@ def read(answer: Message) -> Result:
 class Gateway:
     """With the model's methods."""
 
-    def __init__(self, api: Api):
-        self._api = api
+    def __init__(self, api: Api, express: bool = False):
+        """`express`: calls take that way if they can, as by gRPC."""
+        self._api, self._express = api, express
+        self.answers: list[bytes] = []  # as protobuf
+        self.expressed = Counter[str]()
 
     async def call(self, path: str, **fields: Any) -> Message:
         method = self._api.by_json_path[path]
         assert method.unary
         try:
-            return to_json(method.response, await method.unary(from_json(method.request, fields)))
+            request, found = from_json(method.request, fields), None
+            if self._express and method.express:
+                found = await expressed(method, request)
+                self.expressed[path] += found is not None
+            if isinstance(found, errors.EtcdError):
+                raise found
+            found = found or await method.unary(request)
         except errors.EtcdError as error:
             raise EtcdError(error.code, error.text) from None
+        self.answers.append(encode(method.response, found))
+        return to_json(method.response, found)
 
     async def do(self, op: Op) -> Result:
         return read(await self.call(PATHS[type(op)], **written(op)))
@@ -98,6 +111,14 @@ class Gateway:
             created.set()
             events = to_json(method.response, response).get("events", ())
             told += [(read_row(e["kv"]), read_row(e["prev_kv"]) if "prev_kv" in e else None) for e in events]
+
+
+async def expressed(method, request):
+    answer = asyncio.get_running_loop().create_future()
+    with suppress(errors.EtcdError):  # the ordinary way says what is wrong
+        if method.express(request, b"", answer.set_result):
+            return await answer
+    return None
 
 
 async def only(message: Message) -> AsyncIterator[Message]:
@@ -150,13 +171,26 @@ def some_op(r: Random, model: Etcd, depth: int = 0) -> Op:
     return some_put(r) if kind == "put" else some_range(r, model)
 
 
+def some_common_op(r: Random, model: Etcd) -> Op:
+    """A get, or a put that one compare guards; now and then a little different."""
+    put = some_put(r)._replace(prev_kv=r.random() < 0.1)
+    compare, get = some_compare(r, model), Range(put.key if r.random() < 0.9 else r.choice(KEYS))
+    if r.random() < 0.3:
+        return get
+    if r.random() < 0.9 and put.key:
+        row = model.row(put.key, model.revision) or Row(put.key)
+        operand = getattr(row, compare.target) if r.random() < 0.6 else compare.operand
+        compare = compare._replace(key=put.key, operand=operand)
+    return Txn([compare], [put], r.choice([[], [get], [get], [some_range(r, model)]]))
+
+
 def some_step(r: Random, model: Etcd) -> tuple[str, list[Any]]:
     """A method's name, and its arguments."""
     chance, lease = r.random(), r.choice(LEASES)
     if chance < 0.05:
         return "do", [Txn(success=[some_range(r, model) for _ in range(r.choice([1, 2, 3]))])]
     if chance < 0.85:
-        return "do", [some_op(r, model)]
+        return "do", [some_op(r, model) if chance < 0.7 else some_common_op(r, model)]
     if chance < 0.86:
         return "compact", [near(r, model)]
     return ("grant", [lease, r.choice([600, 9_000_000_001]), 0.0]) if chance < 0.93 else ("revoke", [lease])

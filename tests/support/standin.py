@@ -17,7 +17,7 @@ from food.core.commands import BadCommand
 from food.core.exports import Exports
 from food.core.leases import LeaseClock
 from food.core.state_machine import Result, State
-from food.shared.codec import BadFrame, pack, unpack
+from food.shared.codec import BadFrame, joined, pack, unpack
 
 
 class StandIn:
@@ -44,7 +44,8 @@ class StandIn:
         self.amnesia = False  # the sessions forget what was executed, so a repeated write is executed again
         self.faults: deque[str] = deque()
         self.requests: list[tuple[int, str]] = []  # (node, kind) of each read and write, in order
-        self.probes = 0
+        self.probes = self.batches = 0
+        self.takes_batches = True
         self._late: list[list[bytes]] = []
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._sockets: list[zmq.Socket[bytes]] = []
@@ -98,6 +99,12 @@ class StandIn:
             number, kind, body = unpack(frame, 4_000_000)
         except (BadFrame, ValueError):
             return []
+        if kind == "b":
+            self.batches += 1
+            if not self.takes_batches:
+                return [pack([number, "bad_request", {"text": "a request's kind and body are …"}])]
+            replies = [reply for part in body for reply in self._answer(node, pack(part))]
+            return [joined(number, 0, replies)] if replies else []
         if kind == "i":
             self.probes += 1
             return [pack([number, 0, self._info(node)])]
@@ -174,6 +181,7 @@ class StandIn:
         return {
             "node": f"n{node + 1}",
             "cluster": "c",
+            "batches": self.takes_batches,
             "role": "primary" if leads else "backup",
             "epoch": [self.claims.get(node, self.epoch), "s1"],
             "primary": leader,

@@ -11,6 +11,7 @@ from typing import Any, cast
 from support.waiting import PATIENCE_S
 
 from food.client.errors import error_of
+from food.client.retry import Outcome
 from food.client.status import NodeStatus, parse
 from food.core.commands import LOG_VERSION, BadCommand
 from food.core.leases import LeaseClock
@@ -18,6 +19,7 @@ from food.core.room import LARGE
 from food.core.state_machine import Result, State
 from food.core.watches import Watches
 from food.gateway.api import Services
+from food.gateway.asker import Asker, asking_as
 from food.gateway.daemons import Daemons
 from food.gateway.errors import EtcdError, translated
 from food.gateway.identity import Identity
@@ -65,6 +67,21 @@ class StateDaemons:
             return self.leases.by_end(now_ms())
         _, *sent = unpack(pack([op, *args]), 1 << 24)
         return self._value(self.state.query(op, sent))
+
+    def start(self, request, done):
+        """Through `write` and `read`, which tests replace."""
+
+        async def run():
+            try:
+                if request.kind == "w":
+                    done(Outcome(await self.write(request.op, *request.args)))
+                else:
+                    done(Outcome(await self.read(request.op, *request.args, stale=request.kind == "s")))
+            except EtcdError as error:
+                done(Outcome(None, error))
+
+        with asking_as(Asker(request.claim)):
+            return asyncio.create_task(run()).cancel
 
     read_users = Daemons.read_users
 

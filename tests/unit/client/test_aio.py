@@ -42,6 +42,25 @@ def test_many_tasks_write_at_once_over_the_same_connections(cluster: StandIn, mo
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("fault", ["mute", "ignore", "twice", "busy", "unknown", "an older daemon"])
+def test_each_write_of_a_batch_takes_effect_once(cluster, fault):
+    async def main():
+        async with aio.Client(cluster.endpoints, timeout_s=PATIENCE_S) as food:
+            for number in range(2):
+                before, batches = cluster.state.revision, cluster.batches
+                revisions = await asyncio.gather(*(food.put(f"k{key}", "v") for key in range(20)))
+                assert sorted(revisions) == [*range(before + 1, cluster.state.revision + 1)] and len(revisions) == 20
+                assert cluster.batches > batches
+                if not number:
+                    cluster.takes_batches = fault != "an older daemon"
+                    cluster.faults.extend([fault, "ok"] * 5 * cluster.takes_batches)
+            batches = cluster.batches
+            await asyncio.gather(food.get("a"), food.get("b"))
+            assert cluster.batches - batches == cluster.takes_batches
+
+    asyncio.run(main())
+
+
 def test_hundreds_of_requests_leave_at_once(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that found no room would wait for up to 20 ms, and the client would look for another primary."""
     waiting: list[Requester] = []

@@ -309,3 +309,19 @@ def test_each_attempt_of_a_large_write_asks_for_room_and_asking_is_no_attempt():
         assert requester.call.uncertain == (kind == "w")
         assert requester.receive(A, pack([attempt, *answer]), now) is None
     assert sent == ["i", "i", "w", "i"] and type(requester.expire(50.0).error) is Unavailable
+
+
+def test_room_that_is_given_only_after_the_next_question_is_used():
+    requester = Requester(PrimaryFinder([A]))
+    requester.session.opened(7)
+    requester.submit(Request("w", "put", (b"k", bytes(100_000))), 0.0, 50.0)
+    sent = []
+    for now in range(3):
+        requester.finder.on_info(A, {"node": "n1", "role": "primary", "epoch": [1 + now, "s"]}, now)
+        if now == 2:
+            requester.receive(A, pack([sent[0][0], 0, None]), now)
+            requester.receive(A, pack([sent[1][0], "busy", {}]), now)
+        assert requester.due(now) == A
+        sent.append(unpack(requester.frame(), 1 << 20))
+        requester.sent(A, now)
+    assert [kind for _, kind, _ in sent] == ["i", "i", "w"]

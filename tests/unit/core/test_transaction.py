@@ -12,9 +12,10 @@ import pytest
 from support.commands import Machine
 
 from food.core import transaction
-from food.core.commands import KEY_BYTES_MAX, PARTS_MAX, VALUE_BYTES_MAX, BadCommand, has_put, needs_room
+from food.core.commands import KEY_BYTES_MAX, LOG_VERSION, PARTS_MAX, VALUE_BYTES_MAX, BadCommand, has_put, needs_room
 from food.core.rows import stored_rows
-from food.core.state_machine import RESULT_BYTES_MAX, Session
+from food.core.state_machine import RESULT_BYTES_MAX, Session, State
+from food.shared.codec import pack
 
 GET = ["get", b"k"]
 
@@ -225,3 +226,33 @@ def test_its_answer_has_all_that_was_admitted_and_little_more(machine):
     assert machine("txn", [], [["get", b"b", b"b4", 9, False]], []).value[2][0][1] is None
     _, first, second = machine("txn", [], [["del", b"a", b"b"], *[["get", b"", None, 9, False]] * 2], []).value[2]
     assert (len(first[0]), len(second[0])) == (5, 2)
+
+
+def test_a_guarded_put_has_the_same_outcome_on_the_general_way(monkeypatch):
+    monkeypatch.setattr(transaction, "LEASE_KEYS_MAX", 2)
+    guarded_put, taken = transaction.guarded_put, []
+
+    def outcomes():
+        rng, state, found = random.Random(1), State(), []
+        state.raise_log_version(1, LOG_VERSION)
+        state.apply(2, pack([0, 0, 0, "grant", 7, 5_000]))
+        odd = [None, True, -1, 2**63, 1.0, "x", b"", bytes(KEY_BYTES_MAX + 1), [], {}, "<", "value", "del", b"z"]
+        for _ in range(3_000):
+            key, target = rng.choice([b"a", b"b", b"c"]), rng.choice(transaction.NUMBERS)
+            operand = getattr(state.rows[key], target) if key in state.rows and rng.random() < 0.7 else 0
+            parts = [target, "=", operand, key], ["put", key, b"v", rng.choice([0, 0, 7, 7, 8])], ["get", key]
+            if rng.random() < 0.4:
+                part = rng.choice(parts)
+                part[rng.randrange(len(part))] = rng.choice(odd)
+            command = pack([0, 0, 0, "txn", [parts[0]], [parts[1]], rng.choice([[], [parts[2]]])])
+            try:
+                state.check(command)
+                found.append((state.apply(state.applied + 1, command), state.hash))
+            except BadCommand as error:
+                found.append((error.code, error.fields))
+        return found
+
+    monkeypatch.setattr(transaction, "guarded_put", lambda args: taken.append(guarded_put(args)) or taken[-1])
+    short = outcomes()
+    monkeypatch.setattr(transaction, "guarded_put", lambda args: None)
+    assert short == outcomes() and sum(map(bool, taken)) > 2_000

@@ -52,6 +52,7 @@ class Node:
         for whose, result in self.replica.ready(0).answers:
             assert isinstance(whose, ClientRequest)
             self.requests.answer(whose, result)
+        self.requests.end_turn()
         (answer,) = self.answers
         self.answers.clear()
         return answer
@@ -76,6 +77,21 @@ def test_a_backup_says_that_it_is_not_the_primary(node: Node, request_: list[Any
 def test_a_node_without_data_does_not_call_every_key_absent_and_names_its_founders(node: Node) -> None:
     assert node.ask([1, "s", ["get", b"k"]]) == [1, "no_quorum", {"text": "n1 has no data yet: ask another node"}]
     assert node.ask([2, "m", ["found", ["n2", "n1"]]]) == [2, 0, ["n1", "n2"]]
+
+
+def test_the_parts_of_a_batch_are_answered_together_and_each_as_it_would_be_alone(node):
+    parts = [[1, "w", put()], [2, "s", ["get", b"k"]], [3, "w", "text"], [4, "r", []]]
+    number, status, answers = node.ask([9, "b", parts])
+    assert (number, status, sorted(answers)) == (9, 0, [node.ask(part) for part in parts])
+    assert [answer[:2] for answer in node.ask([9, "b", [[1, "k", None], [2, "b", parts]]], node.local_clients)[2]] == [
+        [1, "bad_request"],
+        [2, "bad_request"],
+    ]
+
+
+@pytest.mark.parametrize("parts", [[], None, [1], [[1, "w", put()], ["x", "w", put()]], [[1, "w", put()]] * 129])
+def test_no_part_of_a_malformed_batch_is_executed(node, parts):
+    assert node.ask([9, "b", parts])[:2] == [9, "bad_request"]
 
 
 def test_an_empty_node_has_nothing_that_could_survive(node: Node) -> None:
@@ -138,6 +154,7 @@ def test_a_new_primary_tells_those_who_have_just_looked_for_one(node: Node, monk
     monkeypatch.setattr(client_requests, "report", lambda replica, *_: {"role": replica.role})
     for number, body, now_ms in ((1, 1, 0), (2, None, 100), (3, 1, 100)):
         node.requests.handle(node.clients, [b"route", pack([number, "i", body])], now_ms)
+    node.requests.end_turn()
     node.requests.tell_seekers(110)
     assert [(number, found["role"]) for number, _, found in node.answers] == [(n, "backup") for n in (1, 2, 3)]
     node.answers.clear()

@@ -21,17 +21,17 @@ from food.gateway import kv
 from food.gateway.api import Api, Services
 from food.gateway.identity import Identity
 
-OPERATIONS = size(1_500, 15_000, 100_000)  # for each seed
+OPERATIONS = size(1_000, 10_000, 100_000)  # for each seed
 
 
-async def compare(seed: int) -> Counter[str]:
+async def compare(seed: int, express: bool) -> tuple[Counter[str], Gateway]:
     r, seen, told = Random(seed), Counter[str](), list[Any]()
     expected = list[Any]()
     model, daemons = Etcd(compacted=0, keeps_last_deletions=True, strict=True), StateDaemons().as_daemons()
     identity = Identity(daemons)
     await identity.known()
     services, created = Services(daemons, identity), asyncio.Event()
-    gateway = Gateway(Api(services, lambda node, address: address))
+    gateway = Gateway(Api(services, lambda node, address: address), express)
     everything = {"key": plain(b"\0"), "range_end": plain(TO_END), "prev_kv": True}
     tasks = [
         asyncio.create_task(services.watches.run()),
@@ -57,7 +57,7 @@ async def compare(seed: int) -> Counter[str]:
     assert told == expected
     for task in tasks:
         task.cancel()
-    return seen
+    return seen, gateway
 
 
 async def caught_up(told: list[Any], expected: list[Any]) -> None:
@@ -68,7 +68,8 @@ async def caught_up(told: list[Any], expected: list[Any]) -> None:
 def test_every_answer_error_and_event_is_as_with_etcd(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kv, "PAGE_KEYS", 2)  # so even a few keys need several pages
     monkeypatch.setattr(kv, "KEYS_MAX", 1 + seed)  # also those that a transaction reads between its writes
-    seen = asyncio.run(compare(seed))
+    (seen, ordinary), (_, express) = (asyncio.run(compare(seed, way)) for way in (False, True))
+    assert express.answers == ordinary.answers and len(+express.expressed) == 3
     refusals = {text for text in seen if text.startswith("etcdserver: ")}
     assert len(refusals) >= 9 and seen["compact"], seen
 

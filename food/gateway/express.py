@@ -1,0 +1,72 @@
+"""The commonest calls without a task: the get of one key, the plain put, and the put that one compare guards.
+
+Each function takes a request, its user's claim and `done`. It returns what cancels the call, or None if the call is for
+kv.py. `done` gets the response that kv.py would give, or its error; or None: nothing has changed, and kv.py begins
+anew. No answer on this way is larger than a value in gets.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from food.client.retry import Outcome, Request
+from food.gateway import kv
+from food.gateway.daemons import Cancel, Daemons
+from food.gateway.errors import EtcdError, translated
+from food.gateway.gets import Found, Gets
+from food.gateway.identity import Identity
+from food.gateway.messages import Message
+
+Done = Callable[[Message | EtcdError | None], None]
+Start = Callable[[Message, bytes, Done], Cancel | None]
+
+
+class Express:
+    def __init__(self, daemons: Daemons, identity: Identity, gets: Gets):
+        self._daemons, self._header, self._gets = daemons, identity.header, gets
+
+    def range(self, request: Message, claim: bytes, done: Done) -> Cancel | None:
+        if kv.is_get(request) and self._gets.start(
+            request["key"], request["serializable"], claim, partial(self._got, done)
+        ):
+            return _read_on
+        return None
+
+    def _got(self, done: Done, found: Found | EtcdError | None) -> None:
+        done(kv.got(self._header(found[1]), found[0]) if isinstance(found, tuple) else found)
+
+    def put(self, request: Message, claim: bytes, done: Done) -> Cancel | None:
+        if not request["key"] or request["lease"] or any(kv.BEYOND_A_PUT(request)):
+            return None
+        write = Request("w", "put", (request["key"], request["value"]), None, claim)
+        return self._daemons.start(write, partial(self._was_put, done))
+
+    def _was_put(self, done: Done, outcome: Outcome) -> None:
+        done(translated(outcome.error) if outcome.error else {"header": self._header(outcome.value)})
+
+    def txn(self, request: Message, claim: bytes, done: Done) -> Cancel | None:
+        """If it would otherwise get that key, that is left out at first: the value may have any size."""
+        compares, then, otherwise = request["compare"], request["success"], request["failure"]
+        if len(compares) != 1 or len(then) != 1 or len(otherwise) > 1 or not (put := then[0]["request_put"]):
+            return None
+        key = put["key"]
+        if not key or any(kv.BEYOND_A_PUT(put)) or compares[0]["key"] != key or compares[0]["range_end"]:
+            return None
+        if otherwise and not ((get := otherwise[0]["request_range"]) and get["key"] == key and kv.is_get(get)):
+            return None
+        args = [kv.compare_of(compares[0])], [["put", key, put["value"], put["lease"]]], ()
+        return self._daemons.start(Request("w", "txn", args, None, claim), partial(self._ran, done, bool(otherwise)))
+
+    def _ran(self, done: Done, gets_otherwise: bool, outcome: Outcome) -> None:
+        if outcome.error:
+            return done(translated(outcome.error))
+        revision, succeeded, _ = outcome.value
+        if gets_otherwise and not succeeded:
+            return done(None)
+        responses = [{"response_put": {"header": {"revision": revision}}}] if succeeded else []
+        return done({"header": self._header(revision), "succeeded": succeeded, "responses": responses})
+
+
+def _read_on() -> None:
+    """Others share its query."""
