@@ -898,6 +898,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("backup_series.py", "time.time"),  # to warn of an overdue backup, as the next one
         ("start_check.py", "time.time"),
         ("reach.py", "asyncio.get_running_loop().time"),
+        ("locks.py", "asyncio.get_running_loop().time"),
         ("budget.py", "call.task.get_loop().time"),
         ("responses.py", "time.time"),  # HTTP's header Date
         ("reading.py", "time.time"),  # for `foodctl doctor`
