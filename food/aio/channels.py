@@ -180,7 +180,7 @@ class Channels:
 
     async def run(self, request: Request, timeout_s: float) -> Any:
         """Returns the answer. Raises FoodError."""
-        answer: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        answer: asyncio.Future[Outcome] = self._begin().create_future()
         done = partial(_resolve, answer)
         requester = self.start(request, timeout_s, done)
         try:
@@ -194,7 +194,8 @@ class Channels:
 
     def start(self, request: Request, timeout_s: float, done: Done) -> Requester:
         """As `run`, without a task: `done` is called later, and must not raise. Raises FoodError."""
-        self._begin()
+        if self._closed or not self._loop:  # to look for the running loop takes a system call
+            self._begin()
         requester = self._idle.pop() if self._idle else self._new_requester()
         if refused := requester.submit(request, time.monotonic(), timeout_s):
             self._idle.append(requester)
@@ -243,7 +244,7 @@ class Channels:
 
     # --- Inside ---
 
-    def _begin(self) -> None:
+    def _begin(self) -> asyncio.AbstractEventLoop:
         if self._closed:
             raise FoodError("the Client is closed")
         if self._loop is None:
@@ -252,6 +253,7 @@ class Channels:
             self._loop.add_reader(self._sockets.epoll, _call_if_alive, weakref.WeakMethod(self._receive))
         if self._loop is not asyncio.get_running_loop():
             raise FoodError("a Client serves one event loop only: make a new one for each asyncio.run")
+        return self._loop
 
     def _new_requester(self) -> Requester:
         self._requesters.append(Requester(self._sockets.finder, self._abandoned, len(self._requesters)))

@@ -136,7 +136,12 @@ class Etcd(systems.EtcdGrpc):
         issue(files, address)
         argv = ["etcd", *self._identity(number), "--logger=zap", "--log-level=error", "--client-cert-auth"]
         argv += [f"--cert-file={files}/node.pem", f"--key-file={files}/node.key", f"--trusted-ca-file={files}/ca.pem"]
-        argv += [f"--listen-client-urls={client},https://{address}:{TLS_PORT}", f"--advertise-client-urls={client}"]
+        grpc = f"http://{address}:{self.port + 2},https://{address}:{TLS_PORT}"  # alone at its ports, TLS is fastest
+        argv += [
+            f"--listen-client-urls={grpc}",
+            f"--listen-client-http-urls={client}",
+            f"--advertise-client-urls={client}",
+        ]
         self._spawn(f"e{number}", [*argv, "--listen-peer-urls", self._peer(number)])
 
 
@@ -146,7 +151,7 @@ def etcd(setup, directory):
     systems.SIZE = setup.members
     with Etcd(directory) as it:
         address = it.addresses[it.addresses.index(it._target().partition(":")[0]) - (not setup.at_primary)]
-        yield address, TLS_PORT if setup.tls else it.port, it.directory / address
+        yield address, TLS_PORT if setup.tls else it.port + 2, it.directory / address
 
 
 @contextlib.contextmanager

@@ -12,7 +12,16 @@ import pytest
 from support.commands import Machine
 
 from food.core import transaction
-from food.core.commands import KEY_BYTES_MAX, LOG_VERSION, PARTS_MAX, VALUE_BYTES_MAX, BadCommand, has_put, needs_room
+from food.core.commands import (
+    GETS_VALUE_BYTES_MAX,
+    KEY_BYTES_MAX,
+    LOG_VERSION,
+    PARTS_MAX,
+    VALUE_BYTES_MAX,
+    BadCommand,
+    has_put,
+    needs_room,
+)
 from food.core.rows import stored_rows
 from food.core.state_machine import RESULT_BYTES_MAX, Session, State
 from food.shared.codec import pack
@@ -256,3 +265,17 @@ def test_a_guarded_put_has_the_same_outcome_on_the_general_way(monkeypatch):
     short = outcomes()
     monkeypatch.setattr(transaction, "guarded_put", lambda args: None)
     assert short == outcomes() and sum(map(bool, taken)) > 2_000
+
+
+def test_gets_show_small_rows_as_a_page_does(machine):
+    machine("put", b"small", bytes(GETS_VALUE_BYTES_MAX))
+    revision = machine("put", b"large", bytes(GETS_VALUE_BYTES_MAX + 1)).value
+    (_, *row), query = machine.state.rows[b"small"].shown(b"small"), machine.state.query
+    assert query("gets", [b"absent", b"small", b"large"]) == (0, [revision, [None, (*row,), False]])
+    assert {query("gets", keys).status for keys in ([], ["text"], [b"k"] * 129)} == {"bad_request"}
+
+
+def test_a_repeated_guarded_put_gets_its_whole_answer(machine):
+    session, args = machine("open").value, ([["version", "=", 0, b"new"]], [["put", b"new", b"", 0]], [])
+    first, again = (machine("txn", *args, session=session, seq=1) for _ in range(2))
+    assert first == again == (0, [machine.state.revision, True, [machine.state.revision]])

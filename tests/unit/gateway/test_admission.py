@@ -25,10 +25,10 @@ from support.http2_wire import grpc_fields
 from support.listening import free_port, visit
 from support.waiting import PATIENCE_S, eventually
 
-from food.gateway import api, connection, frames, heads, listeners, local_users, tls
+from food.gateway import api, asker, connection, frames, heads, listeners, local_users, tls
 from food.gateway.frames import frame
-from food.gateway.logins import Logins
 from food.gateway.peer import is_own
+from food.gateway.tokens import Tokens
 from food.shared import x509
 
 V4, V6 = "127.0.0.1", "::1"
@@ -325,7 +325,7 @@ def test_at_the_nodes_own_address_even_root_needs_a_certificate(files, monkeypat
 
 def test_both_servers_know_the_peer_and_each_requests_token(files, monkeypatch, either_loop):
     seen = []
-    monkeypatch.setattr(Logins, "begin_call", lambda self, token, common_name: seen.append((common_name, token)))
+    monkeypatch.setattr(Tokens, "asker", lambda self, token, name: seen.append((name, token)) or asker.NOBODY)
 
     def client(port, wrap):
         once(wrap(connect(port)), Authorization="one")
@@ -333,7 +333,7 @@ def test_both_servers_know_the_peer_and_each_requests_token(files, monkeypatch, 
 
     visit(lambda port: client(port, client_context(files).wrap_socket), **closed(files))
     visit(lambda port: client(port, lambda plain: plain))
-    assert seen == [(name, token) for name in ("client", None) for token in ("one", "two")]
+    assert [*dict.fromkeys(seen)] == [(name, token) for name in ("client", None) for token in ("one", "two")]
 
 
 @pytest.mark.parametrize("allowed", [False, True])
