@@ -325,7 +325,8 @@ class Guardian:
         for order, error in outbox.answers:
             self.daemon.send({"done": order, "error": error})
         # Before any look: what that proves may be newer than writes which the other node has made during the pause.
-        if (paused_s := self.pauses.since_last(read_clocks())) > self.reconciler.looks.token_s and self.sent_addresses:
+        paused_s = max(self.pauses.since_last(read_clocks()), self.pauses.by_hardware_clock() if outbox.looks else 0)
+        if paused_s > self.reconciler.looks.token_s and self.sent_addresses:
             self.daemon.send({"paused_s": paused_s})
         for look in outbox.looks:
             self.daemon.send({"look": look})

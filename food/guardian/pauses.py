@@ -6,6 +6,9 @@ It is the guardian's job, because a daemon that waits for its disk is no suspend
 
 import time
 
+HARDWARE_CLOCK = "/sys/class/rtc/rtc0/since_epoch"
+HARDWARE_S_MIN = 1.5  # it has whole seconds
+
 Clocks = tuple[float, ...]
 
 
@@ -14,9 +17,25 @@ def read_clocks() -> Clocks:
     return time.monotonic(), time.clock_gettime(time.CLOCK_BOOTTIME), time.time()
 
 
+def read_lead() -> float | None:
+    """How far the hardware clock is ahead of the monotonic one. QEMU stops all of the kernel's clocks, but not that."""
+    try:
+        with open(HARDWARE_CLOCK, encoding="ascii") as file:
+            return int(file.read()) - time.monotonic()
+    except (OSError, ValueError):
+        return None
+
+
 class Pauses:
     def __init__(self, clocks: Clocks) -> None:
-        self._clocks = clocks
+        self._clocks, self._lead = clocks, read_lead()
+
+    def by_hardware_clock(self) -> float:
+        """The pause that only it shows, since it was last read. That can take milliseconds, so not in every turn."""
+        if (lead := read_lead()) is None:
+            return 0.0
+        gained, self._lead = 0.0 if self._lead is None else lead - self._lead, lead
+        return gained if gained >= HARDWARE_S_MIN else 0.0
 
     def since_last(self, clocks: Clocks) -> float:
         """The greatest step forward that any clock has made since the last call, in seconds."""
