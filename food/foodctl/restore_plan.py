@@ -17,7 +17,7 @@ from food.foodctl.progress import MIB
 
 KEY_BYTES, LEASE_BYTES = 320, 1024  # that the quota counts for each, besides the bytes of keys and values
 WRITES_S_MAX = 100_000
-RAISED_BY = 10**10  # as by `foodctl member survive`
+MARGIN = 10**10
 CLOCK_BEGINS_S = 1_767_225_600  # 2026-01-01
 
 OPEN_INSTEAD = "or accept an open cluster with --no-users"
@@ -65,14 +65,13 @@ def require_room(size: int, usage: Usage | None) -> None:
 
 
 def first_revision(saved: Saved, now_s: float, above: int) -> int:
-    """Above all that clients can have seen since the file was made: in its cluster, in etcd, or after another restore.
+    """Above all that clients can have seen since the file was made: in its cluster, in etcd, or after other restores.
 
-    That holds if the clocks are right, the store has had fewer than WRITES_S_MAX writes a second, and its revision was
-    raised at most once since, by a restore or a survival. `above` is for all other cases.
-
-    The clock sets a floor, because a snapshot that etcd has written has no date, and a copy makes it look new. It is
-    not added: after a few restores, JavaScript and Lua could not hold the revisions.
+    A restore begins at the clock, which runs at WRITES_S_MAX revisions a second, so that no store keeps up with it. So
+    a later restore begins higher, of whichever file. A margin above the file's revision would break that: an older
+    file would begin higher than a newer one. So only a file that is ahead of the clock gets one: the clock is wrong, or
+    `member survive` has added three hours' worth soon after a restore. `above` is for all that this does not cover.
     """
-    by_age = saved.revision + RAISED_BY + round(WRITES_S_MAX * max(0.0, now_s - saved.made_s))
     by_clock = round(WRITES_S_MAX * (now_s - CLOCK_BEGINS_S))
-    return max(by_age, by_clock, above + 2)  # after an import, a watch may begin one revision earlier
+    by_age = saved.revision + round(WRITES_S_MAX * max(0.0, now_s - saved.made_s - 1))  # a date has whole seconds
+    return max(by_clock if by_age < by_clock else by_age + MARGIN, above + 2)  # a watch may begin one revision earlier

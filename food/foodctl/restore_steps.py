@@ -76,7 +76,7 @@ def begin(
             f"the cluster has {keys} keys{unfinished}: a backup is restored into an empty one. To add only the missing"
             " keys, use --missing"
         )
-    in_use = bool(keys) or (missing and bool({*leases} - {RESTORE_LEASE, *marks}))
+    in_use = bool(keys) or missing  # its clients are still there if all keys were deleted by mistake
     has_them = not users.empty and present in (users, _meanwhile(users))
     loads = not has_them and plan.loads_users(users, present, in_use)
     # If the built-in user of a cluster in use has got the role root since the backup, its clients may need that.

@@ -149,6 +149,17 @@ def test_a_later_import_of_a_fresh_copy_has_a_higher_revision():
     assert 10**10 < old <= fresh - 60 * 100_000
 
 
+def test_a_newer_file_that_is_restored_after_an_older_one_begins_higher():
+    began = first_revision(Saved(20, 1.8e9), 1.8e9, 0)
+    older, newer = Saved(began + 5, 1.8e9 + 60), Saved(began + 9, 1.8e9 + 7_200)
+    assert first_revision(older, 1.8e9 + 8_000, 0) + 10**6 < first_revision(newer, 1.8e9 + 8_060, 0)
+
+
+@pytest.mark.parametrize("now_s", [0, 1.8e9, 1.8e9 + 600])
+def test_a_file_that_is_ahead_of_the_clock_gets_a_margin(now_s):
+    assert first_revision(Saved(10**14, 1.8e9), now_s, 0) >= 10**14 + 10**10
+
+
 @pytest.mark.parametrize("size", [0, 5, 30_000])
 def test_a_pipe_loses_no_byte_to_the_look_at_it(size):
     data, (reading, writing) = os.urandom(size), os.pipe()

@@ -16,6 +16,7 @@ from unit.patience import standing_in
 from food.client.users import users_of
 from food.core import growth
 from food.core.commands import LOG_VERSION
+from food.core.durable import LOST_REVISIONS
 from food.core.state_machine import State
 from food.foodctl.command_line import main
 from food.shared.codec import pack
@@ -35,13 +36,12 @@ class File(NamedTuple):
     path: Path
     keys: dict
     users: object
-    raises: int  # in the chain before it was made
 
 
 class Chain:
     def __init__(self, seed, cluster, directory):
         self.r, self.cluster, self.directory, self.seen = Random(seed), cluster, directory, Counter()
-        self.files, self.highest, self.raises, self.quota = [], 0, 0, 1 << 30
+        self.files, self.highest, self.survived, self.quota = [], 0, False, 1 << 30
         info = type(cluster)._info
         cluster._info = lambda node: info(cluster, node) | {"size": self.size, "quota": {"bytes": self.quota}}
 
@@ -76,7 +76,7 @@ class Chain:
             self.write("put", r.choice([b"a", b"b"]) + b"%d" % r.randrange(60), r.randbytes(r.choice([0, 9, 2_000])))
         path = self.directory / f"{len(self.files)}.{r.choice(['food', 'etcd'])}"
         assert self.foodctl("backup", "--format", path.suffix[1:], path) == 0
-        self.files.append(File(path, self.keys, self.users, self.raises))
+        self.files.append(File(path, self.keys, self.users))
 
     def play(self):
         self.found(self.r.choice([*USERS]))
@@ -96,7 +96,7 @@ class Chain:
             self.write("auth", "grant_role", ["shared", "root"])
         os.utime(file.path)  # as a fresh copy has it
         no_users, without = r.random() < 0.2, r.random() < 0.2
-        above = self.highest if self.raises - file.raises > 1 else 0
+        above = self.highest if self.survived else 0
         words = ["--missing"] * in_use + ["--no-users"] * no_users + ["--without", "b"] * without + ["--above", above]
         wanted = {key: value for key, value in file.keys.items() if not (without and key.startswith(b"b"))} | self.keys
         needed = sum(growth.KEY_BYTES + len(key) + len(value) for key, value in wanted.items())
@@ -132,7 +132,9 @@ class Chain:
             assert self.users == (file.users if before[1].empty and not no_users else before[1])
             assert state.revision - 1 > self.highest and state.revision < 2**53
             assert file.path.suffix == ".etcd" or all(row.revision > self.highest for row in state.rows.values())
-        self.raises += 1
+        if r.random() < 0.05:
+            self.survived = True
+            self.write("raise", state.revision + LOST_REVISIONS)
         return True
 
     def everything(self):
