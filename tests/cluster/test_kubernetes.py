@@ -151,7 +151,9 @@ def assert_schedules(plane: ControlPlane, name: str) -> float:
             return [one["spec"].get("nodeName") for one in pods] == ["worker"] * spec["replicas"]
         return False
 
-    return plane.wait(scheduled, f"scheduled Pods of {name}")
+    began = time.monotonic()
+    plane.wait(scheduled, f"scheduled Pods of {name}")
+    return time.monotonic() - began
 
 
 # --- As with etcd ---
