@@ -79,7 +79,7 @@ class ClientRequests:
         self.denials = Denials()
         self._token_ends = TokenEnds()
         self._store = store
-        self._room = RequestRoom(replica.durable.room.answers)
+        self.room = RequestRoom(replica.durable.room.answers)
         self._dropped = dropped
         self._answered = {"w": Timed(), "r": Timed()}  # by kind, without what was refused
         self._received_s = self._answering_s = 0.0
@@ -169,8 +169,8 @@ class ClientRequests:
     def _write(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         if type(body) is not bytes:
             raise BadFrame(WRONG_FORM)
-        if self._room.promises:
-            self._room.on_command(request.reader, len(body))
+        if self.room.promises:
+            self.room.on_command(request.reader, len(body))
         self._replica.propose(request, body, request.caller)
 
     def _read(self, request: ClientRequest, body: Any, now_ms: int) -> None:
@@ -225,7 +225,10 @@ class ClientRequests:
         """For a command of this size. An older daemon answers with its status, which clients take for a yes."""
         if not self._replica.primary:
             return self._replica.read(request, "", [], now_ms)  # which names the primary
-        return self.answer(request, Result(0, None) if self._room.ask(request.reader, size, now_ms) else NO_ROOM)
+        log, applied = self._replica.durable.log, self._replica.durable.commit
+        unapplied = sum(len(entry.data) for entry in log.between(applied, log.last.index))
+        fits = self.room.ask(request.reader, size, now_ms, unapplied)
+        return self.answer(request, Result(0, None) if fits else NO_ROOM)
 
     def tell_seekers(self, now_ms: int) -> None:
         """Call it every tick, and when the role has changed."""

@@ -376,6 +376,7 @@ class Daemon:
     def _check_memory(self, now_ms: int) -> None:
         durable, left = self.replica.durable, self._limits.left(memory.use())
         self._ceiling.look(durable, left, now_ms)
+        self._client_requests.room.memory_left = left
         self._orders.lean = now_ms < self._ceiling.lean_until_ms
         before, ceiling = durable.environment.ceiling, self._ceiling.size
         if ceiling is not None and before is None:

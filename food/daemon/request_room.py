@@ -1,6 +1,7 @@
 """The memory for large requests on their way here. ZeroMQ takes in one from each connection before the daemon sees any.
 
-So a client asks before it sends one, and all clients share `bytes_max`. An older client does not ask.
+So a client asks before it sends one, and all clients share `bytes_max` until their writes are applied: only then does
+the daemon see what memory they have taken. An older client does not ask.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ from food.shared.codec import FRAME_BYTES_MAX
 
 KEPT_MS = 5_000  # for a client that sends nothing after all
 PROMISES_MAX = 256
+UNAPPLIED_FREE_BYTES = 64 * 1024  # small writes, of which some are always under way, must not bar a large one
+COPIES = 8  # of a write are in memory on its way to the disk, the other nodes and the state
 
 
 class Promise(NamedTuple):
@@ -23,18 +26,24 @@ class RequestRoom:
     def __init__(self, bytes_max: int):
         self._bytes_max = bytes_max
         self.promises: list[Promise] = []
+        self.memory_left = COPIES * bytes_max  # by how much the process can still grow
 
-    def ask(self, client: object, size: int, now_ms: int) -> bool:
-        """Whether the client may send a command of this size now."""
+    def ask(self, client: object, size: int, now_ms: int, unapplied: int = 0) -> bool:
+        """Whether the client may send a command of this size now. `unapplied`: bytes of the commands in the log."""
         self.promises = promises = [promise for promise in self.promises if promise.until_ms > now_ms]
-        taken = sum(promise.size for promise in promises)
-        if size > FRAME_BYTES_MAX or len(promises) >= PROMISES_MAX or (taken and taken + size > self._bytes_max):
+        taken, most = sum(promise.size for promise in promises), min(self._bytes_max, self.memory_left // COPIES)
+        is_alone = not taken and unapplied <= UNAPPLIED_FREE_BYTES
+        if (
+            size > FRAME_BYTES_MAX
+            or len(promises) >= PROMISES_MAX
+            or not (is_alone or taken + unapplied + size <= most)
+        ):
             return False
         promises.append(Promise(client, size, now_ms + KEPT_MS))
         return True
 
     def on_command(self, client: object, size: int) -> None:
-        """From here on the log's bound holds for it."""
+        """From here on it counts as unapplied."""
         for at, promise in enumerate(self.promises):
             if promise.client is client and promise.size == size:
                 del self.promises[at]
