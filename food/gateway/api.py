@@ -94,7 +94,7 @@ class Services:
     def __init__(self, daemons: Daemons, identity: Identity):
         self.identity = identity
         self.kv = Kv(daemons, identity)
-        self.express = Express(daemons, identity, self.kv.gets)
+        self.express = Express(daemons, identity, self.kv)
         self.leases = Leases(daemons, identity)
         self.watches = Watches(daemons, identity)
         self.locks = Locks(self.kv, self.leases, self.watches, identity.reach)

@@ -14,7 +14,7 @@ from food.client.retry import Outcome, Request
 from food.gateway import kv
 from food.gateway.daemons import Cancel, Daemons
 from food.gateway.errors import EtcdError, translated
-from food.gateway.gets import Found, Gets
+from food.gateway.gets import Found
 from food.gateway.identity import Identity
 from food.gateway.messages import Message
 
@@ -23,15 +23,15 @@ Start = Callable[[Message, bytes, Done], Cancel | None]
 
 
 class Express:
-    def __init__(self, daemons: Daemons, identity: Identity, gets: Gets):
-        self._daemons, self._header, self._gets = daemons, identity.header, gets
+    def __init__(self, daemons: Daemons, identity: Identity, ordinary: kv.Kv):
+        self._daemons, self._header = daemons, identity.header
+        self._gets, self._catch_up = ordinary.gets, ordinary.catch_up
 
     def range(self, request: Message, claim: bytes, done: Done) -> Cancel | None:
-        if kv.is_get(request) and self._gets.start(
-            request["key"], request["serializable"], claim, partial(self._got, done)
-        ):
-            return _read_on
-        return None
+        stale = request["serializable"]
+        if not kv.is_get(request) or (stale and self._catch_up.is_due):
+            return None
+        return _read_on if self._gets.start(request["key"], stale, claim, partial(self._got, done)) else None
 
     def _got(self, done: Done, found: Found | EtcdError | None) -> None:
         done(kv.got(self._header(found[1]), found[0]) if isinstance(found, tuple) else found)

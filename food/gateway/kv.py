@@ -16,6 +16,7 @@ from typing import Any
 from food.gateway.answer_room import turn_for_pages
 from food.gateway.asker import GATEWAY, asking_as
 from food.gateway.budget import charge, charge_rows
+from food.gateway.catch_up import NEWEST, CatchUp
 from food.gateway.daemons import Daemons
 from food.gateway.errors import (
     COMPACTED,
@@ -46,7 +47,6 @@ KEYS_MAX = 10_000  # in one answer of a transaction
 PART_KEYS = 5_000  # that a large deletion deletes at a time; twice as many are allowed, and others may be adding some
 LARGE_KEYS = 10_000  # take about 0.05 s to convert
 READS_MAX = 5
-NEWEST = ["rows", b"", b"", 1, True, 0]  # an empty range: the answer has only the store's revision
 
 Span = tuple[bytes, bytes | None]
 
@@ -84,12 +84,14 @@ def got(header: Message, rows: list[Row]) -> Message:
 class Kv:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._daemons, self._identity = daemons, identity
-        self.gets = Gets(daemons)
+        self.gets, self.catch_up = Gets(daemons), CatchUp(daemons, identity)
 
     # --- Reading ---
 
     async def range(self, request: Message) -> Message:
         check(request, "request_range")
+        if request["serializable"]:
+            await self.catch_up.wait()
         if is_get(request):
             rows, at = await self.gets.get(request["key"], request["serializable"])
             charge(len(rows[0][1]) if rows else 0)
@@ -223,6 +225,8 @@ class Kv:
         if len(ranges) < len(steps):
             return await self._write_txn(request)
         stale = bool(ranges) and all(ask["serializable"] for ask in ranges)
+        if stale:
+            await self.catch_up.wait()
         is_plain = all(op.get("request_range") for op in request["success"])
         if ranges and is_plain and not request["compare"] and not request["failure"]:
             read = partial(self._ranges, ranges, stale)

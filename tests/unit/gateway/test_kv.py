@@ -11,7 +11,7 @@ from support.state_daemons import StateDaemons, refusal, served
 from food.core import transaction
 from food.gateway import kv
 from food.gateway.api import Services
-from food.gateway.errors import COMPACTED, DENIED, NO_LEADER, TIMED_OUT, EtcdError
+from food.gateway.errors import COMPACTED, DENIED, NO_LEADER, TIMED_OUT, EtcdError, refuse
 from food.gateway.kv import PAGE_KEYS
 from food.gateway.messages import SCHEMAS, Message
 
@@ -86,7 +86,7 @@ async def test_a_transaction_that_only_reads_stays_out_of_the_log_and_is_as_stal
     state.write, state.read = None, lambda *query, stale: asked.append(stale) or read(*query)
     for ways in (), (True, True), (True, False):
         assert (await services.kv.txn(compare_and_get(*ways)))["succeeded"]
-    assert asked == [False, True, False]
+    assert asked == [False, True, True, False], "the second one finds that this node is up to date"
 
 
 @served
@@ -154,3 +154,24 @@ async def test_a_large_deletion_that_fails_in_the_middle_is_not_called_undone(
     state.write = write  # type: ignore[method-assign]  # replaced
     found = await services.kv.delete_range(request("DeleteRangeRequest", **ALL))
     assert found["deleted"] == 30 and not state.state.rows
+
+
+@served
+async def test_a_serializable_read_shows_what_this_gateway_has_written(services, state):
+    backup, read, reaches = StateDaemons(), state.read, [True]
+
+    async def at_a_backup(op, *args, stale=False):
+        if stale:
+            return await backup.read(op, *args)
+        refuse(not reaches, NO_LEADER)
+        await backup.write("put", b"k", state.state.rows[b"k"].value)
+        return await read(op, *args)
+
+    async def written_and_read(value):
+        await services.kv.put(request("PutRequest", key=b"k", value=value))
+        return (await services.kv.range(request("RangeRequest", key=b"k", serializable=True)))["kvs"][0]["value"]
+
+    state.read = at_a_backup
+    assert await written_and_read(b"first") == b"first"
+    reaches.clear()
+    assert await written_and_read(b"second") == b"first", "it needs no majority"
