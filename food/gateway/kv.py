@@ -30,6 +30,7 @@ from food.gateway.errors import (
     SORT_OPTION,
     TIMED_OUT,
     TOO_MANY_OPS,
+    UNAVAILABLE,
     UNKNOWN,
     VALUE_GIVEN,
     EtcdError,
@@ -47,6 +48,7 @@ KEYS_MAX = 10_000  # in one answer of a transaction
 PART_KEYS = 5_000  # that a large deletion deletes at a time; twice as many are allowed, and others may be adding some
 LARGE_KEYS = 10_000  # take about 0.05 s to convert
 READS_MAX = 5
+CHANGING = UNAVAILABLE, "food: the keys change faster than the history holds them: read fewer at a time, or try again"
 
 Span = tuple[bytes, bytes | None]
 
@@ -100,14 +102,14 @@ class Kv:
 
     async def _at_one_moment(self, revision: int, read: Callable[[], Awaitable[Message]]) -> Message:
         """A read takes several pages. If the client has named no revision, it begins again when that of the first page
-        can no longer be read, because somebody has compacted."""
-        for _ in range(0 if revision else READS_MAX - 1):
+        can no longer be read, because somebody has compacted or the history is short."""
+        for _ in range(READS_MAX):
             try:
                 return await read()
             except EtcdError as error:
-                if error.args not in (COMPACTED, FUTURE):
+                if revision or error.args not in (COMPACTED, FUTURE):
                     raise
-        return await read()
+        raise EtcdError(*CHANGING)
 
     async def _range(self, request: Message) -> Message:
         revision, stale = request["revision"], request["serializable"]

@@ -26,6 +26,7 @@ PORT = 19_340
 WRITERS, RANGES, MIXES = size(150, 500, 500), size(10, 50, 50), size(0, 2, 20)
 VALUE = os.urandom(MIB)
 CLEAR = "too many requests", "memory for large requests and answers is in use", "lacks the memory", "space exceeded"
+CLEAR += ("change faster than the history",)
 CLEAR += "request timed out", "no leader"  # on a busy machine
 
 
