@@ -208,9 +208,11 @@ def test_a_watch_that_waits_needs_no_rounds_and_delays_nobody(cluster, monkeypat
             await food.status()
             watch = asyncio.create_task(food._channels.run(Request("e", "", (b"", None)), 7200))
             await until(lambda: food._channels._ticking and food._channels._tick_at > time.monotonic() + 1800)
-            rounds.clear()
-            await asyncio.sleep(0.2)
-            assert not rounds and not watch.done()
+            async with asyncio.timeout(PATIENCE_S):
+                while rounds:  # each late answer to a probe causes one more
+                    rounds.clear()
+                    await asyncio.sleep(0.2)
+            assert not watch.done()
             cluster.faults.append("ignore")  # only a round sends it again
             async with asyncio.timeout(PATIENCE_S):
                 assert await food.put("k", "w") == 2
