@@ -14,7 +14,8 @@ WRONG = {
     "key_file=/etc/food-kye": "key_file /etc/food-kye is not there: put the same file on every node, or unset key_file;"
     " using the default key_file",
     "plaintext=off": "plaintext is 'off': must be one of no, insecure-no-keys; using plaintext=no",
-    "watchdog_ms=2s": "watchdog_ms is '2s': must be a whole number from 300 to 600000 ms; using watchdog_ms=1500",
+    "watchdog_ms=2s": "watchdog_ms is '2s': must be a whole number from 300 to 600000 ms; write 2000;"
+    " using watchdog_ms=1500",
     "isolation_ms=15OO": "isolation_ms is '15OO': must be a whole number from 300 to 600000 ms; using isolation_ms=",
     "client_addresses=n1": "separated by commas; using the default client_addresses",
     "degraded=perhaps": "degraded is 'perhaps': must be true or false; using degraded=false",

@@ -100,7 +100,10 @@ def test_the_first_monitor_replaces_a_reload_that_never_came(node: RealNode) -> 
 def test_a_first_start_with_a_wrong_value_uses_the_default(node: RealNode) -> None:
     wrong = parameters(watchdog_ms="2s", isolation_ms="--5")  # which must not be taken for an option
     node.up(**wrong)
-    assert "watchdog_ms is '2s': must be a whole number from 300 to 600000 ms; using watchdog_ms=1500" in node.log
+    assert (
+        "watchdog_ms is '2s': must be a whole number from 300 to 600000 ms; write 2000; using watchdog_ms=1500"
+        in node.log
+    )
     assert "isolation_ms is '--5': must be a whole number from 300 to 600000 ms; using isolation_ms=1500" in node.log
     assert node("monitor", **RECURRING) == 8, "neither needs a restart to be corrected"
 
