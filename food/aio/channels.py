@@ -185,7 +185,7 @@ class Channels:
         requester = self.start(request, timeout_s, done)
         try:
             value, error = await answer
-        except BaseException:
+        except BaseException:  # the task was cancelled or closed, so the request must not be sent again
             self.cancel(requester, done)
             raise
         if error:

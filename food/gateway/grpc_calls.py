@@ -178,7 +178,7 @@ class GrpcCalls:
         try:
             claim = self._api.asker(stream.head.token, self._peer.common_name).claim
             call.stop = method.express(decode(method.request, sent, 5), claim, call.done)
-        except Exception:  # the ordinary way says what is wrong
+        except (BadMessage, EtcdError):  # nothing was sent, and the ordinary way says what is wrong
             return False
         if call.stop:
             stream.task = call

@@ -166,7 +166,7 @@ class Locks:
         try:
             await asyncio.wait([joining], timeout=OUTAGE_S_MAX)
             refuse(not joining.done(), TIMED_OUT)
-        except BaseException:
+        except BaseException:  # cancelled or timed out: the key may still be written, and must not stay in the queue
             self._clean_up(self._leave(joining, key))
             raise
         return joining.result()
