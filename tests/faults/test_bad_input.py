@@ -627,12 +627,18 @@ def other_format(directory: Path) -> None:
 
 NOISE = random.Random(4711).randbytes(65_536)
 NOT_OURS = "food.db holds what food did not write: "
+# A timer decides how many segments the seed has, and the order of arrival which entries share a row of the log.
 DAMAGES = (
     Damage(
-        "a log row exchanged", sql("UPDATE log SET data = x'90'"), OK, NOT_OURS + "the checksum of log entries 1 to 2"
+        "a log row exchanged", sql("UPDATE log SET data = x'90'"), OK, NOT_OURS + "the checksum of log entries 1 to "
     ),
-    Damage("a log row missing", sql("DELETE FROM log WHERE first = 5"), OK, NOT_OURS),
-    Damage("keys changed", sql("UPDATE segments SET data = x'90'"), OK, "the checksum of segment 1 of the state"),
+    Damage("a log row missing", sql("DELETE FROM log WHERE 10 BETWEEN first AND last"), OK, NOT_OURS),
+    Damage(
+        "keys changed",
+        sql("UPDATE segments SET data = x'90' WHERE number = 1"),
+        OK,
+        "the checksum of segment 1 of the state",
+    ),
     Damage("keys missing", sql("DELETE FROM segments"), OK, "state hash"),
     Damage("a session exchanged", sql("UPDATE sessions SET data = x'93000090'"), OK, "the checksum of client session"),
     Damage(
