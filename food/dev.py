@@ -101,7 +101,8 @@ def main(argv: Sequence[str]) -> int:
         for child in reversed(children):
             child.terminate()
             child.wait()
-        (run_dir / "client.sock").unlink(missing_ok=True)
+        for name in ("client.sock", "gateway.sock"):
+            (run_dir / name).unlink(missing_ok=True)
 
 
 def serve(pipe: socket.socket, run_dir: Path, welcome: str) -> str:

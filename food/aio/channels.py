@@ -269,14 +269,17 @@ class Channels:
         if not self._under_way or self._sockets.closed:
             return
         now = time.monotonic()
-        for requester in [*self._under_way]:
+        restless = [requester for requester in self._under_way if not requester.only_waits(now)]
+        for requester in restless:
             if outcome := requester.expire(now):
                 self._end(requester, outcome)
         self._sockets.send_probes(now)
-        self._sockets.send_all_due(self._under_way, now)
+        self._sockets.send_all_due(restless, now)
         self._take_all(self._sockets.poller.poll(0), now)
         if self._under_way:
-            self._tick_by(max(now + ROUND_S, min(requester.rests_until for requester in self._under_way)), now)
+            all_rest = all(requester.rests_until for requester in self._under_way)
+            until = min(requester.rests_until for requester in self._under_way) if all_rest else now
+            self._tick_by(max(now + ROUND_S, until), now)
 
     def _tick_by(self, at: float, now: float) -> None:
         assert self._loop

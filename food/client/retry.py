@@ -38,6 +38,7 @@ from food.client.errors import (
 )
 from food.client.text import printable, show
 from food.shared.codec import FRAME_BYTES_MAX, BadFrame, pack, shown, unpack
+from food.shared.unpack import new
 
 BYTES = (bytes, bytearray, memoryview)  # what msgpack packs as bytes
 KEY_BYTES_MAX = 1024
@@ -84,6 +85,7 @@ class Request(NamedTuple):
     endpoint: str | None = None  # set: only this node is asked, whichever is primary
     claim: bytes | None = None  # for whom a gateway asks: food/shared/claims.py
     until_known: bool = False  # of a write: once it may have been executed, no timeout ends it
+    small: bool = False  # its maker has seen that it is well formed, and that it and its answer fit PACKET_BYTES_MAX
 
     def __str__(self) -> str:
         if self.kind == "m":
@@ -104,7 +106,7 @@ def read_reply(frame: bytes) -> Reply | None:
         reply = unpack(frame, REPLY_BYTES_MAX)
     except BadFrame:
         return None
-    return Reply(*reply) if is_reply(reply) else None
+    return new(Reply, reply) if is_reply(reply) else None
 
 
 def is_reply(value: Any) -> bool:
@@ -268,9 +270,14 @@ class Call:
         self.attempts += 1
         self.last_attempt = attempt
         self.sent_to, self.sent_at, self.target_version = endpoint, now, finder.version
-        self.late_at = now + min(LATE_AFTER_S, max(LATE_AFTER_S_MIN, LATE_AFTER_USUAL_TIMES * finder.usual_s))
+        late_s = LATE_AFTER_USUAL_TIMES * finder.usual_s
         if self.kind == "e":
-            self.late_at = now + WATCH_S + LATE_AFTER_S
+            late_s = WATCH_S + LATE_AFTER_S
+        elif late_s < LATE_AFTER_S_MIN:
+            late_s = LATE_AFTER_S_MIN
+        elif late_s > LATE_AFTER_S:
+            late_s = LATE_AFTER_S
+        self.late_at = now + late_s
 
     def unsendable(self, now: float, finder: PrimaryFinder) -> None:
         """There is no connection to the target, or not yet. Meanwhile, look for another primary."""
@@ -291,7 +298,7 @@ class Call:
                 finder.anywhere = finder.endpoints.index(endpoint)
             elif attempt == self.last_attempt:
                 finder.on_served(now - self.sent_at)
-            return Outcome(result)
+            return new(Outcome, (result, None))
         fields = result if isinstance(result, dict) else {}
         text = printable(fields.get("text", "no text"))
         if not isinstance(code, str) or code not in SENT_AGAIN:
@@ -437,11 +444,17 @@ class Requester:
             return 0.0
         return 0.0 if call.endpoint or call.compacted or call.denied else min(call.late_at, self.deadline)
 
+    def only_waits(self, now: float) -> bool:
+        """Whether `due` and `expire` have nothing to say now: it was sent to the primary, and is not late."""
+        call = self.call
+        if not call or call.sent_to is None or call.kind in ANYWHERE or call.endpoint or not self.finder.target:
+            return False
+        return now < call.late_at and now < self.deadline and call.target_version == self.finder.version
+
     def submit(self, request: Request, now: float, timeout_s: float) -> Outcome | None:
         """Starts a request. Returns an Outcome at once if the request's arguments are wrong."""
         assert self.call is None, "one request at a time"
-        error = check(request)
-        if error:
+        if not request.small and (error := check(request)):
             return Outcome(None, error)
         self.request, self.started, self.deadline = request, now, now + timeout_s
         self._next_call()
@@ -494,7 +507,9 @@ class Requester:
         if self.call is None:
             return None
         outcome = self.call.answered(attempt, code, result, now, self.finder)
-        return self._call_ended(outcome) if outcome else None
+        if outcome is None:
+            return None
+        return self._write_ended(outcome) if self._phase == "write" else self._call_ended(outcome)
 
     def expire(self, now: float) -> Outcome | None:
         """Ends the request if its time is over, and returns the outcome."""
@@ -523,7 +538,8 @@ class Requester:
 
     def _next_call(self) -> None:
         session, request = self.session, self.request
-        self._closing = session.next_abandoned() if request is None or request.kind == "w" else 0
+        must_close = session.abandoned and (request is None or request.kind == "w")
+        self._closing = session.next_abandoned() if must_close else 0
         if self._closing:
             self._phase = "close"
             self.call = Call("w", pack([0, 0, 0, "close", self._closing]))
@@ -543,8 +559,6 @@ class Requester:
     def _call_ended(self, outcome: Outcome) -> Outcome | None:
         """Returns None if the request needs another call."""
         session, error = self.session, outcome.error
-        if self._phase == "write":
-            return self._write_ended(outcome)
         if self._phase in ("read", "members") or (error and not isinstance(error, SessionLost)):
             return self._end(outcome)
         if self._phase == "close":

@@ -13,7 +13,7 @@ from typing import Any
 import msgpack
 
 from food.core.messages import MEMBERS, START, Entry, Member, MemberList, Position
-from food.shared.unpack import is_whole, unpacked
+from food.shared.unpack import is_whole, new, unpacked
 
 MEMBERS_MAX = 1_000  # of a list that is read; Corosync's lists are far shorter
 VERSION_DIGITS_MAX = 9
@@ -139,7 +139,7 @@ class Log:
             self.appended_bytes += ENTRY_BYTES + len(data)
             if kind == MEMBERS:
                 self._lists.append((index, unpack_members(data)))
-        self.last = Position(last_epoch, last)
+        self.last = new(Position, (last_epoch, last))
 
     def truncate(self, index: int) -> None:
         """Cuts entry `index` and all after it. Member lists among them are undone."""

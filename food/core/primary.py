@@ -24,6 +24,7 @@ from food.core.membership import IN_SYNC_ENTRIES
 from food.core.messages import COMMAND, Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
 from food.core.quota import Quota
 from food.core.state_machine import Result
+from food.shared.unpack import new
 
 HEARTBEAT_MS = 100
 APPEND_BYTES_MAX = 512 * 1024
@@ -212,7 +213,7 @@ class Primary:
 
     def _append(self, kind: int, data: bytes) -> int:
         index = self._durable.log.last.index + 1
-        self._durable.append([Entry(index, self.epoch, kind, data)])
+        self._durable.append([new(Entry, (index, self.epoch, kind, data))])
         return index
 
     def publish(self, now_ms: int) -> None:

@@ -67,7 +67,7 @@ from food.core.rows import (
     first_rows,
     shown_rows,
 )
-from food.shared.unpack import NUMBER_MAX, is_signed, is_whole, unpacked
+from food.shared.unpack import NUMBER_MAX, is_signed, is_whole, new, unpacked
 
 SESSIONS_MAX = 10_000
 SESSION_RESULTS_MAX = 256
@@ -302,12 +302,12 @@ class State:
             return imports.UNDER_WAY
         if op == "put":
             self.put(args[0], args[1])
-            return Result(0, self._finish())
+            return new(Result, (0, self._finish()))
         try:
             if op == "txn" and (put := transaction.guarded_put(args)) and transaction.may_run(self, put):
                 self.work += 1
                 revision = self.put(*put[2:])
-                return Result(0, [self._finish(), True, [revision]])
+                return new(Result, (0, [self._finish(), True, [revision]]))
             return self._execute_other(index, op, args)
         except BadCommand as error:
             assert not self._has_written, "a command that is refused changes nothing"

@@ -12,12 +12,11 @@ answer can be replaced by it at the last moment, whereas a write must reserve ro
 
 from __future__ import annotations
 
+import socket as sockets
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
-
-import zmq
 
 from food.core import callers
 from food.core.commands import ON_DEMAND
@@ -32,12 +31,13 @@ from food.daemon.identities import Identities
 from food.daemon.request_room import RequestRoom
 from food.daemon.status import report
 from food.daemon.store import Store, Timed
-from food.daemon.transport import Transport
+from food.daemon.transport import ClientSocket, Transport
 from food.daemon.unread import Reader
 from food.shared.claims import MAGIC
 from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, BadFrame, joined, pack, unpack_request
 from food.shared.curve import client_keys
 from food.shared.token_ends import TokenEnds
+from food.shared.unpack import new
 
 WRONG_FORM = (
     "a request's kind and body are w and bytes, r or s and [op, args…], e and [from, to] or [cluster, from, to, after],"
@@ -55,7 +55,7 @@ NO_ROOM = Result("busy", {"text": "too many large writes are on their way to thi
 class ClientRequest(NamedTuple):
     """Where an answer has to go, and what is counted then."""
 
-    socket: zmq.Socket[bytes]
+    socket: ClientSocket
     route: list[bytes]
     id: int
     kind: str = ""
@@ -67,7 +67,6 @@ class ClientRequest(NamedTuple):
 
 
 Handlers = Mapping[str, Callable[[ClientRequest, Any, int], None]]
-_new = tuple.__new__  # takes a third of the time of a NamedTuple's own
 
 
 class ClientRequests:
@@ -103,7 +102,7 @@ class ClientRequests:
         """All requests of a turn arrive at one time and all answers leave at one: reading it for each would be slow."""
         self._received_s, self._answering_s = time.monotonic(), 0.0
 
-    def handle(self, socket: zmq.Socket[bytes], frames: list[bytes], now_ms: int) -> int:
+    def handle(self, socket: ClientSocket, frames: list[bytes], now_ms: int) -> int:
         """Returns how many requests the message had."""
         route = frames[:-1]
         if not route:
@@ -113,7 +112,9 @@ class ClientRequests:
         claim = route.pop() if len(route) > 1 and route[-1].startswith(MAGIC) else b""
         caller = callers.UNKNOWN  # finding out takes a twentieth of a write's time
         if self._replica.durable.state.log_version >= ON_DEMAND:
-            caller = self._current_identities().caller(socket is self._transport.local_clients, reader.origin, claim)
+            origin = None if type(socket) is sockets.socket else reader.origin
+            local = origin is None or socket is self._transport.local_clients
+            caller = self._current_identities().caller(local, origin, claim)
         try:
             found = unpack_request(frames[-1])
             if not _is_request(found):
@@ -123,7 +124,7 @@ class ClientRequests:
             return 1
         number, kind, body = found
         now_s, size = self._received_s, sum(map(len, frames))
-        request = ClientRequest(socket, route, number, kind, now_s, reader, caller)
+        request = new(ClientRequest, (socket, route, number, kind, now_s, reader, caller, 0, None))
         if (
             kind != "b"
             or type(body) is not list
@@ -134,7 +135,7 @@ class ClientRequests:
             return 1
         size //= len(body)
         for number, kind, part in body:
-            one = _new(ClientRequest, (socket, route, number, kind, now_s, reader, caller, 0, request))
+            one = new(ClientRequest, (socket, route, number, kind, now_s, reader, caller, 0, request))
             self._take(one, self._part_handlers, part, size, now_ms)
         return len(body)
 

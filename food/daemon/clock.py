@@ -19,10 +19,10 @@ class Clock:
     """
 
     def __init__(self) -> None:
-        self._real_ms = self._now_ms = monotonic_ms()
+        self._real_ms = self.now_ms = monotonic_ms()
 
     def read(self) -> int:
         real_ms = monotonic_ms()
-        self._now_ms += min(real_ms - self._real_ms, TURN_MS_MAX)
+        self.now_ms += min(real_ms - self._real_ms, TURN_MS_MAX)
         self._real_ms = real_ms
-        return self._now_ms
+        return self.now_ms

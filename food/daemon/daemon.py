@@ -20,7 +20,7 @@ from food.core import growth, turn
 from food.core.commands import LOG_VERSION
 from food.core.durable import Durable
 from food.core.environment import Environment
-from food.core.messages import Ended, Message
+from food.core.messages import Ack, Ended, Message
 from food.core.quota import in_mib
 from food.core.ready import Save
 from food.core.replica import Replica
@@ -34,6 +34,7 @@ from food.daemon.dropped_frames import DroppedFrames
 from food.daemon.former_store import FormerStore
 from food.daemon.guardian_orders import GuardianOrders
 from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.rounds import Rounds
 from food.daemon.status import keys_text
 from food.daemon.store import Store, quarantine
 from food.daemon.store_errors import StoreBroken, StoreCorrupt
@@ -92,6 +93,7 @@ class Daemon:
         self._members = durable.log.members  # the list that `_addresses` was made for
         self.replica = Replica(durable, now_ms)
         self._ticks = Ticks(self.replica, now_ms)
+        self._rounds = Rounds(durable)
         durable.feed_watchdog = self._feed_watchdog  # not while it replays the log: that is part of the start
         self._transport.authenticator.is_users_key = lambda key: key in durable.state.access.by_key
         external = bool(self._settings.get("external"))
@@ -153,8 +155,7 @@ class Daemon:
         signal.signal(signal.SIGTERM, self._stop)
         urgent = {transport.agent, self._pipe.fileno()}
         while not self._stopping:
-            cut_short = replica.durable.cut_short or replica.watches.cut_short
-            ready = transport.wait(0 if cut_short else ticks.sleep_s)
+            ready = transport.wait(self._sleep_s())
             now_ms = self._clock.read()
             ticks.begin_turn(now_ms)
             if ticks.calm:  # after its long sleep, a save that is slow must have the watchdog's whole time
@@ -168,8 +169,7 @@ class Daemon:
                 transport.reconnect_failed(now_ms)
                 if stalled := transport.disconnect_stalled():
                     self._logger.warning(f"disconnected {stalled} local clients that do not read their answers")
-            turn.finish_turn(replica, self, now_ms)
-            self._client_requests.end_turn()
+            self._finish_turn(now_ms)
             if replica.durable.log.members is not self._members:
                 self._update_addresses()
             if ticking or self._orders.role != replica.role:
@@ -190,6 +190,19 @@ class Daemon:
                 ticks.ticked()
         self.say_last_words()
 
+    def _sleep_s(self) -> float:
+        if self.replica.durable.cut_short or self.replica.watches.cut_short:
+            return 0
+        if self._rounds.held:
+            return min(self._ticks.sleep_s, max(0, self._rounds.due_ms - self._clock.now_ms) / 1000)
+        return self._ticks.sleep_s
+
+    def _finish_turn(self, now_ms: int) -> None:
+        turn.finish_turn(self.replica, self, now_ms)
+        self._client_requests.end_turn()
+        if self._rounds.held and now_ms >= self._rounds.due_ms:
+            self._spread(self._rounds.held)
+
     def say_last_words(self) -> None:
         """The last message: one of two members may now go on alone."""
         for node in self.replica.pair.last_words_go_to():
@@ -205,6 +218,10 @@ class Daemon:
         if transport.peers in ready:
             for frames in transport.receive(transport.peers):
                 self._step(frames[-1], now_ms)
+        for descriptor in ready.intersection(transport.gateway.by_descriptor):
+            connection = transport.gateway.by_descriptor[descriptor]
+            if frames := transport.gateway.receive(connection):
+                self._client_requests.handle(connection, frames, now_ms)
         for socket in (transport.clients, transport.local_clients):
             if socket in ready:
                 self._receive_from_clients(socket, now_ms)
@@ -250,6 +267,8 @@ class Daemon:
             self._dropped.count(f"from {envelope.sender.node!r:.40}, which belongs to another cluster")
             self.replica.peers.on_stranger(envelope.sender.node, envelope.cluster, now_ms)
             return
+        if type(envelope.message) is Ack:
+            self._rounds.on_ack(envelope.sender, envelope.message)
         self._ticks.on_message(envelope.message)
         self.replica.step(envelope.sender, envelope.message, now_ms)
 
@@ -390,7 +409,14 @@ class Daemon:
 
     def publish(self, message: Message) -> None:
         self._ticks.on_sent(message)
-        self._transport.publish(self._encode(message))
+        self._spread(message)
+
+    def _spread(self, message: Message) -> None:
+        if nodes := self._rounds.receivers(message, self._clock.now_ms):
+            for node in nodes:
+                self.send(node, message)
+        else:
+            self._transport.publish(self._encode(message))
 
     def save(self, save: Save) -> None:
         self._store.save(save)

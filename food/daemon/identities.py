@@ -20,6 +20,7 @@ from food.shared.unpack import is_whole
 
 KNOWN_MAX = 10_000
 CLAIM_BYTES_MAX = 255
+ROOTS_ADDRESS = "localhost:0::"  # as ZeroMQ describes a local peer
 
 
 class Identities:
@@ -31,9 +32,9 @@ class Identities:
         self._own = {public_of(keys.node): callers.NODE, public_of(keys.client): callers.SHARED} if keys else {}
         self._known: dict[tuple[bool, str, bytes], Caller] = {}
 
-    def caller(self, local: bool, origin: zmq.Frame, claim: bytes) -> Caller:
-        """`origin` is a frame of the request. `claim` is the whole frame, or empty."""
-        asker = local, self._peer(local, origin), claim
+    def caller(self, local: bool, origin: zmq.Frame | None, claim: bytes) -> Caller:
+        """`origin` is a frame of the request; None at gateway.sock. `claim` is the whole frame, or empty."""
+        asker = local, ROOTS_ADDRESS if origin is None else self._peer(local, origin), claim
         found = self._known.get(asker)
         if found is None:
             if len(self._known) >= KNOWN_MAX:

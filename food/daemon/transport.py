@@ -5,6 +5,7 @@
     clients        ROUTER  tcp base port + 2, also on further addresses
     local_clients  ROUTER  ipc client.sock: clients on this machine
     agent          ROUTER  ipc control.sock: the resource agent
+    gateway                gateway.sock, without ZeroMQ: gateway_socket.py
 
 All tcp sockets use CURVE unless there are no keys, and authenticator.py decides who may connect. The ipc sockets are
 protected by their files' permissions. Between nodes a DEALER only sends and a ROUTER only receives, so no message
@@ -25,12 +26,15 @@ import socket as sockets
 import threading
 import time
 from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
+from typing import TypeAlias
 
 import zmq
 from zmq.utils import garbage
 
 from food.core.room import LARGE, Room
+from food.daemon import gateway_socket
 from food.daemon.authenticator import CLIENTS, PEERS, Authenticator
 from food.daemon.unread import MARK_BYTES, MESSAGE_BYTES, Reader, Unread
 from food.daemon.wire import PEER_FRAME_BYTES_MAX
@@ -93,6 +97,8 @@ _SOCKET_OPTIONS = {
     zmq.RECONNECT_IVL_MAX: 500,
 }
 
+ClientSocket: TypeAlias = "zmq.Socket[bytes] | sockets.socket"
+
 
 class CannotListen(Exception):
     """An address cannot be bound. The text names it and the remedy."""
@@ -132,6 +138,9 @@ class Transport:
         self._watch(int(self.authenticator.zap.FD), self.authenticator.zap)
         self.local_clients = self._router(CLIENT_QUEUE_MAX, self._queue_max)
         self.agent = self._router(AGENT_QUEUE_MAX, AGENT_QUEUE_MAX)
+        self.gateway = gateway_socket.GatewaySocket(self._epoll)
+        with suppress(OSError):  # the gateway is only slower without it
+            self.gateway.listen(run_dir / "gateway.sock")
         try:
             self._open_tcp(keys)
             self._bind_ipc(self.local_clients, run_dir / "client.sock", 0o660)
@@ -408,7 +417,7 @@ class Transport:
         unchecked = self._unchecked = {*filter(_readable, self._unchecked)}
         found: set[zmq.Socket[bytes] | int] = {*unchecked}
         for descriptor, _ in self._poll(0 if found else wait_s):
-            found.add(one := self._watched[descriptor])
+            found.add(one := self._watched.get(descriptor, descriptor))
             if not isinstance(one, int):
                 unchecked.add(one)
         return found - self.authenticator.handle(found)
@@ -433,8 +442,10 @@ class Transport:
 
     # --- Sending: never waits ---
 
-    def reply(self, socket: zmq.Socket[bytes], route: list[bytes], frame: bytes, reader: Reader | None = None) -> bool:
+    def reply(self, socket: ClientSocket, route: list[bytes], frame: bytes, reader: Reader | None = None) -> bool:
         """Answers a request that came with `route`. Returns False if the client is gone or does not read."""
+        if isinstance(socket, sockets.socket):
+            return gateway_socket.reply(socket, frame)
         if socket.closed:
             return False  # the request came before the keys were changed
         self._unchecked.add(socket)
@@ -483,6 +494,7 @@ class Transport:
     def close(self) -> None:
         """Gives the last messages to other nodes a moment to leave."""
         self._epoll.close()
+        self.gateway.close()
         for connection in self._dealers.values():
             connection[0].close(LAST_MESSAGES_MS)
         self._context.destroy(linger=0)

@@ -41,7 +41,7 @@ from food.core.messages import (
     Supports,
 )
 from food.shared.codec import BadFrame, pack, shown, unpack
-from food.shared.unpack import NUMBER_MAX
+from food.shared.unpack import NUMBER_MAX, new
 
 WIRE_VERSION = 1
 LENIENT = "+"
@@ -106,7 +106,7 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
                 unpack_members(data)
             elif kind == VERSION:
                 unpack_version(data)
-            entries.append(Entry(index, epoch, _KINDS[kind], data))
+            entries.append(new(Entry, (index, epoch, _KINDS[kind], data)))
     return tuple(entries)
 
 

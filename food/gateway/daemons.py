@@ -12,13 +12,14 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
-from food.aio.channels import Channels, Done
+from food.aio.channels import Done
 from food.client.channels import Settings
 from food.client.errors import FoodError
 from food.client.retry import Request
 from food.client.status import NodeStatus, parse
 from food.gateway.asker import ASKER, GATEWAY
 from food.gateway.errors import EtcdError, translated
+from food.gateway.shortcut import Shortcut
 
 TIMEOUT_S = 7.0  # etcd's
 EXCHANGE_S = STATUS_S = 1.0
@@ -31,7 +32,7 @@ class Daemons:
     def __init__(self, endpoints: Sequence[str]):
         """The first one is this node's own."""
         self.endpoints, self._own = endpoints, endpoints[0]
-        self._channels = Channels(Settings(endpoints, None, None))
+        self._channels = Shortcut(Settings(endpoints, None, None))
 
     def write(self, op: str, *args: Any) -> Awaitable[Any]:
         return self._run(Request("w", op, args, None, ASKER.get().claim, UNTIL_KNOWN.get()))

@@ -1,8 +1,8 @@
 """The commonest calls without a task: the get of one key, the plain put, and the put that one compare guards.
 
 Each function takes a request, its user's claim and `done`. It returns what cancels the call, or None if the call is for
-kv.py. `done` gets the response that kv.py would give, or its error; or None: nothing has changed, and kv.py begins
-anew. No answer on this way is larger than a value in gets.py.
+kv.py. `done` gets the response that kv.py would give, perhaps encoded, or its error; or None: nothing has changed, and
+kv.py begins anew. No answer on this way is larger than a value in gets.py.
 """
 
 from __future__ import annotations
@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from food.client.retry import Outcome, Request
+from food.client.retry import KEY_BYTES_MAX, Outcome, Request
 from food.gateway import kv
 from food.gateway.daemons import Cancel, Daemons
 from food.gateway.errors import EtcdError, translated
-from food.gateway.gets import Found
+from food.gateway.gets import VALUE_BYTES_MAX, Found
 from food.gateway.identity import Identity
-from food.gateway.messages import Message
+from food.gateway.messages import Message, encode_put
 
-Done = Callable[[Message | EtcdError | None], None]
+Done = Callable[[Message | bytes | EtcdError | None], None]
 Start = Callable[[Message, bytes, Done], Cancel | None]
 
 
@@ -37,13 +37,15 @@ class Express:
         done(kv.got(self._header(found[1]), found[0]) if isinstance(found, tuple) else found)
 
     def put(self, request: Message, claim: bytes, done: Done) -> Cancel | None:
-        if not request["key"] or request["lease"] or any(kv.BEYOND_A_PUT(request)):
+        key, value = request["key"], request["value"]
+        if not key or request["lease"] or any(kv.BEYOND_A_PUT(request)):
             return None
-        write = Request("w", "put", (request["key"], request["value"]), None, claim)
+        small = len(key) <= KEY_BYTES_MAX and len(value) <= VALUE_BYTES_MAX
+        write = Request("w", "put", (key, value), None, claim, False, small)
         return self._daemons.start(write, partial(self._was_put, done))
 
     def _was_put(self, done: Done, outcome: Outcome) -> None:
-        done(translated(outcome.error) if outcome.error else {"header": self._header(outcome.value)})
+        done(translated(outcome.error) if outcome.error else encode_put(self._header(outcome.value), False))
 
     def txn(self, request: Message, claim: bytes, done: Done) -> Cancel | None:
         """If it would otherwise get that key, that is left out at first: the value may have any size."""
@@ -56,16 +58,17 @@ class Express:
         if otherwise and not ((get := otherwise[0]["request_range"]) and get["key"] == key and kv.is_get(get)):
             return None
         args = [kv.compare_of(compares[0])], [["put", key, put["value"], put["lease"]]], ()
-        return self._daemons.start(Request("w", "txn", args, None, claim), partial(self._ran, done, bool(otherwise)))
+        small = len(key) <= KEY_BYTES_MAX and len(put["value"]) + len(compares[0]["value"]) <= VALUE_BYTES_MAX
+        write = Request("w", "txn", args, None, claim, False, small)
+        return self._daemons.start(write, partial(self._ran, done, bool(otherwise)))
 
     def _ran(self, done: Done, gets_otherwise: bool, outcome: Outcome) -> None:
         if outcome.error:
             return done(translated(outcome.error))
         revision, succeeded, _ = outcome.value
-        if gets_otherwise and not succeeded:
-            return done(None)
-        responses = [{"response_put": {"header": {"revision": revision}}}] if succeeded else []
-        return done({"header": self._header(revision), "succeeded": succeeded, "responses": responses})
+        if succeeded:
+            return done(encode_put(self._header(revision), True))
+        return done(None if gets_otherwise else {"header": self._header(revision)})
 
 
 def _read_on() -> None:

@@ -66,7 +66,7 @@ class Gets:
     def _ask(self, claim: bytes, stale: bool, group: Group) -> None:
         if self._open.get((claim, stale)) is group:
             del self._open[claim, stale]
-        request = Request("s" if stale else "r", "gets", (*group[0],), None, claim)
+        request = Request("s" if stale else "r", "gets", (*group[0],), None, claim, small=len(group[0]) == 1)
         try:
             self._daemons.start(request, partial(self._answered, group))
         except EtcdError as error:

@@ -63,7 +63,7 @@ class ExpressCall:
         self.calls, self.stream, self.began = calls, stream, monotonic()
         self.stop: Cancel | None = None  # while it is under way
 
-    def done(self, found: Message | EtcdError | None) -> None:
+    def done(self, found: Message | bytes | EtcdError | None) -> None:
         if self.stop:
             self.stop = self.stream.task = None
             self._count(self.calls.end_express(self.stream, found))
@@ -184,9 +184,12 @@ class GrpcCalls:
             stream.task = call
         return call.stop is not None
 
-    def end_express(self, stream: Stream, found: Message | EtcdError | None) -> int | None:
+    def end_express(self, stream: Stream, found: Message | bytes | EtcdError | None) -> int | None:
         """Returns the status code, or None if the call goes on in a task."""
         assert stream.method
+        if isinstance(found, bytes):
+            self._respond(stream, found)
+            return 0
         must_wait = not self._streams.flows and stream.method.response.name == "RangeResponse"  # and hold no value
         if found is None or must_wait:
             Context().run(self._start, stream)  # whichever task has last used the daemons has left its own here

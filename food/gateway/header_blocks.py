@@ -6,15 +6,18 @@ equals the one before, and to decode each with that library took half as long ag
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
 from hpack.table import HeaderTable
 
-from food.gateway.deadlines import TIMEOUT
+from food.gateway.deadlines import TIMEOUT, TIMEOUTS_KEPT
 from food.gateway.frames import COMPRESSION_ERROR, BadConnection
 from food.gateway.heads import FIELD_BYTES, Field
 
 TABLE_BYTES = 4096  # the protocol's default
 INTEGER_BITS_MAX = 35
+SHORT_BYTES_MAX = 8  # a timeout in the Huffman code
 STATIC: tuple[Field, ...] = ((b"", b""), *HeaderTable.STATIC_TABLE)  # indexes begin at 1
 NEWEST = len(STATIC)  # the index of the dynamic table's newest entry
 NO_TABLE = b"\x20"  # in front of a block: the dynamic table has the size 0
@@ -114,13 +117,20 @@ def _string(block: bytes, at: int) -> tuple[bytes, int]:
         raise IndexError
     if first < 0x80:
         return block[at:end], end
+    return (_decoded_short if size <= SHORT_BYTES_MAX else _decoded)(block[at:end]), end
+
+
+def _decoded(coded: bytes) -> bytes:
     state, parts, complete = 0, [], True
-    for byte in block[at:end]:
+    for byte in coded:
         state, part, complete = _STEPS[state + byte]
         parts.append(part)
     if not complete:
         raise IndexError
-    return b"".join(parts), end
+    return b"".join(parts)
+
+
+_decoded_short = lru_cache(TIMEOUTS_KEPT)(_decoded)
 
 
 class _Steps(dict[int, tuple[int, bytes, bool]]):

@@ -196,10 +196,15 @@ class Room:
 # --- Protobuf ---
 
 
-@lru_cache(VARINTS_KEPT)
 def _varint(number: int) -> bytes:
+    """Each write has a new revision, but only its lowest bits are new."""
     if 0 <= number < 0x80:
         return SMALL[number]
+    return SMALL[number & 0x7F | 0x80] + _kept_varint(number >> 7) if number > 0 else _kept_varint(number)
+
+
+@lru_cache(VARINTS_KEPT)
+def _kept_varint(number: int) -> bytes:
     number &= 2**64 - 1  # negative numbers take ten bytes
     found = bytearray()
     while number >= 0x80:
@@ -209,7 +214,7 @@ def _varint(number: int) -> bytes:
     return bytes(found)
 
 
-SMALL = [bytes([number]) for number in range(0x80)]
+SMALL = [bytes([number]) for number in range(0x100)]
 
 
 def decode(schema: Schema, data: bytes, begin: int = 0) -> Message:
@@ -254,7 +259,7 @@ def _decode(schema: Schema, data: bytes, at: int, end: int, room: Room, message:
             values.append(value)
         else:
             if field.oneof:  # the last one counts
-                message.update(field.oneof)
+                message |= field.oneof
             message[field.name] = value
     if at > end:
         raise IndexError
@@ -336,6 +341,15 @@ def _header(cluster_id: int = 0, member_id: int = 0, revision: int = 0, raft_ter
 def _around_revision(cluster_id: int, member_id: int, raft_term: int) -> tuple[bytes, bytes]:
     schema = SCHEMAS["ResponseHeader"]
     return encode(schema, {"cluster_id": cluster_id, "member_id": member_id}), encode(schema, {"raft_term": raft_term})
+
+
+def encode_put(header: Message, in_transaction: bool) -> bytes:
+    """As `encode`: a PutResponse, or the TxnResponse of one put that has run. Written out: most writes get one."""
+    packed = _header(**header)
+    if not in_transaction:
+        return b"\x0a%c%b" % (len(packed), packed)
+    size = len(revision := _varint(header["revision"]))
+    return b"\x0a%c%b\x10\x01\x1a%c\x12%c\x0a%c\x18%b" % (len(packed), packed, size + 5, size + 3, size + 1, revision)
 
 
 def encode(schema: Schema, message: Message) -> bytes:

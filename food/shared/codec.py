@@ -22,6 +22,7 @@ REQUEST_ITEMS_MAX = 1_000
 ITEMS_MAX = 16 * 1024  # in a reply: more than a range has rows
 # A batch joins small requests, or their replies. It ends with the part that takes it to either limit.
 BATCH_PARTS_MAX, BATCH_BYTES = 128, 64 * 1024
+PACKET_BYTES_MAX = 20 * 1024  # at gateway.sock: a value of 16 KiB, its key twice, and a claim
 PACKER_BYTES_MAX = 64 * 1024  # a Packer keeps its buffer, so it is not used again after a larger frame
 _idle_packers: list[Any] = []  # to make one takes twice as long as to pack a small frame
 _SHORT = reprlib.Repr()

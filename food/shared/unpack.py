@@ -25,6 +25,8 @@ LEVEL_BYTES, LEVELS_MAX, ITEM_BYTES = 80, 1024, 8  # what a refusal leaks: per l
 leaks = msgpack.version < (1, 2, 4)
 _leaked_bytes = 0  # by this process, approximately; decides how bytes are decoded, never what comes out
 
+new = tuple.__new__  # makes a NamedTuple of all its fields, in a third of the time. For what every request passes
+
 
 def unpackb(data: bytes, options: Mapping[str, Any]) -> Any:
     """As msgpack.unpackb, without the leak. Raises what msgpack raises, mostly ValueError."""

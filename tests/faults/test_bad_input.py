@@ -71,7 +71,7 @@ def refused(node: RealNode, action: str, code: int, words: str, **environment: s
 def left_nothing(node: RealNode) -> None:
     eventually("no process is left", lambda: not node.processes())
     assert node("monitor") == NOT_RUNNING
-    assert not (node.run_dir / "client.sock").exists()
+    assert not any((node.run_dir / name).exists() for name in ("client.sock", "gateway.sock"))
 
 
 # --- Wrong parameters ---

@@ -14,7 +14,7 @@ from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put
 
 from food.gateway import errors
 from food.gateway.api import Api
-from food.gateway.messages import Message, encode, from_json, to_json
+from food.gateway.messages import Message, decode, encode, from_json, to_json
 
 KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"c", b"c\xff", b"\xff"]  # with more, equal rows come in no certain order
 ENDS = [b"", b"", b"", b"", TO_END, TO_END, TO_END, b"b", b"c", b"aa", b"a\0", b"ab\0", b"d", b"\xff"]
@@ -89,8 +89,9 @@ class Gateway:
             found = found or await method.unary(request)
         except errors.EtcdError as error:
             raise EtcdError(error.code, error.text) from None
-        self.answers.append(encode(method.response, found))
-        return to_json(method.response, found)
+        is_encoded = isinstance(found, bytes)
+        self.answers.append(found if is_encoded else encode(method.response, found))
+        return to_json(method.response, decode(method.response, found) if is_encoded else found)
 
     async def do(self, op: Op) -> Result:
         return read(await self.call(PATHS[type(op)], **written(op)))

@@ -8,7 +8,7 @@ from support.state_daemons import served
 from food.gateway import daemons, frames, gets
 from food.gateway.api import Api
 from food.gateway.http2_streams import FLUSH_BYTES
-from food.gateway.messages import SCHEMAS, decode, encode
+from food.gateway.messages import SCHEMAS, decode, encode, encode_put
 
 RANGE, PUT, TXN = (f"/etcdserverpb.KV/{name}" for name in ("Range", "Put", "Txn"))
 KEY = encode(SCHEMAS["RangeRequest"], {"key": b"k"})
@@ -81,3 +81,11 @@ async def test_an_update_that_fails_gets_the_key_and_inherits_nothing_from_anoth
     found = decode(SCHEMAS["TxnResponse"], (await wire.answer())["body"], 5)
     assert not found["succeeded"] and found["responses"][0]["response_range"]["kvs"][0]["value"] == b"old"
     assert patient == [True, False]
+
+
+def test_the_answer_to_a_put_is_written_out_rightly_for_revisions_of_every_length():
+    for revision in (2**bits - less for bits in range(1, 63) for less in (0, 1)):
+        header = {"cluster_id": 2**64 - 1, "member_id": 2**64 - 1, "revision": revision, "raft_term": revision}
+        ran = {"header": header, "succeeded": True, "responses": [{"response_put": {"header": {"revision": revision}}}]}
+        assert encode_put(header, True) == encode(SCHEMAS["TxnResponse"], ran)
+        assert decode(SCHEMAS["PutResponse"], encode_put(header, False))["header"] == header

@@ -1,0 +1,122 @@
+"""Both ends of gateway.sock, with real daemons."""
+
+import asyncio
+import signal
+import socket
+from contextlib import ExitStack, aclosing
+
+import pytest
+from support.daemons import Cluster
+from support.users import WITH_ALICE
+from support.waiting import PATIENCE_S
+
+from food.client.channels import Settings
+from food.client.errors import PermissionDenied
+from food.client.retry import KEY_BYTES_MAX, Request, read_reply
+from food.daemon.gateway_socket import CONNECTIONS_MAX
+from food.gateway.gets import VALUE_BYTES_MAX
+from food.gateway.shortcut import Shortcut
+from food.shared import claims
+from food.shared.codec import PACKET_BYTES_MAX
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(3, 21_900) as started:
+        started.promote("n1")
+        yield started
+
+
+class Watched(Shortcut):
+    sent, loses, aclose = 0, False, Shortcut.close
+
+    def _send_now(self, *args):
+        self.sent += (sent := super()._send_now(*args))
+        return sent
+
+    def _receive_packet(self, connection):
+        return connection.recv(PACKET_BYTES_MAX) if self.loses else super()._receive_packet(connection)
+
+    def ask(self, kind, op, *args, claim=claims.ROOT):
+        return self.run(Request(kind, op, args, None, claim, small=True), PATIENCE_S)
+
+
+def connected(test):
+    def run(cluster):
+        async def play():
+            async with aclosing(Watched(Settings([f"{cluster['n1'].run_dir}/client.sock"], None, None))) as way:
+                await way.ask("w", "put", b"finds the primary", b"and opens a session")
+                way.sent = 0
+                await test(cluster, way)
+
+        asyncio.run(play())
+
+    return run
+
+
+@connected
+async def test_the_largest_small_request_fits_and_a_burst_goes_in_a_batch(cluster, way):
+    key, value = bytes(KEY_BYTES_MAX), bytes(VALUE_BYTES_MAX)
+    revision, *_ = await way.ask("w", "txn", [["revision", "=", 0, key]], [["put", key, value, 0]], [])
+    assert (await way.ask("r", "gets", key))[1][0][:2] == [value, revision] and way.sent == 2
+    burst = [asyncio.create_task(way.ask("r", "gets", key)) for _ in range(20)]
+    await asyncio.sleep(0)
+    assert way.sent == 3
+    await asyncio.gather(*burst)
+
+
+@connected
+async def test_a_write_whose_answer_is_lost_takes_effect_once(cluster, way):
+    before = await way.ask("w", "put", b"once", b"1")
+    way.loses = True
+    assert await way.ask("w", "put", b"once", b"2") == before + 1 and way.sent == 2
+    assert (await way.ask("r", "gets", b"once"))[0] == before + 1
+
+
+@connected
+async def test_reads_go_on_whichever_backup_stalls(cluster, way):
+    """One of the two alone gets their rounds at once: food/daemon/rounds.py."""
+    for name in ("n2", "n3"):
+        revision = await way.ask("w", "put", b"stalls", b"")
+        for number in (signal.SIGSTOP, signal.SIGCONT):
+            assert {(await way.ask("r", "gets", b"stalls"))[0] for _ in range(20)} == {revision}
+            cluster[name].kill(number)
+
+
+@connected
+async def test_a_claim_counts_as_at_the_other_sockets(cluster, way):
+    for change, *args in WITH_ALICE:
+        await way.run(Request("w", "auth", (change, args)), PATIENCE_S)
+    alice = claims.of_user("alice")
+    assert await way.ask("w", "put", b"app/k", b"v", claim=alice)
+    for claim in (alice, claims.NOBODY):
+        for request in (("w", "put", b"k", b"v"), ("r", "gets", b"k")):
+            with pytest.raises(PermissionDenied):
+                await way.ask(*request, claim=claim)
+    assert way.sent == 5
+
+
+def test_bad_packets_are_refused_and_connections_are_bounded(cluster):
+    path = cluster["n2"].run_dir / "gateway.sock"
+    assert path.stat().st_mode & 0o777 == 0o600
+    with ExitStack() as stack:
+        made = [socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) for _ in range(CONNECTIONS_MAX + 1)]
+        for one in made:
+            stack.enter_context(one).settimeout(PATIENCE_S)
+            one.connect(str(path))
+        assert made[-1].recv(1) == b""
+        for packet in (b"\0", b"\xffshort", b"\0\xc1", b"\0\x93\x01\xa1k\xc0", bytes(2 * PACKET_BYTES_MAX)):
+            made[0].send(packet)
+            assert read_reply(made[0].recv(PACKET_BYTES_MAX)).code == "bad_request"
+
+
+@connected
+async def test_without_the_socket_as_under_an_older_daemon_all_goes_by_zeromq(cluster, way):
+    path = cluster["n1"].run_dir / "gateway.sock"
+    away = path.rename(path.with_name("away"))
+    way._disconnect()
+    way._connect_at = 0
+    assert await way.ask("w", "put", b"k", b"v") and not way.sent
+    away.rename(path)
+    way._connect_at = 0
+    assert await way.ask("w", "put", b"k", b"v") and way.sent
