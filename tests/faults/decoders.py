@@ -58,6 +58,7 @@ from food.daemon.daemon import Daemon
 from food.daemon.database import checksum
 from food.daemon.dropped_frames import DroppedFrames
 from food.daemon.guardian_orders import GuardianOrders
+from food.daemon.rounds import Rounds
 from food.daemon.store import Store, Timed
 from food.daemon.store_errors import StoreBroken
 from food.daemon.ticks import Ticks
@@ -392,6 +393,7 @@ class _Shell:
         vars(self.daemon).update(
             replica=replica,
             _member=ALL[0],
+            _rounds=Rounds(durable),
             _dropped=self.dropped,
             _ticks=Ticks(replica, NOW_MS),
         )

@@ -35,4 +35,5 @@ def test_a_directory_that_others_use_is_not_taken_from_them(tmp_path: Path) -> N
     before = tmp_path.stat()
     with pytest.raises(Refused, match="not food's" if os.geteuid() == 0 else "another user"):
         own_directory(str(tmp_path), 0o700, Owner("food", 12345, 12345))
-    assert tmp_path.stat() == before
+    after = tmp_path.stat()  # listing it has changed its time of access
+    assert (after.st_mode, after.st_uid, after.st_gid) == (before.st_mode, before.st_uid, before.st_gid)
