@@ -86,6 +86,7 @@ class ClientRequests:
         self.expiries: object = None  # of the etcd port's certificates, as the gateway tells them
         self.failures = 0  # of food on this node, as the guardian counts them
         self._turns_status: Result | None = None
+        self._applied_bytes: int | None = None  # of the log's `appended_bytes`, in this turn
         self._joining: ClientRequest | None = None  # the batch whose answers were the last ones
         self._joined: list[bytes] = []
         self._joined_bytes = 0
@@ -227,8 +228,10 @@ class ClientRequests:
         if not self._replica.primary:
             return self._replica.read(request, "", [], now_ms)  # which names the primary
         log, applied = self._replica.durable.log, self._replica.durable.commit
-        unapplied = sum(len(entry.data) for entry in log.between(applied, log.last.index))
-        fits = self.room.ask(request.reader, size, now_ms, unapplied)
+        if self._applied_bytes is None:  # once in a turn: hundreds may ask while thousands of entries wait
+            waiting = log.between(applied, log.last.index)
+            self._applied_bytes = log.appended_bytes - sum(len(entry.data) for entry in waiting)
+        fits = self.room.ask(request.reader, size, now_ms, log.appended_bytes - self._applied_bytes)
         return self.answer(request, Result(0, None) if fits else NO_ROOM)
 
     def tell_seekers(self, now_ms: int) -> None:
@@ -298,7 +301,7 @@ class ClientRequests:
         self._joined_bytes += len(frame)
 
     def end_turn(self) -> None:
-        self._turns_status = None
+        self._turns_status = self._applied_bytes = None
         self._send_joined()
 
     def _send_joined(self) -> None:
