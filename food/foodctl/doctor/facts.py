@@ -30,7 +30,8 @@ class Food(NamedTuple):
     certificates: Sequence[Certificates] = ()
     open_port: str = ""  # etcd_port, if it serves every local user
     troubles: Sequence[tuple[str, Trouble]] = ()  # each with its node
-    hidden_failures: Sequence[tuple[str, str]] = ()  # node and name of the fail counts that attrd has and the CIB lacks
+    # Node and name of the fail counts that attrd has and the CIB lacks. None if it could not be asked.
+    hidden_failures: Sequence[tuple[str, str]] | None = ()
 
 
 class Location(NamedTuple):

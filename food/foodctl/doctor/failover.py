@@ -25,6 +25,11 @@ def level(facts: Facts, resource: Resource) -> str:
 
 
 def examine(facts: Facts, food: Food, others: Sequence[Finding]) -> Iterator[Finding]:
+    if len(food.members) == 1 and len(food.versions) > 1:  # the forecast takes a single member for intended
+        name, learner = food.resource.id, min(food.versions.keys() - {food.primary or food.members[0]})
+        text = f"{food.members[0]} is the only member of {name}, so there is no failover to {learner}"
+        add = shlex.join(["foodctl", "--id", name, "member", "add", learner])
+        yield Finding(DANGER, "one-member", text, "Give it a vote", add)
     if facts.locations is None:
         text = "crm_resource gives no answer, so the location constraints were not checked"
         show = crm_resource(food.resource.top, "--constraints")

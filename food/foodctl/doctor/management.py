@@ -36,7 +36,11 @@ def examine(facts: Facts, food: Food) -> Iterator[Finding]:
     yield from _options(facts, resource)
     yield from _monitors(facts, resource)
     yield from _nodes(facts, resource)
-    for node, name in food.hidden_failures:
+    if food.hidden_failures is None:
+        text = "attrd_updater or cibadmin gives no answer, so hidden fail counts were not checked"
+        show = shlex.join(["attrd_updater", "--query", "--all", "--name", f"{resource.id}-state"])
+        yield Finding(WARNING, "no-forecast", text, "See why", show)
+    for node, name in food.hidden_failures or ():
         text = f"attrd has a count {name} for {node} that crm_mon does not show, and that can stop {resource.id} there"
         delete = shlex.join(["attrd_updater", "--node", node, "--name", name, "--delete"])
         yield Finding(DANGER, "hidden-failure", f"{text} when another node leaves or joins", "Delete it", delete)

@@ -57,7 +57,7 @@ def read_cib() -> Cib:
     return Cib(ElementTree.fromstring(run("cibadmin", "--query")))
 
 
-def hidden_failures(cib: Cib, resource: Resource) -> list[tuple[str, str]]:
+def hidden_failures(cib: Cib, resource: Resource) -> list[tuple[str, str]] | None:
     """The CIB loses a node's attributes when its controller exits. attrd keeps them, and writes them again later."""
     intervals_ms = (round(resource.monitor_s(promoted) * 1000) for promoted in (True, False))
     actions = {"start_0", "stop_0", "promote_0", "demote_0", "asyncmon_0", "monitor_0"}
@@ -76,7 +76,7 @@ def hidden_failures(cib: Cib, resource: Resource) -> list[tuple[str, str]]:
         # The first CIB is older than attrd's answer, so it also lacks a failure that has just happened.
         return sorted(lacking(cib) and lacking(cib) & lacking(read_cib()))
     except (Unavailable, ElementTree.ParseError):
-        return []
+        return None
 
 
 def parse_keys(output: str) -> dict[str, str]:

@@ -105,6 +105,19 @@ def test_the_members_decide_whether_food_is_a_pair() -> None:
     assert names(with_food(facts, members=["n1", "n2"])) == "danger node-left-running"
 
 
+def test_one_member_beside_a_learner_has_no_failover() -> None:
+    facts = with_food(case(TWO), members=["n2"], primary="n2", versions={"n1": VERSION, "n2": VERSION})
+    assert (names(facts), commands(facts)) == ("danger one-member", ["foodctl --id food member add n1"])
+    assert not names(with_food(facts, members=["n1", "n2"]))
+
+
+def test_fail_counts_that_cannot_be_read_are_not_taken_for_none(monkeypatch, tmp_path) -> None:
+    facts = case(TWO)
+    monkeypatch.setattr(tools, "_path", lambda: str(tmp_path))
+    facts = with_food(facts, hidden_failures=reading.hidden_failures(facts.cib, facts.foods[0].resource))
+    assert any("hidden fail counts were not checked" in finding.text for finding in with_remark(facts))
+
+
 def test_a_member_must_not_be_banned() -> None:
     facts = with_food(case("a fabric agent, food on two of three"), members=["n1", "n2", "n3"])
     assert names(facts) == "danger ban, note node-left-running"
