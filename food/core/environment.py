@@ -20,7 +20,7 @@ class Environment(NamedTuple):
     plaintext: bool = False  # there are no keys, so nobody's connection tells who it is
     sweep_due: bool = False  # the store holds many outdated rows, which the next flush removes
     unreported: str = ""  # why Pacemaker lacks this node's score or attributes
-    # For operators only, from food/daemon/surveys.py:
+    # For operators only, from food/daemon/guardian_orders.py:
     barred: str = ""  # why Pacemaker would not promote this backup
     unpromoted: str = ""  # that Pacemaker promotes nobody although this node is ready, and what to do
     way_back: str = ""  # the commands that bring back a store that this node had; empty if it never had one

@@ -211,6 +211,7 @@ class AgentRequests:
         if not self.adopted:
             return OCF_NOT_RUNNING, NOT_ADOPTED
         if replica.deposed:
+            self.orders.on_failure()
             return OCF_FAILED_PROMOTED, replica.failure or "another node is primary"
         # A primary that renews its epoch is a candidate for a moment, and still promoted for Pacemaker.
         renewing = replica.candidate is not None and not any(isinstance(action, Promote) for action in self._pending)
@@ -281,6 +282,7 @@ class Promote(PendingAction):
         if role == "primary" and settled:
             return OCF_SUCCESS, ""
         if late or (role == "backup" and settled):
+            agent.orders.on_failure()
             return OCF_ERR_GENERIC, agent.replica.failure or "not promoted in the time given"
         return None
 

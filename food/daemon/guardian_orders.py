@@ -25,6 +25,7 @@ ATTRIBUTE_QUIET_MS = 1_500  # an attribute that changes during a transition make
 ATTRIBUTE_LATE_MS = 10_000  # then one that keeps changing is written all the same
 ROLE_MOVE_MS = 3_000  # within this time Pacemaker must have moved the role away from a node without a score
 FAIL_AGAIN_MS = 30_000
+RESTART_MS = 30_000  # for so long after a failure its restart is expected. After a cleanup, none may come
 LEAN = "short of memory, so it keeps little history and log: delete keys, or give it more memory"
 
 
@@ -64,11 +65,16 @@ class GuardianOrders:
         self._will = dict[str, str]()  # what the guardian writes once this daemon has died
         self._deposed_ms: int | None = None  # since when the role is here without a right to it
         self._surveys = Surveys(replica, now_ms)
+        self._now_ms = self._restart_until_ms = now_ms
 
     def begin(self, name: str) -> None:
         """The node belongs to this resource now. Everything is ordered again, because a release deleted it."""
         self.enabled = True
         self._name, self._score, self._attributes, self._will = name, None, ("", ""), {}
+
+    def on_failure(self) -> None:
+        """Pacemaker is told of one. It demotes first, and until its stop this node would look healthy."""
+        self._restart_until_ms = self._now_ms + RESTART_MS
 
     def repeat_score(self) -> None:
         self._score = None
@@ -80,6 +86,7 @@ class GuardianOrders:
 
     def order_changes(self, now_ms: int, acting: bool) -> None:
         """`acting`: whether Pacemaker waits for a promote, a demote, an adopt or a release."""
+        self._now_ms = now_ms
         self._tell_members()
         if self._replica.role != self.role:
             self.role = self._replica.role
@@ -113,10 +120,18 @@ class GuardianOrders:
         surveys, environment = self._surveys, self._replica.environment
         if surveys.due(now_ms) and self.enabled:
             self._pipe.order(survey=True)
-        if (surveys.barred, surveys.unpromoted) != (environment.barred, environment.unpromoted):
-            self._replica.environment = environment._replace(barred=surveys.barred, unpromoted=surveys.unpromoted)
+        barred = surveys.barred or self._restart_ahead()
+        if (barred, surveys.unpromoted) != (environment.barred, environment.unpromoted):
+            self._replica.environment = environment._replace(barred=barred, unpromoted=surveys.unpromoted)
             if surveys.unpromoted not in ("", environment.unpromoted):
                 self._log("warning", surveys.unpromoted)
+
+    def _restart_ahead(self) -> str:
+        """The next process of one of two members cannot go on alone before it has met the other one (T1)."""
+        durable = self._replica.durable
+        if self._now_ms >= self._restart_until_ms or len(durable.voters) != 2 or self._external:
+            return ""
+        return f"food has failed on {durable.member.node}, and Pacemaker is about to restart it"
 
     def _tell_members(self) -> None:
         """The guardian must know who could go on if this daemon stood still (food/guardian/stall_keeper.py)."""
@@ -200,3 +215,4 @@ class GuardianOrders:
             reason = self._replica.failure or "another node is primary"
             self._log("error", f"reporting a failure to the cluster: {reason}")
             self._pipe.order(fail=reason)
+            self.on_failure()

@@ -20,7 +20,7 @@ from food.core.ready import Save
 from food.core.replica import HAND_OVER_MS, Replica
 from food.core.state_machine import Result
 from food.daemon.agent_requests import DRAIN_MS_MAX, HAND_OVER_SHARE, PENDING_MAX, PROMOTE_SHARE, AgentRequests
-from food.daemon.guardian_orders import ATTRIBUTE_QUIET_MS, FAIL_AGAIN_MS, ROLE_MOVE_MS, GuardianOrders
+from food.daemon.guardian_orders import ATTRIBUTE_QUIET_MS, FAIL_AGAIN_MS, RESTART_MS, ROLE_MOVE_MS, GuardianOrders
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.hand_over import HandOver
 from food.shared.codec import pack, unpack
@@ -286,6 +286,20 @@ def test_a_role_that_stays_with_a_deposed_primary_is_reported_as_a_failure(depos
     assert len(deposed.orders("fail")) == 1
     deposed.wait_ms(ROLE_MOVE_MS + 4 * TURN_MS)
     assert len(deposed.orders("fail")) == 2
+
+
+@pytest.mark.parametrize("told_by", ["nobody", "report", "monitor", "promote"])
+def test_one_of_two_is_no_successor_between_its_failure_and_its_restart(deposed: Node, monkeypatch, told_by) -> None:
+    monkeypatch.setattr(Durable, "voters", (ME.store, OTHER.store))
+    if told_by in ("monitor", "promote"):
+        deposed.request(told_by, timeout_ms=500)
+    deposed.wait_ms(2 * ROLE_MOVE_MS if told_by == "report" else 500)
+    assert bool(deposed.orders("fail")) == (told_by == "report")
+    deposed.request("demote")
+    deposed.turn(2)
+    assert ("about to restart it" in deposed.replica.obstacle(deposed.now_ms)) == (told_by != "nobody")
+    deposed.wait_ms(RESTART_MS)
+    assert not deposed.replica.obstacle(deposed.now_ms)
 
 
 def test_a_demote_settles_a_deposed_primary(deposed: Node) -> None:
