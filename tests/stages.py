@@ -87,7 +87,8 @@ class Running:
     def __init__(self, stage: Stage, depth: str, records: Path) -> None:
         self.name = stage.name
         self.log, self.done = records / f"{stage.name}.log", records / f"{stage.name}.done"
-        self.passed = records / f"{stage.name}.passed"
+        self.passed, self.failed = records / f"{stage.name}.passed", records / f"{stage.name}.failed"
+        self.failed.unlink(missing_ok=True)
         self.status: int | None = None
         self.took_s = self.used_s = 0.0
         self._began_s = time.monotonic()
@@ -124,6 +125,8 @@ class Running:
             self.done.touch()
 
     def progress(self) -> str:
+        if self.failed.exists():
+            return f"{self.name}: FAILING, see {os.path.relpath(self.failed)}"
         return f"{self.name}: {len(self.passed.read_text().splitlines())} passed" if self.passed.exists() else self.name
 
     def end(self) -> None:

@@ -8,7 +8,10 @@ import pytest
 
 
 class Resume:
-    """`path` lists the tests that have passed, with their fixtures' set-up and teardown."""
+    """`path` lists the tests that have passed, with their fixtures' set-up and teardown.
+
+    Beside it, NAME.failed has each failure at once. pytest shows them only at its end, which may be an hour away.
+    """
 
     def __init__(self, path: Path, writes: bool) -> None:
         self._path, self._writes = path, writes
@@ -22,6 +25,9 @@ class Resume:
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if not report.passed:
             self._not_passed.add(report.nodeid)
+        if self._writes and report.failed:
+            with self._path.with_suffix(".failed").open("a") as file:
+                print(f"== {report.nodeid}", report.longreprtext, *map("\n".join, report.sections), sep="\n", file=file)
         if self._writes and report.when == "teardown" and report.nodeid not in self._not_passed:
             with self._path.open("a") as file:
                 print(report.nodeid, file=file)

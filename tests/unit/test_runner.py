@@ -41,6 +41,7 @@ def test_only_what_has_not_passed_runs_again(tmp_path):
         return subprocess.run(argv, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False).stdout
 
     assert "1 failed, 2 passed" in run()
+    assert (tmp_path / "passed.failed").read_text().count("== test_some.py::test_bad") == 2
     (tmp_path / "mended").touch()
     assert "2 passed, 1 deselected" in run()
     assert (tmp_path / "ran").read_text() == "good\n"
