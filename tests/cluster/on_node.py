@@ -11,6 +11,7 @@ import zmq
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))  # for food
 
+from food.client import retry
 from food.client.client import Client
 from food.client.errors import OutcomeUnknown
 from food.client.retry import VALUE_BYTES_MAX
@@ -46,6 +47,7 @@ def change(number: str, op: str, node: str, store: str) -> None:
 
 def flood(count: str) -> None:
     """`count` clients each write a value of the largest size, all at once. The writes are expected to wait."""
+    retry.LARGE_BYTES = sys.maxsize  # as clients of 0.2.0, they do not ask for room: most would get none
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(int(count)) as threads:
         clients = [stack.enter_context(Client(timeout_s=FLOOD_S)) for _ in range(int(count))]
         for client in clients:

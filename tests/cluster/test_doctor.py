@@ -106,6 +106,14 @@ def test_the_fencer_is_asked_about_a_device_without_a_host_list(by_recipes: Clus
 
 
 @only_long
+def test_one_member_on_two_nodes(by_recipes: Cluster) -> None:
+    cluster = by_recipes
+    cluster.operator("foodctl", "member", "remove", victim_and_survivor(cluster, "backup")[0])
+    cluster.operator("sh", "-ec", the_finding(cluster, "danger one-member").command)
+    assert_mended(cluster)
+
+
+@only_long
 def test_different_keys(by_recipes: Cluster) -> None:
     cluster, lab = by_recipes, by_recipes.lab
     right, wrong = cluster.primary(), cluster.backups()[0]
