@@ -277,9 +277,7 @@ class Channels:
         self._sockets.send_all_due(restless, now)
         self._take_all(self._sockets.poller.poll(0), now)
         if self._under_way:
-            all_rest = all(requester.rests_until for requester in self._under_way)
-            until = min(requester.rests_until for requester in self._under_way) if all_rest else now
-            self._tick_by(max(now + ROUND_S, until), now)
+            self._tick_by(max(now + ROUND_S, min(requester.rests_until for requester in self._under_way)), now)
 
     def _tick_by(self, at: float, now: float) -> None:
         assert self._loop

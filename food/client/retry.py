@@ -85,7 +85,7 @@ class Request(NamedTuple):
     endpoint: str | None = None  # set: only this node is asked, whichever is primary
     claim: bytes | None = None  # for whom a gateway asks: food/shared/claims.py
     until_known: bool = False  # of a write: once it may have been executed, no timeout ends it
-    small: bool = False  # its maker has seen that it is well formed, and that it and its answer fit PACKET_BYTES_MAX
+    small: bool = False  # the gateway has checked it, and both it and its answer fit into PACKET_BYTES_MAX
 
     def __str__(self) -> str:
         if self.kind == "m":
@@ -270,14 +270,9 @@ class Call:
         self.attempts += 1
         self.last_attempt = attempt
         self.sent_to, self.sent_at, self.target_version = endpoint, now, finder.version
-        late_s = LATE_AFTER_USUAL_TIMES * finder.usual_s
+        self.late_at = now + min(LATE_AFTER_S, max(LATE_AFTER_S_MIN, LATE_AFTER_USUAL_TIMES * finder.usual_s))
         if self.kind == "e":
-            late_s = WATCH_S + LATE_AFTER_S
-        elif late_s < LATE_AFTER_S_MIN:
-            late_s = LATE_AFTER_S_MIN
-        elif late_s > LATE_AFTER_S:
-            late_s = LATE_AFTER_S
-        self.late_at = now + late_s
+            self.late_at = now + WATCH_S + LATE_AFTER_S
 
     def unsendable(self, now: float, finder: PrimaryFinder) -> None:
         """There is no connection to the target, or not yet. Meanwhile, look for another primary."""

@@ -17,7 +17,7 @@ LOOKED_AT_MAX = 16  # keys of a range. The others are taken to be like these
 
 def expected_bytes(state: State, command: bytes) -> int:
     """What a transaction would read now, in both branches. Not a bound: earlier writes may still change the keys."""
-    if command.find(TXN, 0, HEAD_BYTES) < 0 or command.find(GET) < 0:  # `in` first fails to take them for numbers
+    if command.find(TXN, 0, HEAD_BYTES) < 0 or command.find(GET) < 0:  # for bytes, `in` is slower
         return 0
     try:
         *_, args = decode(command)

@@ -73,7 +73,7 @@ class GuardianOrders:
         self._name, self._score, self._attributes, self._will = name, None, ("", ""), {}
 
     def on_failure(self) -> None:
-        """Pacemaker is told of one. It demotes first, and until its stop this node would look healthy."""
+        """Pacemaker is being told of a failure. Between its demote and its stop, this node would look healthy."""
         self._restart_until_ms = self._now_ms + RESTART_MS
 
     def repeat_score(self) -> None:

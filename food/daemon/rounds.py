@@ -25,7 +25,7 @@ class Rounds:
         self._missing = 0  # of those, for a majority
 
     def receivers(self, message: Message, now_ms: int) -> Sequence[str]:
-        """The nodes that alone are to get this message for all. Empty if it is to be published."""
+        """Of a message that the core publishes: the only nodes that get it now. Empty if all do."""
         last = self._published
         if type(message) is not Heartbeat:
             self._published = None

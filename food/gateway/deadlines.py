@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 TIMEOUT = b"grpc-timeout"
-TIMEOUTS_KEPT = 2_000  # those of one client differ by the microseconds that each call took to leave it
 UNITS_S = {ord("H"): 3600.0, ord("M"): 60.0, ord("S"): 1.0, ord("m"): 1e-3, ord("u"): 1e-6, ord("n"): 1e-9}
 DIGITS_MAX = 18  # gRPC allows 8, but etcd's JSON takes more
 LONGEST_S = 365 * 86_400.0  # timers overflow at some point

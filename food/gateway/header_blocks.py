@@ -11,13 +11,14 @@ from functools import lru_cache
 from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
 from hpack.table import HeaderTable
 
-from food.gateway.deadlines import TIMEOUT, TIMEOUTS_KEPT
+from food.gateway.deadlines import TIMEOUT
 from food.gateway.frames import COMPRESSION_ERROR, BadConnection
 from food.gateway.heads import FIELD_BYTES, Field
 
 TABLE_BYTES = 4096  # the protocol's default
 INTEGER_BITS_MAX = 35
 SHORT_BYTES_MAX = 8  # a timeout in the Huffman code
+TIMEOUTS_KEPT = 2_000  # those of one client differ by the microseconds that each call took to leave it
 STATIC: tuple[Field, ...] = ((b"", b""), *HeaderTable.STATIC_TABLE)  # indexes begin at 1
 NEWEST = len(STATIC)  # the index of the dynamic table's newest entry
 NO_TABLE = b"\x20"  # in front of a block: the dynamic table has the size 0

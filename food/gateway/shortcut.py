@@ -38,6 +38,7 @@ class Shortcut(Channels):
             super()._send_soon(requester)
 
     def _is_alone(self, requester: Requester) -> bool:
+        """Notes this small request, and says whether no two have overlapped within BUSY_S."""
         last, self._last = self._last, requester
         if last is not requester and last.request and last.request.small:
             self._busy_until = requester.started + BUSY_S

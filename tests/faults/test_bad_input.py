@@ -627,10 +627,10 @@ def other_format(directory: Path) -> None:
 
 NOISE = random.Random(4711).randbytes(65_536)
 NOT_OURS = "food.db holds what food did not write: "
-# A timer decides how many segments the seed has, and the order of arrival which entries share a row of the log.
+# A timer decides how many segments the seed has.
 DAMAGES = (
     Damage(
-        "a log row exchanged", sql("UPDATE log SET data = x'90'"), OK, NOT_OURS + "the checksum of log entries 1 to "
+        "a log row exchanged", sql("UPDATE log SET data = x'90'"), OK, NOT_OURS + "the checksum of log entries 1 to 2"
     ),
     Damage("a log row missing", sql("DELETE FROM log WHERE 10 BETWEEN first AND last"), OK, NOT_OURS),
     Damage(

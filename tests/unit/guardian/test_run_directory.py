@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import stat
 from pathlib import Path
 
 import pytest
@@ -35,5 +36,6 @@ def test_a_directory_that_others_use_is_not_taken_from_them(tmp_path: Path) -> N
     before = tmp_path.stat()
     with pytest.raises(Refused, match="not food's" if os.geteuid() == 0 else "another user"):
         own_directory(str(tmp_path), 0o700, Owner("food", 12345, 12345))
-    after = tmp_path.stat()  # listing it has changed its time of access
-    assert (after.st_mode, after.st_uid, after.st_gid) == (before.st_mode, before.st_uid, before.st_gid)
+    after = [*tmp_path.stat()]
+    after[stat.ST_ATIME] = before[stat.ST_ATIME]  # listing the directory sets it
+    assert after == [*before]
