@@ -70,7 +70,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("event", nargs="?", choices=["move", "kill"], default="move")
     event = parser.parse_args().event
-    with Lab("timeline", 3, install=True) as lab, tempfile.TemporaryDirectory() as directory:
+    with Lab("timeline", 3, token_ms=500, install=True) as lab, tempfile.TemporaryDirectory() as directory:
         cluster = Cluster(lab)
         cluster.directory = Path(directory)
         cluster.create()

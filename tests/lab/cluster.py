@@ -50,7 +50,7 @@ class Lab:
         name: str = "food",
         nodes: int = 3,
         fencing: bool = True,
-        token_ms: int = 500,
+        token_ms: int = 1000,  # a busy machine can hold a process up for half a second
         *,
         install: bool = False,
         reboot: bool = False,

@@ -384,7 +384,7 @@ def run(
 
     `floor_rounds`: how often Pacemaker's own share of each event is measured.
     """
-    lab = Lab(name, nodes, install=True, background=keep)
+    lab = Lab(name, nodes, token_ms=500, install=True, background=keep)
     with contextlib.ExitStack() as stack:
         if keep:
             lab.up()

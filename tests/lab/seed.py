@@ -23,7 +23,10 @@ GUESTS = {"fence_lab": "usr/sbin/fence_lab", "Stateful": "usr/lib/ocf/resource.d
 
 
 def corosync_conf(settings: Settings, nodes: Sequence[str]) -> str:
-    """token_coefficient is 0: otherwise Corosync adds 650 ms to the token for each node above two."""
+    """token_coefficient is 0: otherwise Corosync adds 650 ms to the token for each node above two.
+
+    sched_rr is off: the nodes share the processors, and Corosyncs that spin in real time can take all of them.
+    """
     lines = [
         "totem {",
         "  version: 2",
@@ -51,6 +54,8 @@ def corosync_conf(settings: Settings, nodes: Sequence[str]) -> str:
         "}",
         "system {",
         "  move_to_root_cgroup: no",
+        "  sched_rr: no",
+        "  priority: max",
         "}",
         "logging {",
         "  to_logfile: yes",

@@ -28,7 +28,7 @@ from support.load import Final, Report, _parser, check, read_history
 from support.load import Load as Writers
 from support.paths import ROOT
 from support.real_node import RealNode
-from support.waiting import HOUR_S, PATIENCE_S, eventually
+from support.waiting import HOUR_S, PATIENCE_MS, PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.client.errors import FoodError
@@ -245,7 +245,8 @@ class Clone:
 
     def start(self, node: Node) -> None:
         """Must succeed at once, whatever an earlier death has left behind."""
-        assert node("start") == 0, f"{node.name} does not start: {node.errors}"
+        status = node("start", OCF_RESKEY_CRM_meta_timeout=str(PATIENCE_MS))
+        assert status == 0, f"{node.name} does not start: {node.errors}"
         self.tally.starts += 1
 
     def stop(self, node: Node) -> None:
