@@ -13,9 +13,10 @@ from typing import Any
 import pytest
 from cluster.operations import RESOURCE, Cluster
 from lab import Lab, LabError
-from support.long import size
+from support.long import RELEASE, SEED, size
 
 FIGURES: list[str] = []
+SHARE = 3  # of a test's long cases, --long takes one in so many
 
 
 @pytest.fixture(scope="session")
@@ -76,8 +77,24 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
             report.sections.append(("the cluster then", "\n".join(cluster.picture())))
 
 
+def left_for_other_seeds(items: list[pytest.Item]) -> Iterator[pytest.Item]:
+    """The cases of one test repeat a kind of fault, and each takes half a minute. So they take turns, by the seed."""
+    cases: dict[str, list[pytest.Item]] = {}
+    for item in items:
+        marks = {mark.name for mark in item.iter_markers()}
+        if {"cluster", "long"} <= marks and "release" not in marks:
+            cases.setdefault(item.nodeid.partition("[")[0], []).append(item)
+    for same in cases.values():
+        step = min(SHARE, len(same))
+        yield from (item for number, item in enumerate(same) if (number + SEED) % step)
+
+
 @pytest.hookimpl(tryfirst=True)  # before -m looks at the markers
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if not RELEASE and config.getoption("--passed"):  # a stage of tests/run; a test that is named runs whole
+        later = set(left_for_other_seeds(items))
+        items[:] = [item for item in items if item not in later]
+        config.hook.pytest_deselected(items=list(later))
     for item in items:
         if item.get_closest_marker("cluster"):
             for fixture, marker in (("cluster", "three_nodes"), ("two_nodes", "two_nodes")):

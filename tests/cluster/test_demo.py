@@ -4,13 +4,13 @@ import json
 import subprocess
 
 import pytest
-from support.marks import only_long, only_release
+from support.marks import only_release
 from support.paths import ROOT
 
-pytestmark = [pytest.mark.cluster, only_long]
+pytestmark = [pytest.mark.cluster, only_release]
 
 
-@pytest.mark.parametrize("nodes", [3, pytest.param(2, marks=only_release)])
+@pytest.mark.parametrize("nodes", [3, 2])
 def test_it_plays_all_its_events_and_loses_nothing(tmp_path, nodes):
     report, plot = tmp_path / "demo.json", tmp_path / "demo.svg"
     options = ["--name=tests", f"--nodes={nodes}", "--watch=10", f"--report={report}", f"--plot={plot}"]

@@ -13,12 +13,12 @@ import pytest
 from cluster.nemesis.soak import Soak, text
 from cluster.operations import Cluster
 from lab import Lab
-from support.long import SEED, size
-from support.marks import only_long
+from support.long import SEED
+from support.marks import only_release
 
 pytestmark = pytest.mark.cluster
 
-FAILOVERS = int(os.environ.get("FOOD_FAILOVERS") or size(0, 4, 50))
+FAILOVERS = int(os.environ.get("FOOD_FAILOVERS") or 50)
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def cluster_of_its_own(tmp_path: Path) -> Iterator[Cluster]:
         yield found
 
 
-@only_long
+@only_release
 @pytest.mark.timeout(max(900, 45 * FAILOVERS))
 def test_whatever_happens_nothing_is_lost(cluster_of_its_own: Cluster) -> None:
     soak = Soak(cluster_of_its_own, SEED)
