@@ -31,8 +31,7 @@ class Units:
     def start(self, node: str) -> None:
         if node not in self.running:
             self.running[node] = self.lab.popen(node, units.boot(self._cgroup(node)), env=HOME)
-            socket = ["test", "-S", f"{HOME['XDG_RUNTIME_DIR']}/systemd/private"]
-            eventually("systemd", lambda: not self.lab.run(node, socket, check=False).returncode)
+            eventually("systemd", lambda: self.systemctl(node, *units.ANSWERS, check=False))
         self.systemctl(node, "start", self._unit)
 
     def stop(self, node: str) -> None:
@@ -53,14 +52,19 @@ class Units:
 @contextlib.contextmanager
 def started_outside(cluster: Cluster) -> Iterator[Units]:
     """Deletes the clone, starts the units on its data, and creates it again with external=true. Undone at the end."""
+
+    def guardians(node: str) -> list[int]:
+        return cluster.lab.pids_of(node, "local/bin/food")
+
     found = Units(cluster.lab)
     cluster.settle()
     cluster.operator("pcs", "resource", "delete", RESOURCE)
-    for node in cluster.lab.nodes:
-        found.start(node)
-    cluster.operator("pcs", "resource", "create", RESOURCE, "ocf:food:food", "external=true", "promotable")
-    yield found
-    cluster.operator("pcs", "resource", "delete", RESOURCE)
-    found.close()
-    cluster.wait(lambda: not any(map(cluster.lab.pids_of, cluster.lab.nodes, ["local/bin/food"] * 9)), "the units' end")
-    cluster.create()
+    with contextlib.ExitStack() as undo:  # also after a failure: later tests need the clone
+        undo.callback(cluster.create)
+        undo.callback(cluster.wait, lambda: not any(map(guardians, cluster.lab.nodes)), "the units' end")
+        undo.callback(found.close)
+        for node in cluster.lab.nodes:
+            found.start(node)
+        cluster.operator("pcs", "resource", "create", RESOURCE, "ocf:food:food", "external=true", "promotable")
+        undo.callback(cluster.operator, "pcs", "resource", "delete", RESOURCE)
+        yield found

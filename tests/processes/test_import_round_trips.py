@@ -36,8 +36,8 @@ def program(name):
 class Station:
     """etcd or a gateway, by etcd's JSON."""
 
-    def __init__(self, endpoint):
-        self.endpoint, self.token, self.login = endpoint, "", []
+    def __init__(self, endpoint, daemon=""):
+        self.endpoint, self.daemon, self.token, self.login = endpoint, daemon, "", []
 
     def ask(self, path, **fields):
         with closing(http.client.HTTPConnection(self.endpoint, timeout=PATIENCE_S)) as connection:
@@ -117,12 +117,16 @@ def food_from(path):
         del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
         with closing(Gateway.beside(cluster["n1"])) as gateway:
             eventually("the gateway becomes healthy", gateway.ready)
-            yield Station(gateway.endpoint)
+            yield Station(gateway.endpoint, f"{cluster['n1'].run_dir}/client.sock")
 
 
 def back_to_etcd(food, wanted, directory):
     assert food.content() == wanted
-    food.etcdctl("snapshot", "save", directory / "food.db")
+    if food.login:  # with its users, etcd would come up closed: see test_etcd_snapshots.py
+        backup = ["backup", "--format", "etcd", "--no-users", str(directory / "food.db")]
+        assert main(["--endpoints", food.daemon, "--timeout", "60", *backup]) == 0
+    else:
+        food.etcdctl("snapshot", "save", directory / "food.db")
     argv = [program("etcdutl") or program("etcdctl"), "snapshot", "restore", directory / "food.db", *MEMBER]
     subprocess.run([*argv, f"--data-dir={directory / 'back'}"], check=True, capture_output=True, timeout=120)
     with etcd(directory / "back") as back:

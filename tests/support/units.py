@@ -18,6 +18,7 @@ from support.waiting import PATIENCE_S, eventually
 PROGRAM = "/lib/systemd/systemd"
 TARGETS = ("basic.target", "shutdown.target", "exit.target", "systemd-exit.service")
 CGROUPS = ("/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd")  # not all may exist
+ANSWERS = ("show", "--property=Version")  # a socket alone shows nothing: a killed manager leaves its own behind
 # /run/systemd/system says that systemd has booted the machine: without it no manager starts.
 BOOT = f"""
 mkdir -p /run/systemd "$XDG_RUNTIME_DIR" && cd "$XDG_RUNTIME_DIR" || exit
@@ -67,16 +68,14 @@ class Manager:
         self.environment = {**os.environ, **lives_in(str(self.directory))}
         with (self.directory / "log").open("w") as log:
             self.process = subprocess.Popen(boot(self.directory.name), env=self.environment, stdout=log, stderr=log)
-        eventually("systemd", (self.directory / "systemd" / "private").exists)
+        eventually("systemd", lambda: self._systemctl(*ANSWERS).stdout)
+
+    def _systemctl(self, *words: str) -> subprocess.CompletedProcess[str]:
+        argv = ["systemctl", "--user", *words]
+        return subprocess.run(argv, env=self.environment, capture_output=True, text=True, timeout=2 * PATIENCE_S)
 
     def __call__(self, *words: str) -> None:
-        done = subprocess.run(
-            ["systemctl", "--user", *words],
-            env=self.environment,
-            capture_output=True,
-            text=True,
-            timeout=2 * PATIENCE_S,
-        )
+        done = self._systemctl(*words)
         assert done.returncode == 0, f"{words}: {done.stderr}{(self.directory / 'log').read_text()}"
 
     def kill(self) -> None:
