@@ -1,11 +1,13 @@
 """When the loop tells the core the time. Ticks are most of what an idle daemon costs, so it has few while all is calm.
 
-Calm is a member that leads or follows, hears the others, and has seen only routine for a while. Whatever a failover
-waits for begins with a message or an order, which ends the calm at once, or with a silence far longer than HEARD_MS.
+Calm is a member that has seen only routine for a while, and leads or follows all that are not long gone. Whatever a
+failover waits for begins with a message or an order, which ends the calm at once, or with a silence beyond HEARD_MS.
 Heartbeats and questions leave on time in any case, and leases end on time.
 """
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 from food.core.messages import Ack, Answer, Append, Ask, Digest, Heartbeat, Message, Supports
 from food.core.peers import ASK_MS
@@ -19,6 +21,7 @@ CALM_TICK_MS = ASK_MS
 LOOK_MS, LOOK_MS_MAX = 80, HEARTBEAT_MS + TICK_MS
 CALM_AFTER_MS = 1_000
 HEARD_MS = 2 * HEARTBEAT_MS
+GONE_MS = 10_000  # a member that is silent for so long may stay away for days
 LIMIT_MS_MIN = 1_000  # with a shorter watchdog_ms or isolation_ms it is never calm
 ROUTINE = frozenset({Ask, Answer, Digest, Supports, Append, Heartbeat, Ack})
 
@@ -28,7 +31,7 @@ class Ticks:
         self.watchdog_ms = LIMIT_MS_MIN
         self.calm = False  # at the last tick
         self._replica = replica
-        self._now_ms = self._stirred_ms = self._looked_ms = self._tick_ms = now_ms
+        self._began_ms = self._now_ms = self._stirred_ms = self._looked_ms = self._tick_ms = now_ms
         self._ask_ms = self._heartbeat_ms = now_ms  # when the next ones are due; in the past if this node sends none
 
     @property
@@ -83,7 +86,14 @@ class Ticks:
         if now_ms - self._stirred_ms < CALM_AFTER_MS or limit_ms < LIMIT_MS_MIN or replica.candidate:
             return False
         if primary := replica.primary:
-            all_follow = len(primary.in_sync(now_ms - HEARD_MS)) == len(replica.durable.voters)
-            return primary.serving and not primary.draining and all_follow
+            others = {*replica.durable.voters}.difference(primary.in_sync(now_ms - HEARD_MS))
+            return primary.serving and not primary.draining and (not others or self._are_gone(others))
         backup = replica.backup
-        return backup is not None and not backup.behind and now_ms - backup.received_ms < HEARD_MS
+        if backup is not None and now_ms - backup.received_ms < HEARD_MS:
+            return not backup.behind
+        return self._are_gone(replica.peers.known)
+
+    def _are_gone(self, stores: Iterable[str]) -> bool:
+        known = self._replica.peers.known
+        heard_ms = max((known[store].asked_ms for store in stores if store in known), default=self._began_ms)
+        return self._now_ms - heard_ms >= GONE_MS

@@ -8,7 +8,17 @@ from simulator.stage import founded
 from food.core.messages import NO_EPOCH, START, Ack, Ask, Fetch, Heartbeat
 from food.core.peers import ASK_MS
 from food.core.primary import HEARTBEAT_MS
-from food.daemon.ticks import CALM_AFTER_MS, CALM_TICK_MS, HEARD_MS, LIMIT_MS_MIN, LOOK_MS, LOOK_MS_MAX, TICK_MS, Ticks
+from food.daemon.ticks import (
+    CALM_AFTER_MS,
+    CALM_TICK_MS,
+    GONE_MS,
+    HEARD_MS,
+    LIMIT_MS_MIN,
+    LOOK_MS,
+    LOOK_MS_MAX,
+    TICK_MS,
+    Ticks,
+)
 
 
 def ticked(stage, name, watchdog_ms=1_500):
@@ -53,6 +63,26 @@ def test_a_silent_member_ends_the_calm(silent, name):
     ticks.begin_turn(now_ms + HEARD_MS + 1)
     assert ticks.is_due()
     assert sleep_ms(ticked(stage, name)) == TICK_MS
+
+
+@pytest.mark.parametrize(("size", "left"), [(2, ["n1"]), (2, ["n2"]), (3, ["n1", "n2"]), (3, ["n3"])])
+def test_a_member_that_has_long_waited_for_others_is_calm(size, left):
+    stage = founded(size)
+    stage.run(GONE_MS - 1_000, *left)
+    assert not ticked(stage, left[0]).calm
+    stage.run(1_000, *left)
+    assert ticked(stage, left[0]).calm
+
+
+def test_a_member_that_starts_alone_asks_eagerly_only_for_a_while():
+    stage = founded(2)
+    stage.restart("n2")
+    node = stage.node("n2")
+    ticks, began_ms = Ticks(node.running, node.now), node.now
+    for later_ms, calm in ((GONE_MS - 1, False), (GONE_MS, True)):
+        ticks.begin_turn(began_ms + later_ms)
+        ticks.ticked()
+        assert ticks.calm == calm
 
 
 def test_there_is_no_calm_without_a_primary_or_with_a_short_watchdog():
