@@ -118,6 +118,7 @@ class Reconciler:
             "delete_score": Kind(DELETES, pacemaker.delete_score, pacemaker.read_deletion, score.written),
             "get_score": Kind(ASKS, pacemaker.get_score, pacemaker.read_score, score.checked),
             "get_other_score": Kind(ASKS, pacemaker.get_score, pacemaker.read_score, score.other_checked),
+            "get_other_ban": Kind(ASKS, survey_keeper.get_overview, survey_keeper.read_overview, score.other_ban_read),
             "get_mark": Kind(ASKS, pacemaker.get_score, pacemaker.read_score, self.stalls.checked),
             "get_bans": Kind(ASKS, survey_keeper.get_overview, survey_keeper.read_overview, self.stalls.bans_read),
             "set_floor": Kind(SETS, pacemaker.set_floor, pacemaker.read_change, self.floor.written),

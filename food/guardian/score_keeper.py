@@ -9,6 +9,7 @@ from food.guardian.attribute_keeper import AttributeKeeper
 from food.guardian.corosync import NodeList
 from food.guardian.keeper import LOST, UNKNOWN, Answer, Job, Keeper, Outbox, Retry
 from food.guardian.pacemaker import EXIT_NOT_FOUND, Instance
+from food.guardian.survey_keeper import survey
 
 CHECK_S = 2.0
 CHECK_FIRST_S = 0.5
@@ -40,10 +41,11 @@ class ScoreKeeper(Keeper):
         self._check_began_at = 0.0
         self._check_at = 0.0
         self._mismatches = 0  # checks in a row that found another score than the one written
-        # An isolated primary gives its score up only when another node shows one, and so can take over.
+        # An isolated primary gives its score up only for a node that can take over: it shows one, and is not banned.
         self._gives_up = False
         self._ask_at = 0.0
         self._to_ask: list[str] = []
+        self._shown: int | None = None  # the score of the first of these, until its bans are known
 
     # Orders
 
@@ -65,7 +67,7 @@ class ScoreKeeper(Keeper):
         """The daemon wants no score any more, but only once another node shows one."""
         self._answer(None)
         self._attributes.wait(now)
-        self._gives_up, self._ask_at, self._to_ask = True, now, []
+        self._gives_up, self._ask_at, self._to_ask, self._shown = True, now, [], None
         self._why = why
         self._outbox.answer(number)
 
@@ -124,7 +126,7 @@ class ScoreKeeper(Keeper):
             if not self._to_ask and now >= self._ask_at:
                 self._to_ask, self._ask_at = self._nodes.others(), now + ASK_OTHERS_S
             if self._to_ask:
-                yield Job("get_other_score", self._to_ask[0])
+                yield Job("get_other_score", self._to_ask[0]) if self._shown is None else Job("get_other_ban")
         if self.desired is not UNKNOWN and self._settled() and now >= self._check_at:
             yield Job("get_score")
 
@@ -189,8 +191,21 @@ class ScoreKeeper(Keeper):
         self._mismatches += 1
 
     def other_checked(self, job: Job, answer: Answer, now: float) -> None:
-        if self._to_ask and self._to_ask[0] == job.name:
+        if self._to_ask[:1] != [job.name]:
+            return  # asked for an earlier order
+        if answer.worked and isinstance(answer.value, int) and answer.value >= 0:
+            self._shown = answer.value
+        else:
             self._to_ask.pop(0)
-        if self._gives_up and answer.worked and isinstance(answer.value, int) and answer.value >= 0:
-            self._outbox.log("info", f"promotion score deleted, {job.name} shows {answer.value}: {self._why}")
+
+    def other_ban_read(self, job: Job, answer: Answer, now: float) -> None:
+        """If the tool fails, the score alone decides."""
+        if not self._gives_up or self._shown is None:
+            return
+        node, shown, self._shown = self._to_ask.pop(0), self._shown, None
+        if (
+            not isinstance(answer.value, list)
+            or not survey(answer.value, Instance(self._instance.resource, node))["ban"]
+        ):
+            self._outbox.log("info", f"promotion score deleted, {node} shows {shown}: {self._why}")
             self._desire(None, self._why)

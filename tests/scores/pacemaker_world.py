@@ -109,7 +109,7 @@ class Instance:
                     self.world.attributes[self.name, job.name] = str(job.value)
                 reconciler.done(job, 0, str(job.value), "", now)  # read from Corosync, or for people only
                 continue
-            if job.kind in ("get_membership", "get_overview"):  # a look can do without; for people only
+            if job.kind in ("get_membership", "get_overview", "get_other_ban"):  # food can do without these
                 reconciler.done(job, 1, "", "not simulated", now)
                 continue
             if job.kind in ("get_fencing", "get_node_state"):

@@ -81,7 +81,7 @@ class Guardians:
                 return "".join(line.format(number, node) for number, node in enumerate(self.names, 1))
             case "get_score" | "get_mark" | "get_other_score":
                 return self.scores.get(job.name or name)
-            case "get_bans":
+            case "get_bans" | "get_other_ban":
                 return self.overview
             case "get_floor":
                 return self.floors.get(job.name)

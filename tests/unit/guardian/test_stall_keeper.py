@@ -114,6 +114,15 @@ def test_a_primary_is_spared_if_pacemaker_would_promote_nobody(overview, nodes, 
     assert killed_after(guardians.run(5.0)) == ({name: LIMIT_S} if killed else {})
 
 
+@pytest.mark.parametrize(("nodes", "failing", "score"), [(2, "", 1000), (3, "", None), (2, "get_other_ban", None)])
+def test_an_isolated_primary_keeps_its_score_if_only_a_banned_node_shows_one(nodes, failing, score):
+    guardians = Guardians(nodes).run(BEGIN_S)
+    guardians.overview = (Path(__file__).parent / "cib" / "overview-promoted.xml").read_text()  # n2 is banned
+    guardians.failing = {failing}
+    guardians.of["n1"].order_score(2, None, "isolated", True, guardians.now)
+    assert guardians.run(5.0).scores["n1"] == score
+
+
 def test_without_crm_mon_the_scores_decide():
     guardians = Guardians(2).run(BEGIN_S)
     guardians.failing = {"get_bans"}
