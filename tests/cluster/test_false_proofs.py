@@ -217,7 +217,8 @@ def test_an_old_status_section_is_pushed_while_the_other_one_is_silent(pair):
     assert_clean(load)
 
 
-@pytest.mark.parametrize("role", ["backup", pytest.param("primary", marks=only_long)])
+@only_long
+@pytest.mark.parametrize("role", ["backup", "primary"])
 def test_a_fence_agent_lies_while_the_node_stays_in_corosync(pair, role):
     cluster, lab = pair, pair.lab
     victim, survivor = victim_and_survivor(cluster, role)

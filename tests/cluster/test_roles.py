@@ -60,6 +60,7 @@ def test_the_primarys_node_goes_on_standby(settled: Cluster) -> None:
     assert_clean(load)
 
 
+@only_long
 def test_the_clone_is_disabled_and_enabled(settled: Cluster) -> None:
     """No process, score or attribute is left while it is disabled, and all writes are there afterwards."""
     with settled.load() as load:

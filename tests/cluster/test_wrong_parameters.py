@@ -61,6 +61,7 @@ def test_what_is_wrong_on_all_nodes_survives_their_power_loss(settled: Cluster) 
         settled.operator("pcs", "resource", "update", RESOURCE, *correct)
 
 
+@only_long
 def test_a_clone_that_is_not_promotable_is_mended_by_the_command_in_food_state(settled: Cluster) -> None:
     plain = Cluster(settled.lab, resource=PLAIN, client_port=PLAIN_PORT + 2)
     plain.operator("pcs", "resource", "create", PLAIN, "ocf:food:food", f"port={PLAIN_PORT}", "clone")

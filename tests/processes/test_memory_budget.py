@@ -22,8 +22,10 @@ from food import NoSpace, Put
 from food.client.retry import Request
 from food.foodctl.client_pool import ClientPool
 
+pytestmark = only_long  # the plain run has test_full_memory.py and test_unread.py
+
 PORT = 19_340
-WRITERS, RANGES, MIXES = size(150, 500, 500), size(10, 50, 50), size(0, 2, 20)
+WRITERS, RANGES, MIXES = 500, 50, size(0, 2, 20)
 VALUE = os.urandom(MIB)
 CLEAR = "too many requests", "memory for large requests and answers is in use", "lacks the memory", "space exceeded"
 CLEAR += ("change faster than the history",)
@@ -127,7 +129,6 @@ def overwrite(food, prefix, batches, value, times):
             time.sleep(0.01)
 
 
-@only_long
 def test_large_values_are_overwritten_where_small_ones_have_been():
     with capped(256) as (cluster, _), client(cluster) as food:
         add_until_full(food, "small", bytes(400), 128)
@@ -136,7 +137,6 @@ def test_large_values_are_overwritten_where_small_ones_have_been():
         overwrite(food, "large", add_until_full(food, "large", VALUE[:100_000], 1), VALUE[:100_000], 600)
 
 
-@only_long
 @pytest.mark.parametrize("seed", range(SEED, SEED + MIXES))
 def test_a_mix_of_sizes_overwrites_deletions_and_ranges(seed):
     r = Random(seed)
