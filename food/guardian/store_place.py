@@ -31,6 +31,7 @@ def check_place(note: str, data_dir: str) -> None:
         )
     # The note is as old as the place of the store. So a newer store was moved here, and an older one was left behind.
     if mount not in _mounts() and here + COPIED_S < _changed_at(note):
+        # By these words, the agent knows that it should wait for the mount.
         raise BadParameter(f"the store is on {mount}, which is not mounted: mount it; {otherwise}")
     if there > here + COPIED_S:
         found = "an older store" if here else "no store"

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from support.agent_node import HOUR, AgentNode
 from support.waiting import eventually
+
+from food.guardian.last_good import write
+from food.guardian.parameters import BadParameter
+from food.guardian.store_place import check_place
 
 # It ends only when the test lets it, however long that takes.
 HELD = """#!/bin/sh
@@ -49,3 +55,20 @@ def test_a_stop_deletes_untrue_entries_and_does_not_wait_for_that(node: AgentNod
     assert "food_last_0" not in deletion and not node.tools.calls("crm_resource --refresh")
     assert node("start") == 0
     eventually("the refresh, now that no start is near", lambda: node.tools.calls("crm_resource --refresh"))
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount")
+def test_a_start_that_failed_for_a_late_mount_is_cleaned_up_once_that_is_there(node: AgentNode, tmp_path) -> None:
+    disk, note = tmp_path / "late disk", tmp_path / "food.place"
+    disk.mkdir()
+    write(str(note), {"data_dir": str(disk), "mount": str(disk)})
+    with pytest.raises(BadParameter) as refusal:
+        check_place(str(note), str(disk))
+    Path(node.environment["FOOD_COMMAND"]).write_text(f"#!/bin/sh\necho 'food: {refusal.value}' >&2; exit 2\n")
+    assert node("start") == 2 and "mount it" in node.reason
+    assert not node.tools.calls("crm_resource")
+    subprocess.run(["mount", "-t", "tmpfs", "late", disk], check=True)
+    try:
+        eventually("the cleanup", lambda: node.tools.calls("crm_resource --cleanup --resource food --node n1"))
+    finally:
+        subprocess.run(["umount", disk], check=True)
