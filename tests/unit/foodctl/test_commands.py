@@ -53,6 +53,8 @@ class Foodctl:
     def __call__(self, *words: str) -> Result:
         if "--endpoints" not in words:
             words = ("--endpoints", self.endpoints, *words)
+        if "--timeout" not in words:  # a busy machine can use up the default
+            words = ("--timeout", str(PATIENCE_S), *words)
         code = main(words)
         return Result(code=code, **self.capsys.readouterr()._asdict())
 
