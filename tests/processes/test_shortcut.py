@@ -7,6 +7,8 @@ from contextlib import ExitStack, aclosing
 
 import pytest
 from support.daemons import Cluster
+from support.etcd_comparison import compare
+from support.long import SEED, size
 from support.users import WITH_ALICE
 from support.waiting import PATIENCE_S
 
@@ -14,6 +16,8 @@ from food.client.channels import Settings
 from food.client.errors import PermissionDenied
 from food.client.retry import KEY_BYTES_MAX, Request, read_reply
 from food.daemon.gateway_socket import CONNECTIONS_MAX
+from food.gateway import daemons
+from food.gateway.asker import ASKER, Asker
 from food.gateway.gets import VALUE_BYTES_MAX
 from food.gateway.shortcut import Shortcut
 from food.shared import claims
@@ -120,3 +124,20 @@ async def test_without_the_socket_as_under_an_older_daemon_all_goes_by_zeromq(cl
     away.rename(path)
     way._connect_at = 0
     assert await way.ask("w", "put", b"k", b"v") and way.sent
+
+
+@pytest.mark.parametrize("socket_is_there", [True, False], ids=["gateway.sock", "zeromq"])
+def test_both_ways_answer_as_the_model_of_etcd(socket_is_there, monkeypatch):
+    async def play(endpoint):
+        ASKER.set(Asker(claims.ROOT))
+        real = daemons.Daemons([endpoint])
+        async with aclosing(real._channels) as way:
+            await compare(real, SEED, size(300, 3_000, 30_000), express=True)
+            return way.sent
+
+    monkeypatch.setattr(daemons, "Shortcut", Watched)
+    with Cluster(1, 21_910) as alone:
+        alone.promote("n1")
+        if not socket_is_there:
+            (alone["n1"].run_dir / "gateway.sock").unlink()
+        assert (asyncio.run(play(f"{alone['n1'].run_dir}/client.sock")) > 10) == socket_is_there

@@ -14,6 +14,7 @@ from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put
 
 from food.gateway import errors
 from food.gateway.api import Api
+from food.gateway.asker import ASKER
 from food.gateway.messages import Message, decode, encode, from_json, to_json
 
 KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"c", b"c\xff", b"\xff"]  # with more, equal rows come in no certain order
@@ -117,7 +118,7 @@ class Gateway:
 async def expressed(method, request):
     answer = asyncio.get_running_loop().create_future()
     with suppress(errors.EtcdError):  # the ordinary way says what is wrong
-        if method.express(request, b"", answer.set_result):
+        if method.express(request, ASKER.get().claim, answer.set_result):
             return await answer
     return None
 

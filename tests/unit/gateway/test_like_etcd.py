@@ -7,68 +7,28 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from random import Random
 from typing import Any
 
 import pytest
-from support.etcd_model import TO_END, Delete, Etcd, EtcdError, Put, Range, Txn
-from support.etcd_requests import Gateway, plain, some_step
+from support.etcd_comparison import compare
+from support.etcd_model import TO_END, Delete, Put, Range, Txn
+from support.etcd_requests import Gateway
 from support.long import size
 from support.state_daemons import StateDaemons, served
-from support.virtual_time import until
 
 from food.gateway import kv
 from food.gateway.api import Api, Services
-from food.gateway.identity import Identity
 
 OPERATIONS = size(1_000, 10_000, 100_000)  # for each seed
-
-
-async def compare(seed: int, express: bool) -> tuple[Counter[str], Gateway]:
-    r, seen, told = Random(seed), Counter[str](), list[Any]()
-    expected = list[Any]()
-    model, daemons = Etcd(compacted=0, keeps_last_deletions=True, strict=True), StateDaemons().as_daemons()
-    identity = Identity(daemons)
-    await identity.known()
-    services, created = Services(daemons, identity), asyncio.Event()
-    gateway = Gateway(Api(services, lambda node, address: address), express)
-    everything = {"key": plain(b"\0"), "range_end": plain(TO_END), "prev_kv": True}
-    tasks = [
-        asyncio.create_task(services.watches.run()),
-        asyncio.create_task(gateway.watch(told, created, **everything)),
-    ]
-    await created.wait()
-    for _ in range(OPERATIONS):
-        name, arguments = some_step(r, model)
-        if name == "compact":  # a watch that has not been told of a revision yet would end
-            await caught_up(told, expected)
-        before, answers = model.revision, []
-        for side in (model, gateway):
-            try:
-                found = getattr(side, name)(*arguments)
-                answers.append(await found if side is gateway else found)
-            except EtcdError as error:
-                answers.append(error.args)
-        assert answers[0] == answers[1], (name, arguments)
-        seen[answers[0][1] if type(answers[0]) is tuple else name] += 1
-        if model.revision > before:
-            expected += [event for one in model.watch(b"\0", TO_END, model.revision, True) for event in one]
-    await caught_up(told, expected)
-    assert told == expected
-    for task in tasks:
-        task.cancel()
-    return seen, gateway
-
-
-async def caught_up(told: list[Any], expected: list[Any]) -> None:
-    await until(lambda: len(told) >= len(expected))
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_every_answer_error_and_event_is_as_with_etcd(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kv, "PAGE_KEYS", 2)  # so even a few keys need several pages
     monkeypatch.setattr(kv, "KEYS_MAX", 1 + seed)  # also those that a transaction reads between its writes
-    (seen, ordinary), (_, express) = (asyncio.run(compare(seed, way)) for way in (False, True))
+    (seen, ordinary), (_, express) = (
+        asyncio.run(compare(StateDaemons().as_daemons(), seed, OPERATIONS, way)) for way in (False, True)
+    )
     assert express.answers == ordinary.answers and len(+express.expressed) == 3
     refusals = {text for text in seen if text.startswith("etcdserver: ")}
     assert len(refusals) >= 9 and seen["compact"], seen

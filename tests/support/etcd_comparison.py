@@ -1,0 +1,56 @@
+"""Gives random requests to the gateway and to the model of etcd. Every answer, error and event must be equal."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from random import Random
+from typing import Any
+
+from support.etcd_model import TO_END, Etcd, EtcdError
+from support.etcd_requests import Gateway, plain, some_step
+from support.virtual_time import until
+
+from food.gateway.api import Api, Services
+from food.gateway.daemons import Daemons
+from food.gateway.identity import Identity
+
+
+async def compare(daemons: Daemons, seed: int, operations: int, express: bool) -> tuple[Counter[str], Gateway]:
+    r, seen, told = Random(seed), Counter[str](), list[Any]()
+    expected = list[Any]()
+    model = Etcd(compacted=0, keeps_last_deletions=True, strict=True)
+    identity = Identity(daemons)
+    await identity.known()
+    services, created = Services(daemons, identity), asyncio.Event()
+    gateway = Gateway(Api(services, lambda node, address: address), express)
+    everything = {"key": plain(b"\0"), "range_end": plain(TO_END), "prev_kv": True}
+    tasks = [
+        asyncio.create_task(services.watches.run()),
+        asyncio.create_task(gateway.watch(told, created, **everything)),
+    ]
+    await created.wait()
+    for _ in range(operations):
+        name, arguments = some_step(r, model)
+        if name == "compact":  # a watch that has not been told of a revision yet would end
+            await caught_up(told, expected)
+        before, answers = model.revision, []
+        for side in (model, gateway):
+            try:
+                found = getattr(side, name)(*arguments)
+                answers.append(await found if side is gateway else found)
+            except EtcdError as error:
+                answers.append(error.args)
+        assert answers[0] == answers[1], (name, arguments)
+        seen[answers[0][1] if type(answers[0]) is tuple else name] += 1
+        if model.revision > before:
+            expected += [event for one in model.watch(b"\0", TO_END, model.revision, True) for event in one]
+    await caught_up(told, expected)
+    assert told == expected
+    for task in tasks:
+        task.cancel()
+    return seen, gateway
+
+
+async def caught_up(told: list[Any], expected: list[Any]) -> None:
+    await until(lambda: len(told) >= len(expected))
