@@ -148,6 +148,9 @@ def compare(food, etcd, outcomes_of, differences):
     for name, our in ours.items():
         if is_3_4 and name in AS_3_5:
             theirs[name] = our._replace(status=AS_3_5[name])
+        if name.endswith("until the deadline") and theirs[name].status == ("grpc", 2):
+            # etcd says "unknown" if its own timer fires before the client's. food must say "deadline exceeded" anyway.
+            theirs[name] = theirs[name]._replace(status=("grpc", 4))
         succeeded = our.status in (200, ("grpc", 0))
         status, listed = differences.get(name, (None, None))
         as_listed = our.status == status and listed in page
