@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from food.core.membership import ANSWERING_MS
 from food.core.replica import Replica
+from food.shared.bans import is_meant
 
 SURVEY_CALM_MS = 10_000  # between two surveys
 # While the role is vacant, and before the first survey then: an ordinary failover costs none. Also while this node is
@@ -98,6 +99,8 @@ def _why_barred(survey: Survey, node: str) -> str:
         return f"{survey.clone} is unmanaged or in maintenance, see pcs status"
     if not survey.ban:
         return ""
+    if is_meant(survey.ban):
+        return f"{node} never leads"
     left_by_move = survey.ban.startswith("cli-")
     remedy = f"pcs resource clear {survey.clone}" if left_by_move else f"pcs constraint delete {survey.ban}"
     return f"{survey.ban} bans {node}, see pcs constraint; to lift it: {remedy}"
@@ -109,5 +112,7 @@ def _why_unpromoted(survey: Survey, node: str) -> str:
         return ""
     if survey.managed and not survey.quorum:
         return f"{NOBODY_PROMOTED}: it has no quorum, see pcs quorum status"
+    if survey.managed and is_meant(survey.ban):  # the nodes that may lead say why they do not
+        return ""
     why = _why_barred(survey, node) or f"see pcs constraint, and the target-role of {survey.clone}"
     return f"{NOBODY_PROMOTED}: {why}"

@@ -12,6 +12,7 @@ from food.foodctl.doctor.cib import INFINITY, PROMOTED, Resource, score
 from food.foodctl.doctor.facts import Facts, Food, Location
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.locations import LEFT_BY_A_MOVE, hosts, locations, may_run
+from food.shared.bans import is_meant
 
 # food's promotion scores, to which Pacemaker adds those of the constraints.
 PRIMARY, IN_SYNC, BEHIND = 1000, 100, 10
@@ -78,6 +79,8 @@ def _bans(facts: Facts, resource: Resource, nodes: list[str], found: list[Locati
     """`nodes` are members or are meant to run food, so that it is no fault to keep food off the others."""
     stopped = {node for node in nodes if not may_run(facts, resource, node, after_clear=True)}
     bans = [one for one in found if (one.score <= -BEHIND if one.promoted else one.score < 0 and one.node in stopped)]
+    if failover.level(facts, resource) == WARNING:  # every failover still works
+        bans = [one for one in bans if not (one.promoted and is_meant(one.id))]
     for one, names in _by_constraint(bans):
         if one.promoted:
             text = f"the constraint {one.id} can keep Pacemaker from promoting {resource.top} on {names}"

@@ -59,6 +59,12 @@ def test_a_ready_node_says_why_nobody_is_promoted_until_somebody_is(survey: Surv
     assert watched.surveys.unpromoted == ""
 
 
+def test_nobody_is_told_to_lift_a_ban_that_is_meant() -> None:
+    watched = without_primary()
+    watched.run(A_WHILE_MS, IDLE._replace(ban="food-never-leads"))
+    assert (watched.said, watched.surveys.barred) == ({""}, "n2 never leads")
+
+
 @pytest.mark.parametrize(
     "answers",
     [

@@ -415,3 +415,17 @@ def test_it_says_why_it_cannot_examine(node: Node, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     answer = json.loads(node.doctor("--output", "json")[1])
     assert answer["code"] == 3 and "sudo foodctl doctor" in answer["error"]
+
+
+@pytest.mark.parametrize(
+    ("name", "constraint", "node", "found"),
+    [
+        (THREE, "food-never-leads", "n3", ""),
+        (THREE, "forgotten", "n3", "warning ban"),
+        (TWO, "food-never-leads", "n2", "danger ban"),
+    ],
+)
+def test_a_ban_that_is_meant_is_no_finding_while_every_failover_works(name, constraint, node, found) -> None:
+    ban = f'<rsc_location id="{constraint}" rsc="food-clone" role="Promoted" node="{node}" score="-INFINITY"/>'
+    facts = changed(name, "<constraints />", f"<constraints>{ban}</constraints>")
+    assert names(scheduler.ask(facts)) == found
