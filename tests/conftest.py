@@ -23,12 +23,13 @@ if TYPE_CHECKING:
 
 GIVEN = pytest.StashKey[ProcessorTime]()
 LONG_S = 1.0  # a test that failed earlier did not fail because the machine was busy
-STAGES = {"core", "simulator", "modules", "processes", "cluster"}
+STAGES = {"core", "simulator", "modules", "processes", "cluster", "machines"}
 STAGE_OF_FOLDER = {
     "unit/core": "core",
     "simulator": "simulator",
     "processes": "processes",
     "faults": "processes",
+    "machines": "machines",
 }  # in all others: modules
 QUICK_FOLDERS = ("unit/core", "unit/guardian")
 
@@ -75,6 +76,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if folder in QUICK_FOLDERS:
             item.add_marker("quick")
         left_out = ("long" in marks and not LONG) or ("release" in marks and not RELEASE)
+        left_out |= folder == "machines" and config.getoption("markexpr") != "machines"  # they need the whole machine
         (too_long if left_out else kept).append(item)
     items[:] = kept
     config.hook.pytest_deselected(items=too_long)

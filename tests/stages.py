@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -24,7 +25,8 @@ RECORDS = ROOT / ".pytest_cache" / "runs"
 APART = ROOT / "tests" / "support" / "python-apart"
 PYTHON = sys.executable
 LOOK_S, PROGRESS_S, END_S = 1.0, 300.0, 20.0
-HANGS_S = {"quick": 600, "plain": 900, "long": 1800, "release": 14_400, "kubernetes": 1800}  # a single test, by then
+# A single test hangs by then.
+HANGS_S = {"quick": 600, "plain": 900, "long": 1800, "release": 14_400, "kubernetes": 1800, "machines": 2400}
 FOOD_LONG = {"long": "yes", "release": "release"}
 NO_TESTS = 5  # pytest's exit code
 
@@ -57,6 +59,7 @@ OWN_CLUSTERS = cluster("own-clusters", "cluster and not (three_nodes or two_node
 DOCTOR = cluster("doctor", f"{OWN_CLUSTERS.markers} and doctor")
 OTHER_CLUSTERS = cluster("own-clusters", f"{OWN_CLUSTERS.markers} and not doctor")
 KUBERNETES = cluster("kubernetes", "kubernetes")
+MACHINES = Stage("machines", "machines", ("tests/machines",))
 
 COMPUTING = [STYLE, CORE, MODULES, SIMULATOR]
 LANES = {
@@ -64,6 +67,7 @@ LANES = {
     "plain": [[STYLE, MODULES, SIMULATOR], [PROCESSES], [THREE_NODES, OWN_CLUSTERS], [TWO_NODES, CORE]],
     "long": [COMPUTING, [THREE_NODES, DOCTOR], [PROCESSES, TWO_NODES], [OTHER_CLUSTERS]],
     "kubernetes": [[KUBERNETES]],
+    "machines": [[MACHINES]],
 }
 LANES["release"] = LANES["long"]
 
@@ -169,10 +173,11 @@ def run(lanes: list[list[Stage]], depth: str, records: Path) -> list[Running]:
 def options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="tests/run")
     depths = parser.add_mutually_exclusive_group()
-    for option in ("--quick", "--long", "--release", "--kubernetes", "--etcd-suite"):
+    for option in ("--quick", "--long", "--release", "--kubernetes", "--machines", "--etcd-suite"):
         depths.add_argument(option, dest="depth", action="store_const", const=option.lstrip("-"))
     parser.add_argument("--fast", action="store_true")
     parser.add_argument("--resume", action="store_true")
+    parser.add_argument("--case", default="")
     parser.set_defaults(depth="plain")
     return parser.parse_args()
 
@@ -201,8 +206,10 @@ def main() -> int:
     for number in (signal.SIGINT, signal.SIGTERM):  # a shell ignores the first for what it runs in the background
         signal.signal(number, signal.default_int_handler)
     records, lanes = begin(given.depth, given.resume), LANES[given.depth]
+    if given.case:
+        os.environ["PYTEST_ADDOPTS"] = shlex.join(["-k", given.case])
     stages = [stage for lane in lanes for stage in lane]
-    clusters = [stage for stage in stages if "tests/cluster" in stage.folders]
+    clusters = [stage for stage in stages if stage == MACHINES or "tests/cluster" in stage.folders]
     left_out = clusters if given.fast or os.geteuid() != 0 else []
     earlier = [stage for stage in stages if stage != STYLE and (records / f"{stage.name}.done").exists()]
     lanes = [[stage for stage in lane if stage not in (*left_out, *earlier)] for lane in lanes]
@@ -227,7 +234,7 @@ def main() -> int:
 
 
 def caveat(given: argparse.Namespace) -> str:
-    if given.depth in ("quick", "kubernetes"):
+    if given.depth in ("quick", "kubernetes", "machines"):
         return f", but most tests DID NOT RUN (--{given.depth})"
     return (", WITHOUT the real cluster" if given.fast else "") + (", in several goes" if given.resume else "")
 

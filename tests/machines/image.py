@@ -1,0 +1,155 @@
+"""The machines' kernel and root disk: Debian 13 from its packages, with food's own. Built outside the emulator; cached.
+
+Remove CACHE to get Debian's newer packages.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import lzma
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from lab import LabError, layout, packages
+from support.paths import ROOT
+
+CACHE = Path("/var/cache/food-machines")
+HERE = Path(__file__).parent
+TOOLS = ("debian-archive-keyring", "mmdebstrap", "openssh-client", "qemu-system-x86", "qemu-utils", "xfsprogs")
+SYSTEM = ("systemd-sysv", "dbus", "kmod", "busybox-static", "openssh-server", "iproute2", "procps", "util-linux-extra")
+CLUSTER = ("corosync", "pacemaker", "pacemaker-cli-utils", "pcs", "sbd", "fence-agents-sbd")
+KERNEL = "linux-image-cloud-amd64"
+MODULES = ("virtio_pci", "virtio_blk", "virtio_net", "virtio_console", "ext4", "xfs", "i6300esb")
+BOOT_NEEDS = ("systemd-journald", "systemd-tmpfiles-setup.service", "dbus")  # of all that a boot would start
+PACKAGED = ("LICENSE", "agent", "deploy", "food")
+LONG_AGO_S = 1_700_000_000  # a package's version has the time of its build, and a release's must be the lower one
+
+
+def run(*argv: object, **keywords: object) -> str:
+    done = subprocess.run([str(word) for word in argv], capture_output=True, text=True, **keywords)
+    if done.returncode:
+        raise LabError(f"{' '.join(done.args)}: exit code {done.returncode}: {(done.stdout + done.stderr)[-2000:]}")
+    return done.stdout
+
+
+def inside(root: Path, *argv: str) -> str:
+    environment = {"PATH": "/usr/sbin:/usr/bin", "LANG": "C.UTF-8", "DEBIAN_FRONTEND": "noninteractive"}
+    return run("unshare", "--pid", "--fork", "--mount-proc", f"--root={root}", *argv, env=environment)
+
+
+def cached(kind: str, sources: Iterable[bytes], build: Callable[[Path], None]) -> Path:
+    """The directory that `build` fills. It takes the place of those of its kind that had other sources."""
+    found = CACHE / f"{kind}.{hashlib.sha256(b'-'.join(sources)).hexdigest()[:12]}"
+    if not found.exists():
+        print(f"machines: building {found}", flush=True)
+        for outdated in CACHE.glob(f"{kind}.*"):
+            shutil.rmtree(outdated)
+        (begun := found.with_suffix(".begun")).mkdir(parents=True)
+        build(begun)
+        begun.rename(found)
+    return found
+
+
+def contents(*paths: str) -> list[bytes]:
+    names = run("git", "ls-files", "--cached", "--others", "--exclude-standard", *paths, cwd=ROOT).splitlines()
+    return [name.encode() + (ROOT / name).read_bytes() for name in sorted(names) if (ROOT / name).is_file()]
+
+
+def debian() -> Path:
+    """Has `root`, a tree without food and without a kernel, and `kernel`, the files of that package."""
+    wanted = (*SYSTEM, *CLUSTER, *packages.FOOD)
+
+    def build(directory: Path) -> None:
+        root = directory / "root"
+        options = ["--variant=apt", "--skip=cleanup/apt/lists", "--dpkgopt=force-unsafe-io"]
+        run("mmdebstrap", *options, f"--include={','.join(wanted)}", "trixie", root)
+        # Only unpacked: installing it would build an initrd with udev.
+        name = inside(root, "apt-cache", "depends", KERNEL).partition("Depends: ")[2].split()[0]
+        inside(root, "sh", "-c", f"cd /tmp && apt-get download {name} && dpkg -x {name}_*.deb /kernel && rm *.deb")
+        (root / "kernel").rename(directory / "kernel")
+        (directory / "kernel/lib").symlink_to("usr/lib")
+        [modules] = (directory / "kernel/lib/modules").iterdir()
+        run("depmod", "--basedir", directory / "kernel", modules.name)
+        shutil.rmtree(root / "var/lib/apt/lists")
+
+    packages.ensure((*TOOLS, "kmod"))
+    return cached("debian", [name.encode() for name in (*wanted, KERNEL)], build)
+
+
+def boot_files() -> Path:
+    """Has `vmlinuz`, `initrd`, and `key` for ssh."""
+    base = debian()
+
+    def build(directory: Path) -> None:
+        [kernel] = (base / "kernel/boot").glob("vmlinuz-*")
+        shutil.copy(kernel, directory / "vmlinuz")
+        (modules := directory / "tree/modules").mkdir(parents=True)
+        version = kernel.name.removeprefix("vmlinuz-")
+        lines = run("modprobe", "-d", base / "kernel", "-S", version, "--all", "--show-depends", *MODULES).splitlines()
+        paths = dict.fromkeys(Path(line.split()[1]) for line in lines if line.startswith("insmod"))
+        for number, path in enumerate(paths):
+            (modules / f"{number:02}-{path.stem}").write_bytes(lzma.decompress(path.read_bytes()))
+        shutil.copy(base / "root/usr/bin/busybox", modules.parent)
+        shutil.copy(HERE / "first-process", modules.parent / "init")
+        run("sh", "-c", "find . | ./busybox cpio -o -H newc >../initrd", cwd=modules.parent)
+        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", directory / "key")
+
+    return cached("boot", [base.name.encode(), repr(MODULES).encode(), (HERE / "first-process").read_bytes()], build)
+
+
+def package(commit: str = "") -> Path:
+    """food's package, of this checkout or of a commit."""
+
+    def build(directory: Path) -> None:
+        if not commit:
+            run(ROOT / "deploy/package", directory)
+            return
+        with tempfile.TemporaryDirectory() as tree:
+            run("sh", "-c", f"git archive {commit} | tar -x -C {tree}", cwd=ROOT)
+            run(f"{tree}/deploy/package", directory, env=os.environ | {"SOURCE_DATE_EPOCH": str(LONG_AGO_S)})
+
+    [found] = cached(f"package-{commit or 'checkout'}", [] if commit else contents(*PACKAGED), build).iterdir()
+    return found
+
+
+def root_disk(commit: str = "") -> Path:
+    """With that package installed, and no cluster set up."""
+    base, key, deb = debian(), (boot_files() / "key.pub").read_text(), package(commit)
+
+    def build(directory: Path) -> None:
+        root = directory / "root"
+        run("cp", "--archive", base / "root", root)
+        shutil.copy(deb, root / "tmp/food.deb")
+        inside(root, "sh", "-c", "dpkg --install /tmp/food.deb && rm /tmp/food.deb")
+        shutil.copytree(HERE / "guest", root, dirs_exist_ok=True)
+        layout.write(root / "root/.ssh/authorized_keys", key, 0o600)
+        hosts = [f"{layout.address_of(node)} {node}\n" for node in ("n1", "n2", "n3")]
+        layout.write(
+            root / "etc/hosts", "".join(["127.0.0.1 localhost\n", f"{layout.CLIENT_ADDRESS} client\n", *hosts])
+        )
+        for name in ("resolv.conf", "machine-id", "hostname"):  # the kernel's command line has the last two
+            layout.write(root / "etc" / name, "")
+        shorten_the_boot(root)
+        run("mkfs.ext4", "-q", "-E", "lazy_itable_init=0,lazy_journal_init=0", "-d", root, directory / "root.raw", "3G")
+        shutil.rmtree(root)
+
+    sources = [key.encode(), deb.name.encode(), *contents("tests/machines/guest", "tests/machines/image.py")]
+    return cached(f"disk-{commit or 'checkout'}", sources, build) / "root.raw"
+
+
+def shorten_the_boot(root: Path) -> None:
+    """Every program that starts costs seconds. The cluster's services are enabled when it is set up."""
+    for top in ("etc/systemd/system", "usr/lib/systemd/system"):
+        for target in ("sysinit", "sockets", "timers", "getty", "multi-user"):
+            for wanted in (root / top / f"{target}.target.wants").glob("*"):
+                if not wanted.name.startswith(BOOT_NEEDS):
+                    wanted.unlink()
+    for generator in (root / "usr/lib/systemd/system-generators").iterdir():
+        generator.unlink()
+    inside(root, "systemctl", "disable", "sbd")
+    inside(root, "systemctl", "mask", "systemd-udevd.service")
+    inside(root, "systemctl", "enable", "ssh")

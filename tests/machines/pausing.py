@@ -1,0 +1,28 @@
+"""A machine that the hypervisor pauses, and whose fence agent reports that as off."""
+
+from __future__ import annotations
+
+import subprocess
+import time
+
+from machines.playing import FENCED, Machines
+
+VALUE = "written alone"
+
+
+def outlive(cluster: Machines, paused: str, other: str) -> float:
+    """The other one writes alone and dies. The paused one is resumed, and fences it. Returns when it was resumed."""
+    room, began = cluster.lab, time.monotonic()
+    cluster.operator("foodctl", "put", "pause", "before")
+    room.machines[paused].order("stop")
+    room.wait_said(FENCED, began, other)
+    cluster.operator("foodctl", "--timeout", "120", "put", "pause", VALUE, node=other)
+    room.kill(other)
+    resumed = time.monotonic()
+    room.machines[paused].order("cont")
+    room.wait_said(FENCED, resumed, paused)
+    return resumed
+
+
+def read(cluster: Machines, node: str, timeout_s: int = 20) -> subprocess.CompletedProcess[str]:
+    return cluster.lab.run(node, ["foodctl", "--timeout", str(timeout_s), "get", "pause"], check=False, timeout_s=600)

@@ -1,0 +1,75 @@
+"""The clusters that the machines form. Each is set up inside them, with pcs and the handbook's recipes."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+from cluster import recipes
+from machines.playing import Machines
+from machines.room import Room
+
+RELEASE = "5bac40c"
+SHARED_DISK = "/dev/vdc"
+# Corosync's default is 3 s and sbd's 5 s. An emulator that shares its processor can stand still for that long.
+TOKEN_MS, WATCHDOG_S = 5_000, 15
+
+
+def start_cluster(room: Room, *services: str) -> None:
+    """`pcs cluster setup` would hand these files out through pcsd, which takes minutes to start here."""
+    conf, nodes = "/etc/corosync/corosync.conf", [f"{node} addr={room.address(node)}" for node in room.nodes]
+    setup = f"pcs cluster setup machines {' '.join(nodes)} totem token={TOKEN_MS} --corosync_conf {conf} --overwrite"
+    text, key = room.sh("n1", f"{setup} >&2; cat {conf}"), os.urandom(128).hex()
+    for node in room.nodes:
+        script = f"cat >{conf}; umask 077; printf {key} >/etc/corosync/authkey"
+        room.sh(node, f"{script}; systemctl enable corosync pacemaker {' '.join(services)}; sync", input=text)
+    for node in room.nodes:
+        room.sh(node, "systemctl start --no-block pacemaker")
+    room.wait_online()
+
+
+def configure_sbd(room: Room, **settings: object) -> None:
+    lines = "".join(f"SBD_{name}={value}\n" for name, value in {"WATCHDOG_TIMEOUT": WATCHDOG_S, **settings}.items())
+    for node in room.nodes:
+        room.sh(node, "cat >>/etc/default/sbd", input=lines)
+
+
+def with_food(room: Room, *commands: str) -> Machines:
+    cluster = Machines(room)
+    for command in commands:
+        cluster.operator("sh", "-ec", command)
+    cluster.settle()
+    for node in room.nodes:
+        room.sh(node, "sync")
+    return cluster
+
+
+def recipe_for_two() -> list[str]:
+    return [*recipes.shell("food.pcs.sh"), *recipes.shell("two-nodes.pcs.sh")]
+
+
+@contextlib.contextmanager
+def two_with_power_fencing(directory: Path, commit: str = "") -> Iterator[Machines]:
+    with Room(directory, 2, commit) as room:
+        start_cluster(room)
+        yield with_food(room, "pcs stonith create power fence_hypervisor pcmk_host_list='n1 n2'", *recipe_for_two())
+
+
+@contextlib.contextmanager
+def two_with_a_shared_disk(directory: Path) -> Iterator[Machines]:
+    with Room(directory, 2) as room:
+        room.sh("n1", f"sbd -d {SHARED_DISK} -1 {WATCHDOG_S} -4 {2 * WATCHDOG_S} create")
+        configure_sbd(room, DEVICE=SHARED_DISK, DELAY_START="yes")
+        start_cluster(room, "sbd")
+        yield with_food(room, f"pcs stonith create disk fence_sbd devices={SHARED_DISK}", *recipe_for_two())
+
+
+@contextlib.contextmanager
+def two_and_a_small_third(directory: Path) -> Iterator[Machines]:
+    with Room(directory, 3) as room:
+        configure_sbd(room)
+        start_cluster(room, "sbd")
+        third = (line.replace("=10s", f"={2 * WATCHDOG_S}s") for line in recipes.shell("third-machine.pcs.sh"))
+        yield with_food(room, *recipes.shell("food.pcs.sh"), *third)

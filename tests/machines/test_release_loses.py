@@ -1,0 +1,14 @@
+"""The case of the paused machine has teeth: the last release, which did not read the hardware clock, loses a write."""
+
+import functools
+
+from machines import pausing
+from machines.setups import RELEASE, two_with_power_fencing
+
+SETUP = functools.partial(two_with_power_fencing, commit=RELEASE)
+
+
+def test_a_paused_machine_serves_without_the_others_writes(cluster):
+    paused, other = cluster.roles()
+    pausing.outlive(cluster, paused, other)
+    assert pausing.read(cluster, paused, timeout_s=300).stdout.strip() == "before"

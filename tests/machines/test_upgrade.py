@@ -1,0 +1,35 @@
+"""Two machines with the last release, which is upgraded by package while it runs."""
+
+import functools
+import subprocess
+import time
+
+from machines import image
+from machines.setups import RELEASE, two_with_power_fencing
+
+SETUP = functools.partial(two_with_power_fencing, commit=RELEASE)
+
+
+def test_the_package_is_upgraded_while_food_runs(cluster):
+    """By the steps of upgrading.md."""
+
+    def restart(node):
+        cluster.operator("pcs", "node", "standby", node, "--wait")
+        cluster.operator("pcs", "node", "unstandby", node)
+        cluster.wait(lambda: cluster.runs(node) and cluster.healthy(), f"{node} in sync")
+
+    primary, backup = cluster.roles()
+    package, before = image.package(), cluster.status(primary)["self"]["version"]
+    with cluster.writing() as load:
+        began = time.monotonic()
+        for node in cluster.hosts:
+            subprocess.run(
+                cluster.lab.argv(node, ["sh", "-c", "cat >food.deb"]), input=package.read_bytes(), check=True
+            )
+            cluster.lab.sh(node, "apt install --yes ./food.deb")
+        restart(backup)
+        cluster.operator("pcs", "resource", "move", cluster.clone, "--promoted")
+        restart(primary)
+    cluster.assert_undisturbed(began)
+    assert before not in {cluster.status(node)["self"]["version"] for node in cluster.hosts}
+    assert all(write.outcome == "ack" for write in load.history().writes)
