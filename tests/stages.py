@@ -211,7 +211,8 @@ def main() -> int:
     stages = [stage for lane in lanes for stage in lane]
     clusters = [stage for stage in stages if stage == MACHINES or "tests/cluster" in stage.folders]
     left_out = clusters if given.fast or os.geteuid() != 0 else []
-    earlier = [stage for stage in stages if stage != STYLE and (records / f"{stage.name}.done").exists()]
+    anew = (STYLE, MACHINES)  # the last run may have had only one --case
+    earlier = [stage for stage in stages if stage not in anew and (records / f"{stage.name}.done").exists()]
     lanes = [[stage for stage in lane if stage not in (*left_out, *earlier)] for lane in lanes]
     if os.geteuid() != 0 and given.depth != "quick":  # without networks of their own, stages would share ports
         lanes = [[stage for lane in lanes for stage in lane]]
