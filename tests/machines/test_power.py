@@ -75,6 +75,7 @@ def test_both_are_switched_off_and_only_one_starts(cluster):
         cluster.wait_written(load, shut_down(cluster, "poweroff", first))
         gone = shut_down(cluster, "poweroff", last)
         cluster.lab.start(last)
+        cluster.lab.wait_booted(last)
         cluster.lab.wait_said("pacemaker-controld.*(Fencing and resource management disabled|S_IDLE)", gone, last)
         assert not load.acknowledged(gone)
         cluster.operator("pcs", "quorum", "unblock", "--force", node=last)
