@@ -27,6 +27,12 @@ PACKAGE_HINT = "python3-zmq, python3-msgpack and python3-sortedcontainers on Deb
 FILES_OF_FOOD = ("food.db", "set-aside-", "guardian.lock")  # so begins a name in each directory that food has used
 
 Secret = tuple[bytes, str]  # the cluster's secret, and the file that it was read from
+# An ext4 that has turned read-only at an error may answer with either of the last two.
+REMEDIES: dict[int | None, str] = {
+    errno.ENOSPC: "make room there",
+    errno.EIO: "see dmesg, and repair the file system",
+    errno.EROFS: "see dmesg, and mount it writable",
+}
 
 
 class Refused(Exception):
@@ -129,7 +135,7 @@ def refused_as(path: str) -> Iterator[None]:
         yield
     except OSError as error:
         why = "it is no directory: move it away" if isinstance(error, FileExistsError) else error.strerror
-        remedy = "; make room there" if error.errno == errno.ENOSPC else ""
+        remedy = f"; {REMEDIES[error.errno]}" if error.errno in REMEDIES else ""
         raise Refused(EXIT_PERMISSION, f"directory {path} cannot be made ready: {why}{remedy}") from None
 
 
@@ -175,5 +181,5 @@ def share_lock(path: str) -> int:
 
 
 def _cannot_lock(path: str, error: OSError) -> Refused:
-    remedy = "make room there" if error.errno == errno.ENOSPC else "remove it"
+    remedy = REMEDIES.get(error.errno, "remove it")
     return Refused(EXIT_GENERIC, f"{path} cannot be locked: {error.strerror}; {remedy}")

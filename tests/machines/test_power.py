@@ -151,7 +151,7 @@ def test_the_store_turns_read_only(cluster):
         cluster.lab.sh("n1", f"mount -o remount,errors=remount-ro {STORE}; echo 1 >/sys/fs/ext4/vdb/trigger_fs_error")
         cluster.wait_alone("n2")
         cluster.wait_written(load, time.monotonic())
-        cluster.lab.wait_said("(?i)food.*read-only", began, "n1")
+        cluster.lab.wait_said("start failed: .*see dmesg", began, "n1")
         shut_down(cluster, "reboot", "n1")
     assert not cluster.lab.said(FENCING, began)
 

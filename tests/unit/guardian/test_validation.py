@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import pwd
@@ -18,7 +19,7 @@ from food.guardian import validation
 from food.guardian.guardian import Guardian
 from food.guardian.last_good import LastGood
 from food.guardian.parameters import IN_CONFIG, BadParameter
-from food.guardian.preflight import Refused
+from food.guardian.preflight import Refused, refused_as
 from food.guardian.store_place import check_place
 from food.guardian.validation import validate
 from food.shared import unit_options
@@ -203,3 +204,12 @@ def test_the_last_good_values_and_the_place_are_read_however_they_were_saved(giv
     (tmp_path / "place").write_bytes(FORMS[form](json.dumps({"data_dir": str(tmp_path)}, indent=1) + "\n"))
     with pytest.raises(BadParameter, match="has the one used last"):
         check_place(f"{tmp_path}/place", f"{tmp_path}/data")
+
+
+@pytest.mark.parametrize("number", [errno.EIO, errno.EROFS])
+def test_a_file_system_that_has_failed_is_named_with_the_remedy(number):
+    with (
+        pytest.raises(Refused, match=r"/var/lib/food cannot be made ready: .*; see dmesg"),
+        refused_as("/var/lib/food"),
+    ):
+        raise OSError(number, os.strerror(number))
