@@ -200,7 +200,8 @@ def test_a_daemon_that_waits_for_its_peer_is_calm(cluster, figure):
     first, last = cluster.roles()[::-1]
     in_company = share(first)
     for node in (first, last):
-        cluster.operator("crm_resource", "--ban", "--resource", cluster.clone, "--node", node, "--wait")
+        cluster.operator("crm_resource", "--ban", "--resource", cluster.clone, "--node", node)
+        cluster.wait(lambda node=node: not cluster.runs(node), f"the end of food on {node}")
     cluster.operator("crm_resource", "--clear", "--resource", cluster.clone, "--node", first)
     cluster.wait_state(first, "may have written alone")
     time.sleep(GONE_MS / 1000)
