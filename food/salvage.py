@@ -18,10 +18,10 @@ from food.client.keys import Pieces
 from food.client.text import show
 from food.client.users import users_of
 from food.core.durable import LogTooNew
-from food.core.growth import KEY_BYTES
-from food.daemon.salvage import DiskRows, Salvage, ScratchFailed
-from food.daemon.store_errors import StoreBroken
-from food.foodctl.backup import new_file, write
+from food.core.state.growth import KEY_BYTES
+from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.salvage import DiskRows, Salvage, ScratchFailed
+from food.foodctl.backups.save import new_file, write
 
 PREFIX = re.compile(rb"/?[^/]*/(?:[^/]*/)?")  # up to two levels: /registry/events/
 PREFIXES_SHOWN = 10

@@ -20,7 +20,7 @@ from food.shared.curve import CRYPTOGRAPHIC, FAILED, FAILED_AUTH, FAILED_PROTOCO
 from food.shared.keepalive import notice_dead_connections
 from food.shared.keys import ClientKeys
 
-HANDSHAKE_MS, DEAD_MS = 8_000, 5_000  # the same as the servers' (food/daemon/transport.py)
+HANDSHAKE_MS, DEAD_MS = 8_000, 5_000  # the same as the servers' (food/daemon/net/transport.py)
 KEY_HINT = "foodctl client-key, run on a node, prints one for --key-file or FOOD_KEY_FILE"
 PORT_HINT = "A clone has three: `port` (9999) for its log, + 1 for messages between nodes, + 2 (10001) for clients"
 

@@ -20,12 +20,12 @@ from typing import Any
 
 import msgpack
 
-from food.core import growth
-from food.core.commands import decode_committed, needs_room
 from food.core.durable import Durable
 from food.core.messages import COMMAND
 from food.core.quota import Quota, in_mib
-from food.core.state_machine import Result
+from food.core.state import growth
+from food.core.state.commands import decode_committed, needs_room
+from food.core.state.machine import Result
 
 SMALL_BYTES = 4 * 1024  # of growth that may use the reserve
 FEW_KEYS = 8

@@ -12,11 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from food.core import access, imports, quorum
+from food.core import quorum
 from food.core.environment import Environment
-from food.core.exports import Exports
-from food.core.history import Promotion, with_barrier
 from food.core.log import Log, unpack_members, unpack_version
+from food.core.memory_budget import LARGE, Room
 from food.core.messages import (
     COMMAND,
     MEMBERS,
@@ -31,10 +30,12 @@ from food.core.messages import (
     Position,
     incarnation,
 )
+from food.core.promotions import Promotion, with_barrier
 from food.core.ready import Ready, Save
-from food.core.room import LARGE, Room
 from food.core.snapshot import Piece, Snapshot
-from food.core.state_machine import Result, State
+from food.core.state import access, imports
+from food.core.state.exports import Exports
+from food.core.state.machine import Result, State
 
 FLUSH_ENTRIES = 2_000  # the state tables trail the log by at most about this much: a start replays the rest
 FLUSH_BYTES = 8 * 1024 * 1024  # of entries. All rows that they changed are written in one transaction

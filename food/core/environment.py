@@ -16,7 +16,7 @@ class Environment(NamedTuple):
     isolation_ms: int  # a node that has not reached a majority for this long is isolated
     ineligible_reason: str = ""  # why Pacemaker must not promote this node, however good its log is
     no_space: str = ""  # why commands that need room are refused
-    log_version: int = 1  # the newest version of the log that this food can apply: food/core/commands.py
+    log_version: int = 1  # the newest version of the log that this food can apply: food/core/state/commands.py
     plaintext: bool = False  # there are no keys, so nobody's connection tells who it is
     sweep_due: bool = False  # the store holds many outdated rows, which the next flush removes
     unreported: str = ""  # why Pacemaker lacks this node's score or attributes

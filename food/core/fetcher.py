@@ -5,10 +5,10 @@ A backup fetches from the primary, and a candidate from the member with the best
 
 from __future__ import annotations
 
-from food.core import growth
 from food.core.durable import Durable
 from food.core.messages import Chunk, Epoch, Fetch, FetchChunk, Member, Position
 from food.core.snapshot import Assembly, Progress
+from food.core.state import growth
 
 FETCH_RETRY_MS = 300
 OVERLAP_BYTES = 32 * 1024  # while a piece of this size is saved, the donor puts the next one together

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from food.core.history import Promotion
 from food.core.messages import Member
 from food.core.pair import Pair
 from food.core.peers import Peers
+from food.core.promotions import Promotion
 
 LONG_MS = 10**9
 

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from food.core import quorum
 from food.core.durable import Durable
 from food.core.messages import START, Member, MemberList
-from food.core.state_machine import Result
+from food.core.state.machine import Result
 
 ANSWERING_MS = 1_500  # a node counts as answering if it answered a question this recent
 IN_SYNC_ENTRIES = 1_000  # a store that lacks no more has caught up: under load every backup is some batches behind

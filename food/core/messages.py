@@ -1,6 +1,6 @@
 """The protocol's terms and messages: values only, with no behaviour but order and equality.
 
-food/daemon/wire.py turns them into frames. What they mean is in the other files of this package, and PROTOCOL.md.
+food/daemon/net/wire.py turns them into frames. What they mean is in the other files of this package, and PROTOCOL.md.
 """
 
 from __future__ import annotations
@@ -72,10 +72,10 @@ def start_number(incarnation: str) -> int:
 class Kind(IntEnum):
     """What an entry holds."""
 
-    COMMAND = 0  # a client's command: food/core/state_machine.py
-    BARRIER = 1  # begins an epoch, after its member list if it has one; data for operators: food/core/history.py
+    COMMAND = 0  # a client's command: food/core/state/machine.py
+    BARRIER = 1  # begins an epoch, after its member list if it has one; data for operators: food/core/promotions.py
     MEMBERS = 2  # a member list: `pack_members`; a founder's or survivor's begins its epoch
-    VERSION = 3  # from here on the log may hold newer operations: `pack_version`, food/core/commands.py
+    VERSION = 3  # from here on the log may hold newer operations: `pack_version`, food/core/state/commands.py
 
 
 # Every entry is compared with these. Plain numbers compare three times as fast as an enum.

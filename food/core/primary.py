@@ -13,17 +13,17 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from food.core import access, imports
 from food.core.admission import Admission
-from food.core.callers import ROOT
-from food.core.commands import IMPORT_OPS, ON_DEMAND, BadCommand, NeedsVersion, decode_committed, revocation
 from food.core.durable import Durable
-from food.core.leases import LeaseClock
 from food.core.log import pack_members, pack_version
 from food.core.membership import IN_SYNC_ENTRIES
 from food.core.messages import COMMAND, Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
 from food.core.quota import Quota
-from food.core.state_machine import Result
+from food.core.state import access, imports
+from food.core.state.callers import ROOT
+from food.core.state.commands import IMPORT_OPS, ON_DEMAND, BadCommand, NeedsVersion, decode_committed, revocation
+from food.core.state.leases import LeaseClock
+from food.core.state.machine import Result
 from food.shared.unpack import new
 
 HEARTBEAT_MS = 100

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from food.core import growth
 from food.core.durable import Durable
 from food.core.membership import ANSWERING_MS, Change
+from food.core.memory_budget import MIB
 from food.core.messages import Answer, Member
-from food.core.room import MIB
-from food.core.state_machine import Result
+from food.core.state import growth
+from food.core.state.machine import Result
 
 RESERVE_BYTES_MAX, RESERVE_PART = 16 * MIB, 8  # beyond the quota, for failovers of applications: food/core/admission.py
 # Operators are told of room only below this share of the quota: each change of food-state makes Pacemaker plan anew.

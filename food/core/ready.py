@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from food.core.history import Promotion
 from food.core.messages import Entry, Epoch, FetchChunk, MemberList, Message, Position
-from food.core.recent_changes import Unsaved
+from food.core.promotions import Promotion
 from food.core.snapshot import Piece, Snapshot
-from food.core.state_machine import Changes, Result
+from food.core.state.machine import Changes, Result
+from food.core.state.recent_changes import Unsaved
 
 STAGE_PIECES = 4  # pieces of a snapshot that share a transaction, unless something else needs one earlier
 

@@ -29,15 +29,12 @@ from typing import Any
 
 from food.core import quorum
 from food.core.backup import Backup
-from food.core.callers import ROOT
 from food.core.candidate import Candidate
-from food.core.commands import ON_DEMAND, NeedsVersion
 from food.core.divergence import START_MS, Divergence
 from food.core.donor import Donor
 from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.former_primary import LONG_MS, FormerPrimary
-from food.core.history import pack_promotion
 from food.core.membership import ANSWERING_MS, Change, name_founders, next_list
 from food.core.messages import (
     START,
@@ -65,10 +62,13 @@ from food.core.pair import Pair
 from food.core.peers import Peer, Peers
 from food.core.primary import Primary
 from food.core.promotion_score import SCORE_PRIMARY, DesiredScore, Hysteresis, Situation, promotion_score
+from food.core.promotions import pack_promotion
 from food.core.quota import Quota
 from food.core.ready import Ready
 from food.core.standstill import Standstill
-from food.core.state_machine import Result
+from food.core.state.callers import ROOT
+from food.core.state.commands import ON_DEMAND, NeedsVersion
+from food.core.state.machine import Result
 from food.core.watches import NOT_FOLLOWING, Watches
 
 IN_SYNC_MS = 1_000  # a backup is in sync if it had all that the primary had this recently

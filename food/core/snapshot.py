@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from food.core.growth import KEY_BYTES
 from food.core.log import pack_members, unpack_members
 from food.core.messages import Chunk, Epoch, MemberList, Position
-from food.core.rows import Draft, Numbers, View
-from food.core.state_machine import State
+from food.core.state.growth import KEY_BYTES
+from food.core.state.machine import State
+from food.core.state.rows import Draft, Numbers, View
 from food.shared.unpack import NUMBER_MAX, is_signed, is_whole, unpacked, unpacked_all
 
 CHUNK_BYTES_MAX = 1024 * 1024

@@ -14,7 +14,7 @@ from typing import Protocol
 from food.core.messages import Fetch, Message
 from food.core.ready import Save
 from food.core.replica import Replica
-from food.core.state_machine import Result, State
+from food.core.state.machine import Result, State
 
 SAVES_MAX = 8  # in one turn: a promise, a barrier, a commit; more is a bug
 

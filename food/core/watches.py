@@ -19,12 +19,12 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any
 
-from food.core.callers import GATEWAY, ROOT
-from food.core.change_block import Change
 from food.core.durable import Durable
-from food.core.imports import UNDER_WAY
-from food.core.state_machine import Result
-from food.core.transaction import Span, holds
+from food.core.state.callers import GATEWAY, ROOT
+from food.core.state.change_block import Change
+from food.core.state.imports import UNDER_WAY
+from food.core.state.machine import Result
+from food.core.state.transaction import Span, holds
 from food.shared.unpack import is_whole
 
 WAIT_MS = 1_000  # then a watch is answered even if nothing has changed

@@ -1,1 +1,5 @@
-"""The daemon (user food): sockets, the store and the loop around the core."""
+"""The daemon (user food): the loop around the core. Begin with daemon.py.
+
+net/ has its sockets, storage/ its disk, clients/ the clients' requests. The modules beside them talk to the agent and
+the guardian, describe the node to operators, and keep the time.
+"""

@@ -26,9 +26,9 @@ from food.core.replica import StoreUnusable
 from food.daemon import hugepages
 from food.daemon.daemon import Daemon
 from food.daemon.guardian_pipe import GuardianGone, GuardianPipe
-from food.daemon.lean_start import noted_start
-from food.daemon.store_errors import NO_MEMORY, StoreBroken, StoreCorrupt
-from food.daemon.transport import CannotListen
+from food.daemon.net.transport import CannotListen
+from food.daemon.storage.errors import NO_MEMORY, StoreBroken, StoreCorrupt
+from food.daemon.storage.lean_start import noted_start
 from food.shared.hashing import hash_refusal
 
 VERSIONS_MIN = {"pyzmq": (24, 0, 1), "msgpack": (1, 0, 3)}  # Debian 12's: food was not tried with older ones

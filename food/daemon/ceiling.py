@@ -5,8 +5,8 @@ The quota counts keys. Real memory may be more: what many small keys have left b
 
 from __future__ import annotations
 
-from food.core import growth
 from food.core.durable import Durable
+from food.core.state import growth
 
 STEPS = 8  # of the margin
 LEAN_MS = 600_000  # for so long after a shortage, history and log stay small: they would cause the next one

@@ -16,31 +16,32 @@ from typing import Any
 import zmq
 
 from food import __version__
-from food.core import growth, turn
-from food.core.commands import LOG_VERSION
+from food.core import turn
 from food.core.durable import Durable
 from food.core.environment import Environment
+from food.core.memory_budget import LEAN_BYTES, Room
 from food.core.messages import Ack, Ended, Message
 from food.core.quota import in_mib
 from food.core.ready import Save
 from food.core.replica import Replica
-from food.core.room import LEAN_BYTES, Room
-from food.core.state_machine import Result, State
+from food.core.state import growth
+from food.core.state.commands import LOG_VERSION
+from food.core.state.machine import Result, State
 from food.daemon.agent_requests import AgentRequests
 from food.daemon.ceiling import Ceiling
-from food.daemon.client_requests import ClientRequest, ClientRequests
+from food.daemon.clients.requests import ClientRequest, ClientRequests
 from food.daemon.clock import Clock, monotonic_ms
-from food.daemon.dropped_frames import DroppedFrames
 from food.daemon.former_store import FormerStore
 from food.daemon.guardian_orders import GuardianOrders
 from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.net.dropped_frames import DroppedFrames
+from food.daemon.net.transport import BATCH_MAX, Transport
+from food.daemon.net.wire import LENIENT, decode, encode
 from food.daemon.rounds import Rounds
 from food.daemon.status import keys_text
-from food.daemon.store import Store, quarantine
-from food.daemon.store_errors import StoreBroken, StoreCorrupt
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt
+from food.daemon.storage.store import Store, quarantine
 from food.daemon.ticks import LIMIT_MS_MIN, Ticks
-from food.daemon.transport import BATCH_MAX, Transport
-from food.daemon.wire import LENIENT, decode, encode
 from food.shared import memory
 from food.shared.codec import BadFrame
 from food.shared.keys import DaemonKeys

@@ -1,7 +1,7 @@
 """Whether this node had a store of a founded cluster, and the commands that bring it back.
 
-The guardian remembers that across starts (food/guardian/had_store.py). A store that was set aside shows it, too, also
-where there is no guardian. The core then founds no cluster by itself (food/core/promotion_score.py).
+The guardian remembers that across starts (food/guardian/startup/had_store.py). A store that was set aside shows it,
+too, also where there is no guardian. The core then founds no cluster by itself (food/core/promotion_score.py).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 from food.core.promotion_score import NO_DATA
 from food.core.replica import Replica
 from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.store import last_set_aside
+from food.daemon.storage.store import last_set_aside
 
 
 class FormerStore:

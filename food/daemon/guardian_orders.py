@@ -134,7 +134,7 @@ class GuardianOrders:
         return f"food has failed on {durable.member.node}, and Pacemaker is about to restart it"
 
     def _tell_members(self) -> None:
-        """The guardian must know who could go on if this daemon stood still (food/guardian/stall_keeper.py)."""
+        """The guardian must know who could go on if this daemon stood still (food/guardian/keepers/stall.py)."""
         durable = self._replica.durable
         members = durable.log.members
         if members is None or members is self._members:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from food.core.membership import ANSWERING_MS
 from food.core.replica import Replica
 
-# A node whose start has just ended answers within this time: food/daemon/transport.py connects every 500 ms.
+# A node whose start has just ended answers within this time: food/daemon/net/transport.py connects every 500 ms.
 FIRST_ANSWER_MS = 1_500
 # A member asks as often as it is asked, and one answer pairs it. Counted in questions, because it may be slow.
 PAIRING_ROUNDS = 4

@@ -8,9 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from food import __version__
-from food.core import growth
 from food.core.durable import Durable
-from food.core.imports import GIVING_UP
 from food.core.membership import admission_command
 from food.core.messages import Member
 from food.core.peers import Peer
@@ -19,10 +17,12 @@ from food.core.quota import Quota
 from food.core.replica import Replica
 from food.core.snapshot import Progress
 from food.core.standstill import WRITES_WAIT
-from food.core.state_machine import State
+from food.core.state import growth
+from food.core.state.imports import GIVING_UP
+from food.core.state.machine import State
 from food.daemon.failover import obstacles
 from food.daemon.food_state import Part, line
-from food.daemon.transport import Transport
+from food.daemon.net.transport import Transport
 from food.shared import memory
 from food.shared.keys import DaemonKeys
 from food.shared.marks import RESTORE_LEASE
@@ -131,7 +131,7 @@ def _describe_renamed(replica: Replica, former: str, node: str) -> str:
 
 def store_text(durable: Durable, condition: str = "") -> str:
     """Names this process in Pacemaker. One of two members reads it of the other one: `read_process` in
-    food/guardian/look_keeper.py.
+    food/guardian/keepers/look.py.
 
     `condition` is "external" for a process that was started outside Pacemaker, which a stop does not end, or "ended".
     """

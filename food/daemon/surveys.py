@@ -1,7 +1,7 @@
 """Finds out whether Pacemaker would promote this backup, and why it promotes nobody if that is so. Both for operators.
 
 The daemon alone cannot tell a constraint from a slow failover, or from a fencing that takes its time. So a backup that
-has a score has the guardian ask Pacemaker now and then (food/guardian/survey_keeper.py), and more often while it could
+has a score has the guardian ask Pacemaker now and then (food/guardian/keepers/survey.py), and more often while it could
 lead and nobody does.
 
 Pure: the time is passed in, and the core is only read.

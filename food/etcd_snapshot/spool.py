@@ -14,7 +14,7 @@ from struct import Struct
 from tempfile import TemporaryFile
 
 DIRECTORY = "/var/tmp"  # /tmp is often in memory
-# It may be the file system of food's data. Twice what food needs there to take writes (food/daemon/store.py):
+# It may be the file system of food's data. Twice what food needs there to take writes (food/daemon/storage/store.py):
 FREE_BYTES_MIN, FREE_PART_MIN = 512 * 1024 * 1024, 4
 WRITE_BYTES = 1024 * 1024
 RUN_RECORDS = 50_000

@@ -14,7 +14,8 @@ from food.client.errors import CompareFailed, FoodError, OutcomeUnknown, Taken, 
 from food.client.keys import TIMEOUT_S
 from food.client.retry import VALUE_BYTES_MAX
 from food.client.text import escaped
-from food.foodctl import backup_commands, commands, coordination, users
+from food.foodctl import commands, coordination, users
+from food.foodctl.backups import commands as backup_commands
 from food.foodctl.bench import CLIENTS_MAX
 from food.foodctl.interface import (
     COMPARE,

@@ -24,7 +24,7 @@ from food.client.listing import Item
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from food.client.status import Status
 from food.client.text import escaped, show
-from food.foodctl.backup_file import named
+from food.foodctl.backups.file import named
 from food.foodctl.bench import Figures, bench
 from food.foodctl.collect import collect
 from food.foodctl.endpoints import is_deleted, whom_to_ask

@@ -21,7 +21,7 @@ from food.client.leases import Lease, Term
 from food.client.listing import Event, Item
 from food.client.text import show
 from food.client.transaction import Delete, Get, Operation, Put
-from food.foodctl.backup_file import named
+from food.foodctl.backups.file import named
 from food.foodctl.interface import COMPARE, client_of, interrupted_later, say, typed
 from food.foodctl.messages import tell
 from food.foodctl.quoting import words

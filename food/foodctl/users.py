@@ -12,7 +12,7 @@ from typing import Any
 from food.client.errors import Refused
 from food.client.text import show
 from food.client.users import KINDS, ROOT, SHARED, TO_END, Permission, User, Users, end_of_prefix
-from food.foodctl.backup_file import named
+from food.foodctl.backups.file import named
 from food.foodctl.interface import STANDARD_STREAM, client_of, say, standard_input, typed
 from food.foodctl.messages import tell
 from food.shared import passwords

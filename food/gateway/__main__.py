@@ -60,9 +60,9 @@ def main() -> int:
 
 
 def check(args: argparse.Namespace) -> int:
-    from food.gateway.local_users import check_kernel
-    from food.gateway.revocation import read_crl
-    from food.gateway.tls import context
+    from food.gateway.listen.local_users import check_kernel
+    from food.gateway.listen.revocation import read_crl
+    from food.gateway.listen.tls import context
 
     try:
         if args.cert:

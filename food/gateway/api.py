@@ -11,31 +11,31 @@ from importlib.util import find_spec
 from inspect import isasyncgenfunction
 from typing import cast
 
-from food.gateway import health
-from food.gateway.auth import Auth
-from food.gateway.budget import Budget
-from food.gateway.daemons import Cancel, Daemons
-from food.gateway.errors import NO_LEADER, UNIMPLEMENTED, EtcdError, refuse
-from food.gateway.express import Done, Express, Start
-from food.gateway.heads import Head
-from food.gateway.identity import Identity
-from food.gateway.kv import LARGE_KEYS, Kv
-from food.gateway.leases import Leases
-from food.gateway.locks import Locks
-from food.gateway.logins import Logins
-from food.gateway.maintenance import Maintenance
-from food.gateway.messages import SCHEMAS, Message, Schema
-from food.gateway.reach import Reach
+from food.gateway.backend.daemons import Cancel, Daemons
+from food.gateway.backend.identity import Identity
+from food.gateway.backend.reach import Reach
+from food.gateway.memory.budget import Budget
+from food.gateway.memory.unfinished import BYTES_MAX as UNFINISHED_BYTES_MAX
+from food.gateway.memory.unfinished import Unfinished
+from food.gateway.proto.errors import NO_LEADER, UNIMPLEMENTED, EtcdError, refuse
+from food.gateway.proto.heads import Head
+from food.gateway.proto.messages import SCHEMAS, Message, Schema
 from food.gateway.reports import Refusals
-from food.gateway.snapshots import Snapshots
-from food.gateway.unfinished import BYTES_MAX as UNFINISHED_BYTES_MAX
-from food.gateway.unfinished import Unfinished
-from food.gateway.watches import Watches
+from food.gateway.services import health
+from food.gateway.services.auth.logins import Logins
+from food.gateway.services.auth.service import Auth
+from food.gateway.services.express import Done, Express, Start
+from food.gateway.services.kv import LARGE_KEYS, Kv
+from food.gateway.services.leases import Leases
+from food.gateway.services.locks import Locks
+from food.gateway.services.maintenance import Maintenance
+from food.gateway.services.snapshots import Snapshots
+from food.gateway.services.watch.service import Watches
 from food.shared import memory
 
 HAS_METRICS = find_spec("prometheus_client") is not None
 if HAS_METRICS:
-    from food.gateway.metrics import Metrics
+    from food.gateway.services.metrics import Metrics
 
 Unary = Callable[[Message], Awaitable[Message]]
 Streaming = Callable[[AsyncIterator[Message]], AsyncGenerator[Message, None]]

@@ -10,9 +10,9 @@ import resource
 from contextlib import suppress
 
 from food.gateway.api import Services
-from food.gateway.daemons import Daemons
-from food.gateway.identity import Identity
-from food.gateway.listeners import Listeners
+from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.identity import Identity
+from food.gateway.listen.listeners import Listeners
 from food.gateway.reports import NOTE, tell
 
 BEAT_S = 1.0

@@ -20,7 +20,7 @@ from food.client.errors import FoodError, Refused, Unavailable
 from food.client.retry import Request
 from food.etcd_snapshot.spool import NoRoom
 from food.etcd_snapshot.writer import Writer, filled
-from food.gateway.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED, UNAVAILABLE, translated
+from food.gateway.proto.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED, UNAVAILABLE, translated
 
 TIMEOUT_S = 7.0  # as for the gateway's own requests
 TRIES_MAX = 3  # it begins again if the primary changes

@@ -8,7 +8,9 @@ from food import __version__
 from food.guardian.clearing import NOT_CLEARED, clear
 from food.guardian.guardian import Guardian
 from food.guardian.parameters import BadParameter, read_arguments, settle, usage
-from food.guardian.preflight import (
+from food.guardian.processes import environment
+from food.guardian.run_directory import RunDirectory
+from food.guardian.startup.preflight import (
     EXIT_ARGUMENTS,
     EXIT_GENERIC,
     EXIT_INSTALLED,
@@ -17,9 +19,7 @@ from food.guardian.preflight import (
     Refused,
     check_installed,
 )
-from food.guardian.processes import environment
-from food.guardian.run_directory import RunDirectory
-from food.guardian.validation import validate
+from food.guardian.startup.validation import validate
 from food.shared.keys import KeyMissing, KeyUnusable
 from food.shared.logger import plain
 

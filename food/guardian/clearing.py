@@ -6,7 +6,7 @@ import select
 import time
 
 from food.guardian import locks
-from food.guardian.attribute_keeper import prefixes
+from food.guardian.keepers.attributes import prefixes
 from food.guardian.pacemaker import Instance
 from food.guardian.processes import SignalPipe, action_timeout_s, ended_children
 from food.guardian.reconciler import Reconciler

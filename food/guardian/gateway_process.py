@@ -10,7 +10,7 @@ import signal
 from collections.abc import Callable, Sequence
 
 from food.guardian.daemon_process import start_child
-from food.guardian.keeper import Outbox, Retry
+from food.guardian.keepers.base import Outbox, Retry
 from food.guardian.processes import Owner, describe, set_oom_score
 
 BEATS_S_MAX = 3.5  # without a heartbeat for so long, it is killed: its clients shall notice within 5 s

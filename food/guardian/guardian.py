@@ -15,28 +15,13 @@ from collections.abc import Callable, Mapping
 
 from food.guardian import locks, pacemaker
 from food.guardian.adoption import Adoption
-from food.guardian.attribute_keeper import prefixes
 from food.guardian.clearing import clear
 from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
 from food.guardian.gateway_process import GatewayProcess
-from food.guardian.had_store import HadStore
-from food.guardian.last_good import LastGood, shortened
+from food.guardian.keepers.attributes import prefixes
 from food.guardian.pacemaker import Instance
 from food.guardian.parameters import RELOADABLE
 from food.guardian.pauses import Pauses, read_clocks
-from food.guardian.preflight import (
-    EXIT_GENERIC,
-    EXIT_INSTALLED,
-    EXIT_OK,
-    Refused,
-    abandoned,
-    keys_packet,
-    own_directory,
-    prepare_log,
-    refused_as,
-    share_lock,
-    take_lock,
-)
 from food.guardian.processes import (
     OOM_NEVER,
     SignalPipe,
@@ -50,11 +35,26 @@ from food.guardian.processes import (
 )
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
-from food.guardian.start_check import StartCheck, no_start
-from food.guardian.store_place import note_place, path_of_note
+from food.guardian.startup.had_store import HadStore
+from food.guardian.startup.last_good import LastGood, shortened
+from food.guardian.startup.preflight import (
+    EXIT_GENERIC,
+    EXIT_INSTALLED,
+    EXIT_OK,
+    Refused,
+    abandoned,
+    keys_packet,
+    own_directory,
+    prepare_log,
+    refused_as,
+    share_lock,
+    take_lock,
+)
+from food.guardian.startup.start_check import StartCheck, no_start
+from food.guardian.startup.store_place import note_place, path_of_note
+from food.guardian.startup.validation import check_start, gateway_options
 from food.guardian.successor import Successor, wait_for_end
 from food.guardian.tool_runner import ToolRunner
-from food.guardian.validation import check_start, gateway_options
 from food.shared.keys import INSECURE
 from food.shared.logger import Logger, plain
 

@@ -1,4 +1,4 @@
-"""The three tools of a look at another node (look_keeper.py): their command lines, and what their answers mean.
+"""The three tools of a look at another node (keepers/look.py): their command lines, and what their answers mean.
 
 Pure: builds lists of arguments and reads text; the tool runner runs them.
 """

@@ -32,7 +32,7 @@ def read_deletion(status: int, output: str) -> tuple[bool, None]:
 
 
 # The promotion score. Its lifetime is `reboot`. crm_master's default is `forever`, and a score that outlives a
-# reboot promotes a node that knows nothing. Only the floor is permanent, and it promotes nobody (floor_keeper.py).
+# reboot promotes a node that knows nothing. Only the floor is permanent, and it promotes nobody (keepers/floor.py).
 
 
 def set_score(instance: Instance, score: int) -> Argv:

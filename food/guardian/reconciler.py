@@ -2,25 +2,26 @@
 
 Pure: events and the time go in; jobs, answers and log lines come out. It knows no processes and no files.
 
-What food desires of Pacemaker and Corosync is kept by keepers (see keeper.py). To add another one, create it in
+What food desires of Pacemaker and Corosync is kept by keepers/. To add another one, create it in
 `__init__`, add its kinds of jobs to the table in `_all_kinds`, and give it a place in `_due_jobs`.
 """
 
 from collections.abc import Callable, Iterator
 
-from food.guardian import corosync, node_state, pacemaker, survey_keeper
-from food.guardian.attribute_keeper import AttributeKeeper
-from food.guardian.corosync import NodeList
-from food.guardian.failure_report import FailureReport
-from food.guardian.floor_keeper import FloorKeeper
-from food.guardian.keeper import RETRY_S_MAX, Answer, Job, Outbox
-from food.guardian.look_keeper import LookKeeper
+from food.guardian import node_state, pacemaker
+from food.guardian.keepers import corosync, survey
+from food.guardian.keepers.attributes import AttributeKeeper
+from food.guardian.keepers.base import RETRY_S_MAX, Answer, Job, Outbox
+from food.guardian.keepers.corosync import NodeList
+from food.guardian.keepers.failure_report import FailureReport
+from food.guardian.keepers.floor import FloorKeeper
+from food.guardian.keepers.look import LookKeeper
+from food.guardian.keepers.score import ScoreKeeper
+from food.guardian.keepers.stall import StallKeeper
+from food.guardian.keepers.survey import SurveyKeeper
+from food.guardian.keepers.watchdog import Watchdog
 from food.guardian.pacemaker import Argv, Instance
 from food.guardian.patience import USUAL_S, Patience
-from food.guardian.score_keeper import ScoreKeeper
-from food.guardian.stall_keeper import StallKeeper
-from food.guardian.survey_keeper import SurveyKeeper
-from food.guardian.watchdog import Watchdog
 
 WITHDRAW_LIMIT_S = 2.0  # how long a stop or a release waits for Pacemaker's tools, unless they were seen to be slow
 # With `external`, whoever started the daemon must start it again after it died, even if Pacemaker asks for no stop (in
@@ -118,9 +119,9 @@ class Reconciler:
             "delete_score": Kind(DELETES, pacemaker.delete_score, pacemaker.read_deletion, score.written),
             "get_score": Kind(ASKS, pacemaker.get_score, pacemaker.read_score, score.checked),
             "get_other_score": Kind(ASKS, pacemaker.get_score, pacemaker.read_score, score.other_checked),
-            "get_other_ban": Kind(ASKS, survey_keeper.get_overview, survey_keeper.read_overview, score.other_ban_read),
+            "get_other_ban": Kind(ASKS, survey.get_overview, survey.read_overview, score.other_ban_read),
             "get_mark": Kind(ASKS, pacemaker.get_score, pacemaker.read_score, self.stalls.checked),
-            "get_bans": Kind(ASKS, survey_keeper.get_overview, survey_keeper.read_overview, self.stalls.bans_read),
+            "get_bans": Kind(ASKS, survey.get_overview, survey.read_overview, self.stalls.bans_read),
             "set_floor": Kind(SETS, pacemaker.set_floor, pacemaker.read_change, self.floor.written),
             "get_floor": Kind(ASKS, pacemaker.get_floor, pacemaker.read_score, self.floor.checked),
             "set_attribute": Kind(SETS, pacemaker.set_attribute, pacemaker.read_change, attributes.written),
@@ -131,7 +132,7 @@ class Reconciler:
             "get_fencing": Kind(ASKS, node_state.get_fencing, node_state.read_fencing, looks.take),
             "get_node_state": Kind(ASKS, node_state.get_node_state, node_state.read_node_state, looks.take),
             "get_membership": Kind(ASKS, node_state.get_membership, node_state.read_membership, looks.take),
-            "get_overview": Kind(ASKS, survey_keeper.get_overview, survey_keeper.read_overview, self.surveys.take),
+            "get_overview": Kind(ASKS, survey.get_overview, survey.read_overview, self.surveys.take),
             "list_nodes": Kind(ASKS, corosync.list_nodes, corosync.read_nodes, nodes.listed),
             "resolve": Kind(ASKS, corosync.resolve, corosync.read_resolved, nodes.resolved),
         }

@@ -17,7 +17,7 @@ import errno
 import os
 from collections.abc import Iterable
 
-from food.guardian.attribute_keeper import ATTRIBUTES_MAX
+from food.guardian.keepers.attributes import ATTRIBUTES_MAX
 from food.guardian.parameters import identifier
 
 REASON_BYTES_MAX = 1000

@@ -9,7 +9,7 @@ import select
 import signal
 from collections.abc import Callable, Sequence
 
-from food.guardian.keeper import Job
+from food.guardian.keepers.base import Job
 from food.guardian.processes import environment
 from food.guardian.reconciler import Reconciler
 

@@ -3,7 +3,9 @@
 import json
 import os
 
-RESTORE_LEASE = int.from_bytes(b"restore")  # exists while a restore is unfinished: food/foodctl/restore_steps.py
+RESTORE_LEASE = int.from_bytes(
+    b"restore"
+)  # exists while a restore is unfinished: food/foodctl/backups/restore_steps.py
 BACKUP_NOTE = "/etc/food/{}.backup-note"  # by the clone's name, on a node that makes backups on a schedule
 BACKUP = "scheduled backup"  # how each text in it begins
 NOTE_BYTES = 2048

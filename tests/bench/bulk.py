@@ -26,8 +26,8 @@ from bench.scale import Writers, percentile_ms, puts, value_of
 from support.daemons import Cluster, client, level, report
 from support.waiting import eventually
 
-from food.foodctl.backup import check
-from food.foodctl.backup_file import About, Writer
+from food.foodctl.backups.file import About, Writer
+from food.foodctl.backups.save import check
 
 PORT = 19_970
 WRITTEN_KEYS = 1_000  # by the clients, again and again

@@ -34,9 +34,9 @@ from food.client.client import Client
 from food.client.retry import Outcome, Request
 from food.core.messages import Position
 from food.core.ready import Save
-from food.core.rows import Draft, Numbers
 from food.core.snapshot import Piece, Snapshot
-from food.daemon.store import Store
+from food.core.state.rows import Draft, Numbers
+from food.daemon.storage.store import Store
 from food.foodctl.client_pool import ClientPool, PooledClient
 
 WRITE_PATIENCE_S = 30.0

@@ -21,18 +21,18 @@ ROOT = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT)]
 
 from food.core import turn as driver
-from food.core.callers import NODE, ROOT, Caller
-from food.core.commands import LOG_VERSION, SESSIONS_BY_CLUSTER
 from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import Message
 from food.core.ready import Save
 from food.core.replica import Replica
-from food.core.state_machine import Result
+from food.core.state.callers import NODE, ROOT, Caller
+from food.core.state.commands import LOG_VERSION, SESSIONS_BY_CLUSTER
+from food.core.state.machine import Result
 from food.daemon.__main__ import GC_THRESHOLD
-from food.daemon.store import Store
+from food.daemon.net.wire import decode, encode
+from food.daemon.storage.store import Store
 from food.daemon.ticks import TICK_MS
-from food.daemon.wire import decode, encode
 from food.shared.codec import pack, unpack
 
 TURNS = {1: 4_000, 64: 200, 500: 40}  # writes a turn: turns a round

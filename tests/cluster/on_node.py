@@ -16,7 +16,7 @@ from food.client.client import Client
 from food.client.errors import OutcomeUnknown
 from food.client.retry import VALUE_BYTES_MAX
 from food.core.messages import Ask, Member, incarnation
-from food.daemon import wire
+from food.daemon.net import wire
 from food.shared.curve import encrypt_connection, public_of
 from food.shared.keys import ClientKeys, derive, read_secret
 

@@ -24,7 +24,7 @@ from lab import layout
 from support.marks import only_long, only_release
 from support.paths import ROOT
 
-from food.gateway.tokens import STEP_S, TOKEN_S
+from food.gateway.services.auth.tokens import STEP_S, TOKEN_S
 
 pytestmark = pytest.mark.cluster
 

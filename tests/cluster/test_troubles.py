@@ -16,7 +16,7 @@ from cluster.stalls import SPARED, daemon_signaller
 from lab import Lab
 from support.marks import only_long
 
-from food.guardian.watchdog import PATIENCE_S
+from food.guardian.keepers.watchdog import PATIENCE_S
 
 pytestmark = [pytest.mark.cluster, only_long]
 

@@ -13,12 +13,12 @@ from support.daemons import Cluster
 from support.waiting import eventually
 
 from food import Client
-from food.core.commands import LOG_VERSION
-from food.daemon.store import FORMATS_READ, Store
-from food.foodctl.backup_file import KINDS
+from food.core.state.commands import LOG_VERSION
+from food.daemon.storage.store import FORMATS_READ, Store
+from food.foodctl.backups.file import KINDS
 from food.foodctl.command_line import main as foodctl
-from food.guardian import last_good, store_place
 from food.guardian.parameters import BadParameter
+from food.guardian.startup import last_good, store_place
 
 PORT = 21_350
 EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(SAMPLES.glob("*/expected.json"))}

@@ -194,9 +194,8 @@ def first_key_file(sample):
 
 def files(sample):
     """Key file, backup, last good values, the store's place, and the names of the metrics."""
-    from support.real_node import ADDRESS, RealNode
-
     from food.guardian.store_place import note_place
+    from support.real_node import ADDRESS, RealNode
 
     (sample / "secret").write_bytes(SECRET)
     (sample / "food.toml").write_text(CONFIG)

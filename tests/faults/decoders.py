@@ -40,47 +40,49 @@ from food.client.endpoints import split_endpoints
 from food.client.errors import Refused
 from food.client.retry import Request, Requester
 from food.client.status import Status, parse
-from food.core.commands import LOG_VERSION, BadCommand, decode
 from food.core.durable import Durable, LogTooNew, blank
 from food.core.environment import Environment
 from food.core.fetcher import Fetcher
-from food.core.history import Promotion, pack_promotion, with_barrier
 from food.core.log import pack_members, unpack_members
 from food.core.messages import Answer, Chunk, Entry, Epoch, Kind, Member, MemberList, Message, Position
+from food.core.promotions import Promotion, pack_promotion, with_barrier
 from food.core.replica import Replica, StoreUnusable
 from food.core.snapshot import Source
-from food.core.state_machine import IMPORT, Session, State
+from food.core.state.commands import LOG_VERSION, BadCommand, decode
+from food.core.state.machine import IMPORT, Session, State
 from food.core.watches import WAIT_MS
-from food.daemon import sqlite_wal, wire
 from food.daemon.agent_requests import AgentRequests
-from food.daemon.client_requests import ClientRequests
+from food.daemon.clients.requests import ClientRequests
 from food.daemon.daemon import Daemon
-from food.daemon.database import checksum
-from food.daemon.dropped_frames import DroppedFrames
 from food.daemon.guardian_orders import GuardianOrders
+from food.daemon.net import wire
+from food.daemon.net.dropped_frames import DroppedFrames
+from food.daemon.net.unread import Unread
 from food.daemon.rounds import Rounds
-from food.daemon.store import Store, Timed
-from food.daemon.store_errors import StoreBroken
+from food.daemon.storage import sqlite_wal
+from food.daemon.storage.database import checksum
+from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.store import Store, Timed
 from food.daemon.ticks import Ticks
-from food.daemon.unread import Unread
 from food.etcd_snapshot import pages as bolt_pages
 from food.etcd_snapshot import reader as snapshot_reader
 from food.foodctl import members as member
 from food.foodctl.command_line import parser as foodctl_parser
 from food.foodctl.status_text import describe
-from food.gateway import frames, messages
 from food.gateway.api import Method
-from food.gateway.header_blocks import literal
-from food.gateway.http1 import Http1
-from food.gateway.http2 import Http2
-from food.gateway.json_api import messages_of
-from food.gateway.messages import SCHEMAS, BadMessage
-from food.gateway.peer import Peer
-from food.gateway.unfinished import Unfinished
+from food.gateway.memory.unfinished import Unfinished
+from food.gateway.proto import messages
+from food.gateway.proto.messages import SCHEMAS, BadMessage
+from food.gateway.transport import frames
+from food.gateway.transport.header_blocks import literal
+from food.gateway.transport.http1 import Http1
+from food.gateway.transport.http2 import Http2
+from food.gateway.transport.json_api import messages_of
+from food.gateway.transport.peer import Peer
 from food.guardian import pacemaker
 from food.guardian import parameters as settings
-from food.guardian.attribute_keeper import ATTRIBUTES_MAX
 from food.guardian.guardian import Guardian
+from food.guardian.keepers.attributes import ATTRIBUTES_MAX
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 from food.shared import codec, keys

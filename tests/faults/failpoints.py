@@ -61,9 +61,13 @@ def _sides(process: str, *rows: tuple[str, ...]) -> list[Point]:
     ]
 
 
-STORE, DAEMON, TRANSPORT = "food.daemon.store:Store.", "food.daemon.daemon:Daemon.", "food.daemon.transport:Transport."
-DATABASE, SEGMENTS = "food.daemon.database:Database.", "food.daemon.segments:Segments."
-STAGING = "food.daemon.staging:Staging."
+STORE, DAEMON, TRANSPORT = (
+    "food.daemon.storage.store:Store.",
+    "food.daemon.daemon:Daemon.",
+    "food.daemon.net.transport:Transport.",
+)
+DATABASE, SEGMENTS = "food.daemon.storage.database:Database.", "food.daemon.storage.segments:Segments."
+STAGING = "food.daemon.storage.staging:Staging."
 GUARDIAN, TOOL = "food.guardian.guardian:Guardian.", "food.guardian.tool_runner:Tool.__init__"
 TOOL_ENDED, CHILD = "food.guardian.reconciler:Reconciler.done", "food.guardian.daemon_process:DaemonProcess."
 ADOPTION = "food.guardian.adoption:Adoption."
@@ -97,7 +101,7 @@ POINTS = [
     *_sides(
         "daemon",
         ("hello", PIPE + "receive_hello", "start"),
-        ("check-wal", "food.daemon.sqlite_wal:find_damage", "start"),
+        ("check-wal", "food.daemon.storage.sqlite_wal:find_damage", "start"),
         ("open", STORE + "_try_to_open", "start"),
         ("starts", STORE + "_put", "start", "'starts'"),
         ("life", STORE + "_put", "start", "'seen "),
@@ -399,7 +403,7 @@ def _agent() -> Callable[[], int]:
 def _small_limits() -> None:
     """With these, one second of writes causes flushes, checkpoints, compaction, and snapshots of many pieces."""
     from food.core import donor, durable, snapshot
-    from food.daemon import database, segments
+    from food.daemon.storage import database, segments
 
     durable.FLUSH_ENTRIES, durable.FLUSH_MS = 20, 50
     durable.KEEP_BYTES = 300_000

@@ -33,7 +33,8 @@ MIB = 1024 * 1024
 COUNTED_EVERY_MS = 500  # instead of once a minute
 LOUD = f"""
 import sys
-from food.daemon import __main__, dropped_frames
+from food.daemon import __main__
+from food.daemon.net import dropped_frames
 dropped_frames.LOG_EVERY_MS = {COUNTED_EVERY_MS}
 sys.exit(__main__.main())
 """

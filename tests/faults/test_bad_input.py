@@ -35,10 +35,11 @@ from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.client.errors import NoSpace, OutcomeUnknown, Unavailable
-from food.daemon.store import Store
-from food.guardian import locks, preflight
+from food.daemon.storage.store import Store
+from food.guardian import locks
 from food.guardian.__main__ import main as guardian
 from food.guardian.parameters import RELOADABLE
+from food.guardian.startup import preflight
 
 OK, GENERIC, ARGUMENTS, UNIMPLEMENTED, PERMISSION, INSTALLED, NOT_RUNNING, PROMOTED = 0, 1, 2, 3, 4, 5, 7, 8
 START_MS = "OCF_RESKEY_CRM_meta_timeout"
@@ -876,7 +877,7 @@ def test_wall_clock_time_decides_nothing() -> None:
     """It can be set back or forward. food only shows it: in logs, backups, `foodctl history` and names of quarantined
     stores. The guardian takes a jump of it for a possible pause, which only makes food more careful."""
     found, in_doctor = set(), ("x509.py", "locations.py")
-    in_backups = "backup.py", "backup_file.py", "backup_series.py", "etcd_backup.py"
+    in_backups = "save.py", "file.py", "series.py", "etcd_save.py"
     for path in [*(ROOT / "food").rglob("*.py"), AGENT]:
         for part in ast.walk(ast.parse(path.read_text())):
             if isinstance(part, ast.Attribute) and part.attr in ("time", "time_ns", "strftime", "localtime", "gmtime"):
@@ -896,12 +897,12 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("guardian.py", "time.time"),  # to compare with Pacemaker's times: a jump can only repeat or spare a report
         ("pauses.py", "time.time"),
         ("call_times.py", "time.time"),  # Prometheus shows when a series began
-        ("watch_feed.py", "asyncio.get_running_loop().time"),  # which is monotonic
+        ("feed.py", "asyncio.get_running_loop().time"),  # which is monotonic
         ("etcd_import.py", "time.time"),  # how far an import raises the revision, beyond a fixed least
         ("restore_steps.py", "time.time"),  # the same for a restore, as the next one
         ("writer.py", "time.time"),
-        ("backup_series.py", "datetime.fromtimestamp(about.made_s, UTC).strftime"),  # in a backup's name
-        ("backup_series.py", "time.time"),  # to warn of an overdue backup, as the next one
+        ("series.py", "datetime.fromtimestamp(about.made_s, UTC).strftime"),  # in a backup's name
+        ("series.py", "time.time"),  # to warn of an overdue backup, as the next one
         ("start_check.py", "time.time"),
         ("reach.py", "asyncio.get_running_loop().time"),
         ("locks.py", "asyncio.get_running_loop().time"),
@@ -912,7 +913,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("listeners.py", "time.time"),
         ("tokens.py", "time.time"),  # a login's end, which every gateway must be able to check; so the next two
         ("logins.py", "time.time"),
-        ("client_requests.py", "time.time"),
+        ("requests.py", "time.time"),
         ("x509.py", "datetime.fromtimestamp(end, UTC).strftime"),
         ("node_state.py", "time.astimezone(UTC).strftime"),  # Pacemaker's times, compared with one another
     }

@@ -15,8 +15,8 @@ from support.waiting import eventually
 
 from food.client.errors import FoodError
 from food.client.listing import Row
-from food.daemon.store import Store
-from food.daemon.store_errors import StoreBroken
+from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.store import Store
 from food.guardian import locks
 
 PORT = 19_880

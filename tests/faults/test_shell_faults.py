@@ -12,14 +12,14 @@ from support.paths import ROOT
 
 FOUND_BY = {
     "score_outlives_daemon": "unit/guardian/test_reconciler.py",
-    "failed_fencing_is_proof": "unit/guardian/test_look.py",
-    "pause_goes_unnoticed": "unit/guardian/test_look.py",
-    "vanished_store_is_forgotten": "unit/guardian/test_had_store.py",
-    "every_local_user_is_admitted": "unit/gateway/test_admission.py",
-    "watch_skips_compacted_change": "unit/gateway/test_watch_worlds.py",
-    "joined_reads_are_stale": "unit/gateway/test_gets.py",
+    "failed_fencing_is_proof": "unit/guardian/keepers/test_look.py",
+    "pause_goes_unnoticed": "unit/guardian/keepers/test_look.py",
+    "vanished_store_is_forgotten": "unit/guardian/startup/test_had_store.py",
+    "every_local_user_is_admitted": "unit/gateway/listen/test_admission.py",
+    "watch_skips_compacted_change": "unit/gateway/services/watch/test_worlds.py",
+    "joined_reads_are_stale": "unit/gateway/backend/test_batched_gets.py",
     "check_passes_without_a_read": "unit/foodctl/test_health.py",
-    "restore_overwrites_a_key": "unit/foodctl/test_restore.py",
+    "restore_overwrites_a_key": "unit/foodctl/backups/test_restore.py",
     "command_outlives_its_lock": "unit/foodctl/test_commands.py",
 }
 TESTS_FAILED = 1  # pytest's exit code

@@ -25,18 +25,18 @@ from support.stores import (
     reopen,
     staged,
 )
-from unit.daemon import test_database, test_segments, test_sqlite_wal, test_staging, test_store
+from unit.daemon.storage import test_database, test_segments, test_sqlite_wal, test_staging, test_store
 
 from food.core.log import pack_members
 from food.core.messages import Position
 from food.core.ready import Save
 from food.core.snapshot import Piece
-from food.daemon import sqlite_wal, store
-from food.daemon.database import Database
-from food.daemon.segments import Segments
-from food.daemon.staging import Staging
-from food.daemon.store import Store
-from food.daemon.store_errors import StoreBroken
+from food.daemon.storage import sqlite_wal, store
+from food.daemon.storage.database import Database
+from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.segments import Segments
+from food.daemon.storage.staging import Staging
+from food.daemon.storage.store import Store
 
 Check = Callable[[Path], None]
 

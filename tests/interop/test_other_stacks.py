@@ -32,7 +32,7 @@ from support.paths import ROOT
 from support.stacks import Route
 from support.waiting import eventually
 
-from food.gateway.messages import SCHEMAS, decode, encode, to_json
+from food.gateway.proto.messages import SCHEMAS, decode, encode, to_json
 
 pytestmark = only_long  # it starts thousands of clients
 ROUTES = "direct", "tls", "nginx", "haproxy"

@@ -11,9 +11,9 @@ import pytest
 from support.agent_node import HOUR, AgentNode
 from support.waiting import eventually
 
-from food.guardian.last_good import write
 from food.guardian.parameters import BadParameter
-from food.guardian.store_place import check_place
+from food.guardian.startup.last_good import write
+from food.guardian.startup.store_place import check_place
 
 # It ends only when the test lets it, however long that takes.
 HELD = """#!/bin/sh

@@ -19,8 +19,8 @@ from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.transaction import Put
-from food.foodctl.backup import check
-from food.foodctl.backup_file import About
+from food.foodctl.backups.file import About
+from food.foodctl.backups.save import check
 from food.foodctl.command_line import main
 
 PORT = 20_100

@@ -27,7 +27,7 @@ from support.waiting import PATIENCE_S, eventually
 
 from food import Put
 from food.etcd_snapshot.reader import read
-from food.gateway.snapshots import AT_ONCE_MAX, UNREAD_S_MAX
+from food.gateway.services.snapshots import AT_ONCE_MAX, UNREAD_S_MAX
 
 ETCD, PEER = "127.0.2.1:23792", "http://127.0.2.1:23793"
 MEMBER = "--name=n1", "--data-dir=etcd", f"--initial-cluster=n1={PEER}", f"--initial-advertise-peer-urls={PEER}"

@@ -12,8 +12,8 @@ from support.marks import only_long, only_release
 from support.waiting import eventually
 
 from food import NoSpace, Put
-from food.core.growth import KEY_BYTES
-from food.core.room import MIB, Room
+from food.core.memory_budget import MIB, Room
+from food.core.state.growth import KEY_BYTES
 from food.foodctl.health import CRITICAL, WARNING, judge
 
 PORT, WRITERS = 19_310, 3

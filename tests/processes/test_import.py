@@ -21,10 +21,10 @@ from support.waiting import PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.client.errors import Refused, Unavailable
-from food.core.commands import LOG_VERSION
 from food.core.durable import Durable
 from food.core.environment import Environment
-from food.foodctl import etcd_import
+from food.core.state.commands import LOG_VERSION
+from food.foodctl.backups import etcd_import
 from food.foodctl.command_line import main
 
 PORT = 21_860

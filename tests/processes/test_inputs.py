@@ -40,7 +40,7 @@ def test_an_endless_input_is_refused_with_its_limit(command):
 def test_a_backup_may_be_larger_than_the_memory():
     program = """
 import sys
-from food.foodctl.backup_file import About, Writer
+from food.foodctl.backups.file import About, Writer
 writer = Writer(sys.stdout.buffer, About(1, 300, "2026-01-01T00:00:00+00:00"))
 for number in range(300):
     writer.add([(b"%d" % number, b"x" * 2**20, 1)])

@@ -15,8 +15,8 @@ from food.foodctl.command_line import main as foodctl
 PORT = 20_080
 LARGE = 300_000  # four such values fill an answer
 FORGETFUL = """
-import food.core.room, food.daemon.__main__
-food.core.room.HISTORY_BYTES_MAX = 100_000
+import food.core.memory_budget, food.daemon.__main__
+food.core.memory_budget.HISTORY_BYTES_MAX = 100_000
 food.daemon.__main__.main()
 """
 

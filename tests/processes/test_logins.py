@@ -16,10 +16,10 @@ from support.daemons import Cluster, report
 from support.gateways import gateways
 from support.waiting import PATIENCE_S, eventually
 
-from food.gateway.daemons import Daemons
-from food.gateway.identity import Identity
-from food.gateway.logins import PENALTY_S
-from food.gateway.tokens import Tokens
+from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.identity import Identity
+from food.gateway.services.auth.logins import PENALTY_S
+from food.gateway.services.auth.tokens import Tokens
 
 PORT = 21_720
 DENIED, NO_USER = "etcdserver: permission denied", "etcdserver: user name is empty"

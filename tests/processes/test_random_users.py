@@ -22,7 +22,7 @@ from food.client.channels import Channels, Settings
 from food.client.errors import FoodError, OutcomeUnknown, PermissionDenied, Unavailable
 from food.client.key_file import client_file
 from food.client.retry import Request
-from food.core.commands import OPS
+from food.core.state.commands import OPS
 from food.gateway.api import NEEDS
 from food.shared import passwords
 from food.shared.curve import client_keys, public_of

@@ -15,11 +15,11 @@ from support.waiting import PATIENCE_S
 from food.client.channels import Settings
 from food.client.errors import PermissionDenied
 from food.client.retry import KEY_BYTES_MAX, Request, read_reply
-from food.daemon.gateway_socket import CONNECTIONS_MAX
-from food.gateway import daemons
-from food.gateway.asker import ASKER, Asker
-from food.gateway.gets import VALUE_BYTES_MAX
-from food.gateway.shortcut import Shortcut
+from food.daemon.net.gateway_socket import CONNECTIONS_MAX
+from food.gateway.backend import daemons
+from food.gateway.backend.batched_gets import VALUE_BYTES_MAX
+from food.gateway.backend.caller import ASKER, Asker
+from food.gateway.backend.shortcut import Shortcut
 from food.shared import claims
 from food.shared.codec import PACKET_BYTES_MAX
 

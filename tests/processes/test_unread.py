@@ -23,9 +23,9 @@ from support.memory import MIB, Growth, limited
 from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 
 from food import aio
-from food.gateway import frames as http2
-from food.gateway.grpc_calls import PREFIX, SUCCESS
-from food.gateway.messages import SCHEMAS, encode
+from food.gateway.proto.messages import SCHEMAS, encode
+from food.gateway.transport import frames as http2
+from food.gateway.transport.grpc_calls import PREFIX, SUCCESS
 from food.shared.codec import pack, unpack
 
 PORT = 20_520

@@ -36,7 +36,7 @@ class Root:
         monkeypatch.setattr(commands, "own_socket", lambda _: self.socket)
         monkeypatch.setattr("food.foodctl.interface.whom_to_ask", self.whom_to_ask)
         monkeypatch.setattr(commands, "whom_to_ask", self.whom_to_ask)
-        monkeypatch.setattr("food.foodctl.backup_commands.whom_to_ask", self.whom_to_ask)
+        monkeypatch.setattr("food.foodctl.backups.commands.whom_to_ask", self.whom_to_ask)
 
     @property
     def socket(self):

@@ -21,8 +21,8 @@ from food.core import promotion_score, quorum, replica
 from food.core.promotion_score import SCORE_IN_SYNC, DesiredScore
 from food.core.replica import Replica
 from food.guardian import pacemaker
-from food.guardian.floor_keeper import FloorKeeper
-from food.guardian.keeper import Job
+from food.guardian.keepers.base import Job
+from food.guardian.keepers.floor import FloorKeeper
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 

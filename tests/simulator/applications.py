@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from food.core.callers import NODE, ROOT, Caller
-from food.core.state_machine import Result
+from food.core.state.callers import NODE, ROOT, Caller
+from food.core.state.machine import Result
 from simulator.node import TICK_MS, Frame, Node
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgpack
 
-from food.core.commands import SINCE
-from food.core.state_machine import Result
+from food.core.state.commands import SINCE
+from food.core.state.machine import Result
 from simulator.applications import Asked
 from simulator.invariants import Violation
 from simulator.model import Version

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
-from food.core.state_machine import Result
+from food.core.state.machine import Result
 from simulator.clients import Client, Clients, Habits, Operation, Write
 from simulator.invariants import Violation
 from simulator.limits import LARGE, Limits

@@ -11,13 +11,11 @@ from typing import Any
 from unittest.mock import patch
 
 from food.core import membership as members
-from food.core import promotion_score, quorum, replica, state_machine, transaction
+from food.core import promotion_score, quorum, replica
 from food.core.backup import Backup
 from food.core.candidate import Candidate
-from food.core.commands import decode
 from food.core.divergence import Divergence
 from food.core.durable import Durable, Recovered
-from food.core.leases import Countdown, LeaseClock
 from food.core.log import Log, pack_members
 from food.core.membership import Change
 from food.core.messages import (
@@ -45,11 +43,15 @@ from food.core.primary import Primary, Read
 from food.core.promotion_score import SCORE_IN_SYNC, DesiredScore
 from food.core.proof import End, Look, Past, Process, Proofs
 from food.core.ready import Ready, Save
-from food.core.recent_changes import RecentChanges
 from food.core.replica import Replica, StoreUnusable
-from food.core.rows import Row
 from food.core.snapshot import Piece
-from food.core.state_machine import Result, Session, State
+from food.core.state import machine as state_machine
+from food.core.state import transaction
+from food.core.state.commands import decode
+from food.core.state.leases import Countdown, LeaseClock
+from food.core.state.machine import Result, Session, State
+from food.core.state.recent_changes import RecentChanges
+from food.core.state.rows import Row
 from food.core.turn import Shell
 from food.core.watches import Watches
 from simulator import node as sim_node

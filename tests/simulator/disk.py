@@ -1,16 +1,16 @@
-"""A simulated store in plain lists. It does what food/daemon/store.py promises, and shares no code with it."""
+"""A simulated store in plain lists. It does what food/daemon/storage/store.py promises, and shares no code with it."""
 
 from __future__ import annotations
 
 from food.core.durable import Recovered
 from food.core.log import Log, unpack_members
+from food.core.memory_budget import LARGE
 from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.ready import Save
-from food.core.recent_changes import Saved, Unsaved
-from food.core.room import LARGE
-from food.core.rows import Draft, Numbers, Row
 from food.core.snapshot import Piece
-from food.core.state_machine import State
+from food.core.state.machine import State
+from food.core.state.recent_changes import Saved, Unsaved
+from food.core.state.rows import Draft, Numbers, Row
 
 
 class Disk:

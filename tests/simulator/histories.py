@@ -5,8 +5,9 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from food.core import durable, recent_changes
-from food.core.room import LARGE
+from food.core import durable
+from food.core.memory_budget import LARGE
+from food.core.state import recent_changes
 from simulator.limits import Limits
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgpack
 
-from food.core.commands import LOG_VERSION
+from food.core.state.commands import LOG_VERSION
 from simulator.invariants import must
 from simulator.limits import SMALL, bounded
 from simulator.model import Model
@@ -20,9 +20,9 @@ from simulator.node import Frame
 from simulator.rules import Rule
 from simulator.stage import Stage, founded
 
-NO_PART_SHOWN = Rule("nobody sees a part of an import", "food/core/imports.py")
-WATCHER_TOLD = Rule("a watcher is told that an import has changed its keys", "food/core/imports.py")
-ENDS_WHOLE = Rule("an import that is run again ends with all that it has announced", "food/core/imports.py")
+NO_PART_SHOWN = Rule("nobody sees a part of an import", "food/core/state/imports.py")
+WATCHER_TOLD = Rule("a watcher is told that an import has changed its keys", "food/core/state/imports.py")
+ENDS_WHOLE = Rule("an import that is run again ends with all that it has announced", "food/core/state/imports.py")
 
 STEPS, TTL_MS = 250, 10**9
 ALL = [b"", None]

@@ -32,7 +32,7 @@ from food.core.messages import (
 from food.core.primary import Primary
 from food.core.quorum import majority
 from food.core.ready import Save
-from food.core.state_machine import Result, State
+from food.core.state.machine import Result, State
 from simulator import rules
 from simulator.disk import drafted
 from simulator.lies import BeyondAnyRule

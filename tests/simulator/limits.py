@@ -8,7 +8,7 @@ from types import ModuleType
 from typing import NamedTuple
 
 from food.core import donor, durable, pace, primary, snapshot, watches
-from food.core import state_machine as state
+from food.core.state import machine as state
 
 SMALL = {
     (durable, "FLUSH_ENTRIES"): 6,

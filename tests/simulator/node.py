@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from food.core.durable import Durable, LogTooNew
 from food.core.environment import Environment
 from food.core.membership import Change
+from food.core.memory_budget import LARGE
 from food.core.messages import Answer, Ended, Member, Message
 from food.core.pair import TakenForEnded
 from food.core.ready import Save
 from food.core.replica import Replica, StoreUnusable
-from food.core.room import LARGE
-from food.core.state_machine import Result, State
+from food.core.state.machine import Result, State
 from food.core.turn import finish_turn
-from food.daemon.wire import LENIENT
+from food.daemon.net.wire import LENIENT
 from simulator.clock import Clock
 from simulator.disk import Disk
 from simulator.model import LIST_KEYS

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from food.core.membership import Change
 from food.core.messages import Member, MemberList
-from food.core.state_machine import Result
+from food.core.state.machine import Result
 from simulator.invariants import Violation
 from simulator.node import Frame, Node
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
+from food.core.memory_budget import LARGE
 from food.core.messages import Epoch, Kind
-from food.core.room import LARGE
-from food.core.state_machine import State
+from food.core.state.machine import State
 from simulator.invariants import must
 from simulator.model_users import unwrapped
 from simulator.rules import Rule

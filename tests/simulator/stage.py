@@ -14,8 +14,8 @@ import msgpack
 from food.core.membership import Change
 from food.core.messages import Answer, Ask, Digest, Member, MemberList, Message
 from food.core.proof import Look, Process
-from food.core.rows import Row
-from food.core.state_machine import Result
+from food.core.state.machine import Result
+from food.core.state.rows import Row
 from simulator.clients import Operation
 from simulator.cluster import Cluster
 from simulator.histories import Histories

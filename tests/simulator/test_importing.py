@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 from support.marks import only_long
 
-from food.core import imports
-from food.core.state_machine import State
+from food.core.state import imports
+from food.core.state.machine import State
 from simulator.importing import NO_PART_SHOWN, WATCHER_TOLD, run
 from simulator.invariants import Violation
 from simulator.rules import STATE_IS_FOLD

@@ -8,7 +8,7 @@ from food.core.pair import ABSENT_MS, Pair
 from food.core.standstill import Standstill
 from food.daemon import guardian_orders
 from food.guardian import patience
-from food.guardian.look_keeper import LookKeeper
+from food.guardian.keepers.look import LookKeeper
 from food.guardian.reconciler import Reconciler
 from simulator.shell.world import World, play
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from food.core import durable, watches
-from food.core.state_machine import Result
+from food.core.state.machine import Result
 from simulator.applications import Applications, Asked, Versions, Watcher
 from simulator.clients import Client, Clients, Habits
 from simulator.counting import Long, Work

@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 from support import linearizability as linear
 
 from food.core import donor
-from food.core.commands import LOG_VERSION, ON_DEMAND
 from food.core.messages import Message
-from food.daemon.wire import decode, encode
+from food.core.state.commands import LOG_VERSION, ON_DEMAND
+from food.daemon.net.wire import decode, encode
 from simulator import histories
 from simulator.applications import LEASES_END_WITHIN_TICKS, TOLD_WITHIN_TICKS, Applications, Versions, has_users
 from simulator.budget import Budget

@@ -7,7 +7,7 @@ from typing import Any
 import msgpack
 
 from food.core.messages import Entry, Epoch, Kind
-from food.core.state_machine import Result, State
+from food.core.state.machine import Result, State
 
 FIRST_EPOCH = Epoch(1, "a")
 

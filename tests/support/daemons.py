@@ -28,9 +28,9 @@ from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 from food.client.client import Client
 from food.client.key_file import client_file
 from food.core.durable import Recovered
-from food.daemon.store import Store
-from food.daemon.store_errors import StoreBroken
-from food.guardian.look_keeper import read_process
+from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.store import Store
+from food.guardian.keepers.look import read_process
 from food.shared.codec import pack, unpack
 from food.shared.curve import client_keys, encrypt_connection
 from food.shared.keys import ClientKeys, derive

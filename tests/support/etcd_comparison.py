@@ -12,8 +12,8 @@ from support.etcd_requests import Gateway, plain, some_step
 from support.virtual_time import until
 
 from food.gateway.api import Api, Services
-from food.gateway.daemons import Daemons
-from food.gateway.identity import Identity
+from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.identity import Identity
 
 
 async def compare(daemons: Daemons, seed: int, operations: int, express: bool) -> tuple[Counter[str], Gateway]:

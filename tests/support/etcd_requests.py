@@ -12,10 +12,10 @@ from typing import Any
 
 from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put, Range, Result, Row, Txn
 
-from food.gateway import errors
 from food.gateway.api import Api
-from food.gateway.asker import ASKER
-from food.gateway.messages import Message, decode, encode, from_json, to_json
+from food.gateway.backend.caller import ASKER
+from food.gateway.proto import errors
+from food.gateway.proto.messages import Message, decode, encode, from_json, to_json
 
 KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"c", b"c\xff", b"\xff"]  # with more, equal rows come in no certain order
 ENDS = [b"", b"", b"", b"", TO_END, TO_END, TO_END, b"b", b"c", b"aa", b"a\0", b"ab\0", b"d", b"\xff"]

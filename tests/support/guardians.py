@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from food.guardian.keeper import Job
+from food.guardian.keepers.base import Job
 from food.guardian.pacemaker import EXIT_NO_SUCH, Instance
 from food.guardian.reconciler import Reconciler
 

@@ -9,14 +9,14 @@ from types import SimpleNamespace
 from hpack import Decoder, Encoder
 from support.waiting import PATIENCE_S
 
-from food.gateway import frames
 from food.gateway.api import Method
-from food.gateway.errors import NO_KEY, EtcdError
-from food.gateway.frames import frame
-from food.gateway.http2 import Http2
-from food.gateway.messages import SCHEMAS
-from food.gateway.peer import Peer
-from food.gateway.unfinished import Unfinished
+from food.gateway.memory.unfinished import Unfinished
+from food.gateway.proto.errors import NO_KEY, EtcdError
+from food.gateway.proto.messages import SCHEMAS
+from food.gateway.transport import frames
+from food.gateway.transport.frames import frame
+from food.gateway.transport.http2 import Http2
+from food.gateway.transport.peer import Peer
 
 PUT, EVENTS = SCHEMAS["PutRequest"], SCHEMAS["WatchResponse"]
 

@@ -10,8 +10,8 @@ from support.virtual_time import now
 
 from food.core import watches as core_watches
 from food.core.durable import LOST_REVISIONS
-from food.gateway.errors import STOPPED, EtcdError
-from food.gateway.messages import SCHEMAS, decode, encode
+from food.gateway.proto.errors import STOPPED, EtcdError
+from food.gateway.proto.messages import SCHEMAS, decode, encode
 
 KEYS = [b"a/1", b"a/2", b"a/3", b"b/1", b"b/2", b"c", b"idle"]
 SPANS = [(b"a/", b"a0"), (b"b/", b"b0"), (b"a/2", b"b/2"), (b"\0", TO_END), (b"b", TO_END), (b"i", b"j")]

@@ -12,8 +12,8 @@ from support.state_daemons import StateDaemons
 
 from food.gateway.__main__ import options as gateway_options
 from food.gateway.api import Services
-from food.gateway.identity import Identity
-from food.gateway.listeners import LOOPBACK, Listeners
+from food.gateway.backend.identity import Identity
+from food.gateway.listen.listeners import LOOPBACK, Listeners
 from food.gateway.serve import new_event_loop
 
 

@@ -8,8 +8,8 @@ from contextlib import ExitStack, contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from food.core import commands
-from food.core.state_machine import Result, State
+from food.core.state import commands
+from food.core.state.machine import Result, State
 
 NEXT = commands.LOG_VERSION + 1
 

@@ -9,11 +9,11 @@ from support.virtual_time import VirtualLoop, now
 
 from food.client.errors import Unavailable
 from food.client.status import parse
-from food.core.state_machine import RESULT_BYTES_MAX
-from food.gateway import daemons
+from food.core.state.machine import RESULT_BYTES_MAX
 from food.gateway.api import Api, Services
-from food.gateway.errors import NO_LEADER, TIMED_OUT, EtcdError
-from food.gateway.identity import Identity
+from food.gateway.backend import daemons
+from food.gateway.backend.identity import Identity
+from food.gateway.proto.errors import NO_LEADER, TIMED_OUT, EtcdError
 from food.shared.codec import pack
 
 ISOLATION_S = 1.5  # then a daemon says that another one is silent

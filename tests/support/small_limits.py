@@ -10,14 +10,14 @@ import food.core.durable
 import food.core.pace
 import food.core.replica
 import food.core.snapshot
-import food.daemon.database
+import food.daemon.storage.database
 from food.daemon.__main__ import main
 
 food.core.durable.FLUSH_ENTRIES = 20
 food.core.durable.FLUSH_MS = 50
 food.core.durable.KEEP_ENTRIES = 40
 food.core.snapshot.CHUNK_BYTES_MAX = 2_000
-food.daemon.database.CHECKPOINT_BYTES = 256 * 1024
+food.daemon.storage.database.CHECKPOINT_BYTES = 256 * 1024
 if pace := os.environ.get("PACE_BYTES_PER_MS"):
     food.core.pace.BYTES_PER_MS, food.core.pace.SPEEDUP_MAX = int(pace), 1
     food.core.pace.BURST_BYTES = food.core.snapshot.CHUNK_BYTES_MAX  # so each piece must be waited for

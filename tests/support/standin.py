@@ -13,10 +13,10 @@ from typing import Any, Self
 
 import zmq
 
-from food.core.commands import BadCommand
-from food.core.exports import Exports
-from food.core.leases import LeaseClock
-from food.core.state_machine import Result, State
+from food.core.state.commands import BadCommand
+from food.core.state.exports import Exports
+from food.core.state.leases import LeaseClock
+from food.core.state.machine import Result, State
 from food.shared.codec import BadFrame, joined, pack, unpack
 
 

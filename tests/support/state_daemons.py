@@ -13,16 +13,16 @@ from support.waiting import PATIENCE_S
 from food.client.errors import error_of
 from food.client.retry import Outcome
 from food.client.status import NodeStatus, parse
-from food.core.commands import LOG_VERSION, BadCommand
-from food.core.leases import LeaseClock
-from food.core.room import LARGE
-from food.core.state_machine import Result, State
+from food.core.memory_budget import LARGE
+from food.core.state.commands import LOG_VERSION, BadCommand
+from food.core.state.leases import LeaseClock
+from food.core.state.machine import Result, State
 from food.core.watches import Watches
 from food.gateway.api import Services
-from food.gateway.asker import Asker, asking_as
-from food.gateway.daemons import Daemons
-from food.gateway.errors import EtcdError, translated
-from food.gateway.identity import Identity
+from food.gateway.backend.caller import Asker, asking_as
+from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.identity import Identity
+from food.gateway.proto.errors import EtcdError, translated
 from food.shared.codec import pack, unpack
 
 CLUSTER = "c"

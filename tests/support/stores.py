@@ -17,9 +17,9 @@ from food.core.log import Log, pack_members
 from food.core.messages import Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.ready import Save
 from food.core.snapshot import Piece, Snapshot
-from food.core.state_machine import State
-from food.daemon.store import Store
-from food.daemon.store_errors import StoreCorrupt
+from food.core.state.machine import State
+from food.daemon.storage.errors import StoreCorrupt
+from food.daemon.storage.store import Store
 
 ONE, TWO = Epoch(1, "a"), Epoch(2, "b")
 MEMBERS = MemberList(1, "cluster", (Member("n1", "a"), Member("n2", "b")))
@@ -85,7 +85,7 @@ def overwrite_byte(path: Path, at: int, value: int) -> None:
 def killed_after(directory: Path, saves: int) -> None:
     """A process saves so many times and is killed, which leaves its write-ahead log behind."""
     program = (
-        "import os, sys; from pathlib import Path; from food.daemon.store import Store\n"
+        "import os, sys; from pathlib import Path; from food.daemon.storage.store import Store\n"
         "from food.core.messages import Entry, Epoch; from food.core.ready import Save\n"
         "store = Store(Path(sys.argv[1]), 'n1'); first = store.recovered.log.last.index + 1\n"
         "for n in range(first, first + int(sys.argv[2])):\n"

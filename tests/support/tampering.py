@@ -8,8 +8,8 @@ from pathlib import Path
 
 import msgpack
 
-from food.core.rows import Row
-from food.daemon.database import checksum
+from food.core.state.rows import Row
+from food.daemon.storage.database import checksum
 
 
 def tamper(database: Path, key: bytes, value: bytes) -> None:

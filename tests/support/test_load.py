@@ -27,8 +27,8 @@ from support.load import (
 from support.standin import StandIn
 from support.waiting import PATIENCE_S, eventually
 
-from food.core.commands import LOG_VERSION
-from food.core.rows import Row
+from food.core.state.commands import LOG_VERSION
+from food.core.state.rows import Row
 
 
 def good() -> tuple[History, Final]:

@@ -3,10 +3,10 @@
 import msgpack
 from support.commands import Machine, command
 
-from food.core import callers
-from food.core.callers import Caller
-from food.core.commands import ON_DEMAND
-from food.core.users import READ, READ_WRITE, WRITE
+from food.core.state import callers
+from food.core.state.callers import Caller
+from food.core.state.commands import ON_DEMAND
+from food.core.state.users import READ, READ_WRITE, WRITE
 
 ALICES_KEY = b"a" * 32
 ALICE = Caller.of(ALICES_KEY)

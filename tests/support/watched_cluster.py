@@ -18,20 +18,20 @@ from food.client.errors import Unavailable, error_of
 from food.client.retry import Requester
 from food.client.status import parse
 from food.core import messages
-from food.core.commands import LOG_VERSION
 from food.core.durable import LOST_REVISIONS, Durable, blank
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
+from food.core.memory_budget import LARGE
 from food.core.messages import Entry, Epoch, Kind, MemberList
-from food.core.room import LARGE
 from food.core.snapshot import Assembly, Source
+from food.core.state.commands import LOG_VERSION
 from food.core.watches import NOT_FOLLOWING
 from food.core.watches import Watches as CoreWatches
-from food.daemon.store import Store
-from food.gateway.daemons import Daemons
-from food.gateway.errors import STOPPED, EtcdError
-from food.gateway.identity import ClusterChanged, Identity
-from food.gateway.watches import Watches
+from food.daemon.storage.store import Store
+from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.identity import ClusterChanged, Identity
+from food.gateway.proto.errors import STOPPED, EtcdError
+from food.gateway.services.watch.service import Watches
 from food.shared.codec import pack, unpack
 
 NAMES = "n1", "n2", "n3"

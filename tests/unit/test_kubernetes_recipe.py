@@ -10,7 +10,7 @@ import subprocess
 import pytest
 from support.paths import ROOT
 
-from food.gateway.tls import context
+from food.gateway.listen.tls import context
 from food.guardian.parameters import settle
 
 RECIPES = ROOT / "deploy" / "recipes"

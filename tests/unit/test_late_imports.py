@@ -18,7 +18,7 @@ AT_THE_START = {
     "foodctl/__main__.py": {"main"},
     "foodctl/command_line.py": {"_do_doctor"},
     "foodctl/collect.py": {"collect"},
-    "foodctl/backup_commands.py": {"do_backup", "do_check_backup", "do_restore"},
+    "foodctl/backups/commands.py": {"do_backup", "do_check_backup", "do_restore"},
 }
 PREFACE_AND_SETTINGS = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
 SETTINGS = 4

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ast
+import graphlib
+import itertools
 import re
 from functools import cache
 from pathlib import Path
@@ -15,7 +17,8 @@ ROOT = Path(__file__).resolve().parents[2]
 FOOD = sorted((ROOT / "food").rglob("*.py"))
 TESTS = sorted((ROOT / "tests").rglob("*.py"))
 RUNS_TESTS = "faults/test_store_defects.py"  # it runs tests of the store, each with a defect, and they must fail
-CORE = sorted((ROOT / "food/core").glob("*.py"))
+CORE = sorted((ROOT / "food/core").rglob("*.py"))
+MODULES_MAX = 32  # in one folder
 
 # Package: what it may import of food. Packages of different processes share no import but through `shared`.
 MAY_IMPORT = {
@@ -52,28 +55,28 @@ CORE_MAY_IMPORT = {
 # The core from the bottom up: a file imports only those in front of it.
 CORE_ORDER = (
     "environment",
-    "room",
+    "memory_budget",
+    "state.result",
+    "state.callers",
+    "state.commands",
+    "state.rows",
+    "state.change_block",
+    "state.recent_changes",
+    "state.past",
+    "state.leases",
+    "state.transaction",
+    "state.users",
+    "state.access",
+    "state.imports",
+    "state.key_hash",
+    "state.machine",
+    "state.growth",
+    "state.exports",
     "messages",
     "quorum",
     "log",
-    "result",
-    "callers",
-    "commands",
-    "rows",
-    "change_block",
-    "recent_changes",
-    "past",
-    "leases",
-    "transaction",
-    "users",
-    "access",
-    "imports",
-    "key_hash",
-    "state_machine",
-    "growth",
     "snapshot",
-    "exports",
-    "history",
+    "promotions",
     "ready",
     "durable",
     "divergence",
@@ -160,24 +163,24 @@ def test_every_package_has_its_place_in_the_architecture() -> None:
     assert {path.name for path in (ROOT / "food").iterdir() if (path / "__init__.py").exists()} == {*MAY_IMPORT}
 
 
-@pytest.mark.parametrize("path", CORE, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", CORE, ids=name_of)
 def test_the_core_is_pure(path: Path) -> None:
     foreign = {name.partition(".")[0] for name in imports(path) if not name.startswith("food.")}
     assert foreign <= CORE_MAY_IMPORT
 
 
-@pytest.mark.parametrize("path", [*CORE, ROOT / "food/shared/unpack.py"], ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", [*CORE, ROOT / "food/shared/unpack.py"], ids=name_of)
 def test_no_builtin_reaches_out_of_the_core(path: Path) -> None:
     names = {node.id for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Name)}
     assert not names & {"open", "print", "input", "exec", "eval", "__import__", "breakpoint"}
 
 
-@pytest.mark.parametrize("path", CORE, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", CORE, ids=name_of)
 def test_the_core_is_layered(path: Path) -> None:
     if path.stem == "__init__":
         assert imports(path) == set()
         return
-    below = CORE_ORDER[: CORE_ORDER.index(path.stem)]
+    below = CORE_ORDER[: CORE_ORDER.index(name_of(path).removeprefix("core."))]
     assert {name.removeprefix("core.") for name in own(path) if name.startswith("core.")} <= set(below)
 
 
@@ -215,6 +218,24 @@ def test_imports_make_no_circle() -> None:
         for imported in imports(path):
             if imported.startswith("food.") and imported != name:
                 assert name not in reachable(imported), f"{name} and {imported} import each other"
+
+
+def test_the_entries_of_a_folder_make_no_circle() -> None:
+    """A folder counts as one entry. It may use its parent's modules, unless those use it."""
+    uses: dict[tuple[str, ...], set[tuple[str, ...]]] = {}
+    for path in FOOD:
+        here = name_of(path).split(".")
+        for there in (name.split(".") for name in own(path)):
+            depth = next(at for at in itertools.count(1) if here[:at] != there[:at])
+            if "__init__" not in here:
+                uses.setdefault(tuple(here[:depth]), set()).add(tuple(there[:depth]))
+    graphlib.TopologicalSorter(uses).prepare()
+
+
+def test_no_folder_has_too_many_modules_and_each_says_what_it_holds() -> None:
+    for folder in {path.parent for path in FOOD}:
+        assert len([*folder.glob("[a-z]*.py")]) <= MODULES_MAX, folder
+        assert ast.get_docstring(ast.parse((folder / "__init__.py").read_text())), folder
 
 
 def test_no_test_file_is_imported() -> None:

@@ -23,8 +23,8 @@ from faults.disk.recorded_disk import PAGE_BYTES, SURVIVORS, RecordedDisk, Tree,
 from faults.disk.shim import ALL, CHANGING, FAILING, FULL, NO_FAULT, READ, SHORT, WRITE, Call, Shim, read
 from faults.disk.workload import BLANK, NODE, SAVE_BEGAN, SAVE_RETURNED, Contents, Run, recovered_contents, run
 
-from food.daemon.store import Store
-from food.daemon.store_errors import StoreCorrupt
+from food.daemon.storage.errors import StoreCorrupt
+from food.daemon.storage.store import Store
 
 DISKS_OF_NEXT_RUN = 1.0
 FURTHER_RUNS = 0.2  # of the stores in which a flipped bit was not noticed

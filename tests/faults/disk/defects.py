@@ -9,10 +9,10 @@ from typing import Any
 from unittest.mock import patch
 
 from food.core.ready import Save
-from food.daemon import segments, sqlite_wal, store
-from food.daemon.database import FILES, Database
-from food.daemon.store import Store
-from food.daemon.store_errors import StoreBroken
+from food.daemon.storage import segments, sqlite_wal, store
+from food.daemon.storage.database import FILES, Database
+from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.store import Store
 
 Patches = dict[tuple[Any, str], Any]  # (where, name): the replacement
 _configure, _save = Database._configure, Store.save

@@ -23,12 +23,12 @@ from food.core.environment import Environment
 from food.core.log import pack_members
 from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.ready import Save
-from food.core.rows import Draft, Numbers, Row
 from food.core.snapshot import Assembly, Source
-from food.core.state_machine import State
-from food.daemon import database, segments, staging, store
-from food.daemon.store import Store, quarantine
-from food.daemon.store_errors import StoreBroken, StoreCorrupt
+from food.core.state.machine import State
+from food.core.state.rows import Draft, Numbers, Row
+from food.daemon.storage import database, segments, staging, store
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt
+from food.daemon.storage.store import Store, quarantine
 
 NODE = "n1"
 STEPS_MAX = 14

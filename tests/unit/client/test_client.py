@@ -645,7 +645,7 @@ def test_only_items_go_on_at_another_moment_if_theirs_is_forgotten(
         return answer
 
     monkeypatch.setattr(client, "_list", forget)
-    monkeypatch.setattr("food.core.exports.PIECE_BYTES", 1)
+    monkeypatch.setattr("food.core.state.exports.PIECE_BYTES", 1)
     keys, revision = client.snapshot()
     assert [item.key for item in keys] == [b"1", b"2", b"4"]
     assert [item.revision for item in keys] == [revision - 2, revision - 1, revision]

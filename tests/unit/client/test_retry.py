@@ -26,7 +26,7 @@ from food.client.errors import (
     Unavailable,
 )
 from food.client.retry import Request, Requester
-from food.core.state_machine import State
+from food.core.state.machine import State
 from food.shared.codec import pack, unpack
 
 pytestmark = pytest.mark.quick

@@ -5,16 +5,16 @@ from random import Random
 import pytest
 from support.commands import command
 
-from food.core import growth
 from food.core.admission import FEW_KEYS, SMALL_BYTES, Admission
-from food.core.commands import LOG_VERSION
 from food.core.durable import Durable, blank
 from food.core.environment import Environment
-from food.core.growth import KEY_BYTES, LEASE_BYTES
 from food.core.log import pack_version
+from food.core.memory_budget import LARGE
 from food.core.messages import Entry, Epoch, Kind, Member
 from food.core.quota import Quota
-from food.core.room import LARGE
+from food.core.state import growth
+from food.core.state.commands import LOG_VERSION
+from food.core.state.growth import KEY_BYTES, LEASE_BYTES
 
 KEY = 1 + KEY_BYTES  # with a name of one byte, and no value
 QUOTA, RESERVE = 80_000, 10_000

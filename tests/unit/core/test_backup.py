@@ -29,7 +29,7 @@ from food.core.messages import (
     Range,
 )
 from food.core.snapshot import Source
-from food.core.state_machine import State
+from food.core.state.machine import State
 
 ME, PRIMARY = Member("n2", "b"), Member("n1", "a")
 ONE, TWO = Epoch(1, "a"), Epoch(2, "a")

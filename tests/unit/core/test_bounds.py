@@ -13,9 +13,9 @@ from simulator.node import Node
 from simulator.stage import Stage, founded
 
 from food.core import durable, snapshot
+from food.core.memory_budget import LARGE, MIB, Room
 from food.core.messages import Chunk, Fetch, FetchChunk
-from food.core.room import LARGE, MIB, Room
-from food.core.state_machine import State
+from food.core.state.machine import State
 
 KEYS = 12
 

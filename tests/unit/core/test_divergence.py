@@ -19,7 +19,7 @@ from food.core.messages import Ack, Digest, Entry, Epoch, Kind, Member, MemberLi
 from food.core.peers import ASK_MS
 from food.core.promotion_score import HOLD_MS
 from food.core.replica import Replica
-from food.core.state_machine import State
+from food.core.state.machine import State
 
 pytestmark = pytest.mark.not_quick
 

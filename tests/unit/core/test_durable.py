@@ -12,9 +12,9 @@ from food.core.environment import Environment
 from food.core.log import ENTRY_BYTES, Log, pack_members
 from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.ready import STAGE_PIECES, Save
-from food.core.rows import Numbers
 from food.core.snapshot import Piece, Snapshot
-from food.core.state_machine import State
+from food.core.state.machine import State
+from food.core.state.rows import Numbers
 
 ME, OTHER = Member("n1", "a"), Member("n2", "b")
 ONE, TWO, THREE = Epoch(1, "a"), Epoch(2, "b"), Epoch(3, "a")

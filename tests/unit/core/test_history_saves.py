@@ -7,8 +7,8 @@ from food.core import durable as durable_module
 from food.core.durable import FLUSH_MS, Durable, blank
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
+from food.core.memory_budget import LARGE
 from food.core.messages import Entry, Kind, Member, MemberList
-from food.core.room import LARGE
 
 ME = Member("n1", "a")
 KEYS, VALUE = 12, b"x" * 10_000

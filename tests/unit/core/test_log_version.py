@@ -9,7 +9,6 @@ from simulator.stage import Stage, founded
 from support.commands import FIRST_EPOCH, Machine, put_entry
 from support.next_version import NEXT, with_replace
 
-from food.core.commands import BadCommand
 from food.core.durable import Durable, LogTooNew, Recovered, blank
 from food.core.environment import Environment
 from food.core.fetcher import Fetcher
@@ -17,6 +16,7 @@ from food.core.log import pack_members, pack_version, unpack_version
 from food.core.messages import NO_EPOCH, Ask, Chunk, Entry, Kind, Member, MemberList, Position, Supports
 from food.core.replica import Replica
 from food.core.snapshot import Source
+from food.core.state.commands import BadCommand
 
 ME = Member("n1", "a")
 LIST = MemberList(1, "c", (ME,))

@@ -2,8 +2,8 @@
 
 from simulator.stage import founded, paired
 
+from food.core.memory_budget import LARGE, MIB
 from food.core.quota import Limit
-from food.core.room import LARGE, MIB
 
 
 def give(stage, name, **room):

@@ -7,9 +7,9 @@ import pytest
 
 from food.core import snapshot as snapshot_module
 from food.core.messages import Chunk, Epoch, Member, MemberList, Position
-from food.core.rows import Draft
 from food.core.snapshot import Assembly, Snapshot, Source
-from food.core.state_machine import Session, State
+from food.core.state.machine import Session, State
+from food.core.state.rows import Draft
 
 EPOCH = Epoch(3, "a")
 AT = Position(EPOCH, 12)

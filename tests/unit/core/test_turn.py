@@ -33,7 +33,7 @@ from food.core.messages import (
 from food.core.peers import Peer
 from food.core.ready import Ready, Save
 from food.core.replica import Replica
-from food.core.state_machine import Result
+from food.core.state.machine import Result
 from food.core.turn import finish_turn
 
 ME, OTHER, THIRD = Member("n1", "a"), Member("n2", "b"), Member("n3", "c")

@@ -13,8 +13,8 @@ from food.core.durable import Durable, blank
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
 from food.core.messages import Entry, Epoch, Kind, Member, MemberList
-from food.core.rows import Draft
-from food.core.state_machine import State
+from food.core.state.machine import State
+from food.core.state.rows import Draft
 from food.core.watches import WAIT_MS, Watches
 from food.shared.codec import pack
 

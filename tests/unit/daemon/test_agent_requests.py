@@ -18,7 +18,7 @@ from food.core.messages import START, Ack, Answer, Ask, Epoch, Heartbeat, Member
 from food.core.pair import Look, Process
 from food.core.ready import Save
 from food.core.replica import HAND_OVER_MS, Replica
-from food.core.state_machine import Result
+from food.core.state.machine import Result
 from food.daemon.agent_requests import DRAIN_MS_MAX, HAND_OVER_SHARE, PENDING_MAX, PROMOTE_SHARE, AgentRequests
 from food.daemon.guardian_orders import ATTRIBUTE_QUIET_MS, FAIL_AGAIN_MS, RESTART_MS, ROLE_MOVE_MS, GuardianOrders
 from food.daemon.guardian_pipe import GuardianPipe

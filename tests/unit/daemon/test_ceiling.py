@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from food.core.room import MIB, Room
-from food.core.state_machine import State
+from food.core.memory_budget import MIB, Room
+from food.core.state.machine import State
 from food.daemon.ceiling import Ceiling
 
 ROOM = Room.of(1280 * MIB)  # the margin is 80 MiB, and a step 10

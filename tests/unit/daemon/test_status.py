@@ -35,9 +35,9 @@ from food.core.messages import (
 from food.core.promotion_score import DesiredScore
 from food.core.replica import Replica
 from food.core.snapshot import Source
-from food.core.state_machine import State
+from food.core.state.machine import State
+from food.daemon.net.transport import Transport
 from food.daemon.status import report, summary
-from food.daemon.transport import Transport
 from food.shared.keys import derive
 
 PORT = 19_950

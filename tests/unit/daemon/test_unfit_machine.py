@@ -17,10 +17,11 @@ import pytest
 from support.paths import ROOT
 from support.stores import applied, reopen, save_and_reopen
 
-from food.core import leases, rows, state_machine
-from food.daemon.store import Store, last_set_aside, quarantine
-from food.daemon.store_errors import StoreBroken, StoreCorrupt, classify, is_damage
-from food.foodctl import backup_file
+from food.core.state import leases, rows
+from food.core.state import machine as state_machine
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, is_damage
+from food.daemon.storage.store import Store, last_set_aside, quarantine
+from food.foodctl.backups import file as backup_file
 from food.foodctl.command_line import main
 
 KEYS = 49
@@ -122,7 +123,7 @@ def test_sqlite_runs_out_of_memory_at_every_step_of_a_start(healthy: Path) -> No
     program = """
 import sqlite3, sys
 from pathlib import Path
-from food.daemon.store import Store
+from food.daemon.storage.store import Store
 limiter = sqlite3.connect(":memory:")
 for limit in range(400_000, 0, -2_000):
     try:

@@ -257,7 +257,7 @@ def test_a_command_that_was_done_in_part_does_not_claim_that_nothing_was_changed
     foodctl: Foodctl, cluster: StandIn, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 1)
-    monkeypatch.setattr("food.foodctl.restore_pace.FIRST_ROUND_BYTES", 1)
+    monkeypatch.setattr("food.foodctl.backups.restore_pace.FIRST_ROUND_BYTES", 1)
     for key in ("1", "2", "3"):
         foodctl("put", key, "v")
     file = str(tmp_path / "backup")

@@ -25,14 +25,15 @@ from food.client.errors import Refused, Unavailable
 from food.client.key_file import client_file, read_client_file
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from food.client.status import parse
-from food.core.commands import TTL_MS_MAX
-from food.core.state_machine import Result
-from food.foodctl import backup_file, commands, endpoints
+from food.core.state.commands import TTL_MS_MAX
+from food.core.state.machine import Result
+from food.foodctl import commands, endpoints
+from food.foodctl.backups import file as backup_file
 from food.foodctl.command_line import TTL_S_MAX, main
 from food.foodctl.members import Done, View, next_step
 from food.foodctl.quoting import words
 from food.guardian.parameters import read_arguments, settle
-from food.guardian.preflight import read_config_file
+from food.guardian.startup.preflight import read_config_file
 from food.shared.keys import ClientKeys, KeyUnusable
 
 EVIL, SHOWN = "a\x1b[2J\nb\x9b", "a\\x1b[2J\\nb\\x9b"

@@ -14,14 +14,14 @@ from support.saved_forms import FORMS
 
 from food.client.errors import error_of
 from food.client.retry import Request, check
-from food.core import transaction
-from food.core.commands import VALUE_BYTES_MAX, BadCommand, decode
-from food.core.state_machine import Session
-from food.gateway import json_api
-from food.gateway.errors import DUPLICATE_KEY, INVALID_ARGUMENT, TOO_LARGE, reason_of, translated
-from food.gateway.messages import SCHEMAS, BadMessage
-from food.gateway.revocation import read_crl
-from food.gateway.tls import context
+from food.core.state import transaction
+from food.core.state.commands import VALUE_BYTES_MAX, BadCommand, decode
+from food.core.state.machine import Session
+from food.gateway.listen.revocation import read_crl
+from food.gateway.listen.tls import context
+from food.gateway.proto.errors import DUPLICATE_KEY, INVALID_ARGUMENT, TOO_LARGE, reason_of, translated
+from food.gateway.proto.messages import SCHEMAS, BadMessage
+from food.gateway.transport import json_api
 
 
 def read(name, text):

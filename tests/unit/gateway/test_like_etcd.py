@@ -16,8 +16,8 @@ from support.etcd_requests import Gateway
 from support.long import size
 from support.state_daemons import StateDaemons, served
 
-from food.gateway import kv
 from food.gateway.api import Api, Services
+from food.gateway.services import kv
 
 OPERATIONS = size(1_000, 10_000, 100_000)  # for each seed
 

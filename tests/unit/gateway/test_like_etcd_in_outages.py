@@ -15,7 +15,7 @@ from support.etcd_requests import KEYS, Gateway, plain, some_op, some_put, some_
 from support.long import SEED, size
 from support.outages import CUT_OFF, FAILOVER, in_virtual_time
 
-from food.gateway import errors
+from food.gateway.proto import errors
 
 WORLDS, STEPS = size(10, 100, 500), 40
 LARGE = [b"", *(bytes([number]) * 400_000 for number in range(3))]

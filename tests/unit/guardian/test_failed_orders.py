@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from support.guardians import Guardians
 
-from food.guardian.keeper import RETRY_S_MAX
+from food.guardian.keepers.base import RETRY_S_MAX
 
 TEXTS = {"food-state": "in sync", "food-store": "a, start 3"}
 SET = {("n1", name): text for name, text in TEXTS.items()}

@@ -10,7 +10,7 @@ import pytest
 from support.waiting import eventually
 
 from food.guardian.gateway_process import TROUBLE_S_MAX, GatewayProcess
-from food.guardian.keeper import Outbox
+from food.guardian.keepers.base import Outbox
 from food.guardian.processes import Owner
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from food.foodctl.endpoints import read_addresses
-from food.guardian.corosync import RESOLVE_AGAIN_S
+from food.guardian.keepers.corosync import RESOLVE_AGAIN_S
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 

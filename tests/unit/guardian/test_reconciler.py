@@ -5,13 +5,13 @@ from __future__ import annotations
 import itertools
 from typing import Any
 
-from food.guardian.failure_report import HISTORY_AGAIN_S, REPEAT_FIRST_S, ROLE_MOVE_LIMIT_S
-from food.guardian.keeper import Job
+from food.guardian.keepers.base import Job
+from food.guardian.keepers.failure_report import HISTORY_AGAIN_S, REPEAT_FIRST_S, ROLE_MOVE_LIMIT_S
+from food.guardian.keepers.score import CIB_LAG_S
+from food.guardian.keepers.watchdog import START_LIMIT_S, STOP_LIMIT_S
 from food.guardian.pacemaker import EXIT_NO_SUCH, Instance
 from food.guardian.patience import USUAL_S
 from food.guardian.reconciler import LEAVE_S, WITHDRAW_LIMIT_S, Reconciler
-from food.guardian.score_keeper import CIB_LAG_S
-from food.guardian.watchdog import START_LIMIT_S, STOP_LIMIT_S
 
 NODES = "".join(
     f"nodelist.node.{n}.name (str) = n{n}\nnodelist.node.{n}.ring0_addr (str) = 10.0.0.{n}\n" for n in (1, 2, 3)

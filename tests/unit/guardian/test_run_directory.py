@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from food.guardian.preflight import Refused, own_directory
 from food.guardian.processes import Owner
 from food.guardian.run_directory import RunDirectory
+from food.guardian.startup.preflight import Refused, own_directory
 
 
 def test_a_named_pipe_in_the_place_of_a_file_holds_nobody_up(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ import zmq
 from food.client.connection import Connection
 from food.client.errors import Unavailable
 from food.client.keyring import Keyring
-from food.daemon.transport import Transport
+from food.daemon.net.transport import Transport
 
 HERE, PORT = "127.0.2.3", 19_920
 OVERDUE_S = 1.2  # longer than any heartbeat's interval that food has had

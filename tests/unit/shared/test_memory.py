@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from food.core.room import MIB
+from food.core.memory_budget import MIB
 from food.shared import memory
 from food.shared.memory import UNLIMITED, Limits, Use
 

@@ -1,0 +1,251 @@
+"""Who may do what. Every write and every read is judged here, on the state that executes or answers it.
+
+Invariants:
+- While users are on, whatever has no rule here needs the role root.
+- A write is judged when it is applied, so all nodes decide alike, and a repeated one gets the same answer.
+- A refusal depends on no value, and tells none.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
+from typing import Any, NamedTuple
+
+from food.core.state import callers, users
+from food.core.state.commands import KEY_BYTES_MAX, TOGETHER_MAX, BadCommand, are_gets
+from food.core.state.leases import Lease
+from food.core.state.transaction import check_form, span
+from food.core.state.users import READ, WRITE, Table
+
+CACHED_MAX = 10_000  # callers
+KEY_CHARS_MAX = 120  # in a refusal
+ANYBODY, USER, ROOT, LEASE_READ, LEASE_WRITE = 10, 11, 12, 13, 14  # what is needed, besides READ and WRITE
+
+Need = tuple[int, Any, Any]  # READ or WRITE, from and to; of a lease, its number or None for all
+Refusal = tuple[str, dict[str, str]]  # an answer's status and value
+ONLY_ROOT: list[Need] = [(ROOT, None, None)]
+ANY_USER: list[Need] = [(USER, None, None)]
+
+
+class Ranges(NamedTuple):
+    """Sorted, and no two touch each other."""
+
+    starts: list[bytes]
+    ends: list[bytes | None]
+
+    @classmethod
+    def of(cls, permissions: Iterable[users.Permission]) -> Ranges:
+        starts, ends = list[bytes](), list[bytes | None]()
+        for key, range_end, _ in sorted(permissions):
+            end = None if range_end == users.TO_END else range_end or key + b"\0"
+            if not ends or (ends[-1] is not None and key > ends[-1]):
+                starts.append(key)
+                ends.append(end)
+            elif ends[-1] is not None:
+                ends[-1] = end and max(end, ends[-1])
+        return cls(starts, ends)
+
+    def cover(self, start: bytes, end: bytes | None) -> bool:
+        start = start or b"\0"  # the least key
+        if at := bisect_right(self.starts, start):
+            reach = self.ends[at - 1]
+            if reach is None or (end is not None and end <= reach):
+                return True
+        return end is not None and end <= start
+
+
+class Rights(NamedTuple):
+    """A caller's, under one table."""
+
+    sender: bytes
+    user: str = ""
+    free: bool = False  # it has the role root, or users are off
+    ranges: tuple[Ranges, ...] = ()  # by READ and WRITE
+    refusal: Refusal | None = None  # it is no user
+
+
+def _denied(reason: str, text: str) -> Refusal:
+    return "denied", {"text": text, "reason": reason}
+
+
+NO_USER = _denied("no_user", "users are on, and this request names none: log in, or use a key")
+OLD_LOGIN = _denied("old_login", "the user has been deleted, or has got another password: log in again")
+WITHDRAWN = _denied("permission", "this key has been withdrawn: foodctl client-key --user makes another one")
+OTHERS_SESSION = _denied("permission", "this session is another client's")
+ASK_AGAIN: Refusal = "busy", {"text": "users have just been turned on: ask again"}
+
+
+class Access:
+    """Judges by one table."""
+
+    def __init__(self, table: Table, packed: bytes | None = None):
+        self.table = table
+        self.packed = packed  # None until the table has changed for the first time
+        self.hash = users.hash_of(packed)
+        self.by_key = {key: name for name, user in table.users.items() for key in user.keys}
+        self.work = 0  # as `State.work`
+        self._rights: dict[bytes, Rights] = {}
+
+    @property
+    def in_use(self) -> bool:
+        """Whether anybody can be refused. A withdrawn key is, even while users are off."""
+        return self.packed is not None
+
+    def rights(self, caller: bytes) -> Rights:
+        found = self._rights.get(caller)
+        if found is None:
+            if len(self._rights) >= CACHED_MAX:
+                self._rights.clear()
+            found = self._rights[caller] = self._work_out(*callers.parts_of(caller))
+        return found
+
+    def _work_out(self, sender: bytes, name: str | None, generation: int) -> Rights:
+        table = self.table
+        if len(sender) == users.PUBLIC_KEY_BYTES:
+            if sender not in self.by_key:
+                return Rights(sender, refusal=WITHDRAWN)
+            name = self.by_key[sender]
+        elif sender == callers.SHARED:
+            name = users.SHARED
+        if not table.enabled or (sender == callers.NODE and name is None):
+            return Rights(sender, name or "", free=True)
+        if not name:
+            return Rights(sender, refusal=NO_USER if sender else ASK_AGAIN)
+        # No certificate may stand for the built-in user, who has the role root without anybody's grant.
+        user = None if name == users.SHARED and sender != callers.SHARED else table.users.get(name)
+        if generation and (user is None or user.generation != generation):
+            return Rights(sender, refusal=OLD_LOGIN)
+        if user is None:
+            return Rights(sender, refusal=_denied("permission", f"there is no user {name!r}"))
+        granted = [one for role in user.roles for one in table.roles.get(role, ())]
+        ranges = tuple(Ranges.of(one for one in granted if one.kind != other) for other in (WRITE, READ))
+        return Rights(sender, name, users.ROOT in user.roles, ranges)
+
+    def refusal(self, rights: Rights, needs: Iterable[Need], leases: Mapping[int, Lease]) -> Refusal | None:
+        """Call it unless `rights.free`."""
+        for kind, first, end in needs:
+            if kind == ANYBODY:
+                continue
+            if rights.refusal:
+                return rights.refusal
+            if kind <= WRITE:
+                if not rights.ranges[kind].cover(first, end):
+                    return _lacks(rights, kind, _range_text(first, end))
+            elif kind == ROOT:
+                return _denied("permission", f"the user {rights.user!r} needs the role root for this")
+            elif kind != USER:
+                right = READ if kind == LEASE_READ else WRITE
+                named = leases.values() if first is None else [leases[first]] if first in leases else []
+                if not all(self._cover_keys(rights.ranges[right], lease.keys) for lease in named):
+                    return _lacks(rights, right, "all keys of " + ("all leases" if first is None else f"lease {first}"))
+        return None
+
+    def _cover_keys(self, ranges: Ranges, keys: set[bytes]) -> bool:
+        self.work += 1 + len(keys) // 16
+        if not keys or ranges.cover(min(keys), max(keys) + b"\0"):
+            return True
+        self.work += len(keys) // 2
+        return all(ranges.cover(key, key + b"\0") for key in keys)
+
+
+def _lacks(rights: Rights, kind: int, what: str) -> Refusal:
+    verb = "read" if kind == READ else "write"
+    return _denied("permission", f"the user {rights.user!r} may not {verb} {what}: foodctl role grant allows it")
+
+
+def _range_text(first: bytes, end: bytes | None) -> str:
+    first_text, end_text = (repr(key)[1 : KEY_CHARS_MAX + 1] for key in (first, (end or b"").rstrip(b"\xff")))
+    if end == first + b"\0":
+        return first_text
+    if end and end.rstrip(b"\xff") == first:
+        return f"the keys that begin with {first_text}"
+    return f"the keys from {first_text} " + (f"to {end_text}" if end else "on")
+
+
+# --- The rules ---
+
+
+def of_command(op: str, args: Sequence[Any], sender: bytes) -> Iterable[Need]:
+    """What a checked command needs."""
+    if op in ("put", "del"):
+        return ((WRITE, args[0], args[0] + b"\0"),)
+    if op == "cas":  # its refusal tells the key's revision
+        return [(kind, args[0], args[0] + b"\0") for kind in (READ, WRITE)]
+    if op == "txn":
+        return dict.fromkeys(chain(ANY_USER, _of_transaction(*args)))  # many puts may name the same lease
+    if op == "revoke":
+        return [(LEASE_WRITE, args[0], None)]
+    # A gateway's sessions serve all its clients. And whoever has lost its rights can still end a write that is open.
+    if op == "close" or (op == "open" and sender == callers.NODE):
+        return []
+    return ANY_USER if op in ("open", "grant") else ONLY_ROOT
+
+
+def _of_transaction(compares: Sequence[Any], *branches: Sequence[Any]) -> Iterator[Need]:
+    """Of both branches, at any depth."""
+    for compare in compares:
+        yield READ, *span(compare[3:])
+    for name, *args in chain(*branches):
+        if name == "txn":
+            yield from _of_transaction(*args)
+        elif name == "put":
+            yield WRITE, *span(args[:1])
+            if args[2]:
+                yield LEASE_WRITE, args[2], None
+        elif name == "get":
+            yield READ, *span(args[:2])
+        elif name == "del":
+            yield WRITE, *span(args)
+        else:
+            assert name == "refuse", f"no rule for {name}"
+
+
+def harmless(op: str, args: Sequence[Any]) -> list[Any]:
+    """The arguments of a transaction that needs the same as this put, cas or txn, and that never changes anything."""
+    if op == "txn":
+        inner = _without_values(["txn", *args])
+    else:
+        inner = ["txn", [["revision", "=", 0, args[0]]] if op == "cas" else [], [["put", args[0], b"", 0]], []]
+    return [[], [["refuse", "the user's permissions have just changed: try again"]], [inner]]
+
+
+def _without_values(op: Sequence[Any]) -> Sequence[Any]:
+    if op[0] == "txn":
+        return [*op[:2], *([*map(_without_values, branch)] for branch in op[2:])]
+    return ["put", op[1], b"", op[3]] if op[0] == "put" else op
+
+
+def of_query(op: object, args: Sequence[Any]) -> Iterable[Need]:
+    """What a read needs. Its arguments have not been checked."""
+    match op, args:
+        case "get", [bytes(key)]:
+            return [(READ, key, key + b"\0")]
+        case "gets", keys if are_gets(keys):
+            return [(READ, key, key + b"\0") for key in keys]
+        case "scan" | "rows" | "count" | "export", [bytes(first), None | bytes() as end, *_]:
+            return [(READ, first, end)]
+        case "range", [bytes(prefix), _]:
+            return [(READ, prefix, prefix.ljust(KEY_BYTES_MAX + 1, b"\xff"))]
+        case "may", ["read" | "write" as right, bytes(first), None | bytes() as end]:
+            return [(READ if right == "read" else WRITE, first, end)]
+        case "together", queries if len(queries) <= TOGETHER_MAX and all(
+            type(query) is list and query and query[0] != op for query in queries
+        ):
+            return [*ANY_USER, *chain.from_iterable(of_query(query[0], query[1:]) for query in queries)]
+        case "txn", _:
+            try:
+                check_form(args)
+            except BadCommand:  # the answer says what is wrong, and nothing else
+                return ANY_USER
+            return of_command("txn", args, b"")
+        case "leases", [] | ["by end"]:
+            return [(LEASE_READ, None, None)]
+        case "lease" | "renew", [int(number)]:
+            return [(LEASE_READ if op == "lease" else LEASE_WRITE, number, None)]
+        case "may", ["log in"]:
+            return ANY_USER
+        case "auth", ["status"]:
+            return [(ANYBODY, None, None)]
+    return ONLY_ROOT

@@ -1,0 +1,321 @@
+"""Imports: an empty store takes another store's keys with their revisions and versions, its leases and its users.
+
+    import_begin    name, keys, leases, bytes, revision, users    announces all that will come
+    import_rows     name, packed leases, packed rows              what is there already is skipped
+    import_end      name                                          shows the store
+    import_give_up                                                deletes a part; the last one ends the import
+
+Invariants:
+- An import begins only in a store without keys and leases. While it is under way, nothing else changes or shows them.
+- The store never holds more than was announced, and an import ends only once it holds exactly that.
+- The end raises the revision above every row's and every former one. Nobody can read or watch from before it.
+- The users come with the end, in the same step. So the keys are never open, and the importer is never locked out.
+- Once giving up has begun, only giving up goes on. It leaves the revision and the users as they were.
+
+Whatever is known of an import is a record of the state, so it survives restarts, failovers and snapshots.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from hashlib import blake2b
+from itertools import islice
+from typing import Any, NamedTuple, Protocol
+
+import msgpack
+from sortedcontainers import SortedList
+
+from food.core.state.access import Access
+from food.core.state.commands import (
+    IMPORT_OPS,
+    ON_DEMAND,
+    RAISED_REVISION_MAX,
+    TTL_MS_MAX,
+    TTL_MS_MIN,
+    BadCommand,
+    NeedsVersion,
+    check_key,
+    check_value,
+)
+from food.core.state.leases import LEASES_MAX, Lease
+from food.core.state.result import Result
+from food.core.state.rows import HASH_BYTES, Row
+from food.core.state.transaction import CHANGED_KEYS_MAX, LEASE_KEYS_MAX
+from food.core.state.users import Table
+from food.shared.unpack import is_signed, is_whole, unpacked
+
+BEGIN, ROWS, END, GIVE_UP = IMPORT_OPS
+NOT_UNDER_WAY, FILLING, GIVING_UP = range(3)
+NAME_CHARS_MAX = 128
+ITEMS_MAX = 4_000  # leases, and rows, in one command: about 30 ms on every node
+ROW_TYPES = [bytes, bytes, int, int, int, int]
+KEYLESS_READS = ("may", "auth", "history")  # these go on during an import
+
+UNDER_WAY = Result(
+    "refused",
+    {
+        "text": "an import from an etcd snapshot is unfinished: wait for foodctl restore, run it again if it was"
+        " interrupted, or run foodctl restore --give-up",
+        "reason": "importing",
+    },
+)
+
+
+class Import(NamedTuple):
+    """The import that is under way, or the last one."""
+
+    phase: int = NOT_UNDER_WAY
+    since: int = 0  # whoever knows an older revision knows other keys: food/core/watches.py
+    name: str = ""  # the importer's for this content; "" after giving up
+    keys: int = 0
+    leases: int = 0
+    size: int = 0  # of keys and values
+    revision: int = 0  # the store's after the end
+    users: bytes = b""  # a packed table, until the end; b"": the cluster keeps its own
+
+    def pack(self) -> bytes:
+        packed: bytes = msgpack.packb(self)
+        return packed
+
+    @classmethod
+    def unpack(cls, data: bytes) -> Import:
+        """Raises ValueError."""
+        match unpacked(data, len(cls._fields)):
+            case [0 | 1 | 2 as phase, since, str(name), keys, leases, size, revision, bytes(users)] if all(
+                map(is_whole, (phase, since, keys, leases, size, revision))
+            ):
+                return cls(phase, since, name, keys, leases, size, revision, users)
+        raise ValueError("not an import")
+
+    @property
+    def hash(self) -> int:
+        """Its part of the state's hash."""
+        if self == NO_IMPORT:
+            return 0
+        return int.from_bytes(blake2b(b"import " + self.pack(), digest_size=HASH_BYTES).digest(), "big")
+
+
+NO_IMPORT = Import()
+
+
+class State(Protocol):
+    """What an import needs of the replicated state."""
+
+    revision: int
+    compacted: int
+    log_version: int
+    rows: dict[bytes, Row]
+    keys: SortedList
+    leases: dict[int, Lease]
+    access: Access
+    imported: Import
+
+    def note_import(self, imported: Import) -> None:
+        """Replaces the record."""
+
+    def begin_history(self, since: int) -> None:
+        """Forgets all changes."""
+
+    def note_empty(self) -> None:
+        """The store may drop all rows that it has."""
+
+    def place(self, key: bytes, row: Row | None) -> None:
+        """Adds a row or takes it away, without a revision or an event."""
+
+    def place_lease(self, number: int, lease: Lease | None) -> None:
+        """Adds a lease or takes it away."""
+
+    def change_users(self, index: int, change: str, args: list[Any]) -> None:
+        """Raises BadCommand."""
+
+    bytes: int  # last, because it hides the type
+
+
+# --- Before a command enters the log ---
+
+
+def check(state: State, op: str, args: Sequence[Any]) -> None:
+    """Raises BadCommand. An import that would be refused must not raise the log's version: that bars the way back."""
+    if op == BEGIN:
+        _check_announcement(*args)
+    elif op == ROWS:
+        _check_items(*args[1:])
+    if state.log_version < ON_DEMAND:
+        if op != BEGIN:
+            raise _none_under_way()
+        _require_empty(state, args[0])
+        raise NeedsVersion("imports")
+
+
+def _check_announcement(name: str, keys: int, leases: int, size: int, revision: int, users: bytes) -> None:
+    if not 0 < len(name) <= NAME_CHARS_MAX or not all(map(is_whole, (keys, leases, size))):
+        raise BadCommand(
+            "bad_request", f"an import has a name of 1 to {NAME_CHARS_MAX} characters, and no count below 0"
+        )
+    if not 0 < revision <= RAISED_REVISION_MAX:
+        raise BadCommand("bad_request", f"an import can raise the revision to {RAISED_REVISION_MAX} at most")
+    if leases > LEASES_MAX:
+        raise BadCommand("too_large", f"{leases} leases: a store has at most {LEASES_MAX}")
+    if users:  # with the longest numbers that the table may have at the end
+        Table(revision=RAISED_REVISION_MAX).changed(RAISED_REVISION_MAX, "load", [users])
+
+
+def _check_items(leases: bytes, rows: bytes) -> None:
+    for lease in _listed(leases):
+        match lease:
+            case [number, int(ttl_ms)] if is_signed(number) and number and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
+                continue
+        text = f"a lease is [number, ttl_ms], with a number other than 0, and {TTL_MS_MIN} to {TTL_MS_MAX} ms to live"
+        raise BadCommand("bad_request", text)
+    for row in _listed(rows):
+        if type(row) is not list or [*map(type, row)] != ROW_TYPES:
+            raise BadCommand("bad_request", "a row is [key, value, revision, created, version, lease]")
+        key, value, revision, created, version, number = row
+        check_key(key)
+        check_value(value)
+        if not (0 < created <= revision and version > 0 and is_whole(version) and is_signed(number)):
+            text = (
+                f"key {key!r:.80}: its revisions and its version count from 1, and it is created before it is changed"
+            )
+            raise BadCommand("bad_request", text)
+
+
+def _listed(packed: bytes) -> list[Any]:
+    try:
+        found = unpacked(packed, ITEMS_MAX)
+    except ValueError:
+        found = None
+    if type(found) is not list:
+        raise BadCommand("bad_request", f"{ROWS} takes two packed lists of at most {ITEMS_MAX} items: leases, and rows")
+    return found
+
+
+# --- While it is applied ---
+
+
+def allows(under_way: Import, op: str) -> bool:
+    """Whether this command may be executed meanwhile. The end would undo a change of users, if it brings its own."""
+    return op in ("open", "close", *IMPORT_OPS) or (op == "auth" and not under_way.users)
+
+
+def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
+    """Raises BadCommand, and has changed nothing then."""
+    if op == BEGIN:
+        return _begin(state, Import(FILLING, state.revision, *args))
+    if op == ROWS:
+        return _add(state, args[0], msgpack.unpackb(args[1]), msgpack.unpackb(args[2]))
+    return _end(state, index, args[0]) if op == END else _give_up(state)
+
+
+def _begin(state: State, announced: Import) -> int:
+    """Returns how many keys an earlier attempt has brought."""
+    former = state.imported
+    if former.phase:
+        _require_filling(state, announced.name)
+        if (announced.keys, announced.leases, announced.size) != (former.keys, former.leases, former.size):
+            raise _refusal("other_import", "this import was begun with other keys: run foodctl restore --give-up")
+        announced = announced._replace(revision=max(announced.revision, former.revision))  # its rows are below that
+    else:
+        _require_empty(state, announced.name)
+    if announced.users and state.access.table.has_own:
+        raise _refusal("has_users", "the cluster has users or roles of its own: restore with --no-users")
+    if not former.phase:
+        state.begin_history(state.revision)  # its changes would not fit the rows that come
+        state.note_empty()
+    state.note_import(announced)
+    return len(state.rows)
+
+
+def _add(state: State, name: str, leases: Iterable[list[int]], rows: Iterable[list[Any]]) -> int:
+    """Returns how many keys the store has."""
+    _require_filling(state, name)
+    announced = state.imported
+    new_leases = {number: ttl_ms for number, ttl_ms in leases if number not in state.leases}
+    new_rows = {row[0]: row for row in rows if row[0] not in state.rows}
+    if (
+        len(state.rows) + len(new_rows) > announced.keys
+        or len(state.leases) + len(new_leases) > announced.leases
+        or state.bytes + sum(len(row[0]) + len(row[1]) for row in new_rows.values()) > announced.size
+        or any(row[2] >= announced.revision for row in new_rows.values())
+    ):
+        raise BadCommand("bad_request", "the import has more keys, leases or bytes, or later revisions, than announced")
+    for number, added in Counter(row[5] for row in new_rows.values() if row[5]).items():
+        lease = state.leases.get(number)
+        if lease is None and number not in new_leases:
+            raise BadCommand("no_lease", f"lease {number} must be imported before its keys")
+        if added + len(lease.keys if lease else ()) > LEASE_KEYS_MAX:
+            raise BadCommand("too_large", f"a lease holds at most {LEASE_KEYS_MAX} keys")
+    for number, ttl_ms in new_leases.items():
+        state.place_lease(number, Lease(ttl_ms))
+    for key, row in new_rows.items():
+        state.place(key, Row.of(*row))
+    return len(state.rows)
+
+
+def _end(state: State, index: int, name: str) -> int:
+    """Returns the store's revision."""
+    _require_filling(state, name)
+    announced = state.imported
+    if (len(state.rows), len(state.leases), state.bytes) != (announced.keys, announced.leases, announced.size):
+        text = f"the import has {len(state.rows)} of {announced.keys} keys, and {len(state.leases)} of"
+        raise _refusal("incomplete", f"{text} {announced.leases} leases: run foodctl restore again")
+    if announced.users:
+        assert not state.access.table.has_own, "users were changed during an import that brings its own"
+        state.change_users(index, "load", [announced.users])
+    # Clients of etcd watch from the very revision at which they read. So the one before counts, and nobody has seen it.
+    state.revision = state.compacted = max(announced.revision, state.revision + 2)
+    since = state.revision - 1
+    state.begin_history(since)
+    state.note_import(announced._replace(phase=NOT_UNDER_WAY, since=since, revision=state.revision, users=b""))
+    return state.revision
+
+
+def _give_up(state: State) -> int:
+    """Returns how many keys are left. At 0 the import is over."""
+    if not state.imported.phase:
+        raise _none_under_way()
+    for key in [*islice(state.keys.irange(b"", None, inclusive=(True, False)), CHANGED_KEYS_MAX)]:
+        state.place(key, None)
+    if left := len(state.rows):
+        state.note_import(state.imported._replace(phase=GIVING_UP, users=b""))
+        return left
+    for number in [*state.leases]:
+        state.place_lease(number, None)
+    state.note_empty()
+    state.note_import(Import(since=state.imported.since))
+    return 0
+
+
+def _require_empty(state: State, name: str) -> None:
+    _require_unfinished(state, name)
+    if state.rows or state.leases:
+        before = "; this snapshot was imported before" if name == state.imported.name else ""
+        text = f"the cluster has {len(state.rows)} keys and {len(state.leases)} leases{before}"
+        remedy = "" if state.rows else "; see foodctl lease list, and revoke them"  # an interrupted restore leaves one
+        raise _refusal("not_empty", f"{text}: an etcd snapshot is restored only into a cluster without any{remedy}")
+
+
+def _require_unfinished(state: State, name: str) -> None:
+    """An importer whose last answer was lost learns in this way that it is done."""
+    if not state.imported.phase and (name, state.revision) == (state.imported.name, state.imported.revision):
+        raise _refusal("imported", "this snapshot has been imported completely, and no key has changed since")
+
+
+def _require_filling(state: State, name: str) -> None:
+    _require_unfinished(state, name)
+    if not state.imported.phase:
+        raise _none_under_way()
+    if state.imported.phase == GIVING_UP:
+        raise _refusal("giving_up", "an import is being given up: finish that with foodctl restore --give-up")
+    if name != state.imported.name:
+        text = "the import of another snapshot, or with another --without, is unfinished"
+        raise _refusal("other_import", f"{text}: run that command again, or foodctl restore --give-up")
+
+
+def _none_under_way() -> BadCommand:
+    return _refusal("no_import", "no import is under way")
+
+
+def _refusal(reason: str, text: str) -> BadCommand:
+    return BadCommand("refused", text, reason)

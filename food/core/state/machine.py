@@ -1,0 +1,723 @@
+"""The replicated state: what a committed command does, and what a reader sees.
+
+Deterministic: the same commands in the same order give the same state on every node. So nothing here knows of roles,
+epochs, time or chance. The interface of `State`: `check` before a command enters the log, `apply` once it is committed,
+`query` for readers, `open_view` and `restore` for snapshots, `take_changes` for the store.
+
+commands.py        what a command looks like
+transaction.py     several operations under one revision
+leases.py          keys that are deleted once their holder is no longer heard from
+rows.py            what belongs to a key
+recent_changes.py  the history, for watches and for readers of an older revision
+past.py            the keys as they were at such a revision
+users.py           users and roles
+access.py          who may do what
+imports.py         another store's keys, with their revisions
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import reduce
+from hashlib import blake2b
+from itertools import islice
+from operator import xor
+from typing import Any, NamedTuple
+
+import msgpack
+from sortedcontainers import SortedList
+
+from food.core.state import access, imports, key_hash, past, transaction, users
+from food.core.state.access import Access, Rights
+from food.core.state.callers import MARK, NODE
+from food.core.state.commands import (
+    GETS_VALUE_BYTES_MAX,
+    IMPORT_OPS,
+    KEY_BYTES_MAX,
+    ON_DEMAND,
+    PARTS_MAX,
+    RAISED_REVISION_MAX,
+    SCAN_MAX,
+    SESSIONS_BY_CLUSTER,
+    SINCE,
+    TOGETHER_MAX,
+    TTL_MS_MAX,
+    TTL_MS_MIN,
+    BadCommand,
+    NeedsVersion,
+    are_gets,
+    check_key,
+    check_value,
+    decode,
+)
+from food.core.state.imports import NO_IMPORT, Import
+from food.core.state.leases import LEASES_MAX, Lease, pack_record, record_of, unpack_record
+from food.core.state.recent_changes import RecentChanges
+from food.core.state.result import Result as Result
+from food.core.state.rows import (
+    HASH_OF_ROW,
+    NUMBERS_OF_ROW,
+    VALUE_AT,
+    Draft,
+    Numbers,
+    Records,
+    Row,
+    View,
+    first_rows,
+    shown_rows,
+)
+from food.shared.unpack import NUMBER_MAX, is_signed, is_whole, new, unpacked
+
+SESSIONS_MAX = 10_000
+SESSION_RESULTS_MAX = 256
+RESULT_BYTES_MAX = 1024  # of a transaction's answers that are kept for a client that repeats it
+SESSION_BASE_MAX = 2**52  # JavaScript's numbers are exact up to 2^53
+SCAN_BYTES_MAX = 1024 * 1024
+OWNER: tuple[list[type], ...] = ([], [bytes])  # the end of a packed session
+TABLE_BYTES_A_WORK = 32
+USERS, IMPORT = 0, NUMBER_MAX  # the numbers of their records
+
+
+@dataclass(slots=True)
+class Session:
+    """What makes a client's retries harmless: the results of its latest commands, by their sequence number."""
+
+    seq: int = 0  # of the last command that was applied
+    used: int = 0  # index of the last entry that used this session
+    results: dict[int, Result] = field(default_factory=dict)
+    owner: bytes = b""  # the sender who opened it, from log version 4 on: the results hold what it has read
+
+    def pack(self) -> bytes:
+        rows = [[seq, result.status, result.value] for seq, result in self.results.items()]
+        packed: bytes = msgpack.packb([self.seq, self.used, rows, *filter(None, [self.owner])])
+        return packed
+
+    @classmethod
+    def unpack(cls, data: bytes) -> Session:
+        """Raises ValueError."""
+        match unpacked(data, max(SESSION_RESULTS_MAX, PARTS_MAX)):
+            case [seq, used, [*rows], *owner] if is_whole(seq) and is_whole(used) and [*map(type, owner)] in OWNER:
+                return cls(seq, used, dict(map(_result, rows)), *owner)
+        raise ValueError("not a session")
+
+
+def _result(row: Any) -> tuple[int, Result]:
+    """A result as `State.apply` returns it."""
+    match row:
+        case [number, 0, None | int() as value] if is_whole(number):
+            return number, Result(0, value)
+        case [number, 0, [int(), bool(), None | [*_]] as value] if is_whole(number):  # a transaction's
+            return number, Result(0, value)
+        case [number, str(status), {"text": str()} as fields] if is_whole(number) and _is_flat(fields):
+            return number, Result(status, fields)
+    raise ValueError("not a session: a result is [seq, status, value]")
+
+
+def _is_flat(fields: dict[Any, Any]) -> bool:
+    return all(type(name) is str and type(value) in (str, int) for name, value in fields.items())
+
+
+class Changes(NamedTuple):
+    """What changed since the last `take_changes`, for the store's tables. None is a deletion.
+
+    `live` is the whole state, which the store may read only while it saves these changes. `live_bytes` is the size of
+    its keys and values.
+    """
+
+    applied: int
+    numbers: Numbers
+    rows: dict[bytes, Row | None]
+    records: dict[int, bytes | None]  # as in `Records`
+    live: Mapping[bytes, Row]
+    live_bytes: int
+    emptied: bool = False  # the state has been without keys since, so `rows` has all of them
+
+
+class State:
+    """Invariants: `revision` rises by one for each command that changes a key, and jumps only with `raise`, with a new
+    identity of the cluster, with log version 2 and at the end of an import; `keys` are those of `rows`, sorted; `bytes`
+    is the size of all keys and values; a lease's keys are those whose rows name it; `hash` is the exclusive-or of the
+    hashes of rows, leases, users and the import, so it does not depend on the order of writes."""
+
+    def __init__(self) -> None:
+        self.applied = 0
+        self.revision = 0
+        self.hash = 0
+        self.log_version = 1
+        self.compacted = 0
+        self.rows: dict[bytes, Row] = {}
+        self.bytes = 0
+        self.keys = SortedList()
+        self.sessions: dict[int, Session] = {}  # least recently used first
+        self.session_base = 0  # see `number_sessions_for`
+        self.leases: dict[int, Lease] = {}
+        self.access = Access(users.Table())
+        self.imported = NO_IMPORT
+        self.importing = False  # as `imported` says: every request looks at it
+        self.recent = RecentChanges(0)
+        self.views: list[View] = []  # those that are being read out
+        # So far: one for each key that was read, listed or changed, and for each KiB of values. A measure of time.
+        self.work = 0
+        self.read_bytes = 0  # so far, of keys and values
+        self._has_written = False  # the command that is being executed
+        self._changed_rows: dict[bytes, Row | None] = {}
+        self._changed_records: set[int] = set()
+        self._emptied = False
+
+    @property
+    def numbers(self) -> Numbers:
+        return Numbers(self.revision, self.hash, self.log_version, self.compacted)
+
+    # --- Commands ---
+
+    def check(self, command: bytes) -> tuple[str, list[Any]]:
+        """Raises BadCommand if the command must not enter the log. Says nothing about its outcome.
+
+        Returns the operation and its arguments.
+        """
+        session, seq, done, op, args = decode(command)
+        if op in ("put", "del", "cas"):
+            check_key(args[0])
+            if op != "del":
+                check_value(args[-1])
+        elif op == "auth":
+            self._check_auth(*args)
+        elif op in IMPORT_OPS:
+            imports.check(self, op, args)
+        elif SINCE.get(op, 1) > self.log_version:
+            raise BadCommand("refused", f"{op} is possible once every member runs a food that knows it: update them")
+        elif op == "txn":
+            transaction.check(self, args)
+        elif op == "grant":
+            self._check_grant(*args)
+        elif op == "raise" and not 0 <= args[0] <= RAISED_REVISION_MAX:
+            raise BadCommand("bad_request", f"a revision can be raised to {RAISED_REVISION_MAX} at most")
+        if session and not (0 <= done < seq):
+            raise BadCommand("bad_request", f"seq {seq} with done {done}: seq counts from 1, done stays below it")
+        return op, args
+
+    def _check_grant(self, number: int, ttl_ms: int) -> None:
+        if not (number and is_signed(number) and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX):
+            text = f"a lease has a signed 64-bit number other than 0, and {TTL_MS_MIN} to {TTL_MS_MAX} ms to live"
+            raise BadCommand("bad_request", text)
+        if number < 0 and self.log_version < ON_DEMAND:
+            raise NeedsVersion("leases with a number below 0")
+
+    def _check_auth(self, change: str, args: list[Any]) -> None:
+        users.check(change, args)
+        if self.log_version < ON_DEMAND:  # a command that would change nothing must not bar the way back
+            if self.access.table.changed(0, change, args) is self.access.table:
+                raise BadCommand("refused", "there are no users, so nothing has changed", "no_users")
+            raise NeedsVersion("users and roles")
+
+    def apply(self, index: int, command: bytes) -> Result:
+        """Applies the committed command of entry `index`. The result is the same on every node."""
+        assert index > self.applied, f"entry {index} applied twice, or out of order after {self.applied}"
+        self.applied = index
+        rights = None
+        if command[0] == MARK:  # `split`, written out: every write comes here
+            at = 2 + command[1]
+            rights, command = self.access.rights(command[:at]), command[at:]
+        number, seq, done, op, *args = msgpack.unpackb(command)
+        if number == 0:
+            return self._execute_as(rights, index, op, args) if rights else self._execute(index, op, args)
+        number, seq = int(number), int(seq)  # `Session.unpack` refuses a bool, which older logs may hold
+        session = self.sessions.get(number)
+        if session is None or (rights and rights.sender != session.owner and not self._may_take(rights)):
+            return Result("session", {"text": f"session {number} is not known or was evicted: outcome unknown"})
+        self.sessions[number] = self.sessions.pop(number)  # the most recently used one is the last
+        session.used = index
+        self._changed_records.add(number)
+        for old in [*session.results]:
+            if old <= done:
+                del session.results[old]
+        if seq <= session.seq:
+            text = f"the result of seq {seq} is no longer kept: outcome unknown"
+            return session.results.get(seq) or Result("unknown", {"text": text})
+        if seq != session.seq + 1:
+            return Result("order", {"text": f"seq {seq} is out of order: expected {session.seq + 1}"})
+        session.seq = seq
+        result = self._execute_as(rights, index, op, args) if rights else self._execute(index, op, args)
+        session.results[seq] = _without_large_reads(result) if op == "txn" else result
+        if len(session.results) > SESSION_RESULTS_MAX:
+            del session.results[min(session.results)]
+        return result
+
+    def skip(self, index: int) -> None:
+        """Entry `index` is committed, and changes nothing here: a barrier or a member list."""
+        assert index > self.applied
+        self.applied = index
+
+    def raise_log_version(self, index: int, version: int) -> None:
+        """Entry `index` allows newer operations. Rows that are there stay as they are until they are written again."""
+        self.skip(index)
+        self.log_version = max(self.log_version, version)  # two primaries may have raised it, one after the other
+        # Etcd's clients read an empty store at revision 1, and then watch from 2 on. So the first write must get 2.
+        self.revision = max(self.revision, 1)
+
+    def number_sessions_for(self, cluster: str) -> None:
+        """New sessions get numbers that no other cluster gives out.
+
+        An equal index belongs to another entry in another cluster. If sessions had the index alone for a number, a
+        client that outlives its cluster could write into somebody else's session, and one of the two would be told that
+        a write was done that never was.
+        """
+        digest = blake2b(cluster.encode(), digest_size=8).digest()
+        self.session_base = int.from_bytes(digest, "big") % SESSION_BASE_MAX
+
+    def _may_take(self, rights: Rights) -> bool:
+        """Whether the caller may use a session that another sender has opened."""
+        return rights.free or rights.sender == NODE
+
+    def _execute_as(self, rights: Rights, index: int, op: str, args: list[Any]) -> Result:
+        if op == "put" and rights.ranges and rights.ranges[users.WRITE].cover(args[0], args[0] + b"\0"):
+            if self.importing:
+                return imports.UNDER_WAY
+            self.put(args[0], args[1])  # the commonest command, by its rule in `access.of_command`
+            return Result(0, self._finish())
+        if not rights.free and (refusal := self._refusal(rights, access.of_command(op, args, rights.sender))):
+            return refusal
+        closed = self.sessions.get(args[0]) if op == "close" else None
+        if closed and closed.owner not in (b"", rights.sender) and not self._may_take(rights):
+            return Result(*access.OTHERS_SESSION)
+        result = self._execute(index, op, args)
+        if op == "open":
+            self.sessions[result.value].owner = rights.sender
+        return result
+
+    def refusal(self, caller: bytes, needs: Iterable[access.Need]) -> Result | None:
+        """None if the caller may do what needs this."""
+        rights = self.access.rights(caller)
+        return None if rights.free else self._refusal(rights, needs)
+
+    def _refusal(self, rights: Rights, needs: Iterable[access.Need]) -> Result | None:
+        found = self.access.refusal(rights, needs, self.leases)
+        self.work, self.access.work = self.work + self.access.work, 0
+        return Result(*found) if found else None
+
+    def _execute(self, index: int, op: str, args: list[Any]) -> Result:
+        # Refused here, and not before the log: a write that is repeated may have been executed before the import.
+        if self.importing and not imports.allows(self.imported, op):
+            return imports.UNDER_WAY
+        if op == "put":
+            self.put(args[0], args[1])
+            return new(Result, (0, self._finish()))
+        try:
+            if op == "txn" and (put := transaction.guarded_put(args)) and transaction.may_run(self, put):
+                self.work += 1
+                revision = self.put(*put[2:])
+                return new(Result, (0, [self._finish(), True, [revision]]))
+            return self._execute_other(index, op, args)
+        except BadCommand as error:
+            assert not self._has_written, "a command that is refused changes nothing"
+            return Result(error.code, error.fields)
+
+    def _execute_other(self, index: int, op: str, args: list[Any]) -> Result:
+        match op, args:
+            case "del", [key]:
+                if key not in self.rows:
+                    return Result(0, 0)
+                self.delete(key)
+                return Result(0, self._finish())
+            case "cas", [key, expected, value]:
+                row = self.rows.get(key)
+                found = row.revision if row else 0
+                if found != expected:
+                    text = f"at revision {found}, not {expected}" if found else f"absent, not at revision {expected}"
+                    return Result("compare", {"text": f"the key is {text}", "revision": found})
+                self.put(key, value)
+                return Result(0, self._finish())
+            case "txn", [compares, then, otherwise]:
+                self.work += transaction.check_compares(self, compares, then, otherwise)
+                chosen = transaction.choose(self, compares, then, otherwise)
+                if self.log_version >= 2 and (values := transaction.creations(self, chosen)):
+                    answers = [self._create(values)] * len(values)
+                else:
+                    transaction.check_chosen(self, chosen)
+                    answers = transaction.run(self, chosen)
+                return Result(0, [self._finish(), chosen.succeeded, answers])
+            case "grant", [number, ttl_ms]:
+                return self._grant(number, ttl_ms)
+            case "revoke", [number]:
+                return self._revoke(number)
+            case "compact", [revision]:
+                return self._compact(revision)
+            case "raise", [revision]:  # before a backup is restored: nobody may see one of its revisions a second time
+                self.recent.jump(self.revision, revision)
+                self.revision = max(self.revision, revision)
+                return Result(0, self.revision)
+            case "auth", [change, more]:
+                self.change_users(index, change, more)
+                return Result(0, self.revision)
+            case "open", []:
+                if len(self.sessions) >= SESSIONS_MAX:
+                    self._drop_session(next(iter(self.sessions)))
+                number = self.session_base + index if self.log_version >= SESSIONS_BY_CLUSTER else index
+                self.sessions[number] = Session(used=index)
+                self._changed_records.add(number)
+                return Result(0, number)
+        if op in IMPORT_OPS:
+            return Result(0, imports.run(self, index, op, args))
+        assert op == "close", op
+        self._drop_session(args[0])
+        return Result(0, None)
+
+    def change_users(self, index: int, change: str, args: list[Any]) -> None:
+        former = self.access
+        self.work += len(former.packed or b"") // TABLE_BYTES_A_WORK
+        table = former.table.changed(index, change, args)
+        if table is not former.table:
+            self.access = Access(table, table.pack())
+            self.hash ^= former.hash ^ self.access.hash
+            self._changed_records.add(USERS)
+
+    def _drop_session(self, number: int) -> None:
+        if self.sessions.pop(number, None):
+            self._changed_records.add(number)
+
+    # --- Writes. All that one command writes has the same revision, the next one. ---
+
+    def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
+        revision, old = self.revision + 1, self.rows.get(key)
+        old_hash, _, created, version, old_lease = NUMBERS_OF_ROW(old) if old else (0, 0, revision, 0, 0)
+        if self.log_version < 2:
+            row = Row.of(key, value, revision)
+        else:
+            version = (version or 1) + 1 if old else 1  # a row from before log version 2 has 0, which counts as 1
+            row = Row.of(key, value, revision, created, version, lease)
+        self._note_change(key, old, row)
+        self.rows[key] = row
+        self.hash ^= old_hash ^ HASH_OF_ROW(row)[0]
+        if old:
+            self.bytes += len(row) - len(old)
+        else:
+            self.bytes += len(key) + len(value)
+            self.keys.add(key)
+        if old_lease:
+            self.leases[old_lease].keys.discard(key)
+        if lease:
+            self.leases[lease].keys.add(key)
+        return revision
+
+    def _create(self, values: dict[bytes, bytes]) -> int:
+        """Has the same effect as `put` for each of these keys, none of which exists, in half the time."""
+        revision = self.revision + 1
+        rows, hashes = first_rows(values, revision)
+        self._note_created(rows)
+        add = self.keys.add
+        for key in rows:
+            add(key)
+        self.rows.update(rows)
+        self.hash ^= hashes
+        self.bytes += sum(map(len, values)) + sum(map(len, values.values()))
+        self.work += len(rows) + sum([len(row) >> 10 for row in rows.values()])
+        self._has_written = True
+        return revision
+
+    def delete(self, key: bytes) -> None:
+        old = self.rows[key]
+        self._note_change(key, old, None)
+        del self.rows[key]
+        self.hash ^= old.hash
+        self.bytes -= len(key) + old.size
+        self.keys.remove(key)
+        if old.lease:
+            self.leases[old.lease].keys.discard(key)
+
+    def _note_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
+        """Tells views, the store and watches. It comes before the change, because views keep the row as it is."""
+        for view in self.views:
+            view.keep(key)
+        self._changed_rows[key] = row
+        self.recent.add(self.revision + 1, key, row, old)
+        self.work += 1 + (len(row or old or b"") >> 10)
+        self._has_written = True
+
+    def _note_created(self, rows: dict[bytes, Row]) -> None:
+        """Tells those that `_note_change` tells."""
+        for view in self.views:
+            for key in rows:
+                view.keep(key)
+        self._changed_rows.update(rows)
+        note, revision = self.recent.add, self.revision + 1
+        for key, row in rows.items():
+            note(revision, key, row, None)
+
+    def _finish(self) -> int:
+        """Ends a command that may have written. Returns the state's revision."""
+        if self._has_written:
+            self.revision += 1
+            self._has_written = False
+        return self.revision
+
+    # --- For imports.py, whose `State` says what these do ---
+
+    def note_import(self, imported: Import) -> None:
+        self.hash ^= self.imported.hash ^ imported.hash
+        self.imported, self.importing = imported, bool(imported.phase)
+        self._changed_records.add(IMPORT)
+
+    def begin_history(self, since: int) -> None:
+        self.recent = RecentChanges(since, self.recent.bytes_max)
+
+    def note_empty(self) -> None:
+        assert not self.rows
+        self._emptied = True
+
+    def place(self, key: bytes, row: Row | None) -> None:
+        assert self.importing and (key in self.rows) == (row is None)
+        self._note_placed(key, row)
+        if row is None:
+            row = self.rows.pop(key)
+            self.keys.remove(key)
+            self.bytes -= len(key) + row.size
+        else:
+            self.rows[key] = row
+            self.keys.add(key)
+            self.bytes += len(key) + row.size
+        row_hash, _, _, _, lease = NUMBERS_OF_ROW(row)
+        self.hash ^= row_hash
+        if lease:
+            self.leases[lease].keys ^= {key}
+        self.work += 1 + (len(row) >> 10)
+
+    def _note_placed(self, key: bytes, row: Row | None) -> None:
+        """As `_note_change`, but watches hear nothing."""
+        for view in self.views:
+            view.keep(key)
+        self._changed_rows[key] = row
+
+    def place_lease(self, number: int, lease: Lease | None) -> None:
+        if lease is None:
+            lease = self.leases.pop(number)
+        else:
+            self.leases[number] = lease
+        assert not lease.keys
+        self.hash ^= lease.hash(number)
+        self._changed_records.add(record_of(number))
+
+    # --- Leases and compaction ---
+
+    def check_lease(self, number: int, puts: int) -> None:
+        """Raises BadCommand unless the lease is there, and may get so many more keys."""
+        lease = self.leases.get(number)
+        if lease is None:
+            raise BadCommand("no_lease", f"lease {number} does not exist, or has ended")
+        if len(lease.keys) + puts > transaction.LEASE_KEYS_MAX:
+            raise BadCommand("too_large", f"a lease holds at most {transaction.LEASE_KEYS_MAX} keys")
+
+    def _grant(self, number: int, ttl_ms: int) -> Result:
+        if number in self.leases:
+            return Result("lease_exists", {"text": f"lease {number} exists already"})
+        if len(self.leases) >= LEASES_MAX:
+            return Result("too_large", {"text": f"there are {LEASES_MAX} leases already: revoke some"})
+        self.place_lease(number, Lease(ttl_ms))
+        return Result(0, ttl_ms)
+
+    def _revoke(self, number: int) -> Result:
+        """Deletes the lease's keys in their order, all under one revision."""
+        self.check_lease(number, 0)
+        for key in sorted(self.leases[number].keys):
+            self.delete(key)
+        self.place_lease(number, None)
+        return Result(0, self._finish())
+
+    def _compact(self, revision: int) -> Result:
+        """The state as it was at `revision`, and what changed then and later, can still be read."""
+        if revision > self.revision:
+            return Result("future", {"text": f"revision {revision} is still to come: the store is at {self.revision}"})
+        if revision <= self.compacted:
+            return Result(
+                "compacted", {"text": f"compacted up to {self.compacted} already", "revision": self.compacted}
+            )
+        self.compacted = revision
+        self.recent.forget(revision - 1)
+        return Result(0, self.revision)
+
+    # --- Readers ---
+
+    def query(self, op: object, args: list[Any]) -> Result:
+        """food/client/WIRE.md lists the queries. `together` and `gets` are the gateway's, `range` older clients'."""
+        match op, args:
+            case "get", [bytes(key)]:
+                row = self.rows.get(key)
+                self.work += 1 + (row.size >> 10 if row else 0)
+                self.read_bytes += row.size if row else 0
+                return Result(0, [row.value, row.revision] if row else None)
+            case "gets", keys if are_gets(keys):
+                return Result(0, self._gets(keys))
+            case "scan", [bytes(start), None | bytes() as end, int(limit), bool(keys_only)] if limit > 0:
+                rows, following = self.page(start, end, limit, keys_only)
+                return Result(0, ([row[:3] for row in rows], following))
+            case "rows", [bytes(start), None | bytes() as end, int(limit), bool(keys_only), revision] if (
+                limit > 0 and is_whole(revision)
+            ):
+                return past.rows_at(self, revision or self.revision, start, end, limit, keys_only)
+            case "count", [bytes(start), None | bytes() as end]:
+                return Result(0, self.count(start, end))
+            case "count", [bytes(start), None | bytes() as end, revision] if is_whole(revision):
+                return past.count_at(self, revision or self.revision, start, end)
+            case "txn", _:
+                return self._read_txn(args)
+            case "hash", _:
+                return key_hash.query(self, args)
+            case "leases", []:
+                self.work += len(self.leases) // 4
+                return Result(0, sorted(self.leases))
+            case "may", ["read" | "write", bytes(), None | bytes()] | ["log in"] | ["administer"]:
+                return Result(0, self.access.table.enabled)  # whoever may not was refused before
+            case "auth", ["status"]:
+                return Result(0, [self.access.table.enabled, self.access.table.revision])
+            case "auth", ["login", str(name)]:
+                user = self.access.table.users.get(name)
+                return Result(0, [self.access.table.enabled, user and [user.password, user.generation]])
+            case "auth", []:
+                self.work += len(self.access.packed or b"") // TABLE_BYTES_A_WORK
+                return Result(0, self.access.table.shown())
+            case "together", [*queries] if len(queries) <= TOGETHER_MAX and all(map(_is_single, queries)):
+                results = [self.query(query[0], query[1:]) for query in queries]
+                refused = next((result for result in results if result.status != 0), None)
+                return refused or Result(0, [result.value for result in results])
+            case "range", [bytes(prefix), int(limit)]:  # older clients ask so, and are not told that there is more
+                end = prefix.ljust(KEY_BYTES_MAX + 1, b"\xff")  # after all keys with that prefix
+                return Result(0, [row[:3] for row in self.page(prefix, end, limit, False)[0]])
+        text = (
+            "a query is get [key], scan [from, to, limit, keys only] with a limit above 0, rows with a revision,"
+            f" count [from, to], leases, or up to {TOGETHER_MAX} of them together"
+        )
+        return Result("bad_request", {"text": text})
+
+    def _gets(self, keys: list[bytes]) -> list[Any]:
+        """The revision, and for each key `Row.shown` without the key; None if it is absent, False if it is large."""
+        found: list[Any] = []
+        size = 0
+        for row in map(self.rows.get, keys):
+            if row and len(row) <= VALUE_AT + GETS_VALUE_BYTES_MAX:
+                _, revision, created, version, lease = NUMBERS_OF_ROW(row)
+                found.append((row[VALUE_AT:], revision, created, version or 1, lease))
+                size += len(row)
+            else:
+                found.append(row and False)
+        self.work += len(keys) + (size >> 10)
+        self.read_bytes += size
+        return [self.revision, found]
+
+    def _read_txn(self, args: list[Any]) -> Result:
+        """A transaction that cannot write is answered as the command would be, without a place in the log."""
+        try:
+            transaction.check_form(args)
+            if not transaction.only_reads(args[1:]):
+                raise BadCommand("bad_request", "a transaction with put or del is a command: send it as a write")
+            self.work += transaction.check_compares(self, *args)
+            chosen = transaction.choose(self, *args)
+            transaction.check_chosen(self, chosen)
+        except BadCommand as error:
+            return Result(error.code, error.fields)
+        return Result(0, [self.revision, chosen.succeeded, transaction.run(self, chosen)])
+
+    def count(self, start: bytes, end: bytes | None) -> int:
+        first: int = self.keys.bisect_left(start)
+        stop: int = len(self.keys) if end is None else self.keys.bisect_left(end)
+        return max(0, stop - first)
+
+    def page(
+        self, start: bytes, end: bytes | None, limit: int, keys_only: bool, room: int = 0
+    ) -> tuple[list[Any], bytes | None]:
+        """One page: `Row.shown` of the keys from `start` on and before `end`, and the next page's first key.
+
+        A page ends at the limit, at SCAN_MAX keys, or with the key that takes it beyond SCAN_BYTES_MAX and `room`.
+        """
+        return self.shown(self.keys.irange(start, end, inclusive=(True, False)), self.rows, limit, keys_only, room)
+
+    def shown(
+        self, keys: Iterator[bytes], rows: Mapping[bytes, Row], limit: int, keys_only: bool, room: int = 0
+    ) -> tuple[list[Any], bytes | None]:
+        first = islice(keys, max(0, min(limit, SCAN_MAX)))
+        found, size = shown_rows(first, rows, keys_only, max(SCAN_BYTES_MAX, room))
+        self.work += len(found) + (size >> 10)
+        self.read_bytes += size
+        return found, next(keys, None)
+
+    def begin_another_history(self, revisions: int) -> None:
+        """Passes over revisions that a lost store may have given out. It may have given earlier ones to other changes,
+        too, so nobody may go on from any of them."""
+        self.revision += revisions
+        self.begin_history(self.revision)
+
+    # --- Snapshots and the store ---
+
+    def pack_records(self) -> Records:
+        sessions = {number: session.pack() for number, session in self.sessions.items()}
+        others = (*map(record_of, self.leases), USERS, IMPORT)
+        return sessions | {number: packed for number in others if (packed := self._packed(number))}
+
+    def open_view(self, records: bool = True, start: bytes = b"", end: bytes | None = None) -> View:
+        """Starts reading the state out, with sessions and leases or without. The caller closes the view."""
+        view = View(self, records, start, end)
+        self.views.append(view)
+        return view
+
+    def restore(self, applied: int, numbers: Numbers, draft: Draft) -> None:
+        """Replaces everything. Takes the draft's rows over. Raises ValueError if the hash does not fit them."""
+        records = sorted(draft.records.items())
+        times = (item for record, data in records if record < 0 for item in unpack_record(record, data).items())
+        leases = {number: Lease(ttl_ms, draft.leased.pop(number, set())) for number, ttl_ms in times}
+        imported = Import.unpack(draft.records[IMPORT]) if IMPORT in draft.records else NO_IMPORT
+        packed = draft.records.get(USERS)
+        judge = Access(users.Table() if packed is None else users.Table.unpack(packed), packed)
+        found = draft.hash ^ judge.hash ^ imported.hash
+        found = reduce(xor, (lease.hash(number) for number, lease in leases.items()), found)
+        if found != numbers.hash:
+            raise ValueError(f"state hash {found:016x} of {draft.added} rows, expected {numbers.hash:016x}")
+        if draft.added != len(draft.rows):
+            raise ValueError(f"{len(draft.rows)} keys of {draft.added} rows")
+        if draft.leased:
+            raise ValueError(f"there are keys of leases that do not exist: {sorted(draft.leased)[:3]}")
+        self.applied, self.access = applied, judge
+        self.imported, self.importing = imported, bool(imported.phase)
+        self.revision, self.hash, self.log_version, self.compacted = numbers
+        self.rows, self.bytes, self.views, self.leases = draft.rows, draft.bytes, [], leases
+        self.keys = SortedList(draft.rows)  # fast if the rows are in order
+        sessions = ((number, Session.unpack(data)) for number, data in records if 0 < number < IMPORT)
+        self.sessions = dict(sorted(sessions, key=lambda item: (item[1].used, item[0])))
+        self.recent = RecentChanges(self.revision)
+        self._changed_rows.clear()
+        self._changed_records.clear()
+        self._emptied = False
+
+    @property
+    def changed_keys(self) -> int:
+        """How many the next `take_changes` has."""
+        return len(self._changed_rows)
+
+    def take_changes(self) -> Changes:
+        """What the store's tables lack. The caller must save it in one transaction, or end the process."""
+        rows, emptied = self._changed_rows, self._emptied
+        records = {number: self._packed(number) for number in self._changed_records}
+        self._changed_rows, self._changed_records, self._emptied = {}, set(), False
+        return Changes(self.applied, self.numbers, rows, records, self.rows, self.bytes, emptied)
+
+    def _packed(self, number: int) -> bytes | None:
+        if number == USERS:
+            return self.access.packed
+        if number == IMPORT:
+            return None if self.imported == NO_IMPORT else self.imported.pack()
+        if number < 0:
+            return pack_record(self.leases, number)
+        found = self.sessions.get(number)
+        return found.pack() if found else None
+
+
+def _is_single(query: Any) -> bool:
+    return type(query) is list and bool(query) and query[0] not in ("together", "txn", "gets")
+
+
+def _without_large_reads(result: Result) -> Result:
+    """What is kept for a client that repeats its transaction: always the revision and which list ran."""
+    if result.status != 0:
+        return result
+    revision, succeeded, answers = result.value
+    if len(answers) == 1 and type(answers[0]) is int:
+        return result
+    return result if len(msgpack.packb(answers)) <= RESULT_BYTES_MAX else Result(0, [revision, succeeded, None])

@@ -1,0 +1,252 @@
+"""The history: the last changes, with the rows as they were before. It serves watches and reads at older revisions.
+
+Every member keeps its own. The store gives it back at a start, unless it was damaged, and it begins anew with each
+installed snapshot. So histories differ, and no command's effect or answer may depend on them.
+
+Invariant: every change after the revision `since` is here. Whatever happens to a history can only raise `since`.
+
+A history may have millions of changes, so whatever concerns all of them is done a few blocks at a time.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain, islice
+from operator import attrgetter, itemgetter
+from struct import Struct
+from typing import NamedTuple
+
+from food.core.memory_budget import LARGE
+from food.core.state.change_block import CHANGE_BYTES, Block, Change, Index, PlainChange
+from food.core.state.rows import HASH_BYTES, Row
+
+BLOCK_BYTES_MAX = 1024 * 1024
+BLOCKS_MIN = 16  # of a full history, which loses a block at a time
+DROPPED_BLOCKS_MAX = 8  # in one tick
+INDEXED_CHANGES_MAX = 10_000  # in one tick or for one reader: about 10 ms
+JUMPS_MAX = 1_000
+REVISION, LAST = itemgetter(0), attrgetter("last")
+REVISION_OF_ROW = Struct(f">{HASH_BYTES}xQ").unpack_from
+
+
+class Jump(NamedTuple):
+    """The state's revision went from one to the other in a single step."""
+
+    start: int
+    end: int
+
+
+class Unsaved(NamedTuple):
+    """What the store lacks of the history."""
+
+    since: int  # the store may forget what changed up to here
+    follows: bool  # whether this goes on where the last one ended. If not, all that the store has is void
+    changes: list[PlainChange]
+    jumps: list[Jump]
+    revision: int | None  # up to which the store then has everything; None if more is to come
+
+
+class Saved(NamedTuple):
+    """A part of the history, as the store gives it back. It and the later parts have all that is after `since`."""
+
+    since: int
+    changes: Sequence[tuple[int, bytes, bytes | None]]  # revision, key, the row before; oldest first
+    jumps: list[Jump]
+
+
+class RecentChanges:
+    def __init__(self, revision: int, bytes_max: int = LARGE.history):
+        self.since = revision
+        self.jumps: deque[Jump] = deque()
+        self._full: list[Block] = []  # oldest first
+        self._full_bytes = 0
+        self._open = Block([])
+        self._unsaved: deque[Block] = deque()  # the last of the full ones
+        self._saved: int | None = None  # the revision up to which the store has everything; None if that is void
+        self._skipped = 0  # the store lacks changes of this revision
+        self._wanted: int | None = None  # a reader waits for the indexes of all that is after this revision
+        self.work = 0  # of sorting so far, as `State.work` counts
+        self.resize(bytes_max)
+
+    def resize(self, bytes_max: int) -> None:
+        self.bytes_max = bytes_max
+        self._block_bytes = min(BLOCK_BYTES_MAX, bytes_max // BLOCKS_MIN)
+
+    @property
+    def size(self) -> int:
+        """In bytes of memory."""
+        return self._full_bytes + self._open.bytes
+
+    def add(self, revision: int, key: bytes, row: Row | None, before: Row | None) -> None:
+        """The arguments are those of `Change`."""
+        block = self._open
+        block.changes.append((revision, key, row, before))
+        block.bytes += CHANGE_BYTES + len(key) + len(before or b"")
+        if block.bytes >= self._block_bytes:
+            self._full.append(block)
+            self._unsaved.append(block)
+            self._full_bytes += block.bytes
+            self._open = Block([])
+            enough = self._full_bytes - block.bytes  # ticks do the rest, if the bound was lowered
+            while self._is_too_large() and self._full_bytes > enough:
+                self._drop()
+
+    def forget(self, revision: int) -> None:
+        """Nobody is told any more what changed up to this revision. Ticks free the memory."""
+        self.since = max(self.since, revision)
+
+    def tick(self) -> None:
+        for _ in range(DROPPED_BLOCKS_MAX):
+            if self._is_too_large() or (self._full and self._full[0].last <= self.since):
+                self._drop()
+        if self._wanted is not None and self._index(self._wanted):
+            self._wanted = None
+
+    def _is_too_large(self) -> bool:
+        return self._full_bytes + self._block_bytes > self.bytes_max
+
+    def _drop(self) -> None:
+        """Other changes of the oldest block's last revision may stay for a while, but nobody is served from them."""
+        block = self._full.pop(0)
+        self._full_bytes -= block.bytes
+        self.forget(block.last)
+        if self._unsaved and self._unsaved[0] is block:
+            self._unsaved.popleft()
+            self._saved = None
+
+    def after(self, revision: int) -> Iterator[Change]:
+        """What changed after this revision, oldest first."""
+        first, *others = self._blocks_after(revision)
+        part = islice(first.changes, bisect_right(first.changes, revision, key=REVISION), None)
+        return map(Change._make, chain(part, *(block.changes for block in others)))
+
+    def _blocks_after(self, revision: int) -> list[Block]:
+        """The first may begin earlier, and the last is not full."""
+        assert revision >= self.since, f"changes up to {self.since} are gone, asked for those after {revision}"
+        return [*self._full[bisect_right(self._full, revision, key=LAST) :], self._open]
+
+    # --- Revisions that were passed over ---
+
+    def jump(self, start: int, end: int) -> None:
+        if end - start > 2:  # else `passed_over` knows no revision
+            self.jumps.append(Jump(start, end))
+        if len(self.jumps) > JUMPS_MAX:
+            self.forget(self.jumps.popleft().end - 1)
+
+    def passed_over(self, revision: int) -> Jump | None:
+        """Who names a revision that this cluster never had has it from another one, and knows other keys.
+
+        The one before a jump's end counts as real: clients of etcd watch from the revision at which they read.
+        """
+        at = bisect_right(self.jumps, revision - 1, key=REVISION)
+        return self.jumps[at - 1] if at and revision < self.jumps[at - 1].end - 1 else None
+
+    # --- The state at an older revision ---
+
+    def indexes(self, revision: int, start: bytes, end: bytes | None) -> list[Index] | None:
+        """Of all that changed in a range after this revision, oldest first; they may have other keys, too.
+
+        None if there is too much to be sorted now. Ticks go on with that: ask again.
+        """
+        if not self._index(revision):
+            self._wanted = min(revision, revision if self._wanted is None else self._wanted)
+            return None
+        found = []
+        for block in self._blocks_after(revision):
+            if block.index and block.first > revision:
+                found.append(block.index)
+            else:
+                later = block.changes[bisect_right(block.changes, revision, key=REVISION) :]
+                found.append(Index.of([one for one in later if start <= one[1] and (end is None or one[1] < end)]))
+                self.work += len(later) // 8 + len(found[-1].keys)
+        self.work += len(found)
+        return found
+
+    def _index(self, revision: int) -> bool:
+        """Returns whether all full blocks that begin after this revision have an index."""
+        left = INDEXED_CHANGES_MAX
+        for block in reversed(self._full):
+            if block.first <= max(revision, self.since):
+                break
+            if block.index is None:
+                if left <= 0:
+                    return False
+                block.index = Index.of(block.changes)
+                left -= len(block.changes)
+                self.work += len(block.changes)
+        return True
+
+    # --- The store ---
+
+    def take_unsaved(self, revision: int, bytes_max: int) -> Unsaved:
+        """`revision` is the state's. What is beyond about `bytes_max` is left for the next call."""
+        saved, changes, size = self._saved, list[PlainChange](), 0
+        since = max(self.since, self._skipped)
+        while self._unsaved and size < bytes_max:
+            block = self._unsaved.popleft()
+            changes += block.changes[block.saved :]
+            size += block.bytes
+        if self._unsaved:
+            self._saved = since if saved is None else saved
+            return Unsaved(since, saved is not None, changes, [], None)
+        changes += self._open.changes[self._open.saved :]
+        self._open.saved, self._saved = len(self._open.changes), revision
+        jumps = [jump for jump in self.jumps if jump.end > (saved or 0)]
+        return Unsaved(since, saved is not None, changes, jumps, revision)
+
+    def skip_unsaved(self) -> None:
+        """The store does not get the full blocks that it lacks, so its history begins after them."""
+        if self._unsaved:
+            self._skipped, self._saved = self._unsaved[-1].last, None
+            self._unsaved.clear()
+
+    def restore(self, parts: Iterable[Saved], rows: Mapping[bytes, Row], compacted: int) -> None:
+        """Fills an empty history. `parts` lead back from the state with these rows, newest first, without a gap.
+
+        A change's row is the next one's row before, or the state's. Raises ValueError, and changes nothing, if the
+        revisions in those rows are not the changes'.
+        """
+        assert not self.size and not self.jumps, "this history has begun already"
+        blocks, jumps, since, size = list[Block](), list[Jump](), None, 0
+        earlier: dict[bytes, Row | None] = {}
+        for part in parts:
+            since = part.since
+            jumps += part.jumps
+            for block in self._rebuilt(part, rows, earlier):
+                size += block.bytes
+                if size + self._block_bytes > self.bytes_max or block.last < compacted:
+                    since = max(since, block.last)
+                    break
+                blocks.append(block)
+            else:
+                continue
+            break
+        if since is None:
+            return
+        self._saved, self.since = self.since, max(since, compacted - 1)
+        self._full, self._full_bytes = blocks[::-1], sum(block.bytes for block in blocks)
+        for jump in sorted({*jumps}):
+            self.jump(*jump)
+
+    def _rebuilt(self, part: Saved, rows: Mapping[bytes, Row], earlier: dict[bytes, Row | None]) -> Iterator[Block]:
+        """Newest first. `earlier` has the rows as they were after this part, where `rows` has others."""
+        changes, size, most = list[PlainChange](), 0, self._block_bytes
+        for revision, key, data in reversed(part.changes):  # a million times in a start, so it calls no Python
+            row = earlier[key] if key in earlier else rows.get(key)
+            if (REVISION_OF_ROW(row)[0] != revision) if row else not data:
+                raise ValueError(f"the change at revision {revision} does not fit the state")
+            if data:
+                before = Row(data)
+                size += CHANGE_BYTES + len(key) + len(data)
+            else:
+                before = None
+                size += CHANGE_BYTES + len(key)
+            earlier[key] = before
+            changes.append((revision, key, row, before))
+            if size >= most:
+                yield Block(changes[::-1], size)
+                changes, size = [], 0
+        if changes:
+            yield Block(changes[::-1], size)

@@ -1,0 +1,405 @@
+"""Transactions: compares decide which of two lists of operations runs, all under one revision.
+
+A transaction works in three passes, so that nothing ever has to be undone. `choose` decides all compares, nested ones
+too, by the state before the transaction. `check_chosen` refuses what cannot run. `run` carries out the rest.
+
+    compare     [target, relation, operand, key]  or  [target, relation, operand, from, to]
+                target: value, revision, created, version, lease; relation: = != < >
+    operation   ["put", key, value, lease]   value nil: keep the value; lease nil: keep the lease, 0: none
+                ["del", key]  or  ["del", from, to]
+                ["get", key]  or  ["get", from, to, limit, keys_only]
+                ["txn", compares, then, else]
+                ["refuse", text]   nothing at all is changed if this is among what would run
+
+A range begins at the key `from` and ends before `to`, or with the last key if `to` is nil. Etcd's transactions work in
+the same way.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice
+from typing import Any, NamedTuple, Protocol
+
+from sortedcontainers import SortedList
+
+from food.core.state.commands import (
+    KEY_BYTES_MAX,
+    PARTS_MAX,
+    SCAN_MAX,
+    VALUE_BYTES_MAX,
+    BadCommand,
+    check_key,
+    check_value,
+)
+from food.core.state.rows import Row
+from food.shared.unpack import is_signed, is_whole
+
+OPS_MAX = 1_000  # of all lists together
+CHANGED_KEYS_MAX = 10_000  # by one command; more would keep every node busy for longer than its watchdog waits
+LEASE_KEYS_MAX = CHANGED_KEYS_MAX  # a revoke deletes them all
+COMPARED_KEYS_MAX = CHANGED_KEYS_MAX
+READ_BYTES_MAX = 4 * 1024 * 1024  # of all that a transaction reads, so that a client can take the answer
+READ_ROW_BYTES = 60  # of a row besides its key and value
+KEPT_BYTES_MAX = 8 * 1024 * 1024  # of values that puts keep: each is copied and hashed again, on every node
+TEXT_CHARS_MAX = 200
+CREATIONS_MIN = 8  # fewer are no faster together
+RELATIONS = {"=": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operator.gt}
+NUMBERS = ("revision", "created", "version", "lease")
+
+
+class State(Protocol):
+    """What a transaction needs of the replicated state."""
+
+    rows: dict[bytes, Row]
+    keys: SortedList
+    read_bytes: int
+
+    def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
+        """Returns the revision that all that the transaction writes will have."""
+
+    def delete(self, key: bytes) -> None:
+        """The key must be there."""
+
+    def count(self, start: bytes, end: bytes | None) -> int:
+        """How many keys a range has."""
+
+    def page(
+        self, start: bytes, end: bytes | None, limit: int, keys_only: bool, room: int = 0
+    ) -> tuple[list[Any], bytes | None]:
+        """Rows, and the next key if there are more. `room`: bytes, if it may have more than other pages."""
+
+    def check_lease(self, number: int, puts: int) -> None:
+        """Raises BadCommand unless the lease may get so many more keys."""
+
+
+Span = tuple[bytes, bytes | None]  # from this key on, and before that one; None: up to the last key
+
+
+def span(keys: Sequence[bytes | None]) -> Span:
+    """The keys that [key] or [from, to] names."""
+    first = keys[0]
+    assert first is not None
+    return first, keys[1] if len(keys) == 2 else first + b"\0"
+
+
+def holds(covering: Span, key: bytes) -> bool:
+    first, end = covering
+    return first <= key and (end is None or key < end)
+
+
+# --- The commonest transaction: Kubernetes writes no other. It has the same outcome on the general way ---
+
+GuardedPut = tuple[str, int, bytes, bytes, int]  # the compare's target and operand; key, value and lease
+GUARDED_PUT_TYPES = list, list, int, bytes, bytes, int
+
+
+def guarded_put(args: Sequence[Any]) -> GuardedPut | None:
+    """If it is well formed, compares one number of a key, then puts that key, and otherwise at most gets it."""
+    try:
+        [compare], [put], otherwise = args
+        [target, relation, operand, key], [name, put_key, value, lease] = compare, put
+    except (TypeError, ValueError):
+        return None
+    if (
+        (name, relation, put_key) == ("put", "=", key)
+        and target in NUMBERS
+        and (type(compare), type(put), type(operand), type(key), type(value), type(lease)) == GUARDED_PUT_TYPES
+        and 0 <= operand < 2**63
+        and lease < 2**63
+        and 0 < len(key) <= KEY_BYTES_MAX
+        and len(value) <= VALUE_BYTES_MAX
+        and (not otherwise or otherwise == [["get", key]])
+    ):
+        return target, operand, key, value, lease
+    return None
+
+
+def may_run(state: State, put: GuardedPut) -> bool:
+    """Whether its compare holds. Raises BadCommand if its lease is in the way then."""
+    target, operand, key, _, lease = put
+    row = state.rows.get(key)
+    if (getattr(row, target) if row else 0) != operand:
+        return False
+    if lease:
+        state.check_lease(lease, int(row is None or row.lease != lease))
+    return True
+
+
+# --- Before the transaction enters the log ---
+
+
+class Written(NamedTuple):
+    """What a list of operations may write."""
+
+    puts: set[bytes]
+    deletions: list[Span]
+
+
+def check(state: State, args: Sequence[Any]) -> None:
+    """Raises BadCommand if the transaction is malformed, writes a key twice, or keeps too large values."""
+    if guarded_put(args):
+        return
+    check_form(args)
+    for branch in args[1:]:
+        _written(branch)
+    kept = _kept_bytes(state, args[1:])
+    if kept > KEPT_BYTES_MAX:
+        text = f"the transaction would write {kept} bytes of values anew, the limit is {KEPT_BYTES_MAX}: split it"
+        raise BadCommand("too_large", text, "kept_size")
+
+
+def check_form(args: Sequence[Any]) -> None:
+    """Raises BadCommand."""
+    count = _check_lists(args, PARTS_MAX)
+    if count > OPS_MAX:
+        raise BadCommand("too_large", f"{count} operations and compares: a transaction has at most {OPS_MAX}")
+
+
+def only_reads(branches: Sequence[Any]) -> bool:
+    """Of a transaction that is well formed."""
+    return all(only_reads(op[2:]) if op[0] == "txn" else op[0] in ("get", "refuse") for op in chain(*branches))
+
+
+def _kept_bytes(state: State, branches: Sequence[Any]) -> int:
+    """The size of the values that puts keep. Writes that are under way may still change it, but hardly by much."""
+    size = 0
+    for op in chain.from_iterable(branches):
+        if op[0] == "txn":
+            size += _kept_bytes(state, op[2:])
+        elif op[0] == "put" and op[2] is None and (row := state.rows.get(op[1])):
+            size += row.size
+    return size
+
+
+def _check_lists(args: Sequence[Any], left: int) -> int:
+    """Returns how many operations and compares there are.
+
+    As in etcd, each list may have `left` items, and a nested transaction's lists what the longest one here leaves over.
+    """
+    match args:
+        case [[*compares], [*then], [*otherwise]]:
+            longest = max(map(len, args))
+            if longest > left:
+                nested = "" if left == PARTS_MAX else f": nested transactions share {PARTS_MAX} with the outer ones"
+                raise BadCommand("too_large", f"{longest} operations in a list where {left} are possible{nested}")
+            for compare in compares:
+                _check_compare(compare)
+            return sum(map(len, args)) + sum(_check_op(op, left - longest) for op in then + otherwise)
+    raise BadCommand("bad_request", "a transaction has three lists: compares, then, else")
+
+
+def _check_compare(compare: Any) -> None:
+    match compare:
+        case ["value", str(relation), bytes(), *keys] if relation in RELATIONS:
+            return _check_keys(keys)
+        case [str(target), str(relation), operand, *keys] if (
+            target in NUMBERS and relation in RELATIONS and (is_signed if target == "lease" else is_whole)(operand)
+        ):
+            return _check_keys(keys)
+    raise BadCommand("bad_request", "a compare is [target, relation, operand, key], or with from and to instead of key")
+
+
+def _check_op(op: Any, left: int) -> int:
+    match op:
+        case ["put", bytes(key), value, lease] if lease is None or is_signed(lease):
+            check_key(key)
+            if value is not None and type(value) is not bytes:
+                raise BadCommand("bad_request", "put takes bytes as the value, or nil to keep the one that is there")
+            check_value(value or b"")
+            return 0
+        case ["del", *keys]:
+            _check_keys(keys)
+            return 0
+        case ["get", first, end, limit, bool()] if is_whole(limit) and limit:
+            _check_keys([first, end])
+            return 0
+        case ["get", bytes(key)]:
+            check_key(key)
+            return 0
+        case ["txn", *args]:
+            return _check_lists(args, left)
+        case ["refuse", str(text)] if len(text) <= TEXT_CHARS_MAX:
+            return 0
+    raise BadCommand("bad_request", "an operation is put, del, get, txn or refuse, with its arguments")
+
+
+def _check_keys(keys: Sequence[Any]) -> None:
+    match keys:
+        case [bytes(key)]:
+            return check_key(key)
+        case [bytes(), end] if end is None or type(end) is bytes:
+            return None
+    raise BadCommand("bad_request", "keys are given as key, or as from and to, all of them bytes")
+
+
+def _written(ops: Sequence[Any]) -> Written:
+    """Raises BadCommand if a key is put twice, or put and deleted: which of the two should remain?"""
+    puts: set[bytes] = set()
+    deletions: list[Span] = []
+    for op in ops:
+        if op[0] == "put" and not deletions and op[1] not in puts:  # a restore has little else
+            puts.add(op[1])
+            continue
+        match op:
+            case ["put", key, *_]:
+                more = Written({key}, [])
+            case ["del", *keys]:
+                more = Written(set(), [span(keys)])
+            case ["txn", _, then, otherwise]:  # only one of the two will run
+                one, other = _written(then), _written(otherwise)
+                more = Written(one.puts | other.puts, one.deletions + other.deletions)
+            case _:
+                continue
+        twice = next(iter(puts & more.puts), None)
+        twice = twice or next((key for key in puts for d in more.deletions if holds(d, key)), None)
+        twice = twice or next((key for key in more.puts for d in deletions if holds(d, key)), None)
+        if twice is not None:
+            raise BadCommand("bad_request", f"key {twice!r:.80} is written twice in one transaction", "duplicate_key")
+        puts |= more.puts
+        deletions += more.deletions
+    return Written(puts, deletions)
+
+
+# --- While it is applied ---
+
+
+class Chosen(NamedTuple):
+    """A transaction whose compares are decided."""
+
+    succeeded: bool
+    ops: list[Any]  # nested transactions are Chosen as well
+
+    def steps(self) -> Iterator[list[Any]]:
+        for op in self.ops:
+            if isinstance(op, Chosen):
+                yield from op.steps()
+            else:
+                yield op
+
+
+def check_compares(state: State, compares: Sequence[Any], *branches: Sequence[Any]) -> int:
+    """Returns how many keys are compared, nested transactions included. Raises BadCommand if there are too many."""
+    keys = sum(state.count(*span(compare[3:])) if len(compare) == 5 else 1 for compare in compares)
+    keys += sum(check_compares(state, *op[1:]) for branch in branches for op in branch if op[0] == "txn")
+    if keys > COMPARED_KEYS_MAX:
+        raise BadCommand("too_large", f"compares of {keys} keys, the limit is {COMPARED_KEYS_MAX}")
+    return keys
+
+
+def choose(state: State, compares: Sequence[Any], then: Sequence[Any], otherwise: Sequence[Any]) -> Chosen:
+    succeeded = all(_is_true(state, compare) for compare in compares)
+    chosen = then if succeeded else otherwise
+    return Chosen(succeeded, [choose(state, *op[1:]) if op[0] == "txn" else op for op in chosen])
+
+
+def _is_true(state: State, compare: Sequence[Any]) -> bool:
+    """All keys of a range must fulfil a compare. Where there is no key, its numbers are 0, and no value compares."""
+    target, relation, operand, *keys = compare
+    related, found = RELATIONS[relation], False
+    for key in _keys(state, span(keys)):
+        found = True
+        row = state.rows[key]
+        # One byte more than the operand decides. To copy thousands of large values would take seconds.
+        if not related(row.head(len(operand) + 1) if target == "value" else getattr(row, target), operand):
+            return False
+    return found or (target != "value" and related(0, operand))
+
+
+def _keys(state: State, keys: Span) -> Iterator[bytes]:
+    first, end = keys
+    if end == first + b"\0":
+        return iter([first] if first in state.rows else [])
+    found: Iterator[bytes] = state.keys.irange(first, end, inclusive=(True, False))
+    return found
+
+
+def creations(state: State, chosen: Chosen) -> dict[bytes, bytes]:
+    """The values by key, if all that runs is many puts of new keys without a lease, as in a restore. None can fail."""
+    ops = chosen.ops
+    if len(ops) < CREATIONS_MIN:
+        return {}
+    values = {op[1]: op[2] for op in ops if op[0] == "put" and op[2] is not None and op[3] == 0}
+    return values if len(values) == len(ops) and state.rows.keys().isdisjoint(values) else {}
+
+
+def check_chosen(state: State, chosen: Chosen) -> None:
+    """Raises BadCommand if an operation lacks its key or its lease, or refuses, or if too much would change or be
+    read."""
+    changed = put_bytes = 0
+    refusal = None
+    leased: dict[int, int] = {}  # new keys by lease
+    gets = []
+    for op in chosen.steps():
+        if op[0] == "put":
+            _, key, value, lease = op
+            if (value is None or lease is None) and key not in state.rows:
+                raise BadCommand("no_key", f"there is no key {key!r:.80} whose value or lease could be kept")
+            if lease:
+                row = state.rows.get(key)
+                leased[lease] = leased.get(lease, 0) + (row is None or row.lease != lease)
+                state.check_lease(lease, leased[lease])
+            changed += 1
+            put_bytes += len(value or b"")
+        elif op[0] == "del":
+            changed += state.count(*span(op[1:]))
+        elif op[0] == "get":
+            gets.append(op[1:])
+        else:
+            refusal = refusal or BadCommand("refused", op[1])
+    if refusal:
+        raise refusal
+    if changed > CHANGED_KEYS_MAX:
+        text = f"the transaction would change {changed} keys, the limit is {CHANGED_KEYS_MAX}: do it in parts"
+        raise BadCommand("too_large", text, "changed_keys")
+    _check_reads(state, gets, put_bytes)
+
+
+def _check_reads(state: State, gets: Sequence[Any], put_bytes: int) -> None:
+    """Each of them may also find everything that the transaction puts."""
+    left = READ_BYTES_MAX - len(gets) * put_bytes
+    for first, *more in gets:
+        end, limit, keys_only = more or (first + b"\0", 1, False)
+        for key in islice(_keys(state, (first, end)), min(limit, SCAN_MAX)):
+            left -= READ_ROW_BYTES + len(key) + (0 if keys_only else state.rows[key].size)
+            if left < 0:
+                break
+        if left < 0:
+            text = f"the transaction would read more than {READ_BYTES_MAX} bytes: read the keys afterwards"
+            raise BadCommand("too_large", text)
+
+
+def run(state: State, chosen: Chosen) -> list[Any]:
+    """Returns each operation's answer. A get sees what the operations before it have written.
+
+    It has all that `_check_reads` has admitted: what a client would have to read afterwards may be compacted by then.
+    """
+    return _answers(state, chosen.ops, state.read_bytes + READ_BYTES_MAX)
+
+
+def _answers(state: State, ops: Sequence[Any], read_max: int) -> list[Any]:
+    return [
+        [op.succeeded, _answers(state, op.ops, read_max)] if isinstance(op, Chosen) else _run(state, op, read_max)
+        for op in ops
+    ]
+
+
+def _run(state: State, op: Sequence[Any], read_max: int) -> Any:
+    if op[0] == "put":
+        _, key, value, lease = op
+        if value is None or lease is None:
+            old = state.rows[key]  # check_chosen has looked
+            value, lease = old.value if value is None else value, old.lease if lease is None else lease
+        return state.put(key, value, lease)
+    name, *args = op
+    if name == "del":
+        found = list(_keys(state, span(args)))
+        for key in found:
+            state.delete(key)
+        return len(found)
+    if len(args) == 1:
+        row = state.rows.get(args[0])
+        return row.shown(args[0]) if row else None
+    first, end, limit, keys_only = args
+    return state.page(first, end, limit, keys_only, read_max - state.read_bytes)

@@ -1,0 +1,291 @@
+"""The table of users and roles, a part of the replicated state. Its rules are etcd's.
+
+A table never changes: a command makes another one. It is no key, so the store's revision stays as it is. A password is
+here only as a hash, which means nothing to the daemon.
+
+    packed   [enabled, revision, [[user, password, generation, roles, keys], …], [[role, permissions], …]]
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence, Sized
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from typing import Any, NamedTuple
+
+import msgpack
+
+from food.core.state.callers import NAME_BYTES_MAX
+from food.core.state.commands import KEY_BYTES_MAX, BadCommand
+from food.core.state.rows import HASH_BYTES
+from food.shared.unpack import is_whole, unpacked
+
+TABLE_BYTES_MAX = 512 * 1024  # each change copies all of it. Thousands of users fit
+ITEMS_MAX = 16_000  # in one of its lists: clients take no longer ones
+PASSWORD_BYTES_MAX, PUBLIC_KEY_BYTES = 256, 32
+ROOT = "root"  # a role that may do everything, and the user who must have it before users are turned on
+SHARED = "shared"  # the built-in user: whoever has the clients' shared key, or is in the group of client.sock
+READ, WRITE, READ_WRITE = 0, 1, 2
+TO_END = b"\0"
+
+# The types of each change's arguments.
+CHANGES: dict[str, list[type]] = {
+    "enable": [],
+    "disable": [],
+    "add_user": [str, bytes],  # the password's hash; b"": none
+    "delete_user": [str],
+    "set_password": [str, bytes],
+    "add_key": [str, bytes],
+    "remove_key": [str, bytes],
+    "grant_role": [str, str],
+    "revoke_role": [str, str],
+    "add_role": [str],
+    "delete_role": [str],
+    "grant": [str, bytes, bytes, int],  # a role and a Permission
+    "revoke": [str, bytes, bytes],
+    "load": [bytes],  # a packed table replaces this one
+}
+
+
+class Permission(NamedTuple):
+    """As etcd has it."""
+
+    key: bytes
+    range_end: bytes  # b"": that key alone. TO_END: all from there on
+    kind: int
+
+
+@dataclass(slots=True)
+class User:
+    password: bytes
+    generation: int  # index of the entry that made the user, or set the password: older logins are void
+    roles: list[str] = field(default_factory=list)
+    keys: list[bytes] = field(default_factory=list)  # public ones
+
+
+@dataclass(slots=True)
+class Table:
+    enabled: bool = False
+    revision: int = 1  # rises with each change but `enable`, as in etcd
+    users: dict[str, User] = field(default_factory=lambda: {SHARED: User(b"", 0, [ROOT])})
+    roles: dict[str, list[Permission]] = field(default_factory=dict)
+
+    @property
+    def has_own(self) -> bool:
+        """Whether it has anything that a new cluster's has not."""
+        return self != Table(revision=self.revision)
+
+    def shown(self) -> list[Any]:
+        users = [[name, one.password, one.generation, one.roles, one.keys] for name, one in sorted(self.users.items())]
+        roles = [[name, [*map(list, permissions)]] for name, permissions in sorted(self.roles.items())]
+        return [self.enabled, self.revision, users, roles]
+
+    def pack(self) -> bytes:
+        packed: bytes = msgpack.packb(self.shown())
+        return packed
+
+    @classmethod
+    def unpack(cls, data: bytes) -> Table:
+        """Raises ValueError."""
+        match unpacked(data, ITEMS_MAX):
+            case [bool(enabled), revision, [*users], [*roles]] if is_whole(revision):
+                table = cls(enabled, revision)
+                for role in roles:
+                    table._take_role(role)
+                for user in users:
+                    table._take_user(user)
+                if len({key for user in table.users.values() for key in user.keys}) < table._keys:
+                    raise ValueError("not a table of users and roles: a key is there twice")
+                return table
+        raise ValueError("not a table of users and roles")
+
+    def _take_role(self, role: Any) -> None:
+        match role:
+            case [str(name), [*given]] if all(_fits(one, [bytes, bytes, int]) for one in given):
+                self.roles[_name(name, "role")] = [_permission(*one) for one in given]
+            case _:
+                raise ValueError("not a role")
+
+    def _take_user(self, user: Any) -> None:
+        match user:
+            case [str(name), bytes(password), generation, [*roles], [*keys]] if (
+                is_whole(generation)
+                and all(type(role) is str and (role == ROOT or role in self.roles) for role in roles)
+                and _fits(keys, [bytes] * len(keys))
+            ):
+                found = User(_password(password), generation, sorted({*roles}), [*map(_public_key, keys)])
+                self.users[_name(name, "user")] = found
+            case _:
+                raise ValueError("not a user")
+
+    @property
+    def _keys(self) -> int:
+        return sum(len(user.keys) for user in self.users.values())
+
+    def changed(self, index: int, change: str, args: Sequence[Any]) -> Table:
+        """The table after the entry `index`. Raises BadCommand."""
+        table = Table.unpack(self.pack())
+        getattr(table, f"_{change}")(index, *args)
+        if table == self:
+            return self
+        table.revision = self.revision + (change != "enable")
+        lists: list[Sized] = [table.users, table.roles, *table.roles.values()]
+        lists += [part for user in table.users.values() for part in (user.roles, user.keys)]
+        if len(table.pack()) > TABLE_BYTES_MAX or max(map(len, lists)) > ITEMS_MAX:
+            text = f"users and roles may take {TABLE_BYTES_MAX} bytes, and a list {ITEMS_MAX} items: delete some"
+            raise BadCommand("too_large", text)
+        return table
+
+    # --- The changes ---
+
+    def _enable(self, index: int) -> None:
+        if ROOT not in self.users:
+            raise _refusal("no_root_user", "there is no user root: add it, and grant it the role root")
+        if ROOT not in self.users[ROOT].roles:
+            raise _refusal("no_root_role", "the user root lacks the role root: grant it")
+        self.enabled = True
+
+    def _disable(self, index: int) -> None:
+        self.enabled = False
+
+    def _add_user(self, index: int, name: str, password: bytes) -> None:
+        if _name(name, "user") in self.users:
+            raise _refusal("user_exists", f"the user {name!r} exists already")
+        self.users[name] = User(_password(password), index)
+
+    def _delete_user(self, index: int, name: str) -> None:
+        self._keep_root(name)
+        self._own_user(name)
+        del self.users[name]
+
+    def _set_password(self, index: int, name: str, password: bytes) -> None:
+        user = self._own_user(name)
+        user.password, user.generation = _password(password), index
+
+    def _add_key(self, index: int, name: str, key: bytes) -> None:
+        user = self._own_user(name)
+        if any(key in other.keys for other in self.users.values()):
+            raise _refusal("key_exists", "a user has this key already")
+        user.keys.append(_public_key(key))
+
+    def _remove_key(self, index: int, name: str, key: bytes) -> None:
+        user = self._user(name)
+        if key not in user.keys:
+            raise _refusal("no_such_key", f"the user {name!r} does not have this key")
+        user.keys.remove(key)
+
+    def _grant_role(self, index: int, name: str, role: str) -> None:
+        user = self._user(name)
+        if role != ROOT:
+            self._role(role)
+        user.roles = sorted({*user.roles, role})
+
+    def _revoke_role(self, index: int, name: str, role: str) -> None:
+        if role == ROOT:
+            self._keep_root(name)
+        user = self._user(name)
+        if role not in user.roles:
+            raise _refusal("role_not_granted", f"the user {name!r} does not have the role {role!r:.140}")
+        user.roles.remove(role)
+
+    def _add_role(self, index: int, name: str) -> None:
+        if _name(name, "role") in self.roles:
+            raise _refusal("role_exists", f"the role {name!r} exists already")
+        self.roles[name] = []
+
+    def _delete_role(self, index: int, name: str) -> None:
+        self._keep_root(name)
+        self._role(name)
+        del self.roles[name]
+        for holder, user in self.users.items():
+            if name in user.roles and (holder, name) != (SHARED, ROOT):  # clients of etcd do not see that user
+                user.roles.remove(name)
+
+    def _grant(self, index: int, name: str, key: bytes, range_end: bytes, kind: int) -> None:
+        permission = _permission(key, range_end, kind)
+        others = [other for other in self._role(name) if other[:2] != (key, range_end)]
+        self.roles[name] = sorted([*others, permission])
+
+    def _revoke(self, index: int, name: str, key: bytes, range_end: bytes) -> None:
+        others = [other for other in self._role(name) if other[:2] != (key, range_end)]
+        if others == self.roles[name]:
+            raise _refusal("permission_not_granted", f"the role {name!r} has no permission for exactly this range")
+        self.roles[name] = others
+
+    def _load(self, index: int, data: bytes) -> None:
+        try:
+            loaded = Table.unpack(data)
+        except ValueError as error:
+            raise BadCommand("bad_request", f"the users and roles cannot be loaded: {error!s:.200}") from None
+        self.enabled, self.users, self.roles = loaded.enabled, loaded.users, loaded.roles
+        for name, user in self.users.items():
+            user.generation = 0 if name == SHARED else index
+
+    def _user(self, name: str) -> User:
+        if name not in self.users:
+            raise _refusal("no_such_user", f"there is no user {name!r:.140}")
+        return self.users[name]
+
+    def _own_user(self, name: str) -> User:
+        if name == SHARED:
+            raise _refusal("built_in", "the user shared is built in: only its roles can be changed")
+        return self._user(name)
+
+    def _role(self, name: str) -> list[Permission]:
+        if name not in self.roles:
+            raise _refusal("no_such_role", f"there is no role {name!r:.140}")
+        return self.roles[name]
+
+    def _keep_root(self, name: str) -> None:
+        if self.enabled and name == ROOT:
+            raise _refusal("root_needed", "the user root and its role are needed while users are on: turn them off")
+
+
+def hash_of(packed: bytes | None) -> int:
+    """A table's part of the state's hash. None: there never was a change."""
+    return int.from_bytes(blake2b(b"users " + packed, digest_size=HASH_BYTES).digest(), "big") if packed else 0
+
+
+def check(change: str, args: Sequence[Any]) -> None:
+    """Raises BadCommand if it is malformed."""
+    if change not in CHANGES:
+        raise BadCommand("bad_request", f"auth takes one of {', '.join(CHANGES)}, and a list of arguments")
+    if not _fits(args, CHANGES[change]):
+        expected = ", ".join(kind.__name__ for kind in CHANGES[change]) or "no arguments"
+        raise BadCommand("bad_request", f"{change} takes {expected}")
+
+
+def _fits(values: Any, types: list[type]) -> bool:
+    return type(values) is list and [*map(type, values)] == types
+
+
+def _refusal(reason: str, text: str) -> BadCommand:
+    return BadCommand("refused", text, reason)
+
+
+def _name(name: str, what: str) -> str:
+    if not 1 <= (size := len(name.encode())) <= NAME_BYTES_MAX:
+        text = f"a {what}'s name has 1 to {NAME_BYTES_MAX} bytes, not {size}"
+        raise BadCommand("bad_request", text, "" if name else f"empty_{what}")
+    return name
+
+
+def _password(password: bytes) -> bytes:
+    if len(password) > PASSWORD_BYTES_MAX:
+        raise BadCommand("bad_request", f"a password's hash has at most {PASSWORD_BYTES_MAX} bytes")
+    return password
+
+
+def _public_key(key: bytes) -> bytes:
+    if len(key) != PUBLIC_KEY_BYTES:
+        raise BadCommand("bad_request", f"a public key has {PUBLIC_KEY_BYTES} bytes")
+    return key
+
+
+def _permission(key: bytes, range_end: bytes, kind: int) -> Permission:
+    if not key or not (range_end in (b"", TO_END) or key < range_end) or kind not in (READ, WRITE, READ_WRITE):
+        text = "a permission is to read, to write or both, for a key or for a range that is not empty"
+        raise BadCommand("bad_request", text, "bad_permission")
+    if max(len(key), len(range_end)) > KEY_BYTES_MAX + 1:
+        raise BadCommand("too_large", f"the bounds of a permission have at most {KEY_BYTES_MAX + 1} bytes")
+    return Permission(key, range_end, kind)

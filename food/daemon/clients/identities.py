@@ -1,0 +1,98 @@
+"""Finds out who has sent a request: by the key of its connection, or by its uid at client.sock, and by its claim.
+
+Never by the routing id, which a client may choose.
+"""
+
+from __future__ import annotations
+
+import os
+from hmac import compare_digest
+
+import zmq
+
+from food.core.state import callers
+from food.core.state.callers import Caller
+from food.shared import claims
+from food.shared.codec import BadFrame, unpack
+from food.shared.curve import public_of
+from food.shared.keys import KEY_BYTES, SALT, DaemonKeys, hkdf
+from food.shared.unpack import is_whole
+
+KNOWN_MAX = 10_000
+CLAIM_BYTES_MAX = 255
+ROOTS_ADDRESS = "localhost:0::"  # as ZeroMQ describes a local peer
+
+
+class Identities:
+    """For one set of keys."""
+
+    def __init__(self, keys: DaemonKeys | None):
+        self.keys = keys
+        self.proof = hkdf(keys.node, SALT, b"food 1 proof", claims.PROOF_BYTES) if keys else b""
+        self._own = {public_of(keys.node): callers.NODE, public_of(keys.client): callers.SHARED} if keys else {}
+        self._known: dict[tuple[bool, str, bytes], Caller] = {}
+
+    def caller(self, local: bool, origin: zmq.Frame | None, claim: bytes) -> Caller:
+        """`origin` is a frame of the request; None at gateway.sock. `claim` is the whole frame, or empty."""
+        asker = local, ROOTS_ADDRESS if origin is None else self._peer(local, origin), claim
+        found = self._known.get(asker)
+        if found is None:
+            if len(self._known) >= KNOWN_MAX:
+                self._known.clear()
+            found = self._known[asker] = self._work_out(*asker)
+        return found
+
+    def is_trusted(self, origin: zmq.Frame) -> bool:
+        """Of a request at client.sock."""
+        return _is_trusted(self._peer(True, origin))
+
+    def _peer(self, local: bool, origin: zmq.Frame) -> str:
+        """ZeroMQ sets both before it takes a client's own properties. Without keys, nobody sets the second."""
+        try:
+            return str(origin.get("Peer-Address" if local else "User-Id")) if local or self.keys else ""
+        except zmq.ZMQError:
+            return ""
+
+    def _work_out(self, local: bool, peer: str, claim: bytes) -> Caller:
+        trusted = local and _is_trusted(peer)
+        if claim:
+            proof, value = claim[len(claims.MAGIC) :][: claims.PROOF_BYTES], _value(claim)
+            if type(value) is bytes and len(value) == KEY_BYTES and local:
+                return self._of_key(public_of(value))
+            if trusted or compare_digest(proof, self.proof or b"none"):
+                return _claimed(value)
+            # A gateway must never count as its own key. A user's key must, or a claim would undo its withdrawal.
+            if local or not peer or bytes.fromhex(peer) in self._own:
+                return callers.ANONYMOUS
+        if local:
+            return callers.ROOT if trusted else Caller.of(callers.SHARED)
+        return self._of_key(bytes.fromhex(peer)) if peer else callers.ANONYMOUS
+
+    def _of_key(self, public: bytes) -> Caller:
+        return Caller.of(self._own.get(public, public))
+
+
+def _is_trusted(address: str) -> bool:
+    """The daemon's own user could change the store's files anyway."""
+    match address.split(":"):
+        case ["localhost", uid, _, _]:
+            return uid in ("0", str(os.geteuid()))
+    return False
+
+
+def _value(claim: bytes) -> object:
+    try:
+        return unpack(claim[len(claims.MAGIC) + claims.PROOF_BYTES :], CLAIM_BYTES_MAX, 2)
+    except BadFrame:
+        return False
+
+
+def _claimed(value: object) -> Caller:
+    match value:
+        case None:
+            return callers.ROOT
+        case []:
+            return callers.GATEWAY
+        case [str(name), int(generation)] if is_whole(generation) and len(name.encode()) <= callers.NAME_BYTES_MAX:
+            return Caller.of(callers.NODE, name, generation)
+    return callers.ANONYMOUS

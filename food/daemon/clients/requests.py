@@ -1,0 +1,331 @@
+"""Takes clients' requests to the core, and the answers back.
+
+A request is msgpack [id, kind, body], where the kind is one letter; the answer is [id, status, value]. The core answers
+when it can, in any order, and passes the request back with each answer.
+
+A batch is [id, "b", [request…]]. Its parts are handled as if each had come alone, but small answers that follow one
+another share the message [id, 0, [answer…]].
+
+A client that has too much unread (unread.py) is told "busy", which promises that nothing was executed. So a read's
+answer can be replaced by it at the last moment, whereas a write must reserve room for its answer before it is taken.
+"""
+
+from __future__ import annotations
+
+import socket as sockets
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from food.core.membership import parse
+from food.core.messages import MemberList
+from food.core.replica import Replica
+from food.core.state import callers
+from food.core.state.commands import ON_DEMAND
+from food.core.state.machine import Result
+from food.daemon.clients.answer_size import expected_bytes
+from food.daemon.clients.denials import Denials
+from food.daemon.clients.identities import Identities
+from food.daemon.clients.request_memory import RequestRoom
+from food.daemon.net.dropped_frames import DroppedFrames
+from food.daemon.net.transport import ClientSocket, Transport
+from food.daemon.net.unread import Reader
+from food.daemon.status import report
+from food.daemon.storage.store import Store, Timed
+from food.shared.claims import MAGIC
+from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, BadFrame, joined, pack, unpack_request
+from food.shared.curve import client_keys
+from food.shared.token_ends import TokenEnds
+from food.shared.unpack import new
+
+WRONG_FORM = (
+    "a request's kind and body are w and bytes, r or s and [op, args…], e and [from, to] or [cluster, from, to, after],"
+    " m and [op, list, node, store, force], [found, nodes] or [survive], i and a number or nil, k and nil,"
+    f" or b and up to {BATCH_PARTS_MAX} requests of the kinds w, r and s"
+)
+SMALL_BYTES = 1_024  # an answer of this size is worth no refusal, and a request no reservation
+# A client that looks for the primary asks every 100 ms. A node that becomes primary tells it without that delay.
+SEEKING, SEEKING_MS, SEEKERS_MAX = 1, 150, 1_000
+REPEATABLE = frozenset("rse")  # the kinds that change nothing
+UNREAD = Result("busy", {"text": "too many answers wait at this node until their clients read them: try again"})
+NO_ROOM = Result("busy", {"text": "too many large writes are on their way to this node: try again"})
+
+
+class ClientRequest(NamedTuple):
+    """Where an answer has to go, and what is counted then."""
+
+    socket: ClientSocket
+    route: list[bytes]
+    id: int
+    kind: str = ""
+    received_s: float = 0.0
+    reader: Reader | None = None
+    caller: bytes = callers.UNKNOWN
+    reserved: int = 0  # bytes, until it is answered
+    batch: ClientRequest | None = None  # of which it is a part
+
+
+Handlers = Mapping[str, Callable[[ClientRequest, Any, int], None]]
+
+
+class ClientRequests:
+    def __init__(self, replica: Replica, transport: Transport, store: Store, dropped: DroppedFrames):
+        self._replica = replica
+        self._transport = transport
+        self._unread = transport.unread
+        self._identities = Identities(transport.keys)
+        self.denials = Denials()
+        self._token_ends = TokenEnds()
+        self._store = store
+        self.room = RequestRoom(replica.durable.room.answers)
+        self._dropped = dropped
+        self._answered = {"w": Timed(), "r": Timed()}  # by kind, without what was refused
+        self._received_s = self._answering_s = 0.0
+        self._seekers: deque[tuple[int, ClientRequest]] = deque(maxlen=SEEKERS_MAX)  # and when they asked
+        self.expiries: object = None  # of the etcd port's certificates, as the gateway tells them
+        self.failures = 0  # of food on this node, as the guardian counts them
+        self._turns_status: Result | None = None
+        self._applied_bytes: int | None = None  # of the log's `appended_bytes`, in this turn
+        self._joining: ClientRequest | None = None  # the batch whose answers were the last ones
+        self._joined: list[bytes] = []
+        self._joined_bytes = 0
+        self._part_handlers = {"w": self._write, "r": self._read, "s": self._read_stale}
+        self._handlers = {
+            **self._part_handlers,
+            "e": self._watch,
+            "m": self._change_members,
+            "i": self._report_status,
+            "k": self._give_keys,
+        }
+
+    def begin_turn(self) -> None:
+        """All requests of a turn arrive at one time and all answers leave at one: reading it for each would be slow."""
+        self._received_s, self._answering_s = time.monotonic(), 0.0
+
+    def handle(self, socket: ClientSocket, frames: list[bytes], now_ms: int) -> int:
+        """Returns how many requests the message had."""
+        route = frames[:-1]
+        if not route:
+            self._dropped.count("from a client: a request with too many parts, or too large ones, in front")
+            return 1
+        reader = self._unread.reader(socket, route[0])
+        claim = route.pop() if len(route) > 1 and route[-1].startswith(MAGIC) else b""
+        caller = callers.UNKNOWN  # finding out takes a twentieth of a write's time
+        if self._replica.durable.state.log_version >= ON_DEMAND:
+            origin = None if type(socket) is sockets.socket else reader.origin
+            local = origin is None or socket is self._transport.local_clients
+            caller = self._current_identities().caller(local, origin, claim)
+        try:
+            found = unpack_request(frames[-1])
+            if not _is_request(found):
+                raise BadFrame("a request is [id, kind, body]")
+        except BadFrame as error:
+            self._refuse(ClientRequest(socket, route, 0, reader=reader), error)
+            return 1
+        number, kind, body = found
+        now_s, size = self._received_s, sum(map(len, frames))
+        request = new(ClientRequest, (socket, route, number, kind, now_s, reader, caller, 0, None))
+        if (
+            kind != "b"
+            or type(body) is not list
+            or not 0 < len(body) <= BATCH_PARTS_MAX
+            or not all(map(_is_request, body))
+        ):
+            self._take(request, self._handlers, body, size, now_ms)
+            return 1
+        size //= len(body)
+        for number, kind, part in body:
+            one = new(ClientRequest, (socket, route, number, kind, now_s, reader, caller, 0, request))
+            self._take(one, self._part_handlers, part, size, now_ms)
+        return len(body)
+
+    def _take(self, request: ClientRequest, handlers: Handlers, body: Any, size: int, now_ms: int) -> None:
+        """Until it is answered, a read holds its own `size`, and a write the room for its answer."""
+        kind = request.kind
+        try:
+            handler = handlers.get(kind) if type(kind) is str else None
+            if handler is None:
+                raise BadFrame(WRONG_FORM)
+            if kind == "w":
+                size = expected_bytes(self._replica.durable.state, body) if type(body) is bytes else 0
+            if size <= SMALL_BYTES or not (kind == "w" or kind in REPEATABLE):
+                return handler(request, body, now_ms)
+            assert request.reader
+            if not self._unread.has_room(request.reader, size):
+                return self.answer(request, UNREAD)
+            handler(request._replace(reserved=size), body, now_ms)
+            return self._unread.reserve(request.reader, size)
+        except BadFrame as error:
+            return self._refuse(request, error)
+
+    def _refuse(self, request: ClientRequest, error: BadFrame) -> None:
+        self._dropped.count(f"from a client: {error}")
+        self.answer(request, Result("bad_request", {"text": str(error)}))
+
+    def _current_identities(self) -> Identities:
+        if self._identities.keys is not self._transport.keys:
+            self._identities = Identities(self._transport.keys)
+        return self._identities
+
+    def _write(self, request: ClientRequest, body: Any, now_ms: int) -> None:
+        if type(body) is not bytes:
+            raise BadFrame(WRONG_FORM)
+        if self.room.promises:
+            self.room.on_command(request.reader, len(body))
+        self._replica.propose(request, body, request.caller)
+
+    def _read(self, request: ClientRequest, body: Any, now_ms: int) -> None:
+        op, *args = _nonempty_list(body)
+        self._replica.read(request, op, args, now_ms, request.caller)
+
+    def _read_stale(self, request: ClientRequest, body: Any, now_ms: int) -> None:
+        op, *args = _nonempty_list(body)
+        if op == "tokens" and len(args) == 1 and request.caller == callers.GATEWAY:  # no part of the replicated state
+            self._token_ends.merge(args[0], time.time())
+            self.answer(request, Result(0, self._token_ends.pack()))
+        elif op == "defragment":
+            self.answer(request, self._defragment(request.caller, begins=args == ["begin"]))
+        else:
+            self._replica.read_stale(request, op, args, request.caller)
+
+    def _defragment(self, caller: bytes, begins: bool) -> Result:
+        """The answer says whether it is still under way."""
+        if refusal := self._replica.durable.refusal(caller, "may", ["administer"]):
+            return refusal
+        if begins:
+            self._store.begin_defragmenting()
+        why = self._store.not_defragmented
+        return Result("refused", {"text": why}) if why else Result(0, self._store.defragmenting > 0)
+
+    def _watch(self, request: ClientRequest, body: Any, now_ms: int) -> None:
+        self._replica.watch(request, _nonempty_list(body), now_ms, request.caller)
+
+    def _change_members(self, request: ClientRequest, body: Any, now_ms: int) -> None:
+        if refusal := self._replica.durable.refusal(request.caller, "may", ["administer"]):
+            self.answer(request, refusal)
+            return
+        match body:
+            case ["found", [*names]] if names and all(type(name) is str for name in names):
+                self._replica.found_cluster(request, names)
+            case ["survive"]:
+                self._replica.survive(request, now_ms)
+            case [*fields] if change := parse(fields):
+                self._replica.change_members(request, change, now_ms)
+            case _:
+                raise BadFrame(WRONG_FORM)
+
+    def _report_status(self, request: ClientRequest, body: Any, now_ms: int) -> None:
+        if type(body) is int and body > SEEKING:
+            return self._give_room(request, body, now_ms)
+        if body == SEEKING and self._replica.role != "primary":
+            self._seekers.append((now_ms, request))
+        self._turns_status = self._turns_status or self._status(now_ms)  # clients that wait ask ten times a second
+        return self.answer(request, self._turns_status)
+
+    def _give_room(self, request: ClientRequest, size: int, now_ms: int) -> None:
+        """For a command of this size. An older daemon answers with its status, which clients take for a yes."""
+        if not self._replica.primary:
+            return self._replica.read(request, "", [], now_ms)  # which names the primary
+        log, applied = self._replica.durable.log, self._replica.durable.commit
+        if self._applied_bytes is None:  # once in a turn: hundreds may ask while thousands of entries wait
+            waiting = log.between(applied, log.last.index)
+            self._applied_bytes = log.appended_bytes - sum(len(entry.data) for entry in waiting)
+        fits = self.room.ask(request.reader, size, now_ms, log.appended_bytes - self._applied_bytes)
+        return self.answer(request, Result(0, None) if fits else NO_ROOM)
+
+    def tell_seekers(self, now_ms: int) -> None:
+        """Call it every tick, and when the role has changed."""
+        while self._seekers and now_ms - self._seekers[0][0] > SEEKING_MS:
+            self._seekers.popleft()
+        if self._seekers and self._replica.role == "primary":
+            status = self._status(now_ms)
+            while self._seekers:
+                self.answer(self._seekers.popleft()[1], status)
+
+    def _status(self, now_ms: int) -> Result:
+        found = report(self._replica, self._transport, now_ms)
+        timed = {"saves": self._store.saves, "writes": self._answered["w"], "reads": self._answered["r"]}
+        found |= {name: [each.number, each.seconds] for name, each in timed.items()}
+        found |= {"users_on": self._replica.durable.state.access.table.enabled, "batches": True}
+        if self._replica.durable.log.members is None:
+            found["had_store"] = bool(self._replica.environment.way_back)
+        if self.expiries:
+            found["expiries"] = self.expiries
+        return Result(0, found | {"failures": self.failures, "denied": self.denials.total})
+
+    def _give_keys(self, request: ClientRequest, body: Any, now_ms: int) -> None:
+        """Only local clients get the keys, which make them the same user at other nodes as they are here."""
+        if request.socket is not self._transport.local_clients:
+            raise BadFrame("keys are given on a node's own client.sock only")
+        keys = self._transport.keys
+        found = client_keys(keys) if keys else None
+        given = found and {"server": found.server, "secret": found.secret}
+        if given and request.reader and self._current_identities().is_trusted(request.reader.origin):
+            given["proof"] = self._identities.proof
+        self.answer(request, Result(0, given))
+
+    def answer(self, request: ClientRequest, result: Result) -> None:
+        status, value = result
+        if isinstance(value, MemberList):
+            value = value[:3]  # clients read a list of three: number, cluster, members
+        if status == "denied":
+            self.denials.count(value["text"])
+        elif status == "not_primary":
+            value = value | self._primary_hint()
+        frame, reader = pack([request.id, status, value]), request.reader
+        if reader and request.reserved:
+            self._unread.reserve(reader, -request.reserved)
+        if reader and status == 0 and len(frame) > SMALL_BYTES:
+            if request.kind in REPEATABLE and not self._unread.has_room(reader, len(frame)):
+                return self.answer(request._replace(reserved=0), UNREAD)
+            if request.kind == "w" and len(frame) > request.reserved and self._unread.is_overdrawn(reader):
+                frame = pack([request.id, 0, [*value[:2], None]])  # a transaction, as it is answered when repeated
+        if status == 0 and (answered := self._answered.get(request.kind)):
+            self._answering_s = self._answering_s or time.monotonic()
+            answered.number += 1
+            answered.seconds += self._answering_s - request.received_s
+        if request.batch and len(frame) < BATCH_BYTES:
+            self._join(request.batch, frame)
+        elif not self._send(request, frame):
+            return None
+        if result is UNREAD:
+            self._dropped.count("for clients that have too much unread, which were told to ask again")
+        return None
+
+    def _join(self, batch: ClientRequest, frame: bytes) -> None:
+        if batch is not self._joining or self._joined_bytes >= BATCH_BYTES:
+            self._send_joined()
+            self._joining = batch
+        self._joined.append(frame)
+        self._joined_bytes += len(frame)
+
+    def end_turn(self) -> None:
+        self._turns_status = self._applied_bytes = None
+        self._send_joined()
+
+    def _send_joined(self) -> None:
+        if batch := self._joining:
+            self._send(batch, joined(batch.id, 0, self._joined))
+            self._joining, self._joined, self._joined_bytes = None, [], 0
+
+    def _send(self, request: ClientRequest, frame: bytes) -> bool:
+        if not (sent := self._transport.reply(request.socket, request.route, frame, request.reader)):
+            self._dropped.count("for a client that is gone or does not read")
+        return sent
+
+    def _primary_hint(self) -> dict[str, str]:
+        """Tells the client where to go instead."""
+        backup = self._replica.backup
+        endpoint = backup and self._transport.client_endpoint(backup.primary.node)
+        return {"node": self._replica.durable.member.node} | ({"primary": endpoint} if endpoint else {})
+
+
+def _is_request(value: Any) -> bool:
+    return type(value) is list and len(value) == 3 and isinstance(value[0], int)
+
+
+def _nonempty_list(body: Any) -> list[Any]:
+    if type(body) is not list or not body:
+        raise BadFrame(WRONG_FORM)
+    return body

@@ -1,0 +1,254 @@
+"""The history on the disk, so that it outlives a restart: for each change its revision, its key and the row before.
+
+It lies in files beside the database, not in it. So nothing that happens to it costs the store: whatever cannot be read
+or written is given up, and watches are told "compacted".
+
+    file     HEAD, then msgpack values, three at a time: a change, a jump or a mark
+    change   revision, key, the row before as `Row` has it, or nil
+    jump     from, nil, to
+    mark     revision, nil, a sign and the checksum up to here: nothing is missing up to this revision
+
+A mark is durable before the state's tables advance to its revision. So a start finds one for the state's revision,
+unless an older food has run meanwhile. What follows that mark is cut off: the replay of the log makes it again. A
+file's head has the checksum of the whole file before it, so that none can be missing in between.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import os
+import stat
+import struct
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import chain, filterfalse
+from operator import itemgetter
+from pathlib import Path
+from zlib import crc32
+
+import msgpack
+
+from food.core.state.machine import State
+from food.core.state.recent_changes import Jump, Saved, Unsaved
+
+PREFIX = "changes-"
+MAGIC = b"food changes 1\n"
+HEAD = struct.Struct(
+    ">15s32s?IQ"
+)  # MAGIC, the store, whether it follows a file, that one's checksum, `since` of `Saved`
+MARK = struct.Struct(">BQ3s8s")  # msgpack of a fixed size; the checksum follows
+CHECKSUM = struct.Struct(">I")
+FILE_BYTES = 2 * 1024 * 1024  # then the next one begins; old changes go a file at a time
+PART_CHANGES, PART_BYTES = 2_000, 1024 * 1024  # that are packed at a time
+READ_BYTES_MAX = 8 * FILE_BYTES  # more than a file with one more part has
+SLACK_BYTES = 2 * READ_BYTES_MAX  # the oldest file may be mostly obsolete
+STORED, KEY = itemgetter(0, 1, 3), itemgetter(1)  # of a change
+NO_WAITING = os.O_NOFOLLOW | os.O_NONBLOCK  # whatever else has such a name must not hold up a start
+
+
+@dataclass(slots=True)
+class File:
+    path: Path
+    since: int  # it and the later files have all that changed after this revision
+    size: int
+
+
+class HistoryFiles:
+    """No method fails. `complaint` says what was given up, for the log."""
+
+    def __init__(self, directory: Path, store: str):
+        self.complaint = ""
+        self._directory = directory
+        self._store = store.encode()
+        self._files: deque[File] = deque()  # oldest first, without a gap
+        self._obsolete: deque[Path] = deque()
+        self._number = 0  # of the newest file that there ever was
+        self._checksum = 0  # of all that the last file has
+        self._revision = 0  # the files have no change after this one
+        self._marked = False  # whether they end with a mark
+        self._paused = self._failing = False
+
+    @property
+    def size(self) -> int:
+        return sum(file.size for file in self._files)
+
+    # --- A start ---
+
+    def recover(self, state: State, load: bool = True) -> None:
+        """Gives the state the changes that lead up to it without a gap, and removes all others."""
+        paths: list[Path] = []
+        collects = gc.isenabled()
+        gc.disable()  # it would pass over the state again and again, and there is no cycle
+        try:
+            paths = sorted(self._directory.glob(f"{PREFIX}{'[0-9]' * 12}"), reverse=True)
+            self._number = int(paths[0].name.removeprefix(PREFIX)) if paths else 0
+            if load:
+                state.recent.restore(self._backwards(paths, state.revision), state.rows, state.compacted)
+        except (OSError, ValueError, TypeError, struct.error, MemoryError, msgpack.UnpackException) as error:
+            self._files.clear()
+            self.complaint = f"{type(error).__name__}: {error}"
+        finally:
+            if collects:
+                gc.enable()
+        if self.complaint:
+            lost = f"changes up to revision {state.recent.since} can no longer be watched here"
+            self.complaint = f"{lost}: {self.complaint}"
+        self._revision, self._marked = state.revision, True
+        self._obsolete.extend(sorted({*paths} - {file.path for file in self._files}))
+        while self._obsolete:  # now, because a later file would hide the ones that count
+            self.remove_some()
+
+    def _backwards(self, paths: list[Path], revision: int) -> Iterator[Saved]:
+        mark, wanted = self._mark(revision), 0
+        for path in paths:
+            data = self._read(path)
+            if not self._files:
+                end = data.find(mark) + len(mark)
+                if end < len(mark):
+                    continue
+                if data[end : end + CHECKSUM.size] != CHECKSUM.pack(crc32(memoryview(data)[:end])):
+                    self.complaint = f"{path} is damaged"
+                    return
+                data = data[: end + CHECKSUM.size]
+                os.truncate(path, len(data))
+                self._checksum = crc32(data)
+            elif not data or crc32(data) != wanted:
+                self.complaint = f"{path} is damaged, or the file after it is missing"
+                return
+            _, _, follows, wanted, since = HEAD.unpack_from(data)
+            self._files.appendleft(File(path, since, len(data)))
+            yield _unpacked(since, data)
+            if not follows:
+                return
+        if paths and not self._files and revision:  # before the first revision there is nothing to lose
+            self.complaint = f"the files {PREFIX}* in {self._directory} do not end where the store does"
+
+    def _read(self, path: Path) -> bytes:
+        """Nothing, unless it is one of this store's."""
+        with contextlib.suppress(OSError), open(os.open(path, os.O_RDONLY | NO_WAITING), "rb") as file:
+            found = os.fstat(file.fileno())
+            if stat.S_ISREG(found.st_mode) and found.st_size <= READ_BYTES_MAX:
+                data = file.read()
+                return data if data.startswith(MAGIC + self._store) else b""
+        return b""
+
+    def _mark(self, revision: int) -> bytes:
+        return MARK.pack(0xCF, revision, b"\xc0\xc4\x0c", self._store)  # no value has this sign by chance
+
+    # --- Saving ---
+
+    def save(self, unsaved: Unsaved, bytes_max: int) -> None:
+        """Durable on return, or given up. `bytes_max` is for marks, which have no share in the history's memory."""
+        if not unsaved.follows or self._paused:
+            self._give_up_all()
+        while len(self._files) > 1 and (self._files[1].since <= unsaved.since or self.size > bytes_max + SLACK_BYTES):
+            self._obsolete.append(self._files.popleft().path)
+        if not self._files:
+            # Of the first revision here, changes may have gone with the files before.
+            self._revision = max(unsaved.since, self._revision if unsaved.follows else 0)
+            self._marked = False
+        is_news = unsaved.changes or not self._marked or unsaved.revision != self._revision
+        if not self._paused and is_news:
+            try:
+                self._append(unsaved)
+                self._failing = False
+            except (OSError, MemoryError) as error:
+                if not self._failing:
+                    self.complaint = f"the history will not outlive a restart, as it cannot be written: {error}"
+                self._failing = True
+                self._give_up_all()
+        last = unsaved.changes[-1][0] if unsaved.changes else 0
+        self._revision = max(self._revision, last, unsaved.revision or 0)
+
+    def _append(self, unsaved: Unsaved) -> None:
+        with contextlib.ExitStack() as opened:
+            descriptor = -1
+            for data, revision in _parts(unsaved):
+                if not self._files or self._files[-1].size >= FILE_BYTES:
+                    descriptor = self._begin(opened)
+                elif descriptor < 0:
+                    descriptor = _open_to_sync(opened, self._files[-1].path, os.O_WRONLY | os.O_APPEND)
+                self._write(descriptor, data)
+                self._revision = max(self._revision, revision)
+            self._marked = unsaved.revision is not None
+            if unsaved.revision is not None:
+                mark = self._mark(unsaved.revision)
+                self._write(descriptor, mark + CHECKSUM.pack(crc32(mark, self._checksum)))
+
+    def _begin(self, opened: contextlib.ExitStack) -> int:
+        self._number += 1
+        path = self._directory / f"{PREFIX}{self._number:012}"
+        head = HEAD.pack(MAGIC, self._store, bool(self._files), self._checksum, self._revision)
+        _open_to_sync(opened, self._directory, os.O_RDONLY | os.O_DIRECTORY)
+        descriptor = _open_to_sync(opened, path, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
+        self._files.append(File(path, self._revision, 0))
+        self._checksum = 0
+        self._write(descriptor, head)
+        return descriptor
+
+    def _write(self, descriptor: int, data: bytes | memoryview) -> None:
+        self._checksum = crc32(data, self._checksum)
+        self._files[-1].size += len(data)
+        left = memoryview(data)
+        while left:
+            left = left[os.write(descriptor, left) :]
+
+    # --- Making room ---
+
+    def remove_some(self) -> None:
+        """To be called in each turn: to remove hundreds of files at once would stall the node."""
+        if self._obsolete:
+            with contextlib.suppress(OSError):
+                self._obsolete.popleft().unlink()
+
+    def make_room(self, lacking_bytes: int) -> int:
+        """Keys come first: the oldest files go, and without any, no more are written. Returns the bytes freed."""
+        freed, had = 0, bool(self._files)
+        while self._files and freed < lacking_bytes:
+            file = self._files.popleft()
+            self._obsolete.append(file.path)
+            freed += file.size
+        while self._obsolete and lacking_bytes > 0:
+            self.remove_some()
+        self._paused = freed < lacking_bytes
+        if had and self._paused:
+            self.complaint = f"the history will not outlive a restart while {self._directory} is nearly full"
+        return freed
+
+    def _give_up_all(self) -> None:
+        self._obsolete.extend(file.path for file in self._files)
+        self._files.clear()
+
+
+def _open_to_sync(opened: contextlib.ExitStack, path: Path, flags: int) -> int:
+    descriptor = os.open(path, flags | (0 if flags & os.O_DIRECTORY else NO_WAITING), 0o600)
+    opened.callback(os.close, descriptor)
+    opened.callback(os.fsync if flags & os.O_DIRECTORY else os.fdatasync, descriptor)
+    return descriptor
+
+
+def _parts(unsaved: Unsaved) -> Iterator[tuple[bytes | memoryview, int]]:
+    """At least one, each with the last revision in it."""
+    pending = [unsaved.changes[at : at + PART_CHANGES] for at in range(0, len(unsaved.changes), PART_CHANGES)][::-1]
+    while pending:
+        changes = pending.pop()
+        if len(changes) > 1 and sum([len(one[3] or b"") for one in changes]) > PART_BYTES:
+            pending += changes[len(changes) // 2 :], changes[: len(changes) // 2]
+        else:
+            yield _packed([*chain.from_iterable(map(STORED, changes))]), changes[-1][0]
+    yield _packed([part for start, end in unsaved.jumps for part in (start, None, end)]), 0
+
+
+def _packed(values: list[object]) -> memoryview:
+    """One after the other, without the head of a list."""
+    return memoryview(msgpack.packb(values))[len(msgpack.Packer().pack_array_header(len(values))) :]
+
+
+def _unpacked(since: int, data: bytes) -> Saved:
+    unpacker = msgpack.Unpacker(max_buffer_size=READ_BYTES_MAX, max_array_len=0, max_map_len=0)
+    unpacker.feed(memoryview(data)[HEAD.size :])
+    triples = [*zip(unpacker, unpacker, unpacker, strict=True)]
+    jumps = [Jump(start, end) for start, _, end in filterfalse(KEY, triples) if type(end) is int]
+    return Saved(since, [*filter(KEY, triples)], jumps)

@@ -1,0 +1,213 @@
+"""Reads a store that does not fit into memory, while no daemon runs. The store's content stays as it is.
+
+The keys go into a scratch database, and the log is applied to them there by the core's own `State`. All of the log is
+applied: the saved commit index trails what was acknowledged, and the outcome of the later writes is open anyway.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+from collections.abc import Iterator, MutableMapping, Sequence
+from pathlib import Path
+from typing import Any, cast
+
+from food.core.durable import LOST_REVISIONS, LogTooNew
+from food.core.log import unpack_members, unpack_version
+from food.core.messages import COMMAND, MEMBERS, VERSION, Entry, Epoch, MemberList, Position
+from food.core.state.commands import LOG_VERSION
+from food.core.state.machine import State
+from food.core.state.rows import Draft, Numbers, Row
+from food.daemon.storage.database import Database, verify
+from food.daemon.storage.errors import StoreBroken, classify
+from food.daemon.storage.segments import Segments
+from food.daemon.storage.store import FORMAT, FORMATS_READ, Store
+
+
+class ScratchFailed(Exception):
+    """The scratch database failed. That says nothing about the store."""
+
+
+class DiskRows(MutableMapping[bytes, Row]):
+    """A state's rows in a scratch database. A deletion in a segment is NULL here until `drop_deleted`."""
+
+    def __init__(self, path: Path):
+        self._db = sqlite3.connect(path, isolation_level=None)
+        for setting in ("journal_mode=OFF", "synchronous=OFF", "secure_delete=OFF", "cache_size=-8192"):
+            self._db.execute(f"PRAGMA {setting}")
+        self._db.execute("CREATE TABLE rows (key BLOB PRIMARY KEY, row BLOB)")
+        self._db.execute("BEGIN")
+
+    def _execute(self, statement: str, values: Sequence[Any] = ()) -> sqlite3.Cursor:
+        try:
+            return self._db.execute(statement, values)
+        except sqlite3.Error as error:
+            raise ScratchFailed(str(error)) from error
+
+    def add_first(self, key: bytes, row: Row | None) -> bool:
+        """Returns False, and changes nothing, if the key was added before."""
+        return bool(self._execute("INSERT OR IGNORE INTO rows VALUES (?, ?)", (key, row)).rowcount)
+
+    def drop_deleted(self) -> None:
+        for (key,) in self._execute("SELECT key FROM rows WHERE typeof(row) = 'null'"):
+            del self[key]
+
+    def __getitem__(self, key: bytes) -> Row:
+        found = self._execute("SELECT row FROM rows WHERE key = ?", (key,)).fetchone()
+        if found is None:
+            raise KeyError(key)
+        return Row(found[0])
+
+    def __setitem__(self, key: bytes, row: Row) -> None:
+        self._execute("INSERT OR REPLACE INTO rows VALUES (?, ?)", (key, row))
+
+    def __delitem__(self, key: bytes) -> None:
+        self._execute("DELETE FROM rows WHERE key = ?", (key,))
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self.between(b"", None)
+
+    def __len__(self) -> int:
+        return self.count(b"", None)
+
+    def between(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
+        return (key for (key,) in self._select("key", start, end, "ORDER BY key"))
+
+    def count(self, start: bytes, end: bytes | None) -> int:
+        return int(self._select("count(*)", start, end).fetchone()[0])
+
+    def _select(self, what: str, start: bytes, end: bytes | None, order: str = "") -> sqlite3.Cursor:
+        where, bounds = ("key >= ?", [start]) if end is None else ("key >= ? AND key < ?", [start, end])
+        return self._execute(f"SELECT {what} FROM rows WHERE {where} {order}", bounds)
+
+    def close(self) -> None:
+        self._db.close()
+
+
+class _DiskKeys:
+    """In place of `State.keys`: the database keeps them in order by itself."""
+
+    def __init__(self, rows: DiskRows):
+        self._rows = rows
+
+    def add(self, key: bytes) -> None:
+        pass
+
+    def remove(self, key: bytes) -> None:
+        pass
+
+    def irange(self, start: bytes, end: bytes | None, inclusive: tuple[bool, bool]) -> Iterator[bytes]:
+        assert inclusive == (True, False)
+        return self._rows.between(start, end)
+
+
+class _DiskState(State):
+    """Keeps no history and no changes. In memory are sessions, leases, and the names of the leases' keys."""
+
+    def use(self, rows: DiskRows) -> None:
+        self._disk = rows
+        self.rows, self.keys = cast(Any, rows), cast(Any, _DiskKeys(rows))
+
+    def count(self, start: bytes, end: bytes | None) -> int:
+        return self._disk.count(start, end)
+
+    def _note_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
+        self._has_written = True
+
+    def _note_created(self, rows: dict[bytes, Row]) -> None:
+        pass
+
+    def _note_placed(self, key: bytes, row: Row | None) -> None:
+        pass
+
+
+class Salvage(Store):
+    """After it is made, `rows` has all keys as they are at `revision`, after the log's `last` entry."""
+
+    def __init__(self, directory: Path, rows: DiskRows):
+        """Raises StoreBroken, StoreCorrupt, LogTooNew."""
+        self.path, self.rows = directory / "food.db", rows
+        if not self.path.is_file():
+            raise StoreBroken(f"{self.path} does not exist: name the data directory, such as /var/lib/food/food")
+        self._db = Database(self.path)
+        self._state = _DiskState()
+        self._members: MemberList | None = None
+        with contextlib.closing(self._db):
+            try:
+                self._db.open()
+                self._db.execute("BEGIN EXCLUSIVE")
+                self._read_state()
+                self.last = self._apply_log()
+            except (LogTooNew, ScratchFailed):
+                raise
+            except Exception as error:
+                raise classify(self.path, error) from error
+        if self._state.importing:
+            raise StoreBroken(f"{self.path} holds only a part of an import: restore that etcd snapshot instead")
+        self.revision = self._state.revision
+        self.users = self._state.access.table.shown()
+        self.leased_keys = sum(len(lease.keys) for lease in self._state.leases.values())
+
+    def _read_state(self) -> None:
+        found = self._get("format")
+        if found not in FORMATS_READ:
+            raise StoreBroken(f"{self.path} has format {found}: install the food that wrote it")
+        self._check_pages()
+        draft = Draft()
+        stored = Segments(self._db).newest_first() if found >= FORMAT else self._db.rows("SELECT * FROM state")
+        for key, value, *numbers in stored:
+            row = None if value is None else Row.of(key, value, *numbers)
+            if self.rows.add_first(key, row) and row:
+                draft.hash ^= row.hash
+                draft.bytes += len(key) + row.size
+                if row.lease:
+                    draft.leased.setdefault(row.lease, set()).add(key)
+        self.rows.drop_deleted()
+        for number, data, checksum in self._db.rows("SELECT id, data, sum FROM sessions"):
+            verify(number, data, checksum, f"session or lease {number}")
+            draft.records[number] = data
+        applied, revision, state_hash, *newer = self._get("state")
+        self._state.restore(applied, Numbers(revision, int(state_hash, 16), *newer), draft)
+        self._state.use(self.rows)
+        _require_version(self._state.log_version)
+
+    def _apply_log(self) -> Position:
+        (epoch, index), packed = self._get("base")
+        last = Position(Epoch(*epoch), index)
+        if packed:
+            self._on_members(unpack_members(packed), applies=False)
+        for _, entries in self._saved_entries():
+            for entry in (entry for entry in entries if entry.index > index):
+                if entry.index != last.index + 1:
+                    raise ValueError(f"log entry {entry.index} follows {last.index}")
+                last = Position(entry.epoch, entry.index)
+                self._apply(entry)
+        if not index <= self._state.applied == last.index >= self._get("commit"):
+            raise ValueError(f"the log goes from {index} to {last.index}, the keys are at {self._state.applied}")
+        return last
+
+    def _apply(self, entry: Entry) -> None:
+        """As `Durable.advance` does."""
+        state, (index, _, kind, data) = self._state, entry
+        if kind == MEMBERS:
+            self._on_members(unpack_members(data), applies=index > state.applied)
+        if index <= state.applied:
+            return
+        if kind == COMMAND:
+            state.apply(index, data)
+        elif kind == VERSION:
+            _require_version(unpack_version(data))
+            state.raise_log_version(index, unpack_version(data))
+        else:
+            state.skip(index)
+
+    def _on_members(self, members: MemberList, applies: bool) -> None:
+        if applies and self._members and members.cluster != self._members.cluster:
+            self._state.revision += LOST_REVISIONS
+        self._state.number_sessions_for(members.cluster)
+        self._members = members
+
+
+def _require_version(version: int) -> None:
+    if version > LOG_VERSION:
+        raise LogTooNew(version)

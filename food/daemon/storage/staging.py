@@ -1,0 +1,93 @@
+"""Snapshots on their way into the store, and the former tables that they leave behind.
+
+The pieces of a snapshot are saved as they arrive, in tables of their own that the state does not see. When all are
+there, the tables are renamed: that takes one short transaction, however many keys there are. Whatever was staged before
+a restart is discarded, because the donor begins anew.
+"""
+
+from __future__ import annotations
+
+from food.core.snapshot import Piece, Snapshot
+from food.daemon.storage.database import Database
+from food.daemon.storage.segments import Segments
+
+SEGMENTS = "segments (number INTEGER PRIMARY KEY, data BLOB NOT NULL, sum BLOB NOT NULL)"
+SESSIONS = "sessions (id INTEGER PRIMARY KEY, data BLOB NOT NULL, sum BLOB NOT NULL)"
+DISCARDED = "discarded_"  # prefix of former tables of segments
+# How much of them one save deletes. All at once could take longer than the watchdog waits.
+DELETE_ROWS_MAX = 100
+DELETE_BYTES_MAX = 1024 * 1024
+DELETE_WAL_BYTES = 64 * 1024  # about what such a deletion adds to the write-ahead log
+
+
+class Staging:
+    def __init__(self, db: Database):
+        self._db = db
+        self._segments = Segments(db, "staged_segments")
+        self._records = self._keys = 0
+        self._discarded: list[str] = []
+
+    def add(self, piece: Piece) -> None:
+        if piece.number == 0:
+            self._begin()
+        self._segments.append(piece.rows)
+        self._db.replace_rows("staged_sessions", piece.records)
+        self._records += len(piece.records)
+        self._keys += len(piece.rows)
+
+    def _begin(self) -> None:
+        self.discard()
+        self._db.execute(f"CREATE TABLE staged_{SEGMENTS}")
+        self._db.execute(f"CREATE TABLE staged_{SESSIONS}")
+        self._segments = Segments(self._db, "staged_segments")
+        self._records = self._keys = 0
+
+    def install(self, snapshot: Snapshot) -> Segments:
+        """Puts the staged tables in place of the state's, and returns the new segments."""
+        staged, announced = (self._records, self._keys), (snapshot.records, snapshot.keys)
+        assert staged == announced, f"staged {staged} (sessions and leases, keys), announced {announced}"
+        self._discard_table("segments")
+        self._db.execute("DROP TABLE sessions")
+        self._segments.rename("segments")
+        self._db.execute("ALTER TABLE staged_sessions RENAME TO sessions")
+        installed, self._segments = self._segments, Segments(self._db, "staged_segments")
+        return installed
+
+    def empty_segments(self) -> Segments:
+        """Puts an empty table in place of the state's."""
+        self._discard_table("segments")
+        self._db.execute(f"CREATE TABLE {SEGMENTS}")
+        return Segments(self._db)
+
+    # --- Former tables ---
+
+    def discard(self) -> None:
+        """Gives up what is staged. At a start this also finds the former tables that are still there."""
+        tables = self._db.tables()
+        self._discarded = [name for name in tables if name.startswith(DISCARDED)]
+        if "staged_segments" in tables:
+            self._discard_table("staged_segments")
+            self._db.execute("DROP TABLE staged_sessions")
+
+    def _discard_table(self, table: str) -> None:
+        number = max((int(name.removeprefix(DISCARDED)) for name in self._discarded), default=0) + 1
+        self._db.execute(f"ALTER TABLE {table} RENAME TO {DISCARDED}{number}")
+        self._discarded.append(f"{DISCARDED}{number}")
+
+    def delete_some(self) -> None:
+        """Deletes a part of the first former table, or drops it once it is empty."""
+        if not self._discarded:
+            return
+        table, size = self._discarded[0], 0
+        last = None
+        query = f"SELECT number, coalesce(length(data), 0) FROM {table} LIMIT {DELETE_ROWS_MAX}"
+        for number, length in self._db.execute(query).fetchall():
+            last, size = number, size + length
+            if size >= DELETE_BYTES_MAX:
+                break
+        if last is None:
+            self._db.execute(f"DROP TABLE {table}")
+            self._discarded.pop(0)
+        else:
+            self._db.execute(f"DELETE FROM {table} WHERE number <= ?", last)
+        self._db.uncheckpointed_bytes += DELETE_WAL_BYTES

@@ -1,0 +1,554 @@
+"""The node's store: what the core wants saved, one durable transaction per Save.
+
+The log is the truth, in rows of many entries. The state's tables trail it by up to a second: a start replays the log on
+top of them. A save that fails must end the process, because the node may have published what the disk now lacks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sqlite3
+import sys
+import time
+import uuid
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from operator import itemgetter
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgpack
+
+from food.core.durable import Recovered
+from food.core.log import Log, pack_members, unpack_members, unpack_version
+from food.core.memory_budget import LARGE, Room
+from food.core.messages import MEMBERS, NO_EPOCH, START, VERSION, Entry, Epoch, Kind, Member, MemberList, Position
+from food.core.promotions import Promotion
+from food.core.ready import Save
+from food.core.snapshot import Snapshot
+from food.core.state import growth
+from food.core.state.commands import LOG_VERSION, ON_DEMAND
+from food.core.state.machine import IMPORT, Changes, State
+from food.core.state.rows import Numbers
+from food.daemon.net.wire import pack_runs, unpack_runs
+from food.daemon.storage import defragmenter, first_format
+from food.daemon.storage.database import FILES, Database, checksum, verify
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, describe, is_damage
+from food.daemon.storage.history_files import HistoryFiles
+from food.daemon.storage.segments import Segments
+from food.daemon.storage.staging import SEGMENTS, SESSIONS, Staging
+from food.shared.hashing import hash_refusal
+
+FORMAT = 3
+# Format 1 has no commit index in the log's rows; 1 and 2 have a table with a row for each key instead of segments.
+# Format 4 has a member list that only two members need. A food that does not know such lists must refuse the store, or
+# it would set it aside as damaged. Stores without one keep format 3, so that they can go back to an older food.
+# Format 5 has a log of version 2 or newer (food/core/state/commands.py). A food that does not know the
+# log's version touches nothing.
+# Format 6 has a log of version 4 or newer. An older food would find its state's hash wrong before it saw the version.
+FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS = 4, 5, 6
+FORMATS_READ = (1, 2, FORMAT, FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS)
+ROW_ENTRIES_MAX = 1_000  # log entries in one row
+ROW_BYTES_MAX = 4 * 1024 * 1024
+SAVE_BYTES_MIN = 8 * 1024  # even the smallest save adds a page or two to the write-ahead log
+# Writes stop when only the reserve is left: deletes, elections, writes in flight and the next flush still need space.
+RESERVE_BYTES = 256 * 1024 * 1024
+RESERVE_PART = 8  # on a small file system the reserve is this part of it
+# Writes resume a little above the reserve, so that they do not stop and start all the time.
+INODES_MIN = 64  # a start makes a few files, and the history one now and then
+RESERVE_HYSTERESIS = 17 / 16
+HISTORY_RESERVES = 2  # the history's files give way once less than so many times the reserve is left
+
+SCHEMA = (
+    "meta (name TEXT PRIMARY KEY, value BLOB NOT NULL, sum BLOB NOT NULL) WITHOUT ROWID",
+    "log (first INTEGER PRIMARY KEY, last INTEGER NOT NULL, data BLOB NOT NULL, sum BLOB NOT NULL)",
+    SEGMENTS,
+    SESSIONS,
+)
+EMPTY = {"starts": 0, "promise": NO_EPOCH, "commit": 0, "base": [START, None], "state": [0, 0, "0"]}  # in `meta`
+KIND = itemgetter(Entry._fields.index("kind"))
+PROMOTIONS = "promotions"  # in `meta`: the last ones, for operators
+SET_ASIDE = "set-aside-"  # how the directories of quarantined stores begin
+WAS_EMPTY = "was-empty"  # a file in such a directory
+SEEN = "seen "  # prefix in `meta`: (starts, incarnation) that this node remembers of another store, by the store's id
+
+
+class Space(NamedTuple):
+    """By how much the data directory may still grow, and how much of that is reserved."""
+
+    left_bytes: int
+    reserve_bytes: int
+    low: bool  # only what frees space may be written
+    few_inodes: bool = False  # hardly any more files can be made
+    disk_bytes: int = 0  # that the file system has free
+
+
+@dataclass(slots=True)
+class Timed:
+    """How often this process has done something, for the operators' metrics."""
+
+    number: int = 0
+    seconds: float = 0.0  # for all of them together
+
+
+class Store:
+    """One open store. `recovered` is what it held. A second process cannot open it."""
+
+    def __init__(
+        self,
+        directory: Path,
+        node: str,
+        feed_watchdog: Callable[[], None] = lambda: None,
+        room: Room = LARGE,
+        *,
+        lean: bool = False,
+    ):
+        """`feed_watchdog` is called now and then during a long save. Raises StoreBroken, StoreCorrupt.
+
+        `lean`: memory may be short, so neither the history nor the entries that the state has already are loaded.
+        """
+        if refusal := hash_refusal():
+            raise StoreBroken(refusal)
+        self.path = directory / "food.db"
+        self.room = room  # the daemon replaces it at a reload
+        self.lean = lean
+        self.written_bytes = 0  # of log entries, by this process
+        self.saves = Timed()
+        self.defragmenting = 0  # 0, or how many flushes must come before it may end, and one more
+        self.not_defragmented = ""  # why the last time failed
+        self._flushed_bytes = 0  # how much of that the state's tables contain
+        self._format = FORMAT
+        self.recovered = self._open(node)
+        self.history = HistoryFiles(directory, self.recovered.member.store)
+        self.recovered.state.recent.resize(self.room.history)
+        # An import has no history. Files from before it may have outlived a snapshot, and would not fit its rows.
+        self.history.recover(self.recovered.state, load=not lean and not self.recovered.state.importing)
+        # Not while it opens: the guardian takes the first heartbeat for the end of the start.
+        self._db.feed_watchdog = feed_watchdog
+
+    # --- Opening ---
+
+    def _open(self, node: str) -> Recovered:
+        try:
+            return self._try_to_open(node)
+        except StoreCorrupt:
+            pass  # leave the handler first: the exception's frames hold cursors, and those hold SQLite's lock
+        # SQLite also reports corruption when a read fails (SQLITE_IOERR_CORRUPTFS). Then the data may be whole, and a
+        # storage network can fail on every node at once. So only data that could be read, twice, counts as corrupt.
+        self._db.read_through()
+        return self._try_to_open(node)
+
+    def _try_to_open(self, node: str) -> Recovered:
+        self._db = Database(self.path)
+        self._segments, self._staging = Segments(self._db), Staging(self._db)
+        try:
+            self._db.open()
+            self._db.execute("BEGIN EXCLUSIVE")
+            recovered = self._load(node)
+            self._db.execute("COMMIT")
+            # SQLite syncs the directory for a new write-ahead log, but ignores a failure.
+            _sync_directory(self.path.parent)
+            self._db.note_files()
+            return recovered
+        except Exception as error:
+            self._db.close()
+            raise classify(self.path, error) from error
+
+    def _load(self, node: str) -> Recovered:
+        if not self._db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
+            self._create()
+        if "remembers" in self._db.tables():
+            first_format.add_checksums(self._db, EMPTY, SEEN)
+        found = self._get("format")
+        if found not in FORMATS_READ:  # written by a newer food: the store is whole, so do not quarantine it
+            newest = FORMATS_READ[-1]
+            raise StoreBroken(
+                f"{self.path} has format {found}, this food reads 1 to {newest}: install the food that wrote it"
+            )
+        if found < FORMAT:
+            self._convert()
+        self._staging.discard()
+        starts = self._get("starts") + 1
+        self._put("starts", starts)
+        self._format = FORMAT
+        if type(store := self._get("store")) is not str:
+            raise ValueError("the store's id is no text")
+        recovered = self._recover(Member(node, store), starts)
+        self._put("format", self._format)  # after the lists were read
+        return recovered
+
+    def _create(self) -> None:
+        self._create_tables()
+        with contextlib.suppress(PermissionError):
+            _sync_directory(self.path.parent.parent)
+
+    def _create_tables(self) -> None:
+        for table in SCHEMA:
+            self._db.execute(f"CREATE TABLE {table}")
+        for name, value in {"format": FORMAT, "store": uuid.uuid4().hex, **EMPTY}.items():
+            self._put(name, value)
+
+    def _convert(self) -> None:
+        """Moves the keys of an older format into segments."""
+        for name in {*self._db.tables()} - {"meta", "log", "state", "sessions"}:  # staged and discarded tables
+            self._db.execute(f"DROP TABLE {name}")
+        self._db.execute(f"CREATE TABLE {SEGMENTS}")
+        self._segments.append(self._db.rows("SELECT * FROM state"))
+        self._db.execute("DROP TABLE state")
+
+    def _recover(self, member: Member, starts: int) -> Recovered:
+        self._check_pages()
+        promise = Epoch(*self._get("promise"))
+        state = self._recover_state()
+        self.room = self.room.beside(growth.size(state))
+        log, commit = self._recover_log(state.applied)
+        base, applied = log.base.index, state.applied
+        if not base <= applied <= commit <= log.last.index or promise.number < log.last.epoch.number:
+            raise ValueError(f"base {base}, applied {applied}, commit {commit}, {log.last}, promise {promise}")
+        meta = {name: self._get(name) for (name,) in self._db.rows("SELECT name FROM meta")}  # verifies every row
+        remembers = {name.removeprefix(SEEN): tuple(at) for name, at in meta.items() if name.startswith(SEEN)}
+        promotions = tuple(Promotion(*fields) for fields in meta.get(PROMOTIONS, ()))
+        return Recovered(member, starts, promise, log, commit, state, remembers, promotions)
+
+    def _check_pages(self) -> None:
+        """Notices rows that their page no longer lists: no checksum is missed then, but SQLite's count of the page's
+        bytes is wrong. Segments need no such check, because the state's hash covers them."""
+        for table in ("meta", "log", "sessions"):
+            found = self._db.execute(f"PRAGMA quick_check({table})").fetchone()[0]
+            if is_damage(self.path, found):
+                raise ValueError(f"table {table}: {found}")
+
+    def _recover_log(self, applied: int) -> tuple[Log, int]:
+        """The log and the commit index. Of the entries up to `applied`, only as many stay as the memory has room for:
+        a food with more of it may have written them."""
+        kept_bytes = 0 if self.lean else self.room.kept_log
+        (base_epoch, base_index), packed = self._get("base")
+        base_members = unpack_members(packed) if packed else None
+        log = Log(Position(Epoch(*base_epoch), base_index), base_members)
+        if base_members:
+            self._note_members_format(base_members)
+        commit = self._get("commit")
+        for known, entries in self._saved_entries():
+            commit = max(commit, known)
+            self._note_formats(entries)
+            log.append(entry for entry in entries if entry.index > base_index)
+            if (upto := min(applied, log.fits_after(kept_bytes, log.last.index))) > log.base.index:
+                log.compact(upto)
+        return log, commit
+
+    def _saved_entries(self) -> Iterator[tuple[int, tuple[Entry, ...]]]:
+        """Each row of the log, after the commit index at the time of its save."""
+        for first, last, data, stored in self._db.rows("SELECT first, last, data, sum FROM log ORDER BY first"):
+            verify(first, data, stored, f"log entries {first} to {last}")
+            known, entries = _unpack_log_row(first, data)
+            if entries[-1].index != last:
+                raise ValueError(f"log entries {first} to {entries[-1].index} are filed as {first} to {last}")
+            yield known, entries
+
+    def _note_formats(self, entries: Sequence[Entry]) -> None:
+        kinds = {*map(KIND, entries)}
+        if VERSION in kinds:
+            self._note_version(max(unpack_version(entry.data) for entry in entries if entry.kind == VERSION))
+        if MEMBERS in kinds:
+            for entry in entries:
+                if entry.kind == MEMBERS:
+                    self._note_members_format(unpack_members(entry.data))
+
+    def _note_version(self, version: int) -> None:
+        self._raise_format(FORMAT_USERS if version >= ON_DEMAND else FORMAT_LOG_VERSION)
+
+    def _note_members_format(self, members: MemberList) -> None:
+        if members.away or members.replaces:
+            self._raise_format(FORMAT_AWAY)
+
+    def _raise_format(self, needed: int) -> None:
+        """To be called in the transaction that saves what needs this format, or reads it."""
+        if self._format < needed:
+            self._format = needed
+            self._put("format", needed)
+
+    def _recover_state(self) -> State:
+        state = State()
+        applied, revision, state_hash, *newer = self._get("state")
+        if newer:
+            self._note_version(newer[0])
+        draft = self._segments.recover()
+        for number, data, stored in self._db.rows("SELECT id, data, sum FROM sessions"):
+            verify(number, data, stored, _record_name(number))
+            draft.records[number] = data
+        state.restore(applied, Numbers(revision, int(state_hash, 16), *newer), draft)
+        return state
+
+    def load_state(self, feed_watchdog: Callable[[], None]) -> State:
+        """Reads the state that a save has just installed. Raises StoreBroken, StoreCorrupt."""
+        usual, self._db.feed_watchdog = self._db.feed_watchdog, feed_watchdog
+        try:
+            return self._recover_state()
+        except (sqlite3.Error, OSError) as error:
+            raise self._db.failure("loading a snapshot", error) from error
+        except ValueError as error:
+            raise classify(self.path, error) from error
+        finally:
+            self._db.feed_watchdog = usual
+
+    # --- Saving ---
+
+    def save(self, save: Save) -> None:
+        """One transaction, durable on return. Raises StoreBroken; then the process must end."""
+        began = time.monotonic()
+        if save.history:
+            self.history.save(save.history, self.room.history)
+            self._db.feed_watchdog()
+        try:
+            if self.history.complaint:  # if the directory was moved, its state must not pass its history's last mark
+                self._db.check_files()
+            self._db.execute("BEGIN IMMEDIATE")
+            self._write(save)
+            self._db.execute("COMMIT")
+        except (sqlite3.Error, OSError, OverflowError) as error:
+            raise self._db.failure("saving", error) from error
+        except ValueError as error:
+            raise classify(self.path, error) from error
+        self._db.uncheckpointed_bytes += SAVE_BYTES_MIN
+        self.saves.number += 1
+        self.saves.seconds += time.monotonic() - began
+
+    def _write(self, save: Save) -> None:
+        for piece in save.staged:
+            self._staging.add(piece)
+        if save.snapshot:
+            self._install(save.snapshot)
+        if save.truncate_from is not None:
+            self._truncate(save.truncate_from, save.commit)
+        for row in _log_rows(save.entries):
+            self._append(row, save.commit)
+        if save.promise:
+            self._put("promise", save.promise)
+        for store, seen in save.remembers.items():
+            self._put(SEEN + store, seen)
+        if save.promotions:
+            self._put(PROMOTIONS, save.promotions)
+        if changes := save.changes:
+            self._flush(changes)
+        if save.compact:
+            position, members = save.compact
+            # `last` alone would say it, but only `first` has an index; rows do not overlap.
+            self._db.execute("DELETE FROM log WHERE first <= ?1 AND last <= ?1", position.index)
+            self._put_base(position, members)
+        if save.changes or not save.entries:  # else the log's row has the commit index, which saves writing a page
+            self._put("commit", save.commit)
+        self._staging.delete_some()
+
+    def _append(self, entries: list[Entry], commit: int) -> None:
+        self._note_formats(entries)
+        first, data = entries[0].index, msgpack.packb([commit, pack_runs(entries)])
+        self.written_bytes += len(data)
+        self._db.execute("INSERT INTO log VALUES (?, ?, ?, ?)", first, entries[-1].index, data, checksum(first, data))
+        self._db.uncheckpointed_bytes += len(data)
+
+    def _truncate(self, index: int, commit: int) -> None:
+        """Drops the entries from `index` on. A row that also holds earlier ones is rewritten with those."""
+        self._db.execute("DELETE FROM log WHERE first >= ?", index)
+        for first, data in self._db.execute("SELECT first, data FROM log WHERE last >= ?", index).fetchall():
+            self._db.execute("DELETE FROM log WHERE first = ?", first)
+            self._append([entry for entry in _unpack_log_row(first, data)[1] if entry.index < index], commit)
+
+    def _flush(self, changes: Changes) -> None:
+        """The state's tables catch up with the log."""
+        if changes.emptied:  # an import brings old revisions, by which a sweep would take a former row for current
+            self._segments = self._staging.empty_segments()
+        self._segments.flush(changes, self.written_bytes - self._flushed_bytes, thorough=self.defragmenting > 0)
+        self.defragmenting -= self.defragmenting > 1
+        closed = ((number,) for number, data in changes.records.items() if data is None)
+        self._db.execute_many("DELETE FROM sessions WHERE id = ?", closed)
+        changed = ((number, data) for number, data in changes.records.items() if data is not None)
+        self._db.replace_rows("sessions", changed)
+        self._flushed_bytes = self.written_bytes
+        self._put_state(changes.applied, changes.numbers)
+
+    def _install(self, snapshot: Snapshot) -> None:
+        """The staged snapshot becomes the state; the log begins after it."""
+        self._db.execute("DELETE FROM log")
+        self._segments = self._staging.install(snapshot)
+        self._put_state(snapshot.at.index, snapshot.numbers)
+        self._put_base(snapshot.at, snapshot.members)
+
+    def _put_state(self, applied: int, numbers: Numbers) -> None:
+        revision, state_hash, *newer = numbers
+        if numbers.log_version > 1:
+            self._note_version(numbers.log_version)
+        self._put("state", [applied, revision, f"{state_hash:x}", *(newer if numbers.log_version > 1 else ())])
+
+    def _put_base(self, position: Position, members: MemberList) -> None:
+        self._note_members_format(members)
+        self._put("base", [position, pack_members(members)])
+
+    def _get(self, name: str) -> Any:
+        row = self._db.execute("SELECT value, sum FROM meta WHERE name = ?", name).fetchone()
+        if row is None:
+            raise ValueError(f"{name} is missing")
+        verify(name, row[0], row[1], name)
+        return msgpack.unpackb(row[0])
+
+    def _put(self, name: str, value: Any) -> None:
+        data = msgpack.packb(value)
+        self._db.execute("INSERT OR REPLACE INTO meta VALUES (?, ?, ?)", name, data, checksum(name, data))
+
+    # --- Between saves ---
+
+    def checkpoint_if_due(self) -> None:
+        """To be called after a turn's saves, when nobody waits for the disk. Raises StoreBroken."""
+        self._db.checkpoint_if_due()
+        self.history.remove_some()
+
+    @property
+    def sweep_due(self) -> bool:
+        """Whether the next flush should come soon, even without changes, to free space."""
+        return self.defragmenting > 1 or self._segments.needs_sweep(thorough=self.defragmenting > 0)
+
+    def begin_defragmenting(self) -> None:
+        """The first flush tells the segments what is current, and the second shortens the log."""
+        self.defragmenting, self.not_defragmented = 3, ""
+
+    def defragment_some(self) -> None:
+        """Raises StoreBroken."""
+        if not self.sweep_due:
+            try:
+                self.defragmenting = int(not defragmenter.free_some(self._db, self.measure_space().disk_bytes))
+            except defragmenter.Unfit as why:
+                self.defragmenting, self.not_defragmented = 0, str(why)
+
+    def measure_space(self) -> Space:
+        """What is left once the write-ahead log is checkpointed and the state's tables have caught up with the log.
+
+        SQLite keeps the database's unused pages and writes to them again, so they count as free. But they do not help
+        the write-ahead log, which grows outside: so they count for no more than the file system's own free space.
+        Raises StoreBroken, also if the store's files are no longer in the data directory.
+        """
+        try:
+            self._db.check_files()
+            found = os.statvfs(self.path.parent)
+            unused_pages = self._db.execute("PRAGMA freelist_count").fetchone()[0]
+            unused = unused_pages * self._db.execute("PRAGMA page_size").fetchone()[0]
+        except (OSError, sqlite3.Error) as error:
+            raise StoreBroken(f"looking for free space failed: {describe(self.path, error)}") from error
+        free = found.f_bavail * found.f_frsize
+        owed = self._db.uncheckpointed_bytes + 2 * (self.written_bytes - self._flushed_bytes)
+        left = max(0, free + min(free, unused) - owed)
+        reserve = min(RESERVE_BYTES, found.f_blocks * found.f_frsize // RESERVE_PART)
+        left += self.history.make_room(HISTORY_RESERVES * reserve - left)
+        low = left < (reserve * RESERVE_HYSTERESIS if self._db.low_on_space else reserve)
+        self._db.low_on_space = low
+        return Space(left, reserve, low, found.f_files > 0 and found.f_favail < INODES_MIN, free)  # btrfs has 0 of 0
+
+    def close(self) -> None:
+        self._db.close()
+
+
+class _Sample(Store):
+    """A small store in memory, which no disk can have damaged. If that cannot be read, the fault is the machine's."""
+
+    def __init__(self) -> None:
+        self.path, self._format, self.room, self.lean = Path("sample"), FORMAT, LARGE, False
+        self.written_bytes = self._flushed_bytes = self.defragmenting = 0
+        self._db = Database(self.path)
+        self._segments, self._staging = Segments(self._db), Staging(self._db)
+
+    def write_and_read(self) -> None:
+        epoch, state = Epoch(1, "sample"), State()
+        members = MemberList(1, "sample", (Member("sample", "sample"),))
+        entries = [Entry(1, epoch, Kind.MEMBERS, pack_members(members))]
+        state.raise_log_version(1, LOG_VERSION)
+        commands: list[list[Any]] = [["open"], ["grant", 1, 60_000], ["put", b"key", b"value"]]
+        for index, command in enumerate(commands, 2):
+            entries.append(Entry(index, epoch, Kind.COMMAND, msgpack.packb([0, 0, 0, *command])))
+            state.apply(index, entries[-1].data)
+        self._db.open_in_memory()
+        with contextlib.closing(self):
+            self._create_tables()
+            self._write(Save(entries=entries, promise=epoch, changes=state.take_changes(), commit=state.applied))
+            found = self._load("sample")
+        assert (found.log.members, found.state.rows, found.state.hash) == (members, state.rows, state.hash), "misread"
+
+
+def _require_sound_machine(directory: Path) -> None:
+    """Raises StoreBroken if this machine would find fault with any store. Its libraries fail with the same exceptions
+    as damaged data does, and they fail on all nodes alike."""
+    untouched = f"the store in {directory} was left as it is"
+    if refusal := hash_refusal():
+        raise StoreBroken(f"{refusal}; {untouched}")
+    try:
+        _Sample().write_and_read()
+    except MemoryError as error:
+        raise classify(directory, error) from error
+    except Exception as error:
+        raise StoreBroken(
+            f"{sys.executable} cannot read back a sample store ({type(error).__name__}: {error}): reinstall Python,"
+            f" SQLite, msgpack and sortedcontainers; {untouched}"
+        ) from error
+
+
+def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) -> Path:
+    """Moves a store that must not vote any more out of the way, for an operator to look at. Returns where it is now.
+
+    The next start creates an empty store with a new id, which is a learner until the member list names it.
+    `empty`: the store is known to hold no log. Raises StoreBroken.
+    """
+    _require_sound_machine(directory)
+    try:
+        target = next(place for n in range(100) if not (place := directory / f"{SET_ASIDE}{stamp}-{n}").exists())
+        target.mkdir(mode=0o700)
+        # The database goes first, and each move is synced. A database left behind without its write-ahead log would
+        # open as an older version of this store, and vote; a new database must not find the old one's journals.
+        for name in FILES:
+            if (directory / name).exists():
+                os.rename(directory / name, target / name)
+                _sync_directory(directory)
+        (target / "why").write_text(why + "\n")
+        if empty:
+            (target / WAS_EMPTY).touch()
+    except (OSError, StopIteration) as error:
+        raise StoreBroken(f"{why}; and it cannot be set aside: {describe(directory, error)}") from error
+    return target
+
+
+def last_set_aside(directory: Path) -> Path | None:
+    """The newest of the stores that were set aside, of those that may hold data."""
+    places = (place for place in directory.glob(f"{SET_ASIDE}*") if not os.path.exists(place / WAS_EMPTY))
+    return max(places, default=None)
+
+
+def _record_name(number: int) -> str:
+    if number == IMPORT:
+        return "the import"
+    return f"client session {number}" if number > 0 else f"lease {-number}" if number else "the table of users"
+
+
+def _log_rows(entries: list[Entry]) -> Iterator[list[Entry]]:
+    """Groups entries into rows of bounded size: SQLite limits a value, and a truncation may rewrite a row."""
+    row: list[Entry] = []
+    size = 0
+    for entry in entries:
+        size += len(entry.data)
+        if row and (size > ROW_BYTES_MAX or len(row) >= ROW_ENTRIES_MAX):
+            yield row
+            row, size = [], len(entry.data)
+        row.append(entry)
+    if row:
+        yield row
+
+
+def _unpack_log_row(first: int, data: bytes) -> tuple[int, tuple[Entry, ...]]:
+    """The commit index at the time of the save, and the entries."""
+    found = msgpack.unpackb(data)
+    commit, runs = found if type(found[0]) is int else (0, found)
+    return commit, unpack_runs(first - 1, runs)
+
+
+def _sync_directory(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,131 @@
+"""What `foodctl backup`, `check-backup` and `restore` do and print."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator
+from contextlib import closing
+from typing import IO
+
+from food.client.keys import TIMEOUT_S
+from food.client.users import NO_USERS
+from food.foodctl.backups import restore, restore_steps
+from food.foodctl.backups.file import About, Pair, Reader
+from food.foodctl.backups.restore_plan import KEPT
+from food.foodctl.backups.save import check, checked, opened, save, stream
+from food.foodctl.client_pool import ClientPool
+from food.foodctl.endpoints import whom_to_ask
+from food.foodctl.interface import STANDARD_STREAM, client_of, say, typed
+from food.foodctl.messages import tell
+
+
+def do_backup(options: argparse.Namespace) -> int:
+    if options.keep:
+        from food.foodctl.backups.series import do_series  # other commands need not load it
+
+        if options.format == "etcd" or options.stale or options.no_users:
+            raise ValueError("--keep makes whole backups in food's format: leave out --format, --stale and --no-users")
+        return do_series(options)
+    if options.overdue_h:
+        raise ValueError("--overdue-h is for a series of backups: add --keep N")
+    if options.format == "etcd":
+        from food.foodctl.backups.etcd_save import do_etcd_backup  # other commands need not load its modules
+
+        return do_etcd_backup(options)
+    if options.file == STANDARD_STREAM:
+        options.output = "text"  # so that an error goes to standard error, and not into the backup
+        with client_of(options) as client:
+            tell(_summary(stream(client, tell, options.stale, not options.no_users)))
+        return 0
+    with client_of(options) as client:
+        about = save(client, options.file, tell, options.stale, not options.no_users)
+    say(options, _summary(about), about._asdict())
+    return 0
+
+
+def do_check_backup(options: argparse.Namespace) -> int:
+    from food.foodctl.backups import (
+        etcd_import,
+        file_kind,  # other commands need not load their modules
+    )
+
+    without, left_out = tuple(map(typed, options.without)), 0
+
+    def count_left_out(piece: list[Pair]) -> None:
+        nonlocal left_out
+        left_out += sum(key.startswith(without) for key, _ in piece)
+
+    with opened(options.file) as (file, name):
+        file, is_etcd = file_kind.sniffed(file)
+        if is_etcd:
+            return etcd_import.check(options, file, name)
+        about = check(file, name, look=count_left_out if without else None)
+    if without:
+        say(options, f"{_summary(about)}; {left_out:,} would be left out", about._asdict() | {"left_out": left_out})
+    else:
+        say(options, _summary(about), about._asdict())
+    return 0
+
+
+def _summary(about: About) -> str:
+    return f"{about.keys:,} keys at revision {about.revision}, saved {about.made}"
+
+
+def do_restore(options: argparse.Namespace) -> int:
+    from food.foodctl.backups import (
+        etcd_import,
+        file_kind,  # other commands need not load their modules
+    )
+
+    if options.give_up:
+        if options.file is not None:  # it would look as if that file had been restored
+            raise ValueError(f"--give-up takes no file: give the import up first, then restore {options.file}")
+        return etcd_import.give_up(options)
+    if options.file is None:
+        raise ValueError("restore needs a file, or - for standard input")
+    with opened(options.file) as (file, name):
+        file, is_etcd = file_kind.sniffed(file)
+        if is_etcd:
+            return etcd_import.restore(options, file, name)
+        return _restore(options, file, name)
+
+
+def _restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
+    without, size = tuple(map(typed, options.without)), 0
+
+    def wanted(piece: list[Pair]) -> list[Pair]:
+        return [pair for pair in piece if not pair[0].startswith(without)] if without else piece
+
+    def measure(piece: list[Pair]) -> None:
+        nonlocal size
+        size += restore_steps.size_of(wanted(piece))
+
+    with checked(file, name, measure) as read, client_of(options) as client:
+
+        def pieces() -> Iterator[list[Pair]]:
+            return map(wanted, read().pieces())
+
+        reader = read()
+        users = NO_USERS if options.no_users else reader.users
+        how = {"missing": options.missing, "above": options.above}
+        begun = restore_steps.begin(client, reader.about, users, size, pieces, **how)
+        done = _write_keys(options, read())
+        restore_steps.finish(client, begun, users)
+    if not users.empty and not begun.with_users:
+        tell(KEPT)
+    text = f"{done.written:,} keys written" + (f", {done.present:,} already existed" if done.present else "")
+    fields = {"written": done.written, "present": done.present}
+    if begun.with_users:
+        text, fields = f"{text}, and the users and roles", fields | {"users": True}
+    if options.without:
+        text, fields = f"{text}, {done.left_out:,} left out", fields | {"left_out": done.left_out}
+    say(options, text, fields)
+    return 0
+
+
+def _write_keys(options: argparse.Namespace, reader: Reader) -> restore.Restore:
+    endpoints, key_file = whom_to_ask(options.endpoints, options.id, options.key_file)
+    with closing(ClientPool(endpoints, restore.CLIENTS + 1, key_file=key_file, node_id=options.id)) as pool:
+        writing = restore.Restore(pool, reader, options.timeout or TIMEOUT_S, [*map(typed, options.without)])
+        writing.run()
+    return writing

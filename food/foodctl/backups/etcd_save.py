@@ -1,0 +1,80 @@
+"""`foodctl backup --format etcd`: all keys and leases at one revision, as a snapshot that etcd restores.
+
+No byte can be written before all keys are there (food/etcd_snapshot/writer.py). So it can begin again after a change of
+the primary even if it writes into a pipe, and a slow reader of that pipe holds no export open.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import closing, nullcontext
+from datetime import UTC, datetime
+from typing import IO, Any
+
+from food.client.client import Client
+from food.client.errors import FoodError, Refused
+from food.client.users import Users
+from food.etcd_snapshot.writer import Writer, filled
+from food.foodctl.backups.save import TRIES_MAX, exported, new_file
+from food.foodctl.interface import STANDARD_STREAM, client_of, say
+from food.foodctl.messages import tell
+from food.foodctl.progress import Progress
+
+OPEN = "the file has no users or roles: a cluster that is restored from it is open to every client that reaches it"
+CLOSED = (
+    "etcd cannot check food's passwords: if you restore the file there, only certificates log in until root sets new"
+    " ones. --no-users gives an open etcd instead"
+)
+
+
+def do_etcd_backup(options: argparse.Namespace) -> int:
+    piped = options.file == STANDARD_STREAM
+    if piped:
+        options.output = "text"  # so that an error goes to standard error, and not into the file
+        if sys.stdout is None or sys.stdout.isatty():
+            raise ValueError("- means standard output, which is closed or a terminal: pipe it on, or name a file")
+    with nullcontext(sys.stdout.buffer) if piped else new_file(options.file) as file:
+        with client_of(options) as client:
+            writer, users = _fetched(client, options)
+        with closing(writer):
+            _write(writer, file)
+    if users.enabled:
+        tell(OPEN if options.no_users else CLOSED)
+    revision, made = writer.revision - 1, datetime.now(UTC).isoformat(timespec="seconds")
+    text = f"{writer.keys:,} keys and {len(writer.leases):,} leases at revision {revision}, saved {made} for etcd"
+    if piped:
+        tell(text)
+    else:
+        say(options, text, {"revision": revision, "keys": writer.keys, "leases": len(writer.leases), "made": made})
+    return 0
+
+
+def _fetched(client: Client, options: argparse.Namespace, tries: int = TRIES_MAX) -> tuple[Writer, Users]:
+    try:
+        with exported(client, options.stale, whole=True) as (export, users), Progress("fetched", export.keys) as done:
+            table = () if users.empty or options.no_users else users.for_loading()
+            return filled(export.revision, export.keys, export.leases, _counted(export.pieces, done), table), users
+    except Refused as error:
+        if tries == 1 or options.stale or error.reason == "importing":  # an import outlasts the next tries
+            raise
+        tell(str(error))
+    return _fetched(client, options, tries - 1)
+
+
+def _counted(pieces: Iterable[list[Any]], progress: Progress) -> Iterator[list[Any]]:
+    for rows in pieces:
+        yield rows
+        progress.add(len(rows))
+
+
+def _write(writer: Writer, file: IO[bytes]) -> None:
+    try:
+        with Progress("saved", writer.size(), "bytes") as progress:
+            for chunk in writer.chunks():
+                file.write(chunk)
+                progress.add(len(chunk))
+        file.flush()
+    except BrokenPipeError:  # which other commands take for the normal end of `| head`
+        raise FoodError("the snapshot is incomplete: the program that reads standard output has closed it") from None

@@ -1,0 +1,215 @@
+"""Accepts connections. gRPC and JSON share a port, because clients use the addresses from the member list for both.
+
+Clients on other machines need a certificate, unless the parameter `plaintext` allows everybody. `etcd_local` says who
+is served on loopback. The address that was connected to decides, not where the client runs: a program on this node that
+uses the node's own address needs a certificate, too. `metrics_port` serves anybody, and has no calls.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import json
+import socket
+import ssl
+import time
+from collections.abc import Callable
+from functools import partial
+
+from food.gateway.api import Api, Services
+from food.gateway.backend.identity import Identity
+from food.gateway.listen import handshakes
+from food.gateway.listen.connection import Connection, Door
+from food.gateway.listen.local_users import LocalUsers, check_kernel
+from food.gateway.listen.revocation import Revocations, read_crl
+from food.gateway.listen.tls import context, expiries
+from food.gateway.reports import EXPIRES, TROUBLE, tell
+from food.shared.addresses import is_loopback
+from food.shared.x509 import day
+
+IP_FREEBIND, IPV6_FREEBIND = 15, 78  # to listen on an address that this machine may get later; Python lacks the names
+LOOPBACK, LOOPBACK_V6 = "127.0.0.1", "::1"
+BACKLOG = 1_000
+HANDSHAKE_S = 8.0
+# Any stranger can begin a handshake, which takes 50 KiB, or 300 without uvloop. When there are too many, the gateway
+# pauses after each new connection, so that even in a flood a client has about 2 s for its handshake.
+HANDSHAKES_MAX, ACCEPT_PAUSE_S = 1_000, 0.002
+LOAD_EVERY_S = 30.0  # the certificates, which may have been renewed
+
+
+class Listeners:
+    """While the certificates or their revocation list have never been usable, nobody is served who needs TLS."""
+
+    def __init__(self, args: argparse.Namespace, tasks: asyncio.TaskGroup):
+        self._tasks = tasks  # if a task that accepts connections fails, the gateway ends and is started again
+        self._args = args
+        self._port: int = args.port  # 0: there is only metrics_port
+        self._plaintext: bool = args.plaintext and args.local == "open"  # a port that was closed stays closed
+        self._addresses = addresses = [address for address in args.addresses.split(",") if address]
+        self._optional: list[str] = []  # a machine may lack IPv6
+        # An open port does not get ::1 by itself: a firewall may guard it for IPv4 only.
+        if args.local == "open" and not any(map(is_loopback, addresses)):
+            addresses.insert(0, LOOPBACK)
+        elif args.local != "open" and not any(is_loopback(address) and ":" not in address for address in addresses):
+            self._optional = [] if any(map(is_loopback, addresses)) else [LOOPBACK_V6]
+            self._addresses = [LOOPBACK, *self._optional, *addresses]
+        self._users = LocalUsers() if args.local == "group" else None
+        self._kernel_tells = False
+        self._revocations = Revocations() if args.crl else None
+        self._tls: ssl.SSLContext | None = None  # from the newest files that could be used
+        self._fault = ""  # of the certificates, when they were loaded last
+        self._tls_doors: dict[str, Door] = {}  # by address
+        self._servers: list[asyncio.Server] = []  # without TLS
+        self._acceptors: list[asyncio.Task[None]] = []  # with TLS
+        self._handshakes: dict[socket.socket, asyncio.Task[None]] = {}  # the oldest one first
+
+    async def open(self, services: Services) -> None:
+        """Raises OSError."""
+        local, remote = Api(services, self._local_url(services.identity)), Api(services, self._remote_url)
+        pages = Api(services, None)
+        own = (services.identity.node.lower(), socket.gethostname().lower())
+        listed = (name.lower().removesuffix(".") for name in self._args.hosts.split(","))
+        hosts = {"localhost", *own, *(name.partition(".")[0] for name in own), *listed}
+        for address in dict.fromkeys(self._addresses):
+            loopback = is_loopback(address)
+            door = partial(Door, pages=pages, loopback=loopback, hosts=hosts, refusals=services.refusals)
+            if self._args.metrics_port:
+                await self._listen(address, self._args.metrics_port, door(pages))
+            if not self._port:
+                continue
+            if self._plaintext:
+                await self._listen(address, self._port, door(remote))
+            elif loopback and self._args.local != "certificate":
+                await self._listen(address, self._port, door(local, users=self._users))
+            else:
+                self._tls_doors[address] = door(remote, revocations=self._revocations)
+        await self._renew(services)
+
+    async def renew_certificates(self, services: Services) -> None:
+        """New connections use the newest files, as with etcd."""
+        while True:
+            await asyncio.sleep(LOAD_EVERY_S)
+            await self._renew(services)
+
+    async def _renew(self, services: Services) -> None:
+        if self._port and self._users and not self._kernel_tells:
+            try:
+                check_kernel()
+                self._kernel_tells = True
+            except OSError as error:
+                tell(TROUBLE, error)
+        if self._port and self._args.cert and not self._plaintext:
+            await self._load_certificates(services)
+
+    async def _load_certificates(self, services: Services) -> None:
+        args, fault = self._args, ""
+        try:
+            await self._load_revocations()
+        except OSError as error:
+            fault = str(error)
+        try:
+            if self._tls or not fault:  # the last good list goes on, and a certificate is renewed all the same
+                self._tls = context(args.cert, args.key, args.ca, args.tls12)
+                self._tell_expiries(services)
+        except OSError as error:
+            fault = fault or str(error)
+        # They may be replaced just now, one after the other. So a fault is told once it is found again.
+        if fault and (not self._tls or self._fault == fault):
+            tell(TROUBLE, fault)
+        self._fault = fault
+        if self._tls and not self._acceptors:
+            for address, door in self._tls_doors.items():
+                if listener := self._bound(address, self._port):
+                    self._acceptors.append(self._tasks.create_task(self._accept_tls(listener, door)))
+
+    async def _load_revocations(self) -> None:
+        if self._revocations:
+            self._revocations.serials = await asyncio.to_thread(read_crl, self._args.crl)
+            for door in self._tls_doors.values():
+                door.drop_withdrawn(door.certified)
+
+    def _tell_expiries(self, services: Services) -> None:
+        found = expiries(self._args.cert, self._args.ca, time.time())
+        if found != services.expiries:
+            services.expiries.clear()
+            services.expiries.update(found)
+            if self._args.beats:
+                tell(EXPIRES, json.dumps(found))
+        for name, (_, end) in found.items():
+            if end <= time.time():
+                tell(TROUBLE, f"{name} expired on {day(end)}: replace the file")
+
+    async def _accept_tls(self, listener: socket.socket, door: Door) -> None:
+        """The servers of asyncio would begin any number of handshakes. Here the oldest one gives way to a new one."""
+        with listener:
+            while True:
+                try:
+                    client, address = await asyncio.get_running_loop().sock_accept(listener)
+                except OSError:  # for example, this process has no file descriptor left
+                    await asyncio.sleep(ACCEPT_PAUSE_S)
+                    continue
+                self._handshakes[client] = asyncio.create_task(self._shake_hands(client, address, door))
+                crowded = len(self._handshakes) > HANDSHAKES_MAX
+                if crowded:
+                    self._handshakes.pop(next(iter(self._handshakes))).cancel()
+                await asyncio.sleep(ACCEPT_PAUSE_S if crowded else 0)
+
+    async def _shake_hands(self, client: socket.socket, address: object, door: Door) -> None:
+        assert self._tls, "without a context, the client would be served without a certificate"
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(
+                partial(Connection, door), client, ssl=self._tls, ssl_handshake_timeout=HANDSHAKE_S
+            )
+        except OSError as error:
+            if cause := handshakes.cause(error):
+                door.refusals.add_handshake(address, cause)
+        self._handshakes.pop(client, None)
+
+    def _remote_url(self, node: str, address: str) -> str:
+        return f"{'http' if self._plaintext else 'https'}://{address}:{self._port}" if address else ""
+
+    def _local_url(self, identity: Identity) -> Callable[[str, str], str]:
+        """Clients on loopback may lack the certificate that other nodes ask for, so they are told this node only."""
+        return lambda node, _: f"http://{LOOPBACK}:{self._port}" if node == identity.node else ""
+
+    async def _listen(self, address: str, port: int, door: Door) -> None:
+        if listener := self._bound(address, port):
+            loop = asyncio.get_running_loop()
+            self._servers.append(await loop.create_server(partial(Connection, door), sock=listener, backlog=BACKLOG))
+
+    def _bound(self, address: str, port: int) -> socket.socket | None:
+        try:
+            return bound(address, port)
+        except OSError:
+            if address in self._optional:
+                return None
+            raise
+
+    def close(self) -> None:
+        for server in self._servers:
+            server.close()
+        for task in (*self._acceptors, *self._handshakes.values()):
+            task.cancel()
+
+
+def bound(address: str, port: int) -> socket.socket:
+    six = ":" in address
+    # asyncio turns Nagle's algorithm off, which delays answers by 40 ms, only if the socket names its protocol.
+    listener = socket.socket(socket.AF_INET6 if six else socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    with contextlib.ExitStack() as stack:
+        stack.callback(listener.close)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        # If a client's machine dies, its idle connections end after 25 s. Each connection inherits this.
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3)):
+            listener.setsockopt(socket.IPPROTO_TCP, option, value)
+        listener.setsockopt(*((socket.IPPROTO_IPV6, IPV6_FREEBIND) if six else (socket.IPPROTO_IP, IP_FREEBIND)), 1)
+        try:
+            listener.bind((address, port))
+            listener.listen(BACKLOG)
+        except OSError as error:
+            raise OSError(f"cannot listen on {address} port {port}: {error.strerror}") from None
+        listener.setblocking(False)
+        stack.pop_all()
+    return listener

@@ -1,0 +1,114 @@
+"""The gateway's part of the node's memory, which all clients' large requests and answers share. Small ones are free.
+
+A call is charged for what it holds until its answer has left. If there is no room it is refused, since one that waited
+would go on holding its request. One call at a time may go beyond the budget, as far as the node really has the memory:
+a range is answered as a whole.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from food.gateway.proto.errors import RESOURCE_EXHAUSTED, EtcdError, refuse
+from food.shared import memory
+
+MIB = 1024 * 1024
+PART, BYTES_MIN = 8, 16 * MIB  # of the memory: as large as the spare part in food/core/memory_budget.py
+FREE_BYTES = 32 * 1024
+ROW_BYTES = 100  # that a row counts besides its key and value
+GRPC_COPIES, JSON_COPIES = 4, 6  # of its data are in memory while an answer is made and sent
+STUCK_S = 60.0  # a call that holds memory for so long loses its connection if another one lacks room
+CONNECTIONS_MIN, CONNECTIONS_MAX, CONNECTION_BYTES = 1_500, 20_000, 256 * 1024
+
+BUSY = RESOURCE_EXHAUSTED, "food: this node's memory for large requests and answers is in use: try again"
+TOO_LARGE = RESOURCE_EXHAUSTED, "food: this node lacks the memory for the answer: read the keys in pages, with a limit"
+
+
+@dataclass(slots=True)
+class Share:
+    abort: Callable[[], None]
+    since: float
+    bytes: int = 0
+
+
+class Budget:
+    def __init__(self, limits: memory.Limits, daemons_bytes: Callable[[], int] = int):
+        """`daemons_bytes`: what this node's daemon takes."""
+        self.bytes_max = max(BYTES_MIN, limits.memory // PART)
+        self.connections_max = min(CONNECTIONS_MAX, max(CONNECTIONS_MIN, limits.memory // CONNECTION_BYTES))
+        self.bytes = 0  # of all shares but the one beyond
+        self._limits, self._daemons_bytes = limits, daemons_bytes
+        self._shares: dict[asyncio.Task[Any], Share] = {}
+        self._beyond: Share | None = None
+
+    def charge(self, call: Call, size: int, refusable: bool) -> None:
+        """Raises EtcdError."""
+        share = self._shares.get(call.task)
+        if share is None:
+            if call.task.done():  # a clean-up has outlived it
+                return
+            share = self._shares[call.task] = Share(call.account.abort, call.task.get_loop().time())
+            call.task.add_done_callback(self._release)
+        size *= call.copies
+        if share is not self._beyond and refusable and self.bytes + size > self.bytes_max:
+            if self._beyond:
+                self._abort_stuck(call.task.get_loop().time())
+                raise EtcdError(*BUSY)
+            self._beyond, self.bytes = share, self.bytes - share.bytes
+        share.bytes += size
+        if share is not self._beyond:
+            self.bytes += size
+        elif refusable:  # one copy is there already
+            refuse(share.bytes * (call.copies - 1) // call.copies + self.bytes > self._left(), TOO_LARGE)
+
+    def _left(self) -> int:
+        shared = self._limits._replace(resident=self._limits.resident - self._daemons_bytes())
+        return min(shared.left(memory.use()), memory.available())
+
+    def _abort_stuck(self, now: float) -> None:
+        for share in [*self._shares.values()]:
+            if share.bytes and now - share.since > STUCK_S:
+                share.abort()
+
+    def _release(self, task: asyncio.Task[Any]) -> None:
+        share = self._shares.pop(task)
+        if share is self._beyond:
+            self._beyond = None
+        else:
+            self.bytes -= share.bytes
+
+
+class Account(NamedTuple):
+    """A connection's."""
+
+    budget: Budget
+    abort: Callable[[], None]
+
+
+class Call(NamedTuple):
+    account: Account
+    task: asyncio.Task[Any]
+    copies: int
+
+
+_CALL: ContextVar[tuple[Account, asyncio.Task[Any], int] | None] = ContextVar("charged call", default=None)
+
+
+def begin_call(account: Account | None, copies: int) -> None:
+    """In the task of a call that has one answer and waits for nobody. The tasks that it starts are charged to it."""
+    if account and (task := asyncio.current_task()):
+        _CALL.set((account, task, copies))
+
+
+def charge(size: int, refusable: bool = True) -> None:
+    """The running call holds so much more data. Raises EtcdError."""
+    if size > FREE_BYTES and (call := _CALL.get()):
+        call[0].budget.charge(Call(*call), size, refusable)
+
+
+def charge_rows(rows: list[Any], refusable: bool = True) -> None:
+    charge(sum([ROW_BYTES + len(row[0]) + len(row[1]) for row in rows]), refusable)

@@ -1,0 +1,488 @@
+"""Etcd's messages, in both forms in which clients send them: protobuf and JSON.
+
+A message is a dict with all its fields. A field that was not sent has its default: 0, "", b"", False, an empty tuple,
+or None for a message. The tables below are etcd's .proto files, without the fields and messages that food does not use:
+unknown fields are ignored, as protobuf and etcd's JSON do.
+"""
+
+from __future__ import annotations
+
+import re
+from binascii import Error as Base64Error
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Callable
+from dataclasses import dataclass
+from decimal import Decimal
+from functools import lru_cache, partial
+from typing import Any
+
+from food.gateway.proto.key_values import KeyValues
+
+Message = dict[str, Any]
+
+ITEMS_MAX = 100_000  # fields and items of lists in one message: each takes time, and may have hardly any bytes
+VARINTS_KEPT = 1_000  # every answer has the numbers of the cluster and the node, which take long to encode
+RANGES = {"int64": range(-(2**63), 2**63), "uint64": range(2**64), "uint32": range(2**32)}
+RANGES["int32"] = range(-(2**31), 2**31)
+FLOAT_EXACT_MAX = 2**53
+FIELD_NUMBER_MAX = 2**29 - 1
+DIGITS, DECIMAL = re.compile(r"-?[0-9]+"), re.compile(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+URL_SAFE = bytes.maketrans(b"-_", b"+/")
+ENUMS = {
+    "SortOrder": ("NONE", "ASCEND", "DESCEND"),
+    "SortTarget": ("KEY", "VERSION", "CREATE", "MOD", "VALUE"),
+    "CompareResult": ("EQUAL", "GREATER", "LESS", "NOT_EQUAL"),
+    "CompareTarget": ("VERSION", "CREATE", "MOD", "VALUE", "LEASE"),
+    "FilterType": ("NOPUT", "NODELETE"),
+    "EventType": ("PUT", "DELETE"),
+    "PermissionType": ("READ", "WRITE", "READWRITE"),
+    "AlarmAction": ("GET", "ACTIVATE", "DEACTIVATE"),
+    "AlarmType": ("NONE", "NOSPACE", "CORRUPT"),
+}
+DEFAULTS = {"int64": 0, "uint64": 0, "uint32": 0, "bool": False, "bytes": b"", "string": ""}
+
+# Each line is a message: its name, and "number name type" of each field. An asterisk means "repeated".
+TABLES = """
+Empty:
+KeyValue: 1 key bytes, 2 create_revision int64, 3 mod_revision int64, 4 version int64, 5 value bytes, 6 lease int64
+Event: 1 type EventType, 2 kv KeyValue, 3 prev_kv KeyValue
+ResponseHeader: 1 cluster_id uint64, 2 member_id uint64, 3 revision int64, 4 raft_term uint64
+HeaderOnly: 1 header ResponseHeader
+HealthCheckRequest: 1 service string
+HealthCheckResponse: 1 status uint32
+
+RangeRequest: 1 key bytes, 2 range_end bytes, 3 limit int64, 4 revision int64, 5 sort_order SortOrder, \
+ 6 sort_target SortTarget, 7 serializable bool, 8 keys_only bool, 9 count_only bool, 10 min_mod_revision int64, \
+ 11 max_mod_revision int64, 12 min_create_revision int64, 13 max_create_revision int64
+RangeResponse: 1 header ResponseHeader, 2 kvs KeyValue*, 3 more bool, 4 count int64
+PutRequest: 1 key bytes, 2 value bytes, 3 lease int64, 4 prev_kv bool, 5 ignore_value bool, 6 ignore_lease bool
+PutResponse: 1 header ResponseHeader, 2 prev_kv KeyValue
+DeleteRangeRequest: 1 key bytes, 2 range_end bytes, 3 prev_kv bool
+DeleteRangeResponse: 1 header ResponseHeader, 2 deleted int64, 3 prev_kvs KeyValue*
+Compare: 1 result CompareResult, 2 target CompareTarget, 3 key bytes, 4 version int64, 5 create_revision int64, \
+ 6 mod_revision int64, 7 value bytes, 8 lease int64, 64 range_end bytes
+RequestOp: 1 request_range RangeRequest, 2 request_put PutRequest, 3 request_delete_range DeleteRangeRequest, \
+ 4 request_txn TxnRequest
+ResponseOp: 1 response_range RangeResponse, 2 response_put PutResponse, 3 response_delete_range DeleteRangeResponse, \
+ 4 response_txn TxnResponse
+TxnRequest: 1 compare Compare*, 2 success RequestOp*, 3 failure RequestOp*
+TxnResponse: 1 header ResponseHeader, 2 succeeded bool, 3 responses ResponseOp*
+CompactionRequest: 1 revision int64, 2 physical bool
+
+WatchRequest: 1 create_request WatchCreateRequest, 2 cancel_request WatchCancelRequest, 3 progress_request Empty
+WatchCreateRequest: 1 key bytes, 2 range_end bytes, 3 start_revision int64, 4 progress_notify bool, \
+ 5 filters FilterType*, 6 prev_kv bool, 7 watch_id int64, 8 fragment bool
+WatchCancelRequest: 1 watch_id int64
+WatchResponse: 1 header ResponseHeader, 2 watch_id int64, 3 created bool, 4 canceled bool, 5 compact_revision int64, \
+ 6 cancel_reason string, 7 fragment bool, 11 events Event*
+
+LeaseGrantRequest: 1 TTL int64, 2 ID int64
+LeaseGrantResponse: 1 header ResponseHeader, 2 ID int64, 3 TTL int64, 4 error string
+LeaseRequest: 1 ID int64, 2 keys bool
+LeaseKeepAliveResponse: 1 header ResponseHeader, 2 ID int64, 3 TTL int64
+LeaseTimeToLiveResponse: 1 header ResponseHeader, 2 ID int64, 3 TTL int64, 4 grantedTTL int64, 5 keys bytes*
+LeaseStatus: 1 ID int64
+LeaseLeasesResponse: 1 header ResponseHeader, 2 leases LeaseStatus*
+
+Member: 1 ID uint64, 2 name string, 3 peerURLs string*, 4 clientURLs string*, 5 isLearner bool
+MemberListResponse: 1 header ResponseHeader, 2 members Member*
+StatusResponse: 1 header ResponseHeader, 2 version string, 3 dbSize int64, 4 leader uint64, 5 raftIndex uint64, \
+ 6 raftTerm uint64, 7 raftAppliedIndex uint64, 8 errors string*, 9 dbSizeInUse int64, 10 isLearner bool
+HashResponse: 1 header ResponseHeader, 2 hash uint32
+HashKVRequest: 1 revision int64
+HashKVResponse: 1 header ResponseHeader, 2 hash uint32, 3 compact_revision int64, 4 hash_revision int64
+SnapshotResponse: 1 header ResponseHeader, 2 remaining_bytes uint64, 3 blob bytes
+AlarmRequest: 1 action AlarmAction, 2 memberID uint64, 3 alarm AlarmType
+AlarmMember: 1 memberID uint64, 2 alarm AlarmType
+AlarmResponse: 1 header ResponseHeader, 2 alarms AlarmMember*
+
+AuthStatusResponse: 1 header ResponseHeader, 2 enabled bool, 3 authRevision uint64
+AuthenticateRequest: 1 name string, 2 password string
+AuthenticateResponse: 1 header ResponseHeader, 2 token string
+NameRequest: 1 name string
+UserAddOptions: 1 no_password bool
+UserAddRequest: 1 name string, 2 password string, 3 options UserAddOptions, 4 hashedPassword string
+ChangePasswordRequest: 1 name string, 2 password string, 3 hashedPassword string
+GrantRoleRequest: 1 user string, 2 role string
+RevokeRoleRequest: 1 name string, 2 role string
+UsersResponse: 1 header ResponseHeader, 2 users string*
+RolesResponse: 1 header ResponseHeader, 2 roles string*
+RoleRequest: 1 role string
+Permission: 1 permType PermissionType, 2 key bytes, 3 range_end bytes
+RoleResponse: 1 header ResponseHeader, 2 perm Permission*
+GrantPermissionRequest: 1 name string, 2 perm Permission
+RevokePermissionRequest: 1 role string, 2 key bytes, 3 range_end bytes
+
+LockRequest: 1 name bytes, 2 lease int64
+LockResponse: 1 header ResponseHeader, 2 key bytes
+UnlockRequest: 1 key bytes
+LeaderKey: 1 name bytes, 2 key bytes, 3 rev int64, 4 lease int64
+CampaignRequest: 1 name bytes, 2 lease int64, 3 value bytes
+CampaignResponse: 1 header ResponseHeader, 2 leader LeaderKey
+ProclaimRequest: 1 leader LeaderKey, 2 value bytes
+LeaderRequest: 1 name bytes
+LeaderResponse: 1 header ResponseHeader, 2 kv KeyValue
+ResignRequest: 1 leader LeaderKey
+"""
+
+# A message has only one of these fields, by their numbers.
+ONEOFS = {"RequestOp": range(1, 5), "WatchRequest": range(1, 4), "Compare": range(4, 9)}
+
+VARINT, FIXED64, BYTES, GROUP, GROUP_END, FIXED32 = range(6)  # protobuf's wire types
+
+
+class BadMessage(ValueError):
+    """The client's message cannot be decoded."""
+
+
+@dataclass(frozen=True, slots=True)
+class Field:
+    name: str
+    kind: str  # a name in DEFAULTS, in ENUMS, or of a message
+    repeated: bool
+    tag: bytes
+    schema: Schema | None  # of a message
+    default: Any
+    shape: Callable[[Any], Any]  # makes JSON of one value
+    number_of: Callable[[int], Any]  # makes its value of a varint
+    oneof: Message | None  # the defaults of all fields that exclude each other, if it is one of them
+
+
+class Schema:
+    def __init__(self, name: str):
+        self.name = name
+        self.by_tag: dict[int, Field] = {}
+        self.by_number: dict[int, Field] = {}
+        self.by_name: dict[str, Field] = {}
+        self.by_json_name: dict[str, Field] = {}
+        self.defaults: Message = {}
+        self._oneof: Message = {}
+
+    def add(self, number: int, name: str, kind: str) -> None:
+        repeated, kind = kind.endswith("*"), kind.removesuffix("*")
+        schema = None if kind in DEFAULTS or kind in ENUMS else _schema(kind)
+        length_first = schema is not None or kind in ("bytes", "string")
+        tag = number << 3 | (BYTES if length_first else VARINT)
+        default = () if repeated else None if schema else DEFAULTS.get(kind, 0)
+        shape = partial(to_json, schema) if schema else JSON_SHAPES.get(kind) or ENUMS[kind].__getitem__
+        oneof = self._oneof if number in ONEOFS.get(self.name, ()) else None
+        if oneof is not None:
+            oneof[name] = default
+        field = Field(name, kind, repeated, _varint(tag), schema, default, shape, NUMBERS.get(kind, _int32), oneof)
+        self.by_tag[tag] = self.by_number[number] = self.by_name[name] = self.by_json_name[name] = field
+        first, *others = name.split("_")
+        self.by_json_name["".join([first, *map(str.capitalize, others)])] = field
+        self.defaults[name] = default
+
+
+SCHEMAS: dict[str, Schema] = {}
+
+
+def _schema(name: str) -> Schema:
+    return SCHEMAS.setdefault(name, Schema(name))
+
+
+class Room:
+    """How many items a message may still have. They would keep the gateway busy until its guardian kills it."""
+
+    left = ITEMS_MAX
+
+    def take(self, items: int) -> None:
+        self.left -= items
+        if self.left < 0:
+            raise BadMessage(f"a message has at most {ITEMS_MAX} items")
+
+
+# --- Protobuf ---
+
+
+def _varint(number: int) -> bytes:
+    """Each write has a new revision, but only its lowest bits are new."""
+    if 0 <= number < 0x80:
+        return SMALL[number]
+    return SMALL[number & 0x7F | 0x80] + _kept_varint(number >> 7) if number > 0 else _kept_varint(number)
+
+
+@lru_cache(VARINTS_KEPT)
+def _kept_varint(number: int) -> bytes:
+    number &= 2**64 - 1  # negative numbers take ten bytes
+    found = bytearray()
+    while number >= 0x80:
+        found.append(number & 0x7F | 0x80)
+        number >>= 7
+    found.append(number)
+    return bytes(found)
+
+
+SMALL = [bytes([number]) for number in range(0x100)]
+
+
+def decode(schema: Schema, data: bytes, begin: int = 0) -> Message:
+    """Raises BadMessage."""
+    try:
+        return _decode(schema, data, begin, len(data), Room(), None)
+    except (IndexError, UnicodeDecodeError, RecursionError):
+        raise BadMessage(f"{schema.name} cannot be decoded") from None
+
+
+def _decode(schema: Schema, data: bytes, at: int, end: int, room: Room, message: Message | None) -> Message:
+    """Reads in place: a copy for each level of nesting could take gigabytes. `message` is an earlier part of it."""
+    message, by_tag = message or schema.defaults.copy(), schema.by_tag
+    while at < end:
+        room.left -= 1
+        if room.left < 0:
+            room.take(0)
+        tag = data[at]
+        at += 1
+        if tag >= 0x80:
+            tag, at = _read_varint(data, at - 1)
+        field = by_tag.get(tag)
+        if field is None:
+            at = _other_field(schema, tag, data, at, room, message)
+            continue
+        value: Any = data[at]  # a number, or the length of what follows
+        at += 1
+        if value >= 0x80:
+            value, at = _read_varint(data, at - 1)
+        if tag & 7 == VARINT:
+            value = field.number_of(value)
+        else:
+            begin, at = at, at + value
+            if at > end:
+                raise IndexError
+            if field.schema:
+                value = _decode(field.schema, data, begin, at, room, None if field.repeated else message[field.name])
+            else:
+                value = data[begin:at] if field.kind == "bytes" else data[begin:at].decode()
+        if field.repeated:
+            message[field.name] = values = message[field.name] or []
+            values.append(value)
+        else:
+            if field.oneof:  # the last one counts
+                message |= field.oneof
+            message[field.name] = value
+    if at > end:
+        raise IndexError
+    return message
+
+
+def _other_field(schema: Schema, tag: int, data: bytes, at: int, room: Room, message: Message) -> int:
+    """Reads a packed list of numbers, or passes over an unknown field. Returns where it ends."""
+    field = schema.by_number.get(tag >> 3)
+    if field is None:
+        return _skip(tag, data, at, room)
+    if tag & 7 != BYTES or not field.repeated:  # as in etcd. To ignore it would execute another request than was meant
+        raise BadMessage(f"{schema.name}: {field.name} has the wrong wire type")
+    size, at = _read_varint(data, at)
+    end = at + size
+    message[field.name] = values = message[field.name] or []
+    while at < end:
+        room.take(1)
+        value, at = _read_varint(data, at)
+        values.append(field.number_of(value))
+    if at > end:
+        raise IndexError
+    return end
+
+
+def _skip(tag: int, data: bytes, at: int, room: Room) -> int:
+    wire_type = tag & 7
+    if not 0 < tag >> 3 <= FIELD_NUMBER_MAX:
+        raise IndexError
+    if wire_type in (VARINT, BYTES):
+        value, at = _read_varint(data, at)
+        return at + value if wire_type == BYTES else at
+    if wire_type in (FIXED64, FIXED32):
+        return at + (8 if wire_type == FIXED64 else 4)
+    while wire_type == GROUP:
+        room.take(1)
+        inner, at = _read_varint(data, at)
+        if inner == tag - GROUP + GROUP_END:
+            return at
+        at = _skip(inner, data, at, room)
+    raise IndexError
+
+
+def _read_varint(data: bytes, at: int) -> tuple[int, int]:
+    byte = data[at]
+    if byte < 0x80:
+        return byte, at + 1
+    value, shift = byte & 0x7F, 7
+    while True:
+        at += 1
+        byte = data[at]
+        value |= (byte & 0x7F) << shift
+        if byte < 0x80:
+            return value & (2**64 - 1), at + 1
+        shift += 7
+        if shift > 63:
+            raise IndexError
+
+
+def _int32(value: int) -> int:
+    return (value + 2**31) % 2**32 - 2**31
+
+
+NUMBERS: dict[str, Callable[[int], Any]] = {  # by kind, from a varint. An enum is an int32
+    "int64": lambda value: value if value < 2**63 else value - 2**64,
+    "uint64": int,
+    "uint32": lambda value: value % 2**32,
+    "bool": bool,
+}
+
+
+def _header(cluster_id: int = 0, member_id: int = 0, revision: int = 0, raft_term: int = 0) -> bytes:
+    """Written out, because every answer has one, and mostly only the revision is new."""
+    before, after = _around_revision(cluster_id, member_id, raft_term)
+    return b"%b\x18%b%b" % (before, _varint(revision), after) if revision else before + after
+
+
+@lru_cache(4)
+def _around_revision(cluster_id: int, member_id: int, raft_term: int) -> tuple[bytes, bytes]:
+    schema = SCHEMAS["ResponseHeader"]
+    return encode(schema, {"cluster_id": cluster_id, "member_id": member_id}), encode(schema, {"raft_term": raft_term})
+
+
+def encode_put(header: Message, in_transaction: bool) -> bytes:
+    """As `encode`: a PutResponse, or the TxnResponse of one put that has run. Written out: most writes get one."""
+    packed = _header(**header)
+    if not in_transaction:
+        return b"\x0a%c%b" % (len(packed), packed)
+    size = len(revision := _varint(header["revision"]))
+    return b"\x0a%c%b\x10\x01\x1a%c\x12%c\x0a%c\x18%b" % (len(packed), packed, size + 5, size + 3, size + 1, revision)
+
+
+def encode(schema: Schema, message: Message) -> bytes:
+    parts: list[bytes] = []
+    by_name = schema.by_name
+    for name, value in message.items():
+        kind = type(value)
+        if not value and kind is not dict:
+            continue  # defaults are not sent
+        field = by_name[name]
+        if kind is int:
+            parts += field.tag, _varint(value)
+        elif kind is bytes:
+            parts += field.tag, _varint(len(value)), value
+        elif kind is KeyValues:
+            parts += value.encoded(field.tag)
+        elif name == "header":
+            header = _header(**value)
+            parts += field.tag, SMALL[len(header)], header
+        else:
+            for one in value if field.repeated else (value,):
+                if field.schema:
+                    one = encode(field.schema, one)
+                elif field.kind == "string":
+                    one = one.encode()
+                if type(one) is bytes:
+                    parts += field.tag, _varint(len(one)), one
+                else:
+                    parts += field.tag, _varint(one)
+    return b"".join(parts)
+
+
+# --- JSON, as etcd's gateway has it: bytes as base64, 64-bit numbers as strings, no defaults ---
+
+
+def from_json(schema: Schema, given: Any, room: Room | None = None) -> Message:
+    """Raises BadMessage."""
+    room = room or Room()
+    if type(given) is not dict:
+        raise BadMessage(f"{schema.name}: an object is expected")
+    message = schema.defaults.copy()
+    for name, value in given.items():
+        field = schema.by_json_name.get(name)
+        if field is None or value is None:
+            continue
+        # Of several operations, only one would be executed. A comparison's target says which of its operands counts.
+        if field.oneof and field.schema and any(message[other] is not None for other in field.oneof):
+            raise BadMessage(f"{schema.name}: only one of {', '.join(field.oneof)} may be given")
+        try:
+            if not field.repeated:
+                message[field.name] = _from_json(field, value, room)
+            elif type(value) is list:
+                room.take(len(value))
+                message[field.name] = [_from_json(field, one, room) for one in value]
+            else:
+                raise BadMessage(f"{schema.name}: {name} must be a list")
+        except RecursionError:
+            raise BadMessage(f"{schema.name}: {name} is nested too deeply") from None
+        except (TypeError, ValueError, ArithmeticError) as error:
+            if isinstance(error, BadMessage):
+                raise
+            raise BadMessage(f"{schema.name}: {name} must be {_expected(field)}") from None
+    return message
+
+
+def _from_json(field: Field, value: Any, room: Room) -> Any:
+    if field.schema:
+        return from_json(field.schema, value, room)
+    if field.kind in ENUMS:
+        return ENUMS[field.kind].index(value) if type(value) is str else _whole(value, "int32")
+    match field.kind:
+        case "bytes":
+            return _from_base64(value)
+        case "string" | "bool":
+            if type(value) is not type(DEFAULTS[field.kind]):
+                raise ValueError
+            if type(value) is str:
+                value.encode()  # raises for half a surrogate pair, which JSON can express
+            return value
+    return _whole(value, field.kind)
+
+
+def _from_base64(text: str) -> bytes:
+    """Protobuf's JSON allows either alphabet, with or without padding. Programs such as base64(1) add line ends."""
+    try:
+        return a2b_base64(text, strict_mode=True)
+    except Base64Error:
+        bare = text.encode().translate(URL_SAFE, b"\r\n")
+        return a2b_base64(bare if bare.endswith(b"=") else bare + b"=" * (-len(bare) % 4), strict_mode=True)
+
+
+def _whole(value: Any, kind: str) -> int:
+    """A number with a point or an exponent was a float. A large one has lost digits then: another lease's ID."""
+    if type(value) is str and DECIMAL.fullmatch(value):  # `int` would also take spaces, underscores and Arabic digits
+        value = int(value) if DIGITS.fullmatch(value) else Decimal(value)
+    if type(value) in (float, Decimal) and -FLOAT_EXACT_MAX < value < FLOAT_EXACT_MAX and value == round(value):
+        value = round(value)
+    if type(value) is not int or value not in RANGES[kind]:
+        raise ValueError
+    return value
+
+
+def _expected(field: Field) -> str:
+    if field.kind in ENUMS:
+        return f"one of {', '.join(ENUMS[field.kind])}"
+    if field.kind in RANGES:
+        return f"a whole number ({field.kind}), written with digits only"
+    return {"bytes": "a string in base64", "bool": "true or false"}.get(field.kind, f"a {field.kind}")
+
+
+def to_json(schema: Schema, message: Message) -> Message:
+    found: Message = {}
+    for name, value in message.items():
+        if value or type(value) is dict:
+            field = schema.by_name[name]
+            found[name] = [*map(field.shape, value)] if field.repeated else field.shape(value)
+    return found
+
+
+JSON_SHAPES: dict[str, Callable[[Any], Any]] = {
+    "bytes": lambda value: b2a_base64(value, newline=False).decode(),
+    "int64": str,
+    "uint64": str,
+    "uint32": int,
+    "string": str,
+    "bool": bool,
+}
+
+
+for _line in TABLES.split("\n"):
+    if _line:
+        _name, _, _fields = _line.partition(":")
+        for _field in filter(None, _fields.split(",")):
+            _number, _field_name, _kind = _field.split()
+            _schema(_name).add(int(_number), _field_name, _kind)
+        _schema(_name)

@@ -1,0 +1,72 @@
+"""Responses that are not gRPC's, for either version of HTTP."""
+
+from __future__ import annotations
+
+import json
+import time
+from functools import lru_cache
+from typing import NamedTuple
+from wsgiref.handlers import format_date_time
+
+from food.gateway.proto.deadlines import DEADLINE_EXCEEDED
+from food.gateway.proto.errors import (
+    FAILED_PRECONDITION,
+    INVALID_ARGUMENT,
+    NOT_FOUND,
+    OUT_OF_RANGE,
+    PERMISSION_DENIED,
+    RESOURCE_EXHAUSTED,
+    UNAUTHENTICATED,
+    UNAVAILABLE,
+    UNIMPLEMENTED,
+    EtcdError,
+)
+from food.gateway.proto.messages import Message
+
+BODY_BYTES_MAX = 6 * 1024 * 1024  # of a request; base64 makes four bytes of three
+BODY_TOO_LARGE = 413, f"a body has at most {BODY_BYTES_MAX} bytes"
+PACKED_KEYS_MAX = 1_000  # at a time
+# By gRPC's code. All others are 500.
+STATUS = {INVALID_ARGUMENT: 400, NOT_FOUND: 404, RESOURCE_EXHAUSTED: 429, FAILED_PRECONDITION: 400}
+STATUS |= {OUT_OF_RANGE: 400, UNIMPLEMENTED: 501, UNAVAILABLE: 503, PERMISSION_DENIED: 403, UNAUTHENTICATED: 401}
+STATUS |= {DEADLINE_EXCEEDED: 504}
+JSON, TEXT = "application/json", "text/plain; charset=utf-8"
+ENCODER = json.JSONEncoder(separators=(",", ":"))
+
+
+class Response(NamedTuple):
+    status: int
+    kind: str
+    body: bytes
+    allow: str = ""  # the methods that the path has
+    closes: bool = False  # a connection of HTTP/1 is not used again
+
+
+def text(status: int, line: str, allow: str = "") -> Response:
+    return Response(status, TEXT, f"{line}\n".encode(), allow)
+
+
+def refusal(error: EtcdError, closes: bool = False) -> Response:
+    return Response(STATUS.get(error.code, 500), JSON, packed(error_fields(error)), closes=closes)
+
+
+def error_fields(error: EtcdError) -> Message:
+    return {"error": error.text, "message": error.text, "code": error.code}
+
+
+def packed(found: Message) -> bytes:
+    keys = found.get("kvs", ())
+    if len(keys) <= PACKED_KEYS_MAX:
+        return ENCODER.encode(found).encode()
+    # While the encoder runs, no other thread does, and the guardian would kill the process.
+    parts = [keys[at : at + PACKED_KEYS_MAX] for at in range(0, len(keys), PACKED_KEYS_MAX)]
+    listed = b",".join(ENCODER.encode(part).encode()[1:-1] for part in parts)
+    return packed({**found, "kvs": []}).replace(b'"kvs":[]', b'"kvs":[%b]' % listed, 1)
+
+
+_date_of = lru_cache(1)(format_date_time)
+
+
+def date() -> str:
+    """For the header Date."""
+    return _date_of(int(time.time()))

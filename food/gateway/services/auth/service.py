@@ -1,0 +1,128 @@
+"""Etcd's Auth service: users and roles. The daemons keep them, and judge who may change them. Logins: logins.py."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from food.client.users import NO_USERS, SHARED, Users, users_of
+from food.gateway.backend.caller import ASKER, GATEWAY, asking_as
+from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.identity import Identity
+from food.gateway.proto.errors import (
+    BY_REASON,
+    FAILED_PRECONDITION,
+    INVALID_ARGUMENT,
+    NO_PERMISSION_GIVEN,
+    UNIMPLEMENTED,
+    EtcdError,
+    refuse,
+)
+from food.gateway.proto.messages import Message
+from food.gateway.services.auth.logins import Logins
+from food.shared.passwords import PASSWORD_BYTES_MAX
+
+NO_HASHES = UNIMPLEMENTED, "food: hashedPassword is not supported: send the password"
+LONG_PASSWORD = INVALID_ARGUMENT, f"food: a password has at most {PASSWORD_BYTES_MAX} bytes"
+OLDER_PRIMARY = FAILED_PRECONDITION, "food: users and roles need food 0.2.0 or newer on every member: update them"
+
+
+class Auth:
+    def __init__(self, daemons: Daemons, identity: Identity, logins: Logins):
+        self._daemons, self._identity, self._logins = daemons, identity, logins
+
+    async def _change(self, change: str, *args: Any) -> Message:
+        try:
+            revision = await self._daemons.write("auth", change, [*args])
+        except EtcdError as error:
+            refuse(error.reason == "unknown_operation", OLDER_PRIMARY)
+            if error.reason != "no_users":  # then there is nothing to change
+                raise
+            revision = 0
+        return {"header": self._identity.header(revision)}
+
+    async def _table(self) -> Users:
+        found = await self._daemons.read_users()
+        return users_of(found) if found else NO_USERS
+
+    async def _table_for(self, user: str = "", role: str = "") -> Users:
+        """As in etcd, users may look at themselves and at their own roles."""
+        await self._logins.require("log in")
+        with asking_as(GATEWAY):
+            table = await self._table()
+        name = ASKER.get().name
+        is_own = name in table.users and (name == user or role in table.users[name].roles)
+        return table if is_own else await self._table()
+
+    async def _hash_of(self, request: Message) -> bytes:
+        refuse(request["hashedPassword"] and not request["password"], NO_HASHES)
+        refuse(len(request["password"].encode(errors="replace")) > PASSWORD_BYTES_MAX, LONG_PASSWORD)
+        await self._logins.require("administer")  # before the work
+        return await self._logins.hashed(request["password"])
+
+    async def enable(self, request: Message) -> Message:
+        return await self._change("enable")
+
+    async def disable(self, request: Message) -> Message:
+        return await self._change("disable")
+
+    async def status(self, request: Message) -> Message:
+        enabled, revision = await self._daemons.read_users("status") or (False, 1)
+        return {"header": self._identity.header(), "enabled": enabled, "authRevision": revision}
+
+    # --- Users ---
+
+    async def add_user(self, request: Message) -> Message:
+        without = request["options"] and request["options"]["no_password"]
+        return await self._change("add_user", request["name"], b"" if without else await self._hash_of(request))
+
+    async def get_user(self, request: Message) -> Message:
+        user = (await self._table_for(user=request["name"])).users.get(request["name"])
+        if user is None:
+            raise EtcdError(*BY_REASON["no_such_user"])
+        return {"header": self._identity.header(), "roles": user.roles}
+
+    async def list_users(self, request: Message) -> Message:
+        """Without the built-in one: programs take this list for the users that they have made."""
+        return {"header": self._identity.header(), "users": sorted((await self._table()).users.keys() - {SHARED})}
+
+    async def delete_user(self, request: Message) -> Message:
+        return await self._change("delete_user", request["name"])
+
+    async def change_password(self, request: Message) -> Message:
+        """The same one again, as tools for configuration set it, ends no login."""
+        hashed = await self._hash_of(request)
+        if await self._logins.has_password(request["name"], request["password"]):
+            return {"header": self._identity.header()}
+        return await self._change("set_password", request["name"], hashed)
+
+    async def grant_role(self, request: Message) -> Message:
+        return await self._change("grant_role", request["user"], request["role"])
+
+    async def revoke_role(self, request: Message) -> Message:
+        return await self._change("revoke_role", request["name"], request["role"])
+
+    # --- Roles ---
+
+    async def add_role(self, request: Message) -> Message:
+        return await self._change("add_role", request["name"])
+
+    async def get_role(self, request: Message) -> Message:
+        permissions = (await self._table_for(role=request["role"])).roles.get(request["role"])
+        if permissions is None:
+            raise EtcdError(*BY_REASON["no_such_role"])
+        perm = [{"permType": kind, "key": key, "range_end": range_end} for key, range_end, kind in permissions]
+        return {"header": self._identity.header(), "perm": perm}
+
+    async def list_roles(self, request: Message) -> Message:
+        return {"header": self._identity.header(), "roles": sorted((await self._table()).roles)}
+
+    async def delete_role(self, request: Message) -> Message:
+        return await self._change("delete_role", request["role"])
+
+    async def grant_permission(self, request: Message) -> Message:
+        if (perm := request["perm"]) is None:
+            raise EtcdError(*NO_PERMISSION_GIVEN)
+        return await self._change("grant", request["name"], perm["key"], perm["range_end"], perm["permType"])
+
+    async def revoke_permission(self, request: Message) -> Message:
+        return await self._change("revoke", request["role"], request["key"], request["range_end"])

@@ -1,0 +1,74 @@
+"""What load balancers and probes ask: /health, /livez, /readyz, and gRPC's health service.
+
+All answer from the daemon's last status, so a check costs the daemon nothing, and never waits for one that hangs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from urllib.parse import parse_qs
+
+from food.gateway.backend.identity import Identity, is_ready, lacks_space
+from food.gateway.proto.errors import NOT_FOUND, refuse
+from food.gateway.proto.messages import Message
+from food.gateway.proto.responses import JSON, Response, packed, text
+
+SERVING, NOT_SERVING, SERVICE_UNKNOWN = 1, 2, 3
+NO_SERVICE = NOT_FOUND, "unknown service"  # as in etcd, only the server as a whole has a state; its name is ""
+NO_DAEMON, NO_PRIMARY = "this node's daemon does not answer", "this node reaches no primary"
+IMPORTING = "an import from an etcd snapshot is unfinished"
+LOCAL, CLUSTER = "serializable_read", "linearizable_read"  # etcd's names
+CHECKS = {"/livez": (LOCAL,), "/readyz": (LOCAL, CLUSTER)}
+CHECKS |= {f"{path}/{name}": (name,) for path, names in CHECKS.items() for name in names}
+PATHS = ("/health", *CHECKS)
+
+
+def is_alive(identity: Identity) -> bool:
+    return identity.status.node is not None
+
+
+def _fault(identity: Identity, check: str) -> str:
+    if not is_alive(identity):
+        return NO_DAEMON
+    if check == LOCAL or is_ready(identity.status):
+        return ""
+    return IMPORTING if identity.status.importing else NO_PRIMARY
+
+
+def page(identity: Identity, path: str, query: str) -> Response:
+    options = parse_qs(query, keep_blank_values=True)
+    excluded = options.get("exclude", ())  # alarms, or checks, that the client does not care about
+    if path == "/health":
+        local = options.get("serializable") == ["true"]
+        fault = _fault(identity, LOCAL) if local else _fault(identity, CLUSTER) or identity.status.writes_wait
+        if lacks_space(identity.status) and "NOSPACE" not in excluded:
+            fault = "ALARM NOSPACE"
+        found = {"health": "false", "reason": fault} if fault else {"health": "true"}
+        return Response(503 if fault else 200, JSON, packed(found))
+    faults = {name: _fault(identity, name) for name in CHECKS[path] if name not in excluded}
+    lines = [f"[-]{name} failed: {fault}" if fault else f"[+]{name} ok" for name, fault in faults.items()]
+    if any(faults.values()):
+        return text(503, "\n".join(lines))
+    return text(200, "\n".join([*lines, "ok"]) if "verbose" in options else "ok")
+
+
+def _state(identity: Identity) -> int:
+    """A full store still serves: a client that takes the node out could not delete keys to make room."""
+    return NOT_SERVING if _fault(identity, CLUSTER) else SERVING
+
+
+async def check(identity: Identity, request: Message) -> Message:
+    refuse(request["service"], NO_SERVICE)
+    return {"status": _state(identity)}
+
+
+async def watch(identity: Identity, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
+    """Sends the state, and again whenever it changes."""
+    request, told = await anext(requests), None
+    while True:
+        state = SERVICE_UNKNOWN if request["service"] else _state(identity)
+        if state == told:
+            await identity.health_changed.wait()
+        else:
+            told = state
+            yield {"status": state}

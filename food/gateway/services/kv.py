@@ -1,0 +1,503 @@
+"""Etcd's KV service in food's terms: Range, Put, DeleteRange, Txn, Compact.
+
+Food's transactions have the same rules as etcd's. The gateway adds what they lack: sorting, bounds on revisions,
+prev_kv (a get before the write), and the revision in the answers inside a transaction.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from operator import itemgetter
+from typing import Any
+
+from food.gateway.backend.batched_gets import Gets
+from food.gateway.backend.caller import GATEWAY, asking_as
+from food.gateway.backend.catch_up import NEWEST, CatchUp
+from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.identity import Identity
+from food.gateway.memory.answers import turn_for_pages
+from food.gateway.memory.budget import charge, charge_rows
+from food.gateway.proto.errors import (
+    COMPACTED,
+    FUTURE,
+    INVALID_ARGUMENT,
+    KEY_NOT_FOUND,
+    LEASE_GIVEN,
+    NO_KEY,
+    NO_LEASE,
+    NOT_KNOWN,
+    SORT_OPTION,
+    TIMED_OUT,
+    TOO_MANY_OPS,
+    UNAVAILABLE,
+    UNKNOWN,
+    VALUE_GIVEN,
+    EtcdError,
+    refuse,
+)
+from food.gateway.proto.key_values import KeyValues, Row
+from food.gateway.proto.key_values import shown as shown
+from food.gateway.proto.messages import Message
+
+OPS_MAX = 128  # in a list of a transaction, as in etcd
+PAGE_KEYS = 4_000  # a daemon serves nobody else while it collects a page
+KEYS_MAX = 10_000  # in one answer of a transaction
+PART_KEYS = 5_000  # that a large deletion deletes at a time; twice as many are allowed, and others may be adding some
+LARGE_KEYS = 10_000  # take about 0.05 s to convert
+READS_MAX = 5
+CHANGING = UNAVAILABLE, "food: the keys change faster than the history holds them: read fewer at a time, or try again"
+
+Span = tuple[bytes, bytes | None]
+
+Old = dict[int, Message | str]  # answers to ranges at older revisions, or the error's text, by id(request)
+
+TO_END = b"\0"  # as range_end: all keys from `key` on
+RELATIONS = ("=", ">", "<", "!=")  # by CompareResult
+TARGETS = ("version", "created", "revision", "value", "lease")  # by CompareTarget
+OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
+COLUMNS = (0, 4, 3, 2, 1)  # of a row, by SortTarget
+NONE, ASCEND, DESCEND = 0, 1, 2  # SortOrder
+KEY, VALUE = 0, 4  # SortTarget
+BOUNDS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
+BEYOND_A_GET = itemgetter("range_end", "revision", "keys_only", "count_only", "sort_order", "sort_target", *BOUNDS)
+BEYOND_A_PUT = itemgetter("prev_kv", "ignore_value", "ignore_lease")
+
+
+def span(request: Message) -> Span:
+    """The first key, and the first one after the range; None if it has no end."""
+    key, end = request["key"], request["range_end"]
+    if not end:
+        return key, key + b"\0"
+    return key, None if end == TO_END else end
+
+
+def is_get(request: Message) -> bool:
+    """Most ranges are one key as it is now, so that no limit matters."""
+    return bool(request["key"]) and not any(BEYOND_A_GET(request))
+
+
+def got(header: Message, rows: list[Row]) -> Message:
+    return {"header": header, "kvs": KeyValues(rows), "more": False, "count": len(rows)}
+
+
+class Kv:
+    def __init__(self, daemons: Daemons, identity: Identity):
+        self._daemons, self._identity = daemons, identity
+        self.gets, self.catch_up = Gets(daemons), CatchUp(daemons, identity)
+
+    # --- Reading ---
+
+    async def range(self, request: Message) -> Message:
+        check(request, "request_range")
+        if request["serializable"]:
+            await self.catch_up.wait()
+        if is_get(request):
+            rows, at = await self.gets.get(request["key"], request["serializable"])
+            charge(len(rows[0][1]) if rows else 0)
+            return got(self._identity.header(at), rows)
+        return await self._at_one_moment(request["revision"], lambda: self._range(request))
+
+    async def _at_one_moment(self, revision: int, read: Callable[[], Awaitable[Message]]) -> Message:
+        """A read takes several pages. If the client has named no revision, it begins again when that of the first page
+        can no longer be read, because somebody has compacted or the history is short."""
+        for _ in range(READS_MAX):
+            try:
+                return await read()
+            except EtcdError as error:
+                if revision or error.args not in (COMPACTED, FUTURE):
+                    raise
+        raise EtcdError(*CHANGING)
+
+    async def _range(self, request: Message) -> Message:
+        revision, stale = request["revision"], request["serializable"]
+        first, end = span(request)
+        keys_only = needs_no_values(request)
+        enough = 1 if request["count_only"] else request["limit"] + 1 if limit_comes_first(request) else 0
+        page: list[Any] = ["rows", first, end, min(enough or PAGE_KEYS, PAGE_KEYS + 1), keys_only, max(0, revision)]
+        count: int | None = None
+        if enough:
+            (rows, following, at), count, newest = await self._counted(page, stale)
+        elif revision > 0:
+            (rows, following, at), (_, _, newest) = await self._together(stale, page, NEWEST)
+        else:
+            rows, following, at = await self._daemons.read(*page, stale=stale)
+            newest = at
+        charge_rows(rows)
+        if following is not None:
+            most = max(0, enough - len(rows)) if enough else None
+            more, following = await self.rest(following, end, keys_only, at, stale, most)
+            rows += more
+        if following is not None and count is None:
+            uncounted, _ = await self.rest(following, end, True, at, stale)
+            count = len(rows) + len(uncounted)
+        if len(rows) < LARGE_KEYS:
+            shown_range = answer(request, rows, count)
+        else:  # if the loop stood still, the guardian would kill the process
+            shown_range = await asyncio.to_thread(answer, request, rows, count)
+        return {"header": self._identity.header(newest), **shown_range}
+
+    async def _counted(self, page: list[Any], stale: bool) -> tuple[Any, int | None, int]:
+        """A page, how many keys its whole range has if the daemon knows, and the store's revision."""
+        _, first, end, *_, revision = page
+        if revision:
+            try:
+                rows, count, (_, _, newest) = await self._together(stale, page, ["count", first, end, revision], NEWEST)
+                return rows, count, newest
+            except EtcdError as error:
+                if error.code != UNKNOWN:  # so an older daemon refuses to count at a revision
+                    raise
+        rows, count, (_, _, newest) = await self._together(stale, page, ["count", first, end], NEWEST)
+        return rows, count if rows[2] == newest else None, newest
+
+    async def _together(self, stale: bool, *queries: list[Any]) -> Any:
+        return await self._daemons.read("together", *queries, stale=stale)
+
+    async def rest(
+        self, first: bytes, end: bytes | None, keys_only: bool, revision: int, stale: bool, most: int | None = None
+    ) -> tuple[list[Row], bytes | None]:
+        """The keys from `first` on, as they were at this revision: all, or the first `most` and the next key."""
+        await turn_for_pages()
+        found: list[Row] = []
+        following: bytes | None = first
+        while following is not None and (most is None or len(found) < most):
+            size = PAGE_KEYS if most is None else min(PAGE_KEYS, most - len(found))
+            page = following, end, size, keys_only, revision
+            rows, following, _ = await self._daemons.read("rows", *page, stale=stale)
+            charge_rows(rows)
+            found += rows
+        return found, following
+
+    # --- Writing ---
+
+    async def put(self, request: Message) -> Message:
+        if not (request["lease"] or any(BEYOND_A_PUT(request))):
+            refuse(not request["key"], NO_KEY)
+            revision = await self._daemons.write("put", request["key"], request["value"])
+            return {"header": self._identity.header(revision)}
+        try:
+            return await self._alone("put", request)
+        except EtcdError as error:
+            # If both the key and the lease are missing, etcd reports the lease.
+            lease = request["lease"]
+            with asking_as(GATEWAY):
+                if error.args == KEY_NOT_FOUND and lease and await self._daemons.read("lease", lease) is None:
+                    raise EtcdError(*NO_LEASE) from None
+            raise
+
+    async def delete_range(self, request: Message) -> Message:
+        try:
+            return await self._alone("delete_range", request)
+        except EtcdError as error:
+            # With prev_kv, the former values of the first parts would be lost if a later part failed.
+            if request["prev_kv"] or error.reason != "changed_keys":
+                raise
+        return await self._delete_in_parts(request)
+
+    async def _delete_in_parts(self, request: Message) -> Message:
+        """For more keys than one command may change. It ends if the client gives up: that one may put them anew."""
+        first, end = span(request)
+        deleted = 0
+        while True:
+            try:
+                with asking_as(GATEWAY):  # the user may write the whole range, or it would not have been too large
+                    _, following = await self.rest(first, end, True, 0, False, PART_KEYS)
+                part = request | {"key": first, "range_end": following or request["range_end"]}
+                found = await self.delete_range(part)
+            except EtcdError:
+                refuse(deleted, TIMED_OUT)  # other errors would mean that nothing was changed
+                raise
+            deleted += found["deleted"]
+            if following is None:
+                return found | {"deleted": deleted}
+            first = following
+
+    async def _alone(self, name: str, request: Message) -> Message:
+        """One operation as a transaction."""
+        found = await self.txn({"compare": (), "success": [{f"request_{name}": request}], "failure": ()})
+        response: Message = found["responses"][0][f"response_{name}"]
+        return response | {"header": found["header"]}
+
+    async def txn(self, request: Message) -> Message:
+        check_txn(request)
+        steps = [*steps_of(request)]
+        ranges = [ask for kind, ask in steps if kind == "request_range"]
+        if len(ranges) < len(steps):
+            return await self._write_txn(request)
+        stale = bool(ranges) and all(ask["serializable"] for ask in ranges)
+        if stale:
+            await self.catch_up.wait()
+        is_plain = all(op.get("request_range") for op in request["success"])
+        if ranges and is_plain and not request["compare"] and not request["failure"]:
+            read = partial(self._ranges, ranges, stale)
+        else:
+            read = partial(self._read_txn, request, stale)
+        return await self._at_one_moment(any(ask["revision"] for ask in ranges), read)
+
+    async def _write_txn(self, request: Message) -> Message:
+        seen, succeeded, answers = await self._send_txn(request, self._daemons.write)
+        refuse(answers is None, TIMED_OUT)  # it was executed, but its answer is no longer known
+        try:
+            return await self._txn_response(request, seen, succeeded, answers)
+        except EtcdError:  # other errors would mean that nothing was changed
+            raise EtcdError(*TIMED_OUT) from None
+
+    async def _read_txn(self, request: Message, stale: bool) -> Message:
+        """One that cannot write needs no place in the log."""
+        try:
+            seen, succeeded, answers = await self._send_txn(request, partial(self._daemons.read, stale=stale))
+        except EtcdError as error:
+            if error.reason not in NOT_KNOWN:
+                raise
+            return await self._write_txn(request)
+        seen.stale = stale
+        return await self._txn_response(request, seen, succeeded, answers)
+
+    async def _send_txn(self, request: Message, send: Callable[..., Awaitable[Any]]) -> tuple[Seen, bool, Any]:
+        at_revisions = (ask for kind, ask in steps_of(request) if kind == "request_range" and ask["revision"])
+        old = {id(ask): await self._range_or_refusal(ask) for ask in [*at_revisions]}
+        compares, then, otherwise = txn_of(request, old)
+        try:
+            revision, succeeded, answers = await send("txn", compares, then, otherwise)
+        except EtcdError as error:
+            for refusal in (COMPACTED, FUTURE):
+                refuse(refusal[1] in error.text, refusal)
+            raise
+        wrote = answers is not None and has_written(then if succeeded else otherwise, answers)
+        return Seen(revision - wrote, revision, old), succeeded, answers
+
+    async def _txn_response(self, request: Message, seen: Seen, succeeded: bool, answers: Sequence[Any]) -> Message:
+        responses = await self._responses(request["success" if succeeded else "failure"], iter(answers), seen)
+        return {"header": self._identity.header(seen.revision), "succeeded": succeeded, "responses": responses}
+
+    async def _ranges(self, requests: Sequence[Message], serializable: bool) -> Message:
+        """A transaction that is only a list of ranges: all at one revision, of any size."""
+        stale = {"serializable": serializable}
+        first = await self._range(requests[0] | stale)
+        revision = first["header"]["revision"]
+        others = (self._range(one | stale | {"revision": one["revision"] or revision}) for one in requests[1:])
+        found = [first, *await asyncio.gather(*others)]  # one after the other, 128 would take as many round trips
+        responses = [{"response_range": one | {"header": {"revision": revision}}} for one in found]
+        return {"header": self._identity.header(revision), "succeeded": True, "responses": responses}
+
+    async def delete_written(self, key: bytes, revision: int) -> None:
+        """Deletes a key if it was last written at this revision."""
+        await self._daemons.write("txn", [["revision", "=", revision, key]], [["del", key]], [])
+
+    async def compact(self, request: Message) -> Message:
+        revision = await self._daemons.write("compact", max(0, request["revision"]))
+        return {"header": self._identity.header(revision)}
+
+    async def _range_or_refusal(self, request: Message) -> Message | str:
+        """The state at an older revision does not change any more, so it can be read before the transaction."""
+        try:
+            return await self.range(request)
+        except EtcdError as error:
+            if error.args not in (COMPACTED, FUTURE):
+                raise
+            return error.text
+
+    async def _responses(self, ops: Sequence[Message], answers: Iterator[Any], seen: Seen) -> list[Message]:
+        """Etcd's responses to the executed operations. `answers` are food's to the same ones, as `ops_of` made them."""
+        found = []
+        for op in ops:
+            match kind_of(op):
+                case "request_put", request:
+                    before = next(answers) if request["prev_kv"] else None
+                    next(answers)
+                    seen.written.append((request["key"], request["key"] + b"\0"))
+                    response = {"header": {"revision": seen.visible}, "prev_kv": before and shown(before)}
+                    found.append({"response_put": response})
+                case "request_delete_range", request:
+                    rows = await self._whole(request, next(answers), False, seen) if request["prev_kv"] else []
+                    deleted = next(answers)
+                    seen.written += [span(request)] if deleted else []
+                    response = {"header": {"revision": seen.visible}, "deleted": deleted}
+                    found.append({"response_delete_range": response | {"prev_kvs": KeyValues(rows)}})
+                case "request_txn", request:
+                    succeeded, inner = next(answers)
+                    responses = await self._responses(request["success" if succeeded else "failure"], iter(inner), seen)
+                    found.append({"response_txn": {"header": {}, "succeeded": succeeded, "responses": responses}})
+                case "request_range", request:
+                    shown_range = seen.old.get(id(request))
+                    if type(shown_range) is not dict:
+                        rows = await self._whole(request, next(answers), needs_no_values(request), seen)
+                        shown_range = answer(request, rows)
+                    found.append({"response_range": shown_range | {"header": {"revision": seen.visible}}})
+        return found
+
+    async def _whole(self, request: Message, page: Any, keys_only: bool, seen: Seen) -> list[Row]:
+        """All rows of a transaction's read. `page` has the first ones; the others are read now.
+
+        A transaction changes a key at most once. So the read saw those that were written before it as they are
+        afterwards, and all others as they were before.
+        """
+        rows: list[Row] = page[0]
+        charge_rows(rows, refusable=False)  # the transaction may have written
+        if page[1] is None:
+            return rows
+        rest = page[1], span(request)[1]
+        written = [keys for keys in seen.written if overlap(keys, rest)]
+        before, _ = await self.rest(*rest, keys_only, seen.before, seen.stale)
+        if not written:
+            return rows + before
+        after, _ = await self.rest(*rest, keys_only, seen.revision, seen.stale)
+        changed = [row for row in after if any(holds(keys, row[0]) for keys in written)]
+        kept = [row for row in before if not any(holds(keys, row[0]) for keys in written)]
+        return rows + sorted(kept + changed)
+
+
+@dataclass(slots=True)
+class Seen:
+    """What a transaction's operation has seen, while its response is made."""
+
+    before: int  # the revision before the transaction
+    revision: int  # after it
+    old: Old
+    written: list[Span] = field(default_factory=list)  # by the operations so far
+    stale: bool = False  # any node may answer for it
+
+    @property
+    def visible(self) -> int:
+        return self.revision if self.written else self.before
+
+
+def holds(keys: Span, key: bytes) -> bool:
+    first, end = keys
+    return first <= key and (end is None or key < end)
+
+
+def overlap(one: Span, other: Span) -> bool:
+    return holds(one, other[0]) or holds(other, one[0])
+
+
+# --- Into food's terms ---
+
+
+def txn_of(request: Message, old: Old) -> tuple[list[Any], list[Any], list[Any]]:
+    return [*map(compare_of, request["compare"])], ops_of(request["success"], old), ops_of(request["failure"], old)
+
+
+def compare_of(compare: Message) -> list[Any]:
+    target, result = compare["target"], compare["result"]
+    if not (0 <= target < len(TARGETS) and 0 <= result < len(RELATIONS)):
+        raise EtcdError(INVALID_ARGUMENT, "food: unknown comparison")
+    keys = span(compare) if compare["range_end"] else [compare["key"]]
+    return [TARGETS[target], RELATIONS[result], compare[OPERANDS[target]], *keys]
+
+
+def ops_of(ops: Sequence[Message], old: Old) -> list[Any]:
+    found: list[Any] = []
+    for op in ops:
+        match kind_of(op):
+            case "request_put", request:
+                if request["prev_kv"]:
+                    found.append(["get", request["key"]])
+                value = None if request["ignore_value"] else request["value"]
+                found.append(["put", request["key"], value, None if request["ignore_lease"] else request["lease"]])
+            case "request_delete_range", request:
+                if request["prev_kv"]:
+                    found.append(["get", *span(request), KEYS_MAX, False])
+                found.append(["del", *span(request)])
+            case "request_txn", request:
+                found.append(["txn", *txn_of(request, old)])
+            case "request_range", request:
+                response = old.get(id(request))
+                if response is None:
+                    found.append(["get", *span(request), KEYS_MAX, needs_no_values(request)])
+                elif type(response) is str:
+                    found.append(["refuse", response])
+    return found
+
+
+def has_written(ops: Sequence[Any], answers: Sequence[Any]) -> bool:
+    """Whether these operations, food's, have changed anything."""
+    for (name, *args), found in zip(ops, answers, strict=True):
+        if (
+            name == "put"
+            or (name == "del" and found)
+            or (name == "txn" and has_written(args[1 + (not found[0])], found[1]))
+        ):
+            return True
+    return False
+
+
+# --- Answers to a range ---
+
+
+def needs_no_values(request: Message) -> bool:
+    return bool(request["count_only"] or (request["keys_only"] and request["sort_target"] != VALUE))
+
+
+def limit_comes_first(request: Message) -> bool:
+    """If no order is given, etcd applies the limit before it sorts by the target."""
+    as_stored = request["sort_order"] == NONE or (request["sort_order"], request["sort_target"]) == (ASCEND, KEY)
+    return request["limit"] > 0 and as_stored and not any(request[name] for name in BOUNDS)
+
+
+def answer(request: Message, rows: list[Row], count: int | None = None) -> Message:
+    """`rows` is the whole range, or only its beginning if `count` is given."""
+    count = len(rows) if count is None else count
+    if request["count_only"]:
+        return {"count": count}
+    limit, target, order = request["limit"], request["sort_target"], request["sort_order"]
+    if limit_comes_first(request):
+        rows = rows[: limit + 1]
+    elif any(request[name] for name in BOUNDS):
+        least, most, created, created_last = (request[name] for name in BOUNDS)
+        rows = [row for row in rows if row[2] >= least and row[3] >= created]
+        rows = [row for row in rows if row[2] <= (most or row[2]) and row[3] <= (created_last or row[3])]
+    if order != NONE and target == KEY:
+        rows = rows[::-1] if order == DESCEND else rows
+    elif order != NONE or target:
+        rows = sorted(rows, key=itemgetter(COLUMNS[target]), reverse=order == DESCEND)
+    more = 0 < limit < len(rows)
+    rows = rows[:limit] if more else rows
+    if request["keys_only"] and any(map(itemgetter(1), rows)):
+        rows = [[key, b"", *numbers] for key, _, *numbers in rows]
+    return {"kvs": KeyValues(rows), "more": more, "count": count}
+
+
+# --- Checks before anything is sent to food ---
+
+
+def kind_of(op: Message) -> tuple[str, Message]:
+    for name, request in op.items():
+        if request is not None:
+            return name, request
+    raise EtcdError(INVALID_ARGUMENT, "food: an operation is missing in the transaction")
+
+
+def check(request: Message, kind: str) -> None:
+    refuse(not request["key"], NO_KEY)
+    if kind == "request_put":
+        refuse(request["ignore_value"] and request["value"], VALUE_GIVEN)
+        refuse(request["ignore_lease"] and request["lease"], LEASE_GIVEN)
+    elif kind == "request_range":
+        wrong = request["sort_order"] > DESCEND or request["sort_target"] >= len(COLUMNS)
+        refuse(wrong or min(request["sort_order"], request["sort_target"]) < 0, SORT_OPTION)
+
+
+def check_txn(request: Message, left: int = OPS_MAX) -> None:
+    """`left`: how many operations the longest lists of the enclosing transactions leave to this one."""
+    most = max(len(request["compare"]), len(request["success"]), len(request["failure"]))
+    refuse(most > left, TOO_MANY_OPS)
+    refuse(not all(compare["key"] for compare in request["compare"]), NO_KEY)
+    for op in (*request["success"], *request["failure"]):
+        kind, inner = kind_of(op)
+        if kind == "request_txn":
+            check_txn(inner, left - most)
+        else:
+            check(inner, kind)
+
+
+def steps_of(request: Message) -> Iterator[tuple[str, Message]]:
+    """The puts, deletions and ranges of both branches, at any depth."""
+    for op in (*request["success"], *request["failure"]):
+        kind, inner = kind_of(op)
+        if kind == "request_txn":
+            yield from steps_of(inner)
+        else:
+            yield kind, inner

@@ -1,0 +1,99 @@
+"""Etcd's Lease service. Food counts in milliseconds, etcd in seconds."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+from collections.abc import AsyncGenerator, AsyncIterator
+
+from food.aio.leases import now_s
+from food.gateway.backend.caller import ASKER, GATEWAY, Asker, asking_as
+from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.identity import Identity
+from food.gateway.proto.errors import NOT_KNOWN, TTL_TOO_LARGE, EtcdError, refuse
+from food.gateway.proto.messages import Message
+
+TTL_S_MIN, TTL_S_MAX = 2, 9_000_000_000
+RENEWALS_MAX = 128  # of one stream that are under way, or whose answers the client has not read
+
+Renewal = asyncio.Task[tuple[int, float]]  # gives the lease, and when it ends
+
+
+class Leases:
+    def __init__(self, daemons: Daemons, identity: Identity):
+        self._daemons, self._identity = daemons, identity
+
+    async def grant(self, request: Message) -> Message:
+        ttl_s = max(request["TTL"], TTL_S_MIN)
+        refuse(ttl_s > TTL_S_MAX, TTL_TOO_LARGE)
+        number = request["ID"] or random.randrange(1, 2**63)
+        await self._daemons.write("grant", number, ttl_s * 1000)
+        return {"header": self._identity.header(), "ID": number, "TTL": ttl_s}
+
+    async def revoke(self, request: Message) -> Message:
+        return {"header": self._identity.header(await self._daemons.write("revoke", request["ID"]))}
+
+    async def keep_alive(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
+        """Answers in the order of the requests. The answer for a lease that has ended has no TTL.
+
+        A client renews all its leases on one stream. One after the other, thousands would take longer than their TTL.
+        """
+        renewals: asyncio.Queue[Renewal | None] = asyncio.Queue()  # None: there are no more
+        room = asyncio.Semaphore(RENEWALS_MAX)
+
+        async def begin_each() -> None:
+            try:
+                async for request in requests:
+                    await room.acquire()
+                    renewals.put_nowait(asyncio.create_task(self._renew(request["ID"])))
+            finally:
+                renewals.put_nowait(None)
+
+        reader = asyncio.create_task(begin_each())
+        try:
+            while renewal := await renewals.get():
+                number, ends_s = await renewal
+                # Clients of etcd count from the answer. It may have waited for others, or this machine may have slept.
+                yield {"header": self._identity.header(), "ID": number, "TTL": max(0, math.ceil(ends_s - now_s()))}
+                room.release()
+            await reader  # it raises if a request could not be decoded
+        finally:
+            reader.cancel()
+            while not renewals.empty():
+                if renewal := renewals.get_nowait():
+                    renewal.cancel()
+
+    async def _renew(self, number: int) -> tuple[int, float]:
+        """An expired token will do, as it does on a stream that was opened in time. The daemons still judge its user.
+
+        Patroni 3.0 does not log in again when a renewal is refused: it would demote PostgreSQL at each token's end.
+        """
+
+        async def renew() -> float:
+            asked_s = now_s()  # food counts from the question
+            left_ms: int = await self._daemons.read("renew", number)
+            return asked_s + left_ms / 1000
+
+        asker = ASKER.get()
+        with asking_as(Asker(asker.expired) if asker.expired else asker):
+            return number, await self._identity.reach.outlast(renew)
+
+    async def time_to_live(self, request: Message) -> Message:
+        number = request["ID"]
+        with asking_as(ASKER.get() if request["keys"] else GATEWAY):  # any user may know how long it has
+            found = await self._daemons.read("lease", number)
+        if found is None:
+            return {"header": self._identity.header(), "ID": number, "TTL": -1}
+        remaining_ms, ttl_ms, keys = found
+        response = {"header": self._identity.header(), "ID": number, "TTL": remaining_ms // 1000}
+        return response | {"grantedTTL": ttl_ms // 1000, "keys": keys if request["keys"] else []}
+
+    async def all(self, request: Message) -> Message:
+        try:
+            leases = await self._daemons.read("leases", "by end")
+        except EtcdError as error:
+            if error.reason not in NOT_KNOWN:
+                raise
+            leases = await self._daemons.read("leases")
+        return {"header": self._identity.header(), "leases": [{"ID": number} for number in leases]}

@@ -1,0 +1,217 @@
+"""Etcd's services for locks and elections. Both are a queue of keys, each with its client's lease.
+
+The client with the oldest key holds the lock, or is the leader. Each other client waits until the key before its own is
+deleted. Go's client library writes the same keys by itself, so its users wait in the same queue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import aclosing, suppress
+from functools import partial
+from itertools import groupby
+from typing import Any
+
+from food.gateway.backend.caller import GATEWAY, asking_as
+from food.gateway.backend.daemons import TIMEOUT_S, UNTIL_KNOWN
+from food.gateway.backend.reach import AGAIN_S, OUTAGE_S_MAX, Reach
+from food.gateway.proto.errors import COMPACTED, TIMED_OUT, UNAVAILABLE, UNKNOWN, EtcdError, refuse
+from food.gateway.proto.messages import SCHEMAS, Message
+from food.gateway.services.kv import Kv
+from food.gateway.services.leases import Leases
+from food.gateway.services.watch.events import PUT
+from food.gateway.services.watch.service import Watches
+
+LEASE_S = 60  # for a client that names no lease, as in etcd
+ASCEND, DESCEND, BY_CREATION = 1, 2, 2  # SortOrder, SortTarget
+CREATION = 1  # CompareTarget
+NO_LEADER = UNKNOWN, "election: no leader"
+NOT_LEADER = UNKNOWN, "election: not leader"
+EXPIRED = UNKNOWN, "mutex: session is expired"
+
+
+def message(name: str, **fields: Any) -> Message:
+    return SCHEMAS[name].defaults | fields
+
+
+def queue(name: bytes) -> Message:
+    """The range of its keys."""
+    return {"key": name + b"/", "range_end": name + b"0"}
+
+
+async def outlasting(step: Callable[[], Awaitable[Message]]) -> Message:
+    """Repeats the step while there is no primary, even at a node that is cut off: elsewhere the client might lose its
+    place. One that prefers that sends `hasleader`."""
+    clock = asyncio.get_running_loop().time
+    give_up = clock() + OUTAGE_S_MAX
+    while True:
+        try:
+            return await step()
+        except EtcdError as error:
+            if error.code != UNAVAILABLE or clock() >= give_up:
+                raise
+        await asyncio.sleep(AGAIN_S)
+
+
+class Locks:
+    def __init__(self, kv: Kv, leases: Leases, watches: Watches, reach: Reach):
+        self._kv, self._leases, self._watches, self._reach = kv, leases, watches, reach
+        self._clean_ups: set[asyncio.Task[None]] = set()  # at most one for each call
+
+    # --- The service Lock ---
+
+    async def lock(self, request: Message) -> Message:
+        header, leader = await self._reach_front(request["name"], request["lease"], b"")
+        return {"header": header, "key": leader["key"]}
+
+    async def unlock(self, request: Message) -> Message:
+        return {"header": (await self._kv.delete_range(message("DeleteRangeRequest", key=request["key"])))["header"]}
+
+    # --- The service Election ---
+
+    async def campaign(self, request: Message) -> Message:
+        header, leader = await self._reach_front(request["name"], request["lease"], request["value"])
+        return {"header": header, "leader": leader}
+
+    async def proclaim(self, request: Message) -> Message:
+        leader = request["leader"] or SCHEMAS["LeaderKey"].defaults
+        put = message("PutRequest", key=leader["key"], value=request["value"], lease=leader["lease"])
+        done = await self._if_leader(leader, {"request_put": put})
+        refuse(not done["succeeded"], NOT_LEADER)
+        return {"header": done["header"]}
+
+    async def resign(self, request: Message) -> Message:
+        """Succeeds also if the client leads no more, as in etcd: so it may repeat the call."""
+        leader = request["leader"] or SCHEMAS["LeaderKey"].defaults
+        delete = message("DeleteRangeRequest", key=leader["key"])
+        return {"header": (await self._if_leader(leader, {"request_delete_range": delete}))["header"]}
+
+    async def _if_leader(self, leader: Message, op: Message) -> Message:
+        same = message("Compare", key=leader["key"], target=CREATION, create_revision=leader["rev"])
+        return await self._kv.txn(message("TxnRequest", compare=[same], success=[op]))
+
+    async def leader(self, request: Message) -> Message:
+        found = await self._oldest(request["name"])
+        if not found["kvs"]:
+            raise EtcdError(*NO_LEADER)
+        return {"header": found["header"], "kv": found["kvs"][0]}
+
+    async def observe(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
+        """Sends the leader's key, and again for each new leader and each value that a leader proclaims.
+
+        If changes of the queue were compacted before the client has read them, it ends with that error.
+        """
+        async for request in requests:
+            found = await self._reach.outlast(partial(self._oldest, request["name"], limit=0))
+            waiting = {kv["key"]: kv for kv in found["kvs"]}  # the oldest one first
+            if told := next(iter(waiting.values()), None):
+                yield {"header": found["header"], "kv": told}
+            async with aclosing(self._watch(queue(request["name"]), found["header"]["revision"])) as responses:
+                async for response in responses:
+                    if response.get("canceled"):
+                        await self._oldest(request["name"])  # which raises if the user may not read any more
+                        raise EtcdError(*COMPACTED)
+                    for revision, events in groupby(response.get("events", ()), lambda event: event.revision):
+                        for event in sorted(events, key=lambda event: event["kv"]["key"]):
+                            if event["type"] == PUT:
+                                waiting[event["kv"]["key"]] = event["kv"]
+                            else:
+                                del waiting[event["kv"]["key"]]
+                        if (leader := next(iter(waiting.values()), told)) is not told:
+                            told = leader
+                            yield {"header": response["header"] | {"revision": revision}, "kv": told}
+
+    # --- The queue ---
+
+    async def _oldest(self, name: bytes, limit: int = 1) -> Message:
+        order = {"sort_order": ASCEND, "sort_target": BY_CREATION, "limit": limit}
+        return await self._kv.range(message("RangeRequest", **queue(name), **order))
+
+    async def _reach_front(self, name: bytes, lease: int, value: bytes) -> tuple[Message, Message]:
+        """Joins the queue, and returns when the client's key is the oldest one."""
+        lease = lease or (await outlasting(lambda: self._leases.grant({"TTL": LEASE_S, "ID": 0})))["ID"]
+        key = b"%b/%x" % (name, lease)
+        absent = message("Compare", key=key, target=CREATION)
+        put = {"request_put": message("PutRequest", key=key, value=value, lease=lease)}
+        get = {"request_range": message("RangeRequest", key=key)}
+        join = message("TxnRequest", compare=[absent], success=[put], failure=[get, put])
+        done = await outlasting(lambda: self._join(join, key))
+        # Each call writes the key, and deletes only what it has written itself. The client may have lost its connection
+        # and be in the queue, or hold the lock, by a later call to another node.
+        created = written = to_delete = done["header"]["revision"]
+        if not done["succeeded"]:  # this lease is in the queue already, or holds the lock
+            created, to_delete = done["responses"][0]["response_range"]["kvs"][0]["create_revision"], 0
+        try:
+            while (before := await outlasting(lambda: self._last_before(name, created)))["kvs"]:
+                to_delete = written
+                await self._deletion(before["kvs"][0]["key"], before["header"]["revision"])
+            own = await outlasting(lambda: self._kv.range(message("RangeRequest", key=key)))
+        except asyncio.CancelledError:  # the client has gone: nobody shall wait for it
+            self._clean_up(self._remove(key, to_delete))
+            raise
+        except EtcdError:  # first its key goes, then it is refused: it may try again at once, and would find the key
+            await asyncio.wait([self._clean_up(self._remove(key, to_delete))], timeout=TIMEOUT_S)
+            raise
+        if not own["kvs"] or own["kvs"][0]["create_revision"] != created:
+            raise EtcdError(*EXPIRED)
+        return own["header"], {"name": name, "key": key, "rev": created, "lease": lease}
+
+    async def _join(self, request: Message, key: bytes) -> Message:
+        async def write() -> Message:
+            UNTIL_KNOWN.set(True)  # or nobody could tell whether the key is this call's, and must go with it
+            return await self._kv.txn(request)
+
+        joining = asyncio.create_task(write())
+        try:
+            await asyncio.wait([joining], timeout=OUTAGE_S_MAX)
+            refuse(not joining.done(), TIMED_OUT)
+        except BaseException:  # cancelled or timed out: the key may still be written, and must not stay in the queue
+            self._clean_up(self._leave(joining, key))
+            raise
+        return joining.result()
+
+    async def _leave(self, joining: asyncio.Task[Message], key: bytes) -> None:
+        """The client has gone before it knew that it is in the queue."""
+        with suppress(EtcdError):
+            done = await joining
+            if done["succeeded"]:
+                await self._remove(key, done["header"]["revision"])
+
+    async def _remove(self, key: bytes, written: int) -> None:
+        """Until it is done: a key that stayed would get the lock for a client that does not know it."""
+        with asking_as(GATEWAY):  # the user has written it, but may have lost that right since
+            while written:
+                with suppress(EtcdError):
+                    await self._kv.delete_written(key, written)
+                    return
+                await asyncio.sleep(AGAIN_S)
+
+    def _clean_up(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Goes on when the call has ended."""
+        task = asyncio.create_task(work)
+        self._clean_ups.add(task)
+        task.add_done_callback(self._clean_ups.discard)
+        return task
+
+    async def _last_before(self, name: bytes, created: int) -> Message:
+        last = {"sort_order": DESCEND, "sort_target": BY_CREATION, "limit": 1, "max_create_revision": created - 1}
+        return await self._kv.range(message("RangeRequest", **queue(name), **last))
+
+    async def _deletion(self, key: bytes, revision: int) -> None:
+        """Waits for one after this revision. Also returns if one may have been missed."""
+        try:
+            async with aclosing(self._watch({"key": key, "filters": [PUT]}, revision)) as responses:
+                async for response in responses:
+                    if response.get("events") or response.get("canceled"):
+                        return
+        except EtcdError as error:
+            if error.code != UNAVAILABLE:
+                raise
+            await asyncio.sleep(AGAIN_S)
+
+    def _watch(self, fields: Message, after: int) -> AsyncGenerator[Message, None]:
+        async def only() -> AsyncIterator[Message]:
+            yield {"create_request": message("WatchCreateRequest", **fields, start_revision=after + 1)}
+
+        return self._watches.watch(only())

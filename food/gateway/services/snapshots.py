@@ -1,0 +1,114 @@
+"""The call Snapshot of etcd's service Maintenance, which `etcdctl snapshot save` makes.
+
+A process of its own makes each file (snapshot_process.py), and the gateway only passes it on. In a thread, that work
+would make every request wait for Python's lock, and a slow disk or a lack of memory would hit all clients.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import socket
+import sys
+from asyncio.subprocess import Process
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
+from pathlib import Path
+
+from food.etcd_snapshot.pages import HASH_BYTES
+from food.gateway.backend.caller import ASKER
+from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.identity import Identity
+from food.gateway.proto.errors import INTERNAL, RESOURCE_EXHAUSTED, EtcdError, refuse
+from food.gateway.proto.messages import Message
+
+AT_ONCE_MAX = 2  # each takes a process, and a temporary file as large as the store
+UNREAD_S_MAX = 60.0  # a client that reads nothing for so long loses its snapshot, so that others get theirs
+BLOB_BYTES = 256 * 1024
+TOO_MANY = RESOURCE_EXHAUSTED, f"food: this node is making {AT_ONCE_MAX} snapshots already: try again when one is done"
+UNREAD = RESOURCE_EXHAUSTED, f"food: the snapshot was given up, since its client read nothing for {UNREAD_S_MAX:g} s"
+
+
+class Snapshots:
+    def __init__(self, daemons: Daemons, identity: Identity):
+        self._daemons, self._identity = daemons, identity
+        self._running: set[_Maker] = set()
+
+    async def snapshot(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
+        """As in etcd, the last message has the hash alone, and `remaining_bytes` does not count it."""
+        await self._require_root()
+        refuse(len(self._running) >= AT_ONCE_MAX, TOO_MANY)
+        maker, timer = _Maker(), None
+        self._running.add(maker)
+        try:
+            revision, left = await maker.start([*self._daemons.endpoints], ASKER.get().claim)
+            while left:
+                blob = await maker.read(min(BLOB_BYTES, left - HASH_BYTES) or HASH_BYTES)
+                left -= len(blob)
+                timer = asyncio.get_running_loop().call_later(UNREAD_S_MAX, self._end, maker)
+                header = self._identity.header(revision)
+                yield {"header": header, "remaining_bytes": max(0, left - HASH_BYTES), "blob": blob}
+                timer.cancel()
+                refuse(left and maker not in self._running, UNREAD)
+        finally:
+            if timer:
+                timer.cancel()
+            self._end(maker)
+
+    def _end(self, maker: _Maker) -> None:
+        self._running.discard(maker)
+        maker.close()
+
+    async def _require_root(self) -> None:
+        """The daemons judge each piece, too. But nobody else shall start a process, or take root's place."""
+        try:
+            await self._daemons.read("may", "administer", stale=True)
+        except EtcdError as error:
+            if error.reason != "unknown_operation":  # an older daemon has no users
+                raise
+
+
+class _Maker:
+    """One process, with a socket for its standard input and output. Everything here raises EtcdError."""
+
+    _process: Process
+    _reader: asyncio.StreamReader
+    _writer: asyncio.StreamWriter | None = None
+
+    async def start(self, endpoints: list[str], claim: bytes) -> tuple[int, int]:
+        """Returns the store's revision and the file's size, once the process has all keys."""
+        try:
+            ours, theirs = socket.socketpair()
+            with theirs:
+                self._reader, self._writer = await asyncio.open_unix_connection(sock=ours, limit=BLOB_BYTES)
+                both = theirs.fileno()
+                self._process = await asyncio.create_subprocess_exec(*_command(), stdin=both, stdout=both)
+        except OSError as error:
+            raise EtcdError(RESOURCE_EXHAUSTED, f"food: no process can be started for the snapshot: {error}") from None
+        self._writer.write(json.dumps({"endpoints": endpoints, "claim": claim.hex()}).encode() + b"\n")
+        said = json.loads(await self._heard(self._reader.readuntil()))
+        if "error" in said:
+            raise EtcdError(*said["error"])
+        return said["revision"], said["size"]
+
+    async def read(self, size: int) -> bytes:
+        return await self._heard(self._reader.readexactly(size))
+
+    async def _heard(self, reading: Awaitable[bytes]) -> bytes:
+        try:
+            return await reading
+        except (asyncio.IncompleteReadError, ConnectionError):
+            status = await self._process.wait()
+        how = f"was killed by signal {-status}, perhaps for lack of memory" if status < 0 else "failed: see food's log"
+        raise EtcdError(INTERNAL, f"food: the process that makes the snapshot {how}")
+
+    def close(self) -> None:
+        """The process then ends."""
+        if self._writer:
+            self._writer.transport.abort()
+
+
+def _command() -> list[str]:
+    """With the food and the options of this process."""
+    root = str(Path(__file__).absolute().parents[3])
+    code = f"import sys; sys.path.insert(0, {root!r}); from food.gateway.snapshot_process import main; main()"
+    return [sys.executable, *["-E"] * sys.flags.ignore_environment, *["-s"] * sys.flags.no_user_site, "-P", "-c", code]

@@ -1,0 +1,115 @@
+"""A daemon's changes as etcd's events. Each is built and encoded once, however many watches get it."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from typing import Any
+
+from food.gateway.proto.messages import SCHEMAS, Message, encode, to_json
+from food.gateway.services.kv import Span, shown
+
+PUT, DELETE = 0, 1  # EventType, and the FilterType that leaves it out
+EVENT_BYTES = 200  # that a response or an event takes besides its keys and values
+IDS_KEPT = 10_000  # encoded numbers of watches
+RESPONSE = SCHEMAS["WatchResponse"]
+
+
+class Header(dict[str, Any]):
+    """Shared by many responses, so nobody may change it."""
+
+    protobuf = b""
+
+
+class Event(dict[str, Any]):
+    """Shared by many responses, so nobody may change it."""
+
+    __slots__ = ("json", "lacks_previous", "protobuf", "revision", "size")
+
+    def __init__(self, kind: int, kv: Message, previous: Message | None = None, *, lacks_previous: bool = False):
+        super().__init__(type=kind, kv=kv)
+        self.revision: int = kv["mod_revision"]
+        self.size = EVENT_BYTES + len(kv["key"]) + len(kv.get("value", b""))
+        self.lacks_previous = lacks_previous  # the watch wants it, and the daemon has left it out
+        self.protobuf = b""
+        self.json: Message | None = None
+        if previous:
+            self["prev_kv"] = previous
+            self.size += len(previous["key"]) + len(previous["value"])
+
+
+class Events(list[Event]):
+    """The oldest first."""
+
+    __slots__ = ("lack_previous", "size")
+
+    def __init__(self, events: Iterable[Event]):
+        super().__init__(events)
+        self.size = sum(event.size for event in self)
+        self.lack_previous = any(event.lacks_previous for event in self)
+
+
+class EventsResponse(dict[str, Any]):
+    """A WatchResponse of `header`, `watch_id`, `events`, and perhaps `fragment`."""
+
+    __slots__ = ()
+
+    def protobuf(self) -> bytes:
+        """Protobuf's fields can be encoded one by one, and joined."""
+        header = self["header"]
+        header.protobuf = header.protobuf or encode(RESPONSE, {"header": dict(header)})
+        parts = [header.protobuf, _encoded(self["watch_id"], "fragment" in self)]
+        for event in self["events"]:
+            event.protobuf = event.protobuf or encode(RESPONSE, {"events": [event]})
+            parts.append(event.protobuf)
+        return b"".join(parts)
+
+    def json(self) -> Message:
+        for event in self["events"]:
+            event.json = event.json or to_json(SCHEMAS["Event"], event)
+        return to_json(RESPONSE, self | {"events": ()}) | {"events": [event.json for event in self["events"]]}
+
+
+@lru_cache(IDS_KEPT)
+def _encoded(watch_id: int, fragment: bool) -> bytes:
+    return encode(RESPONSE, {"watch_id": watch_id, "fragment": fragment})
+
+
+class Batch:
+    """One answer of a daemon: all changes of the keys that it was asked for, up to `revision`."""
+
+    def __init__(self, header: Message, changes: Sequence[Any]):
+        """`changes` are [row, row before], as in food/core/watches.py."""
+        self.header = Header(header)
+        self.revision: int = header["revision"]
+        self._changes = changes
+        self._by_key = sorted((row[0], number) for number, (row, _) in enumerate(changes))
+        self.keys = [key for key, _ in self._by_key]
+        self._events: dict[tuple[int, bool], Event] = {}
+        self._lists: dict[tuple[Span, bool], Events] = {}
+
+    @property
+    def revisions(self) -> int:
+        """How many have changed something."""
+        return len({row[2] for row, _ in self._changes})
+
+    def of(self, keys: Span, prev_kv: bool) -> Events:
+        found = self._lists.get((keys, prev_kv))
+        if found is None:
+            first, end = keys
+            low = bisect_left(self.keys, first)
+            high = len(self.keys) if end is None else bisect_left(self.keys, end, low)
+            numbers = sorted(number for _, number in self._by_key[low:high])
+            found = self._lists[keys, prev_kv] = Events(self._event(number, prev_kv) for number in numbers)
+        return found
+
+    def _event(self, number: int, prev_kv: bool) -> Event:
+        if (number, prev_kv) not in self._events:
+            row, before = self._changes[number]
+            key, value, revision, *_ = row
+            kind, kv = (DELETE, {"key": key, "mod_revision": revision}) if value is None else (PUT, shown(row))
+            lacks = prev_kv and not before and kv.get("create_revision") != revision
+            previous = shown(before) if prev_kv and before else None
+            self._events[number, prev_kv] = Event(kind, kv, previous, lacks_previous=lacks)
+        return self._events[number, prev_kv]

@@ -1,0 +1,95 @@
+"""Etcd's Watch service: a client's requests.
+
+**A client whose watch is silent believes that nothing has changed.** In a failover that is so, and watches stay. If no
+daemon answers for another reason, all streams end with an error, and clients go on at another gateway from the revision
+that they have reached.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator
+
+from food.gateway.backend.daemons import Daemons
+from food.gateway.backend.identity import Identity
+from food.gateway.proto.errors import COMPACTED, STOPPED, EtcdError, unexpected
+from food.gateway.proto.messages import Message
+from food.gateway.services.kv import TO_END, Span, span
+from food.gateway.services.watch.feed import Feed
+from food.gateway.services.watch.history import History
+from food.gateway.services.watch.stream import NO_ID, Stream, Watcher
+
+
+class Watches:
+    def __init__(self, daemons: Daemons, identity: Identity):
+        self._identity = identity
+        self.history = History(daemons, identity)
+        self.feed = Feed(self.history, identity)
+
+    async def run(self) -> None:
+        await self.feed.run()
+
+    async def watch(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
+        stream = Stream(self.history)
+        self.feed.streams[stream] = None
+        reader = asyncio.create_task(self._read(stream, requests))
+        try:
+            async for response in stream.responses():
+                yield response
+                del response  # an idle stream must not keep a large one
+        finally:
+            reader.cancel()
+            self.feed.end(stream, EtcdError(*STOPPED))
+
+    async def _read(self, stream: Stream, requests: AsyncIterator[Message]) -> None:
+        try:
+            async for request in requests:
+                await stream.room()  # each request has a response
+                if create := request["create_request"]:
+                    revision = await self.history.now(resumed=bool(create["start_revision"]))
+                    denied = await self.history.guard.refusal(stream.asker, _keys(create))
+                    self._create(stream, create, revision, denied)
+                elif cancel := request["cancel_request"]:
+                    if watcher := stream.watchers.get(cancel["watch_id"]):
+                        self.feed.remove(watcher)
+                        stream.put({"header": self._identity.header(), "watch_id": watcher.id, "canceled": True})
+                elif request["progress_request"] is not None:
+                    self.feed.report(stream)
+        except Exception as error:
+            self.feed.end(stream, error if isinstance(error, EtcdError) else unexpected(error))
+
+    def _create(self, stream: Stream, request: Message, revision: int, denied: str) -> None:
+        if stream.error:
+            return
+        created = {"header": self._identity.header(revision), "created": True}
+        if reason := denied or _refusal(stream, request):
+            stream.put(created | {"watch_id": NO_ID, "canceled": True, "cancel_reason": reason})
+            return
+        number = request["watch_id"] or stream.free_id()
+        stream.watchers[number] = Watcher(
+            stream=stream,
+            id=number,
+            keys=_keys(request),
+            after=request["start_revision"] - 1 if request["start_revision"] else revision,
+            prev_kv=request["prev_kv"],
+            filters=frozenset(request["filters"]),
+            fragment=request["fragment"],
+            progress=request["progress_notify"],
+        )
+        stream.put(created | {"watch_id": number})
+        self.feed.add(stream.watchers[number])
+
+
+def _keys(request: Message) -> Span:
+    return span(request | {"key": request["key"] or b"\0"})
+
+
+def _refusal(stream: Stream, request: Message) -> str:
+    """In etcd's words."""
+    if request["start_revision"] < 0:
+        return COMPACTED[1]
+    if request["range_end"] not in (b"", TO_END) and request["range_end"] <= (request["key"] or b"\0"):
+        return "mvcc: watcher range is empty"
+    if request["watch_id"] and request["watch_id"] in stream.watchers:
+        return "mvcc: duplicate watch ID provided on the WatchStream"
+    return ""

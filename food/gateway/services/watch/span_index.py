@@ -1,0 +1,65 @@
+"""Finds what is filed under ranges of keys by the keys in them, without a look at every range."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Generic, TypeVar
+
+from food.gateway.services.kv import Span
+
+Item = TypeVar("Item")
+
+
+class SpanIndex(Generic[Item]):
+    """All keys of a range begin with its stem: what its two ends have in common. So a key can only be in ranges whose
+    stem is one of its own beginnings. Of ranges that do not overlap, at most 256 have the same stem."""
+
+    def __init__(self) -> None:
+        self._items: dict[Span, dict[Item, None]] = {}
+        self._ranges: dict[bytes, dict[Span, None]] = {}  # those of more than one key, by stem
+        self._lengths = Counter[int]()  # of the stems
+
+    def __bool__(self) -> bool:
+        return bool(self._items)
+
+    def __iter__(self) -> Iterator[Item]:
+        return (item for items in self._items.values() for item in items)
+
+    def add(self, keys: Span, item: Item) -> None:
+        if keys not in self._items and (stem := _stem(keys)) is not None:
+            self._ranges.setdefault(stem, {})[keys] = None
+            self._lengths[len(stem)] += 1
+        self._items.setdefault(keys, {})[item] = None
+
+    def remove(self, keys: Span, item: Item) -> None:
+        del self._items[keys][item]
+        if self._items[keys]:
+            return
+        del self._items[keys]
+        if (stem := _stem(keys)) is not None:
+            del self._ranges[stem][keys]
+            if not self._ranges[stem]:
+                del self._ranges[stem]
+            self._lengths[len(stem)] -= 1
+            if not self._lengths[len(stem)]:
+                del self._lengths[len(stem)]
+
+    def near(self, keys: Sequence[bytes]) -> list[Item]:
+        """Each item whose range holds one of these keys, once; and a few others."""
+        distinct = dict.fromkeys(keys)
+        spans: list[Span] = [one for key in distinct if (one := (key, key + b"\0")) in self._items]
+        stems = dict.fromkeys(self._ranges) if len(distinct) * len(self._lengths) > len(self._ranges) else None
+        for stem in stems or dict.fromkeys(key[:length] for length in self._lengths for key in distinct):
+            spans += self._ranges.get(stem, ())
+        return [item for span in spans for item in self._items[span]]
+
+
+def _stem(keys: Span) -> bytes | None:
+    """None for a single key."""
+    first, end = keys
+    if end == first + b"\0":
+        return None
+    end = end or b""
+    differing = (at for at, (one, other) in enumerate(zip(first, end, strict=False)) if one != other)
+    return first[: next(differing, len(end))]

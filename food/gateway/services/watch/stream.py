@@ -1,0 +1,134 @@
+"""One client's stream of watches, and the responses that wait for the client to read them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncGenerator
+from dataclasses import dataclass
+
+from food.gateway.backend.caller import ASKER
+from food.gateway.proto.errors import EtcdError
+from food.gateway.proto.messages import Message
+from food.gateway.services.kv import Span
+from food.gateway.services.watch.events import EVENT_BYTES, Batch, Event, Events, EventsResponse
+from food.gateway.services.watch.history import History, PreviousValues
+
+QUEUE_BYTES_MAX = 4 * 1024 * 1024  # beyond this, a stream takes no further batch: its watches fall behind
+FRAGMENT_BYTES_MAX = 2 * 1024 * 1024  # as in etcd. One event alone may have more
+RESPONSE_BYTES_MAX = 16 * 1024 * 1024  # without `fragment`, no more previous values are added beyond this
+NO_ID = -1
+
+
+@dataclass(slots=True, eq=False)
+class Watcher:
+    stream: Stream
+    id: int
+    keys: Span
+    after: int  # it was told all up to this revision. While it follows the feed, also all that the feed has told
+    prev_kv: bool
+    filters: frozenset[int]  # types of events that the client does not want
+    fragment: bool
+    progress: bool  # the client wants to know the revision from time to time, even if nothing changes
+    quiet: bool = True  # it has had no event since the last such time
+    following: bool = False
+    closed: bool = False
+    asking: asyncio.Task[None] | None = None  # a daemon, for this watch alone
+
+    def news(self, batch: Batch) -> Events:
+        """The events that the client has not got, and wants."""
+        events = batch.of(self.keys, self.prev_kv)
+        if events and (self.filters or events[0].revision <= self.after):
+            return Events(one for one in events if one.revision > self.after and one["type"] not in self.filters)
+        return events
+
+
+class Stream:
+    def __init__(self, history: History):
+        self.asker = ASKER.get()
+        self.watchers: dict[int, Watcher] = {}
+        self.behind: dict[Watcher, None] = {}  # these catch up together, as fast as the client reads
+        self.catching_up: asyncio.Task[None] | None = None
+        self.error: EtcdError | None = None
+        self.bytes = 0  # in the queue
+        self._history = history
+        self._queue: deque[tuple[Message, int, Watcher | None]] = deque()  # with the watch, if it must be put in shape
+        self._admitted: Message | None = None  # the header of the last batch that found room
+        self._counted: Events | None = None
+        self._taken, self._news = asyncio.Event(), asyncio.Event()
+        self._next_id = 0
+
+    def free_id(self) -> int:
+        while self._next_id in self.watchers:
+            self._next_id += 1
+        self._next_id += 1
+        return self._next_id - 1
+
+    # --- Filling the queue ---
+
+    @property
+    def is_full(self) -> bool:
+        return self.bytes > QUEUE_BYTES_MAX
+
+    async def room(self) -> None:
+        while self.is_full:
+            self._taken.clear()
+            await self._taken.wait()
+
+    def admits(self, batch: Batch) -> bool:
+        """If one of its watches finds room for a batch, all do: they share its values."""
+        if self._admitted is not batch.header and self.bytes > QUEUE_BYTES_MAX:
+            return False
+        self._admitted = batch.header
+        return True
+
+    def put_events(self, watcher: Watcher, header: Message, events: Events) -> None:
+        size = EVENT_BYTES if events is self._counted else EVENT_BYTES + events.size
+        self._counted, watcher.quiet = events, False
+        unready = events.lack_previous or (watcher.fragment and events.size > FRAGMENT_BYTES_MAX)
+        self.put(EventsResponse(header=header, watch_id=watcher.id, events=events), size, watcher if unready else None)
+
+    def put(self, response: Message, size: int = EVENT_BYTES, unready: Watcher | None = None) -> None:
+        if self.error is None:
+            self._queue.append((response, size, unready))
+            self.bytes += size
+            self._news.set()
+
+    def end(self, error: EtcdError) -> None:
+        self.error = self.error or error
+        self._news.set()
+
+    # --- Emptying it ---
+
+    async def responses(self) -> AsyncGenerator[Message, None]:
+        """Raises EtcdError at the end."""
+        while True:
+            while self._queue:
+                response, size, watcher = self._queue.popleft()
+                if watcher is None:
+                    yield response
+                else:
+                    async for part in self._parts(response, watcher):
+                        yield part
+                self.bytes -= size
+                self._taken.set()
+                del response  # an idle stream must not keep a large one
+            if self.error:
+                raise self.error
+            self._counted = None
+            self._news.clear()
+            await self._news.wait()
+
+    async def _parts(self, response: Message, watcher: Watcher) -> AsyncGenerator[Message, None]:
+        """Adds previous values, and cuts into fragments. One fragment is in memory at a time, whatever was deleted."""
+        events, previous = response["events"], PreviousValues(self._history, watcher.keys[1])
+        part, size = list[Event](), 0
+        for number, event in enumerate(events):
+            if event.lacks_previous and (watcher.fragment or size < RESPONSE_BYTES_MAX):
+                event = await previous.added(event, len(events) - number)
+            if watcher.fragment and part and size + event.size > FRAGMENT_BYTES_MAX:
+                yield EventsResponse(response, fragment=True, events=part)
+                part, size = [], 0
+            part.append(event)
+            size += event.size
+        yield EventsResponse(response, events=part)

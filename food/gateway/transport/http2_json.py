@@ -1,0 +1,103 @@
+"""The JSON API and the pages on the streams of one HTTP/2 connection."""
+
+from __future__ import annotations
+
+import asyncio
+
+from food.gateway.api import Api
+from food.gateway.memory.answers import READS_MAX, AnswerRoom
+from food.gateway.proto.errors import TOO_MANY_REQUESTS, EtcdError
+from food.gateway.proto.responses import BODY_BYTES_MAX, BODY_TOO_LARGE, JSON, Response, date, refusal, text
+from food.gateway.transport import json_api
+from food.gateway.transport.frames import CANCEL, DATA, END_HEADERS, END_STREAM, HEADERS
+from food.gateway.transport.header_blocks import literal
+from food.gateway.transport.http2_streams import Stream, Streams
+from food.gateway.transport.peer import Peer
+
+
+class JsonCalls:
+    def __init__(self, streams: Streams, api: Api, peer: Peer):
+        self._streams, self._api, self._peer = streams, api, peer
+        self._pages = AnswerRoom(READS_MAX)  # of their own, so that a health check waits for no range
+
+    def begin(self, stream: Stream) -> bool:
+        """The headers are there. Returns False if the request was refused."""
+        if error := self._peer.refusal(stream.head.host, stream.head.has_origin):
+            Reply(self._streams, stream).whole(refusal(error))
+            if stream in self._streams.blocked:  # a stranger's streams take no memory, even if it does not read
+                self._streams.reset(stream.id, CANCEL)
+            return False
+        if (stream.head.length or 0) > BODY_BYTES_MAX:
+            Reply(self._streams, stream).whole(text(*BODY_TOO_LARGE))
+            return False
+        if stream.head.expects_continue and not stream.ended:
+            self._streams.send(stream, HEADERS, END_HEADERS, literal(b":status", b"100"))
+        return True
+
+    def take(self, stream: Stream, data: bytes) -> None:
+        """More of the body, or its end."""
+        streams = self._streams
+        if stream.begun:  # it was refused, and the refusal waits for the client's window
+            return None
+        stream.received += data
+        if len(stream.received) > BODY_BYTES_MAX:
+            return self._give_up(stream, text(*BODY_TOO_LARGE))
+        if stream.ended:
+            method = self._api.by_json_path.get(stream.head.call)
+            room = streams.rooms.get(method.response.name) if method else self._pages
+            answer = streams.in_turn(room, self._answer, stream) if room else self._answer(stream)
+            stream.task = asyncio.create_task(answer)
+        streams.give_room(stream)
+        return streams.keep(stream, self._give_up)
+
+    def _give_up(self, stream: Stream, response: Response | None = None) -> None:
+        if stream.task:
+            stream.task.cancel()
+        self._streams.release(stream)
+        Reply(self._streams, stream).whole(response or refusal(EtcdError(*TOO_MANY_REQUESTS)))
+
+    async def _answer(self, stream: Stream) -> int:
+        """Returns the size of the answer."""
+        body, reply = bytes(stream.received), Reply(self._streams, stream)
+        self._streams.release(stream)  # from here on it may be executed, so nobody may refuse it
+        await json_api.answer(self._api, self._peer, stream.head, stream.timeout, body, reply)
+        return reply.size
+
+
+class Reply:
+    """As json_api.Reply describes it."""
+
+    def __init__(self, streams: Streams, stream: Stream):
+        self._streams, self._stream = streams, stream
+        self.size = 0
+
+    def whole(self, response: Response) -> None:
+        self.size, stream = len(response.body), self._stream
+        stream.begun = True
+        block = _block(response.status, response.kind) + literal(b"content-length", b"%d" % self.size)
+        if response.allow:
+            block += literal(b"allow", response.allow.encode())
+        has_body = self.size and stream.head.verb != "HEAD"
+        self._streams.send(stream, HEADERS, END_HEADERS if has_body else END_HEADERS | END_STREAM, block)
+        if has_body:
+            self._streams.send(stream, DATA, END_STREAM, response.body)
+
+    def begin(self) -> None:
+        self._streams.send(self._stream, HEADERS, END_HEADERS, _block(200, JSON))
+
+    async def ready(self) -> None:
+        await self._streams.ready()
+
+    def part(self, data: bytes) -> None:
+        self._streams.send(self._stream, DATA, 0, data)
+
+    async def pace(self) -> None:
+        await self._streams.pace(self._stream)
+
+    def end(self) -> None:
+        self._streams.send(self._stream, DATA, END_STREAM, b"")
+
+
+def _block(status: int, kind: str) -> bytes:
+    fields = (b":status", b"%d" % status), (b"content-type", kind.encode()), (b"date", date().encode())
+    return b"".join([literal(name, value) for name, value in fields])

@@ -1,0 +1,84 @@
+"""The floor: a permanent promotion score of -INFINITY, which counts whenever a node has no other one.
+
+Pacemaker takes a missing score for -1. A location constraint for the promoted role, such as the one that a move leaves
+behind, outweighs that: Pacemaker would demote a healthy primary for a node that must not lead. No constraint outweighs
+-INFINITY. It has to be permanent, because Pacemaker plans that demote as the node joins, before food runs there. So
+neither a stop nor a release deletes it.
+
+Pure: see base.py.
+"""
+
+from collections.abc import Iterator
+
+from food.guardian.keepers.attributes import AttributeKeeper
+from food.guardian.keepers.base import Answer, Job, Keeper, Outbox, Retry
+from food.guardian.keepers.corosync import NodeList
+from food.guardian.pacemaker import INFINITY, Instance
+
+CHECK_S = 60.0  # an operator may push a configuration without it
+
+
+class FloorKeeper(Keeper):
+    """Reads first, and writes only what is missing, once the role has settled: the floor is part of the configuration,
+    and each change of that makes Pacemaker abort its transition."""
+
+    def __init__(self, outbox: Outbox, instance: Instance, nodes: NodeList, attributes: AttributeKeeper) -> None:
+        super().__init__(outbox)
+        self._instance = instance
+        self._nodes = nodes
+        self._attributes = attributes
+        self._others: list[str] = []
+        self._to_check: list[str] = []
+        self._missing = ""  # the node that was just found without one
+        self._check_at = 0.0
+        self._tries = Retry("writing the permanent promotion score", outbox)
+
+    def look_after(self, others: list[str]) -> None:
+        """The primary keeps the floors of the other members, too: their nodes may be off, or run an older food."""
+        if {*others} - {*self._others}:
+            self._check_at = 0.0
+        self._others = others
+
+    def forget(self) -> None:
+        """The next resource may have another name."""
+        self._to_check, self._missing, self._check_at = [], "", 0.0
+
+    # Jobs
+
+    def jobs(self, now: float) -> Iterator[Job]:
+        if now < self._due_at():
+            return
+        if not self._to_check:
+            self._check_at = now + CHECK_S
+            self._to_check = [self._instance.node, *(node for node in self._nodes.others() if node in self._others)]
+        node = self._to_check[0]
+        yield Job("set_floor" if node == self._missing else "get_floor", node)
+
+    def _due_at(self) -> float:
+        return max(self._attributes.quiet_until, self._tries.at, 0.0 if self._to_check else self._check_at)
+
+    def wake_times(self) -> Iterator[float]:
+        yield self._due_at()
+
+    # Answers
+
+    def checked(self, job: Job, answer: Answer, now: float) -> None:
+        if answer.worked and answer.value != -INFINITY:
+            self._missing = job.name
+        else:
+            self._ended(job.name, answer, now)
+
+    def written(self, job: Job, answer: Answer, now: float) -> None:
+        if answer.worked:
+            self._outbox.log("info", f"set the permanent promotion score of {job.name} to -INFINITY")
+        self._ended(job.name, answer, now)
+
+    def _ended(self, node: str, answer: Answer, now: float) -> None:
+        """A node whose tool fails does not hold up the others. The next round tries it again."""
+        self._missing = ""
+        self._to_check = [other for other in self._to_check if other != node]
+        if not answer.worked:
+            self._tries.failed(now, answer.error)
+            self._check_at = now
+        elif not self._to_check and self._check_at > now:
+            self._tries.worked()

@@ -1,0 +1,131 @@
+"""Looks at another node in Pacemaker: one of two members has to know whether food has ended there (food/core/proof.py).
+
+Pure: see base.py.
+"""
+
+from collections.abc import Iterator
+
+from food.guardian.keepers.base import Answer, Job, Keeper, Outbox, Retry
+from food.guardian.node_state import Fencing, History, Membership, NodeState
+from food.guardian.pacemaker import Instance
+
+TOKEN_S = 1.0  # until Corosync has named its own; a third of its default
+
+
+class LookKeeper(Keeper):
+    """A look asks for the fencing history first, and then for the node's state and Corosync's membership.
+
+    In the other order, the node could be fenced in between. The state would still show its process running, and the
+    history already the fencing that ended it, which would then seem to be older than the process.
+    """
+
+    def __init__(self, outbox: Outbox, instance: Instance, *, external: bool) -> None:
+        super().__init__(outbox)
+        self._instance = instance
+        self._external = external
+        self._node = ""  # to look at; empty if nobody has asked
+        self._began: object = None
+        # What the look has found so far:
+        self._fencing: Fencing | None = None
+        self._state: NodeState | None = None
+        self._membership: Membership | None = None
+        self._begun: list[Job] = []  # for this look. What a tool of an earlier one found may be older than the history
+        self.token_s = TOKEN_S  # Corosync's token timeout: a shorter pause of this node makes nobody fence it
+        self._started_outside: set[str] = set()  # nodes whose food was started outside Pacemaker, as they last showed
+        self._tries = Retry("looking at another node in Pacemaker", outbox)
+
+    def order(self, number: int, node: str, began: object = None) -> None:
+        """Answered at once. The result follows in `Outbox.looks`, and repeats `began`, by which the daemon dates it.
+
+        A look that is under way goes on, with its own date: begun anew at each order, a slow one would never end.
+        """
+        if not self._node:
+            self._node, self._began = node, began
+            self._fencing, self._state, self._membership, self._begun = None, None, None, []
+        self._outbox.answer(number)
+
+    def forget(self) -> None:
+        self._node = ""
+
+    def jobs(self, now: float) -> Iterator[Job]:
+        begun = {job.kind for job in self._begun}
+        kinds = ("get_node_state", "get_membership") if self._fencing else ("get_fencing",)
+        if self._node:
+            yield from (Job(kind, self._node) for kind in kinds if kind not in begun)
+
+    def started(self, job: Job, now: float) -> None:
+        if job.kind in ("get_fencing", "get_node_state", "get_membership"):
+            self._begun.append(job)
+
+    def dropped(self, job: Job) -> None:
+        self._begun = [other for other in self._begun if other is not job]
+
+    # Answers
+
+    def take(self, job: Job, answer: Answer, now: float) -> None:
+        if not self._node or job not in self._begun:
+            return  # its look has failed, or was given up
+        found = answer.value
+        if isinstance(found, History):
+            try:
+                self._fencing = found.of(self._node)
+            except ValueError as error:
+                self._failed(f"stonith_admin: {error}", now)
+        elif isinstance(found, NodeState):
+            self._state = found
+        elif isinstance(found, Membership):
+            self._membership = found
+            self.token_s = (found.token_ms() or 0) / 1000 or self.token_s
+        else:
+            self._failed(answer.error, now)
+        if self._fencing and self._state and self._membership:
+            self._tries.worked()
+            self._outbox.looks.append(self._describe(self._state, self._membership, self._fencing))
+            self._node = ""
+
+    def _failed(self, error: str, now: float) -> None:
+        self._tries.failed(now, error)
+        self._outbox.looks.append(None)
+        self._node = ""
+
+    def _describe(self, state: NodeState, membership: Membership, fencing: Fencing) -> dict[str, object]:
+        """The fields of `Look` in food/core/proof.py."""
+        resource, node = self._instance.resource, self._node
+        shown = state.attributes.get(f"{resource}-store", "")
+        process, condition = read_process(shown)
+        if condition == "external":
+            self._started_outside.add(node)
+        elif shown and condition != "ended":
+            self._started_outside.discard(node)
+        # A stop does not end a daemon that was started outside Pacemaker, nor does a probe find it.
+        may_go_on = self._external or node in self._started_outside
+        stopped = state.has_stopped(resource) and not may_go_on
+        unseen = state.finds_none(resource) and not may_go_on and not shown
+        return {
+            "node": node,
+            "process": process,
+            "ended": condition == "ended",
+            "stopped": stopped,
+            "off": state.off,
+            "absent": state.off or stopped or unseen,
+            "fenced": fencing.succeeded,
+            "fencing_failed": fencing.failed,
+            "fencing_disabled": state.fencing_disabled,
+            "operation": state.operation(resource),
+            "lost": membership.has_lost(state),
+            "joins": membership.joins(state),
+            "left": state.left,
+            "maintenance": state.maintenance,
+            "former": read_process(state.attributes.get(f"{resource}-ended", ""))[0],
+            "began": self._began,
+        }
+
+
+def read_process(text: str) -> tuple[list[str | int] | None, str]:
+    """The process that the attribute food-store names, as [store, start], and its condition: "external", "ended" or "".
+
+    The daemon writes the attribute: `store_text` in food/daemon/status.py.
+    """
+    store, _, rest = text.partition(", start ")
+    start, _, condition = rest.partition(", ")
+    return ([store, int(start)] if store and start.isdecimal() else None), condition

@@ -1,0 +1,120 @@
+"""Asks Pacemaker whether it would promote this node, and whether it is about to promote any (food/daemon/surveys.py).
+
+The result only ever becomes a text for operators: no decision of food rests on it. Pure: see base.py.
+"""
+
+from collections.abc import Iterator
+
+from food.guardian.keepers.base import Answer, Job, Keeper, Outbox, Retry
+from food.guardian.pacemaker import EXIT_OK, INFINITY, Argv, Instance
+
+PROMOTED = ("Promoted", "Master")  # Pacemaker 2.1 can be built with the former names of the roles
+
+Fields = dict[str, str]
+Element = tuple[str, Fields, tuple[tuple[str, Fields], ...]]  # its name, its attributes, and the elements around it
+
+
+def get_overview(instance: Instance) -> Argv:
+    """Without the histories of operations and of fencing, which can be large and slow."""
+    return ["crm_mon", "--output-as=xml", "--exclude=all", "--include=dc,nodes,resources,bans"]
+
+
+def read_overview(status: int, output: str) -> tuple[bool, list[Element] | None]:
+    if status != EXIT_OK:
+        return False, None
+    try:
+        return True, _nested_elements(output)
+    except (ValueError, ImportError):  # an update of the distribution may have removed the module
+        return False, None
+
+
+class SurveyKeeper(Keeper):
+    def __init__(self, outbox: Outbox, instance: Instance) -> None:
+        super().__init__(outbox)
+        self._instance = instance
+        self._wanted = False
+        self._results: list[dict[str, object] | None] = []
+        self._tries = Retry("asking Pacemaker whether it would promote this node", outbox)
+
+    def order(self, number: int) -> None:
+        """Answered at once. The result follows in `take_results`."""
+        self._wanted = True
+        self._outbox.answer(number)
+
+    def forget(self) -> None:
+        self._wanted = False
+
+    def jobs(self, now: float) -> Iterator[Job]:
+        if self._wanted:
+            yield Job("get_overview")
+
+    def take(self, job: Job, answer: Answer, now: float) -> None:
+        self._wanted = False
+        if isinstance(answer.value, list):
+            self._tries.worked()
+            self._results.append(survey(answer.value, self._instance))
+        else:
+            self._tries.failed(now, answer.error)
+            self._results.append(None)
+
+    def take_results(self) -> list[dict[str, object] | None]:
+        """What the daemon has not been sent yet. None: the tool failed."""
+        results, self._results = self._results, []
+        return results
+
+
+def survey(elements: list[Element], instance: Instance) -> dict[str, object]:
+    """The fields of `Survey` in food/daemon/surveys.py."""
+    promoted, here, within = list[Fields](), Fields(), dict[str, Fields]()
+    controller, bans, busy = Fields(), list[Fields](), False
+    for tag, fields, around in elements:
+        parent, of_parent = around[-1] if around else ("", {})
+        if tag == "current_dc":
+            controller = fields
+        elif tag == "ban":
+            bans.append(fields)
+        elif tag == "resource":
+            busy = busy or "pending" in fields
+        elif tag == "node" and parent == "nodes":
+            busy = busy or "true" in (fields.get("unclean"), fields.get("pending"))
+        elif tag == "node" and parent == "resource" and _plain_id(of_parent) == instance.resource:
+            if of_parent.get("role") in PROMOTED:
+                promoted.append(of_parent)
+            if fields.get("name", "").lower() == instance.node.lower():
+                here, within = of_parent, dict(around)
+    ids = {_plain_id(fields) for fields in within.values()}
+    ours = (ban for ban in bans if ban.get("resource") in ids and ban.get("node", "").lower() == instance.node.lower())
+    clone = within.get("clone", {})
+    return {
+        "clone": _plain_id(clone) if clone.get("multi_state") == "true" else "",
+        "managed": all(fields.get("managed") != "false" for fields in (here, *promoted)),
+        "busy": busy or controller.get("present") != "true",
+        "quorum": controller.get("with_quorum") == "true",
+        "promoted": bool(promoted),
+        "ban": next((ban.get("id", "") for ban in ours if ban.get("weight") == str(-INFINITY)), ""),
+    }
+
+
+def _plain_id(fields: Fields) -> str:
+    """Without the number of a clone's instance."""
+    return fields.get("id", "").partition(":")[0]
+
+
+def _nested_elements(text: str) -> list[Element]:
+    """In order. Raises ValueError if the text is no XML, or was cut short."""
+    from xml.parsers import expat  # food should start quickly
+
+    found: list[Element] = []
+    around: list[tuple[str, Fields]] = []
+
+    def begin(tag: str, fields: Fields) -> None:
+        found.append((tag, fields, tuple(around)))
+        around.append((tag, fields))
+
+    parser = expat.ParserCreate()
+    parser.StartElementHandler, parser.EndElementHandler = begin, lambda tag: around.pop()
+    try:
+        parser.Parse(text, True)
+    except expat.ExpatError as error:
+        raise ValueError(str(error)) from None
+    return found

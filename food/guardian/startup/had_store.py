@@ -1,0 +1,75 @@
+"""Remembers that this node had a store of a founded cluster, in a place that does not vanish with the store.
+
+Empty stores on all nodes look like a first start. A node that knows better takes part in no founding until an operator
+asks for one (food/core/promotion_score.py). The note is a file of its own, because the remedy for a store that was left
+behind is to remove the note of store_place.py, and because an older food replaces that one.
+"""
+
+import contextlib
+import os
+
+from food.guardian.child_task import ChildTask
+from food.guardian.startup.last_good import WRITTEN, read, write
+from food.guardian.startup.store_place import STORE_FILES
+
+WRITE_AGAIN_S = 10.0
+
+
+class HadStore:
+    def __init__(self, place_note: str, run_dir: str) -> None:
+        """`place_note` is the path of store_place.py's note, which a trial beside the real food does not have."""
+        self._place_note = place_note
+        # In the run directory the note lasts until the next boot: for a trial, and if /etc cannot be written.
+        self._spare = os.path.join(run_dir, "founded")
+        self._path = f"{os.path.splitext(place_note)[0]}.founded" if place_note else self._spare
+        self._writer = ChildTask()
+        self._written, self._write_at = False, 0.0
+        self.known = False  # whether this node had such a store; never taken back
+        self.trouble = ""  # for food-state
+
+    def recall(self, data_dir: str) -> None:
+        """At the start, before the place of the store is noted and a store is made. May wait for the disk."""
+        notes = [path for path in (self._path, self._spare) if os.path.lexists(path)]
+        founded = {path: read(path).get("founded") is not False for path in notes}  # a damaged note counts
+        self._written = founded.get(self._path, False)
+        # An older food noted only the place. If its store is there, the daemon finds out what that holds.
+        lost = not notes and os.path.lexists(self._place_note) and not _has_store(data_dir)
+        self.known = lost or any(founded.values())
+        if not self._written and (self.known or (self._place_note and not notes)):
+            self._take(self._write())
+
+    def keep(self, now: float) -> None:
+        """Writes the note once it is due. Does not wait for the disk; call it again later."""
+        if self.known and not self._written and not self._writer.under_way and now >= self._write_at:
+            with contextlib.suppress(OSError):  # the next call tries again
+                self._writer.start(self._write)
+
+    def ended(self, pid: int, now: float) -> bool:
+        """A child process ended. Returns whether it was the one that wrote the note."""
+        answer = self._writer.ended(pid)
+        if answer is not None:
+            self._write_at = now + WRITE_AGAIN_S
+            self._take(answer or "killed")
+        return answer is not None
+
+    def _write(self) -> str:
+        """Returns WRITTEN, or what went wrong."""
+        with contextlib.suppress(OSError):  # `write` says what is wrong
+            os.makedirs(os.path.dirname(self._path), exist_ok=True)
+        answer = write(self._path, {"founded": self.known})
+        if answer != WRITTEN:
+            write(self._spare, {"founded": self.known})
+        return answer
+
+    def _take(self, answer: str) -> None:
+        if self.known:
+            self._written = answer == WRITTEN
+            risk = "make it writable, or food may found an empty cluster if all stores vanish"
+            self.trouble = "" if self._written else f"{self._path} cannot be written ({answer}): {risk}"
+
+
+def _has_store(data_dir: str) -> bool:
+    try:
+        return os.stat(os.path.join(data_dir, STORE_FILES[0])).st_size > 0
+    except OSError:
+        return False

@@ -1,0 +1,208 @@
+"""Which value holds if a parameter is wrong: the last good one, which root keeps in a file beside data_dir.
+
+A wrong value does not disturb a running food. So it may still be there when food starts again, perhaps on all nodes at
+once after a power loss, and that start must not fail because of it. Starts and reloads choose in the same way, so
+what food-state says after `pcs resource update` is what holds after the next start, too.
+
+- **A reloadable parameter** is replaced by itself.
+- **The configuration file** is replaced as a whole if it cannot be read, or is wrong in anything else. But food must
+  not begin anew in another directory, for which the file may have been changed. So this needs a data_dir with data.
+- **All other parameters** are refused.
+
+Two parameters are special. `plaintext` is never taken from the file of last good values: unless it is asked for,
+traffic is encrypted. `key_file` has no default here, because strangers may know another secret than the chosen one. The
+file has its path only.
+"""
+
+import contextlib
+import json
+import os
+from collections.abc import Callable, Mapping, Sequence
+
+from food.guardian.child_task import ChildTask
+from food.guardian.parameters import BY_NAME, IN_CONFIG, RELOADABLE, BadParameter, Parameter, Value, settle
+from food.guardian.startup.preflight import Secret, read_config_file, read_secret
+from food.shared.keys import INSECURE
+
+KEPT = tuple(name for name in RELOADABLE if name != "plaintext")
+KEPT_OF_CONFIG = tuple(name for name in IN_CONFIG if name != "plaintext")
+FILE_BYTES_MAX = 64 * 1024
+# An error quotes the wrong value, however long that is, and the daemon gets all errors in one packet.
+ERROR_CHARS_MAX = 500
+WRITE_AGAIN_S = 600.0
+WRITTEN = "written"
+
+
+class Choice:
+    """The parameters that hold, the cluster's secret, and for each wrong parameter why it is refused."""
+
+    __slots__ = ("parameters", "refused", "secret")
+
+    def __init__(self, parameters: dict[str, Value], secret: Secret | None, refused: list[str]) -> None:
+        self.parameters = parameters
+        self.secret = secret
+        self.refused = refused
+
+
+class LastGood:
+    def __init__(self, given: Mapping[str, object]) -> None:
+        # Only these: whether the others fit together depends on the configuration file, which was not read yet.
+        place = settle({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
+        self.path = f"{str(place['data_dir']).rstrip('/')}.parameters"
+        found = read(self.path)
+        config = found.get("config")
+        self._values = in_order(found, KEPT)
+        self._last_config = in_order(config, KEPT_OF_CONFIG) if isinstance(config, dict) else None  # None: not known
+        self._config: Mapping[str, object] = {}  # what the configuration file says, or what holds instead
+        self._written: object = self._values, self._last_config
+        self._writer, self._write_at = ChildTask(), 0.0
+
+    def start(self, given: Mapping[str, object]) -> Choice:
+        """What holds if food starts now. Raises BadParameter, KeyMissing or KeyUnusable for what cannot be replaced."""
+        before, wrong = self._config, self._read_config(given)
+        if wrong is None:
+            return self.choose(given)
+        try:
+            choice = self.choose(given)
+        except ValueError:
+            raise wrong from None
+        if not has_files(str(choice.parameters["data_dir"])):
+            raise wrong
+        encrypted = before.get("plaintext") == INSECURE and choice.parameters["plaintext"] != INSECURE
+        without = " with plaintext=no" if encrypted else ""
+        choice.refused.insert(0, f"{shortened(wrong)}; using its last good content{without}")
+        return choice
+
+    def _read_config(self, given: Mapping[str, object]) -> BadParameter | None:
+        """Returns what is wrong with the configuration file, if its last good content replaces it."""
+        try:
+            config = read_config_file(str(given.get("config") or ""))
+            settled(given, config, default)
+        except BadParameter as error:
+            if self._last_config is None:
+                raise
+            self._config = self._last_config
+            return error
+        self._config = config
+        return None
+
+    def choose(self, given: Mapping[str, object]) -> Choice:
+        """The same for a reload, which does not read the configuration file again."""
+        errors: dict[str, ValueError] = {}
+
+        def replace(parameter: Parameter, error: BadParameter) -> Value:
+            if not parameter.reloadable or (parameter.name == "key_file" and "key_file" not in self._values):
+                raise error
+            errors[parameter.name] = error
+            return self._values.get(parameter.name, parameter.default)
+
+        parameters = settled(given, self._config, replace)
+        try:
+            secret = read_secret(parameters)
+        except ValueError as error:
+            errors["key_file"] = error
+            parameters["key_file"] = self._values.get("key_file", parameters["key_file"])
+            try:
+                secret = read_secret(parameters)
+            except ValueError:
+                raise error from None
+        refused = [f"{shortened(error)}; using {in_use(name, parameters)}" for name, error in errors.items()]
+        return Choice(parameters, secret, refused)
+
+    def keep(self, parameters: Mapping[str, Value], now: float) -> None:
+        """Writes the values that hold now, if they have changed. Does not wait for the disk; call it again later."""
+        encrypted = parameters["plaintext"] != INSECURE  # otherwise nobody has tried the key file
+        values = self._values | {name: parameters[name] for name in KEPT if encrypted or name != "key_file"}
+        config = in_order(self._config, KEPT_OF_CONFIG)
+        if self._writer.under_way or now < self._write_at or (values, config) == self._written:
+            return
+        with contextlib.suppress(OSError):  # the next call tries again
+            self._writer.start(lambda: write(self.path, {**values, "config": config}))
+            self._values, self._last_config = values, config
+            self._written = values, config
+
+    def ended(self, pid: int, now: float) -> str:
+        """A child process ended. Returns what went wrong, if it was to write the file."""
+        answer = self._writer.ended(pid)
+        if answer in (None, WRITTEN):
+            return ""
+        self._written, self._write_at = None, now + WRITE_AGAIN_S
+        why = answer or "killed"
+        return f"{self.path} cannot be written ({why}): if a parameter is wrong at the next start, its default holds"
+
+
+def settled(
+    given: Mapping[str, object],
+    config: Mapping[str, object],
+    replace: Callable[[Parameter, BadParameter], Value],
+) -> dict[str, Value]:
+    return settle({**given, "config": None}, config, replace)  # the file has been read, or its path is wrong
+
+
+def default(parameter: Parameter, error: BadParameter) -> Value:
+    if not parameter.reloadable:
+        raise error
+    return parameter.default
+
+
+def shortened(error: ValueError) -> str:
+    text = str(error)
+    return text if len(text) <= ERROR_CHARS_MAX else f"{text[:ERROR_CHARS_MAX]}…"
+
+
+def in_use(name: str, parameters: Mapping[str, Value]) -> str:
+    value = parameters[name]
+    if value is None:
+        return f"the default {name}"
+    return f"{name}={str(value).lower() if isinstance(value, bool) else value}"
+
+
+def has_files(directory: str) -> bool:
+    try:
+        return bool(os.listdir(directory))
+    except OSError:
+        return False
+
+
+# The file
+
+
+def read(path: str) -> dict[str, object]:
+    """Its content as it was written; empty if it is not there, damaged, or another user's."""
+    try:
+        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    except OSError:
+        return {}
+    try:
+        state = os.fstat(descriptor)
+        found = json.loads(os.read(descriptor, FILE_BYTES_MAX)) if state.st_uid in (0, os.geteuid()) else {}
+    except (OSError, ValueError, RecursionError):
+        return {}
+    finally:
+        os.close(descriptor)
+    return found if isinstance(found, dict) else {}
+
+
+def in_order(found: Mapping[str, object], names: Sequence[str]) -> dict[str, Value]:
+    """The values of these parameters, without those that are wrong."""
+    values: dict[str, Value] = {}
+    for name in names:
+        if name in found:
+            with contextlib.suppress(BadParameter):
+                value, parameter = found[name], BY_NAME[name]
+                values[name] = parameter.default if value is None else parameter.check(name, value)
+    return values
+
+
+def write(path: str, values: Mapping[str, object]) -> str:
+    """Returns WRITTEN, or what went wrong."""
+    try:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(f"{path}.new")
+        descriptor = os.open(f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        os.write(descriptor, json.dumps(values).encode() + b"\n")
+        os.fsync(descriptor)
+        os.rename(f"{path}.new", path)
+    except OSError as error:
+        return error.strerror or str(error)
+    return WRITTEN

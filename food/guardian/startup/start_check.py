@@ -1,0 +1,76 @@
+"""Tries out now and then what a start would refuse, and so finds files that were broken or removed while food runs: the
+configuration file, the unit's options and the secret. Otherwise nobody would notice before the next start, perhaps of
+all nodes at once. A fault in the unit's options does not keep a node with a store down, so only this check tells of it.
+
+It also reads the note that a scheduled backup has left, since it runs in a process that may wait for a disk.
+"""
+
+import contextlib
+import json
+import time
+from collections.abc import Mapping
+
+from food.guardian.child_task import ChildTask
+from food.guardian.parameters import IN_CONFIG, Value
+from food.guardian.startup.last_good import LastGood, in_use, shortened
+from food.guardian.startup.preflight import keys_packet
+from food.guardian.startup.validation import unit_options
+from food.shared.marks import BACKUP_NOTE, read_backup_note
+
+EVERY_S = 10.0
+
+
+class StartCheck:
+    def __init__(self, last_good: LastGood) -> None:
+        self._last_good = last_good
+        self._task = ChildTask()
+        self._at = 0.0
+        self._is_outdated = False  # the check under way has the former parameters
+
+    def begin_if_due(
+        self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None, now: float
+    ) -> None:
+        """`given` are the parameters that a start would get now; `running` and `keys` are those in use."""
+        if now >= self._at and not self._task.under_way:
+            self._at, self._is_outdated = now + EVERY_S, False
+            with contextlib.suppress(OSError):
+                self._task.start(lambda: json.dumps(self._complaints(given, running, keys) + _of_backups(running)))
+
+    def soon(self) -> None:
+        """The parameters have changed."""
+        self._at, self._is_outdated = 0.0, True
+
+    def ended(self, pid: int) -> list[str] | None:
+        """What a start would refuse or do differently now, if this was the check's process."""
+        answer = self._task.ended(pid)
+        return json.loads(answer) if answer and not self._is_outdated else None
+
+    def _complaints(
+        self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None
+    ) -> list[str]:
+        try:
+            choice = self._last_good.start(given)
+        except ValueError as error:
+            return [no_start(shortened(error))]
+        if running["external"]:
+            try:
+                unit_options(str(running["id"]))
+            except ValueError as error:
+                choice.refused.append(shortened(error))
+        found = keys_packet(choice.secret, str(running["id"]))
+        if found and keys and found["source"] == keys["source"] and found["name"] != keys["name"]:
+            text = f"{keys['source']} has changed: a node that starts now could not talk to the others"
+            choice.refused.append(f"{text}; see Changing the secret in the handbook")
+        # With a misspelt data_dir, for example, all nodes would begin with an empty store after a power loss.
+        changes = [in_use(name, choice.parameters) for name in IN_CONFIG if choice.parameters[name] != running[name]]
+        changed = f"the configuration file has changed: the next start uses {', '.join(changes)}"
+        return [*choice.refused, changed] if changes else choice.refused
+
+
+def _of_backups(running: Mapping[str, Value]) -> list[str]:
+    note = read_backup_note(BACKUP_NOTE.format(running["id"]))
+    return [note[0]] if note and time.time() >= note[1] else []
+
+
+def no_start(why: str) -> str:
+    return f"{why}; food would not start again"

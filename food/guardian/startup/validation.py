@@ -1,0 +1,134 @@
+"""The check of the parameters against this node. A start runs it, and so does `food --check`, the agent's validate-all.
+
+The two differ only in what a fault leads to. `validate` refuses every one. A start replaces a wrong reloadable value
+(last_good.py). And it leaves the address to the daemon, which waits for it a while, and the certificates to the
+gateway, which reports their faults in food-state and loads them again: a certificate must not keep the store down. Nor
+must a line that systemd skips, with which a node has been running: start_check.py reports that.
+"""
+
+import contextlib
+import errno
+import os
+import socket
+import sys
+from collections.abc import Mapping
+
+from food.guardian.daemon_process import start_child
+from food.guardian.parameters import BY_NAME, BadParameter, Value, read_arguments, settle
+from food.guardian.processes import Owner, package_command
+from food.guardian.startup.preflight import (
+    EXIT_ARGUMENTS,
+    EXIT_INSTALLED,
+    Refused,
+    check_directory,
+    check_program,
+    find_owner,
+    read_config_file,
+    read_secret,
+)
+from food.guardian.startup.store_place import STORE_FILES, check_place, path_of_note
+from food.shared.unit_options import PATH as OPTIONS_PATH
+from food.shared.unit_options import read_options
+
+FIRST_FREE_PORT = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
+PRIVILEGED_PORTS = 1024  # unless that file says otherwise
+ERRORS_BYTES_MAX = 64 * 1024
+GATEWAY_OPTIONS = {"etcd_cert": "--cert", "etcd_key": "--key", "etcd_ca": "--ca", "etcd_crl": "--crl"}
+GATEWAY_OPTIONS |= {"etcd_local": "--local", "etcd_hosts": "--hosts", "metrics_port": "--metrics-port"}
+GATEWAY_OPTIONS |= {"etcd_progress_s": "--progress-s"}
+
+
+def check_start(settled: Mapping[str, Value]) -> Owner:
+    """Returns the daemon's user. Changes nothing. Raises Refused, BadParameter."""
+    resource, data_dir = str(settled["id"]), str(settled["data_dir"])
+    if settled["external"] and not has_store(data_dir):  # a skipped line may name the directory that has it
+        unit_options(resource)
+    owner = find_owner(str(settled["user"]))
+    check_program(settled["daemon"])
+    _check_ports(settled, owner)
+    check_place(path_of_note(resource, str(settled["run_dir"])), data_dir)
+    check_directory(data_dir, owner)
+    return owner
+
+
+def validate(given: Mapping[str, object]) -> None:
+    """Refuses every wrong parameter, also those that a start would replace or report. Raises what a start raises."""
+    settled = _settled(given)
+    if settled["external"]:  # the daemon is started with the unit's options, not with these
+        import shlex
+
+        try:
+            options, _ = read_arguments(shlex.split(unit_options(str(settled["id"]))))
+        except ValueError as error:
+            raise BadParameter(f"the options of food@{settled['id']}.service: {error}") from None
+        if not options:
+            return  # a drop-in file of the unit may set them
+        settled = _settled({"id": settled["id"], "external": True, **options})
+    owner = check_start(settled)
+    read_secret(settled)
+    _check_address(str(settled["address"] or ""))
+    if settled["etcd_port"] or settled["etcd_cert"] or settled["metrics_port"]:
+        _check_gateway(settled, owner)
+
+
+def _settled(given: Mapping[str, object]) -> dict[str, Value]:
+    return settle(given, read_config_file(str(given.get("config") or "")))
+
+
+def has_store(data_dir: str) -> bool:
+    return os.path.exists(os.path.join(data_dir, STORE_FILES[0]))
+
+
+def unit_options(resource: str) -> str:
+    """Raises BadParameter if the unit's file sets something that systemd does not pass on."""
+    try:
+        return read_options(resource, BY_NAME)
+    except ValueError as error:
+        if getattr(error, "errno", None) == errno.EACCES:  # systemd reads it as root, and this process is not root
+            return ""
+        raise BadParameter(f"{OPTIONS_PATH.format(resource)}: {error}") from None
+
+
+def _check_ports(settled: Mapping[str, Value], owner: Owner) -> None:
+    for name in ("port", "etcd_port", "metrics_port"):
+        port = int(settled[name] or PRIVILEGED_PORTS)
+        if port < PRIVILEGED_PORTS and owner.uid and not settled["daemon"] and port < (first := _first_free_port()):
+            raise BadParameter(f"{name} is {port}: user {owner.name} may listen only on ports from {first} on")
+
+
+def _first_free_port() -> int:
+    with contextlib.suppress(OSError):
+        os.getxattr(sys.executable, "security.capability")
+        return 0  # setcap may have allowed all ports
+    with contextlib.suppress(OSError), open(FIRST_FREE_PORT, "rb") as file:
+        return int(file.readline())
+    return PRIVILEGED_PORTS
+
+
+def _check_address(address: str) -> None:
+    if not address:
+        return
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as trial:
+            trial.bind((address, 0))
+    except OSError as error:
+        raise BadParameter(f"address is {address}: {error.strerror}; set one of this node's, or unset it") from None
+
+
+def gateway_options(settled: Mapping[str, Value]) -> list[str]:
+    words = ["--port", str(settled["etcd_port"] or 0), *(["--tls12"] if settled["etcd_tls12"] else [])]
+    for name, option in GATEWAY_OPTIONS.items():
+        words += [option, str(settled[name])] if settled[name] else []
+    return words
+
+
+def _check_gateway(settled: Mapping[str, Value], owner: Owner) -> None:
+    """The gateway itself loads its modules and certificates, as the user that it runs as."""
+    argv = [*package_command("food.gateway"), "--check", "--daemons", "", *gateway_options(settled)]
+    reading, writing = os.pipe()
+    pid = start_child(argv, owner, writing, lambda: None)
+    os.close(writing)
+    with open(reading, "rb") as errors:
+        said = errors.read(ERRORS_BYTES_MAX).decode(errors="replace").strip()
+    if status := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]):
+        raise Refused(EXIT_ARGUMENTS if status == EXIT_ARGUMENTS else EXIT_INSTALLED, said or "the etcd gateway failed")

@@ -1,0 +1,261 @@
+"""Who may do what. Several cases are mistakes that etcd once made."""
+
+from random import Random
+
+import pytest
+from simulator.stage import founded
+from support.commands import command
+from support.users import ALICE, ALICES_KEY, NOBODY, SHARED, WITH_ALICE, Guarded
+
+from food.core.state import access, callers, transaction
+from food.core.state.access import Ranges
+from food.core.state.callers import GATEWAY, ROOT, UNKNOWN, Caller
+from food.core.state.commands import ON_DEMAND, OPS, decode_committed
+from food.core.state.users import READ, TO_END, Permission
+
+OTHERS_LEASE, OWN_LEASE, EMPTY_LEASE, SCATTERED_LEASE = 1, 2, 3, 4
+APP = [b"app/", b"app0"]
+
+
+@pytest.fixture
+def machine():
+    made = Guarded()
+    for lease, keys in enumerate(([b"secret"], [b"app/leased"], [], [b"app/x", b"drop"]), 1):
+        made("grant", lease, 60_000)
+        made("txn", [], [["put", key, b"v", lease] for key in keys], [])
+    return made
+
+
+def txn(*ops, compares=(), otherwise=()):
+    return "txn", [*compares], [*ops], [*otherwise]
+
+
+ALLOWED = [
+    ("put", b"app/k", b""), ("put", b"drop", b""), ("del", b"app/k"), ("cas", b"app/k", 0, b""), ("open",),
+    ("close", 1), ("grant", 9, 60_000), ("revoke", OWN_LEASE), ("revoke", SCATTERED_LEASE), ("revoke", EMPTY_LEASE),
+    txn(), txn(["get", *APP, 1, False], ["put", b"app/k", b"", OWN_LEASE], compares=[["version", "=", 0, b"logs/a"]]),
+    txn(["del", b"z", b"a"], ["txn", [], [["del", *APP]], [["refuse", "no"]]]),
+]  # fmt: skip
+DENIED = [
+    ("put", b"logs/k", b""), ("put", b"drop\0", b""), ("del", b"app0"), ("cas", b"drop", 0, b""),
+    ("revoke", OTHERS_LEASE), ("compact", 1), ("raise", 99), ("auth", "grant_role", ["alice", "root"]),
+    ("import_begin", "a", 0, 0, 0, 9, b""), ("import_rows", "a", b"\x90", b"\x90"), ("import_end", "a"),
+    ("import_give_up",),
+    txn(["del", b"app/", None]), txn(["get", b"drop"], ["put", b"drop", b"", 0]),
+    txn(compares=[["value", ">", b"", b"secret"]]), txn(otherwise=[["put", b"secret", b"", 0]]),
+    txn(["txn", [], [], [["txn", [], [["get", b"secret"]], []]]]), txn(["put", b"app/k", b"", OTHERS_LEASE]),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("asked", ALLOWED)
+def test_what_a_user_may_write(machine, asked):
+    assert machine.by(NOBODY, *asked).status == (0 if asked[0] in ("open", "close") else "denied")
+    assert machine.by(ALICE, *asked).status == 0
+
+
+@pytest.mark.parametrize("asked", DENIED)
+def test_what_a_user_may_not_write(machine, asked):
+    before = machine.state.numbers
+    status, fields = machine.by(ALICE, *asked)
+    assert (status, fields["reason"], machine.state.numbers) == ("denied", "permission", before)
+    assert "secret" not in fields["text"] or "secret" in str(asked)
+    assert machine.by(SHARED, *asked).status != "denied"
+
+
+def test_each_command_has_a_case_here():
+    assert {asked[0] for asked in ALLOWED + DENIED} == {*OPS}
+    assert [*access.of_command("a new one", [], ALICES_KEY)] == access.ONLY_ROOT
+
+
+READS = {
+    True: [
+        ["get", b"logs/a"], ["scan", *APP, 1, False], ["rows", b"", b"", 1, True, 0], ["count", *APP, 1],
+        ["range", b"app/", 1], ["export", *APP], ["lease", OWN_LEASE], ["lease", 99], ["renew", SCATTERED_LEASE],
+        ["together", ["get", b"app/k"], ["count", *APP]], ["may", "write", b"drop", b"drop\0"], ["may", "log in"],
+        ["gets", b"app/k", b"app/l"],
+        [*txn(["get", b"app/k"])], ["txn", "the answer says that this is malformed"],
+    ],
+    False: [
+        ["get", b"drop"], ["rows", b"app/", None, 1, True, 1], ["count", b"app/", b"logs0"], ["range", b"app", 1],
+        ["export"], ["history"], ["leases"], ["lease", OTHERS_LEASE], ["lease", SCATTERED_LEASE],
+        ["renew", OTHERS_LEASE], ["together", ["get", b"app/k"], ["get", b"secret"]], ["together", ["together"]],
+        ["gets", b"app/k", b"secret"], ["gets", b"app/k", 1], ["together", ["gets", b"secret"]],
+        ["together", *[["get", b"app/k"]] * 5], [*txn(otherwise=[["get", b"secret"]])], ["leases", "by end"],
+        ["may", "administer"], ["may", "read", b"drop", b"drop\0"], ["auth"], ["auth", "login", "root"], ["new one"],
+    ],
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(("allowed", "query"), [(allowed, query) for allowed in READS for query in READS[allowed]])
+def test_what_a_user_may_read(machine, allowed, query):
+    def refusal(caller):
+        return machine.state.refusal(caller, access.of_query(query[0], query[1:]))
+
+    assert (refusal(ALICE) is None, refusal(NOBODY).value["reason"], refusal(ROOT)) == (allowed, "no_user", None)
+
+
+def test_anybody_may_ask_whether_users_are_on(machine):
+    assert machine.state.refusal(NOBODY, access.of_query("auth", ["status"])) is None
+    assert machine.state.query("may", ["log in"]) == (0, True)
+
+
+def test_ranges_cover_what_their_union_has():
+    rng, points = Random(1), [bytes([number]) + end for number in range(8) for end in (b"", b"\0")]
+    for _ in range(500):
+        given = [(key, rng.choice([b"", TO_END, *points[at + 1 :]])) for at, key in rng.sample([*enumerate(points)], 3)]
+        ranges = Ranges.of(Permission(key, end, READ) for key, end in given)
+        start, end = rng.choice([b"", *points]), rng.choice([None, *points])
+        probes = [*points, *(point + b"\0" for point in points), b"\xff"]
+        inside = [key for key in probes if start <= key and (end is None or key < end)]
+        expected = all(any(key == a or (a <= key and (b == TO_END or key < b)) for a, b in given) for key in inside)
+        assert ranges.cover(start, end) == expected, (given, start, end)
+
+
+def reason(machine, caller):
+    status, value = machine.by(caller, "put", b"app/k", b"")
+    return status and value.get("reason", status)
+
+
+def test_who_is_who(machine, monkeypatch):
+    monkeypatch.setattr(access, "CACHED_MAX", 2)
+    generation = machine.state.query("auth", ["login", "alice"]).value[1][1]
+    token, certificate = Caller.of(callers.NODE, "alice", generation), Caller.of(callers.NODE, "alice")
+    strangers = [Caller.of(callers.NODE, name) for name in ("bob", "shared")]
+    assert [reason(machine, one) for one in (token, certificate, ALICE, SHARED, GATEWAY)] == [0] * 5
+    assert [reason(machine, one) for one in (*strangers, callers.ANONYMOUS, UNKNOWN)] == [
+        "permission", "permission", "no_user", "busy"
+    ]  # fmt: skip
+    machine.auth("set_password", "alice", b"another")
+    machine.auth("revoke_role", "shared", "root")
+    assert [reason(machine, one) for one in (token, certificate, SHARED, ROOT)] == ["old_login", 0, "permission", 0]
+    machine.auth("delete_user", "alice")
+    machine.auth("disable")
+    assert [reason(machine, one) for one in (token, NOBODY, ALICE)] == [0, 0, "permission"]
+
+
+def test_a_repeated_write_gets_its_first_answer_whatever_has_changed(machine):
+    session = machine.by(ALICE, "open").value
+    done = machine.by(ALICE, "put", b"app/k", b"", session=session, seq=1)
+    refused = machine.by(ALICE, "put", b"k", b"", session=session, seq=2)
+    machine.auth("revoke", "app", *APP)
+    machine.auth("grant", "app", b"k", b"", 2)
+    assert machine.by(ALICE, "put", b"app/k", b"", session=session, seq=1) == done and done.status == 0
+    assert machine.by(ALICE, "put", b"k", b"", session=session, seq=2) == refused and b"k" not in machine.state.rows
+
+
+def test_a_session_belongs_to_its_sender(machine):
+    session = machine.by(ROOT, "open").value
+    machine.by(ROOT, *txn(["get", b"secret"]), session=session, seq=1)
+    assert machine.by(ALICE, *txn(), session=session, seq=1).status == "session"
+    assert machine.by(ALICE, "close", session).status == "denied" and session in machine.state.sessions
+    own = machine.by(ALICE, "open").value
+    machine.auth("remove_key", "alice", ALICES_KEY)
+    assert machine.by(ALICE, "close", own).status == 0 and own not in machine.state.sessions
+
+
+# --- Three members ---
+
+
+class Members:
+    def __init__(self, changes=WITH_ALICE):
+        self.stage = founded(3, log_version=ON_DEMAND)
+        self.primary = self.stage.node("n1").running
+        for change in changes:
+            assert self.auth(*change).status == 0
+
+    def ask(self, how, *args, node="n1", ms=200):
+        request, at = f"request {len(self.stage.answers)} {self.stage.now}", self.stage.node(node)
+        clock = [at.now] if how in ("read", "watch") else []
+        getattr(at.running, how)(request, *args[:-1], *clock, args[-1])
+        self.stage.turn(node)
+        self.stage.run(ms)
+        return self.stage.result(request) or request
+
+    def auth(self, change, *args):
+        for _ in range(2):
+            result = self.ask("propose", command("auth", change, [*args]), ROOT)
+            if result.status != "busy":
+                break
+        return result
+
+    def watch(self, caller, keys=APP):
+        cluster = self.primary.durable.log.members.cluster
+        return self.ask("watch", [cluster, *keys, self.primary.durable.state.revision], caller, node="n2")
+
+
+def test_the_log_rises_with_the_first_user_and_only_if_all_know_it():
+    cluster = Members([])
+    durable = cluster.primary.durable
+    cluster.stage.run(2_000)
+    cluster.ask("propose", command("put", b"k", b""), ALICE)
+    assert durable.state.log_version == 3 and durable.log.entry(durable.commit).data == command("put", b"k", b"")
+    cluster.stage.update("n3", 3)
+    cluster.stage.run(1_000)
+    assert cluster.auth("add_role", "app").value["text"].endswith("on every member: update or start n3")
+    cluster.stage.update("n3", ON_DEMAND)
+    cluster.stage.run(1_000)
+    assert cluster.auth("add_role", "app").status == 0 and durable.state.log_version == ON_DEMAND
+    assert decode_committed(durable.log.entry(durable.commit).data)[3] == "auth"
+    durable.environment = durable.environment._replace(plaintext=True)
+    assert cluster.auth("enable").value["reason"] == "plaintext"
+
+
+def test_reads_are_judged_where_they_are_answered():
+    cluster = Members()
+    cluster.ask("propose", command("grant", 7, 60_000), ROOT)
+    assert cluster.ask("read", "renew", [7], ALICE).value == 60_000
+    cluster.ask("propose", command("grant", 8, 10_000), ROOT)
+    assert cluster.ask("read", "leases", ["by end"], ALICE).value == [8, 7]
+    cluster.ask("propose", command(*txn(["put", b"secret", b"", 7])), ROOT)
+    for how, node in (("read", "n1"), ("read_stale", "n2")):
+        assert cluster.ask(how, "get", [b"app/k"], ALICE, node=node).status == 0
+        assert cluster.ask(how, "get", [b"secret"], ALICE, node=node).status == "denied"
+    ends_ms = cluster.primary.primary.leases._countdowns[7].ends_ms
+    assert cluster.ask("read", "renew", [7], ALICE).status == "denied"
+    assert cluster.primary.primary.leases._countdowns[7].ends_ms == ends_ms
+
+
+def test_each_piece_of_an_export_is_judged():
+    cluster = Members()
+    whole, own = cluster.ask("read", "export", [], ROOT).value[0], cluster.ask("read", "export", APP, ALICE).value[0]
+    assert [cluster.ask("read", "export", [name, 1], ALICE).status for name in (whole, own, "gone")] == [
+        "denied", 0, "refused"
+    ]  # fmt: skip
+    cluster.auth("revoke", "app", *APP)
+    assert cluster.ask("read", "export", [own, 1], ALICE).status == "denied"
+
+
+def test_a_withdrawn_permission_ends_a_watch():
+    cluster = Members()
+    assert cluster.watch(ALICE, [b"app/", None]).status == "denied"
+    assert cluster.ask("watch", [b"app/", None], ALICE).status == "denied"
+    users_hash = cluster.ask("watch", APP, GATEWAY).value[3]
+    waiting = cluster.watch(ALICE), cluster.watch(GATEWAY)
+    cluster.auth("revoke", "app", *APP)
+    cluster.ask("propose", command("put", b"app/k", b"after the withdrawal"), ROOT)
+    alices, gateways = map(cluster.stage.result, waiting)
+    assert alices.status == "denied" and gateways.value[2] and gateways.value[3] != users_hash
+
+
+def test_no_refusal_tells_the_size_of_a_key_that_the_user_may_not_write(monkeypatch):
+    cluster = Members()
+    for key in (b"secret", b"app/k"):
+        cluster.ask("propose", command("put", key, b"x" * 100), ROOT)
+
+    def answers(key):
+        keep = txn(["txn", [], [["put", key, None, 0]], [["get", key]]])
+        asked = keep, ("put", key, b"y" * 9_000), ("cas", key, 0, b"y" * 9_000)
+        return [cluster.ask("propose", command(*one), ALICE) for one in asked]
+
+    with_room = answers(b"secret")
+    monkeypatch.setattr(transaction, "KEPT_BYTES_MAX", 99)
+    durable = cluster.primary.durable
+    durable.room = durable.room._replace(set_quota=1)
+    cluster.stage.run(200)
+    assert answers(b"secret") == with_room and {answer.status for answer in with_room} == {"denied"}
+    assert [answer.status for answer in answers(b"app/k")] == ["too_large", "no_space", "no_space"]
+
+
+def test_a_harmless_transaction_changes_nothing_if_it_is_allowed_after_all(machine):
+    assert machine.by(ALICE, "txn", *access.harmless("put", [b"app/new", b"v"])).status == "refused"
+    assert b"app/new" not in machine.state.rows

@@ -1,0 +1,344 @@
+"""Imports, and lease numbers below 0, at a primary that is the only member."""
+
+import msgpack
+import pytest
+from support.commands import command
+from support.imports import NONE, RAISED, Content, content, shown
+from support.users import ALICE, NOBODY, SHARED, WITH_ALICE, Guarded
+
+from food.core.durable import Durable, blank
+from food.core.environment import Environment
+from food.core.memory_budget import LARGE
+from food.core.messages import Member
+from food.core.replica import Replica
+from food.core.state import growth, imports, leases
+from food.core.state.callers import ROOT
+from food.core.state.commands import LOG_VERSION, ON_DEMAND
+from food.core.state.machine import State
+from food.core.state.rows import Draft
+
+SOME, OTHER = content(1), content(2)
+TABLE = Guarded().state.access.packed
+ALL = [b"", None]
+
+
+class Node:
+    def __init__(self):
+        environment = Environment(("n1",), 1_000, log_version=LOG_VERSION)
+        self.durable = Durable(blank(Member("n1", "a")), "x", environment)
+        self.now, self.answers = 0, {}
+        self.replica = Replica(self.durable, 0)
+        self.replica.promote(0, 5_000)
+        self.wait(200)
+        assert self.replica.role == "primary" and self.state.log_version == ON_DEMAND - 1
+
+    @property
+    def state(self):
+        return self.durable.state
+
+    def turn(self):
+        while True:
+            ready = self.replica.ready(self.now)
+            self.answers |= dict(ready.answers)
+            if not ready.save:
+                return
+            self.replica.saved(self.now)
+
+    def wait(self, ms):
+        for _ in range(ms // 100):
+            self.now += 100
+            self.replica.tick(self.now)
+            self.turn()
+
+    def write(self, *args, by=ROOT, **session):
+        for _ in range(2):  # the first attempt may raise the log's version
+            self.replica.propose("w", command(*args, **session), by)
+            self.turn()
+            if (result := self.answers.pop("w")).status != "busy":
+                break
+        return result
+
+    def run(self, commands, by=ROOT):
+        assert [self.write(*one, by=by).status for one in commands] == [0] * len(commands)
+
+    def read(self, op, *args, by=ROOT):
+        self.replica.read("r", op, [*args], self.now, by)
+        self.turn()
+        return self.answers.pop("r")
+
+    def watch(self, after, name="e"):
+        """None while it waits."""
+        self.replica.watch(name, [self.durable.log.members.cluster, *ALL, after], self.now)
+        self.turn()
+        return self.answers.pop(name, None)
+
+    def set_quota(self, size):
+        self.durable.room = LARGE._replace(set_quota=size)
+        self.wait(100)
+
+
+@pytest.fixture
+def node():
+    return Node()
+
+
+@pytest.fixture
+def halfway(node):
+    node.run(SOME.commands()[:3])
+    return node
+
+
+def reason(result):
+    return result.value.get("reason") or result.status
+
+
+def copy_of(state):
+    draft, again = Draft(), State()
+    for key, row in state.rows.items():
+        draft.add(key, *row.stored)
+    draft.records = state.pack_records()
+    again.restore(state.applied, state.numbers, draft)
+    return again
+
+
+def test_keys_keep_all_their_numbers_and_later_writes_go_on_from_them(node):
+    node.run(SOME.commands())
+    assert shown(node.state) == shown(copy_of(node.state)) == (SOME.rows, SOME.leases)
+    assert node.read("rows", *ALL, 99, False, 0).value == [SOME.rows, None, RAISED]
+    assert node.read("rows", *ALL, 99, False, RAISED - 1).status == "compacted"
+    key, _, _, created, version, _ = SOME.rows[0]
+    node.write("put", key, b"new")
+    assert node.state.rows[key].shown(key) == [key, b"new", RAISED + 1, created, version + 1, 0]
+
+
+def test_the_revision_never_falls(node):
+    node.run([("raise", 2 * RAISED), *SOME.commands()])
+    assert node.state.revision == 2 * RAISED + 2 and node.watch(2 * RAISED).status == "compacted"
+
+
+def test_nobody_sees_or_changes_a_part(halfway):
+    node, before = halfway, halfway.state.numbers
+    key, lease = SOME.rows[0][0], 5
+    for write in (
+        ("put", b"k", b""), ("del", key), ("cas", key, 0, b""), ("txn", [], [["get", key]], []), ("grant", 1, 1_000),
+        ("revoke", lease), ("compact", 1), ("raise", 99),
+    ):  # fmt: skip
+        assert node.write(*write) == imports.UNDER_WAY
+    for op, *args in (
+        ("get", key), ("rows", *ALL, 1, False, 0), ("scan", *ALL, 1, False), ("count", *ALL), ("range", b"", 1),
+        ("export",), ("leases",), ("lease", lease), ("renew", lease), ("together", ["get", key]), ("a new one",),
+    ):  # fmt: skip
+        node.replica.read_stale("s", op, args)
+        assert node.read(op, *args) == node.answers.pop("s") == imports.UNDER_WAY
+    node.replica.watch("e", ALL, node.now)
+    node.turn()
+    assert node.answers.pop("e") == imports.UNDER_WAY
+    assert node.state.numbers == before and copy_of(node.state).importing
+    assert node.read("history").status == node.read("auth", "status").status == 0
+
+
+def test_a_write_from_before_gets_its_first_result(node):
+    session = node.write("open").value
+    node.write("put", b"k", b"")
+    first = node.write("del", b"k", session=session, seq=1)
+    node.run([SOME.begin()])
+    assert first.status == 0 and node.write("del", b"k", session=session, seq=1) == first
+    assert node.write("del", b"k", session=session, seq=2) == imports.UNDER_WAY
+    assert copy_of(node.state).sessions == node.state.sessions
+
+
+def test_everything_may_be_sent_again(halfway):
+    assert halfway.write(*SOME.begin(revision=3)).value == 7
+    halfway.run([*SOME.pieces(3), SOME.end()])
+    assert shown(halfway.state) == (SOME.rows, SOME.leases) and halfway.state.revision == RAISED
+    assert {reason(halfway.write(*one)) for one in SOME.commands()} == {"imported"}
+    halfway.write("put", b"k", b"")
+    assert "was imported before" in halfway.write(*SOME.begin()).value["text"]
+    assert reason(halfway.write(*SOME.end())) == reason(halfway.write("import_give_up")) == "no_import"
+
+
+def test_a_snapshot_for_another_node_shows_the_import_as_it_was(halfway):
+    view, before = halfway.state.open_view(), {**halfway.state.rows}
+    halfway.run([*SOME.pieces(), ("import_give_up",)])
+    assert {key: row for key, row in view.rows() if row} == before
+
+
+def test_two_imports_do_not_mix(halfway):
+    before = halfway.state.numbers
+    assert {reason(halfway.write(*one)) for one in OTHER.commands()} == {"other_import"}
+    assert reason(halfway.write(*SOME._replace(rows=[]).begin())) == "other_import"
+    assert reason(halfway.write(*SOME.end())) == "incomplete"
+    assert halfway.state.numbers == before
+
+
+def test_giving_up_leaves_the_store_as_it_was(node, monkeypatch):
+    monkeypatch.setattr(imports, "CHANGED_KEYS_MAX", 8)
+    node.run([("put", b"k", b""), ("del", b"k"), *SOME._replace(users=TABLE).commands()[:-1]])
+    assert node.watch(3) is None
+    assert node.write("import_give_up").value == 12
+    assert {reason(node.write(*one)) for one in SOME.commands()} == {"giving_up"}
+    assert node.read("count", *ALL) == imports.UNDER_WAY
+    assert [node.write("import_give_up").value for _ in range(2)] == [4, 0]
+    assert shown(copy_of(node.state)) == ([], {}) and (node.state.bytes, node.state.revision) == (0, 3)
+    assert not node.state.access.table.has_own
+    node.run([("put", b"k", b"again")])
+    assert node.answers.pop("e").value[2] == [[b"k", b"again", 4, 4, 1, 0]]
+    node.run([("del", b"k"), *OTHER.commands()])
+    assert shown(node.state) == (OTHER.rows, OTHER.leases)
+
+
+def test_a_watcher_from_before_is_told_compacted_everywhere(node):
+    assert node.watch(1, "waiting") is None
+    node.run(SOME.commands()[:-1])
+    node.wait(1_000)
+    assert node.answers.pop("waiting").value[1:] == [1, []] and node.watch(1, "waiting") is None
+    node.run([SOME.end()])
+    told = [node.answers.pop("waiting"), *map(node.watch, (0, 1, SOME.rows[-1][2], RAISED - 2))]
+    assert {(status, fields["revision"], fields["everywhere"]) for status, fields in told} == {
+        ("compacted", RAISED - 1, 1)
+    }
+    assert node.watch(RAISED - 1) is None, "clients of etcd watch from the revision at which they have read"
+    node.durable.state = copy_of(node.state)
+    assert node.watch(RAISED - 2, "later").value["everywhere"], "or a gateway would trust a key's old revision"
+
+
+def test_a_lease_has_its_full_time_from_the_end_on(node):
+    brief = content(1, ttl_ms=1_000)
+    node.run(brief.commands()[:-1])
+    node.wait(5_000)
+    node.run([brief.end()])
+    node.wait(900)
+    assert shown(node.state) == (brief.rows, brief.leases)
+    node.wait(500)
+    assert shown(node.state) == ([row for row in brief.rows if not row[5]], {})
+
+
+def test_the_end_of_a_former_lease_does_not_hit_an_imported_one(node):
+    node.run([("grant", -5, 1_000)])
+    node.wait(900)
+    for one in (("revoke", -5), *SOME.commands()):
+        node.replica.propose(one, command(*one))
+    node.now += 5_000
+    node.wait(200)
+    assert shown(node.state) == (SOME.rows, SOME.leases)
+
+
+# --- Refusals ---
+
+
+@pytest.mark.parametrize("had", [("put", b"k", b""), ("grant", 1, 60_000)])
+def test_only_an_empty_store_takes_an_import(node, had):
+    node.run([had])
+    assert reason(node.write(*SOME.begin())) == "not_empty" and node.state.log_version < ON_DEMAND
+    node.run([("auth", "add_role", ["r"])])
+    assert reason(node.write(*SOME.begin())) == "not_empty" and not node.state.importing
+
+
+def test_what_is_refused_does_not_raise_the_logs_version(node):
+    assert {reason(node.write(*one)) for one in [*SOME.commands()[1:], ("import_give_up",)]} == {"no_import"}
+    node.replica.environment = node.replica.environment._replace(plaintext=True)
+    assert reason(node.write(*SOME._replace(users=TABLE).begin())) == "plaintext"
+    node.set_quota(growth.of_import(SOME.begin()[1:]) - 1)
+    assert "raise quota_mib" in node.write(*SOME.begin()).value["text"]
+    node.replica.environment = node.replica.environment._replace(no_space="the disk is full")
+    assert node.write(*SOME.begin()) == ("no_space", {"text": "the disk is full"})
+    assert node.state.log_version < ON_DEMAND
+
+
+def test_an_import_that_just_fits_can_be_sent_twice(node):
+    node.set_quota(size := growth.of_import(SOME.begin()[1:]))
+    node.run([*SOME.commands()[:-1], *SOME.commands()])
+    assert growth.size(node.state) == size
+
+
+def test_a_quota_that_falls_meanwhile_stops_the_rows_but_not_giving_up(halfway):
+    halfway.set_quota(growth.size(halfway.state))
+    assert halfway.write(*SOME.commands()[3]).status == halfway.write(*SOME.begin()).status == "no_space"
+    assert halfway.write("import_give_up") == (0, 0)
+
+
+def rows(*given, leases=()):
+    return "import_rows", "a", msgpack.packb(leases), msgpack.packb(given)
+
+
+@pytest.mark.parametrize(
+    "bad",
+    [
+        ("import_begin", "", 1, 1, 1, 9, b""), ("import_begin", "a", -1, 1, 1, 9, b""),
+        ("import_begin", "a", 1, 1, 1, 2**62 + 1, b""), ("import_begin", "a", 1, leases.LEASES_MAX + 1, 1, 9, b""),
+        ("import_begin", "a", 1, 1, 1, 9, b"\x01"), ("import_rows", "a", b"\xc1", NONE),
+        ("import_rows", "a", NONE, b"\1"),
+        rows(leases=[[0, 1_000]]), rows(leases=[[1, 999]]), rows(leases=[[2**63, 1_000]]), rows(leases=[1]),
+        rows(leases=[[1, 1_000], [2, 1_000]]), rows(1), rows([b"k", "", 1, 1, 1, 0]), rows([b"", b"", 1, 1, 1, 0]),
+        rows([b"k", b"", 1, 2, 1, 0]), rows([b"k", b"", 1, 1, 0, 0]), rows([b"k", b"", 1, 1, 2**63, 0]),
+        rows([b"k", b"", 1, 1, 1, 2**63]), rows([b"k", b"", 9, 1, 1, 0]), rows([b"k", b"1234", 1, 1, 1, 0]),
+        rows(*([key, b"", 1, 1, 1, 0] for key in (b"a", b"b", b"c"))), rows([b"k", b"", 1, 1, 1, 3]),
+        rows([b"a", b"", 1, 1, 1, 1], [b"b", b"", 1, 1, 1, 1], leases=[[1, 1_000]]),
+        rows(*[[b"k", b"", 1, 1, 1, 0]] * (imports.ITEMS_MAX + 1)),
+    ],
+    ids=lambda bad: "",
+)  # fmt: skip
+def test_a_bad_command_changes_nothing(node, bad, monkeypatch):
+    monkeypatch.setattr(imports, "LEASE_KEYS_MAX", 1)
+    node.run([("import_begin", "a", 2, 1, 4, 9, b"")])
+    before = node.state.numbers
+    assert node.write(*bad).status in ("bad_request", "too_large", "no_lease")
+    assert node.state.numbers == before and shown(node.state) == ([], {})
+
+
+@pytest.mark.parametrize("record", [[3, 0, "", 0, 0, 0, 0, b""], [1, -1, "", 0, 0, 0, 0, b""], 1])
+def test_a_damaged_record_is_refused(record):
+    with pytest.raises(ValueError, match="not an import"):
+        imports.Import.unpack(msgpack.packb(record))
+
+
+# --- Users ---
+
+
+def test_the_users_come_with_the_end_and_the_importer_learns_of_it(node):
+    guarded = SOME._replace(users=Guarded([*WITH_ALICE, ("revoke_role", "shared", "root")]).state.access.packed)
+    node.run(guarded.commands()[:-1], by=SHARED)
+    assert node.write("auth", "add_role", ["lost"]) == imports.UNDER_WAY and not node.state.access.table.enabled
+    session = node.write("open", by=SHARED).value
+    for _ in range(2):
+        assert node.write(*guarded.end(), by=SHARED, session=session, seq=1) == (0, RAISED)
+    assert node.read("get", b"k", by=NOBODY).status == node.read("get", b"k", by=SHARED).status == "denied"
+    assert node.read("get", b"app/k", by=ALICE).status == 0
+    assert not node.state.imported.users
+
+
+def test_a_clusters_own_users_stay_and_go_on_judging(node):
+    node.run([("auth", change, [*args]) for change, *args in WITH_ALICE])
+    assert reason(node.write(*SOME._replace(users=TABLE).begin())) == "has_users"
+    assert node.write(*SOME.begin(), by=ALICE).status == "denied"
+    assert node.write(*Content("huge", [], {}).begin()[:4], 2**60, 9, b"", by=ALICE).status == "denied"
+    node.run([SOME.begin(), ("auth", "add_role", ["meanwhile"])])
+    assert node.write("put", b"app/k", b"", by=ALICE) == imports.UNDER_WAY
+    node.run(SOME.commands())
+    assert "meanwhile" in node.state.access.table.roles
+
+
+# --- Leases below 0 ---
+
+
+def test_a_lease_below_0_is_another_one_than_its_opposite(node):
+    node.run([("grant", 5, 5_000), ("txn", [["lease", "=", -5, b"k"]], [], [])])
+    assert node.write("txn", [], [["put", b"k", b"", -5]], []).status == "no_lease"
+    assert node.state.log_version < ON_DEMAND, "an older food applies these alike"
+    node.run([("grant", -5, 6_000), ("txn", [], [["put", b"below", b"", -5], ["put", b"above", b"", 5]], [])])
+    assert node.state.log_version == ON_DEMAND
+    assert node.write("txn", [["lease", "<", -4, b"below"]], [], []).value[1]
+    assert node.write("txn", [["version", "<", -4, b"below"]], [], []).status == "bad_request"
+    assert node.read("leases").value == [-5, 5] and node.read("renew", -5).value == 6_000
+    assert shown(copy_of(node.state)) == shown(node.state)
+    node.run([("revoke", 5)])
+    assert shown(copy_of(node.state)) == ([[b"below", b"", 2, 2, 1, -5]], {-5: 6_000})
+    node.run([("revoke", -5)])
+    assert node.state.hash == 0 and not node.state.pack_records()
+
+
+def test_an_import_that_was_given_up_leaves_the_hash_of_the_keys(node):
+    """Nodes compare it by revision, and one of them may not have seen the import yet."""
+    before = node.read("hash")
+    node.run([*SOME.commands()[:-1], ("import_give_up",)])
+    assert before.status == 0 and node.read("hash") == before

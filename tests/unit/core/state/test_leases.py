@@ -1,0 +1,177 @@
+"""Leases: keys that go together, and a time that only the primary counts."""
+
+from __future__ import annotations
+
+import msgpack
+import pytest
+from support.commands import Machine
+
+from food.core.environment import TURN_MS_MAX
+from food.core.state import leases as leases_module
+from food.core.state import machine as state_machine
+from food.core.state import transaction
+from food.core.state.commands import BadCommand
+from food.core.state.leases import LEASES_PER_MS, LOOK_MS, Lease, LeaseClock
+from food.core.state.machine import State
+from food.core.state.rows import Draft
+
+TTL_MS = 5_000
+
+
+@pytest.fixture
+def machine() -> Machine:
+    """It has lease 7 with the keys a and b."""
+    machine = Machine(log_version=2)
+    machine("grant", 7, TTL_MS)
+    machine("txn", [], [["put", b"b", b"", 7], ["put", b"a", b"", 7]], [])
+    return machine
+
+
+@pytest.fixture
+def clock(machine: Machine) -> LeaseClock:
+    clock = LeaseClock(machine.state.leases)
+    assert clock.tick(0) == []
+    return clock
+
+
+# --- The replicated part ---
+
+
+def test_a_lease_takes_its_keys_along_under_one_revision(machine: Machine) -> None:
+    machine("put", b"b", b"detached")
+    machine("txn", [], [["put", b"c", b"", 7]], [])
+    assert machine.state.query("leases", []).value == [7]
+    assert machine("revoke", 7).value == machine.state.revision == 5
+    assert [*machine.state.rows] == [b"b"] and not machine.state.leases
+
+
+def test_a_lease_that_is_gone_cannot_be_revoked(machine: Machine) -> None:
+    machine("revoke", 7)
+    assert machine("revoke", 7).status == "no_lease"
+
+
+@pytest.mark.parametrize("args", [(0, TTL_MS), (-(2**63), 999), (2**63, TTL_MS), (8, 999), (8, 10**13 + 1)])
+def test_a_lease_has_a_number_and_some_time(machine: Machine, args: tuple[int, int]) -> None:
+    """SQLite has no number above 2^63 - 1: every node would end as it saves the lease, and after each restart again."""
+    with pytest.raises(BadCommand, match="a lease has a signed 64-bit number other than 0"):
+        machine("grant", *args)
+
+
+def test_the_number_of_leases_and_of_their_keys_is_bounded(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert machine("grant", 7, TTL_MS).status == "lease_exists"
+    monkeypatch.setattr(transaction, "LEASE_KEYS_MAX", 2)
+    assert machine("txn", [], [["put", b"c", b"", 7]], []).status == "too_large"
+    assert machine("txn", [], [["put", b"a", b"again", 7]], []).status == 0, "it has this key already"
+    monkeypatch.setattr(state_machine, "LEASES_MAX", 1)
+    assert machine("grant", 8, TTL_MS).status == "too_large"
+
+
+def test_leases_are_part_of_what_is_saved_and_of_the_hash(machine: Machine) -> None:
+    changes = machine.state.take_changes()
+    assert changes.records == {-7: msgpack.packb(TTL_MS)}
+    draft, again = Draft(), State()
+    for key, row in machine.state.rows.items():
+        draft.add(key, *row.stored)
+    draft.records = machine.state.pack_records()
+    again.restore(3, machine.state.numbers, draft)
+    assert again.leases == machine.state.leases == {7: Lease(TTL_MS, {b"a", b"b"})}
+    machine("revoke", 7)
+    assert machine.state.hash == 0 and machine.state.take_changes().records == {-7: None}
+
+
+def test_a_state_whose_leases_and_keys_do_not_fit_is_refused(machine: Machine) -> None:
+    draft = Draft()
+    draft.add(b"a", *machine.state.rows[b"a"].stored)
+    with pytest.raises(ValueError, match="leases that do not exist: \\[7\\]"):
+        State().restore(3, machine.state.numbers._replace(hash=draft.hash), draft)
+    draft.records = {-7: b"\xa1x"}
+    with pytest.raises(ValueError, match="not a lease"):
+        State().restore(3, machine.state.numbers, draft)
+
+
+# --- The primary's clock ---
+
+
+def test_a_lease_ends_when_its_time_is_over_and_only_once(clock: LeaseClock) -> None:
+    assert clock.tick(TTL_MS - 1) == []
+    assert clock.tick(TTL_MS + LOOK_MS) == [7]
+    assert clock.tick(TTL_MS + 2 * LOOK_MS) == []
+
+
+def test_it_needs_a_tick_only_for_a_new_lease_and_for_one_that_has_ended() -> None:
+    leases: dict[int, Lease] = {}
+    clock = LeaseClock(leases)
+    assert not clock.needs_tick(0)
+    leases[7], leases[8] = Lease(TTL_MS), Lease(2 * TTL_MS)
+    assert clock.needs_tick(0)
+    assert clock.tick(0) == [] and not clock.needs_tick(TTL_MS - 1)
+    assert clock.needs_tick(TTL_MS)
+
+
+def test_a_renewal_counts_from_the_question_on(clock: LeaseClock) -> None:
+    clock.on_renewal(7, 1_000)
+    assert clock.renewed(7, 1_000, 1_005) == TTL_MS
+    late_ms = 1_000 + TURN_MS_MAX  # the client may have asked so much later than the turn began
+    assert clock.tick(TTL_MS + late_ms - 1) == []
+    assert clock.tick(TTL_MS + late_ms + LOOK_MS) == [7]
+
+
+def test_a_renewal_that_is_answered_too_late_renews_nothing(clock: LeaseClock) -> None:
+    """The primary was stopped for a while. In the same turn it ends the lease, and a client of etcd counts from now."""
+    clock.on_renewal(7, 1_000)
+    ended_ms = 1_000 + TURN_MS_MAX + TTL_MS
+    assert clock.renewed(7, 1_000, ended_ms - 1) == TTL_MS
+    assert clock.renewed(7, 1_000, ended_ms) == 0
+
+
+def test_once_it_is_ended_a_lease_takes_no_renewal(clock: LeaseClock) -> None:
+    assert clock.tick(TTL_MS) == [7]
+    clock.on_renewal(7, TTL_MS)
+    assert clock.renewed(7, TTL_MS, TTL_MS) == 0 and clock.describe(7, TTL_MS, TTL_MS) is None
+
+
+def test_a_lease_that_is_gone_takes_no_renewal(clock: LeaseClock) -> None:
+    clock.on_renewal(8, 0)
+    assert clock.renewed(8, 0, 0) == 0 and clock.describe(8, 0, 0) is None
+
+
+def test_a_new_lease_with_a_former_ones_number_has_its_full_time(machine: Machine, clock: LeaseClock) -> None:
+    assert clock.tick(TTL_MS) == [7]
+    machine("revoke", 7)
+    machine("grant", 7, TTL_MS)
+    clock.on_renewal(7, TTL_MS)
+    assert clock.renewed(7, TTL_MS, TTL_MS) == TTL_MS
+    assert clock.tick(2 * TTL_MS + TURN_MS_MAX - 1) == []
+    assert clock.tick(2 * TTL_MS + TURN_MS_MAX + LOOK_MS) == [7]
+
+
+def test_a_question_from_before_the_grant_takes_no_time_from_the_lease(machine: Machine, clock: LeaseClock) -> None:
+    """A read may wait for its round for two seconds, which is more than some leases have."""
+    machine("grant", 8, 1_000)
+    assert clock.renewed(8, 0, 900) == 1_000 and clock.describe(8, 0, 900) == [1_000, 1_000, []]
+    assert clock.tick(1_500) == clock.tick(2_499) == []
+    assert clock.tick(2_600) == [8]
+
+
+def test_the_clock_forgets_a_lease_that_is_gone(machine: Machine, clock: LeaseClock) -> None:
+    machine("revoke", 7)
+    assert clock.tick(LOOK_MS) == [] and not clock._countdowns
+
+
+def test_a_client_learns_how_much_time_is_left(clock: LeaseClock) -> None:
+    assert clock.describe(7, 2_000, 2_000) == [3_000, TTL_MS, [b"a", b"b"]]
+
+
+def test_few_leases_end_in_one_turn_if_they_have_many_keys(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    for number in (8, 9):
+        machine("grant", number, TTL_MS)
+    monkeypatch.setattr(leases_module, "ENDED_KEYS_MAX", 20)
+    clock = LeaseClock(machine.state.leases)
+    clock.tick(0)
+    assert [clock.tick(TTL_MS), clock.tick(TTL_MS + LOOK_MS)] == [[7, 8], [9]]
+
+
+def test_many_leases_are_looked_at_more_rarely() -> None:
+    clock = LeaseClock({number: Lease(1_000) for number in range(1, 300 * LEASES_PER_MS + 1)})
+    clock.tick(0)
+    assert clock.tick(1_000) and not clock.tick(1_299) and clock.tick(1_300)

@@ -1,0 +1,142 @@
+"""The table of users and roles: etcd's rules, its limits, and its place in the state."""
+
+import msgpack
+import pytest
+from support.commands import Machine, command
+from support.users import ALICE, ALICES_KEY, WITH_ALICE, Guarded
+
+from food.core.state import users
+from food.core.state.commands import BadCommand, NeedsVersion
+from food.core.state.machine import State
+from food.core.state.rows import Draft
+from food.core.state.users import READ, WRITE, Table
+
+
+@pytest.fixture
+def machine():
+    return Guarded()
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        (("add_user", "alice", b""), "user_exists"),
+        (("add_user", "shared", b""), "user_exists"),
+        (("add_user", "", b""), "empty_user"),
+        (("add_user", "é" * 65, b""), None),
+        (("add_user", "bob", b"x" * 257), None),
+        (("delete_user", "bob"), "no_such_user"),
+        (("delete_user", "root"), "root_needed"),
+        (("delete_user", "shared"), "built_in"),
+        (("set_password", "shared", b"x"), "built_in"),
+        (("add_key", "root", ALICES_KEY), "key_exists"),
+        (("add_key", "root", b"short"), None),
+        (("remove_key", "root", ALICES_KEY), "no_such_key"),
+        (("grant_role", "alice", "none"), "no_such_role"),
+        (("revoke_role", "root", "root"), "root_needed"),
+        (("revoke_role", "alice", "root"), "role_not_granted"),
+        (("add_role", "app"), "role_exists"),
+        (("add_role", ""), "empty_role"),
+        (("delete_role", "root"), "root_needed"),
+        (("grant", "app", b"", b"z", READ), "bad_permission"),
+        (("grant", "app", b"b", b"b", READ), "bad_permission"),
+        (("grant", "app", b"b", b"a", READ), "bad_permission"),
+        (("grant", "app", b"a", b"b", 3), "bad_permission"),
+        (("grant", "app", b"a" * 1026, b"", READ), None),
+        (("revoke", "app", b"app/", b""), "permission_not_granted"),
+        (("load", b"\x01"), None),
+    ],
+)
+def test_a_refused_change_changes_nothing(machine, change, reason):
+    before = machine.table, machine.state.hash
+    status, fields = machine.auth(*change)
+    assert status in ("refused", "bad_request", "too_large") and fields.get("reason") == reason
+    assert (machine.table, machine.state.hash) == before
+
+
+def test_users_are_turned_on_only_with_a_root():
+    machine = Guarded([])
+    assert machine.auth("enable").value["reason"] == "no_root_user"
+    machine.auth("add_user", "root", b"")
+    assert machine.auth("enable").value["reason"] == "no_root_role"
+
+
+@pytest.mark.parametrize("args", [("nothing", []), ("enable", [1]), ("add_user", ["a", "b"])])
+def test_a_malformed_change_does_not_enter_the_log(machine, args):
+    with pytest.raises(BadCommand, match="takes"):
+        machine("auth", *args)
+
+
+def test_only_a_real_change_asks_for_the_newer_log():
+    state = Machine(3).state
+    with pytest.raises(NeedsVersion):
+        state.check(command("auth", "add_role", ["app"]))
+    for change in (["disable", []], ["delete_user", ["bob"]], ["enable", []]):
+        with pytest.raises(BadCommand) as refused:
+            state.check(command("auth", *change))
+        assert not isinstance(refused.value, NeedsVersion)
+
+
+def test_changes_count_as_in_etcd_and_leave_the_stores_revision(machine):
+    assert machine.state.query("auth", ["status"]).value == [True, len(WITH_ALICE)]
+    for change in (("enable",), ("grant_role", "alice", "app"), ("disable",), ("disable",)):
+        assert machine.auth(*change) == (0, 1)
+    assert machine.state.query("auth", ["status"]).value == [False, len(WITH_ALICE) + 1]
+
+
+def test_everything_can_be_taken_back(machine):
+    machine.auth("grant", "app", b"drop", b"", READ)
+    assert machine.table[3] == [["app", [[b"app/", b"app0", 2], [b"drop", b"", READ], [b"logs/", b"logs0", READ]]]]
+    for change in [
+        ("grant_role", "root", "app"), ("revoke_role", "root", "app"),
+        ("revoke", "app", b"drop", b""), ("remove_key", "alice", ALICES_KEY), ("disable",), ("add_role", "root"),
+        ("delete_role", "root"), ("delete_role", "app"),
+    ]:  # fmt: skip
+        assert machine.auth(*change).status == 0
+    assert [user[3:] for user in machine.table[2]] == [[[], []], [[], []], [["root"], []]]
+    for change in (("delete_user", "alice"), ("delete_user", "root"), ("revoke_role", "shared", "root")):
+        assert machine.auth(*change).status == 0
+    assert machine.state.query("auth", []).value[2:] == [[["shared", b"", 0, [], []]], []]
+
+
+def test_the_table_is_bounded(machine, monkeypatch):
+    monkeypatch.setattr(users, "TABLE_BYTES_MAX", len(machine.state.access.packed) + 10)
+    assert machine.auth("grant", "app", b"k" * 20, b"", WRITE).status == "too_large"
+
+
+def test_a_loaded_table_voids_all_logins(machine):
+    other = Guarded([("load", machine.state.access.packed)])
+    assert other.state.query("auth", ["login", "alice"]).value == [True, [b"hash", other.state.applied]]
+    assert other.state.query("auth", ["login", "bob"]).value == [True, None]
+    assert other.by(ALICE, "put", b"app/k", b"").status == 0 and other.by(ALICE, "put", b"k", b"").status == "denied"
+
+
+USER = ["a", b"", 1, [], [ALICES_KEY]]
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        [True, 1, [USER, ["b", *USER[1:]]], []],
+        [True, 1, [["a", b"", 1, ["none"], []]], []],
+        [True, 1, [], [["role", [[b"a"]]]]],
+        [True, -1, [], []],
+    ],
+)
+def test_a_malformed_table_is_refused(table):
+    with pytest.raises(ValueError, match="not a"):
+        Table.unpack(msgpack.packb(table))
+
+
+@pytest.mark.parametrize("way", ["a start", "a snapshot"])
+def test_the_permissions_come_back_whole(machine, way):
+    """Etcd once did not load them at a start, and once differed after a snapshot."""
+    session = machine.by(ALICE, "open").value
+    state, draft, again = machine.state, Draft(), Guarded([])
+    draft.records = dict(state.take_changes().records) if way == "a start" else dict(state.open_view().items())
+    again.state.restore(state.applied, state.numbers, draft)
+    assert again.table == machine.table and again.state.sessions[session].owner == ALICES_KEY
+    assert [again.by(ALICE, "put", key, b"").status for key in (b"app/k", b"k")] == [0, "denied"]
+    del draft.records[0]
+    with pytest.raises(ValueError, match="state hash"):
+        State().restore(state.applied, state.numbers, draft)

@@ -1,0 +1,113 @@
+"""The history of promotions: every node learns from the barrier who took over from whom, and why."""
+
+from __future__ import annotations
+
+import pytest
+from simulator.stage import Stage, founded, paired
+
+from food.core.messages import Entry, Epoch, Kind
+from food.core.promotions import KEPT_MAX, Promotion, pack_promotion, with_barrier
+
+WALL_MS = 1_700_000_000_000
+
+
+def promote(stage: Stage, name: str) -> None:
+    stage.node(name).running.promote(stage.now, stage.now + 5_000, WALL_MS)
+    stage.run(600)
+    assert stage.role(name) == "primary"
+
+
+def last(stage: Stage) -> Promotion:
+    """The last promotion. All nodes that run know the same ones."""
+    found = {node.running.durable.promotions for node in stage.nodes if node.up}
+    assert len(found) == 1
+    return found.pop()[-1]
+
+
+def test_a_move() -> None:
+    stage = founded(3)
+    stage.node("n1").running.demote(stage.now, 100)
+    stage.run(150)
+    promote(stage, "n2")
+    found = last(stage)
+    assert found[1:4] == ("n2", "n1", "demoted")
+    assert 50 <= found.unserved_ms <= 400
+    assert WALL_MS <= found.at_ms <= WALL_MS + 100
+
+
+def test_the_primary_is_killed() -> None:
+    stage = founded(3)
+    stage.node("n1").crash()
+    stage.run(100, "n2", "n3")
+    promote(stage, "n3")
+    assert last(stage)[1:4] == ("n3", "n1", "no answer")
+
+
+def test_the_primary_was_started_again_before_another_is_promoted() -> None:
+    stage = founded(3)
+    stage.node("n1").crash()
+    stage.node("n1").start()
+    stage.run(600)
+    promote(stage, "n2")
+    assert last(stage)[1:4] == ("n2", "n1", "started again")
+
+
+def test_the_same_node_is_promoted_again() -> None:
+    stage = founded(3)
+    stage.node("n1").running.demote(stage.now, 100)
+    stage.run(150)
+    promote(stage, "n1")
+    assert last(stage)[1:4] == ("n1", "n1", "promoted again")
+
+
+def test_all_nodes_lost_their_power() -> None:
+    stage = founded(3)
+    for node in stage.nodes:
+        node.crash()
+    for node in stage.nodes:
+        node.start()
+    stage.run(600)
+    promote(stage, "n2")
+    found = last(stage)
+    assert (found.former, found.why, found.unserved_ms) == ("", "", -1)
+
+
+def test_one_of_two_members_goes_on_alone() -> None:
+    stage = paired()
+    stage.power_off("n1", "n2")
+    promote(stage, "n2")
+    assert stage.node("n2").running.durable.promotions[-1][1:4] == ("n2", "n1", "fenced")
+
+
+def test_any_node_is_asked_for_it() -> None:
+    stage = founded(3)
+    stage.node("n1").running.demote(stage.now, 100)
+    stage.run(150)
+    promote(stage, "n2")
+    stage.node("n3").running.read_stale("the question", "history", [])
+    stage.turn("n3")
+    answer = next(result for request, result in stage.answers if request == "the question")
+    assert answer.value == [list(last(stage))]
+
+
+def barrier(number: int, data: bytes) -> Entry:
+    return Entry(number, Epoch(number, "a"), Kind.BARRIER, data)
+
+
+def test_the_last_ones_are_kept() -> None:
+    promotions: tuple[Promotion, ...] = ()
+    for number in range(1, KEPT_MAX + 3):
+        promotions = with_barrier(promotions, barrier(number, pack_promotion(Promotion(0, "n1", "", "", 1, -1))))
+    assert [promotion.epoch for promotion in promotions] == list(range(3, KEPT_MAX + 3))
+
+
+def test_a_log_that_is_applied_again_adds_nothing() -> None:
+    entry = barrier(7, pack_promotion(Promotion(0, "n1", "n2", "fenced", 1, 2)))
+    once = with_barrier((), entry)
+    assert once == (Promotion(7, "n1", "n2", "fenced", 1, 2),)
+    assert with_barrier(once, entry) == once
+
+
+@pytest.mark.parametrize("data", [b"", b"\xc1", b"\x01", b"\x95\x01\x01\x01\x01\x01"])
+def test_what_another_version_wrote_is_passed_over(data: bytes) -> None:
+    assert with_barrier((), barrier(7, data)) == ()

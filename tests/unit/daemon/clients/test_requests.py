@@ -1,0 +1,192 @@
+"""Clients' requests: each kind reaches the core, and a malformed request gets an answer that says what is wrong."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+from support.commands import put
+
+from food.core.durable import Durable, blank
+from food.core.environment import Environment
+from food.core.messages import Epoch, Heartbeat, Member, MemberList, Position
+from food.core.replica import Replica
+from food.core.state.machine import Result
+from food.daemon.clients import requests as client_requests
+from food.daemon.clients.requests import ClientRequest, ClientRequests
+from food.daemon.daemon import Daemon
+from food.daemon.net.dropped_frames import DroppedFrames
+from food.daemon.net.unread import Unread
+from food.daemon.storage.store import Timed
+from food.shared.codec import pack, unpack
+from food.shared.keys import derive
+
+KEYS = derive(bytes(64), "food", "/key")
+
+
+class Node:
+    """A backup's ClientRequests. It is its own transport, and keeps the answers."""
+
+    def __init__(self) -> None:
+        self.clients, self.local_clients = cast(Any, "clients"), cast(Any, "client.sock")
+        self.keys, self.reads = KEYS, True
+        self.answers: list[list[Any]] = []
+        self.unread = Unread(1 << 20)
+        environment = Environment(("n1", "n2"), 1_500)
+        self.replica = Replica(Durable(blank(Member("n1", "a")), "nonce", environment), 0)
+        self.dropped = DroppedFrames()
+        self.requests = ClientRequests(self.replica, cast(Any, self), SimpleNamespace(saves=Timed()), self.dropped)
+
+    def reply(self, socket: object, route: list[bytes], frame: bytes, reader: object) -> bool:
+        assert route == [b"route"]
+        self.answers.append(unpack(frame, 1 << 20))
+        return self.reads
+
+    def client_endpoint(self, node: str) -> str:
+        return f"{node}:10001"
+
+    def ask(self, request: Any, socket: Any = None) -> list[Any]:
+        """The answer: from the request itself, or from the core."""
+        self.requests.handle(socket or self.clients, [b"route", pack(request)], 0)
+        for whose, result in self.replica.ready(0).answers:
+            assert isinstance(whose, ClientRequest)
+            self.requests.answer(whose, result)
+        self.requests.end_turn()
+        (answer,) = self.answers
+        self.answers.clear()
+        return answer
+
+
+@pytest.fixture
+def node() -> Node:
+    return Node()
+
+
+@pytest.mark.parametrize("request_", [["w", put()], ["r", ["get", b"k"]], ["m", ["add", 1, "n2", "b", False]]])
+def test_a_backup_says_that_it_is_not_the_primary(node: Node, request_: list[Any]) -> None:
+    text = "n1 is not the primary"
+    assert node.ask([7, *request_]) == [7, "not_primary", {"text": text, "node": "n1"}]
+    primary = Member("n2", "b")
+    node.replica.peers.known[primary.store] = cast(Any, None)  # a backup follows only nodes that have answered it
+    epoch = Epoch(1, primary.store)
+    node.replica.step(primary, Heartbeat(epoch, Position(epoch, 0), 0, 1), 0)
+    assert node.ask([8, *request_]) == [8, "not_primary", {"text": text, "node": "n1", "primary": "n2:10001"}]
+
+
+def test_a_node_without_data_does_not_call_every_key_absent_and_names_its_founders(node: Node) -> None:
+    assert node.ask([1, "s", ["get", b"k"]]) == [1, "no_quorum", {"text": "n1 has no data yet: ask another node"}]
+    assert node.ask([2, "m", ["found", ["n2", "n1"]]]) == [2, 0, ["n1", "n2"]]
+
+
+def test_the_parts_of_a_batch_are_answered_together_and_each_as_it_would_be_alone(node):
+    parts = [[1, "w", put()], [2, "s", ["get", b"k"]], [3, "w", "text"], [4, "r", []]]
+    number, status, answers = node.ask([9, "b", parts])
+    assert (number, status, sorted(answers)) == (9, 0, [node.ask(part) for part in parts])
+    assert [answer[:2] for answer in node.ask([9, "b", [[1, "k", None], [2, "b", parts]]], node.local_clients)[2]] == [
+        [1, "bad_request"],
+        [2, "bad_request"],
+    ]
+
+
+@pytest.mark.parametrize("parts", [[], None, [1], [[1, "w", put()], ["x", "w", put()]], [[1, "w", put()]] * 129])
+def test_no_part_of_a_malformed_batch_is_executed(node, parts):
+    assert node.ask([9, "b", parts])[:2] == [9, "bad_request"]
+
+
+def test_an_empty_node_has_nothing_that_could_survive(node: Node) -> None:
+    assert node.ask([3, "m", ["survive"]])[1:] == ["refused", {"text": "n1 has no data that could survive"}]
+
+
+def test_a_member_list_is_answered_in_three_parts(node: Node) -> None:
+    """Older clients know no more of it."""
+    members = MemberList(3, "cluster", (Member("n1", "a"),), away=("n2",), replaces=("former",))
+    node.requests.answer(ClientRequest(node.clients, [b"route"], 5), Result(0, members))
+    assert node.answers == [[5, 0, [3, "cluster", [["n1", "a"]]]]]
+
+
+def test_only_local_clients_get_the_keys(node: Node) -> None:
+    assert node.ask([1, "k", None])[1:] == ["bad_request", {"text": "keys are given on a node's own client.sock only"}]
+    number, status, found = node.ask([2, "k", None], node.local_clients)
+    assert (number, status, found["secret"]) == (2, 0, KEYS.client)
+
+
+@pytest.mark.parametrize(
+    ("request_", "number", "words"),
+    [
+        ([], 0, "a request is [id, kind, body]"),
+        (["7", "w", b""], 0, "a request is [id, kind, body]"),
+        ([7, "x", None], 7, "a request's kind and body are"),
+        ([7, ["w"], b""], 7, "a request's kind and body are"),
+        ([7, "w", "text"], 7, "a request's kind and body are"),
+        ([7, "r", []], 7, "a request's kind and body are"),
+        ([7, "m", ["found", []]], 7, "a request's kind and body are"),
+        ([7, "m", ["found", [1]]], 7, "a request's kind and body are"),
+    ],
+)
+def test_a_malformed_request_is_answered_and_counted(node: Node, request_: Any, number: int, words: str) -> None:
+    answered, status, value = node.ask(request_)
+    assert (answered, status) == (number, "bad_request") and words in value["text"]
+    assert node.dropped.counts == {f"from a client: {value['text']}": 1}
+
+
+def test_answered_writes_and_reads_are_counted_with_their_time(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock, asked = [100.0], list[ClientRequest]()
+    monkeypatch.setattr(client_requests, "time", SimpleNamespace(monotonic=lambda: clock[0]))
+    monkeypatch.setattr(client_requests, "report", lambda *_: {})
+    monkeypatch.setattr(node.replica, "propose", lambda request, *_: asked.append(request))
+    monkeypatch.setattr(node.replica, "read", lambda request, *_: asked.append(request))
+    for kind, body in (("w", b""), ("w", b""), ("w", b""), ("r", ["get", b"k"])):
+        node.requests.begin_turn()
+        node.requests.handle(node.clients, [b"route", pack([1, kind, body])], 0)
+        clock[0] += 1
+    node.requests.begin_turn()
+    clock[0] += 0.5
+    results = [Result(0, 7), Result(0, 8), Result("unknown", {}), Result(0, None)]
+    for request, result in zip(asked, results, strict=True):
+        node.requests.answer(request, result)
+    node.answers.clear()
+    _, _, found = node.ask([2, "i", None])
+    assert (found["writes"], found["reads"]) == ([2, 4.5 + 3.5], [1, 1.5])
+
+
+def test_a_new_primary_tells_those_who_have_just_looked_for_one(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client_requests, "report", lambda replica, *_: {"role": replica.role})
+    for number, body, now_ms in ((1, 1, 0), (2, None, 100), (3, 1, 100)):
+        node.requests.handle(node.clients, [b"route", pack([number, "i", body])], now_ms)
+    node.requests.end_turn()
+    node.requests.tell_seekers(110)
+    assert [(number, found["role"]) for number, _, found in node.answers] == [(n, "backup") for n in (1, 2, 3)]
+    node.answers.clear()
+    monkeypatch.setattr(Replica, "role", "primary")
+    node.requests.handle(node.clients, [b"route", pack([4, "i", 1])], 160)
+    node.requests.tell_seekers(160)
+    node.requests.tell_seekers(170)
+    assert [(number, found["role"]) for number, _, found in node.answers] == [(4, "primary"), (3, "primary")]
+
+
+def test_an_answer_that_nobody_takes_is_counted(node: Node) -> None:
+    node.reads = False
+    node.requests.answer(ClientRequest(node.clients, [b"route"], 1), Result(0, None))
+    assert node.dropped.counts == {"for a client that is gone or does not read": 1}
+
+
+def test_many_requests_in_one_turn_do_not_look_like_a_hang(node: Node) -> None:
+    """The daemon sends heartbeats between them, and between the answers."""
+    beats: list[int] = []
+    requests = [[b"route", pack([number, "s", ["get", b"k"]])] for number in range(100)]
+    sockets = {"clients": node.clients, "local_clients": node.local_clients, "receive": lambda socket, unread: requests}
+    sockets["gateway"] = SimpleNamespace(by_descriptor={})
+    daemon = Daemon.__new__(Daemon)
+    vars(daemon).update(
+        _pipe=SimpleNamespace(fileno=lambda: -1, feed_watchdog=beats.append),
+        _transport=SimpleNamespace(published=None, peers=None, agent=None, unread=None, **sockets),
+        _client_requests=node.requests,
+        _handled=0,
+    )
+    daemon._receive({node.clients}, 0)
+    assert len(beats) >= 5
+    beats.clear()
+    for request, result in node.replica.ready(0).answers:
+        daemon.answer(request, result)
+    assert len(node.answers) == 100 and len(beats) >= 5

@@ -1,0 +1,241 @@
+"""The history on the disk: a start gives back all of it, or a shorter one without a gap, and always the store."""
+
+import errno
+import os
+import shutil
+from random import Random
+
+import pytest
+from support.commands import FIRST_EPOCH, command
+from support.long import size
+
+from food.core import durable as durable_module
+from food.core.durable import FLUSH_MS, Durable
+from food.core.environment import Environment
+from food.core.log import pack_members, pack_version
+from food.core.memory_budget import LARGE
+from food.core.messages import Entry, Kind, MemberList
+from food.core.state.recent_changes import Unsaved
+from food.daemon.storage import history_files
+from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.store import Store
+
+
+class Node:
+    """A store and what runs on it. `changes` has all that ever changed."""
+
+    def __init__(self, directory, history=LARGE.history):
+        self.directory, self.room = directory, LARGE._replace(history=history)
+        self.changes, self.now_ms, self.store = [], 0, None
+        self.restart()
+        self.durable.promise_epoch(FIRST_EPOCH)
+        self.commit(Kind.MEMBERS, pack_members(MemberList(1, "c", (self.durable.member,))))
+        self.commit(Kind.VERSION, pack_version(2))
+
+    def restart(self):
+        if self.store:
+            self.store.close()
+        self.store = Store(self.directory, "n1", room=self.room)
+        self.durable = Durable(self.store.recovered, "nonce", Environment(("n1",), 1_000, log_version=2), self.room)
+        self.recent = self.durable.state.recent
+        self.durable._flushed_ms = self.now_ms
+        assert [*self.recent.after(self.recent.since)] == [one for one in self.changes if one[0] > self.recent.since]
+
+    def commit(self, kind, data):
+        state, index = self.durable.state, self.durable.log.last.index + 1
+        before, revision = dict(state.rows), state.revision
+        self.durable.append([Entry(index, FIRST_EPOCH, kind, data)])
+        self.durable.advance(index)
+        for key in sorted(before.keys() | state.rows.keys()):
+            if before.get(key) != state.rows.get(key):
+                self.changes.append((revision + 1, key, state.rows.get(key), before.get(key)))
+        self.turn(1)
+
+    def __call__(self, op, *args):
+        self.commit(Kind.COMMAND, command(op, *args))
+
+    def turn(self, later_ms):
+        self.now_ms += later_ms
+        self.durable.tick(self.now_ms)
+        while save := self.durable.take_ready(self.now_ms).save:
+            self.store.save(save)
+        self.store.checkpoint_if_due()
+
+    def flush(self):
+        self.turn(FLUSH_MS)
+        while self.durable._postponed:
+            self.turn(1)
+
+    def write(self, count, size=300):
+        for number in range(count):
+            self("put", b"k%d" % (number % 5), b"%d" % number * size)
+            self.flush()
+
+    @property
+    def files(self):
+        return sorted(self.directory.glob("changes-*"))
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(history_files, "FILE_BYTES", 1_000)
+    made = Node(tmp_path)
+    made.write(20)
+    yield made
+    made.store.close()
+
+
+def test_the_history_outlives_restarts(node):
+    for flushed in (True, False, True):
+        node("txn", [], [["del", b"k1", b"k4"]], [])
+        node("put", b"k2", b"back")
+        if flushed:
+            node.flush()
+        node.restart()
+        assert (node.recent.since, node.store.history.complaint) == (0, "")
+
+
+def test_a_restart_before_the_first_flush_loses_nothing_and_complains_of_nothing(tmp_path):
+    node = Node(tmp_path)
+    node.store.history.save(Unsaved(0, False, [], [], None), 10_000)  # killed before the mark
+    assert node.files
+    node.restart()
+    node.store.close()
+    assert (node.recent.since, node.store.history.complaint) == (0, "")
+
+
+def test_a_jump_outlives_a_restart(node):
+    node("raise", 1_000)
+    node.write(10)
+    node.restart()
+    assert node.recent.passed_over(500) == (21, 1_000) and not node.recent.passed_over(21)
+
+
+def test_files_go_with_a_compaction(node):
+    many = len(node.files)
+    node("compact", 19)
+    for _ in range(many):
+        node.flush()
+    assert len(node.files) <= 3 < many
+    node.restart()
+    assert node.recent.since == 18
+
+
+def flip(path):
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data)
+
+
+DAMAGE = {
+    "flipped": flip,
+    "cut": lambda path: os.truncate(path, path.stat().st_size - 1),
+    "emptied": lambda path: os.truncate(path, 0),
+    "huge": lambda path: os.truncate(path, 2**32),
+    "removed": os.unlink,
+    "a pipe": lambda path: (path.unlink(), os.mkfifo(path)),
+    "a directory": lambda path: (path.unlink(), path.mkdir()),
+    "a link": lambda path: (path.unlink(), path.symlink_to("food.db")),
+}
+
+
+@pytest.mark.parametrize("which", [2, -1])
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_damage_costs_the_history_up_to_there_and_nothing_else(node, damage, which):
+    rows = dict(node.durable.state.rows)
+    DAMAGE[damage](node.files[which])
+    node.restart()
+    since = node.recent.since
+    assert node.durable.state.rows == rows and (since == 21 if which == -1 else 2 < since < 21)
+    assert node.store.history.complaint.startswith(f"changes up to revision {since} can no longer be watched here")
+    node.write(5)
+    node.restart()
+    assert node.recent.since == since
+
+
+def test_another_stores_files_do_not_count(node, tmp_path_factory):
+    other = Node(tmp_path_factory.mktemp("other"))
+    other.write(20)
+    for path in node.files:
+        shutil.copy(path, other.directory)
+    other.restart()
+    assert other.recent.since == 21 and not other.files
+    other.store.close()
+
+
+def test_a_failing_write_ends_nothing_and_is_told_once(node, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fdatasync", refuse)
+        node.write(1)
+        assert "cannot be written: [Errno 5]" in node.store.history.complaint
+        node.store.history.complaint = ""
+        node.write(1)
+        assert not node.store.history.complaint
+    node.write(2)
+    node.restart()
+    assert node.recent.since == 23
+
+
+def test_the_history_comes_back_with_a_directory_that_was_moved(node, tmp_path_factory):
+    away = tmp_path_factory.mktemp("away")
+    node("put", b"k2", b"last")
+    node.directory.rename(away)
+    with pytest.raises(StoreBroken, match="was moved"):
+        node.flush()
+    away.rename(node.directory)
+    node.restart()
+    assert (node.recent.since, node.store.history.complaint) == (0, "")
+
+
+def test_keys_come_first_on_a_full_disk(node):
+    history, whole = node.store.history, node.store.history.size
+    assert 0 < history.make_room(1) < whole and not history.complaint
+    assert history.make_room(whole) < whole and "nearly full" in history.complaint
+    node.write(2)
+    assert not node.files
+    history.make_room(0)
+    node.write(2)
+    node.restart()
+    assert node.recent.since == 23
+
+
+def test_revisions_without_changes_do_not_fill_the_disk(node, monkeypatch):
+    monkeypatch.setattr(history_files, "SLACK_BYTES", 3_000 - node.room.history)
+    for revision in range(22, 300):
+        node("raise", revision)
+        node.flush()
+    assert sum(path.stat().st_size for path in node.files) < 4_200
+
+
+@pytest.mark.parametrize("seed", range(size(12, 50, 200)))
+def test_no_start_has_a_gap(tmp_path, monkeypatch, seed):
+    """`restart` compares. A node dies at any moment, also between the history's save and the transaction."""
+    rng = Random(seed)
+    monkeypatch.setattr(history_files, "FILE_BYTES", rng.choice((200, 3_000)))
+    monkeypatch.setattr(history_files, "PART_BYTES", 500)
+    monkeypatch.setattr(durable_module, "HISTORY_SAVE_BYTES", rng.choice((1_000, 10**6)))
+    node = Node(tmp_path, rng.choice((8_000, 30_000, 10**6)))
+    keys = [b"%02d" % number for number in range(16)]
+    for _ in range(80):
+        chance, since = rng.random(), node.recent.since
+        if chance < 0.45:
+            puts = [["put", key, rng.randbytes(rng.randrange(400)), 0] for key in sorted(rng.sample(keys, 4))]
+            node("txn", [], puts, [])
+        elif chance < 0.55:
+            node("txn", [], [["del", *sorted(rng.sample(keys, 2))]], [])
+        elif chance < 0.58:
+            node("compact", max(1, node.durable.state.revision - rng.randrange(20)))
+        elif chance < 0.8:
+            node.turn(FLUSH_MS)
+        elif chance < 0.96:
+            if (save := node.durable.take_ready(node.now_ms + FLUSH_MS).save) and save.history:
+                node.store.history.save(save.history, node.room.history)
+            node.restart()
+            assert node.recent.since <= since or node.room.history < 10**6
+        elif node.files:
+            DAMAGE[rng.choice(["flipped", "cut", "removed"])](rng.choice(node.files))
+            node.restart()
+    node.store.close()

@@ -1,0 +1,161 @@
+"""Imports in a real store that is killed, and given snapshots, at random moments."""
+
+from contextlib import closing
+from random import Random
+
+import pytest
+from support.commands import command
+from support.imports import content, shown
+from support.long import size
+from support.stores import MEMBERS, ONE, founding
+
+from food.core import snapshot
+from food.core.durable import FLUSH_MS, Durable, blank
+from food.core.environment import Environment
+from food.core.log import pack_version
+from food.core.messages import Entry, Kind, Member
+from food.core.snapshot import Assembly, Source
+from food.core.state import imports
+from food.core.state.commands import LOG_VERSION
+from food.daemon.storage import segments
+from food.daemon.storage.errors import StoreBroken
+from food.daemon.storage.salvage import DiskRows, Salvage
+from food.daemon.storage.store import Store
+
+ENVIRONMENT = Environment(("n1", "n2"), 1_000, log_version=LOG_VERSION)
+
+
+class World:
+    """The leader lives in memory. The follower has the store, and takes the leader's log or its snapshot."""
+
+    def __init__(self, directory, dice):
+        self.directory, self.dice, self.now = directory, dice, 0
+        self.leader = Durable(blank(Member("n2", "b")), "x", ENVIRONMENT)
+        self.log = [founding(), Entry(2, ONE, Kind.VERSION, pack_version(LOG_VERSION))]
+        self.leader.append(self.log)
+        self.leader.advance(2)
+        self.served = {0: ([], {}), 2: ([], {})}  # by index: all that a reader may get there; None: nothing
+        self.source = self.store = None
+        self.disturbances = [*[self.follow] * 6, self.restart, *[self.take_snapshot] * 2, *[lambda: None] * 3]
+        self.restart()
+
+    def write(self, *args, served):
+        self.leader.state.check(command(*args))
+        self.log.append(Entry(len(self.log) + 1, ONE, Kind.COMMAND, command(*args)))
+        self.leader.append(self.log[-1:])
+        [(index, result)] = self.leader.advance(len(self.log))
+        self.leader.take_ready(self.now)
+        assert result.status == 0, result
+        self.served[index] = shown(self.leader.state) if served is True else served
+        self.dice.choice(self.disturbances)()
+        return result.value
+
+    def restart(self):
+        if self.store:
+            self.store.close()
+        self.store = Store(self.directory, "n1")
+        assert "does not fit the state" not in self.store.history.complaint
+        self.follower = Durable(self.store.recovered, "x", ENVIRONMENT)
+        if self.follower.promise != ONE:
+            self.follower.promise_epoch(ONE)
+        self.save()
+
+    def follow(self, after_ms=0):
+        self.now += after_ms
+        self.follower.append(self.log[self.follower.log.last.index :])
+        self.follower.advance(len(self.log))
+        self.save()
+        assert self.follower.state.numbers == self.leader.state.numbers
+
+    def take_snapshot(self):
+        """It was opened at the last call, so the leader has gone on since."""
+        source, self.source = self.source, Source(self.leader.log.last, MEMBERS, self.leader.state.open_view())
+        if source and source.at.index > self.follower.commit:
+            assembly = Assembly(source.at, source.chunk(ONE, 0).data)
+            self.follower.stage(assembly.begin())
+            while not source.ended:
+                self.follower.stage(assembly.add(source.chunk(ONE, assembly.next)))
+            self.follower.install(assembly.snapshot, assembly.finish())
+            self.save()
+
+    def save(self):
+        self.now += self.dice.choice([0, 0, FLUSH_MS])
+        if save := self.follower.take_ready(self.now).save:
+            self.store.save(save)
+        refusal = self.follower.refusal(b"", "count", [b"", None])
+        assert (None if refusal else shown(self.follower.state)) == self.served[self.follower.commit]
+
+    def one_import(self):
+        """Its keys have the revisions of the last one's, and sometimes their values."""
+        wanted = content(self.dice.randrange(2))._replace(name=f"at {len(self.log)}")
+        *steps, end = wanted.commands()
+        for step in steps[: self.dice.randint(1, len(steps))]:
+            self.write(*step, served=None)
+        if self.dice.random() < 0.4:
+            while len(self.leader.state.rows) > imports.CHANGED_KEYS_MAX:
+                self.write("import_give_up", served=None)
+            self.write("import_give_up", served=([], {}))
+            for key, *_ in wanted.rows[:3]:  # with luck at the revision that the key had in the import
+                self.write("put", key, b"written", served=True)
+        else:
+            for step in steps:
+                self.write(*step, served=None)
+            self.write(*end, served=(wanted.rows, wanted.leases))
+        for _ in range(self.dice.randrange(4)):  # so that segments are swept
+            self.write("put", b"large", bytes(2_000), served=True)
+
+    def empty(self):
+        self.write("txn", [], [["del", b"", None]], [], served=True)
+        for lease in [*self.leader.state.leases]:
+            self.write("revoke", lease, served=True)
+
+    def salvaged(self, scratch):
+        self.follow()
+        self.store.close()
+        with closing(DiskRows(scratch)) as rows:
+            Salvage(self.directory, rows)
+            return [rows[key].shown(key) for key in rows]
+
+
+@pytest.fixture(autouse=True)
+def small(monkeypatch):
+    monkeypatch.setattr(segments, "SLACK_BYTES", 1_000)
+    monkeypatch.setattr(segments, "SEGMENT_ROWS_MAX", 4)
+    monkeypatch.setattr(segments, "SWEEP_BYTES_MAX", 100)
+    monkeypatch.setattr(snapshot, "CHUNK_BYTES_MAX", 1_000)
+    monkeypatch.setattr(imports, "CHANGED_KEYS_MAX", 8)
+
+
+@pytest.mark.parametrize("seed", range(size(3, 30, 100)))
+def test_a_store_serves_all_of_an_import_or_nothing(tmp_path, seed):
+    world = World(tmp_path, Random(seed))
+    for _ in range(4):
+        world.empty()
+        world.one_import()
+    world.restart()
+    assert world.salvaged(tmp_path / "scratch") == shown(world.leader.state)[0]
+
+
+def test_a_sweep_does_not_bring_back_a_former_row_with_the_same_revision(tmp_path):
+    world = World(tmp_path, Random(0))
+    world.disturbances = [lambda: None]
+    for step in content(0).commands()[:-1]:
+        world.write(*step, served=None)
+    world.follow(FLUSH_MS)
+    while world.write("import_give_up", served=True):
+        pass
+    for step in content(1).commands():
+        world.write(*step, served=True)
+    for number in range(50):
+        world.write("put", b"overwritten", b"%0500d" % number, served=True)
+        world.follow(FLUSH_MS)
+    world.restart()
+    world.store.close()
+
+
+def test_a_part_is_not_salvaged(tmp_path):
+    world = World(tmp_path, Random(0))
+    for step in content(0).commands()[:3]:
+        world.write(*step, served=None)
+    with pytest.raises(StoreBroken, match="only a part of an import"):
+        world.salvaged(tmp_path / "scratch")

@@ -1,0 +1,136 @@
+"""A store that does not fit into memory: a start loads less, and `food salvage` reads it without a daemon."""
+
+from __future__ import annotations
+
+import json
+import random
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+import msgpack
+import pytest
+from support.stores import MEMBERS, ONE, applied, founding, overwrite_byte, reopen
+
+from food import salvage
+from food.core.durable import Durable
+from food.core.environment import Environment
+from food.core.log import pack_members, pack_version
+from food.core.memory_budget import LARGE
+from food.core.messages import Entry, Kind
+from food.core.state.commands import LOG_VERSION
+from food.core.state.machine import State
+from food.daemon.storage.errors import NO_MEMORY, StoreBroken
+from food.daemon.storage.lean_start import noted_start
+from food.daemon.storage.salvage import DiskRows, _DiskState
+from food.daemon.storage.store import Store
+from food.foodctl.backups.save import check
+
+
+def some_command(dice: random.Random) -> list[Any]:
+    key, other = sorted(b"%c/%d" % (dice.choice(b"ab"), dice.randrange(20)) for _ in range(2))
+    value, lease = dice.randbytes(dice.randrange(50)), dice.randrange(4)
+    then = [["get", key, other, 5, False], ["del", key, other]]
+    return dice.choice(
+        [
+            *[["put", key, value]] * 5,
+            ["del", key],
+            ["cas", key, 0, value],
+            ["grant", lease + 1, 5_000],
+            ["revoke", lease + 1],
+            ["txn", [], [["put", key, value, lease]], []],
+            ["txn", [["version", ">", 1, key, other]], then, [["put", other, None, None]]],
+        ]
+    )
+
+
+def written(directory: Path, seed: int) -> State:
+    """A store whose last entries are only in its log, and not known to be committed. Returns the state after them."""
+    dice = random.Random(seed)
+    with closing(Store(directory, "n1")) as store:
+        own = Durable(store.recovered, "nonce", Environment(("n1", "n2"), 1_000, log_version=LOG_VERSION))
+        own.promise_epoch(ONE)
+        own.append([founding(), Entry(2, ONE, Kind.VERSION, pack_version(LOG_VERSION))])
+        for index in range(3, 300):
+            entry = Entry(index, ONE, Kind.COMMAND, msgpack.packb([0, 0, 0, *some_command(dice)]))
+            if index == 100 + 150 * (seed % 2):  # as after `member survive`
+                entry = Entry(index, ONE, Kind.MEMBERS, pack_members(MEMBERS._replace(number=2, cluster="another")))
+            own.append([entry])
+            if index < 200:
+                own.advance(index)
+            if index % 23 == 0:  # the last one, too
+                store.save(own.take_ready(index * 1_000).save)
+    own.advance(299)
+    return own.state
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_file_has_what_a_daemon_would_have(tmp_path: Path, seed: int, capsys: pytest.CaptureFixture[str]) -> None:
+    state, file = written(tmp_path, seed), tmp_path / "out" / "backup"
+    file.parent.mkdir()
+    assert salvage.main([str(tmp_path), str(file)]) == 0
+    with file.open("rb") as opened:
+        assert check(opened, "it").revision == state.revision
+    rows = [json.loads(line) for line in file.read_bytes().splitlines()[1:-1]]
+    expected = [(key.decode(), row.revision) for key, row in sorted(state.rows.items()) if not row.lease]
+    assert expected and [(row["key"], row["revision"]) for row in rows] == expected
+    shown = capsys.readouterr().out
+    assert "EPOCH 1, POSITION 299" in shown and "MiB  a/\n" in shown
+    assert [*file.parent.iterdir()] == [file] and reopen(tmp_path).starts == 2
+
+
+@pytest.mark.parametrize("trouble", ["does not exist", "another process", "did not write", "already exists"])
+def test_what_is_wrong_is_named(tmp_path: Path, trouble: str, capsys: pytest.CaptureFixture[str]) -> None:
+    file = tmp_path / "out" / "backup"
+    file.parent.mkdir()
+    if trouble != "does not exist":
+        with closing(Store(tmp_path, "n1")) as store:
+            store.save(applied(10)[1])
+    if trouble == "did not write":
+        overwrite_byte(tmp_path / "food.db", (tmp_path / "food.db").read_bytes().index(b"v7"), 0)
+    if trouble == "already exists":
+        file.touch()
+    running = Store(tmp_path, "n1") if trouble == "another process" else None
+    assert salvage.main([str(tmp_path), str(file)]) == 1
+    assert trouble in capsys.readouterr().err
+    assert [*file.parent.iterdir()] == [file] * (trouble == "already exists")
+    if running:
+        running.close()
+
+
+def test_a_start_loads_as_much_of_the_applied_log_as_it_has_room_for(tmp_path: Path) -> None:
+    written(tmp_path, 0)
+    whole = reopen(tmp_path)
+    with closing(Store(tmp_path, "n1", room=LARGE._replace(kept_log=30_000))) as store:
+        assert 0 == whole.log.base.index < store.recovered.log.base.index and store.recovered.log.size <= 30_000
+    with closing(Store(tmp_path, "n1", lean=True)) as store:
+        lean = store.recovered
+    assert lean.log.base.index == lean.state.applied == whole.state.applied
+    assert (lean.log.last, lean.log.members, lean.commit) == (whole.log.last, whole.log.members, whole.commit)
+    assert whole.state.recent.since < lean.state.recent.since == lean.state.revision
+
+
+@pytest.mark.parametrize(
+    ("error", "lean"),
+    [(None, False), (StoreBroken("disk"), False), (MemoryError(), True), (StoreBroken(NO_MEMORY), True)],
+)
+def test_a_start_is_lean_after_one_that_lacked_memory(tmp_path: Path, error: Exception | None, lean: bool) -> None:
+    with suppress(StoreBroken, MemoryError), noted_start(tmp_path) as first:
+        if error:
+            raise error
+    with noted_start(tmp_path) as second:
+        pass
+    with noted_start(tmp_path) as third:
+        assert (first, second, third) == (False, lean, False)
+
+
+def test_a_transaction_of_new_keys_is_not_kept_in_memory(tmp_path: Path) -> None:
+    puts = [["put", b"%03d" % number, b"v", 0] for number in range(100)]
+    usual, state = State(), _DiskState()
+    with closing(DiskRows(tmp_path / "keys.db")) as rows:
+        state.use(rows)
+        for one in (usual, state):
+            one.raise_log_version(1, LOG_VERSION)
+            one.apply(2, msgpack.packb([0, 0, 0, "txn", [], puts, []]))
+        assert (dict(rows), state.numbers) == (usual.rows, usual.numbers)
+    assert not state.changed_keys and not [*state.recent.after(0)]

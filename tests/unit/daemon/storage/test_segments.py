@@ -1,0 +1,112 @@
+"""Segments hold the newest row of every key, and not much more."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+from support.commands import command, put
+from support.stores import ONE, applied
+
+from food.core.messages import Entry, Kind
+from food.core.ready import Save
+from food.core.state.machine import State
+from food.daemon.storage import segments
+from food.daemon.storage.errors import StoreCorrupt
+from food.daemon.storage.store import Store
+
+
+def stored_bytes(store: Store) -> int:
+    found: int = store._db.execute("SELECT total(length(data)) FROM segments").fetchone()[0]
+    return found
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_segments_hold_the_state_and_not_much_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    """After random writes, deletes and restarts, over few or many keys of any size, every restart finds the state."""
+    monkeypatch.setattr(segments, "SLACK_BYTES", 2_000)
+    monkeypatch.setattr(segments, "SEGMENT_ROWS_MAX", 7)
+    monkeypatch.setattr(segments, "SEGMENT_BYTES_MAX", 3_000)
+    rng, state, index = Random(seed), State(), 0
+    keys, most = rng.choice((3, 100, 1_000)), rng.choice((1, 40, 900))
+    store = Store(tmp_path, "n1")
+    for _ in range(150):
+        log = []
+        for _ in range(rng.randrange(60)):
+            index += 1
+            key, value = b"%d" % rng.randrange(keys), rng.randbytes(rng.randrange(most))
+            data = command("del", key) if rng.random() < 0.3 else put(key, value)
+            log.append(Entry(index, ONE, Kind.COMMAND, data))
+            state.apply(index, data)
+        store.save(Save(entries=log, promise=ONE, changes=state.take_changes(), commit=index))
+        bound = segments.STORED_MAX * (state.bytes + segments.ROW_BYTES * len(state.rows)) + segments.SLACK_BYTES
+        brought = sum(len(entry.data) + segments.ROW_BYTES for entry in log)
+        heads = 8 * len(list(store._db.rows("SELECT number FROM segments")))
+        assert store._segments.stored_bytes == stored_bytes(store) <= bound + brought + heads
+        if rng.random() < 0.1:
+            store.close()
+            store = Store(tmp_path, "n1")
+            assert store.recovered.state.rows == state.rows and store._segments.stored_bytes == stored_bytes(store)
+    store.close()
+    assert index > 1_000
+
+
+def recovered_rows(store: Store) -> dict[bytes, Any]:
+    return store._segments.recover().rows
+
+
+def mostly_deleted(store: Store) -> State:
+    """Saves forty large values. Then thirty are deleted, which is not saved yet."""
+    state = State()
+    for key in range(1, 41):
+        state.apply(key, put(b"%d" % key, bytes(500_000)))
+    store.save(Save(changes=state.take_changes(), promise=ONE))
+    for key in range(1, 31):
+        state.apply(40 + key, command("del", b"%d" % key))
+    return state
+
+
+def test_flushes_without_changes_sweep_deleted_rows(tmp_path: Path) -> None:
+    """They go on until most outdated rows are gone, and almost all while the disk is nearly full."""
+    with closing(Store(tmp_path, "n1")) as store:
+        state = mostly_deleted(store)
+        assert not store.sweep_due
+        flushes = 0
+        for store._db.low_on_space, most in ((False, 11_100_000), (True, 5_700_000)):
+            store.save(Save(changes=state.take_changes()))
+            while store.sweep_due:
+                store.save(Save(changes=state.take_changes()))
+                flushes += 1
+            assert stored_bytes(store) < most
+        assert flushes >= 2
+        assert recovered_rows(store) == state.rows
+        store.save(Save(changes=state.take_changes()))
+        assert not store.sweep_due
+
+
+def test_a_flush_sweeps_little_unless_the_disk_is_nearly_full(tmp_path: Path) -> None:
+    """Writers wait for it, so it is one segment and not everything that is outdated."""
+    with closing(Store(tmp_path, "n1")) as store:
+        state = mostly_deleted(store)
+        store.save(Save(changes=state.take_changes()))
+        swept = []
+        for store._db.low_on_space in (False, True):
+            before = stored_bytes(store)
+            store.save(Save(changes=state.take_changes()))
+            swept.append(before - stored_bytes(store))
+        assert 0 < swept[0] < 2_000_000 < 3_000_000 < swept[1]
+
+
+def test_damage_to_a_segment_is_noticed_when_it_is_swept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(segments, "SLACK_BYTES", 0)
+    state, save = applied(300)
+    with closing(Store(tmp_path, "n1")) as store:
+        store.save(save)
+        store._db.execute("UPDATE segments SET data = x'90' WHERE number = 1")
+        with pytest.raises(StoreCorrupt, match="the checksum of segment 1 of the state does not fit"):
+            for index in range(301, 3_000):
+                state.apply(index, put(b"k7", b"%d" % index))
+                store.save(Save(changes=state.take_changes(), commit=300))

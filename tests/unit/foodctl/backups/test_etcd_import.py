@@ -1,0 +1,190 @@
+"""What foodctl finds in a snapshot of etcd, before it asks any cluster."""
+
+import io
+import json
+import os
+from contextlib import nullcontext
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from support.etcd_snapshots import sample
+from support.imports import Content, content
+
+from food.client.users import NO_USERS
+from food.core.state import commands, growth, imports, leases, transaction, users
+from food.etcd_snapshot import reader
+from food.etcd_snapshot.reader import Permission, User
+from food.foodctl.backups import etcd_contents, etcd_import
+from food.foodctl.backups import etcd_save as etcd_backup
+from food.foodctl.backups.etcd_contents import Contents
+from food.foodctl.backups.file_kind import sniffed
+from food.foodctl.backups.restore_plan import Saved, first_revision, loads_users
+from food.foodctl.command_line import main
+from food.shared.codec import pack
+
+
+@pytest.fixture(autouse=True)
+def no_cluster(monkeypatch):
+    monkeypatch.setattr(etcd_import, "client_of", lambda _: pytest.fail("a cluster was asked"))
+
+
+@pytest.fixture
+def snapshot(tmp_path):
+    with sample("history-auth-3.5", tmp_path)[0].open("rb") as file:
+        yield reader.read(file, "it")
+
+
+def test_the_limits_are_the_daemons():
+    ours = etcd_contents
+    assert (ours.LEASES_MAX, ours.LEASE_KEYS_MAX) == (leases.LEASES_MAX, transaction.LEASE_KEYS_MAX)
+    assert (ours.TTL_MS_MIN, ours.TTL_MS_MAX) == (commands.TTL_MS_MIN, commands.TTL_MS_MAX)
+    assert (ours.TABLE_BYTES_MAX, ours.TABLE_ITEMS_MAX) == (users.TABLE_BYTES_MAX, users.ITEMS_MAX)
+    assert (ours.KEY_BYTES, ours.LEASE_BYTES) == (growth.KEY_BYTES, growth.LEASE_BYTES)
+    assert ours.REVISION_MAX < commands.RAISED_REVISION_MAX and etcd_import.PIECE_ITEMS <= imports.ITEMS_MAX
+
+
+def test_check_backup_says_what_is_in_it(tmp_path, capsys):
+    assert main(["check-backup", str(sample("history-auth-3.5", tmp_path)[0])]) == 0
+    said = capsys.readouterr().out
+    assert said.startswith("a snapshot of etcd: 117 keys at revision 20, 2 leases, 3 users and 3 roles; users are on\n")
+
+
+@pytest.mark.parametrize("command", ["check-backup", "restore"])
+def test_a_long_key_and_a_missing_hash_are_both_named(tmp_path, capsys, command):
+    path, said = sample("copied-3.5", tmp_path)
+    long = max((row["key"] for row in said["rows"]), key=len)
+    assert main([command, str(path)]) == 6
+    text = "".join(capsys.readouterr())
+    assert long[:40] in text and f"has {len(long):,} bytes, the limit is 1,024" in text and "--no-hash" in text
+    assert main(["check-backup", str(path), "--no-hash", "--without", long[:40]]) == 0
+
+
+def test_every_key_that_does_not_fit_is_named(tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(etcd_contents, "LEASE_KEYS_MAX", 1)
+    unfit = {b"long/%02d" % n + bytes(1_018): (b"", 0) for n in range(30)}
+    unfit |= {b"large": (bytes(commands.VALUE_BYTES_MAX + 1), 0), b"leased/2": (b"", 7)}
+    fit = {b"k" * 1_024: (bytes(commands.VALUE_BYTES_MAX), 0), b"leased/1": (b"", 7)}
+    rows = [[key, value, 2, 2, 1, lease] for key, (value, lease) in (unfit | fit).items()]
+    path = str(Content("", rows, {7: 5_000}).save(tmp_path / "etcd.db"))
+    assert main(["--output", "json", "check-backup", path]) == 6
+    assert {one["key"].encode() for one in json.loads(capsys.readouterr().out)["obstacles"]} == {*unfit}
+    assert main(["restore", path]) == 6
+    assert "check-backup names 12 more" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("command", ["check-backup", "restore"])
+def test_a_damaged_file_is_refused(tmp_path, capsys, command):
+    path = content(0).save(tmp_path / "etcd.db")
+    path.write_bytes(path.read_bytes()[:-1] + b"?")
+    assert main([command, str(path)]) == 6 and "SHA-256 does not match" in capsys.readouterr().err
+
+
+def test_wrong_usage(tmp_path):
+    (tmp_path / "own").write_text("{}")
+    assert main(["restore", "--missing", str(content(0).save(tmp_path / "etcd.db"))]) == 2
+    assert main(["restore"]) == 2
+    assert main(["restore", "--give-up", str(tmp_path / "own")]) == 2
+
+
+@pytest.mark.parametrize("command", ["check-backup", "restore"])
+def test_a_missing_file_is_named(tmp_path, capsys, command):
+    assert main([command, str(tmp_path / "gone")]) == 6
+    assert capsys.readouterr().err == f"foodctl: {tmp_path}/gone cannot be read: No such file or directory\n"
+
+
+def test_a_backup_for_etcd_says_once_that_an_import_is_unfinished(tmp_path, capsys, monkeypatch):
+    def export_pieces(*_):
+        error = etcd_import.Refused("an import is unfinished")
+        error.reason = "importing"
+        raise error
+
+    client = SimpleNamespace(export_with_users=export_pieces)
+    monkeypatch.setattr(etcd_backup, "client_of", lambda _: nullcontext(client))
+    assert main(["backup", "--format", "etcd", str(tmp_path / "food.db")]) == 6
+    assert capsys.readouterr().err == "foodctl: an import is unfinished\n"
+
+
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        ({"revision": 2**62}, "its revision"),
+        ({"leases": {1: 10**11}}, "lease 1 lives"),
+        ({"leases": dict.fromkeys(range(1, 16_002), 5)}, "16,001 leases"),
+        ({"users": {b"shared": User(b"", [])}}, "built into food"),
+        ({"users": {b"u": User(b"$2a$31$" + b"a" * 53, [])}}, "cost of at most 14"),
+        ({"users": {b"\xff": User(b"", [])}}, "in UTF-8"),
+        ({"users": {}, "auth_enabled": True}, "no user root"),
+        ({"roles": {b"r" * 129: []}}, "1 to 128 bytes"),
+        ({"roles": {b"r": [Permission(0, b"k" * 1_026, b"")]}}, "bounds exceed"),
+        ({"roles": {b"r": [Permission(0, b"%01000d" % n, b"") for n in range(600)]}}, "users and roles take"),
+    ],
+)
+def test_what_else_does_not_fit(snapshot, change, words):
+    changed = replace(snapshot, **{"auth_enabled": False} | change)
+    [obstacle] = Contents(changed, [], True, True).obstacles
+    assert words in obstacle.text
+    assert bool(Contents(changed, [], False, True).obstacles) == ("--no-users" not in obstacle.text)
+
+
+def test_odd_permissions_allow_what_they_did(snapshot):
+    given = [(0, b"", b"\0"), (1, b"\0", b"\0"), (0, b"", b""), (2, b"z", b"a"), (1, b"k", b"")]
+    roles, holder = {b"r": [Permission(*one) for one in given]}, {b"u": User(b"", [b"r", b"deleted"])}
+    found = Contents(replace(snapshot, auth_enabled=False, roles=roles, users=holder), [], True, True).users
+    assert found.roles == {"r": [(b"\0", b"\0", 2), (b"k", b"", 1)]} and found.users["u"].roles == ["r"]
+    users.Table.unpack(pack(found.for_loading()))
+
+
+def test_protected_keys_are_not_laid_open(snapshot):
+    saved, own = Contents(snapshot, [], True, True).users, NO_USERS._replace(roles={"own": []})
+    assert loads_users(saved, NO_USERS, False) and not loads_users(saved, own._replace(enabled=True), False)
+    with pytest.raises(etcd_import.Refused, match="--no-users"):
+        loads_users(saved, own, False)
+
+
+def test_a_later_import_of_a_fresh_copy_has_a_higher_revision():
+    old, fresh = (
+        first_revision(Saved(20, 1.8e9 - 86_400), 1.8e9, 0),
+        first_revision(Saved(20, 1.8e9 + 60), 1.8e9 + 60, 0),
+    )
+    assert 10**10 < old <= fresh - 60 * 100_000
+
+
+def test_a_newer_file_that_is_restored_after_an_older_one_begins_higher():
+    began = first_revision(Saved(20, 1.8e9), 1.8e9, 0)
+    older, newer = Saved(began + 5, 1.8e9 + 60), Saved(began + 9, 1.8e9 + 7_200)
+    assert first_revision(older, 1.8e9 + 8_000, 0) + 10**6 < first_revision(newer, 1.8e9 + 8_060, 0)
+
+
+@pytest.mark.parametrize("now_s", [0, 1.8e9, 1.8e9 + 600])
+def test_a_file_that_is_ahead_of_the_clock_gets_a_margin(now_s):
+    assert first_revision(Saved(10**14, 1.8e9), now_s, 0) >= 10**14 + 10**10
+
+
+@pytest.mark.parametrize("size", [0, 5, 30_000])
+def test_a_pipe_loses_no_byte_to_the_look_at_it(size):
+    data, (reading, writing) = os.urandom(size), os.pipe()
+    os.write(writing, data)
+    os.close(writing)
+    with open(reading, "rb") as pipe:
+        assert [sniffed(file)[0].read() for file in (pipe, io.BytesIO(data))] == [data, data]
+
+
+@pytest.mark.parametrize("came_meanwhile", [False, True])
+def test_an_import_that_was_done_without_users_does_not_claim_them(
+    tmp_path, capsys, monkeypatch, snapshot, came_meanwhile
+):
+    """`came_meanwhile`: the end of an interrupted run is applied only after this one has looked at the users."""
+    tables = iter([NO_USERS, Contents(snapshot, [], True, True).users if came_meanwhile else NO_USERS])
+
+    def import_step(*_):
+        error = etcd_import.Refused("imported completely")
+        error.reason = "imported"
+        raise error
+
+    client = SimpleNamespace(users=lambda: next(tables), leases=list, import_step=import_step)
+    monkeypatch.setattr(etcd_import, "client_of", lambda _: nullcontext(client))
+    code = main(["restore", str(sample("history-auth-3.5", tmp_path)[0])])
+    said = "".join(capsys.readouterr())
+    assert code == (0 if came_meanwhile else 6)
+    assert ("users are on" in said, "the cluster is open" in said) == (came_meanwhile, not came_meanwhile)

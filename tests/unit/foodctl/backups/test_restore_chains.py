@@ -1,0 +1,166 @@
+"""Seeded chains of backup and restore, across formats, options, users, quotas and interruptions.
+
+They are judged by the promises of food/foodctl/backups/restore_plan.py, and by nothing that foodctl says of itself.
+"""
+
+import os
+from collections import Counter
+from pathlib import Path
+from random import Random
+from typing import NamedTuple
+
+import pytest
+from support.long import SEED, size
+from unit.patience import standing_in
+
+from food.client.users import users_of
+from food.core.durable import LOST_REVISIONS
+from food.core.state import growth
+from food.core.state.commands import LOG_VERSION
+from food.core.state.machine import State
+from food.foodctl.command_line import main
+from food.shared.codec import pack
+from food.shared.marks import RESTORE_LEASE
+
+CHAINS, RESTORES = size(4, 40, 200), 6
+PROTECTED = [("add_user", "root", b"$scrypt"), ("grant_role", "root", "root"), ("add_role", "app"), ("enable",)]
+USERS = {
+    "none": [],
+    "off": [("add_user", "own", b"")],
+    "on": [*PROTECTED, ("grant", "app", b"a", b"b", 0), ("add_user", "app", b"$2a$"), ("add_key", "app", bytes(32))],
+    "on, and the shared key is not root": [*PROTECTED, ("revoke_role", "shared", "root")],
+}
+
+
+class File(NamedTuple):
+    path: Path
+    keys: dict
+    users: object
+
+
+class Chain:
+    def __init__(self, seed, cluster, directory):
+        self.r, self.cluster, self.directory, self.seen = Random(seed), cluster, directory, Counter()
+        self.files, self.highest, self.survived, self.quota = [], 0, False, 1 << 30
+        info = type(cluster)._info
+        cluster._info = lambda node: info(cluster, node) | {"size": self.size, "quota": {"bytes": self.quota}}
+
+    @property
+    def size(self):
+        return growth.size(self.cluster.state)
+
+    @property
+    def keys(self):
+        return {key: row.value for key, row in self.cluster.state.rows.items()}
+
+    @property
+    def users(self):
+        return users_of(self.cluster.state.access.table.shown())
+
+    def foodctl(self, *words):
+        return main(["--endpoints", self.cluster.endpoints[0], *map(str, words)])
+
+    def write(self, *command):
+        assert self.cluster._execute("w", pack([0, 0, 0, *command])).status == 0
+        self.highest = max(self.highest, self.cluster.state.revision)
+
+    def found(self, users):
+        self.cluster.state = State()
+        self.cluster.state.log_version, self.cluster.state.revision = LOG_VERSION, 1
+        for change, *args in USERS[users]:
+            self.write("auth", change, args)
+
+    def use_and_save(self):
+        r = self.r
+        for _ in range(r.randrange(1, 40)):
+            self.write("put", r.choice([b"a", b"b"]) + b"%d" % r.randrange(60), r.randbytes(r.choice([0, 9, 2_000])))
+        path = self.directory / f"{len(self.files)}.{r.choice(['food', 'etcd'])}"
+        assert self.foodctl("backup", "--format", path.suffix[1:], path) == 0
+        self.files.append(File(path, self.keys, self.users))
+
+    def play(self):
+        self.found(self.r.choice([*USERS]))
+        self.use_and_save()
+        for _ in range(RESTORES):
+            if self.restore(self.r.choice(self.files)):
+                self.use_and_save()
+        return self.seen
+
+    def restore(self, file):
+        r, state = self.r, self.cluster.state
+        in_use = file.path.suffix == ".food" and bool(state.rows) and r.random() < 0.4
+        if not in_use:
+            self.found(r.choice(["none", "none", "none", *USERS]))
+        elif r.random() < 0.5:
+            self.write("del", next(iter(state.rows)))
+            self.write("auth", "grant_role", ["shared", "root"])
+        os.utime(file.path)  # as a fresh copy has it
+        no_users, without = r.random() < 0.2, r.random() < 0.2
+        above = self.highest if self.survived else 0
+        words = ["--missing"] * in_use + ["--no-users"] * no_users + ["--without", "b"] * without + ["--above", above]
+        wanted = {key: value for key, value in file.keys.items() if not (without and key.startswith(b"b"))} | self.keys
+        needed = sum(growth.KEY_BYTES + len(key) + len(value) for key, value in wanted.items())
+        # The daemons themselves refuse an import that does not fit, and there are none here.
+        self.quota = needed + r.choice([-1, 1024, 10**6, 10**6]) if file.path.suffix == ".food" else 1 << 30
+        protected = file.users.enabled and not no_users
+        before = self.everything()
+
+        self.cluster.faults.extend(["ok"] * r.choice([*range(20), *[999] * 20]) + ["refused"] * 99)
+        status = self.foodctl("restore", file.path, *words)
+        interrupted = len(self.cluster.faults) < 99
+        self.cluster.faults.clear()
+        state = self.cluster.state
+        if interrupted and status:
+            self.seen["interrupted"] += 1
+            if self.keys != before[0] and not state.importing:
+                assert RESTORE_LEASE in state.leases, "it is plainly unfinished"
+                assert self.users.enabled or not protected, "no key lies open meanwhile"
+            status = self.foodctl("restore", file.path, *words)
+        if status:
+            self.seen["refused"] += 1
+            assert status == 6 and self.everything() == before, "a refusal has changed nothing"
+            collide = protected and not before[1].enabled and (in_use or not before[1].empty)
+            assert collide or self.quota < needed + 1024, "there was no reason"
+            return False
+
+        self.seen[file.path.suffix + " --missing" * in_use] += 1
+        assert self.keys == wanted and not state.leases and not state.importing and needed <= self.quota
+        assert self.users.enabled or not protected
+        if in_use:
+            assert self.users == before[1] or not self.users.enabled, "no client is locked out"
+        else:
+            assert self.users == (file.users if before[1].empty and not no_users else before[1])
+            assert state.revision - 1 > self.highest and state.revision < 2**53
+            assert file.path.suffix == ".etcd" or all(row.revision > self.highest for row in state.rows.values())
+        if r.random() < 0.05:
+            self.survived = True
+            self.write("raise", state.revision + LOST_REVISIONS)
+        return True
+
+    def everything(self):
+        state = self.cluster.state
+        return self.keys, self.users, state.revision, {*state.leases}
+
+
+def test_no_promise_is_broken(tmp_path_factory):
+    seen = Counter()
+    with standing_in(1) as cluster:
+        for seed in range(SEED, SEED + CHAINS):
+            print("chain", seed)
+            seen += Chain(seed, cluster, tmp_path_factory.mktemp("chain")).play()
+    assert {*seen} == {"interrupted", "refused", ".etcd", ".food", ".food --missing"}
+
+
+@pytest.mark.parametrize("kind", ["food", "etcd"])
+def test_an_unfinished_restore_can_be_given_up_and_bars_no_other_in_an_empty_cluster(tmp_path, kind):
+    with standing_in(1) as cluster:
+        chain = Chain(0, cluster, tmp_path)
+        chain.found("none")
+        chain.write("put", b"k", b"v")
+        assert chain.foodctl("backup", "--format", kind, tmp_path / "file") == 0
+        chain.write("grant", RESTORE_LEASE, 10**12)
+        assert chain.foodctl("restore", tmp_path / "file") == 6
+        assert chain.foodctl("restore", "--give-up") == 0 and chain.keys and not cluster.state.leases
+        chain.found("none")
+        chain.write("grant", RESTORE_LEASE, 10**12)
+        assert chain.foodctl("restore", tmp_path / "file") == 0 and chain.keys and not cluster.state.leases

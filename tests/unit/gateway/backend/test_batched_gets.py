@@ -1,0 +1,123 @@
+"""Reads of single keys share queries, but neither their users, their errors nor an older state."""
+
+from __future__ import annotations
+
+import asyncio
+
+from support.http2_wire import turns
+from support.state_daemons import served
+
+from food.core.state import commands
+from food.gateway.backend import batched_gets as gets
+from food.gateway.backend.caller import ASKER, Asker, asking_as
+from food.gateway.proto.errors import DENIED, NO_LEADER, UNKNOWN, EtcdError
+
+
+class Asked:
+    """Notes each request as (user, stale, keys), and holds its answer back until `go` is set."""
+
+    def __init__(self, state):
+        self.requests, self.go, self.error, self.is_older = [], asyncio.Event(), None, False
+        self._read, state.read = state.read, self.read
+        self.gets = gets.Gets(state)
+
+    async def read(self, op, *args, stale=False):
+        keys = [*args] if op == "gets" else [args[0]]
+        self.requests.append((ASKER.get().claim, stale, keys))
+        found = await self._read(op, *args)
+        await self.go.wait()
+        if self.is_older and op == "gets":
+            raise EtcdError(UNKNOWN, "a query is …", "unknown_operation")
+        if self.error or b"secret" in keys:
+            raise EtcdError(*self.error or DENIED)
+        return found
+
+    def begin(self, key, user=b"", stale=False):
+        with asking_as(Asker(user)):
+            return asyncio.create_task(self.gets.get(key, stale))
+
+    async def results(self, tasks):
+        await turns()
+        self.go.set()
+        found = await asyncio.gather(*tasks, return_exceptions=True)
+        return [one.args if isinstance(one, BaseException) else [row[1] for row in one[0]] for one in found]
+
+    async def sizes(self, *keys):
+        """Of the requests that these keys take."""
+        self.requests.clear()
+        await self.results([*map(self.begin, keys)])
+        return [len(keys) for _, _, keys in self.requests]
+
+
+@served
+async def test_calls_of_one_turn_share_queries_and_each_gets_its_own_key(services, state):
+    keys, asked = [b"%d" % number for number in range(200)], Asked(state)
+    for key in keys[:-1]:
+        await state.write("put", key, b"v" + key)
+    assert await asked.results([*map(asked.begin, keys)]) == [*([b"v" + key] for key in keys[:-1]), []]
+    assert await asked.sizes(*keys) == [128, 72]
+    assert (gets.KEYS_MAX, gets.VALUE_BYTES_MAX) == (commands.GETS_MAX, commands.GETS_VALUE_BYTES_MAX)
+
+
+@served
+async def test_a_call_never_joins_a_query_that_has_left(services, state):
+    asked = Asked(state)
+    await state.write("put", b"k", b"old")
+    early = [asked.begin(b"k"), asked.begin(b"k")]
+    await turns()
+    await state.write("put", b"k", b"new")
+    assert await asked.results([*early, asked.begin(b"k")]) == [[b"old"], [b"old"], [b"new"]]
+
+
+@served
+async def test_users_share_nothing_nor_do_old_and_new_data(services, state):
+    asked = Asked(state)
+    calls = [(b"1", b"a", False), (b"2", b"b", False), (b"3", b"a", True), (b"4", b"a", False)]
+    await asked.results([asked.begin(*call) for call in calls])
+    assert asked.requests == [(b"a", False, [b"1", b"4"]), (b"b", False, [b"2"]), (b"a", True, [b"3"])]
+
+
+@served
+async def test_a_denial_concerns_only_its_own_call(services, state):
+    asked = Asked(state)
+    assert await asked.results([*map(asked.begin, [b"a", b"b", b"secret", b"c"])]) == [[], [], DENIED, []]
+    assert await asked.sizes(b"secret") == [1]
+
+
+@served
+async def test_without_a_primary_nobody_waits_twice(services, state):
+    asked = Asked(state)
+    asked.error = NO_LEADER
+    assert await asked.results([asked.begin(b"k") for _ in range(3)]) == [NO_LEADER] * 3
+    assert len(asked.requests) == 1
+
+
+@served
+async def test_a_large_value_is_read_alone_for_as_long_as_it_is_large(services, state):
+    asked, large = Asked(state), bytes(gets.VALUE_BYTES_MAX + 1)
+    await state.write("put", b"k", large)
+    assert await asked.results([asked.begin(b"k"), asked.begin(b"other")]) == [[large], []]
+    await state.write("put", b"k", large[1:])
+    assert [await asked.sizes(b"k", b"other") for _ in range(2)] == [[1, 1], [2]]
+
+
+@served
+async def test_an_older_daemon_is_asked_for_each_key(services, state):
+    asked = Asked(state)
+    asked.is_older = True
+    assert await asked.results([asked.begin(b"k")]) == [[]]
+    assert await asked.sizes(b"a", b"b") == [1, 1]
+
+
+@served
+async def test_clients_that_give_up_pile_up_no_more_than_the_bound(services, state):
+    asked = Asked(state)
+    tasks = [asked.begin(b"k") for _ in range(gets.UNDER_WAY_MAX)]
+    await turns()
+    for task in tasks:
+        task.cancel()
+    await turns()
+    assert not asked.gets.start(b"k", False, b"", print)
+    asked.go.set()
+    await turns()
+    assert await asked.sizes(b"a", b"b") == [2]

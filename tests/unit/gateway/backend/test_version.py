@@ -1,0 +1,75 @@
+"""The version of etcd that the gateway announces, and what that number promises by etcd's changelog.
+
+3.5.17  a transaction that fails is not applied in part          here
+3.5.18  a watch from a compaction's revision gets its deletion   here, and test_watches.py where the history ends
+3.5.22  a watch from a future revision hears nothing before it   test_watches.py
+3.5.23  a revoked lease is not renewed                           here, and core/test_leases.py while it is being revoked
+3.5.24  a watch from a negative revision is cancelled            test_watches.py
+3.5.28  a paused leader answers no read with old data            the simulator
+        each call needs a login                                  processes/test_logins.py
+        nested transactions need rights, too                     core/test_access.py, processes/test_random_users.py
+3.5.30  so do a nested put's previous value and its lease        the same
+"""
+
+import pytest
+from support.state_daemons import served
+
+from food.gateway.api import missing
+from food.gateway.backend.identity import VERSION
+from food.gateway.proto.errors import UNIMPLEMENTED, EtcdError
+from food.gateway.proto.messages import SCHEMAS
+
+
+def message(name, **fields):
+    return SCHEMAS[name].defaults | fields
+
+
+async def only(request):
+    yield request
+
+
+def watch(services, **fields):
+    return services.watches.watch(only(message("WatchRequest", create_request=message("WatchCreateRequest", **fields))))
+
+
+@served
+async def test_kubeadm_accepts_the_version(services, state):
+    """From 3.6 on, clients would expect calls and fields that the gateway lacks."""
+    assert (await services.identity.describe({}))["version"] == VERSION
+    assert (3, 5, 24) <= tuple(map(int, VERSION.split("."))) < (3, 6, 0)
+
+
+def test_a_newer_api_server_is_told_to_list_in_pages():
+    assert missing("/etcdserverpb.KV/RangeStream").args[0] == UNIMPLEMENTED
+
+
+@served
+async def test_a_transaction_that_fails_changes_nothing(services, state):
+    put = message("RequestOp", request_put=message("PutRequest", key=b"a", value=b"1"))
+    before = state.state.revision
+    for failing in (
+        {"request_put": message("PutRequest", key=b"b", lease=7)},
+        {"request_range": message("RangeRequest", key=b"a", revision=before + 100)},
+    ):
+        with pytest.raises(EtcdError):
+            await services.kv.txn(message("TxnRequest", success=[put, message("RequestOp", **failing)]))
+        assert state.state.revision == before
+
+
+@served
+async def test_a_watch_from_the_revision_of_a_compaction_gets_its_deletion(services, state):
+    await state.write("put", b"k", b"1")
+    deleted = await state.write("del", b"k")
+    await services.kv.compact(message("CompactionRequest", revision=deleted))
+    stream = watch(services, key=b"k", start_revision=deleted, prev_kv=True)
+    assert (await anext(stream))["created"]
+    (event,) = (await anext(stream))["events"]
+    assert (event["type"], event["kv"]["mod_revision"]) == (1, deleted)
+
+
+@served
+async def test_a_revoked_lease_is_not_renewed(services, state):
+    lease = message("LeaseRequest", ID=(await services.leases.grant(message("LeaseGrantRequest", TTL=60)))["ID"])
+    assert [answer["TTL"] async for answer in services.leases.keep_alive(only(lease))] == [60]
+    await services.leases.revoke(lease)
+    assert [answer["TTL"] async for answer in services.leases.keep_alive(only(lease))] == [0]

@@ -1,0 +1,430 @@
+"""Who is turned away: local users, web pages, withdrawn certificates, and every call at metrics_port."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import http.client
+import os
+import pwd
+import re
+import socket
+import ssl
+import struct
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from hpack import Decoder, Encoder
+from support.certificates import issue, revoke
+from support.http2_wire import grpc_fields
+from support.listening import free_port, visit
+from support.waiting import PATIENCE_S, eventually
+
+from food.gateway import api
+from food.gateway.backend import caller as asker
+from food.gateway.listen import connection, listeners, local_users, tls
+from food.gateway.proto import heads
+from food.gateway.services.auth.tokens import Tokens
+from food.gateway.transport import frames
+from food.gateway.transport.frames import frame
+from food.gateway.transport.peer import is_own
+from food.shared import x509
+
+V4, V6 = "127.0.0.1", "::1"
+NOBODY = pwd.getpwnam("nobody").pw_uid
+PUT, RANGE = "/etcdserverpb.KV/Put", "/v3/kv/range"
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to make a socket of another user")
+
+
+@pytest.fixture(params=["uvloop", "asyncio"])
+def either_loop(request, monkeypatch):
+    if request.param == "asyncio":
+        monkeypatch.setitem(sys.modules, "uvloop", None)
+
+
+def connect(port, address=V4, uid=None, source=None):
+    """A socket belongs to the file system uid of the thread that makes it."""
+    libc = ctypes.CDLL(None)
+    libc.setfsuid(os.geteuid() if uid is None else uid)
+    try:
+        made = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+    finally:
+        libc.setfsuid(os.geteuid())
+    made.settimeout(PATIENCE_S)
+    if source:
+        made.bind(source)
+    made.connect((address, port))
+    return made
+
+
+def ask(client, path="/v3/kv/put", body='{"key":"YQ=="}', **headers):
+    """The status and the body. The socket stays open."""
+    lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+    verb = "POST" if body else "GET"
+    client.sendall(f"{verb} {path} HTTP/1.1\r\n{lines}Content-Length: {len(body)}\r\n\r\n{body}".encode())
+    with http.client.HTTPResponse(client) as response:
+        response.begin()
+        return response.status, response.read().decode()
+
+
+def once(client, *args, **headers):
+    with client:
+        return ask(client, *args, **headers)
+
+
+def grpc(client, *headers, path=PUT):
+    """The trailers of a put of the key a."""
+    block, decoder = Encoder().encode(sorted([*grpc_fields(path), *headers])), Decoder()
+    call = frame(frames.HEADERS, frames.END_HEADERS, 1, block) + frame(frames.DATA, 1, 1, b"\0\0\0\0\3\n\1a")
+    with client, client.makefile("rb") as stream:
+        client.sendall(frames.PREFACE + frame(frames.SETTINGS, 0, 0) + call)
+        while True:
+            high, low, kind, flags, _ = struct.unpack(">HBBBL", stream.read(9))
+            payload = stream.read(high << 8 | low)
+            found = dict(decoder.decode(payload)) if kind == frames.HEADERS else {}
+            if found and flags & frames.END_STREAM:
+                return found
+
+
+def nothing_written(port):
+    status, text = once(connect(port), RANGE)
+    return status == 200 and "kvs" not in text
+
+
+# --- etcd_local=group ---
+
+
+@as_root
+@pytest.mark.parametrize("address", [V4, V6, f"::ffff:{V4}"])  # Java connects to the last one
+def test_only_root_and_the_group_are_served(address, either_loop, capfd):
+    def client(port):
+        status, text = once(connect(port, address, NOBODY))
+        assert status == 403 and "user nobody is not in the group root: usermod -aG root nobody" in text
+        refused = grpc(connect(port, address, NOBODY))
+        assert refused["grpc-status"] == "7" and "user nobody" in refused["grpc-message"]
+        assert once(connect(port, address, NOBODY), "/metrics", "")[0] == 403
+        assert "user 54321 is not" in once(connect(port, address, 54_321))[1], "the user database lacks it"
+        assert nothing_written(port)
+        assert once(connect(port, address))[0] == 200 and grpc(connect(port, address))["grpc-status"] == "0"
+        assert 'food_etcd_refusals_total{reason="user"} 4.0' in once(connect(port), "/metrics", "")[1]
+
+    visit(client, local="group", addresses="")
+    assert capfd.readouterr().err.count("refused a client") == 1
+
+
+@as_root
+def test_a_supplementary_group_counts_and_a_slow_directory_holds_up_nobody_else(either_loop, monkeypatch):
+    groups, answers = [os.getegid()], threading.Event()
+    monkeypatch.setattr(os, "getgrouplist", lambda name, gid: answers.wait(2 * PATIENCE_S) and [gid, *groups])
+    monkeypatch.setattr(local_users, "REMEMBER_S", 0)
+
+    def client(port):
+        with connect(port, uid=NOBODY) as waiting:
+            waiting.sendall(b'POST /v3/kv/put HTTP/1.1\r\nContent-Length: 14\r\n\r\n{"key":"YQ=="}')
+            assert nothing_written(port)
+            answers.set()
+            assert waiting.recv(1000).startswith(b"HTTP/1.1 200")
+        groups.clear()
+        assert once(connect(port, uid=NOBODY))[0] == 403
+
+    visit(client, local="group")
+
+
+@as_root
+@pytest.mark.parametrize("address", [V4, V6])
+@pytest.mark.parametrize("end", ["closed", "reset", "reused", "listening"])
+def test_a_socket_that_is_gone_is_not_taken_for_roots(address, end):
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with contextlib.ExitStack() as stack:
+        server = stack.enter_context(socket.create_server((address, 0), family=family))
+        target = server.getsockname()[:2]
+        client = connect(target[1], address, NOBODY, (address, 0))  # connect() may share a port, bind() does not
+        source, ours = client.getsockname()[:2], stack.enter_context(server.accept()[0])
+        assert local_users.owner_of_peer(ours) == NOBODY
+        if end != "closed":
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        client.close()
+        if end == "listening":
+            stack.enter_context(socket.create_server(source, family=family))
+        if end == "reused":
+            stack.enter_context(connect(target[1], address, source=source))
+        assert local_users.owner(family, source, target) == (0 if end == "reused" else None)
+        assert local_users.owner_of_peer(ours) is None
+
+
+@as_root
+def test_a_port_that_changes_hands_during_the_question_is_not_trusted(monkeypatch):
+    owner = local_users.owner
+    with socket.create_server((V4, 0)) as server, connect(server.getsockname()[1], V4, NOBODY, (V4, 0)) as client:
+
+        def late(family, source, target):
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            client.close()
+            with connect(target[1], source=source):
+                assert owner(family, source, target) == 0
+            return 0
+
+        monkeypatch.setattr(local_users, "owner", late)
+        with server.accept()[0] as ours:
+            assert local_users.owner_of_peer(ours) is None
+
+
+def test_if_the_kernel_does_not_tell_nobody_is_served(monkeypatch, capfd):
+    monkeypatch.setattr(local_users, "NETLINK_SOCK_DIAG", 999)
+    status, text = visit(lambda port: once(connect(port)), local="group")
+    assert status == 403 and "the kernel does not tell" in text
+    assert "trouble: etcd_local=group, but the kernel" in capfd.readouterr().err
+
+
+def test_beyond_the_bound_on_connections_a_client_is_told_so(monkeypatch):
+    monkeypatch.setattr("food.gateway.memory.budget.CONNECTIONS_MAX", 1)
+
+    def client(port):
+        with connect(port):
+            assert "all that its memory allows" in str(once(connect(port)))
+
+    visit(client)
+
+
+@as_root
+def test_refused_users_do_not_crowd_out_the_others(monkeypatch):
+    monkeypatch.setattr(connection, "GUESTS_MAX", 2)
+    monkeypatch.setattr("food.gateway.memory.budget.CONNECTIONS_MAX", 2)
+
+    def client(port):
+        with contextlib.ExitStack() as stack:
+            idle = [stack.enter_context(connect(port, uid=NOBODY)) for _ in range(5)]
+            assert idle[0].recv(1) == b""
+            assert once(connect(port))[0] == 200
+
+    visit(client, local="group")
+
+
+@as_root
+def test_plaintext_does_not_open_a_closed_port(monkeypatch):
+    monkeypatch.setattr(listeners, "is_loopback", lambda address: address == V4)
+
+    def client(port):
+        assert once(connect(port, uid=NOBODY))[0] == 403
+        with socket.socket() as other:
+            assert other.connect_ex(("127.0.0.2", port)) != 0
+
+    visit(client, local="group", plaintext=True, addresses=f"{V4},127.0.0.2")
+
+
+# --- Web pages ---
+
+
+@pytest.mark.parametrize("host", ["", "127.0.0.1", "10.0.0.1:2379", "[::1]:2379", "::1", "LocalHost.:1", "n1"])
+def test_hosts_that_no_web_page_has(host):
+    assert is_own(host, {"localhost", "n1"})
+
+
+@pytest.mark.parametrize("host", ["page.example", "localhost.example:2379", "127.0.0.1.example", "n1.example", "n2"])
+def test_hosts_that_a_web_page_may_have(host):
+    assert not is_own(host, {"localhost", "n1"})
+
+
+@pytest.mark.parametrize("plaintext", [False, True])
+def test_what_a_web_page_could_send_is_refused(plaintext):
+    def client(port):
+        for origin in ("https://page.example", "null", ""):
+            assert once(connect(port), Origin=origin)[0] == 403
+            assert grpc(connect(port), ("origin", origin))["grpc-status"] == "7"
+        with connect(port) as kept:
+            assert ask(kept, RANGE, Host="localhost")[0] == 200
+            status, text = ask(kept, "/metrics", "", Host="page.example")
+            assert status == 403 and "'page.example' is not a name of this node" in text
+        assert nothing_written(port)
+        for host in ("store.example:2379", socket.gethostname(), f"{V4}:{port}"):
+            assert once(connect(port), Host=host)[0] == 200
+        assert grpc(connect(port), (":authority", "an-alias:2379"))["grpc-status"] == "0", "no browser can send that"
+
+    visit(client, hosts="other,Store.example", plaintext=plaintext)
+
+
+def test_a_plain_port_elsewhere_takes_any_host_but_no_origin(monkeypatch):
+    monkeypatch.setattr(listeners, "is_loopback", lambda address: False)
+    found = visit(lambda port: [once(connect(port), **{name: "x"})[0] for name in ("Host", "Origin")], plaintext=True)
+    assert found == [200, 403]
+
+
+# --- metrics_port ---
+
+
+def test_no_call_at_the_metrics_port_reaches_a_key(monkeypatch):
+    apis, begin, metrics = [], api.Api.__init__, free_port()
+    monkeypatch.setattr(api.Api, "__init__", lambda self, *args: apis.append(self) or begin(self, *args))
+
+    def client(port):
+        calls = {path for one in apis for path in one.by_json_path}
+        assert len(calls) > 25
+        with connect(metrics) as kept:
+            for path in (version + call for version in heads.VERSIONS for call in calls):
+                assert ask(kept, path)[0] == ask(kept, path, "")[0] == 404
+            assert "use etcd_port" in ask(kept)[1]
+            for page in ("/metrics", "/health", "/livez", "/readyz", "/version"):
+                assert ask(kept, page, "")[0] == 200
+        with connect(metrics) as other:
+            other.sendall(frames.PREFACE)
+            assert other.recv(1000).startswith(b"HTTP/1.1 400")
+        assert once(connect(metrics), "/metrics", "", Host="page.example")[0] == 403
+        assert nothing_written(port)
+
+    visit(client, metrics_port=metrics)
+
+
+# --- Certificates ---
+
+
+@pytest.fixture(scope="module")
+def files(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("certificates")
+    issue(directory, V4)
+    return directory
+
+
+def closed(files, **more):
+    paths = {"cert": f"{files}/node.pem", "key": f"{files}/node.key", "ca": f"{files}/ca.pem"}
+    return {"local": "certificate", **paths, **more}
+
+
+def client_context(files, who="client", version=ssl.TLSVersion.TLSv1_3):
+    context = ssl.create_default_context(cafile=files / "ca.pem")
+    context.check_hostname, context.maximum_version = False, version
+    if who:
+        context.load_cert_chain(files / f"{who}.pem", files / f"{who}.key")
+    return context
+
+
+def served(port, context, address=V4, session=None):
+    """Without a context, the client speaks no TLS."""
+    with contextlib.suppress(OSError, http.client.HTTPException), connect(port, address) as plain:
+        return once(context.wrap_socket(plain, session=session) if context else plain)[0] == 200
+    return False
+
+
+@pytest.mark.parametrize("address", [V4, V6])
+def test_loopback_can_ask_for_a_certificate(address, files):
+    def client(port):
+        contexts = [None, *(client_context(files, who) for who in ("", "stranger", "client"))]
+        return [served(port, context, address) for context in contexts]
+
+    assert visit(client, **closed(files, addresses="")) == [False, False, False, True]
+
+
+def test_at_the_nodes_own_address_even_root_needs_a_certificate(files, monkeypatch):
+    monkeypatch.setattr(listeners, "is_loopback", lambda address: address == V4)
+
+    def client(port):
+        return [served(port, context, "127.0.0.2") for context in (None, client_context(files))]
+
+    assert visit(client, **closed(files, local="group", addresses=f"{V4},127.0.0.2")) == [False, True]
+
+
+def test_both_servers_know_the_peer_and_each_requests_token(files, monkeypatch, either_loop):
+    seen = []
+    monkeypatch.setattr(Tokens, "asker", lambda self, token, name: seen.append((name, token)) or asker.NOBODY)
+
+    def client(port, wrap):
+        once(wrap(connect(port)), Authorization="one")
+        grpc(wrap(connect(port)), ("token", "two"))
+
+    visit(lambda port: client(port, client_context(files).wrap_socket), **closed(files))
+    visit(lambda port: client(port, lambda plain: plain))
+    assert [*dict.fromkeys(seen)] == [(name, token) for name in ("client", None) for token in ("one", "two")]
+
+
+@pytest.mark.parametrize("allowed", [False, True])
+def test_tls_12_is_served_on_request_and_with_good_ciphers_only(allowed, files):
+    def client(port):
+        good, weak, without = (client_context(files, who, ssl.TLSVersion.TLSv1_2) for who in ("client", "client", ""))
+        weak.set_ciphers("ECDHE-ECDSA-AES128-SHA256")
+        return [served(port, context) for context in (good, weak, without, client_context(files))]
+
+    assert visit(client, **closed(files, tls12=allowed)) == [allowed, False, False, True]
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def test_a_withdrawn_certificate_loses_its_connections(version, files, tmp_path, monkeypatch, either_loop, capfd):
+    monkeypatch.setattr(listeners, "LOAD_EVERY_S", 0.02)
+    crl = revoke(files, tmp_path)
+    context, other = client_context(files, version=version), client_context(files, "node")
+
+    def client(port):
+        with context.wrap_socket(connect(port)) as before, other.wrap_socket(connect(port)) as stays:
+            assert ask(before)[0] == 200
+            session = before.session
+            revoke(files, tmp_path, "client")
+            with contextlib.suppress(ConnectionError, ssl.SSLError):
+                assert before.recv(1) == b""
+            assert not served(port, context) and not served(port, context, session=session)
+            # Python 3.13 blames a thread's last broken pipe on its next read of any TLS socket (CPython #148594).
+            with ThreadPoolExecutor() as another:
+                assert another.submit(ask, stays).result()[0] == 200
+        crl.write_text("half a file")
+        eventually("the fault is told", lambda: f"trouble: etcd_crl {crl} cannot" in capfd.readouterr().err)
+        assert served(port, other) and not served(port, context), "the last good list holds"
+
+    visit(client, **closed(files, crl=str(crl), tls12=True))
+
+
+def test_a_withdrawn_authority_takes_its_certificates_along(files, tmp_path):
+    """`client` may sign, too."""
+    new = ["req", "-x509", "-key", "node.key", "-subj", "/CN=below", "-CA", "client.pem", "-CAkey", "client.key"]
+    below = subprocess.check_output(["openssl", *new], cwd=files)
+    (files / "below.pem").write_bytes(below + (files / "client.pem").read_bytes())
+    (files / "below.key").write_bytes((files / "node.key").read_bytes())
+    context = client_context(files, "below", ssl.TLSVersion.TLSv1_2)
+    options = closed(files, crl=str(revoke(files, tmp_path)), tls12=True)
+
+    def resumes(port):
+        with context.wrap_socket(connect(port)) as first:
+            assert ask(first)[0] == 200
+            with context.wrap_socket(connect(port), session=first.session) as second:
+                return ask(second)[0]
+
+    assert visit(resumes, **options) == 200
+    revoke(files, tmp_path, "client")
+    assert not visit(lambda port: served(port, context), **options)
+
+
+def test_without_its_revocation_list_the_port_stays_shut(files, capfd):
+    assert not visit(lambda port: port_is_open(port), **closed(files, crl=f"{files}/missing"))
+    assert f"trouble: etcd_crl {files}/missing cannot be used: No such file" in capfd.readouterr().err
+
+
+def port_is_open(port):
+    with socket.socket() as trial:
+        return trial.connect_ex((V4, port)) == 0
+
+
+def test_revocation_lists_are_read_as_openssl_reads_them(files, tmp_path):
+    empty = revoke(files, tmp_path).read_bytes()
+    crl = revoke(files, tmp_path, "client", "node")
+    text = subprocess.check_output(["openssl", "crl", "-in", crl, "-noout", "-text"], text=True)
+    wanted = {int(number, 16) for number in re.findall(r"Serial Number: (\w+)", text)}
+    pem, der = crl.read_bytes(), subprocess.check_output(["openssl", "crl", "-in", crl, "-outform", "der"])
+    assert len(wanted) == 2 and x509.revoked_serials(empty) == set()
+    for whole in (pem, der, empty + pem, pem.replace(b"\n", b"\r\n")):
+        assert x509.revoked_serials(whole) == wanted
+    certificate = (files / "ca.pem").read_text()
+    others = (certificate.encode(), ssl.PEM_cert_to_DER_cert(certificate), empty + pem[:-30], der + der)
+    for wrong in (*others, *(der[:size] for size in range(len(der)))):
+        with pytest.raises(ValueError, match="no revocation list"):
+            x509.revoked_serials(wrong)
+
+
+def test_the_certificates_ends_are_metrics_and_an_expired_one_is_told(files: Path, monkeypatch, capfd):
+    (end,) = x509.ends((files / "node.pem").read_bytes())
+    renew = end - 2 * x509.DAY_S / 4
+    assert tls.expiries(f"{files}/node.pem", f"{files}/ca.pem", time.time())["etcd_cert"] == (renew, end)
+    monkeypatch.setattr(listeners, "time", type("Later", (), {"time": lambda: end + 1}))
+    page = visit(lambda port: once(connect(port), "/metrics", "")[1], **closed(files, local="open"))
+    (value,) = re.findall(r'^food_etcd_certificate_expiry_timestamp_seconds{parameter="etcd_cert"} (.*)', page, re.M)
+    assert float(value) == end and f"trouble: etcd_cert expired on {x509.day(end)}" in capfd.readouterr().err

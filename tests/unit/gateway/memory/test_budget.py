@@ -1,0 +1,62 @@
+"""The memory that all clients' large calls share."""
+
+import asyncio
+from unittest import mock
+
+import pytest
+from support.virtual_time import VirtualLoop, settled
+
+from food.gateway.memory import budget
+from food.gateway.memory.budget import MIB, Account, Budget
+from food.gateway.proto.errors import EtcdError
+from food.shared.memory import UNLIMITED, Limits, Use
+
+
+@pytest.fixture
+def run(monkeypatch):
+    """With a budget of 32 MiB, and 200 MiB of real memory."""
+    monkeypatch.setattr(budget.memory, "use", lambda: Use(0, 0, 0))
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        yield lambda test: runner.run(test(Budget(Limits(256 * MIB, UNLIMITED, UNLIMITED), lambda: 56 * MIB)))
+
+
+async def holding(shared, *sizes, abort=None):
+    """A call that goes on until it is cancelled, unless it is refused."""
+
+    async def call():
+        budget.begin_call(Account(shared, abort), 4)
+        try:
+            for size in sizes:
+                budget.charge(size)
+        except EtcdError as error:
+            return error.args
+        return await asyncio.sleep(10_000)
+
+    task = asyncio.create_task(call())
+    await settled()
+    return task
+
+
+def test_calls_share_it_one_goes_beyond_and_small_ones_are_free(run):
+    async def test(shared):
+        calls = [await holding(shared, MIB) for _ in range(10)]
+        assert [call.done() and call.result() for call in calls] == [False] * 9 + [budget.BUSY]
+        assert not (await holding(shared, budget.FREE_BYTES)).done()
+        for call in calls:
+            call.cancel()
+        await settled()
+        assert shared.bytes == 0 and (await holding(shared, *[MIB] * 67)).result() == budget.TOO_LARGE
+        assert not (await holding(shared, *[MIB] * 66)).done()
+
+    run(test)
+
+
+def test_who_never_reads_its_answer_gives_way(run):
+    async def test(shared):
+        abort = mock.Mock()
+        await holding(shared, 20 * MIB, abort=abort)
+        for waited_s in (0, budget.STUCK_S + 1):
+            await asyncio.sleep(waited_s)
+            assert (await holding(shared, 20 * MIB)).result() == budget.BUSY and abort.called == bool(waited_s)
+
+    run(test)

@@ -1,0 +1,177 @@
+"""Reads of many pages, and answers that are read after the write, while the store changes or has no primary."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest import mock
+
+import pytest
+from support.state_daemons import StateDaemons, refusal, served
+
+from food.core.state import transaction
+from food.gateway.api import Services
+from food.gateway.proto.errors import COMPACTED, DENIED, NO_LEADER, TIMED_OUT, EtcdError, refuse
+from food.gateway.proto.messages import SCHEMAS, Message
+from food.gateway.services import kv
+from food.gateway.services.kv import PAGE_KEYS
+
+ALL = {"key": b"k", "range_end": b"l"}
+
+
+def request(name: str, **fields: Any) -> Message:
+    return SCHEMAS[name].defaults | fields
+
+
+def compacted_after_each_page(state: StateDaemons, times: int) -> None:
+    read = state.read
+
+    async def read_and_compact(op: str, *args: Any, stale: bool = False) -> Any:
+        nonlocal times
+        found = await read(op, *args, stale=stale)
+        if times:
+            times -= 1
+            await state.write("compact", await state.write("put", b"other", b""))
+        return found
+
+    state.read = read_and_compact  # type: ignore[method-assign]  # replaced
+
+
+@served
+async def test_a_read_begins_again_if_somebody_compacts_between_its_pages(
+    services: Services, state: StateDaemons
+) -> None:
+    for number in range(PAGE_KEYS + 1):
+        revision = await state.write("put", b"k%05d" % number, b"")
+    compacted_after_each_page(state, 2)
+    assert (await services.kv.range(request("RangeRequest", **ALL)))["count"] == PAGE_KEYS + 1
+    compacted_after_each_page(state, 1)
+    only_reads = [{"request_range": request("RangeRequest", **ALL)}]
+    found = await services.kv.txn(request("TxnRequest", success=only_reads))
+    assert found["responses"][0]["response_range"]["count"] == PAGE_KEYS + 1
+    with pytest.raises(EtcdError) as caught:
+        await services.kv.range(request("RangeRequest", **ALL, revision=revision))
+    assert caught.value.args == COMPACTED
+
+
+@served
+async def test_a_write_whose_answer_is_lost_is_not_called_undone(services: Services, state: StateDaemons) -> None:
+    """Etcd's clients take "no leader" for "was not executed"."""
+    await put_keys(state, range(3))
+
+    async def no_primary(op: str, *args: Any, stale: bool = False) -> Any:
+        raise EtcdError(*NO_LEADER)
+
+    state.read = no_primary  # type: ignore[method-assign]  # replaced
+    with mock.patch.object(kv, "KEYS_MAX", 2), pytest.raises(EtcdError) as caught:
+        await services.kv.delete_range(request("DeleteRangeRequest", **ALL, prev_kv=True))
+    assert caught.value.args == TIMED_OUT and not state.state.rows
+
+
+@served
+async def test_no_compaction_can_take_the_megabytes_that_a_transaction_has_deleted(services, state):
+    for number in range(4):
+        await state.write("put", b"k%d" % number, bytes(1_000_000))
+    state.read = None
+    assert len((await services.kv.delete_range(request("DeleteRangeRequest", **ALL, prev_kv=True)))["prev_kvs"]) == 4
+
+
+def compare_and_get(*serializable):
+    gets = [{"request_range": request("RangeRequest", **ALL, serializable=one)} for one in serializable]
+    return request("TxnRequest", compare=[request("Compare", key=b"k")], success=gets[:1], failure=gets[1:])
+
+
+@served
+async def test_a_transaction_that_only_reads_stays_out_of_the_log_and_is_as_stale_as_all_its_reads(services, state):
+    read, asked = state.read, []
+    state.write, state.read = None, lambda *query, stale: asked.append(stale) or read(*query)
+    for ways in (), (True, True), (True, False):
+        assert (await services.kv.txn(compare_and_get(*ways)))["succeeded"]
+    assert asked == [False, True, True, False], "the second one finds that this node is up to date"
+
+
+@served
+async def test_an_older_daemon_gets_it_as_a_write(services, state):
+    for code, fields in (
+        ("bad_request", {"text": "a query is get [key]"}),
+        ("denied", {"text": "the user 'app' needs the role root for this", "reason": "permission"}),
+    ):
+        state.read = mock.AsyncMock(side_effect=refusal(code, fields))
+        assert (await services.kv.txn(compare_and_get(False)))["succeeded"]
+    state.read = mock.AsyncMock(side_effect=refusal("denied", {"text": "may not read 'k'", "reason": "permission"}))
+    with pytest.raises(EtcdError, match=DENIED[1]):
+        await services.kv.txn(compare_and_get(False))
+
+
+@pytest.fixture(autouse=True)
+def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A command may change 40 keys, and a large deletion deletes 20 at a time."""
+    monkeypatch.setattr(transaction, "CHANGED_KEYS_MAX", 40)
+    monkeypatch.setattr(kv, "PART_KEYS", 20)
+
+
+async def put_keys(state: StateDaemons, numbers: range) -> None:
+    for number in numbers:
+        await state.write("put", b"k%03d" % number, b"")
+
+
+@served
+async def test_a_large_deletion_is_done_in_parts(services: Services, state: StateDaemons) -> None:
+    """Meanwhile, another client adds more keys to the first part than one command may delete."""
+    await put_keys(state, range(100, 150))
+    await state.write("put", b"l", b"stays")
+    read = state.read
+
+    async def read_and_put(op: str, *args: Any, stale: bool = False) -> Any:
+        state.read = read  # type: ignore[method-assign]  # replaced
+        found = await read(op, *args, stale=stale)
+        await put_keys(state, range(50))
+        return found
+
+    state.read = read_and_put  # type: ignore[method-assign]  # replaced
+    found = await services.kv.delete_range(request("DeleteRangeRequest", **ALL))
+    assert found["deleted"] == 100 and [*state.state.rows] == [b"l"]
+    assert found["header"]["revision"] == state.state.revision
+
+
+@served
+async def test_a_large_deletion_that_fails_in_the_middle_is_not_called_undone(
+    services: Services, state: StateDaemons
+) -> None:
+    await put_keys(state, range(50))
+    with pytest.raises(EtcdError, match="do it in parts"):
+        await services.kv.delete_range(request("DeleteRangeRequest", **ALL, prev_kv=True))
+    write = state.write
+
+    async def write_first_part(op: str, *args: Any) -> Any:
+        if len(state.state.rows) < 50:
+            raise EtcdError(*NO_LEADER)
+        return await write(op, *args)
+
+    state.write = write_first_part  # type: ignore[method-assign]  # replaced
+    with pytest.raises(EtcdError) as caught:
+        await services.kv.delete_range(request("DeleteRangeRequest", **ALL))
+    assert caught.value.args == TIMED_OUT and len(state.state.rows) == 30
+    state.write = write  # type: ignore[method-assign]  # replaced
+    found = await services.kv.delete_range(request("DeleteRangeRequest", **ALL))
+    assert found["deleted"] == 30 and not state.state.rows
+
+
+@served
+async def test_a_serializable_read_shows_what_this_gateway_has_written(services, state):
+    backup, read, reaches = StateDaemons(), state.read, [True]
+
+    async def at_a_backup(op, *args, stale=False):
+        if stale:
+            return await backup.read(op, *args)
+        refuse(not reaches, NO_LEADER)
+        await backup.write("put", b"k", state.state.rows[b"k"].value)
+        return await read(op, *args)
+
+    async def written_and_read(value):
+        await services.kv.put(request("PutRequest", key=b"k", value=value))
+        return (await services.kv.range(request("RangeRequest", key=b"k", serializable=True)))["kvs"][0]["value"]
+
+    state.read = at_a_backup
+    assert await written_and_read(b"first") == b"first"
+    reaches.clear()
+    assert await written_and_read(b"second") == b"first", "it needs no majority"

@@ -1,0 +1,61 @@
+"""Leases as clients of etcd see them: they count a lease's time from the answer on, and food from the question."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+from support.state_daemons import StateDaemons, served
+
+from food.gateway.api import Services
+from food.gateway.proto.messages import BadMessage
+from food.gateway.services import leases
+
+
+@pytest.mark.parametrize(("asleep_s", "ttl_s"), [(0.0, 10), (0.4, 10), (3.5, 7), (60.0, 0)])
+def test_time_that_has_passed_before_the_answer_is_taken_off(
+    asleep_s: float, ttl_s: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The machine may sleep while the answer is under way."""
+    clock = iter([100.0, 100.0 + asleep_s])
+    monkeypatch.setattr(leases, "now_s", lambda: next(clock))
+
+    async def once() -> AsyncIterator[dict[str, Any]]:
+        yield {"ID": 7}
+
+    async def renew(services: Services, state: StateDaemons) -> None:
+        await state.write("grant", 7, 10_000)
+        assert [answer["TTL"] async for answer in services.leases.keep_alive(once())] == [ttl_s]
+
+    served(renew)()
+
+
+@served
+async def test_renewals_of_a_stream_go_on_together_and_are_answered_in_order(services, state):
+    count, answers = 3 * leases.RENEWALS_MAX, {}
+
+    async def renew(op, number):
+        answers[number] = asyncio.get_running_loop().create_future()
+        return await answers[number]
+
+    async def requests():
+        for number in range(count):
+            yield {"ID": number}
+        raise BadMessage("the last one")
+
+    state.read = renew
+    stream = services.leases.keep_alive(requests())
+    for first in range(0, count, leases.RENEWALS_MAX):
+        waiting = asyncio.ensure_future(anext(stream))
+        for _ in range(10):
+            await asyncio.sleep(0)
+        assert len(answers) <= first + leases.RENEWALS_MAX
+        numbers = range(first, first + leases.RENEWALS_MAX)
+        for number in reversed(numbers):
+            answers[number].set_result(number % 2 * 60_000)
+        found = [await waiting, *[await anext(stream) for _ in numbers[1:]]]
+        assert [(one["ID"], one["TTL"] > 0) for one in found] == [(number, number % 2 == 1) for number in numbers]
+    with pytest.raises(BadMessage):
+        await anext(stream)

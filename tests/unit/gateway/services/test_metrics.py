@@ -1,0 +1,139 @@
+"""What /metrics says of a daemon in trouble, from its own status answer: the alerts depend on these values."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from prometheus_client import CollectorRegistry, Histogram
+from simulator.stage import paired
+from support.state_daemons import StateDaemons
+
+from food.client.status import parse
+from food.core.durable import Durable, Recovered
+from food.core.environment import Environment
+from food.core.log import Log, pack_members
+from food.core.messages import Digest, Entry, Epoch, Kind, Member, MemberList
+from food.core.replica import Replica
+from food.core.state.machine import State
+from food.daemon.net import authenticator
+from food.daemon.net.transport import Transport
+from food.daemon.status import report
+from food.gateway.backend.identity import Identity
+from food.gateway.proto.errors import EtcdError, refuse
+from food.gateway.services import call_times
+from food.gateway.services.call_times import CallTimes
+from food.gateway.services.metrics import Metrics
+from food.shared.codec import pack, unpack
+
+PORT = 19_960
+N1, N2 = Member("n1", "a"), Member("n2", "b")
+BOTH, ALONE = MemberList(1, "cluster", (N1, N2)), MemberList(2, "cluster", (N1,), away=("n2",))
+OTHER_KEY, NOT_ADMITTED = (
+    f'food_refused_connections{{reason="{reason}"}}' for reason in (authenticator.OTHER_KEY, authenticator.NOT_ADMITTED)
+)
+
+
+@pytest.fixture
+def transport() -> Iterator[Transport]:
+    with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as name:
+        opened = Transport("127.0.3.9", PORT, Path(name), keys=None)
+        yield opened
+        opened.close()
+
+
+def one_of_two(members: MemberList) -> Replica:
+    epoch = Epoch(1, N1.store)
+    log = Log(entries=[Entry(1, epoch, Kind.MEMBERS, pack_members(members))])
+    recovered = Recovered(N1, 1, epoch, log, 1, State(), {})
+    return Replica(Durable(recovered, "x", Environment(("n1", "n2"), 1_500)), 0)
+
+
+def page(replica: Replica, transport: Transport, now_ms: int = 0) -> dict[str, float]:
+    """The values on the page, by name and labels."""
+
+    async def read() -> bytes:
+        daemons = StateDaemons().as_daemons()
+        identity = Identity(daemons)
+        identity.status = parse(unpack(pack(report(replica, transport, now_ms)), 1 << 20))
+        return await Metrics(daemons, identity).page()
+
+    lines = asyncio.run(read()).decode().splitlines()
+    return {name: float(value) for name, _, value in (line.rpartition(" ") for line in lines if line[0] != "#")}
+
+
+def test_a_healthy_node_gives_no_alarm(transport: Transport) -> None:
+    found = page(one_of_two(BOTH), transport)
+    assert (found["food_up"], found["food_members"]) == (1, 2)
+    alarms = ("food_alone", "food_no_space", "food_members_differing", OTHER_KEY, NOT_ADMITTED)
+    assert [found[name] for name in alarms] == [0] * 5
+
+
+def test_one_of_two_nodes_that_goes_on_alone(transport: Transport) -> None:
+    found = page(one_of_two(ALONE), transport)
+    assert (found["food_alone"], found["food_members"]) == (1, 1)
+
+
+def test_only_the_primary_says_whether_a_failover_would_work(transport: Transport) -> None:
+    def failover(name: str) -> dict[str, float]:
+        found = page(stage.node(name).running, transport, stage.node(name).now)
+        return {name: value for name, value in found.items() if name.startswith("food_failover")}
+
+    stage = paired()
+    stage.run(500)
+    assert failover("n2") == {}
+    assert failover("n1") == {
+        "food_failover_ready": 1,
+        'food_failover_blocked{lost="n1",why=""}': 0,
+        'food_failover_blocked{lost="n2",why=""}': 0,
+    }
+    stage.power_off("n2", "n1")
+    assert failover("n1") == {
+        "food_failover_ready": 0,
+        'food_failover_blocked{lost="n1",why="only n1 has the newest writes, until n2 is a member again"}': 1,
+    }
+
+
+def test_a_disk_that_is_nearly_full(transport: Transport) -> None:
+    replica = one_of_two(BOTH)
+    replica.environment = replica.environment._replace(no_space="no space: 200 MiB are left")
+    assert page(replica, transport)["food_no_space"] == 1
+
+
+def test_another_node_with_a_state_that_differs(transport: Transport) -> None:
+    replica = one_of_two(BOTH)
+    replica.step(N2, Digest(((1, 0xABC),), True), 0)
+    assert page(replica, transport)["food_members_differing"] == 1
+
+
+@pytest.mark.parametrize(("reason", "name"), [("OTHER_KEY", OTHER_KEY), ("NOT_ADMITTED", NOT_ADMITTED)])
+def test_a_client_with_a_wrong_key(transport: Transport, reason: str, name: str) -> None:
+    transport.authenticator._count(getattr(authenticator, reason), "from 10.0.0.7 on the clients' port")
+    assert page(one_of_two(BOTH), transport)[name] == 1
+
+
+def test_the_calls_histogram_is_what_the_library_would_make(monkeypatch: pytest.MonkeyPatch) -> None:
+    now_s, times, registry = 0.0, CallTimes(), CollectorRegistry()
+    monkeypatch.setattr(call_times, "time", SimpleNamespace(monotonic=lambda: now_s, time=lambda: 0))
+    theirs = Histogram(call_times.NAME, "", ("call", "code"), buckets=call_times.BUCKETS_S, registry=registry)
+
+    async def call(request):
+        nonlocal now_s
+        now_s = request["took_s"]
+        refuse(request["code"], (request["code"], "no"))
+
+    for took_s, code in ((0.0, 0), (0.001, 0), (0.0011, 0), (0.3, 3), (10.0, 0), (11.0, 0)):
+        now_s = 0.0
+        with suppress(EtcdError):
+            asyncio.run(times.counted("KV/Put", call)({"took_s": took_s, "code": code}))
+        theirs.labels("KV/Put", code).observe(took_s)
+    ours, expected = (
+        [(name, labels, "_created" in name or value) for name, labels, value, *_ in metric.samples]
+        for metric in (times.histogram(), *registry.collect())
+    )
+    assert ours == expected

@@ -1,0 +1,415 @@
+"""Watches that lag, that come late, or whose clients do not read."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from support.state_daemons import StateDaemons, served
+from support.virtual_time import settled, until
+
+from food.client.errors import Compacted, Unavailable
+from food.core import watches as core_watches
+from food.core.state.recent_changes import RecentChanges
+from food.gateway.api import Api
+from food.gateway.proto.errors import NO_SPACE, EtcdError
+from food.gateway.proto.messages import SCHEMAS, Message, encode, to_json
+from food.gateway.services.watch import feed as watch_feed
+from food.gateway.services.watch import history as watch_history
+from food.gateway.services.watch import stream as watch_stream
+from food.gateway.services.watch.service import Watches
+from food.gateway.services.watch.stream import QUEUE_BYTES_MAX, Watcher
+from food.gateway.transport.http1 import Http1
+from food.gateway.transport.peer import Peer
+from food.guardian.parameters import BY_NAME
+
+PREFIX = {"key": b"k/", "range_end": b"k0"}
+MIB = 1 << 20
+
+
+def running(test: Callable[[Watches, StateDaemons], Awaitable[None]]) -> Callable[[], None]:
+    return served(lambda services, state: test(services.watches, state))
+
+
+def watch(on: Watches, count: int = 1, **fields: Any) -> AsyncGenerator[Message, None]:
+    """`count` equal watches in one stream."""
+
+    async def requests() -> AsyncIterator[Message]:
+        for _ in range(count):
+            create = SCHEMAS["WatchCreateRequest"].defaults | fields
+            yield SCHEMAS["WatchRequest"].defaults | {"create_request": create}
+
+    return on.watch(requests())
+
+
+async def events(stream: AsyncGenerator[Message, None], count: int) -> list[tuple[bytes, bytes | None]]:
+    found: list[tuple[bytes, bytes | None]] = []
+    while len(found) < count:
+        response = await anext(stream)
+        assert not response.get("canceled"), response
+        found += [(event["kv"]["key"], event["kv"].get("value")) for event in response.get("events", ())]
+    return found
+
+
+class Client:
+    """A stream on which requests are sent one by one."""
+
+    def __init__(self, on):
+        self._requests = asyncio.Queue()
+        self.stream = on.watch(self._each())
+
+    async def _each(self):
+        while True:
+            yield SCHEMAS["WatchRequest"].defaults | await self._requests.get()
+
+    async def create(self, **fields):
+        self._requests.put_nowait({"create_request": SCHEMAS["WatchCreateRequest"].defaults | fields})
+        assert (await anext(self.stream))["created"]
+
+    def ask_for_progress(self):
+        self._requests.put_nowait({"progress_request": {}})
+
+
+async def is_cancelled(stream):
+    assert (await anext(stream))["created"]
+    return bool((await anext(stream)).get("compact_revision"))
+
+
+# --- Where the history ends ---
+
+
+@running
+async def test_a_deletion_just_before_the_history_is_not_passed_over(on: Watches, state: StateDaemons) -> None:
+    await state.write("put", b"k/a", b"1")
+    revision = await state.write("del", b"k/a")
+    state.state.recent = RecentChanges(revision)
+    for keys in (PREFIX, {"key": b"k/a"}):
+        assert await is_cancelled(watch(on, **keys, start_revision=revision))
+
+
+@running
+async def test_who_reads_again_after_compacted_can_watch(on: Watches, state: StateDaemons) -> None:
+    """Patroni watches from the revision at which it has read, included."""
+    revision = await state.write("put", b"k/old", b"1")
+    state.state.recent = RecentChanges(revision)
+    for _ in range(3):
+        assert await is_cancelled(watch(on, **PREFIX, start_revision=revision))
+    assert state.state.revision == revision + 1
+    stream = watch(on, **PREFIX, start_revision=revision + 1)
+    assert (await anext(stream))["created"]
+    await state.write("put", b"k/later", b"3")
+    assert await events(stream, 1) == [(b"k/later", b"3")]
+
+
+@served
+async def test_a_json_stream_ends_with_its_only_watch(services, state):
+    """Patroni before 4.0.7 takes no notice of the cancellation, and would keep its old keys."""
+    state.state.recent = RecentChanges(revision := await state.write("put", b"k/old", b"1"))
+    sent = bytearray()
+    transport = SimpleNamespace(write=sent.extend, is_closing=lambda: False, resume_reading=lambda: None)
+    body = b'{"create_request": {"key": "ay8=", "range_end": "azA=", "start_revision": %d}}' % revision
+    connection = Http1(transport, Api(services, lambda node, address: address), Peer())
+    connection.receive(b"POST /v3/watch HTTP/1.1\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+    await until(lambda: sent.endswith(b"\r\n0\r\n\r\n"))
+    assert b'"canceled":true,"compact_revision":"%d"' % (revision + 1) in sent
+
+
+@running
+async def test_a_watch_of_one_key_from_a_revision_that_was_skipped_is_cancelled(on, state):
+    """Its client knows the key from another cluster, however old the row is here."""
+    await state.write("put", b"k", b"1")
+    await state.write("raise", 100)
+    assert await is_cancelled(watch(on, key=b"k", start_revision=50))
+
+
+@running
+async def test_if_an_older_primary_refuses_the_empty_revision_the_client_is_slowed_down(on, state):
+    revision = await state.write("put", b"k/old", b"1")
+    state.state.recent = RecentChanges(revision)
+
+    async def full(*_):
+        raise EtcdError(*NO_SPACE)
+
+    state.write, clock = full, asyncio.get_running_loop().time
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(watch_history, "RETRY_S", 0.05)
+        began = clock()
+        assert await is_cancelled(watch(on, **PREFIX, start_revision=revision))
+    assert clock() - began >= 0.04
+
+
+@running
+async def test_a_waiter_hears_of_an_unlock_that_came_before_it_was_back(on: Watches, state: StateDaemons) -> None:
+    """Go's Mutex watches the key before its own from the revision of its read, at which that key may have been put."""
+    revision = await state.write("put", b"lock", b"mine")
+    state.state.recent = RecentChanges(await state.write("put", b"other", b""))
+    await state.write("del", b"lock")
+    assert await events(watch(on, key=b"lock", start_revision=revision + 1), 1) == [(b"lock", None)]
+    assert await events(watch(on, key=b"lock", start_revision=revision), 2) == [(b"lock", b"mine"), (b"lock", None)]
+
+
+@running
+async def test_a_watch_is_told_compacted_if_another_node_knows_more_than_the_primary(
+    on: Watches, state: StateDaemons
+) -> None:
+    """Otherwise its stream would end again and again, and no client would ever hear of a change."""
+    revision = await state.write("put", b"k/a", b"1")
+    state.state.recent = RecentChanges(await state.write("put", b"other", b""))
+    changes = state.watch
+
+    async def other_node(*args: Any, timeout_s: float) -> Any:
+        try:
+            return await changes(*args, timeout_s=timeout_s)
+        except Compacted as compacted:
+            raise Compacted(str(compacted), revision) from None
+
+    state.watch = other_node  # type: ignore[method-assign]  # replaced
+    stream = watch(on, key=b"k/", range_end=b"k0", start_revision=revision)
+    assert (await anext(stream))["created"]
+    assert (await anext(stream))["canceled"]
+
+
+@running
+async def test_who_waits_for_the_end_of_one_key_goes_on_after_a_rolling_restart(
+    on: Watches, state: StateDaemons
+) -> None:
+    """Each node's history begins anew. Go's Mutex.Lock and Election.Campaign would fail."""
+    revision = await state.write("put", b"lock", b"mine")
+    for number in range(3):
+        state.state.recent = RecentChanges(await state.write("put", b"other", b"%d" % number))
+    stream = watch(on, key=b"lock", start_revision=revision + 1)
+    assert (await anext(stream))["created"]
+    waiting = asyncio.ensure_future(events(stream, 1))
+    await settled()
+    await state.write("del", b"lock")
+    assert await waiting == [(b"lock", None)]
+    state.state.recent = RecentChanges(state.state.revision)
+    for changed in (revision - 1, revision + 1):  # the key is gone: what happened between is not known
+        stream = watch(on, key=b"lock", start_revision=changed)
+        assert (await anext(stream))["created"] and (await anext(stream))["canceled"]
+
+
+# --- Start revisions and progress ---
+
+
+@running
+async def test_a_negative_start_revision_is_refused_as_by_etcd(on: Watches, state: StateDaemons) -> None:
+    response = await anext(watch(on, key=b"k", start_revision=-1))
+    assert response["created"] and response["canceled"] and response["watch_id"] == -1
+    assert response["cancel_reason"] == "etcdserver: mvcc: required revision has been compacted"
+
+
+def test_a_watch_from_a_future_revision_hears_nothing_before_it(monkeypatch):
+    monkeypatch.setattr(watch_feed, "PROGRESS_S", 0.0)
+
+    async def test(on, state):
+        client, start = Client(on), state.state.revision + 4
+        await client.create(key=b"k", start_revision=start, progress_notify=True)
+        for _ in range(2):
+            client.ask_for_progress()
+            revision = await state.write("put", b"k", b"early")
+            await until(lambda revision=revision: on.feed.after == revision)
+        await state.write("put", b"k", b"early")
+        await state.write("put", b"k", b"in time")
+        response = await anext(client.stream)
+        while not response.get("events"):
+            assert response["header"]["revision"] >= start - 1
+            response = await anext(client.stream)
+        assert [event["kv"]["mod_revision"] for event in response["events"]] == [start]
+        revision = await state.write("put", b"other", b"")
+        while (response := await anext(client.stream))["header"]["revision"] < revision:
+            pass
+        assert response["watch_id"] == 0 and not response.get("events")
+
+    running(test)()
+
+
+@running
+async def test_progress_is_reported_after_all_events_of_a_watch_that_catches_up(on, state):
+    for number in range(5):
+        revision = await state.write("put", b"k/%d" % number, bytes(100_000))
+    client = Client(on)
+    await client.create(**PREFIX, start_revision=1)
+    client.ask_for_progress()
+    assert len(await events(client.stream, 5)) == 5
+    response = await anext(client.stream)
+    assert (response["watch_id"], response["header"]["revision"]) == (-1, revision)
+
+
+# --- Slow clients ---
+
+
+@running
+async def test_a_client_that_does_not_read_holds_little_and_misses_nothing(on: Watches, state: StateDaemons) -> None:
+    stream, other = watch(on, 2, **PREFIX), watch(on, **PREFIX)
+    for one in (stream, stream, other):
+        assert (await anext(one))["created"]
+    queue = next(iter(on.feed.streams))
+    changes = [(b"k/%02d" % number, bytes([number]) * MIB) for number in range(20)]
+    for change in changes:
+        await state.write("put", *change)
+        assert await events(other, 1) == [change]
+        held = {id(event): event.size for response, *_ in queue._queue for event in response["events"]}
+        assert sum(held.values()) <= QUEUE_BYTES_MAX + 2 * MIB
+    assert sorted(await events(stream, 40), key=lambda change: change[0]) == sorted(2 * changes)
+    await state.write("put", b"k/last", b"")
+    assert await events(stream, 2) == [(b"k/last", b"")] * 2
+
+
+@running
+async def test_a_slow_client_is_told_compacted_after_what_it_has_got(on: Watches, state: StateDaemons) -> None:
+    stream = watch(on, **PREFIX)
+    assert (await anext(stream))["created"]
+    revisions = []
+    for number in range(8):
+        revisions.append(await state.write("put", b"k/%d" % number, bytes(MIB)))
+        await until(lambda: on.feed.after == revisions[-1] or not on.feed._following)
+    await state.write("compact", revisions[-1])
+    told = []
+    while not (response := await anext(stream)).get("canceled"):
+        told += [event["kv"]["mod_revision"] for event in response["events"]]
+    assert told and told == revisions[: len(told)] and response["compact_revision"] == revisions[-1]
+
+
+@running
+async def test_many_watches_of_a_large_change_do_not_make_their_client_slow(on: Watches, state: StateDaemons) -> None:
+    value = bytes(1 << 20)
+    count = 4 * QUEUE_BYTES_MAX // len(value)
+    stream = watch(on, count, key=b"k")
+    for _ in range(count):
+        assert (await anext(stream))["created"]
+    await state.write("put", b"k", value)
+    await settled()
+    await state.write("put", b"k", b"small")
+    await settled()
+    assert await events(stream, 2 * count) == [(b"k", value)] * count + [(b"k", b"small")] * count
+
+
+@running
+async def test_a_watch_that_catches_up_waits_for_a_slow_client(on: Watches, state: StateDaemons) -> None:
+    value = bytes(1 << 20)
+    changes = [(b"k%02d" % number, value) for number in range(2 * QUEUE_BYTES_MAX // len(value) + 2)]
+    for change in changes:
+        await state.write("put", *change)
+    stream = watch(on, key=b"k", range_end=b"l", start_revision=1)
+    assert (await anext(stream))["created"]
+    await settled()  # the client does not read yet
+    assert await events(stream, len(changes)) == changes
+
+
+# --- Large revisions ---
+
+
+async def delete_many(state, count):
+    for number in range(count):
+        await state.write("put", b"k/%02d" % number, bytes([number]) * 900_000)
+    return (await state.write("txn", [], [["del", b"k/", b"k0"]], []))[0]
+
+
+@running
+async def test_a_large_deletion_comes_in_fragments_with_all_previous_values(on: Watches, state: StateDaemons) -> None:
+    """They do not fit into a daemon's answer."""
+    revision = await delete_many(state, 20)
+    stream = watch(on, **PREFIX, start_revision=revision, prev_kv=True, fragment=True)
+    assert (await anext(stream))["created"]
+    parts = [await anext(stream)]
+    while parts[-1].get("fragment"):
+        parts.append(await anext(stream))
+    for part in parts:
+        assert len(part.protobuf()) < watch_stream.FRAGMENT_BYTES_MAX
+        assert part.protobuf() == encode(SCHEMAS["WatchResponse"], dict(sorted(part.items(), key=field_order)))
+    assert parts[0].json() == to_json(SCHEMAS["WatchResponse"], parts[0])
+    previous = [event["prev_kv"]["value"] for part in parts for event in part["events"]]
+    assert previous == [bytes([number]) * 900_000 for number in range(20)]
+
+
+def field_order(item):
+    return ["header", "watch_id", "fragment", "events"].index(item[0])
+
+
+@running
+async def test_without_fragments_a_revision_is_one_response_of_bounded_size(on: Watches, state: StateDaemons) -> None:
+    revision = await delete_many(state, 22)
+    stream = watch(on, **PREFIX, start_revision=revision, prev_kv=True)
+    assert (await anext(stream))["created"]
+    assert ["prev_kv" in event for event in (await anext(stream))["events"]] == [True] * 19 + [False] * 3
+
+
+def test_a_revision_beyond_a_daemons_answer_cancels_only_the_watches_that_it_is_too_large_for(monkeypatch):
+    monkeypatch.setattr(core_watches, "ANSWER_BYTES_MAX", 1_500)
+
+    async def test(on, state):
+        client = Client(on)
+        await client.create(**PREFIX)
+        await client.create(key=b"k/a")
+        await state.write("txn", [], [["put", key, bytes(1_000), 0] for key in (b"k/a", b"k/b")], [])
+        found = {one["watch_id"]: one for one in [await anext(client.stream) for _ in range(2)]}
+        assert found[0]["compact_revision"] and len(found[1]["events"]) == 1
+        await state.write("del", b"k/a")
+        assert await events(client.stream, 1) == [(b"k/a", None)]
+
+    running(test)()
+
+
+# --- The feed ---
+
+
+@running
+async def test_if_no_primary_answers_watches_end_so_that_clients_go_on(on: Watches, state: StateDaemons) -> None:
+    """At "no leader", Go's and Java's clients would give them up for good."""
+    stream = watch(on, key=b"k")
+    assert (await anext(stream))["created"]
+
+    async def nobody(*args: Any, timeout_s: float) -> tuple[int, Any]:
+        raise Unavailable
+
+    state.watch = nobody  # type: ignore[method-assign]  # replaced
+    await state.write("put", b"other", b"")  # ends the question that is under way
+    for one in (stream, watch(on, key=b"k")):
+        with pytest.raises(EtcdError, match="etcdserver: server stopped"):
+            await anext(one)
+
+
+@running
+async def test_a_new_watch_at_a_node_that_lags_misses_nothing(on: Watches, state: StateDaemons) -> None:
+    """The gateway had followed a newer node before."""
+    first = watch(on, key=b"a")
+    assert (await anext(first))["created"]
+    revision = 0
+    for _ in range(3):
+        revision = await state.write("put", b"k", b"1")
+    await until(lambda: on.feed.after >= revision)
+    await settled()  # until it waits for what comes behind this revision
+    await first.aclose()
+
+    async def now(resumed: bool) -> int:
+        return revision - 1
+
+    on.history.now = now  # type: ignore[method-assign]  # replaced
+    assert await events(watch(on, key=b"k"), 1) == [(b"k", b"1")]
+
+
+def test_watches_of_other_keys_and_ranges_are_not_looked_at(monkeypatch):
+    asked, news = [], Watcher.news
+    monkeypatch.setattr(Watcher, "news", lambda self, batch: asked.append(self) or news(self, batch))
+
+    async def test(on, state):
+        client = Client(on)
+        for number in range(300):
+            await client.create(key=b"key/%d" % number)
+            await client.create(key=b"dir/%d/" % number, range_end=b"dir/%d0" % number)
+        for key in (b"key/17", b"dir/17/a"):
+            await state.write("put", key, b"")
+            assert await events(client.stream, 1) == [(key, b"")]
+        assert len(asked) <= 3
+
+    running(test)()
+
+
+def test_watches_at_a_node_that_is_cut_off_end_within_5_s() -> None:
+    """Its daemon reports progress for isolation_ms, and the question that follows is repeated for FOLLOW_S."""
+    isolation_ms = BY_NAME["isolation_ms"].default
+    assert type(isolation_ms) is int and isolation_ms / 1000 + watch_history.FOLLOW_S < 5

@@ -1,0 +1,278 @@
+"""Calls over HTTP/2: their answers, the windows, and the memory that they take."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+import tracemalloc
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from typing import Any
+
+import pytest
+from support.http2_wire import EVENTS, PUT, UNARY, Wire, echo, running, turns
+from support.virtual_time import until
+from support.waiting import PATIENCE_S
+
+from food.gateway.api import Method, converted
+from food.gateway.memory import answers as answer_room
+from food.gateway.memory.unfinished import Unfinished
+from food.gateway.proto.messages import SCHEMAS, Message, Schema, encode
+from food.gateway.services.kv import LARGE_KEYS
+from food.gateway.transport import frames, http2_streams
+from food.gateway.transport.frames import frame
+
+
+async def large(request: Message) -> Message:
+    return {"prev_kv": {"value": bytes(50_000)}}
+
+
+@running
+async def test_answers_a_call() -> None:
+    wire = Wire(put=UNARY)
+    wire.call(1, "/put", encode(PUT, {"key": b"a", "value": b"12345"}))
+    await turns()
+    begin, data, end, *_ = wire.take()
+    assert begin[2] == {":status": "200", "content-type": "application/grpc"}
+    assert data == (frames.DATA, 1, b"\0\0\0\0\4\x0a\2\x18\5")
+    assert end[2] == {"grpc-status": "0"}
+
+
+@running
+async def test_knows_each_call_though_clients_send_headers_as_numbers() -> None:
+    """The numbers of the same headers change whenever the client has sent a new one."""
+    wire = Wire(put=UNARY)
+    paths = ["/put", "/put", "/put", "/lost", "/put", "/put", "/lost", "/lost", "/put", "/new", "/put", "/lost"]
+    for number, path in enumerate(paths):
+        wire.call(2 * number + 1, path, encode(PUT, {"key": b"a"}))
+    await turns()
+    trailers = [(stream, payload) for kind, stream, payload in wire.take() if kind == frames.HEADERS]
+    statuses = {stream: payload["grpc-status"] for stream, payload in trailers if "grpc-status" in payload}
+    assert [statuses[2 * number + 1] for number in range(len(paths))] == ["0" if p == "/put" else "12" for p in paths]
+
+
+@running
+async def test_tells_etcds_errors() -> None:
+    wire = Wire(put=UNARY)
+    wire.call(1, "/put")
+    wire.call(3, "/elsewhere")
+    await turns()
+    (_, three, missing), (_, one, refused) = (found for found in wire.take() if found[0] == frames.HEADERS)
+    assert (one, refused["grpc-status"], refused["grpc-message"]) == (1, "3", "etcdserver: key is not provided")
+    assert (three, missing["grpc-status"]) == (3, "12")
+
+
+@running
+async def test_sends_no_more_than_the_client_takes() -> None:
+    wire = Wire(window=20_000, large=Method(PUT, SCHEMAS["PutResponse"], unary=large))
+    wire.call(1, "/large")
+    await turns()
+    first = [payload for kind, _, payload in wire.take() if kind == frames.DATA]
+    assert sum(map(len, first)) == 20_000 and max(map(len, first)) <= frames.FRAME_BYTES_MAX
+    wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 1, frames.NUMBER.pack(100_000)))
+    rest = wire.take()
+    assert 50_000 < 20_000 + sum(len(payload) for kind, _, payload in rest if kind == frames.DATA) < 50_100
+    assert rest[-1][2] == {"grpc-status": "0"}
+
+
+@running
+async def test_a_large_answer_takes_time_in_proportion() -> None:
+    async def larger(request: Message) -> Message:
+        return {"prev_kv": {"value": bytes(20_000_000)}}
+
+    wire = Wire(window=2**31 - 1, larger=Method(PUT, SCHEMAS["PutResponse"], unary=larger))
+    wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(2**30)))
+    began = time.process_time()
+    wire.call(1, "/larger")
+    await turns()
+    assert len(wire.sent) > 20_000_000 and time.process_time() - began < 0.5
+
+
+@running
+async def test_the_loop_goes_on_while_a_large_answer_is_converted() -> None:
+    begun, went_on = threading.Event(), threading.Event()
+
+    class Rows(list[Message]):
+        def __iter__(self) -> Iterator[Message]:
+            begun.set()
+            assert went_on.wait(PATIENCE_S), "the loop stands still"
+            return super().__iter__()
+
+    async def all_keys(request: Message) -> Message:
+        return {"kvs": Rows({"key": b"%d" % number, "value": b"v"} for number in range(LARGE_KEYS))}
+
+    wire = Wire(window=2**31 - 1, all=Method(PUT, SCHEMAS["RangeResponse"], unary=all_keys))
+    wire.call(1, "/all")
+    await until(begun.is_set)
+    assert not wire.sent
+    went_on.set()
+    await until(lambda: wire.sent)
+
+
+@running
+async def test_a_large_range_in_a_transaction_is_converted_in_a_thread() -> None:
+    def thread(*_: object) -> bytes:
+        return threading.current_thread().name.encode()
+
+    for keys, in_another in ((1, False), (LARGE_KEYS, True)):
+        response = {"responses": [{"response_put": {}}, {"response_range": {"kvs": [{}] * keys}}]}
+        assert (await converted(thread, Schema(""), response) != thread()) == in_another
+
+
+@running
+async def test_a_small_answer_overtakes_a_large_one() -> None:
+    wire = Wire(window=100_000, put=UNARY, large=Method(PUT, SCHEMAS["PutResponse"], unary=large))
+    for stream, path in ((1, "/large"), (3, "/large"), (5, "/put")):
+        wire.call(stream, path, encode(PUT, {"key": b"a"}))
+        await turns()
+    wire.take()  # after the first answer, the connection has room for a part of the second one only
+    wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(100_000)))
+    streams = [stream for kind, stream, _ in wire.take() if kind == frames.DATA]
+    assert streams[0] == 5 and set(streams[1:]) == {3}
+
+
+@running
+async def test_a_client_gets_no_room_for_more_requests_than_are_taken() -> None:
+    taken = asyncio.Event()
+
+    async def wait(requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
+        await taken.wait()
+        async for _ in requests:
+            yield {}
+
+    wire = Wire(wait=Method(PUT, EVENTS, streaming=wait))
+    wire.connection.receive(wire.headers(1, "/wait"))
+    message = encode(PUT, {"value": bytes(16_000)})
+    data = frame(frames.DATA, 0, 1, b"\0" + len(message).to_bytes(4, "big") + message)
+    for _ in range(http2_streams.WINDOW_BYTES // len(data)):
+        wire.connection.receive(data)
+    assert (frames.WINDOW_UPDATE, 1) not in [found[:2] for found in wire.take()]
+    taken.set()
+    await turns()
+    assert (frames.WINDOW_UPDATE, 1) in [found[:2] for found in wire.take()]
+
+
+@running
+async def test_half_sent_messages_take_bounded_memory_and_hinder_nobody() -> None:
+    """Two clients begin 20 messages of 1 MB each, and end none; there is room for 4."""
+    methods: dict[str, Any] = {"put": UNARY, "echo": Method(PUT, EVENTS, streaming=echo)}
+    shared = Unfinished(4_000_000)
+    wires = [Wire(shared=shared, **methods) for _ in range(2)]
+    pieces = [b"\0" + (1_000_000).to_bytes(4, "big"), *[bytes(16_000)] * 62]
+    tracemalloc.start()
+    for stream in range(1, 41, 2):
+        for wire, path in zip(wires, ("/put", "/echo"), strict=True):
+            wire.connection.receive(wire.headers(stream, path))
+            for piece in pieces:
+                wire.connection.receive(frame(frames.DATA, 0, stream, piece))
+        await turns()
+    kept, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert kept < 6_000_000
+    for wire in wires:
+        refused = [(number, found) for kind, number, found in wire.take() if kind == frames.HEADERS]
+        assert [number for number, _ in refused] == [*range(1, 37, 2)]
+        assert {found["grpc-message"] for _, found in refused} == {"etcdserver: too many requests"}
+        wire.call(41, "/put", encode(PUT, {"key": b"a"}))
+        await turns()
+        assert wire.take()[-1] == (frames.HEADERS, 41, {"grpc-status": "0"})
+        wire.connection.lost()
+    assert not shared.bytes
+
+
+@running
+async def test_an_error_in_the_middle_of_a_stream_comes_as_trailers() -> None:
+    wire = Wire(echo=Method(PUT, EVENTS, streaming=echo))
+    wire.connection.receive(wire.headers(1, "/echo") + frame(frames.DATA, 0, 1, bytes(5)))
+    await turns()
+    assert wire.take()[0][2][":status"] == "200"
+    wire.connection.receive(frame(frames.DATA, 0, 1, b"\1\0\0\0\0"))  # compressed
+    assert [*wire.take()[0][2]] == ["grpc-status", "grpc-message"]
+
+
+@running
+async def test_a_stream_goes_both_ways() -> None:
+    wire = Wire(echo=Method(PUT, EVENTS, streaming=echo))
+    wire.connection.receive(wire.headers(1, "/echo"))
+    for number in (7, 8):
+        message = encode(PUT, {"lease": number})
+        data = b"\0" + len(message).to_bytes(4, "big") + message
+        for byte in data:  # a message may come in any pieces
+            wire.connection.receive(frame(frames.DATA, 0, 1, bytes([byte])))
+        await turns()
+        assert wire.take()[-1] == (frames.DATA, 1, b"\0\0\0\0\2\x10" + bytes([number]))
+    wire.connection.receive(frame(frames.DATA, frames.END_STREAM, 1))
+    await turns()
+    assert wire.take() == [(frames.HEADERS, 1, {"grpc-status": "0"})]
+
+
+@running
+async def test_streams_wait_for_the_socket_however_large_the_window_is() -> None:
+    async def endless(requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
+        for _ in range(200):
+            yield {"events": [{"kv": {"value": bytes(100_000)}}]}
+
+    wire = Wire(window=2**31 - 1, endless=Method(PUT, EVENTS, streaming=endless))
+    wire.socket_bytes = 64 * 1024
+    wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(2**30)))
+    wire.connection.receive(b"".join(wire.headers(stream, "/endless") for stream in range(1, 21, 2)))
+    for _ in range(3):
+        await turns()
+        assert wire.socket_bytes < len(wire.sent) < 2 * http2_streams.FLUSH_BYTES
+        wire.take()
+        wire.connection.paused(False)
+
+
+@pytest.mark.parametrize("window", [65_535, 2**31 - 1])
+def test_calls_wait_while_their_client_does_not_read_large_answers(window: int) -> None:
+    calls = []
+
+    async def get(request: Message) -> Message:
+        calls.append(request)
+        await asyncio.sleep(0)
+        return {"kvs": [{"value": bytes(1 << 20)}]}
+
+    async def test() -> None:
+        wire = Wire(window=window, get=Method(PUT, SCHEMAS["RangeResponse"], unary=get))
+        wire.socket_bytes = 64 * 1024
+        wire.connection.receive(frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(2**30)))
+        for stream in range(1, 81, 2):
+            wire.call(stream, "/get")
+        for _ in range(10):
+            await turns()
+        assert 0 < len(calls) <= answer_room.BYTES_MAX >> 20
+        wire.connection.receive(frame(frames.RST_STREAM, 0, 79, bytes(4)))
+        wire.socket_bytes = 2**31
+        wire.connection.paused(False)
+        settings = frames.SETTING.pack(frames.SETTING_WINDOW, 2**31 - 1)
+        wire.connection.receive(frame(frames.SETTINGS, 0, 0, settings))
+        for _ in range(10):
+            await turns()
+        assert [payload for _, _, payload in wire.take()].count({"grpc-status": "0"}) == 39
+        assert wire.connection._streams.rooms["RangeResponse"].bytes == 0
+
+    asyncio.run(test())
+
+
+@running
+async def test_a_client_that_goes_away_ends_its_calls() -> None:
+    ended = asyncio.Event()
+
+    async def wait(requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
+        try:
+            await asyncio.Event().wait()
+            yield {}
+        finally:
+            ended.set()
+
+    for reset in (True, False):
+        ended.clear()
+        wire = Wire(wait=Method(PUT, EVENTS, streaming=wait))
+        wire.connection.receive(wire.headers(1, "/wait"))
+        await turns()
+        if reset:
+            wire.connection.receive(frame(frames.RST_STREAM, 0, 1, bytes(4)))
+        else:
+            wire.connection.lost()
+        await turns()
+        assert ended.is_set()

@@ -1,0 +1,158 @@
+"""What replaces wrong parameters (food/guardian/startup/last_good.py), and what nothing may replace."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support.fake_tools import write_secret
+
+from food.guardian.parameters import BadParameter
+from food.guardian.startup.last_good import LastGood
+from food.shared.keys import INSECURE, KeyUnusable
+
+# Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
+pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+
+
+def given(directory: Path, **more: str) -> dict[str, object]:
+    return {"id": "food", "data_dir": f"{directory}/data/", "key_file": str(directory / "secret"), **more}
+
+
+def keep(directory: Path, **more: str) -> str:
+    """What the guardian does at a good start with these parameters. Returns what goes wrong."""
+    arguments = given(directory, **more)
+    last_good = LastGood(arguments)
+    last_good.keep(last_good.start(arguments).parameters, 0.0)
+    return last_good.ended(os.wait()[0], 0.0)
+
+
+def chosen(directory: Path, name: str, **more: str) -> Any:
+    arguments = given(directory, **more)
+    return LastGood(arguments).start(arguments).parameters[name]
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    write_secret(tmp_path / "secret")
+    return tmp_path
+
+
+def test_the_file_holds_no_secret_and_no_plaintext(directory: Path) -> None:
+    keep(directory, watchdog_ms="2000")
+    found = json.loads((directory / "data.parameters").read_text())
+    assert found["key_file"] == str(directory / "secret") and found["watchdog_ms"] == 2000
+    assert "plaintext" not in found
+
+
+@pytest.mark.parametrize("text", ["", "{", "[1]", "7", '{"watchdog_ms": 1}', '{"watchdog_ms": null}', "[" * 60_000])
+def test_a_damaged_file_means_the_default(directory: Path, text: str) -> None:
+    (directory / "data.parameters").write_text(text)
+    assert chosen(directory, "watchdog_ms", watchdog_ms="2s") == 1500
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_a_file_of_another_user_is_not_read(directory: Path) -> None:
+    keep(directory, watchdog_ms="2000")
+    assert chosen(directory, "watchdog_ms", watchdog_ms="2s") == 2000
+    os.chown(directory / "data.parameters", 65534, 65534)
+    assert chosen(directory, "watchdog_ms", watchdog_ms="2s") == 1500
+
+
+def test_a_key_file_is_replaced_only_by_one_that_was_in_use(directory: Path) -> None:
+    with pytest.raises(KeyUnusable, match="/nowhere is not there"):
+        chosen(directory, "key_file", key_file="/nowhere")
+    with pytest.raises(BadParameter, match="must be an absolute path"):
+        chosen(directory, "key_file", key_file="nowhere")
+    keep(directory)
+    for wrong in ("/nowhere", "nowhere"):
+        assert chosen(directory, "key_file", key_file=wrong) == str(directory / "secret")
+
+
+def test_what_is_not_reloadable_is_refused(directory: Path) -> None:
+    keep(directory)
+    with pytest.raises(BadParameter, match="port is 'x'"):
+        chosen(directory, "port", port="x")
+
+
+def test_a_disk_that_takes_no_file_is_named(directory: Path) -> None:
+    error = keep(directory, data_dir=f"{directory}/nowhere/data")
+    assert "nowhere/data.parameters cannot be written (No such file or directory)" in error
+
+
+def test_an_endless_wrong_value_is_cut(directory: Path) -> None:
+    arguments = given(directory, watchdog_ms="9s" * 50_000)
+    (text,) = LastGood(arguments).start(arguments).refused
+    assert len(text) < 600 and text.endswith("…; using watchdog_ms=1500")
+
+
+# --- The configuration file ---
+
+
+GOOD = 'port = 10002\nwatchdog_ms = 2000\nplaintext = "no"\n'
+BROKEN = ["port = ", "prot = 7000", 'port = "many"', 'user = "a b"', "\udcff", None]
+
+
+def configured(directory: Path, text: str | None) -> dict[str, object]:
+    """The parameters, with a configuration file that has this text; None: there is no such file."""
+    path = directory / "food.toml"
+    path.unlink(missing_ok=True)
+    if text is not None:
+        path.write_text(text, errors="surrogateescape")
+    return given(directory, config=str(path))
+
+
+@pytest.mark.parametrize("text", BROKEN)
+def test_a_broken_configuration_file_is_replaced_by_its_last_good_content(directory: Path, text: str | None) -> None:
+    (directory / "data").mkdir()
+    (directory / "data" / "food.db").touch()
+    configured(directory, GOOD)
+    assert keep(directory, config=f"{directory}/food.toml") == ""
+    arguments = configured(directory, text)
+    choice = LastGood(arguments).start(arguments)
+    assert (choice.parameters["port"], choice.parameters["watchdog_ms"]) == (10002, 2000)
+    (refused,) = choice.refused
+    assert refused.endswith("; using its last good content")
+
+
+def test_a_broken_configuration_file_without_a_good_one_before_is_refused(directory: Path) -> None:
+    arguments = configured(directory, "port = ")
+    with pytest.raises(BadParameter, match="is not TOML"):
+        LastGood(arguments).start(arguments)
+
+
+def test_food_does_not_begin_anew_because_of_a_broken_configuration_file(directory: Path) -> None:
+    """It may have been changed because the data was moved."""
+    configured(directory, GOOD)
+    keep(directory, config=f"{directory}/food.toml")
+    arguments = configured(directory, "port = ")
+    with pytest.raises(BadParameter, match="is not TOML"):
+        LastGood(arguments).start(arguments)
+    (directory / "data").mkdir()
+    with pytest.raises(BadParameter, match="is not TOML"):
+        LastGood(arguments).start(arguments)
+
+
+def test_a_single_reloadable_value_of_the_configuration_file_is_replaced_by_itself(directory: Path) -> None:
+    configured(directory, GOOD)
+    keep(directory, config=f"{directory}/food.toml")
+    arguments = configured(directory, 'port = 10005\nwatchdog_ms = "2s"\n')
+    choice = LastGood(arguments).start(arguments)
+    assert (choice.parameters["port"], choice.parameters["watchdog_ms"]) == (10005, 2000)
+    assert choice.refused[0].endswith("; using watchdog_ms=2000") and len(choice.refused) == 1
+
+
+def test_plaintext_does_not_come_from_the_last_good_configuration_file(directory: Path) -> None:
+    (directory / "data").mkdir()
+    (directory / "data" / "food.db").touch()
+    arguments = configured(directory, f'plaintext = "{INSECURE}"\n') | {"key_file": ""}
+    last_good = LastGood(arguments)
+    last_good.keep(last_good.start(arguments).parameters, 0.0)
+    assert last_good.ended(os.wait()[0], 0.0) == ""
+    arguments = configured(directory, None)
+    choice = last_good.start(arguments)
+    assert choice.parameters["plaintext"] == "no" and choice.secret
+    assert choice.refused[0].endswith("; using its last good content with plaintext=no")

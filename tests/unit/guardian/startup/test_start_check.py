@@ -1,0 +1,62 @@
+"""What the guardian finds out about the next start while food runs (food/guardian/startup/start_check.py)."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from support.fake_tools import write_secret
+
+from food.guardian.startup.last_good import LastGood
+from food.guardian.startup.preflight import keys_packet
+from food.guardian.startup.start_check import StartCheck
+
+# Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
+pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+
+CHANGED = "the configuration file has changed: the next start uses "
+
+
+def complaints(directory: Path, before: str, after: str) -> list[str] | None:
+    """Starts with one text in the configuration file, and checks the next start with another one."""
+    data_dir, config = directory / "data", directory / "food.toml"
+    data_dir.mkdir()
+    (data_dir / "food.db").touch()
+    config.write_text(f'data_dir = "{data_dir}"\n{before}')
+    given = {"id": "food", "config": str(config), "key_file": ""}
+    last_good = LastGood(given | {"data_dir": str(data_dir)})
+    parameters = last_good.start(given).parameters
+    last_good.keep(parameters, 0.0)
+    last_good.ended(os.wait()[0], 0.0)
+    config.write_text(after or config.read_text())
+    check = StartCheck(last_good)
+    check.begin_if_due(given, parameters, None, 1.0)
+    return check.ended(os.wait()[0])
+
+
+def test_an_unchanged_file_is_no_complaint(tmp_path: Path) -> None:
+    secret = f'key_file = "{write_secret(tmp_path / "secret")}"\n'
+    assert complaints(tmp_path, secret, "") == []
+
+
+def test_a_typo_with_which_food_would_begin_anew_is_named(tmp_path: Path) -> None:
+    """After a power loss, all nodes would start with an empty store, and found a new cluster."""
+    secret = f'key_file = "{write_secret(tmp_path / "secret")}"\n'
+    typo = f'{secret}data_dir = "/srv/fod"\nport = 10002\n'
+    assert complaints(tmp_path, secret, typo) == [f"{CHANGED}port=10002, data_dir=/srv/fod"]
+
+
+def test_a_changed_secret_is_named(tmp_path: Path) -> None:
+    """A node that restarts would have other keys than the others."""
+    given = {"id": "food", "data_dir": str(tmp_path / "data"), "key_file": str(write_secret(tmp_path / "secret"))}
+    last_good = LastGood(given)
+    choice = last_good.start(given)
+    keys = keys_packet(choice.secret, "food")
+    check = StartCheck(last_good)
+    for secret, complaints in ((bytes(range(64)), 0), (bytes(range(100, 164)), 1)):
+        write_secret(tmp_path / "secret", secret)
+        check.soon()
+        check.begin_if_due(given, choice.parameters, keys, 1.0)
+        found = check.ended(os.wait()[0])
+        assert found is not None and len(found) == complaints

@@ -1,0 +1,72 @@
+"""A store that stays behind is noticed: data_dir changes, or its disk is not mounted."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+
+import pytest
+
+from food.guardian.parameters import BadParameter
+from food.guardian.startup import store_place
+from food.guardian.startup.store_place import STORE_FILES, check_place, note_place, path_of_note
+
+
+def begin_store(directory: Path, written_at: float) -> None:
+    directory.mkdir(exist_ok=True)
+    (directory / STORE_FILES[0]).touch()
+    os.utime(directory / STORE_FILES[0], (written_at, written_at))
+
+
+def test_no_other_store_is_begun_beside_the_one_that_stayed_behind(tmp_path: Path) -> None:
+    note, old, new = str(tmp_path / "notes/food.place"), tmp_path / "old", tmp_path / "new"
+    old.mkdir()
+    check_place(note, str(old))  # the first start: nothing is noted yet
+    assert note_place(note, str(old)) == ""
+    check_place(note, str(new))  # there was never a store
+    begin_store(old, 1000.0)
+    check_place(note, str(old))
+    with pytest.raises(BadParameter, match=f"data_dir={new} has no store, and {old} has the one used last: move its"):
+        check_place(note, str(new))
+    begin_store(new, 500.0)
+    with pytest.raises(BadParameter, match=f"data_dir={new} has an older store, and {old} has the one used last"):
+        check_place(note, str(new))
+    begin_store(new, 999.0)  # a copy that has the time in whole seconds
+    check_place(note, str(new))
+    assert note_place(note, str(new)) == ""
+    begin_store(new, 2000.0)
+    with pytest.raises(BadParameter, match="has an older store"):
+        check_place(note, str(old))
+
+
+def test_food_does_not_begin_anew_below_a_mount_point(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a power loss, the disk may not be mounted yet on any node."""
+    note, disk, new = str(tmp_path / "food.place"), tmp_path / "disk", tmp_path / "new"
+    with monkeypatch.context() as mounted:
+        mounted.setattr(store_place, "_mounts", lambda: {"/", str(disk)})
+        assert note_place(note, str(disk / "food")) == ""
+        check_place(note, str(disk / "food"))
+    with pytest.raises(BadParameter, match=f"the store is on {disk}, which is not mounted: mount it"):
+        check_place(note, str(disk / "food"))
+    begin_store(new, 1000.0)  # an old copy
+    with pytest.raises(BadParameter, match="is not mounted"):
+        check_place(note, str(new))
+    begin_store(new, time.time() + 10)  # the store itself was moved there, and the disk was taken out
+    check_place(note, str(new))
+
+
+def test_a_mount_is_found_above_the_directory() -> None:
+    assert store_place._mount_of("/proc/sys/nowhere") in ("/proc", "/proc/sys")
+    assert store_place._mount_of("/nowhere/at all") == "/"
+
+
+def test_a_note_that_cannot_be_written_is_reported(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    assert "File exists" in note_place(str(tmp_path / "file" / "food.place"), "/srv/food")
+
+
+def test_a_trial_beside_the_real_one_notes_nothing() -> None:
+    assert path_of_note("food", "/run/food/food") == "/etc/food/food.place"
+    assert path_of_note("food", "/tmp/run") == "" == note_place("", "/srv/food")
+    check_place("", "/srv/food")

@@ -1,0 +1,217 @@
+"""validate-all and a start run one check, on parameters and files as people write them."""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import pwd
+import shutil
+import tempfile
+from pathlib import Path
+
+import pytest
+from support.certificates import issue
+from support.fake_tools import write_secret
+from support.saved_forms import FORMS
+
+from food.guardian.guardian import Guardian
+from food.guardian.parameters import IN_CONFIG, BadParameter
+from food.guardian.startup import validation
+from food.guardian.startup.last_good import LastGood
+from food.guardian.startup.preflight import Refused, refused_as
+from food.guardian.startup.store_place import check_place
+from food.guardian.startup.validation import validate
+from food.shared import unit_options
+
+# Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
+pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to run the daemon as another user")
+
+
+@pytest.fixture
+def given(tmp_path, monkeypatch):
+    """Makes the command line's parameters. `config` and `unit` are the contents of those files."""
+    monkeypatch.setattr(unit_options, "PATH", f"{tmp_path}/food@{{}}")
+    usual = {"id": "food", "run_dir": "/nowhere/run", "data_dir": f"{tmp_path}/data"}
+    usual |= {"user": pwd.getpwuid(os.geteuid()).pw_name, "key_file": str(write_secret(tmp_path / "secret"))}
+
+    def make(config=None, unit=None, **more):
+        if config is not None:
+            (tmp_path / "food.toml").write_bytes(config)
+            more["config"] = f"{tmp_path}/food.toml"
+        if unit is not None:
+            (tmp_path / "food@food").write_bytes(unit)
+        return usual | more
+
+    return make
+
+
+def accepted(given):
+    """The parameters with which food starts."""
+    validate(given)
+    guardian = Guardian(given, foreground=True)
+    assert not guardian.refused
+    return guardian.parameters
+
+
+def refusal(given):
+    texts = []
+    for check in (validate, lambda given: Guardian(given, foreground=True)):
+        with pytest.raises((BadParameter, Refused)) as caught:
+            check(given)
+        texts.append((str(caught.value), getattr(caught.value, "status", None)))
+    assert texts[0][0].endswith(texts[1][0]) and texts[0][1] == texts[1][1]
+    return texts[1][0]
+
+
+@pytest.mark.parametrize("name", IN_CONFIG)
+def test_an_empty_value_in_the_configuration_file_means_unset(given, name):
+    assert accepted(given(f'{name} = ""\n'.encode())) == accepted(given())
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_the_configuration_file_is_read_however_it_was_saved(given, form):
+    found = accepted(given(FORMS[form]('port = 10002\n# für n1\nlog_level = "debug"\n')))
+    assert (found["port"], found["log_level"]) == (10002, "debug")
+
+
+@pytest.mark.parametrize(
+    ("config", "words"),
+    [
+        ("port = 10002\n# für n1\n".encode("latin-1"), "food.toml cannot be read: line 2 is not UTF-8 text: save it"),
+        (b'data-dir = "/srv"\n', "sets 'data-dir': did you mean data_dir?"),
+        ("port =\u00a010002\n".encode(), "column 7); replace the no-break spaces with ordinary ones"),
+        (b"Port = 10002\n", "sets 'Port': did you mean port?"),
+        (b"[food]\nport = 10002\n", "has a section 'food': set the parameters without one"),
+        (b"data_dir = /srv\n", 'column 12); write lines such as port = 9999 and data_dir = "/srv/food"'),
+        pytest.param(b"port = " + b"[" * 20_000, "nested too deeply", id="nested"),
+        pytest.param(b"#" * (2**20 + 1), "larger than the limit of 1 MiB", id="large"),
+        (b"etcd_port = 10001\n", "etcd_port is 10001: food itself uses 9999 to 10001"),
+    ],
+)
+def test_a_wrong_configuration_file_is_refused_by_both_with_its_cause(given, config, words):
+    assert words in refusal(given(config))
+
+
+def test_parameters_are_judged_together_wherever_each_is_set(given):
+    assert "food itself uses 2378 to 2380" in refusal(given(b"port = 2378\n", etcd_port="2379"))
+    split = given(b'port = 20000\netcd_key = "/k"\netcd_ca = "/a"\n', etcd_cert="/c", etcd_port="10001")
+    assert Guardian(split, foreground=True).parameters["etcd_key"] == "/k"
+
+
+def test_a_data_directory_that_cannot_be_used_is_refused_by_both(given):
+    assert "it is no directory: move it away" in refusal(given(data_dir="/etc/passwd"))
+    assert "Not a directory" in refusal(given(data_dir="/etc/passwd/food"))
+
+
+def test_a_store_that_was_left_behind_is_found_by_both(given, tmp_path, monkeypatch):
+    monkeypatch.setattr(validation, "path_of_note", lambda *_: f"{tmp_path}/place")
+    (tmp_path / "food.db").touch()
+    (tmp_path / "place").write_text(json.dumps({"data_dir": str(tmp_path), "mount": "/"}))
+    assert "has the one used last: move its files" in refusal(given())
+
+
+@as_root
+def test_what_the_daemons_user_cannot_have_is_refused_by_both(given, monkeypatch):
+    assert "has files that are not food's" in refusal(given(user="nobody", data_dir="/etc"))
+    monkeypatch.setattr(validation, "FIRST_FREE_PORT", "/nowhere")
+    for name in ("port", "etcd_port"):
+        assert f"{name} is 443: user nobody may listen only on ports from 1024 on" in refusal(
+            given(user="nobody", **{name: "443"})
+        )
+    assert accepted(given(port="443"))["port"] == 443, "root may"
+
+
+def test_an_address_of_another_machine_does_not_pass(given):
+    validate(given(address="127.0.0.1"))
+    with pytest.raises(BadParameter, match=r"address is 192\.0\.2\.1: .*set one of this node's"):
+        validate(given(address="192.0.2.1"))
+
+
+def test_options_that_systemd_would_drop_are_refused_by_both(given):
+    assert "food@food: line 1 has no effect" in refusal(given(unit=b"port=10002\n", external="true"))
+    assert accepted(given(unit=b"port=10002\n")), "without external=true, nobody reads that file"
+    with pytest.raises(BadParameter, match="port is 'many'"):
+        validate(given(unit=b'FOOD_OPTIONS="--port many"\n', external="true"))
+
+
+@pytest.mark.parametrize(
+    "unit",
+    [
+        b'PORT=10002\nFOOD_OPTIONS="--port 10002"\n',
+        b'export FOOD_OPTIONS="--port 10002"\n',
+        'FOOD_OPTIONS="--port 10002"\n'.encode("utf-16"),
+        pytest.param(b"#" * (2**20 + 1), id="large"),
+    ],
+)
+def test_a_node_that_has_its_store_starts_with_such_options_and_tells_of_them(given, tmp_path, unit):
+    external = given(unit=unit, external="true", watchdog_ms="2s")
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / "food.db").touch()
+    guardian = Guardian(external, foreground=True)
+    other, told = guardian.start_check._complaints(external, guardian.parameters, None)
+    assert "watchdog_ms" in other and "would not start" not in told
+    with pytest.raises(BadParameter) as caught:
+        validate(given(external="true"))
+    assert str(caught.value).endswith(told) and told.startswith("/etc/default/food@food: ")
+
+
+@as_root
+def test_the_certificates_are_checked_as_the_user_that_loads_them(given, monkeypatch):
+    with tempfile.TemporaryDirectory(dir="/tmp") as name:
+        directory = Path(name)
+        directory.chmod(0o755)
+        issue(directory, "127.0.0.1")
+        # The user nobody may be unable to reach this checkout and this Python, so it changes user after the imports.
+        code = (
+            "import food.gateway.listen.tls, food.gateway.__main__ as m, os, sys; m.find_spec = bool; os.setuid(65534)"
+        )
+        start_child = validation.start_child
+
+        def late_change(argv, owner, stderr, prepare):
+            assert owner.uid == 65534
+            late = argv[argv.index("-c") + 1].replace("from food", f"{code}; from food")
+            argv = [late if "from food" in word else word for word in argv]
+            return start_child(argv, validation.Owner("root", None, None), stderr, prepare)
+
+        monkeypatch.setattr(validation, "start_child", late_change)
+        files = {"etcd_cert": f"{name}/node.pem", "etcd_key": f"{name}/node.key", "etcd_ca": f"{name}/ca.pem"}
+        parameters = given(user="nobody", etcd_port="2379", **files)
+        with pytest.raises(Refused, match=f"etcd_key {name}/node.key cannot be used: .*chown nobody") as caught:
+            validate(parameters)
+        assert caught.value.status == 2
+        assert Guardian(parameters, foreground=True), "the store starts, and the gateway reports the same fault"
+        shutil.chown(directory / "node.key", 65534)
+        validate(parameters)
+
+
+# --- The files that food writes itself, after somebody has edited them ---
+
+
+def test_a_damaged_note_of_the_place_does_not_let_food_begin_anew(tmp_path):
+    (tmp_path / "place").write_text('{"data_dir": "/srv/food",}')
+    with pytest.raises(BadParameter, match="place, which says where it is, is damaged; to go on"):
+        check_place(f"{tmp_path}/place", str(tmp_path))
+    (tmp_path / "food.db").touch()
+    check_place(f"{tmp_path}/place", str(tmp_path))
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_the_last_good_values_and_the_place_are_read_however_they_were_saved(given, tmp_path, form):
+    (tmp_path / "data.parameters").write_bytes(FORMS[form]('{"watchdog_ms": 2000,\n"of a newer food": 1}\n'))
+    wrong = given(watchdog_ms="2s")
+    assert LastGood(wrong).start(wrong).parameters["watchdog_ms"] == 2000
+    (tmp_path / "food.db").touch()
+    (tmp_path / "place").write_bytes(FORMS[form](json.dumps({"data_dir": str(tmp_path)}, indent=1) + "\n"))
+    with pytest.raises(BadParameter, match="has the one used last"):
+        check_place(f"{tmp_path}/place", f"{tmp_path}/data")
+
+
+@pytest.mark.parametrize("number", [errno.EIO, errno.EROFS])
+def test_a_file_system_that_has_failed_is_named_with_the_remedy(number):
+    with (
+        pytest.raises(Refused, match=r"/var/lib/food cannot be made ready: .*; see dmesg"),
+        refused_as("/var/lib/food"),
+    ):
+        raise OSError(number, os.strerror(number))
