@@ -60,7 +60,7 @@ def _salvage(data_dir: Path, path: str) -> list[str]:
     ):
         store = Salvage(data_dir, rows)
         keys = Pieces(store.revision, len(rows) - store.leased_keys, _pieces(rows, sizes))
-        about = write(keys, file, _tell, users_of(store.users))
+        about = write(keys, file, _warn, users_of(store.users))
     return [
         f"{about.keys:,} keys at revision {about.revision} saved in {path}",
         f"EPOCH {store.last.epoch.number}, POSITION {store.last.index}: of several nodes' files, use the highest",
@@ -85,10 +85,10 @@ def _largest(sizes: dict[bytes, int], count: int) -> list[bytes]:
     return heapq.nlargest(count, sizes, key=sizes.__getitem__)
 
 
-def _tell(text: str) -> None:
+def _warn(text: str) -> None:
     print(f"food salvage: {text}", file=sys.stderr)
 
 
 def _failed(text: str) -> int:
-    _tell(f"{text}; no backup was written")
+    _warn(f"{text}; no backup was written")
     return 1

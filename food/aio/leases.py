@@ -118,7 +118,7 @@ class Lease:
                     next_s = now_s() + RENEW_AGAIN_S
                     continue
                 with suppress(Unavailable):  # the lease may have more time left than a request
-                    await self._look_at_terms()
+                    await self._check_terms()
         except FoodError:
             pass  # it has ended, or nobody answered before its time was over
         finally:
@@ -136,7 +136,7 @@ class Lease:
             raise LeaseLost("the lease was renewed too late")
         self._until = sent + self.ttl_s
 
-    async def _look_at_terms(self) -> None:
+    async def _check_terms(self) -> None:
         """Somebody may have deleted a key that is held, to have it given to another one."""
         terms = [term for term in list(self.terms.values()) if term]
         if terms:

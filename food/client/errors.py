@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from food.shared.codec import shown
+from food.shared.codec import abbreviated
 
 
 class FoodError(Exception):
@@ -137,7 +137,7 @@ _BY_CODE: dict[str, type[FoodError]] = {
 
 def error_of(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> FoodError:
     """The exception for a reply that ends a request. `fields` come from the server, so they may hold anything."""
-    error = _error_of(code, text or f"{endpoint} answered {shown(code)}, without a reason", fields, endpoint)
+    error = _error_of(code, text or f"{endpoint} answered {abbreviated(code)}, without a reason", fields, endpoint)
     error.code = code if isinstance(code, str) else ""
     error.reason = reason if isinstance(reason := fields.get("reason"), str) else ""
     return error
@@ -158,4 +158,4 @@ def _error_of(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> Fo
     if code == "refused" and isinstance(silent := fields.get("silent"), str):
         return Silent(text, silent)
     kind = _BY_CODE.get(code) if isinstance(code, str) else None
-    return kind(text) if kind else ProtocolError(f"{endpoint} answered {shown(code)}: {text}")
+    return kind(text) if kind else ProtocolError(f"{endpoint} answered {abbreviated(code)}: {text}")

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from food.client.conditions import Condition, Text, encoded
 from food.client.errors import BadRequest, ProtocolError
 from food.client.retry import KEY_BYTES_MAX, check_key
-from food.shared.codec import shown
+from food.shared.codec import abbreviated
 
 PAGE_KEYS = 1_000  # the servers would give 10,000, but a primary serves nobody else while it collects a page
 OLDER_LIST_KEYS, OLDER_LIST_BYTES = 10_000, 1024 * 1024  # where older nodes cut a list without saying so
@@ -108,7 +108,7 @@ def span(prefix: Text, start: Text = b"", end: Text | None = None, limit: int | 
         if error:
             raise error
     if limit is not None and (type(limit) is not int or limit < 0):
-        raise BadRequest(f"items: the limit must be a whole number from 0 on, or None, not {shown(limit)}")
+        raise BadRequest(f"items: the limit must be a whole number from 0 on, or None, not {abbreviated(limit)}")
     return max(bytes(first), bytes(at)), end_of(first) if to is None else min(end_of(first), bytes(to))
 
 

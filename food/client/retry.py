@@ -37,7 +37,7 @@ from food.client.errors import (
     error_of,
 )
 from food.client.text import printable, show
-from food.shared.codec import FRAME_BYTES_MAX, BadFrame, pack, shown, unpack
+from food.shared.codec import FRAME_BYTES_MAX, BadFrame, abbreviated, pack, unpack
 from food.shared.unpack import new
 
 BYTES = (bytes, bytearray, memoryview)  # what msgpack packs as bytes
@@ -192,9 +192,27 @@ class Call:
     """
 
     __slots__ = (
-        "asked", "asks", "attempts", "body", "compacted", "denied", "endpoint", "first", "is_large", "kind",
-        "last_attempt", "late_at", "maybe_executed", "open_attempts", "pause_until", "resend_after_s", "room_at",
-        "sent_at", "sent_to", "target_version", "why",
+        "asked",
+        "asks",
+        "attempts",
+        "body",
+        "compacted",
+        "denied",
+        "endpoint",
+        "first",
+        "granted_at",
+        "is_large",
+        "kind",
+        "last_attempt",
+        "late_at",
+        "maybe_executed",
+        "open_attempts",
+        "pause_until",
+        "resend_after_s",
+        "sent_at",
+        "sent_to",
+        "target_version",
+        "why",
     )  # fmt: skip
 
     def __init__(self, kind: str, body: Any, endpoint: str | None = None):
@@ -216,7 +234,7 @@ class Call:
         self.is_large = kind == "w" and len(body) > LARGE_BYTES
         self.asks = False  # the attempt that is due only asks for room
         self.asked: dict[int, str] | None = None  # those that have, and where, until they are answered
-        self.room_at: str | None = None  # for the next attempt
+        self.granted_at: str | None = None  # for the next attempt
         self.resend_after_s = LARGE_RESEND_AFTER_S if self.is_large else RESEND_AFTER_S
         self.why = ""  # the text of the last refusal
 
@@ -266,7 +284,7 @@ class Call:
         if self.asks:
             self.asked = (self.asked or {}) | {attempt: endpoint}
         else:
-            self.open_attempts[attempt], self.room_at, self.asked = endpoint, None, None
+            self.open_attempts[attempt], self.granted_at, self.asked = endpoint, None, None
         self.attempts += 1
         self.last_attempt = attempt
         self.sent_to, self.sent_at, self.target_version = endpoint, now, finder.version
@@ -286,7 +304,7 @@ class Call:
         endpoint = self.open_attempts.get(attempt)
         if endpoint is None:
             if self.asked and attempt in self.asked:
-                self._on_room(self.asked.pop(attempt), attempt, code, result, now, finder)
+                self._on_memory_granted(self.asked.pop(attempt), attempt, code, result, now, finder)
             return None
         if code == 0:
             if self.kind in ANYWHERE and not self.endpoint:
@@ -319,12 +337,14 @@ class Call:
             self.sent_to, self.pause_until = None, now + pause_s
         return None
 
-    def _on_room(self, endpoint: str, attempt: int, code: Any, result: Any, now: float, finder: PrimaryFinder) -> None:
+    def _on_memory_granted(
+        self, endpoint: str, attempt: int, code: Any, result: Any, now: float, finder: PrimaryFinder
+    ) -> None:
         """A late yes counts: a busy node may answer each question only after the next one was sent."""
         if code not in ("busy", "not_primary"):
-            self.room_at, self.sent_to, self.pause_until = endpoint, None, now
+            self.granted_at, self.sent_to, self.pause_until = endpoint, None, now
             return
-        if attempt != self.last_attempt or self.room_at == endpoint:
+        if attempt != self.last_attempt or self.granted_at == endpoint:
             return
         self.sent_to, self.pause_until = None, now
         fields = result if isinstance(result, dict) else {}
@@ -469,7 +489,7 @@ class Requester:
         call = self.call
         target = call.due(now, self.finder) if call else None
         if call and call.is_large:
-            call.asks = target != call.room_at
+            call.asks = target != call.granted_at
         return target
 
     def frame(self) -> bytes:
@@ -561,7 +581,7 @@ class Requester:
         elif type(outcome.value) is int and outcome.value > 0:
             session.opened(outcome.value)
         else:
-            return self._end(Outcome(None, ProtocolError(f"open answered {shown(outcome.value)}, not a session")))
+            return self._end(Outcome(None, ProtocolError(f"open answered {abbreviated(outcome.value)}, not a session")))
         self._next_call()
         return None if self.call else Outcome(None)
 

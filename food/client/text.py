@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from food.shared.codec import shown
+from food.shared.codec import abbreviated
 
 TEXT_CHARS_MAX = 500
 
@@ -16,7 +16,7 @@ def show(key: bytes, chars_max: int = 60) -> str:
 
 def printable(received: Any, chars_max: int = TEXT_CHARS_MAX) -> str:
     """Whatever a server sent, as text."""
-    text = received if type(received) is str else shown(received, chars_max)
+    text = received if type(received) is str else abbreviated(received, chars_max)
     text = escaped(text[: chars_max + 1])
     return text if len(text) <= chars_max else text[: chars_max - 3] + "…"
 

@@ -24,7 +24,7 @@ from food.core.durable import Durable
 from food.core.messages import COMMAND
 from food.core.quota import Quota, in_mib
 from food.core.state import growth
-from food.core.state.commands import decode_committed, needs_room
+from food.core.state.commands import decode_committed, needs_space
 from food.core.state.machine import Result
 
 SMALL_BYTES = 4 * 1024  # of growth that may use the reserve
@@ -47,18 +47,18 @@ class Admission:
         self._spent: set[bytes] = set()
         self._spenders: deque[tuple[int, set[bytes]]] = deque()
         self._sent: dict[bytes, int] = {}  # index by `_attempt`, of entries up to `_looked_at`
-        self._looked_at = 0
+        self._examined = 0
 
     def refusal(self, command: bytes, op: str, args: list[Any]) -> Result | None:
         """None if there is room for this checked command. It must then be appended."""
-        if (no_space := self._durable.environment.no_space) and needs_room(op, args):
+        if (no_space := self._durable.environment.no_space) and needs_space(op, args):
             self._recount()
             return None if self._is_repeated(command) else Result("no_space", {"text": no_space})
         most = self._most + growth.at_most(op, args)
         if most <= self._quota.limit.bytes:  # far from the quota, every write ends here
             self._most = self._full_at = most
             return None
-        return None if most == self._most else self._look_closely(command, op, args)
+        return None if most == self._most else self._check_closely(command, op, args)
 
     def import_refusal(self, args: list[Any]) -> Result | None:
         """None if all that an import announces has room now. Its rows are admitted one command at a time, too."""
@@ -71,7 +71,7 @@ class Admission:
         text = f"the import needs {in_mib(wanted)}, and the quota is {in_mib(limit.bytes)}, {limit.reason}"
         return Result("no_space", {"text": f"{text}: {remedy}, or leave keys out with --without"})
 
-    def _look_closely(self, command: bytes, op: str, args: list[Any]) -> Result | None:
+    def _check_closely(self, command: bytes, op: str, args: list[Any]) -> Result | None:
         state, limit = self._durable.state, self._quota.limit.bytes
         self._recount()
         self._full_at = max(limit, min(self._full_at, self._most))
@@ -112,7 +112,7 @@ class Admission:
         if durable.commit < self._recount_at:
             return
         self._recount_at = durable.commit + 1 + (durable.log.last.index - durable.commit) // 2
-        self._sent, self._looked_at = {}, 0
+        self._sent, self._examined = {}, 0
         longest: dict[bytes, int] = {}
         self._most = growth.size(state)
         for _, (_, _, _, op, args) in self._commands_after(durable.commit):
@@ -130,9 +130,9 @@ class Admission:
         session = durable.state.sessions.get(number)
         if session is None or seq <= session.seq:  # a session that is gone may have executed it
             return True
-        for index, other in self._commands_after(max(durable.commit, self._looked_at)):
+        for index, other in self._commands_after(max(durable.commit, self._examined)):
             self._sent[_attempt(*other)] = index
-        self._looked_at = durable.log.last.index
+        self._examined = durable.log.last.index
         return self._sent.get(_attempt(*parts), 0) > durable.commit
 
     def _commands_after(self, index: int) -> Iterator[tuple[int, tuple[int, int, int, str, list[Any]]]]:

@@ -63,7 +63,7 @@ class Donor:
             link = self._links[sender.store]
             entries = log.after(fetch.after, RANGE_BYTES_MAX)
             if 0 < len(entries) < LARGE_RANGE_ENTRIES and any(len(e.data) > LARGE_ENTRY_BYTES for e in entries):
-                bytes_max = min(durable.room.turn, link.piece_bytes(now_ms, gentle=False))
+                bytes_max = min(durable.budget.turn, link.piece_bytes(now_ms, gentle=False))
                 entries = log.after(fetch.after, bytes_max)[:LARGE_RANGE_ENTRIES]
             size = sum(len(entry.data) + ITEM_BYTES for entry in entries)
             self.pace.spend(size)
@@ -242,4 +242,4 @@ class Donor:
         return self._used(source) * source.keys > source.sent_keys
 
     def _used(self, source: Source) -> float:
-        return max(self._durable.memory_for_reader_used, source.kept_bytes / self._durable.room.views)
+        return max(self._durable.memory_for_reader_used, source.kept_bytes / self._durable.budget.views)

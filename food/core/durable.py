@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from food.core import quorum
 from food.core.environment import Environment
 from food.core.log import Log, unpack_members, unpack_version
-from food.core.memory_budget import LARGE, Room
+from food.core.memory_budget import LARGE, MemoryBudget
 from food.core.messages import (
     COMMAND,
     MEMBERS,
@@ -80,12 +80,12 @@ class Recovered(NamedTuple):
 
 
 class Durable:
-    def __init__(self, recovered: Recovered, nonce: str, environment: Environment, room: Room = LARGE):
+    def __init__(self, recovered: Recovered, nonce: str, environment: Environment, budget: MemoryBudget = LARGE):
         self.member = recovered.member
         self.store = recovered.member.store
         self.incarnation = incarnation(recovered.starts, nonce)
         self.environment = environment
-        self.room = room  # the shell replaces it at a reload
+        self.budget = budget  # the shell replaces it at a reload
         self.feed_watchdog: Callable[[], None] = lambda: None  # for long work: it is no hang
         self.founders: tuple[str, ...] | None = None  # named by an operator, for this process only: `founding_nodes`
         self.founds_by_command = False  # an operator has asked this process for a founding
@@ -113,7 +113,7 @@ class Durable:
         self._flushed_ms = self._flushed_bytes = 0
         self._flushed_index = self.state.applied
         self._postponed = 0  # for how many turns the flush has waited for the history
-        self.state.recent.resize(room.history)
+        self.state.recent.resize(budget.history)
         # Durable before any other node hears of this incarnation. If a peer remembers one that is not noted here, the
         # disk was copied or rolled back. Counting starts is not enough: an older copy could catch up by restarting.
         self._note(f"{self.store} {self.starts}", self.starts, self.incarnation)
@@ -229,7 +229,7 @@ class Durable:
     @property
     def _kept_bytes(self) -> tuple[int, int]:
         """How much the applied entries may take: always, and while somebody is receiving a snapshot."""
-        return min(KEEP_BYTES, self.room.kept_log), min(KEEP_FOR_READER_BYTES, self.room.reader_log)
+        return min(KEEP_BYTES, self.budget.kept_log), min(KEEP_FOR_READER_BYTES, self.budget.reader_log)
 
     def peers(self) -> list[str]:
         """Every other node worth talking to: those that Corosync names and those that vote."""
@@ -286,12 +286,12 @@ class Durable:
     @property
     def readers_must_wait(self) -> bool:
         """Whether readers have had enough of this turn."""
-        return self.state.work - self._work_before_readers >= WORK_MAX or self._read_bytes >= self.room.turn
+        return self.state.work - self._work_before_readers >= WORK_MAX or self._read_bytes >= self.budget.turn
 
     def bound_views(self) -> None:
         """Gives up views while their old rows take too much: exports first, because a backup needs its snapshot."""
         views = self.state.views
-        while views and sum(view.kept_bytes for view in views) > self.room.views:
+        while views and sum(view.kept_bytes for view in views) > self.budget.views:
             view = max((view for view in views if view.kept_bytes), key=lambda view: (view.is_export, view.kept_bytes))
             what = "an export" if view.is_export else "a snapshot for another node"
             self.log_line(f"gave up {what}: keys of {view.kept_bytes >> 20} MiB changed before it had read them")
@@ -299,7 +299,7 @@ class Durable:
 
     def tick(self, now_ms: int) -> None:
         self.exports.tick(now_ms)
-        self.state.recent.resize(self.room.history)
+        self.state.recent.resize(self.budget.history)
         self.state.recent.tick()
 
     def refusal(self, caller: bytes, op: object, args: list[Any]) -> Result | None:
@@ -419,7 +419,7 @@ class Durable:
         members = self.committed_members
         assert members is not None and self.state.applied == self.commit, "this is not the state that was installed"
         self.state.number_sessions_for(members.cluster)
-        self.state.recent.resize(self.room.history)
+        self.state.recent.resize(self.budget.history)
 
     # --- Starts of every store ---
 
@@ -471,7 +471,7 @@ class Durable:
             ready.save, self._save = self._save, Save()
             ready.save.commit = self.commit
         else:  # the turn is over
-            self.cut_short = self._read_bytes >= self.room.turn
+            self.cut_short = self._read_bytes >= self.budget.turn
             self._applied_work = self._read_bytes = 0
         return ready
 
@@ -481,7 +481,7 @@ class Durable:
     def _flush(self, now_ms: int) -> None:
         """Now and then the state tables catch up with the log; then old entries can be removed."""
         behind, appended = self.state.applied - self._flushed_index, self.log.appended_bytes
-        few = behind < FLUSH_ENTRIES and appended - self._flushed_bytes < min(FLUSH_BYTES, self.room.answers)
+        few = behind < FLUSH_ENTRIES and appended - self._flushed_bytes < min(FLUSH_BYTES, self.budget.answers)
         few = few and self.state.changed_keys < behind + FLUSH_KEYS
         if now_ms - self._flushed_ms < (1 if self._postponed else FLUSH_MS if few else 0):
             return

@@ -65,7 +65,7 @@ class Fetcher:
                     self.on_range(now_ms)
                     durable.log_line(f"catch-up: installed a snapshot at {chunk.at.index} with {keys} keys")
                     return chunk.at
-                self._make_room(self._assembly)
+                self._stage_if_too_large(self._assembly)
             else:
                 return None  # a piece of another snapshot, or a piece that came twice
         except ValueError as error:
@@ -85,10 +85,10 @@ class Fetcher:
         ready.send = [(node, message) for node, message in ready.send if not isinstance(message, FetchChunk)]
         ready.fetch.append((self.source.node, request))
 
-    def _make_room(self, assembly: Assembly) -> None:
+    def _stage_if_too_large(self, assembly: Assembly) -> None:
         """Once the snapshot no longer fits beside the state, its rows are only checked and staged."""
         durable = self._durable
-        if not durable.staged_only and growth.size(durable.state) + assembly.size > durable.room.default_quota:
+        if not durable.staged_only and growth.size(durable.state) + assembly.size > durable.budget.default_quota:
             durable.staged_only = True
             durable.log_line("catch-up: the snapshot does not fit beside the old keys: it will be read from the disk")
         if durable.staged_only:

@@ -7,7 +7,7 @@
     history          changes for watches and for reads at older revisions
     the rest         the state, as the quota counts it
 
-Nodes differ in memory, so no command's effect may depend on a Room.
+Nodes differ in memory, so no command's effect may depend on a MemoryBudget.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ STATE_PERCENT = 110  # a state takes up to this much of what the quota counts
 QUOTA_BYTES_MIN = 4 * MIB  # of the default: a node that is too small for this formula still takes some keys
 
 
-class Room(NamedTuple):
+class MemoryBudget(NamedTuple):
     """All in bytes."""
 
     memory: int  # what the daemon's process may take
@@ -53,7 +53,7 @@ class Room(NamedTuple):
         return self.default_quota if self.set_quota is None else self.set_quota
 
     @classmethod
-    def of(cls, memory: int, quota_mib: int | None = None, history_mib: int | None = None) -> Room:
+    def of(cls, memory: int, quota_mib: int | None = None, history_mib: int | None = None) -> MemoryBudget:
         """The two parameters are None unless an operator has set them."""
         spare = memory // SPARE_PART
         kept_log = min(KEPT_LOG_BYTES_MAX, memory // KEPT_LOG_PART)
@@ -75,7 +75,7 @@ class Room(NamedTuple):
             answers=min(ANSWERS_BYTES_MAX, max(MIB, memory // ANSWERS_PART)),
         )
 
-    def beside(self, state_bytes: int) -> Room:
+    def beside(self, state_bytes: int) -> MemoryBudget:
         """What is left beside a state that counts so much. If it is too large, history and kept log give way."""
         excess = max(0, state_bytes - self.default_quota) * STATE_PERCENT // 100
         shared = self.history + self.kept_log
@@ -84,14 +84,14 @@ class Room(NamedTuple):
         )
         return self.keeping(history, kept_log)
 
-    def when_short(self) -> Room:
+    def when_short(self) -> MemoryBudget:
         """Small changes that the history drops leave nothing behind that large ones could use."""
         history, kept_log = (max(min(part, LEAN_BYTES), part // SHORT_PART) for part in (self.history, self.kept_log))
         return self.keeping(history, kept_log)
 
-    def keeping(self, history: int, kept_log: int) -> Room:
+    def keeping(self, history: int, kept_log: int) -> MemoryBudget:
         less = self.kept_log - kept_log
         return self._replace(history=history, kept_log=kept_log, reader_log=self.reader_log - less, log=self.log - less)
 
 
-LARGE = Room.of(16 * 1024 * MIB)  # every bound that has a greatest value has it here
+LARGE = MemoryBudget.of(16 * 1024 * MIB)  # every bound that has a greatest value has it here

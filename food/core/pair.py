@@ -34,7 +34,7 @@ LOOK_LATER_MS = 5_000  # while all is well: its answers can erase only the evide
 LONG_SILENT_MS = 60_000
 LOOK_TIMEOUT_MS = 5_000  # then the order is repeated, in case it was lost. A look that is under way goes on
 ABSENT_MS = 12_000  # how long the promotion score relies on a quick look that found no food on a node
-SHOWN_WITHIN_MS = 10_000  # a returned process that Pacemaker does not show by then is taken in all the same
+SEEN_WITHIN_MS = 10_000  # a returned process that Pacemaker does not show by then is taken in all the same
 WARN_MS = 3_600_000  # for so long the node's state tells of a false proof
 
 
@@ -110,7 +110,7 @@ class Pair:
         if process != _process(peer):
             since_ms = now_ms
         self._returned[member.store] = _process(peer), since_ms
-        return self._is_shown(peer) or now_ms - since_ms >= SHOWN_WITHIN_MS
+        return self._seen_running(peer) or now_ms - since_ms >= SEEN_WITHIN_MS
 
     def _returning(self, now_ms: int) -> Peer | None:
         """A node that was away and answers again, but is not shown yet. Only who has led takes nodes back in."""
@@ -118,7 +118,7 @@ class Pair:
         if members is None or self._list_at_start:
             return None
         peers = (peer for peer in self._peers.known.values() if peer.member.node in members.away)
-        return next((p for p in peers if now_ms - p.asked_ms < SILENT_MS and not self._is_shown(p)), None)
+        return next((p for p in peers if now_ms - p.asked_ms < SILENT_MS and not self._seen_running(p)), None)
 
     # --- Ended ---
 
@@ -170,8 +170,8 @@ class Pair:
             return "replaced"
         return self._proofs.how_ended(node, process)
 
-    def _is_shown(self, peer: Peer) -> bool:
-        return self._proofs.is_shown(peer.member.node, _process(peer))
+    def _seen_running(self, peer: Peer) -> bool:
+        return self._proofs.seen_running(peer.member.node, _process(peer))
 
     @property
     def fencing(self) -> str:
@@ -184,7 +184,7 @@ class Pair:
             return "disabled"
         if self._proofs.has_fencing_failed(_process(peer), look):
             return "failed"
-        if not self._is_shown(peer):
+        if not self._seen_running(peer):
             return ""
         return "unproven" if look.off else "left" if look.left else ""
 
@@ -193,7 +193,7 @@ class Pair:
         peer = self.other()
         if peer is None:
             return False
-        return bool(self.how_ended(peer)) or (self._is_shown(peer) and self.fencing != "disabled")
+        return bool(self.how_ended(peer)) or (self._seen_running(peer) and self.fencing != "disabled")
 
     # --- Taken for ended ---
 
@@ -274,7 +274,7 @@ class Pair:
             return f"{own.node} gets no answer from Pacemaker about {node}: see the log on {own.node}"
         if look.fencing_disabled:
             return "fencing is disabled: pcs property set stonith-enabled=true"
-        if not self._is_shown(peer):
+        if not self._seen_running(peer):
             return f"Pacemaker does not show food on {node}, so {own.node} could not prove its end: see the log there"
         if look.left:
             return f"Pacemaker does not run on {node}, so nobody would fence it: pcs cluster start {node}"

@@ -100,7 +100,11 @@ class Primary:
         if not self.serving or self.draining:
             return self._refuse(request, "not_primary", "the primary is changing: ask again")
         durable = self._durable
-        if len(self.pending) >= PENDING_MAX or (size := durable.log.size) >= LOG_BYTES_MAX or size >= durable.room.log:
+        if (
+            len(self.pending) >= PENDING_MAX
+            or (size := durable.log.size) >= LOG_BYTES_MAX
+            or size >= durable.budget.log
+        ):
             return self._refuse(request, "busy", f"{len(self.pending)} writes are already waiting: try again")
         try:
             op, args = durable.state.check(command)

@@ -212,32 +212,32 @@ class Hysteresis:
     """The score that is shown: lowered at once, and raised only after a better one was deserved for a while."""
 
     def __init__(self) -> None:
-        self.shown = DesiredScore(None, "starting")
+        self.current = DesiredScore(None, "starting")
         self._better: tuple[DesiredScore, int] | None = None  # and since when it has been deserved
         self._hold_ms = 0  # a process shows its first score at once
         self._raised_ms = 0
 
     def update(self, desired: DesiredScore, now_ms: int, at_once: bool) -> None:
         """`at_once`: the score follows a change of role, which is no measurement that may flap."""
-        shown = self.shown
-        if desired.score == shown.score and desired.if_replaceable == shown.if_replaceable:
-            self.shown, self._better = desired, None
-        elif at_once or _rank(desired) < _rank(shown):
-            if shown.score is not None and desired.score is None and not at_once:
+        current = self.current
+        if desired.score == current.score and desired.if_replaceable == current.if_replaceable:
+            self.current, self._better = desired, None
+        elif at_once or _rank(desired) < _rank(current):
+            if current.score is not None and desired.score is None and not at_once:
                 flapping = now_ms - self._raised_ms < HOLD_MS_MAX
                 self._hold_ms = min(max(self._hold_ms * 2, HOLD_MS), HOLD_MS_MAX) if flapping else HOLD_MS
-            self.shown, self._better = desired, None
+            self.current, self._better = desired, None
         elif self._better is None:
             self._better = (desired, now_ms)
         elif _rank(desired) <= _rank(self._better[0]):
             self._better = (desired, self._better[1])  # the least of them has been deserved all the time
         if self._better and now_ms - self._better[1] >= self.hold_ms:
-            self.shown, self._better, self._raised_ms = self._better[0], None, now_ms
+            self.current, self._better, self._raised_ms = self._better[0], None, now_ms
 
     @property
     def hold_ms(self) -> int:
         """For how long a better score must be deserved now."""
-        return self._hold_ms if self.shown.score is None else HOLD_MS
+        return self._hold_ms if self.current.score is None else HOLD_MS
 
 
 def _rank(desired: DesiredScore) -> int:

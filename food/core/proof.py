@@ -117,7 +117,7 @@ class Proofs:
         # With the node, because a copy of a store may run elsewhere under the same number. The oldest comes first.
         self._records: dict[tuple[str, Process], Record] = {}
 
-    def is_shown(self, node: str, process: Process) -> bool:
+    def seen_running(self, node: str, process: Process) -> bool:
         return self._known(node, process).past is not None
 
     def how_ended(self, node: str, process: Process) -> str:

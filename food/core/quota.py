@@ -80,7 +80,7 @@ class Quota:
         durable = self._durable
         self._told[sender.node] = Told(sender.store, answer, now_ms)
         # On the disk, because this node may start again while that one is absent.
-        durable.remember_quota(sender.node, answer.quota if answer.quota < durable.room.default_quota else 0)
+        durable.remember_quota(sender.node, answer.quota if answer.quota < durable.budget.default_quota else 0)
 
     def follow(self, answer: Answer) -> None:
         """Takes an answer of the primary that this backup follows."""
@@ -99,15 +99,15 @@ class Quota:
 
     def _settle(self, now_ms: int) -> None:
         durable = self._durable
-        room, here = durable.room, durable.member.node
-        least, ceilings = Limit(room.default_quota, here), {here: durable.environment.ceiling}
+        budget, here = durable.budget, durable.member.node
+        least, ceilings = Limit(budget.default_quota, here), {here: durable.environment.ceiling}
         for node in self._members():
             if 0 < (quota := durable.quota_of(node)) < least.bytes:
                 least = Limit(quota, node)
             if (told := self._told.get(node)) and now_ms - told.at_ms <= ANSWERING_MS:
                 ceilings[node] = told.answer.ceiling
         self._least = least
-        self.limit = least if room.set_quota is None else Limit(room.set_quota)
+        self.limit = least if budget.set_quota is None else Limit(budget.set_quota)
         self.reserve = min(RESERVE_BYTES_MAX, min(least.bytes, self.limit.bytes) // RESERVE_PART)
         for node, ceiling in ceilings.items():
             if ceiling is not None and ceiling < self.limit.bytes:

@@ -135,7 +135,7 @@ class Replica:
 
     @property
     def desired_score(self) -> DesiredScore:
-        return self._score.shown
+        return self._score.current
 
     def obstacle(self, now_ms: int) -> str:
         """Why this node could not go on if another member's node were lost now; "" if it knows of no reason."""
@@ -419,7 +419,7 @@ class Replica:
                 verdict=int(self.pair.verdict_on(sender, ask)),
                 alone=self.pair.is_alone_without(sender.node),
                 obstacle=self.obstacle(now_ms),
-                quota=durable.room.default_quota,
+                quota=durable.budget.default_quota,
                 ceiling=self.environment.ceiling,
                 wanted=self.quota.wanted,
                 independent=durable.is_quorum(reached - {sender.store}),

@@ -34,7 +34,7 @@ EVENTS_BYTES_MAX = (
 )  # an answer ends with the revision that takes it beyond this: 1,000 small ones, as in etcd
 ANSWER_BYTES_MAX = 11 * 1024 * 1024  # a single revision may be that large; clients take 12 MiB (food/client/retry.py)
 EVENT_BYTES = 50
-LOOK_BACK_MAX = 10_000  # changes that are looked at in one turn for watches that are new: about 20 ms
+SCAN_BACK_MAX = 10_000  # changes that are looked at in one turn for watches that are new: about 20 ms
 
 NOT_FOLLOWING = Result(
     "no_quorum", {"text": "this node does not follow a primary, so it would miss changes: ask another node"}
@@ -131,7 +131,7 @@ class Watches:
         state = self._durable.state
         if not self._in_order:
             return
-        self._left_bytes = self._durable.room.turn
+        self._left_bytes = self._durable.budget.turn
         # After a snapshot, a very large change or a jump, a watch that waits may have to be told "compacted".
         jumped_to = state.recent.jumps[-1].end if state.recent.jumps else 0
         if self._waiting and self._seen < max(state.recent.since, jumped_to):
@@ -140,9 +140,9 @@ class Watches:
                 self._new.append(watch)
             self._waiting, self._ranges = {}, {}
         elif self._waiting and self._seen < state.revision:
-            self._look_at_changes()
+            self._scan_changes()
         self._seen = state.revision
-        self._look_back()
+        self._scan_history()
         if now_ms - followed_ms > self._durable.environment.isolation_ms:
             for watch in [watch for watch in self._in_order if not watch.answered]:
                 self._answer(watch, NOT_FOLLOWING)
@@ -151,17 +151,17 @@ class Watches:
 
     # --- What is new in this turn, for the watches that wait ---
 
-    def _look_at_changes(self) -> None:
+    def _scan_changes(self) -> None:
         """Costs as much as there is to tell, and little for each range that is watched."""
         changes = ChangesByKey(self._durable.state.recent.after(self._seen))
         for key in changes.keys:
             if (one := (key, key + b"\0")) in self._waiting:
-                self._tell(one, changes.of(one))
+                self._notify(one, changes.of(one))
         for keys in [*self._ranges]:
             if found := changes.of(keys):
-                self._tell(keys, found)
+                self._notify(keys, found)
 
-    def _tell(self, keys: Span, found: list[Change]) -> None:
+    def _notify(self, keys: Span, found: list[Change]) -> None:
         results: dict[bool, Result] = {}  # the same for all clients that watch these keys
         for watch in [*self._waiting[keys]]:
             if self._left_bytes <= 0 and (watch.after > self._seen or watch.before not in results):
@@ -187,10 +187,10 @@ class Watches:
             if size > EVENTS_BYTES_MAX and changed_at > told:
                 revision = told
                 break
-            event = change.row.shown(change.key) if change.row else [change.key, None, changed_at]
+            event = change.row.to_wire(change.key) if change.row else [change.key, None, changed_at]
             if with_before:
                 before = change.before if changed_at > self._durable.state.compacted else None
-                event = [event, before.shown(change.key) if before else None]
+                event = [event, before.to_wire(change.key) if before else None]
                 size += EVENT_BYTES + len(change.key) + before.size if before else 0
             events.append(event)
             size += _size(change)
@@ -205,9 +205,9 @@ class Watches:
 
     # --- What has changed since the revision that a new watch names ---
 
-    def _look_back(self) -> None:
+    def _scan_history(self) -> None:
         """After a failover many clients come at once. So they share one search, which begins at the oldest revision."""
-        look, tell = LOOK_BACK_MAX, LOOK_BACK_MAX  # how many changes may still be looked at and told in this turn
+        look, tell = SCAN_BACK_MAX, SCAN_BACK_MAX  # how many changes may still be looked at and told in this turn
         for watch in self._new:
             if not watch.answered and (refusal := self._compacted(watch.after)):
                 self._answer(watch, refusal)

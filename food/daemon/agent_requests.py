@@ -20,7 +20,7 @@ from food.daemon.guardian_orders import GuardianOrders
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.hand_over import HandOver
 from food.daemon.status import summary
-from food.shared.codec import REQUEST_ITEMS_MAX, BadFrame, pack, shown, unpack
+from food.shared.codec import REQUEST_ITEMS_MAX, BadFrame, abbreviated, pack, unpack
 
 OCF_SUCCESS, OCF_ERR_GENERIC, OCF_ERR_ARGS = 0, 1, 2
 OCF_NOT_RUNNING, OCF_RUNNING_PROMOTED, OCF_FAILED_PROMOTED = 7, 8, 9
@@ -99,7 +99,7 @@ class AgentRequests:
         action = request.fields.get("action")
         handler = self._handlers.get(action) if isinstance(action, str) else None
         if handler is None:
-            answer(reply, OCF_ERR_GENERIC, f"the daemon knows no action {shown(action)}")
+            answer(reply, OCF_ERR_GENERIC, f"the daemon knows no action {abbreviated(action)}")
             return
         if action in ("promote", "demote", "adopt", "release") and len(self._pending) >= PENDING_MAX:
             answer(reply, OCF_ERR_GENERIC, f"{PENDING_MAX} promotes and demotes are already waiting")

@@ -25,9 +25,9 @@ class Ceiling:
         self._left = 0  # when the size was set
         self._state = 0  # the id of the state that had it: a reference would keep that in memory after a snapshot
 
-    def look(self, durable: Durable, left: int, now_ms: int = 0) -> None:
+    def check(self, durable: Durable, left: int, now_ms: int = 0) -> None:
         """`left`: by how many bytes the process can still grow."""
-        margin, state = durable.room.spare // 2, durable.state
+        margin, state = durable.budget.spare // 2, durable.state
         step = margin // STEPS
         if left > margin + step:
             self.size = None

@@ -19,7 +19,7 @@ from food import __version__
 from food.core import turn
 from food.core.durable import Durable
 from food.core.environment import Environment
-from food.core.memory_budget import LEAN_BYTES, Room
+from food.core.memory_budget import LEAN_BYTES, MemoryBudget
 from food.core.messages import Ack, Ended, Message
 from food.core.quota import in_mib
 from food.core.ready import Save
@@ -78,7 +78,7 @@ class Daemon:
         address = self._settings.get("address") or self._addresses[self._node]
         run_dir = Path(self._settings["run_dir"])
         port = self._settings["port"]
-        self._transport = Transport(address, port, run_dir, keys=_keys(hello["keys"]), room=self._store.room)
+        self._transport = Transport(address, port, run_dir, keys=_keys(hello["keys"]), budget=self._store.budget)
         self._connect_to_peers()
         self._transport.watch(pipe.fileno())
         self._clock = Clock()
@@ -90,7 +90,7 @@ class Daemon:
             tuple(sorted(self._addresses)), self._settings["isolation_ms"], log_version=LOG_VERSION
         )
         environment = environment._replace(way_back=self._former.way_back)
-        durable = Durable(recovered, secrets.token_hex(8) + LENIENT, environment, self._store.room)
+        durable = Durable(recovered, secrets.token_hex(8) + LENIENT, environment, self._store.budget)
         self._members = durable.log.members  # the list that `_addresses` was made for
         self.replica = Replica(durable, now_ms)
         self._ticks = Ticks(self.replica, now_ms)
@@ -116,23 +116,23 @@ class Daemon:
     def _open_store(self, lean: bool) -> Store:
         """If the store cannot be trusted, this node starts again as a learner with an empty one."""
         try:
-            return Store(self._data_dir, self._node, self._feed_watchdog, self._room(), lean=lean)
+            return Store(self._data_dir, self._node, self._feed_watchdog, self._budget(), lean=lean)
         except StoreCorrupt as error:
             self._quarantine(str(error))
-            return Store(self._data_dir, self._node, self._feed_watchdog, self._room())
+            return Store(self._data_dir, self._node, self._feed_watchdog, self._budget())
 
-    def _room(self) -> Room:
-        return Room.of(self._limits.memory, self._settings.get("quota_mib"), self._settings.get("history_mib"))
+    def _budget(self) -> MemoryBudget:
+        return MemoryBudget.of(self._limits.memory, self._settings.get("quota_mib"), self._settings.get("history_mib"))
 
-    def _share_memory(self) -> Room:
+    def _share_memory(self) -> MemoryBudget:
         durable = self.replica.durable
-        room = self._room().beside(growth.size(durable.state))
+        budget = self._budget().beside(growth.size(durable.state))
         if self._orders.lean:
-            room = room.when_short()
+            budget = budget.when_short()
         if self._store.defragmenting:
-            room = room.keeping(room.history, min(room.kept_log, LEAN_BYTES))
-        durable.room = self._store.room = room
-        return room
+            budget = budget.keeping(budget.history, min(budget.kept_log, LEAN_BYTES))
+        durable.budget = self._store.budget = budget
+        return budget
 
     def _quarantine(self, why: str, empty: bool = False) -> None:
         place = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
@@ -175,7 +175,7 @@ class Daemon:
                 self._update_addresses()
             if ticking or self._orders.role != replica.role:
                 self._former.report(replica, self._pipe, self._logger.error)
-                self._client_requests.tell_seekers(now_ms)
+                self._client_requests.notify_seekers(now_ms)
                 self._orders.order_changes(now_ms, acting=agent_requests.busy)
                 agent_requests.answer_finished(now_ms)
             self._store.checkpoint_if_due()
@@ -323,9 +323,9 @@ class Daemon:
         self.replica.environment = self.replica.environment._replace(isolation_ms=self._settings["isolation_ms"])
         self._ticks.watchdog_ms = self._settings.get("watchdog_ms") or LIMIT_MS_MIN
         self._limits = memory.limits()
-        room = self._share_memory()
-        if room.quota > room.default_quota:
-            text = f"quota_mib is {room.quota // MIB}, but the memory here allows {room.default_quota // MIB}"
+        budget = self._share_memory()
+        if budget.quota > budget.default_quota:
+            text = f"quota_mib is {budget.quota // MIB}, but the memory here allows {budget.default_quota // MIB}"
             self._logger.warning(f"{text}: a larger store can make food fail on this node")
         self._agent_requests.degraded = bool(self._settings.get("degraded"))
         addresses = (self._settings.get("client_addresses") or "").split(",")
@@ -395,12 +395,12 @@ class Daemon:
 
     def _check_memory(self, now_ms: int) -> None:
         durable, left = self.replica.durable, self._limits.left(memory.use())
-        self._ceiling.look(durable, left, now_ms)
-        self._client_requests.room.memory_left = left
+        self._ceiling.check(durable, left, now_ms)
+        self._client_requests.memory.memory_left = left
         self._orders.lean = now_ms < self._ceiling.lean_until_ms
         before, ceiling = durable.environment.ceiling, self._ceiling.size
         if ceiling is not None and before is None:
-            text = f"{max(0, left) // MIB} of {durable.room.memory // MIB} MiB are left"
+            text = f"{max(0, left) // MIB} of {durable.budget.memory // MIB} MiB are left"
             self._logger.warning(f"short of memory: {text}; the store may not grow beyond {in_mib(ceiling)}")
         elif ceiling is None and before is not None:
             self._logger.notice("there is enough memory again")

@@ -87,7 +87,7 @@ class GuardianOrders:
     def order_changes(self, now_ms: int, acting: bool) -> None:
         """`acting`: whether Pacemaker waits for a promote, a demote, an adopt or a release."""
         self._now_ms = now_ms
-        self._tell_members()
+        self._report_members()
         if self._replica.role != self.role:
             self.role = self._replica.role
             self._pipe.send(role=self.role)
@@ -133,7 +133,7 @@ class GuardianOrders:
             return ""
         return f"food has failed on {durable.member.node}, and Pacemaker is about to restart it"
 
-    def _tell_members(self) -> None:
+    def _report_members(self) -> None:
         """The guardian must know who could go on if this daemon stood still (food/guardian/keepers/stall.py)."""
         durable = self._replica.durable
         members = durable.log.members

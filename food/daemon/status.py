@@ -172,7 +172,7 @@ def report(replica: Replica, transport: Transport, now_ms: int) -> dict[str, Any
             "why": _why(replica),
             "unpromoted": replica.environment.unpromoted or None,
             "no_space": replica.environment.no_space or None,
-            "memory": {"resident": memory.use().resident, "limit": durable.room.memory},
+            "memory": {"resident": memory.use().resident, "limit": durable.budget.memory},
             "state_hash": f"{durable.state.hash:016x}",
             "votes": not replica.divergence.reason,
             "member_list": members.number if members else 0,

@@ -23,7 +23,7 @@ READ_RECORDS = 400  # of each run at a time
 _PLACE = Struct(">QQI")  # revision, position, size: they sort as bytes
 
 
-class NoRoom(OSError):
+class NoSpace(OSError):
     """The temporary file cannot be written. The text names the remedy."""
 
 
@@ -35,7 +35,7 @@ class Spool:
         try:
             self._file = TemporaryFile(dir=self._directory, buffering=0)  # noqa: SIM115  # `close` closes it
         except OSError as error:
-            raise self._no_room(error.strerror) from None
+            raise self._no_space(error.strerror) from None
         self._unwritten = bytearray()
         self._size = 0  # with that
         self._places: list[bytes] = []
@@ -80,19 +80,19 @@ class Spool:
             self._write()
 
     def _write(self) -> None:
-        room = os.fstatvfs(self._file.fileno())
-        keep = min(FREE_BYTES_MIN, room.f_blocks * room.f_frsize // FREE_PART_MIN)
+        disk = os.fstatvfs(self._file.fileno())
+        keep = min(FREE_BYTES_MIN, disk.f_blocks * disk.f_frsize // FREE_PART_MIN)
         # A small store takes no room to speak of, and its snapshot may be wanted most when the disk is full.
-        if self._size > WRITE_BYTES and keep and room.f_bavail * room.f_frsize - len(self._unwritten) < keep:
-            raise self._no_room(f"{os.strerror(errno.ENOSPC)} but the {keep / 2**20:.0f} MiB that must stay free")
+        if self._size > WRITE_BYTES and keep and disk.f_bavail * disk.f_frsize - len(self._unwritten) < keep:
+            raise self._no_space(f"{os.strerror(errno.ENOSPC)} but the {keep / 2**20:.0f} MiB that must stay free")
         try:
             while self._unwritten:
                 del self._unwritten[: self._file.write(self._unwritten)]
         except OSError as error:
-            raise self._no_room(error.strerror) from None
+            raise self._no_space(error.strerror) from None
 
-    def _no_room(self, why: str | None) -> NoRoom:
-        return NoRoom(
+    def _no_space(self, why: str | None) -> NoSpace:
+        return NoSpace(
             f"the snapshot's temporary file in {self._directory} cannot be written: {why}. It is about as large as all"
             " keys and values: make room there, or run `foodctl backup --format etcd` with TMPDIR set to another place"
         )

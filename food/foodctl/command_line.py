@@ -97,7 +97,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return code
     except KeyboardInterrupt:
         return fail(options, "interrupted", INTERRUPTED)
-    except BrokenPipeError:  # of the output: `tell` lets nobody notice that its own reader has gone
+    except BrokenPipeError:  # of the output: `warn` lets nobody notice that its own reader has gone
         sys.stderr.close()  # otherwise Python complains when it exits
         return 0
     except CompareFailed as error:

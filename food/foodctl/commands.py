@@ -43,7 +43,7 @@ from food.foodctl.interface import (
     write_out,
 )
 from food.foodctl.members import WAIT_S, Done, View, change, found_cluster, meaning, survive
-from food.foodctl.messages import tell
+from food.foodctl.messages import warn
 from food.foodctl.status_text import describe, describe_history, describe_members, in_order, table
 from food.foodctl.users import key_id
 from food.shared.curve import public_of
@@ -118,7 +118,7 @@ def do_list(options: argparse.Namespace) -> int:
         # --from would leave keys out if the end of its key were missing, or anything in it not as it is.
         key = show(following.key, 4 * KEY_BYTES_MAX)
         remedy = "raise --limit" + (f", or continue with --from {quote(key)}" if key.encode() == following.key else "")
-        tell(f"stopped after {options.limit} keys; {remedy}")
+        warn(f"stopped after {options.limit} keys; {remedy}")
     return 0
 
 
@@ -180,7 +180,7 @@ def do_status(options: argparse.Namespace) -> int:
     if status.nodes:
         return 0 if status.leader else NOT_THERE
     if options.output == "text":
-        tell(_nobody(status))
+        warn(_nobody(status))
     return UNAVAILABLE
 
 
@@ -260,7 +260,7 @@ def _add_key(options: argparse.Namespace, keys: ClientKeys, text: str) -> None:
             client.change_users("remove_key", options.user, public)
             raise
         if not client.users_on():
-            tell("users are off, so this key can do everything until you run foodctl auth enable")
+            warn("users are off, so this key can do everything until you run foodctl auth enable")
 
 
 def do_collect(options: argparse.Namespace) -> int:
@@ -279,7 +279,7 @@ def do_collect(options: argparse.Namespace) -> int:
         report = "".join(f"=== {title}\n{text.rstrip()}\n\n" for title, text in found.items())
         write_out(options.file, "\n".join(escaped(line.expandtabs()) for line in report.split("\n")))
     if options.file not in (None, STANDARD_STREAM):
-        tell(f"{options.file} contains node names, addresses and logs: read it before you send it")
+        warn(f"{options.file} contains node names, addresses and logs: read it before you send it")
     return 0
 
 
@@ -311,7 +311,7 @@ def do_bench(options: argparse.Namespace) -> int:
     if options.output == "json":
         print(json.dumps([figures.as_map() for figures in results]))
     for text in {text for figures in results for text in figures.error_texts}:
-        tell(text)
+        warn(text)
     return 0
 
 
@@ -364,10 +364,10 @@ def _progress_line() -> Callable[[str], None]:
     """Returns a function that says what the command waits for, but never twice the same."""
     last = ""
 
-    def tell_once(text: str) -> None:
+    def warn_once(text: str) -> None:
         nonlocal last
         if text != last:
             last = text
-            tell(text)
+            warn(text)
 
-    return tell_once
+    return warn_once

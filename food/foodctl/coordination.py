@@ -23,7 +23,7 @@ from food.client.text import show
 from food.client.transaction import Delete, Get, Operation, Put
 from food.foodctl.backups.file import named
 from food.foodctl.interface import COMPARE, client_of, interrupted_later, say, typed
-from food.foodctl.messages import tell
+from food.foodctl.messages import warn
 from food.foodctl.quoting import words
 
 LOOK_S = 0.2  # at a lock while its command runs
@@ -189,11 +189,11 @@ def do_elect(options: argparse.Namespace) -> int:
                     code = _run(options, term, lease)
                     if code is not None:
                         return code
-                    tell(f"{options.key}: no longer elected; campaigning again")
+                    warn(f"{options.key}: no longer elected; campaigning again")
                     with suppress(LeaseLost):
                         term.end()  # the lease may be renewed at the last moment
             except (OutcomeUnknown, Unavailable) as error:  # nobody serves: others would not take over either
-                tell(f"{error}; campaigning again")
+                warn(f"{error}; campaigning again")
 
 
 def _name(options: argparse.Namespace) -> bytes:

@@ -15,7 +15,7 @@ import socket
 from food.client.endpoints import PLACE_NOTE, default_endpoints, listens, split_endpoints
 from food.client.errors import Unavailable
 from food.client.key_file import client_file
-from food.foodctl.messages import tell
+from food.foodctl.messages import warn
 from food.foodctl.parameters import in_effect, is_external, read_clones
 from food.shared.addresses import is_numeric_address
 from food.shared.curve import client_keys
@@ -43,7 +43,7 @@ def whom_to_ask(named: str | None, resource: str | None, key_file: str | None) -
     endpoints, its_key_file = find(resource)
     if not endpoints:
         raise down
-    tell("food is down on this machine; asking the other nodes")
+    warn("food is down on this machine; asking the other nodes")
     return endpoints, key_file or its_key_file
 
 

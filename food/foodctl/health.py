@@ -11,7 +11,7 @@ from food.client.client import Client
 from food.client.errors import FoodError, PermissionDenied, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
-from food.foodctl.status_text import failover_obstacles, further_troubles, lack_of_room, members_of, unfinished_import
+from food.foodctl.status_text import failover_obstacles, further_troubles, lack_of_space, members_of, unfinished_import
 from food.shared.x509 import DAY_S, day
 
 OK, WARNING, CRITICAL, UNKNOWN = range(4)  # the exit codes that Nagios and its successors expect
@@ -90,7 +90,7 @@ def judge(status: Status) -> Health:
     usage, tight = primary.usage, ""
     if usage:
         figures |= {"size": usage.size, "quota": usage.quota}
-        tight = lack_of_room(usage)
+        tight = lack_of_space(usage)
         text = "; ".join(filter(None, [text, tight]))
     certificates = _certificates(status, time.time())
     text, figures = "; ".join(filter(None, [text, certificates.text])), {**figures, **certificates.figures}

@@ -15,8 +15,8 @@ from food.client.client import Client
 from food.client.keys import TIMEOUT_S
 from food.client.text import escaped, printable, show
 from food.foodctl.endpoints import whom_to_ask
-from food.foodctl.messages import tell
-from food.shared.codec import shown
+from food.foodctl.messages import warn
+from food.shared.codec import abbreviated
 
 NOT_THERE, USAGE, UNAVAILABLE, OUTCOME_UNKNOWN, COMPARE, REFUSED, INTERRUPTED = 1, 2, 3, 4, 5, 6, 130
 STANDARD_STREAM = "-"  # in place of a file or a value
@@ -52,7 +52,7 @@ def fail(options: argparse.Namespace, text: str, code: int, **fields: Any) -> in
     if options.output == "json":
         print(json.dumps({"error": text, "code": code, **fields}))
     else:
-        tell(text)
+        warn(text)
     return code
 
 
@@ -83,4 +83,4 @@ def as_json(value: Any, levels: int = 8) -> Any:
         return [as_json(part, levels - 1) for part in value]
     if value is None or isinstance(value, str | int | float):
         return value
-    return show(value) if isinstance(value, bytes) else shown(value)
+    return show(value) if isinstance(value, bytes) else abbreviated(value)

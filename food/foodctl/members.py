@@ -26,7 +26,7 @@ SURE_S = 2.0
 IN_SYNC_ENTRIES = 1_000  # a new disk that lacks no more entries than this may replace the old one
 ANY_STORE = "any"  # a node that is away is removed whatever store it has; this process may never have heard of one
 
-Tell = Callable[[str], None]  # shows progress
+Warn = Callable[[str], None]  # shows progress
 
 
 class View(NamedTuple):
@@ -162,9 +162,9 @@ def _no_primary(status: Status) -> str:
     )
 
 
-def change(client: Client, op: str, node: str, force: bool, wait_s: float, tell: Tell) -> Members | Done:
+def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn: Warn) -> Members | Done:
     """Takes all steps of `op`, and waits between them where necessary. Raises FoodError."""
-    waiting, sure_at = Waiting(wait_s, tell), time.monotonic() + SURE_S
+    waiting, sure_at = Waiting(wait_s, warn), time.monotonic() + SURE_S
     begun = False  # whether the list has changed, or may have
     while True:
         status = client.status()
@@ -190,7 +190,7 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, tell:
             else:
                 if op == step.op or step.op == "add":
                     return done
-                tell(f"the former store of {node} is no longer a member (list {done.number})")
+                warn(f"the former store of {node} is no longer a member (list {done.number})")
                 begun = True
                 continue
         waiting.wait(step.why, begun)
@@ -199,13 +199,13 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, tell:
 # --- The first start ---
 
 
-def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: float, tell: Tell) -> View:
+def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: float, warn: Warn) -> View:
     """Founds the cluster with these nodes: tells each of them, and waits until Pacemaker promotes one.
 
     `sure` confirms that Corosync's other nodes never had data of this cluster, and that a store which a named node had
     is given up. Raises FoodError.
     """
-    waiting = Waiting(wait_s, tell)
+    waiting = Waiting(wait_s, warn)
     status = client.status()
     if not status.nodes:
         raise Unavailable(f"no node answered: {', '.join(status.answers)}")
@@ -231,7 +231,7 @@ def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: floa
             f"this would found an empty cluster although {', '.join(emptied)} had data: bring that back as"
             " food-state says, or add --yes to give it up"
         )
-    _tell_nodes(client, nodes, endpoints, tell)
+    _ask_nodes_to_found(client, nodes, endpoints, warn)
     while True:
         status = client.status()
         if view := _founded(status):
@@ -243,9 +243,9 @@ def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: floa
 # --- When the other disks are lost for good ---
 
 
-def survive(client: Client, sure: bool, wait_s: float, tell: Tell) -> View:
+def survive(client: Client, sure: bool, wait_s: float, warn: Warn) -> View:
     """The only node that has data goes on without the others, as a new cluster. Raises FoodError."""
-    waiting = Waiting(wait_s, tell)
+    waiting = Waiting(wait_s, warn)
     with_data = {endpoint: node for endpoint, node in client.status().nodes.items() if node.member_list}
     names = ", ".join(sorted(printable(node.node or "?") for node in with_data.values()))
     if len(with_data) != 1:
@@ -254,7 +254,7 @@ def survive(client: Client, sure: bool, wait_s: float, tell: Tell) -> View:
     if not sure:
         raise Refused(f"writes that {names} lacks will be lost: add --yes if the other disks are gone for good")
     (endpoint,) = with_data
-    tell(f"{names} gives up {', '.join(map(printable, client.survive(endpoint)))}, and waits to be promoted")
+    warn(f"{names} gives up {', '.join(map(printable, client.survive(endpoint)))}, and waits to be promoted")
     while True:
         if primary := client.status().primary:
             return View.of(primary)
@@ -262,7 +262,7 @@ def survive(client: Client, sure: bool, wait_s: float, tell: Tell) -> View:
         waiting.wait(f"nobody is primary yet: see crm_mon -A1; without quorum: {remedy}", True)
 
 
-def _tell_nodes(client: Client, nodes: Sequence[str], endpoints: dict[str, str], tell: Tell) -> None:
+def _ask_nodes_to_found(client: Client, nodes: Sequence[str], endpoints: dict[str, str], warn: Warn) -> None:
     told: list[str] = []
     for node in nodes:
         try:
@@ -273,7 +273,7 @@ def _tell_nodes(client: Client, nodes: Sequence[str], endpoints: dict[str, str],
             kind = OutcomeUnknown if told and isinstance(error, Unavailable) else type(error)
             raise kind(f"{node}: {error}{so_far}") from None
         told.append(node)
-        tell(f"{node} accepted the request")
+        warn(f"{node} accepted the request")
 
 
 def _endpoints(status: Status) -> dict[str, str]:
@@ -300,9 +300,9 @@ def _members(status: Status) -> Iterator[MemberStatus]:
 class Waiting:
     """The time that one command may wait. Tells the operator for what, and now and then for how much longer."""
 
-    def __init__(self, wait_s: float, tell: Tell):
+    def __init__(self, wait_s: float, warn: Warn):
         self._deadline, self._remind_at = time.monotonic() + wait_s, time.monotonic() + REMIND_FIRST_S
-        self._tell = tell
+        self._warn = warn
 
     @property
     def over(self) -> bool:
@@ -316,8 +316,8 @@ class Waiting:
         if now >= self._remind_at:
             self._remind_at = now + REMIND_S
             left_s = self._deadline - now
-            self._tell(f"waiting for up to {left_s:.0f} s more; Ctrl-C is safe, and the command can be run again")
-        self._tell(why)
+            self._warn(f"waiting for up to {left_s:.0f} s more; Ctrl-C is safe, and the command can be run again")
+        self._warn(why)
         time.sleep(LOOK_S)
 
 

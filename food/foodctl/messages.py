@@ -8,7 +8,7 @@ from contextlib import suppress
 from food.client.text import escaped
 
 
-def tell(text: str) -> None:
+def warn(text: str) -> None:
     """Says on standard error what the command is doing. If nobody reads that any more, it goes on: its work may be half
     done."""
     with suppress(OSError):

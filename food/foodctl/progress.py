@@ -19,7 +19,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Self
 
-from food.foodctl.messages import tell
+from food.foodctl.messages import warn
 
 TERMINAL_AFTER_S, TERMINAL_EVERY_S = 1.0, 0.25
 LOG_EVERY_S, LOG_EVERY_S_MAX = 5.0, 60.0  # between these, a tenth of the time so far
@@ -40,11 +40,11 @@ class Progress:
         unit: str = "keys",
         done: int = 0,
         *,
-        tell: Callable[[str], None] = tell,
+        warn: Callable[[str], None] = warn,
         shown: bool = True,
     ):
         """`total` is None if nobody knows it. The unit "bytes" is shown in MiB. `done`: by an earlier run."""
-        self._tell, self._shown = tell, shown
+        self._warn, self._shown = warn, shown
         self.done = done
         self._verb, self._total, self._unit = verb, total, unit
         self._live = _is_terminal()
@@ -74,7 +74,7 @@ class Progress:
         else:
             self._next_s = now_s + min(max(LOG_EVERY_S, (now_s - self._began_s) / 10), LOG_EVERY_S_MAX)
             if not _is_mailed():
-                self._tell(text)
+                self._warn(text)
 
     def _text(self, now_s: float) -> str:
         unit, size = ("MiB", MIB) if self._unit == "bytes" else (self._unit, 1)

@@ -132,7 +132,7 @@ def further_troubles(status: Status) -> list[str]:
     known = {(node, "space") for node in asked}
     if primary:
         known |= {(primary.node, "import")}
-        known |= {(primary.node, "quota")} if primary.usage and lack_of_room(primary.usage) else set()
+        known |= {(primary.node, "quota")} if primary.usage and lack_of_space(primary.usage) else set()
         amiss = (member.away or member.advice or (member.voting and not member.in_sync) for member in primary.stores)
         known |= {(primary.node, "members")} if any(amiss) else set()
     return [
@@ -164,7 +164,7 @@ def unfinished_import(node: NodeStatus | None) -> str:
     )
 
 
-def lack_of_room(usage: Usage) -> str:
+def lack_of_space(usage: Usage) -> str:
     """What to tell of a store that is full or nearly so; "" if there is room enough."""
     if not usage.full and usage.percent < NEARLY_FULL_PERCENT:
         return ""
@@ -175,7 +175,7 @@ def lack_of_room(usage: Usage) -> str:
 def _size(node: NodeStatus | None) -> str:
     if node is None or node.usage is None:
         return ""
-    return f"Size: {lack_of_room(node.usage) or _share(node.usage)}."
+    return f"Size: {lack_of_space(node.usage) or _share(node.usage)}."
 
 
 def _share(usage: Usage) -> str:

@@ -14,7 +14,7 @@ from food.client.text import show
 from food.client.users import KINDS, ROOT, SHARED, TO_END, Permission, User, Users, end_of_prefix
 from food.foodctl.backups.file import named
 from food.foodctl.interface import STANDARD_STREAM, client_of, say, standard_input, typed
-from food.foodctl.messages import tell
+from food.foodctl.messages import warn
 from food.shared import passwords
 from food.shared.text_file import Unreadable, decoded, read_bytes
 
@@ -186,7 +186,7 @@ def _password(options: argparse.Namespace) -> bytes:
     if not 0 < len(data := typed(password)) <= passwords.PASSWORD_BYTES_MAX or "\n" in password:
         raise ValueError(f"a password is one line of 1 to {passwords.PASSWORD_BYTES_MAX} bytes; or give --no-password")
     if password != password.strip():
-        tell("the password begins or ends with a blank, which counts: if that is not meant, run foodctl user passwd")
+        warn("the password begins or ends with a blank, which counts: if that is not meant, run foodctl user passwd")
     return data
 
 
@@ -273,7 +273,7 @@ def _range(options: argparse.Namespace) -> tuple[bytes, bytes]:
 def do_role_grant(options: argparse.Namespace) -> int:
     key, end = _range(options)
     if not end and key.endswith((b"/", b"*")):
-        tell(f"this is for the one key {show(key)}: --prefix would be for all keys that begin with KEY")
+        warn(f"this is for the one key {show(key)}: --prefix would be for all keys that begin with KEY")
     return _change(options, "grant", _name(options.role), key, end, KINDS.index(options.access))
 
 
@@ -297,10 +297,10 @@ def do_auth_enable(options: argparse.Namespace) -> int:
         if ROOT not in table.users:
             client.change_users("add_user", ROOT, b"")
             client.change_users("grant_role", ROOT, ROOT)
-            tell(f"added the user {ROOT} without a password: foodctl user passwd {ROOT} lets it log in by etcd's API")
+            warn(f"added the user {ROOT} without a password: foodctl user passwd {ROOT} lets it log in by etcd's API")
         client.change_users("enable")
     if ROOT in table.users[SHARED].roles:
-        tell(SHARED_IS_ROOT)
+        warn(SHARED_IS_ROOT)
     say(options, "users are on", {"enabled": True})
     return 0
 

@@ -121,7 +121,7 @@ class Api:
     def __init__(self, services: Services, url_of: Callable[[str, str], str] | None):
         self.identity = identity = services.identity
         self.metrics, self.unfinished, self.budget = services.metrics, services.unfinished, services.budget
-        self.begin_call, self.asker = services.logins.begin_call, services.logins.tokens.asker
+        self.begin_call, self.caller = services.logins.begin_call, services.logins.tokens.caller
         self.connections = 0
         kv, leases, watches, locks, auth = services.kv, services.leases, services.watches, services.locks, services.auth
         self.by_path: dict[str, Method] = {}  # gRPC's

@@ -12,7 +12,7 @@ REASONS = ("user", "origin", "host", "revoked", "login", "handshake", "connectio
 LOG_EVERY_S = 60.0  # for each reason and cause: anybody can cause refusals
 
 
-def tell(kind: str, text: object) -> None:
+def report(kind: str, text: object) -> None:
     print(f"{kind}{text}", file=sys.stderr, flush=True)
 
 
@@ -28,7 +28,7 @@ class Refusals:
         self.counts[reason] += 1
         if (now := time.monotonic()) >= self._quiet_until.get((reason, cause), 0.0):
             self._quiet_until[reason, cause] = now + LOG_EVERY_S
-            tell(NOTE, f"refused a client: {text}")
+            report(NOTE, f"refused a client: {text}")
 
     def add_handshake(self, address: object, cause: str) -> None:
         host = address[0] if isinstance(address, tuple) else "an unknown address"

@@ -13,7 +13,7 @@ from food.gateway.api import Services
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.listen.listeners import Listeners
-from food.gateway.reports import NOTE, tell
+from food.gateway.reports import NOTE, report
 
 BEAT_S = 1.0
 STDERR = 2
@@ -52,7 +52,7 @@ async def serve(args: argparse.Namespace) -> None:
         await listeners.open(services)
         if args.port and args.local == "open":
             who = "whoever reaches it" if args.plaintext else "every local user"
-            tell(NOTE, f"port {args.port} is open: {who} can read and write every key; etcd_local=group closes it")
+            report(NOTE, f"port {args.port} is open: {who} can read and write every key; etcd_local=group closes it")
 
 
 def allow_open_files() -> None:

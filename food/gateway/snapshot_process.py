@@ -18,7 +18,7 @@ from typing import Any
 from food.client.client import Client
 from food.client.errors import FoodError, Refused, Unavailable
 from food.client.retry import Request
-from food.etcd_snapshot.spool import NoRoom
+from food.etcd_snapshot.spool import NoSpace
 from food.etcd_snapshot.writer import Writer, filled
 from food.gateway.proto.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED, UNAVAILABLE, translated
 
@@ -48,7 +48,7 @@ def main() -> None:
     try:
         with _UsersClient(orders["endpoints"], bytes.fromhex(orders["claim"])) as client:
             writer = _fetched(client)
-    except (FoodError, NoRoom) as error:
+    except (FoodError, NoSpace) as error:
         return _say(error=_refusal(error))
     with closing(writer):
         _say(revision=writer.revision - 1, size=writer.size())
@@ -78,9 +78,9 @@ def _say(**fields: Any) -> None:
     print(json.dumps(fields), flush=True)
 
 
-def _refusal(error: FoodError | NoRoom) -> tuple[int, str]:
+def _refusal(error: FoodError | NoSpace) -> tuple[int, str]:
     """Never UNAVAILABLE: etcdctl would ask again for ever, and cron would hear of nothing."""
-    if isinstance(error, NoRoom):
+    if isinstance(error, NoSpace):
         return RESOURCE_EXHAUSTED, f"food: {error}"
     if isinstance(error, Unavailable):
         return FAILED_PRECONDITION, f"food: {error}. {WITHOUT_PRIMARY}"

@@ -28,10 +28,10 @@ from food.guardian.processes import (
     action_timeout_s,
     describe,
     ended_children,
+    notify_systemd,
     package_command,
     python_command,
     set_oom_score,
-    tell_systemd_ready,
 )
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
@@ -163,7 +163,7 @@ class Guardian:
             self.log("error", text)
             self.files.write_reason(text)
             self.reconciler.reason = text
-            self.successor.tell(self.handover())
+            self.successor.hand_over(self.handover())
             raise Refused(EXIT_GENERIC, text) from None
         finally:
             self.tools.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
@@ -378,7 +378,7 @@ class Guardian:
                 self.successor.start(now, self.take_over)
             except OSError as error:
                 self.log("warning", f"no successor can be started: {error.strerror}; will be tried again")
-        self.successor.tell(self.handover())
+        self.successor.hand_over(self.handover())
 
     def handover(self) -> bytes:
         """What the successor needs to know."""
@@ -436,7 +436,7 @@ class Guardian:
         if "beat" in message:
             self.reconciler.watchdog.beat(now)
             if self.external:
-                tell_systemd_ready()
+                notify_systemd()
         if "voters" in message:
             voters, away = ([str(node) for node in message[name]] for name in ("voters", "away"))
             if not isinstance(message["needed"], int):

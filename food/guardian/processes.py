@@ -96,7 +96,7 @@ def package_command(package: str) -> list[str]:
     return [*python_command(), "-P", "-c", code]  # -P: nothing is imported from the current directory
 
 
-def tell_systemd_ready() -> None:
+def notify_systemd() -> None:
     """Ends the start of a unit with Type=notify. Only the first call does something, because it forgets the socket."""
     name = os.environ.pop("NOTIFY_SOCKET", "")
     if name:

@@ -145,13 +145,13 @@ class Reconciler:
         if role != "starting" and self.phase == "starting":
             self.phase = "up"
         self.stalls.leads = role == "primary"
-        self.floor.look_after(self._other_members if role == "primary" else [])
+        self.floor.keep_for(self._other_members if role == "primary" else [])
 
     def members_changed(self, voters: list[str], needed: int, away: list[str]) -> None:
         """The other members' nodes, and how many of the voters can go on without this one."""
         self.stalls.members_changed(voters, needed)
         self._other_members = [*voters, *away]
-        self.floor.look_after(self._other_members if self.role == "primary" else [])
+        self.floor.keep_for(self._other_members if self.role == "primary" else [])
 
     def daemon_exits(self, why: str) -> None:
         self._last_words = why

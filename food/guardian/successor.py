@@ -45,7 +45,7 @@ class Successor:
         ours.setblocking(False)
         self.pid, self._pipe, self._told = pid, ours, b""
 
-    def tell(self, handover: bytes) -> None:
+    def hand_over(self, handover: bytes) -> None:
         """What the successor must know if the guardian dies now."""
         if self._pipe is not None and handover != self._told:
             try:

@@ -83,7 +83,7 @@ def _unpack(frame: bytes, limit_bytes: int, options: Mapping[str, Any]) -> Any:
         raise BadFrame(f"frame of {len(frame)} bytes is not what food speaks: {cause_of(error)}") from None
 
 
-def shown(value: Any, chars_max: int = 40) -> str:
+def abbreviated(value: Any, chars_max: int = 40) -> str:
     """A short text for a received value, to be used in an error. Plain `repr` fails on very deeply nested values."""
     return _SHORT.repr(value)[:chars_max]
 

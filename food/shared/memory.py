@@ -35,7 +35,7 @@ class Limits(NamedTuple):
 
     @property
     def memory(self) -> int:
-        """The least of them: what `Room` shares out."""
+        """The least of them: what `MemoryBudget` shares out."""
         return max(0, min(self.resident, self.data, self.addresses - UNUSED_ADDRESS_BYTES))
 
     def left(self, used: Use) -> int:

@@ -12,7 +12,7 @@ from support.marks import only_long, only_release
 from support.waiting import eventually
 
 from food import NoSpace, Put
-from food.core.memory_budget import MIB, Room
+from food.core.memory_budget import MIB, MemoryBudget
 from food.core.state.growth import KEY_BYTES
 from food.foodctl.health import CRITICAL, WARNING, judge
 
@@ -83,12 +83,12 @@ def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
         time.sleep(0.2)  # the daemons have enough to do
         return judge(food.status())
 
-    room, killed, peak = Room.of(memory_mib * MIB), [], 0
-    cluster = Cluster(3, PORT, ("-c", LIMITED.format(room.memory)))
+    budget, killed, peak = MemoryBudget.of(memory_mib * MIB), [], 0
+    cluster = Cluster(3, PORT, ("-c", LIMITED.format(budget.memory)))
     with ThreadPoolExecutor(WRITERS) as threads, cluster, client(cluster) as food:
         cluster.promote("n1")
         writers = Writers(cluster, value_bytes)
-        writers.pause_at = room.quota * 8 // 10 // writers.batch_bytes + 1
+        writers.pause_at = budget.quota * 8 // 10 // writers.batch_bytes + 1
         runs = [threads.submit(writers.run) for _ in range(WRITERS)]
         try:
             until("four fifths of the quota", lambda: len(writers.acknowledged) == writers.pause_at)
@@ -97,15 +97,15 @@ def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
             killed.append("n3")
             cluster["n3"].kill()
             writers.pause_at = None
-            enough = (room.history + room.kept_log) * 3 // 2 // writers.batch_bytes  # n3 will need a snapshot
+            enough = (budget.history + budget.kept_log) * 3 // 2 // writers.batch_bytes  # n3 will need a snapshot
             until("history and log are full", lambda: writers.overwritten > enough)
-            assert f"its quota is {room.quota // MIB}.0 MiB, set by the memory of n" in writers.refused[0][1]
+            assert f"its quota is {budget.quota // MIB}.0 MiB, set by the memory of n" in writers.refused[0][1]
             cluster["n3"].start()
             killed.clear()
             until("n3 has caught up", lambda: check().figures.get("in_sync") == 3)
             until("it is critical", lambda: (found := check()).level == CRITICAL and "FULL" in found.text)
             full = len(writers.acknowledged)
-            assert full == room.quota // writers.batch_bytes == food.count() // writers.keys
+            assert full == budget.quota // writers.batch_bytes == food.count() // writers.keys
             writers.pause_at = writers.begun + WRITERS
             until("the writers pause", lambda: full + writers.overwritten == writers.pause_at)
             for batch in writers.acknowledged[:3]:

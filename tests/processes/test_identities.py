@@ -28,7 +28,7 @@ CHANGES = (
 )  # fmt: skip
 
 
-class Asker:
+class Caller:
     def __init__(self, endpoints, key_file=None):
         self.channels = Channels(Settings(endpoints, None, key_file and str(key_file)))
 
@@ -68,7 +68,7 @@ def cluster():
     with Cluster(3, PORT) as made:
         del os.environ["FOOD_KEY_FILE"]  # the cluster has set it, and puts back what was there
         made.promote("n1")
-        with closing(Asker([socket_of(made["n2"])])) as root:
+        with closing(Caller([socket_of(made["n2"])])) as root:
 
             def first():
                 try:
@@ -85,7 +85,7 @@ def cluster():
 
 @pytest.mark.parametrize("node", ["n1", "n2"])
 def test_root_on_any_node_gets_in_and_may_speak_for_others(cluster, node):
-    with closing(Asker([socket_of(cluster[node])])) as root:
+    with closing(Caller([socket_of(cluster[node])])) as root:
         assert root.may(b"secret") is True and root.may(b"secret", claims.GATEWAY) is True
         assert [root.may(key, claims.of_user("alice")) for key in (b"app/k", b"secret")] == [True, "permission"]
         assert root.may(b"app/k", claims.of_user("alice", 1)) == "old_login"
@@ -95,17 +95,17 @@ def test_root_on_any_node_gets_in_and_may_speak_for_others(cluster, node):
 @pytest.mark.parametrize("way", ["tcp", "the primary's socket", "a backup's socket"])
 def test_a_key_is_the_same_user_by_every_way(cluster, way):
     endpoints = cluster.endpoints if way == "tcp" else [socket_of(cluster["n1" if "primary" in way else "n2"])]
-    with closing(Asker(endpoints, key_file(cluster, ALICE))) as alice:
+    with closing(Caller(endpoints, key_file(cluster, ALICE))) as alice:
         assert [alice.may(key) for key in (b"app/k", b"secret")] == [True, "permission"]
         with pytest.raises(PermissionDenied, match="needs the role root"):
             alice("m", "survive")
-    with closing(Asker(endpoints, key_file(cluster, cluster.keys.client))) as shared:
+    with closing(Caller(endpoints, key_file(cluster, cluster.keys.client))) as shared:
         assert shared.may(b"app/k") == "permission"
 
 
 def test_a_claim_without_the_proof_gains_nothing(cluster):
-    shared = Asker(cluster.endpoints, cluster.key_file)
-    with closing(shared), closing(Asker(cluster.endpoints, key_file(cluster, ALICE))) as alice:
+    shared = Caller(cluster.endpoints, cluster.key_file)
+    with closing(shared), closing(Caller(cluster.endpoints, key_file(cluster, ALICE))) as alice:
         for claim in (claims.ROOT, claims.GATEWAY, claims.of_user("root"), claims.of_key(cluster.keys.node), b"\xc1"):
             assert (shared.may(b"app/k", claim), alice.may(b"secret", claim)) == ("no_user", "permission")
 
@@ -134,9 +134,9 @@ def test_the_group_at_the_socket_is_the_user_shared(cluster):
 
 def test_a_withdrawn_key_stops_working_on_an_open_connection(cluster):
     secret = b"b" * 32
-    with closing(Asker([socket_of(cluster["n1"])])) as root:
+    with closing(Caller([socket_of(cluster["n1"])])) as root:
         root("w", "auth", "add_key", ["alice", public_of(secret)])
-        with closing(Asker(cluster.endpoints, key_file(cluster, secret))) as bob:
+        with closing(Caller(cluster.endpoints, key_file(cluster, secret))) as bob:
             assert bob.may(b"app/k") is True
             root("w", "auth", "remove_key", ["alice", public_of(secret)])
             level(cluster)
@@ -145,7 +145,7 @@ def test_a_withdrawn_key_stops_working_on_an_open_connection(cluster):
             level(cluster)
             assert bob.may(b"app/k") == bob.may(b"app/k", claims.NOBODY) == "permission"
             root("w", "auth", "enable", [])
-    late = Asker(cluster.endpoints, key_file(cluster, secret))
+    late = Caller(cluster.endpoints, key_file(cluster, secret))
 
     def is_told() -> bool:
         with pytest.raises(Unavailable) as refused:

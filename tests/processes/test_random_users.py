@@ -270,7 +270,7 @@ def test_both_doors_allow_what_the_model_allows():
             name = world.rng.choice([*requests, *(name for name in requests for _ in range(4) if "txn" in name)])
             request, needs = requests[name]()
             allowed = world.ask_etcd(user, name, request) if number % 2 else world.ask_own(user, request)
-            assert allowed == world.may(user, needs), (number, user, name, request, world.model.shown())
+            assert allowed == world.may(user, needs), (number, user, name, request, world.model.to_wire())
             before, world.revision = world.revision, world.root("s", "rows", b"", b"", 1, True, 0)[2]
             # A lock joins its queue before it reads it, and leaves it again.
             assert allowed or world.revision == before or name in ("lock/lock", "election/campaign"), (name, request)

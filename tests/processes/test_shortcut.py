@@ -18,7 +18,7 @@ from food.client.retry import KEY_BYTES_MAX, Request, read_reply
 from food.daemon.net.gateway_socket import CONNECTIONS_MAX
 from food.gateway.backend import daemons
 from food.gateway.backend.batched_gets import VALUE_BYTES_MAX
-from food.gateway.backend.caller import ASKER, Asker
+from food.gateway.backend.caller import CALLER, Caller
 from food.gateway.backend.shortcut import Shortcut
 from food.shared import claims
 from food.shared.codec import PACKET_BYTES_MAX
@@ -129,7 +129,7 @@ async def test_without_the_socket_as_under_an_older_daemon_all_goes_by_zeromq(cl
 @pytest.mark.parametrize("socket_is_there", [True, False], ids=["gateway.sock", "zeromq"])
 def test_both_ways_answer_as_the_model_of_etcd(socket_is_there, monkeypatch):
     async def play(endpoint):
-        ASKER.set(Asker(claims.ROOT))
+        CALLER.set(Caller(claims.ROOT))
         real = daemons.Daemons([endpoint])
         async with aclosing(real._channels) as way:
             await compare(real, SEED, size(300, 3_000, 30_000), express=True)

@@ -833,7 +833,7 @@ def a_watch_misses_the_first_change(original: Any, self: RecentChanges, revision
     return original(self, revision + 1)
 
 
-@defect(Watches, "_tell")
+@defect(Watches, "_notify")
 def changes_are_told_twice(original: Any, self: Watches, keys: Any, found: Any) -> None:
     """A node that was behind its client tells it what it knows already."""
     for watch in [*self._waiting[keys]]:
@@ -1036,7 +1036,7 @@ def a_node_that_left_counts_as_fenced(original: Any, self: Pair, look: Look | No
     """Pacemaker may have been stopped there in maintenance mode, with food alive."""
     original(self, look, now_ms)
     peer = self.other()
-    if look and peer and self._is_shown(peer) and look.process is None and not look.absent:
+    if look and peer and self._seen_running(peer) and look.process is None and not look.absent:
         take_for_fenced(self, peer)
 
 

@@ -65,10 +65,10 @@ RESULTS = (0, "compare", "no_lease", "lease_exists", "compacted", "future")
 
 def print_of(state: State) -> bytes:
     leases = sorted((number, lease.ttl_ms) for number, lease in state.leases.items())
-    enabled, _, users, roles = state.access.table.shown()
+    enabled, _, users, roles = state.access.table.to_wire()
     return fingerprint(
         state.revision,
-        [row.shown(key) for key, row in sorted(state.rows.items())],
+        [row.to_wire(key) for key, row in sorted(state.rows.items())],
         [
             [
                 number,

@@ -28,7 +28,7 @@ SMALL = {
     (state, "SESSIONS_MAX"): 4,
     (state, "SESSION_RESULTS_MAX"): 3,
     (watches, "EVENTS_BYTES_MAX"): 200,
-    (watches, "LOOK_BACK_MAX"): 4,
+    (watches, "SCAN_BACK_MAX"): 4,
 }
 ROOMY = {
     (durable, "FLUSH_ENTRIES"): 30,

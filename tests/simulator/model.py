@@ -275,7 +275,7 @@ class Model:
                 [number, s.seq, s.used, [[q, r, v if r == 0 else None] for q, (r, v) in s.results.items()]]
                 for number, s in sorted(self.sessions.items())
             ],
-            [self.log_version, self.compacted, sorted(self.leases.items()), self.users.shown()],
+            [self.log_version, self.compacted, sorted(self.leases.items()), self.users.to_wire()],
         )
 
 

@@ -68,7 +68,7 @@ class Users:
         edges = [key for key in edges if end is None or key < end]
         return self.knows(user) and all(any(a <= key and (b is None or key < b) for a, b in granted) for key in edges)
 
-    def shown(self) -> list[Any]:
+    def to_wire(self) -> list[Any]:
         users = [[name, sorted(roles)] for name, roles in sorted(self.users.items())]
         roles = [[name, sorted([*keys, kind] for keys, kind in given.items())] for name, given in self.roles.items()]
         return [self.enabled, users, sorted(roles)]

@@ -73,7 +73,7 @@ class Node:
         self._due = False
         self._tick_due_ms = 0
         self.incarnation = 0
-        self.room = LARGE  # but for the history's size
+        self.budget = LARGE  # but for the history's size
         self.log_version = 1  # that its food knows
         self.propose: Callable[..., None] = _propose  # worlds with a quota check each write
 
@@ -105,10 +105,10 @@ class Node:
             self.wipe()  # the daemon quarantines such a store, and starts as an empty learner
         self.incarnation += 1
         self.world.histories.before_start(self)
-        room = self.room._replace(history=self.world.histories.bytes_max)
-        recovered = self.disk.recover(room.history)
+        budget = self.budget._replace(history=self.world.histories.bytes_max)
+        recovered = self.disk.recover(budget.history)
         environment = Environment(tuple(self.world.corosync), ISOLATION_MS, log_version=self.log_version)
-        durable = Durable(recovered, f"{self.name}/{self.incarnation}{LENIENT}", environment, room)
+        durable = Durable(recovered, f"{self.name}/{self.incarnation}{LENIENT}", environment, budget)
         self.replica = Replica(durable, self.now)
         self.world.watch.on_start(self)
         self.world.cluster.on_start(self)

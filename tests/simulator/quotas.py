@@ -48,15 +48,15 @@ class Quotas:
         self._world.after(RAISE_MS, self._raise)
 
     def _give(self, node: Node, quota: int, set_quota: int | None = None) -> None:
-        node.room = node.room._replace(default_quota=quota, set_quota=set_quota)
+        node.budget = node.budget._replace(default_quota=quota, set_quota=set_quota)
         if node.replica:
             durable = node.replica.durable
-            durable.room = node.room._replace(history=durable.room.history)
+            durable.budget = node.budget._replace(history=durable.budget.history)
 
     def _raise(self) -> None:
         if self._world.chaos:
             for node in self._world.nodes:
-                self._give(node, node.room.quota + self._rng.randrange(RAISE_BYTES))
+                self._give(node, node.budget.quota + self._rng.randrange(RAISE_BYTES))
             self._world.after(RAISE_MS, self._raise)
 
     def _propose(self, node: Node, request: object, command: bytes, *caller: bytes) -> None:
@@ -64,7 +64,7 @@ class Quotas:
         answered, last = len(durable.ready.answers), durable.log.last
         replica.propose(request, command, *caller)
         if replica.primary:
-            self._highest[replica.primary.epoch] = node.room.quota
+            self._highest[replica.primary.epoch] = node.budget.quota
         if [result.status for _, result in durable.ready.answers[answered:]] != ["no_space"]:
             return
         if not durable.environment.no_space:

@@ -198,7 +198,7 @@ def full_history_says_what_it_lacks() -> None:
     """W2: the oldest changes go."""
     stage = founded(3, log_version=2)
     durable = stage.node("n3").running.durable
-    durable.room = durable.room._replace(history=600)
+    durable.budget = durable.budget._replace(history=600)
     stage.run(100)
     for key in (b"a", b"b", b"c"):
         stage.send("n1", "put", key, b"1")

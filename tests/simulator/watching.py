@@ -35,7 +35,7 @@ DENSE = LARGE | {
     (durable, "KEEP_ENTRIES"): 300,
     (durable, "COMPACT_ENTRIES_MAX"): 400,
     (watches, "EVENTS_BYTES_MAX"): 5_000,
-    (watches, "LOOK_BACK_MAX"): 1_000,
+    (watches, "SCAN_BACK_MAX"): 1_000,
 }
 
 

@@ -13,7 +13,7 @@ from typing import Any
 from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put, Range, Result, Row, Txn
 
 from food.gateway.api import Api
-from food.gateway.backend.caller import ASKER
+from food.gateway.backend.caller import CALLER
 from food.gateway.proto import errors
 from food.gateway.proto.messages import Message, decode, encode, from_json, to_json
 
@@ -118,7 +118,7 @@ class Gateway:
 async def expressed(method, request):
     answer = asyncio.get_running_loop().create_future()
     with suppress(errors.EtcdError):  # the ordinary way says what is wrong
-        if method.express(request, ASKER.get().claim, answer.set_result):
+        if method.express(request, CALLER.get().claim, answer.set_result):
             return await answer
     return None
 

@@ -22,7 +22,7 @@ def write(file, revision, rows, leases):
 
 class Content(NamedTuple):
     name: str
-    rows: list[list]  # as Row.shown, in order
+    rows: list[list]  # as Row.to_wire, in order
     leases: dict[int, int]  # ms to live
     users: bytes = b""
 
@@ -61,9 +61,9 @@ def content(seed, keys=20, value_bytes=50, ttl_ms=3_600_000):
     return Content(f"content {seed}", rows, leases)
 
 
-def shown(state):
+def to_wire(state):
     """Rows and leases, as in Content."""
-    rows = [state.rows[key].shown(key) for key in state.keys]
+    rows = [state.rows[key].to_wire(key) for key in state.keys]
     for number, lease in state.leases.items():
         assert lease.keys == {row[0] for row in rows if row[5] == number}
     return rows, {number: lease.ttl_ms for number, lease in state.leases.items()}

@@ -19,7 +19,7 @@ from food.core.state.leases import LeaseClock
 from food.core.state.machine import Result, State
 from food.core.watches import Watches
 from food.gateway.api import Services
-from food.gateway.backend.caller import Asker, asking_as
+from food.gateway.backend.caller import Caller, asking_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError, translated
@@ -37,7 +37,7 @@ class StateDaemons:
         members, environment = SimpleNamespace(cluster=CLUSTER), SimpleNamespace(isolation_ms=1_000)
         durable = SimpleNamespace(log=SimpleNamespace(members=members), state=self.state, environment=environment)
         durable.answer, durable.refusal = self._answer, lambda *_: None  # nobody makes users here
-        durable.room = LARGE
+        durable.budget = LARGE
         self._watches = Watches(cast(Any, durable))
 
     def as_daemons(self) -> Daemons:
@@ -80,7 +80,7 @@ class StateDaemons:
             except EtcdError as error:
                 done(Outcome(None, error))
 
-        with asking_as(Asker(request.claim)):
+        with asking_as(Caller(request.claim)):
             return asyncio.create_task(run()).cancel
 
     read_users = Daemons.read_users

@@ -97,7 +97,7 @@ class Cluster:
 class Member:
     def __init__(self, cluster, name, directory):
         self.cluster, self.name, self.directory = cluster, name, directory
-        self.room = LARGE._replace(history=cluster.r.choice([4_000, 15_000, 1 << 20, 1 << 20]))
+        self.budget = LARGE._replace(history=cluster.r.choice([4_000, 15_000, 1 << 20, 1 << 20]))
         self.store = None
         self.trouble = ""  # "cut off": it says so. "frozen": it says nothing
         directory.mkdir()
@@ -106,8 +106,8 @@ class Member:
     def start(self, by_snapshot=False):
         if self.store:
             return
-        self.store = Store(self.directory, self.name, room=self.room)
-        self.durable = Durable(self.store.recovered, "0", ENVIRONMENT, self.room)
+        self.store = Store(self.directory, self.name, budget=self.budget)
+        self.durable = Durable(self.store.recovered, "0", ENVIRONMENT, self.budget)
         if self.durable.promise != EPOCH:
             self.durable.promise_epoch(EPOCH)
         self.watches = CoreWatches(self.durable)

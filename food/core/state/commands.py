@@ -35,7 +35,7 @@ IMPORT_OPS = ("import_begin", "import_rows", "import_end", "import_give_up")  # 
 # The others are as old as version 1.
 SINCE = {"txn": 2, "grant": 2, "revoke": 2, "compact": 2, "raise": 2, "auth": 4, **dict.fromkeys(IMPORT_OPS, 4)}
 # The table of users has its own bound.
-NEED_NO_ROOM = ("open", "close", "del", "revoke", "compact", "raise", "auth", "import_end", "import_give_up")
+NEED_NO_SPACE = ("open", "close", "del", "revoke", "compact", "raise", "auth", "import_end", "import_give_up")
 
 # The types of each operation's arguments.
 OPS: dict[str, list[type]] = {
@@ -130,9 +130,9 @@ def check_value(value: bytes) -> None:
         raise BadCommand("too_large", text, "value_size")
 
 
-def needs_room(op: str, args: list[Any]) -> bool:
+def needs_space(op: str, args: list[Any]) -> bool:
     """Whether a command may make the state larger. The others are allowed on a full disk."""
-    return has_put(args[1:]) if op == "txn" else op not in NEED_NO_ROOM
+    return has_put(args[1:]) if op == "txn" else op not in NEED_NO_SPACE
 
 
 def has_put(branches: Sequence[Any]) -> bool:

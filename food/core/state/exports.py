@@ -97,19 +97,19 @@ class Export:
         passed = 0
         while bytes_max > 0 and passed < PASSED_MAX and not self.view.read_out:
             keys, rows, size = self.view.take(bytes_max, ROW_BYTES)
-            shown = self._shown(keys, rows)
-            piece += shown
-            passed += len(keys) - len(shown)
-            bytes_max -= size if shown else 0
+            sent = self._to_wire(keys, rows)
+            piece += sent
+            passed += len(keys) - len(sent)
+            bytes_max -= size if sent else 0
         if not self.view.read_out:
             return piece or None
         self.view.close()
         return piece
 
-    def _shown(self, keys: list[bytes], rows: list[Row | None]) -> list[Any]:
+    def _to_wire(self, keys: list[bytes], rows: list[Row | None]) -> list[Any]:
         pairs = zip(keys, rows, strict=True)
         if self.asked == WHOLE:
-            return [row.shown(key) for key, row in pairs if row]
+            return [row.to_wire(key) for key, row in pairs if row]
         leased = bool(self.asked)  # whether keys with a lease are shown
         return [
             [key, row[VALUE_AT:], numbers[1]]

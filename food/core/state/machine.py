@@ -65,7 +65,7 @@ from food.core.state.rows import (
     Row,
     View,
     first_rows,
-    shown_rows,
+    rows_to_wire,
 )
 from food.shared.unpack import NUMBER_MAX, is_signed, is_whole, new, unpacked
 
@@ -574,7 +574,7 @@ class State:
                 return Result(0, [self.access.table.enabled, user and [user.password, user.generation]])
             case "auth", []:
                 self.work += len(self.access.packed or b"") // TABLE_BYTES_A_WORK
-                return Result(0, self.access.table.shown())
+                return Result(0, self.access.table.to_wire())
             case "together", [*queries] if len(queries) <= TOGETHER_MAX and all(map(_is_single, queries)):
                 results = [self.query(query[0], query[1:]) for query in queries]
                 refused = next((result for result in results if result.status != 0), None)
@@ -589,7 +589,7 @@ class State:
         return Result("bad_request", {"text": text})
 
     def _gets(self, keys: list[bytes]) -> list[Any]:
-        """The revision, and for each key `Row.shown` without the key; None if it is absent, False if it is large."""
+        """The revision, and for each key `Row.to_wire` without the key; None if it is absent, False if it is large."""
         found: list[Any] = []
         size = 0
         for row in map(self.rows.get, keys):
@@ -622,19 +622,20 @@ class State:
         return max(0, stop - first)
 
     def page(
-        self, start: bytes, end: bytes | None, limit: int, keys_only: bool, room: int = 0
+        self, start: bytes, end: bytes | None, limit: int, keys_only: bool, page_bytes: int = 0
     ) -> tuple[list[Any], bytes | None]:
-        """One page: `Row.shown` of the keys from `start` on and before `end`, and the next page's first key.
+        """One page: `Row.to_wire` of the keys from `start` on and before `end`, and the next page's first key.
 
-        A page ends at the limit, at SCAN_MAX keys, or with the key that takes it beyond SCAN_BYTES_MAX and `room`.
+        It ends at the limit, at SCAN_MAX keys, or with the key that takes it beyond SCAN_BYTES_MAX and `page_bytes`.
         """
-        return self.shown(self.keys.irange(start, end, inclusive=(True, False)), self.rows, limit, keys_only, room)
+        keys = self.keys.irange(start, end, inclusive=(True, False))
+        return self.page_of(keys, self.rows, limit, keys_only, page_bytes)
 
-    def shown(
-        self, keys: Iterator[bytes], rows: Mapping[bytes, Row], limit: int, keys_only: bool, room: int = 0
+    def page_of(
+        self, keys: Iterator[bytes], rows: Mapping[bytes, Row], limit: int, keys_only: bool, page_bytes: int = 0
     ) -> tuple[list[Any], bytes | None]:
         first = islice(keys, max(0, min(limit, SCAN_MAX)))
-        found, size = shown_rows(first, rows, keys_only, max(SCAN_BYTES_MAX, room))
+        found, size = rows_to_wire(first, rows, keys_only, max(SCAN_BYTES_MAX, page_bytes))
         self.work += len(found) + (size >> 10)
         self.read_bytes += size
         return found, next(keys, None)

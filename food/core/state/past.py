@@ -33,7 +33,7 @@ class State(Protocol):
     def count(self, start: bytes, end: bytes | None) -> int:
         """How many keys a range has."""
 
-    def shown(
+    def page_of(
         self, keys: Iterator[bytes], rows: Mapping[bytes, Row], limit: int, keys_only: bool
     ) -> tuple[list[Any], bytes | None]:
         """A page of these keys, and the next key if there are more."""
@@ -53,7 +53,7 @@ def rows_at(state: State, revision: int, start: bytes, end: bytes | None, limit:
     """
     present = present_keys(state, start, end)
     if revision == state.revision:
-        return Result(0, [*state.shown(present, state.rows, limit, keys_only), revision])
+        return Result(0, [*state.page_of(present, state.rows, limit, keys_only), revision])
     most = min(SCAN_MAX, max(limit, PAGE_KEYS_MIN))
     keys = [*islice(present, most + 1)]
     to = keys[most] if len(keys) > most else end
@@ -64,7 +64,7 @@ def rows_at(state: State, revision: int, start: bytes, end: bytes | None, limit:
     state.work += (len(keys) + looked_at) // 2
     rows = {key: state.rows[key] for key in keys if key not in changed and (to is None or key < to)}
     rows |= {key: row for key, row in changed.items() if row}
-    found, following = state.shown(iter(sorted(rows)), rows, limit, keys_only)
+    found, following = state.page_of(iter(sorted(rows)), rows, limit, keys_only)
     return Result(0, [found, following or (None if to == end else to), revision])
 
 

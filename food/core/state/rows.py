@@ -94,7 +94,7 @@ class Row(bytes):
         revision, created, version, lease = _META.unpack_from(self, HASH_BYTES)
         return (self.value, revision, created, version, lease) if version else (self.value, revision)
 
-    def shown(self, key: bytes, keys_only: bool = False) -> list[Any]:
+    def to_wire(self, key: bytes, keys_only: bool = False) -> list[Any]:
         """For clients: [key, value, revision, created, version, lease]."""
         revision, created, version, lease = _META.unpack_from(self, HASH_BYTES)
         return [key, b"" if keys_only else self.value, revision, created, version or 1, lease]
@@ -110,7 +110,7 @@ def first_rows(values: Mapping[bytes, bytes], revision: int) -> tuple[dict[bytes
 
 
 def stored_rows(rows: Mapping[bytes, Row | None]) -> Iterator[tuple[Any, ...]]:
-    """(key, *row.stored), or (key, None, 0) without a row. Written out, as `shown_rows` is."""
+    """(key, *row.stored), or (key, None, 0) without a row. Written out, as `rows_to_wire` is."""
     numbers = _META.unpack_from
     for key, row in rows.items():
         if row is None:
@@ -121,10 +121,10 @@ def stored_rows(rows: Mapping[bytes, Row | None]) -> Iterator[tuple[Any, ...]]:
             yield (key, value, revision, created, version, lease) if version else (key, value, revision)
 
 
-def shown_rows(
+def rows_to_wire(
     keys: Iterable[bytes], rows: Mapping[bytes, Row], keys_only: bool, bytes_max: int
 ) -> tuple[list[Any], int]:
-    """`Row.shown` of these keys, up to the one that takes keys and values beyond `bytes_max`, and their size.
+    """`Row.to_wire` of these keys, up to the one that takes keys and values beyond `bytes_max`, and their size.
 
     Written out, because a call for each row would take a third of a long list's time.
     """

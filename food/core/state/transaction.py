@@ -66,9 +66,9 @@ class State(Protocol):
         """How many keys a range has."""
 
     def page(
-        self, start: bytes, end: bytes | None, limit: int, keys_only: bool, room: int = 0
+        self, start: bytes, end: bytes | None, limit: int, keys_only: bool, page_bytes: int = 0
     ) -> tuple[list[Any], bytes | None]:
-        """Rows, and the next key if there are more. `room`: bytes, if it may have more than other pages."""
+        """Rows, and the next key if there are more. `page_bytes`: bytes, if it may have more than other pages."""
 
     def check_lease(self, number: int, puts: int) -> None:
         """Raises BadCommand unless the lease may get so many more keys."""
@@ -400,6 +400,6 @@ def _run(state: State, op: Sequence[Any], read_max: int) -> Any:
         return len(found)
     if len(args) == 1:
         row = state.rows.get(args[0])
-        return row.shown(args[0]) if row else None
+        return row.to_wire(args[0]) if row else None
     first, end, limit, keys_only = args
     return state.page(first, end, limit, keys_only, read_max - state.read_bytes)

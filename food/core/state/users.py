@@ -75,13 +75,13 @@ class Table:
         """Whether it has anything that a new cluster's has not."""
         return self != Table(revision=self.revision)
 
-    def shown(self) -> list[Any]:
+    def to_wire(self) -> list[Any]:
         users = [[name, one.password, one.generation, one.roles, one.keys] for name, one in sorted(self.users.items())]
         roles = [[name, [*map(list, permissions)]] for name, permissions in sorted(self.roles.items())]
         return [self.enabled, self.revision, users, roles]
 
     def pack(self) -> bytes:
-        packed: bytes = msgpack.packb(self.shown())
+        packed: bytes = msgpack.packb(self.to_wire())
         return packed
 
     @classmethod

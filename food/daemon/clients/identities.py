@@ -34,12 +34,12 @@ class Identities:
 
     def caller(self, local: bool, origin: zmq.Frame | None, claim: bytes) -> Caller:
         """`origin` is a frame of the request; None at gateway.sock. `claim` is the whole frame, or empty."""
-        asker = local, ROOTS_ADDRESS if origin is None else self._peer(local, origin), claim
-        found = self._known.get(asker)
+        sender = local, ROOTS_ADDRESS if origin is None else self._peer(local, origin), claim
+        found = self._known.get(sender)
         if found is None:
             if len(self._known) >= KNOWN_MAX:
                 self._known.clear()
-            found = self._known[asker] = self._work_out(*asker)
+            found = self._known[sender] = self._work_out(*sender)
         return found
 
     def is_trusted(self, origin: zmq.Frame) -> bool:

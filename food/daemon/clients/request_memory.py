@@ -22,7 +22,7 @@ class Promise(NamedTuple):
     until_ms: int
 
 
-class RequestRoom:
+class RequestMemory:
     def __init__(self, bytes_max: int):
         self._bytes_max = bytes_max
         self.promises: list[Promise] = []

@@ -27,7 +27,7 @@ from food.core.state.machine import Result
 from food.daemon.clients.answer_size import expected_bytes
 from food.daemon.clients.denials import Denials
 from food.daemon.clients.identities import Identities
-from food.daemon.clients.request_memory import RequestRoom
+from food.daemon.clients.request_memory import RequestMemory
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.transport import ClientSocket, Transport
 from food.daemon.net.unread import Reader
@@ -49,7 +49,7 @@ SMALL_BYTES = 1_024  # an answer of this size is worth no refusal, and a request
 SEEKING, SEEKING_MS, SEEKERS_MAX = 1, 150, 1_000
 REPEATABLE = frozenset("rse")  # the kinds that change nothing
 UNREAD = Result("busy", {"text": "too many answers wait at this node until their clients read them: try again"})
-NO_ROOM = Result("busy", {"text": "too many large writes are on their way to this node: try again"})
+NO_MEMORY = Result("busy", {"text": "too many large writes are on their way to this node: try again"})
 
 
 class ClientRequest(NamedTuple):
@@ -78,7 +78,7 @@ class ClientRequests:
         self.denials = Denials()
         self._token_ends = TokenEnds()
         self._store = store
-        self.room = RequestRoom(replica.durable.room.answers)
+        self.memory = RequestMemory(replica.durable.budget.answers)
         self._dropped = dropped
         self._answered = {"w": Timed(), "r": Timed()}  # by kind, without what was refused
         self._received_s = self._answering_s = 0.0
@@ -171,8 +171,8 @@ class ClientRequests:
     def _write(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         if type(body) is not bytes:
             raise BadFrame(WRONG_FORM)
-        if self.room.promises:
-            self.room.on_command(request.reader, len(body))
+        if self.memory.promises:
+            self.memory.on_command(request.reader, len(body))
         self._replica.propose(request, body, request.caller)
 
     def _read(self, request: ClientRequest, body: Any, now_ms: int) -> None:
@@ -217,13 +217,13 @@ class ClientRequests:
 
     def _report_status(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         if type(body) is int and body > SEEKING:
-            return self._give_room(request, body, now_ms)
+            return self._grant_memory(request, body, now_ms)
         if body == SEEKING and self._replica.role != "primary":
             self._seekers.append((now_ms, request))
         self._turns_status = self._turns_status or self._status(now_ms)  # clients that wait ask ten times a second
         return self.answer(request, self._turns_status)
 
-    def _give_room(self, request: ClientRequest, size: int, now_ms: int) -> None:
+    def _grant_memory(self, request: ClientRequest, size: int, now_ms: int) -> None:
         """For a command of this size. An older daemon answers with its status, which clients take for a yes."""
         if not self._replica.primary:
             return self._replica.read(request, "", [], now_ms)  # which names the primary
@@ -231,10 +231,10 @@ class ClientRequests:
         if self._applied_bytes is None:  # once in a turn: hundreds may ask while thousands of entries wait
             waiting = log.between(applied, log.last.index)
             self._applied_bytes = log.appended_bytes - sum(len(entry.data) for entry in waiting)
-        fits = self.room.ask(request.reader, size, now_ms, log.appended_bytes - self._applied_bytes)
-        return self.answer(request, Result(0, None) if fits else NO_ROOM)
+        fits = self.memory.ask(request.reader, size, now_ms, log.appended_bytes - self._applied_bytes)
+        return self.answer(request, Result(0, None) if fits else NO_MEMORY)
 
-    def tell_seekers(self, now_ms: int) -> None:
+    def notify_seekers(self, now_ms: int) -> None:
         """Call it every tick, and when the role has changed."""
         while self._seekers and now_ms - self._seekers[0][0] > SEEKING_MS:
             self._seekers.popleft()

@@ -33,7 +33,7 @@ from typing import TypeAlias
 import zmq
 from zmq.utils import garbage
 
-from food.core.memory_budget import LARGE, Room
+from food.core.memory_budget import LARGE, MemoryBudget
 from food.daemon.net import gateway_socket
 from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator
 from food.daemon.net.unread import MARK_BYTES, MESSAGE_BYTES, Reader, Unread
@@ -105,7 +105,9 @@ class CannotListen(Exception):
 
 
 class Transport:
-    def __init__(self, address: str, port: int, run_dir: Path, *, keys: DaemonKeys | None, room: Room = LARGE):
+    def __init__(
+        self, address: str, port: int, run_dir: Path, *, keys: DaemonKeys | None, budget: MemoryBudget = LARGE
+    ):
         """`address` is this node's, or several with commas, one for each link. Without `keys` everything is plaintext.
 
         Raises CannotListen.
@@ -114,9 +116,9 @@ class Transport:
         self._context = zmq.Context()
         # Before pyzmq's own handler, which frees tracked messages even if ZeroMQ is still sending them.
         atexit.register(self._context.destroy, 0)
-        self.unread = Unread(room.answers)
-        self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, room.memory // QUEUE_PART // FRAME_BYTES_MAX))
-        self._connections_max = max(CONNECTIONS_MIN, room.memory // CONNECTION_BYTES)
+        self.unread = Unread(budget.answers)
+        self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, budget.memory // QUEUE_PART // FRAME_BYTES_MAX))
+        self._connections_max = max(CONNECTIONS_MIN, budget.memory // CONNECTION_BYTES)
         self._published = 0
         self._fetched: dict[str, list[zmq.MessageTracker]] = {}  # by node: the large messages that have not left
         self._local_path = str(run_dir / "client.sock")

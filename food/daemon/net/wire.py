@@ -40,7 +40,7 @@ from food.core.messages import (
     Sealed,
     Supports,
 )
-from food.shared.codec import BadFrame, pack, shown, unpack
+from food.shared.codec import BadFrame, abbreviated, pack, unpack
 from food.shared.unpack import NUMBER_MAX, new
 
 WIRE_VERSION = 1
@@ -112,25 +112,25 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
 
 def _int(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= NUMBER_MAX:
-        raise ValueError(f"{shown(value)} where a whole number belongs")
+        raise ValueError(f"{abbreviated(value)} where a whole number belongs")
     return value
 
 
 def _text(value: Any) -> str:
     if type(value) is not str:
-        raise ValueError(f"{shown(value)} where text belongs")
+        raise ValueError(f"{abbreviated(value)} where text belongs")
     return value
 
 
 def _bool(value: Any) -> bool:
     if type(value) is not bool:
-        raise ValueError(f"{shown(value)} where true or false belongs")
+        raise ValueError(f"{abbreviated(value)} where true or false belongs")
     return value
 
 
 def _bytes(value: Any) -> bytes:
     if type(value) is not bytes:
-        raise ValueError(f"{shown(value)} where bytes belong")
+        raise ValueError(f"{abbreviated(value)} where bytes belong")
     return value
 
 
@@ -167,7 +167,7 @@ def _marks(value: Any) -> tuple[tuple[int, int], ...]:
 
 def _hash(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= HASH_MAX:
-        raise ValueError(f"{shown(value)} where a hash belongs")
+        raise ValueError(f"{abbreviated(value)} where a hash belongs")
     return value
 
 

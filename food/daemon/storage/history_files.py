@@ -203,7 +203,7 @@ class HistoryFiles:
             with contextlib.suppress(OSError):
                 self._obsolete.popleft().unlink()
 
-    def make_room(self, lacking_bytes: int) -> int:
+    def free_space(self, lacking_bytes: int) -> int:
         """Keys come first: the oldest files go, and without any, no more are written. Returns the bytes freed."""
         freed, had = 0, bool(self._files)
         while self._files and freed < lacking_bytes:

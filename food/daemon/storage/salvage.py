@@ -145,7 +145,7 @@ class Salvage(Store):
         if self._state.importing:
             raise StoreBroken(f"{self.path} holds only a part of an import: restore that etcd snapshot instead")
         self.revision = self._state.revision
-        self.users = self._state.access.table.shown()
+        self.users = self._state.access.table.to_wire()
         self.leased_keys = sum(len(lease.keys) for lease in self._state.leases.values())
 
     def _read_state(self) -> None:

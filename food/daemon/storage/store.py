@@ -22,7 +22,7 @@ import msgpack
 
 from food.core.durable import Recovered
 from food.core.log import Log, pack_members, unpack_members, unpack_version
-from food.core.memory_budget import LARGE, Room
+from food.core.memory_budget import LARGE, MemoryBudget
 from food.core.messages import MEMBERS, NO_EPOCH, START, VERSION, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.promotions import Promotion
 from food.core.ready import Save
@@ -100,7 +100,7 @@ class Store:
         directory: Path,
         node: str,
         feed_watchdog: Callable[[], None] = lambda: None,
-        room: Room = LARGE,
+        budget: MemoryBudget = LARGE,
         *,
         lean: bool = False,
     ):
@@ -111,7 +111,7 @@ class Store:
         if refusal := hash_refusal():
             raise StoreBroken(refusal)
         self.path = directory / "food.db"
-        self.room = room  # the daemon replaces it at a reload
+        self.budget = budget  # the daemon replaces it at a reload
         self.lean = lean
         self.written_bytes = 0  # of log entries, by this process
         self.saves = Timed()
@@ -121,7 +121,7 @@ class Store:
         self._format = FORMAT
         self.recovered = self._open(node)
         self.history = HistoryFiles(directory, self.recovered.member.store)
-        self.recovered.state.recent.resize(self.room.history)
+        self.recovered.state.recent.resize(self.budget.history)
         # An import has no history. Files from before it may have outlived a snapshot, and would not fit its rows.
         self.history.recover(self.recovered.state, load=not lean and not self.recovered.state.importing)
         # Not while it opens: the guardian takes the first heartbeat for the end of the start.
@@ -201,7 +201,7 @@ class Store:
         self._check_pages()
         promise = Epoch(*self._get("promise"))
         state = self._recover_state()
-        self.room = self.room.beside(growth.size(state))
+        self.budget = self.budget.beside(growth.size(state))
         log, commit = self._recover_log(state.applied)
         base, applied = log.base.index, state.applied
         if not base <= applied <= commit <= log.last.index or promise.number < log.last.epoch.number:
@@ -222,7 +222,7 @@ class Store:
     def _recover_log(self, applied: int) -> tuple[Log, int]:
         """The log and the commit index. Of the entries up to `applied`, only as many stay as the memory has room for:
         a food with more of it may have written them."""
-        kept_bytes = 0 if self.lean else self.room.kept_log
+        kept_bytes = 0 if self.lean else self.budget.kept_log
         (base_epoch, base_index), packed = self._get("base")
         base_members = unpack_members(packed) if packed else None
         log = Log(Position(Epoch(*base_epoch), base_index), base_members)
@@ -298,7 +298,7 @@ class Store:
         """One transaction, durable on return. Raises StoreBroken; then the process must end."""
         began = time.monotonic()
         if save.history:
-            self.history.save(save.history, self.room.history)
+            self.history.save(save.history, self.budget.history)
             self._db.feed_watchdog()
         try:
             if self.history.complaint:  # if the directory was moved, its state must not pass its history's last mark
@@ -437,7 +437,7 @@ class Store:
         owed = self._db.uncheckpointed_bytes + 2 * (self.written_bytes - self._flushed_bytes)
         left = max(0, free + min(free, unused) - owed)
         reserve = min(RESERVE_BYTES, found.f_blocks * found.f_frsize // RESERVE_PART)
-        left += self.history.make_room(HISTORY_RESERVES * reserve - left)
+        left += self.history.free_space(HISTORY_RESERVES * reserve - left)
         low = left < (reserve * RESERVE_HYSTERESIS if self._db.low_on_space else reserve)
         self._db.low_on_space = low
         return Space(left, reserve, low, found.f_files > 0 and found.f_favail < INODES_MIN, free)  # btrfs has 0 of 0
@@ -450,7 +450,7 @@ class _Sample(Store):
     """A small store in memory, which no disk can have damaged. If that cannot be read, the fault is the machine's."""
 
     def __init__(self) -> None:
-        self.path, self._format, self.room, self.lean = Path("sample"), FORMAT, LARGE, False
+        self.path, self._format, self.budget, self.lean = Path("sample"), FORMAT, LARGE, False
         self.written_bytes = self._flushed_bytes = self.defragmenting = 0
         self._db = Database(self.path)
         self._segments, self._staging = Segments(self._db), Staging(self._db)

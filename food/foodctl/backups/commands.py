@@ -16,7 +16,7 @@ from food.foodctl.backups.save import check, checked, opened, save, stream
 from food.foodctl.client_pool import ClientPool
 from food.foodctl.endpoints import whom_to_ask
 from food.foodctl.interface import STANDARD_STREAM, client_of, say, typed
-from food.foodctl.messages import tell
+from food.foodctl.messages import warn
 
 
 def do_backup(options: argparse.Namespace) -> int:
@@ -35,10 +35,10 @@ def do_backup(options: argparse.Namespace) -> int:
     if options.file == STANDARD_STREAM:
         options.output = "text"  # so that an error goes to standard error, and not into the backup
         with client_of(options) as client:
-            tell(_summary(stream(client, tell, options.stale, not options.no_users)))
+            warn(_summary(stream(client, warn, options.stale, not options.no_users)))
         return 0
     with client_of(options) as client:
-        about = save(client, options.file, tell, options.stale, not options.no_users)
+        about = save(client, options.file, warn, options.stale, not options.no_users)
     say(options, _summary(about), about._asdict())
     return 0
 
@@ -112,7 +112,7 @@ def _restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         done = _write_keys(options, read())
         restore_steps.finish(client, begun, users)
     if not users.empty and not begun.with_users:
-        tell(KEPT)
+        warn(KEPT)
     text = f"{done.written:,} keys written" + (f", {done.present:,} already existed" if done.present else "")
     fields = {"written": done.written, "present": done.present}
     if begun.with_users:

@@ -25,7 +25,7 @@ from food.foodctl.backups import restore_steps
 from food.foodctl.backups.etcd_contents import Contents
 from food.foodctl.backups.file import named
 from food.foodctl.interface import REFUSED, client_of, say, typed
-from food.foodctl.messages import tell
+from food.foodctl.messages import warn
 from food.foodctl.progress import MIB, Progress
 from food.shared.codec import pack
 from food.shared.hashing import hash_refusal
@@ -143,9 +143,9 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         text, fields = f"{text}, {contents.left_out:,} left out", fields | {"left_out": contents.left_out}
     say(options, text + (f"; an earlier run had brought {had:,} of the keys" if had else ""), fields)
     if not contents.users.empty and not has_users:
-        tell(plan.KEPT)
+        warn(plan.KEPT)
     if not users.enabled or (loads and ROOT in users.users[SHARED].roles):
-        tell(SHARED_IS_ROOT if users.enabled else OPEN)
+        warn(SHARED_IS_ROOT if users.enabled else OPEN)
     return 0
 
 
@@ -211,7 +211,7 @@ def _telling(remedy: str) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:
-        tell(remedy)
+        warn(remedy)
         raise
     except (Unavailable, OutcomeUnknown) as error:  # the first would mean that nothing was changed
         raise OutcomeUnknown(f"{error}; {remedy}") from None

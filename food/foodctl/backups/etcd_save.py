@@ -19,7 +19,7 @@ from food.client.users import Users
 from food.etcd_snapshot.writer import Writer, filled
 from food.foodctl.backups.save import TRIES_MAX, exported, new_file
 from food.foodctl.interface import STANDARD_STREAM, client_of, say
-from food.foodctl.messages import tell
+from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
 
 OPEN = "the file has no users or roles: a cluster that is restored from it is open to every client that reaches it"
@@ -41,11 +41,11 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
         with closing(writer):
             _write(writer, file)
     if users.enabled:
-        tell(OPEN if options.no_users else CLOSED)
+        warn(OPEN if options.no_users else CLOSED)
     revision, made = writer.revision - 1, datetime.now(UTC).isoformat(timespec="seconds")
     text = f"{writer.keys:,} keys and {len(writer.leases):,} leases at revision {revision}, saved {made} for etcd"
     if piped:
-        tell(text)
+        warn(text)
     else:
         say(options, text, {"revision": revision, "keys": writer.keys, "leases": len(writer.leases), "made": made})
     return 0
@@ -59,7 +59,7 @@ def _fetched(client: Client, options: argparse.Namespace, tries: int = TRIES_MAX
     except Refused as error:
         if tries == 1 or options.stale or error.reason == "importing":  # an import outlasts the next tries
             raise
-        tell(str(error))
+        warn(str(error))
     return _fetched(client, options, tries - 1)
 
 

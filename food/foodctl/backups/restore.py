@@ -16,7 +16,7 @@ from food.client.retry import TXN_PARTS_MAX, Outcome, Request
 from food.foodctl.backups.file import Pair, Reader
 from food.foodctl.backups.restore_pace import KEY_BYTES, Pace
 from food.foodctl.client_pool import ClientPool, PooledClient
-from food.foodctl.messages import tell
+from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
 
 CLIENTS = 8  # transactions in one round
@@ -37,13 +37,13 @@ class Restore:
         self._keys, self._pieces = reader.about.keys, reader.pieces()
         self._waiting: deque[Pair] = deque()  # read from the file, and not sent yet
         self._clients = [pool.add(self._on_outcome) for _ in range(CLIENTS)]
-        self._looker = pool.add(self._on_outcome)
+        self._checker = pool.add(self._on_outcome)
         self._outcomes: dict[PooledClient, Outcome] = {}
         self._pace = Pace()
         self._careful_rounds = 0
         self._revision = 0  # of the store, after the last round
         self._reads: Any = None  # how many the primary had answered at the last look
-        self._look_at_s = 0.0
+        self._check_at_s = 0.0
 
     def run(self) -> None:
         """Raises a round's error once all its transactions have ended."""
@@ -55,7 +55,7 @@ class Restore:
         except (Unavailable, OutcomeUnknown) as error:  # the first would mean that nothing was changed
             raise OutcomeUnknown(f"{error}; {self._remedy}") from None
         except (FoodError, KeyboardInterrupt):
-            tell(self._remedy)
+            warn(self._remedy)
             raise
         now_s = time.monotonic()
         self._wait(sum(client.finish(now_s, CLOSE_WAIT_S) for client in self._clients))
@@ -118,11 +118,11 @@ class Restore:
             raise max(errors, key=lambda error: bool(error.executed))  # rather one that leaves the outcome open
         if self._revision and max(revisions) > self._revision + own:
             self._pace.on_others(now_s)
-            self._look_at_s = now_s + LOOK_EVERY_S
+            self._check_at_s = now_s + LOOK_EVERY_S
         self._revision = max(revisions)
         self._pace.on_round(now_s - began_s, now_s)
-        if now_s >= self._look_at_s:
-            self._look_for_readers(now_s)
+        if now_s >= self._check_at_s:
+            self._check_for_readers(now_s)
 
     def _count(self, batch: dict[bytes, bytes], written: int, careful: bool) -> None:
         self.written += written
@@ -138,11 +138,11 @@ class Restore:
         self._waiting.extendleft(reversed(batch.items()))
         self._careful_rounds = CAREFUL_ROUNDS
 
-    def _look_for_readers(self, now_s: float) -> None:
+    def _check_for_readers(self, now_s: float) -> None:
         """Writers show in the revisions, but readers only in the primary's status."""
-        self._look_at_s = now_s + LOOK_EVERY_S
-        self._looker.submit(Request("i", "", ()), now_s, self._timeout_s)
-        status = self._wait(1)[self._looker].value
+        self._check_at_s = now_s + LOOK_EVERY_S
+        self._checker.submit(Request("i", "", ()), now_s, self._timeout_s)
+        status = self._wait(1)[self._checker].value
         before, self._reads = self._reads, status.get("reads") if isinstance(status, dict) else None
         if before and self._reads and before != self._reads:
             self._pace.on_others(now_s)

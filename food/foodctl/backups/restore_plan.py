@@ -54,7 +54,7 @@ def fits(size: int, usage: Usage | None) -> bool:
     return usage is None or not size or usage.size + size <= usage.quota
 
 
-def require_room(size: int, usage: Usage | None) -> None:
+def require_space(size: int, usage: Usage | None) -> None:
     if usage and not fits(size, usage):
         enough = -(-(usage.size + size) // MIB)
         raise Refused(

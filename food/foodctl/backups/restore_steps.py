@@ -81,7 +81,7 @@ def begin(
     loads = not has_them and plan.loads_users(users, present, in_use)
     # If the built-in user of a cluster in use has got the role root since the backup, its clients may need that.
     with_users = loads or (has_them and (present == users or brought_users or not in_use))
-    _require_room(client, size + (0 if mark else plan.LEASE_BYTES), pieces if keys else None)
+    _require_space(client, size + (0 if mark else plan.LEASE_BYTES), pieces if keys else None)
     if loads:  # first, because the daemons may still refuse that
         _load(client, users)
     with _under_way("no key was written"):
@@ -95,14 +95,14 @@ def begin(
     return Begun(with_users, marks if is_others else [*marks, RESTORE_LEASE])
 
 
-def _require_room(client: Client, size: int, pieces: Callable[[], Iterable[Sequence[Pair]]] | None) -> None:
+def _require_space(client: Client, size: int, pieces: Callable[[], Iterable[Sequence[Pair]]] | None) -> None:
     """Only if it is tight does it look which keys are there already."""
     primary = client.status().primary
     usage = primary.usage if primary else None
     if pieces and not plan.fits(size, usage):
         present = {item.key for item in client.items(keys_only=True)}
         size -= sum(size_of(pair for pair in piece if pair[0] in present) for piece in pieces())
-    plan.require_room(size, usage)
+    plan.require_space(size, usage)
 
 
 def _load(client: Client, users: Users) -> None:

@@ -23,7 +23,7 @@ TRIES_MAX = 3  # a backup begins again if the primary changes
 # While the output takes nothing, the export is kept open so often and so many times: ten minutes. A node has only four.
 KEEP_EVERY_S, KEEPS_MAX = 2.0, 300
 
-Tell = Callable[[str], None]
+Warn = Callable[[str], None]
 
 
 def _require_hash() -> None:
@@ -35,23 +35,23 @@ def _require_hash() -> None:
 # --- Backup ---
 
 
-def save(client: Client, path: str, tell: Tell, stale: bool = False, with_users: bool = True) -> About:
+def save(client: Client, path: str, warn: Warn, stale: bool = False, with_users: bool = True) -> About:
     """`stale`: without a primary, what the only node that answers has."""
     with new_file(path) as file:
-        return save_to(client, file, tell, stale, with_users)
+        return save_to(client, file, warn, stale, with_users)
 
 
-def save_to(client: Client, file: IO[bytes], tell: Tell, stale: bool = False, with_users: bool = True) -> About:
+def save_to(client: Client, file: IO[bytes], warn: Warn, stale: bool = False, with_users: bool = True) -> About:
     for _ in range(0 if stale else TRIES_MAX - 1):
         try:
-            return _save(client, file, tell, stale, with_users)
+            return _save(client, file, warn, stale, with_users)
         except Refused as error:
             if error.reason == "importing":  # that takes longer
                 raise
-            tell(str(error))
+            warn(str(error))
             file.seek(0)
             file.truncate()
-    return _save(client, file, tell, stale, with_users)
+    return _save(client, file, warn, stale, with_users)
 
 
 @contextmanager
@@ -135,15 +135,15 @@ def exported(client: Client, stale: bool = False, whole: bool = False) -> Iterat
         keeper.join()
 
 
-def _save(client: Client, file: IO[bytes], tell: Tell, stale: bool, with_users: bool) -> About:
+def _save(client: Client, file: IO[bytes], warn: Warn, stale: bool, with_users: bool) -> About:
     with exported(client, stale) as (export, users):
-        return write(export, file, tell, users if with_users else NO_USERS)
+        return write(export, file, warn, users if with_users else NO_USERS)
 
 
-def write(export: Pieces, file: IO[bytes], tell: Tell, users: Users = NO_USERS) -> About:
+def write(export: Pieces, file: IO[bytes], warn: Warn, users: Users = NO_USERS) -> About:
     about = About(export.revision, export.keys, datetime.now(UTC).isoformat(timespec="seconds"))
     writer = Writer(file, about, users)
-    with Progress("saved", about.keys, tell=tell, shown=not file.isatty()) as progress:
+    with Progress("saved", about.keys, warn=warn, shown=not file.isatty()) as progress:
         for piece in export.pieces:
             writer.add(piece)
             progress.add(len(piece))
@@ -153,11 +153,11 @@ def write(export: Pieces, file: IO[bytes], tell: Tell, users: Users = NO_USERS) 
     return about
 
 
-def stream(client: Client, tell: Tell, stale: bool = False, with_users: bool = True) -> About:
+def stream(client: Client, warn: Warn, stale: bool = False, with_users: bool = True) -> About:
     """Writes to standard output. That cannot be taken back, so a failure leaves a backup without its checksum."""
     _require_hash()
     try:
-        return _save(client, sys.stdout.buffer, tell, stale, with_users)
+        return _save(client, sys.stdout.buffer, warn, stale, with_users)
     except BrokenPipeError:  # which other commands take for the normal end of `| head`
         raise FoodError("the backup is incomplete: the program that reads standard output has closed it") from None
 

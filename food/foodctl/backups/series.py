@@ -24,7 +24,7 @@ from food.client.errors import FoodError, Refused, Unavailable
 from food.foodctl.backups.file import About, BadBackup, Reader
 from food.foodctl.backups.save import check, new_file, save_to, sync_directory
 from food.foodctl.interface import client_of, say
-from food.foodctl.messages import tell
+from food.foodctl.messages import warn
 from food.shared.marks import BACKUP_NOTE, RESTORE_LEASE, read_backup_note, write_backup_note
 from food.shared.x509 import day
 
@@ -44,7 +44,7 @@ def do_series(options: argparse.Namespace) -> int:
         raise
     note.done()
     if spared:
-        tell(
+        warn(
             f"{len(spared)} older backups have more than twice the keys, and stay until you delete them: {spared[0]} …"
         )
     text = f"{about.keys:,} keys at revision {about.revision}, saved and checked: {path}; {deleted} older deleted"
@@ -85,7 +85,7 @@ def _saved(client: Client, directory: Path, series: str) -> tuple[About, Path]:
             left.unlink()
     try:
         with new_file(str(unchecked)) as file:
-            save_to(client, file, tell)
+            save_to(client, file, warn)
         with unchecked.open("rb") as file:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # so that the disk is asked
             about = check(file, "the new backup")
@@ -143,4 +143,4 @@ class Note:
             try:
                 write_backup_note(self._path, trouble, from_s)
             except OSError as error:  # that must not cost the backup
-                tell(f"{self._path} cannot be written, so foodctl check will not tell of backups: {error.strerror}")
+                warn(f"{self._path} cannot be written, so foodctl check will not tell of backups: {error.strerror}")

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from food.client.retry import KEY_BYTES_MAX, Outcome, Request
-from food.gateway.backend.caller import ASKER
+from food.gateway.backend.caller import CALLER
 from food.gateway.backend.daemons import Daemons
 from food.gateway.proto.errors import NO_LEADER, NOT_KNOWN, EtcdError, translated
 from food.gateway.proto.key_values import Row
@@ -54,7 +54,7 @@ class Gets:
     async def get(self, key: bytes, stale: bool) -> Found:
         """Raises EtcdError."""
         answer: asyncio.Future[Found | EtcdError | None] = asyncio.get_running_loop().create_future()
-        if self.start(key, stale, ASKER.get().claim, partial(_resolve, answer)) and (found := await answer):
+        if self.start(key, stale, CALLER.get().claim, partial(_resolve, answer)) and (found := await answer):
             if isinstance(found, EtcdError):
                 raise found
             return found

@@ -13,21 +13,21 @@ from typing import NamedTuple
 from food.shared import claims
 
 
-class Asker(NamedTuple):
+class Caller(NamedTuple):
     claim: bytes
     name: str = ""  # the user's, if the daemons accept the claim
     expired: bytes = b""  # the claim of a genuine token that is past its end
 
 
-NOBODY, GATEWAY = Asker(claims.NOBODY), Asker(claims.GATEWAY)
-ASKER = ContextVar("asker", default=NOBODY)
+NOBODY, GATEWAY = Caller(claims.NOBODY), Caller(claims.GATEWAY)
+CALLER = ContextVar("caller", default=NOBODY)
 
 
 @contextmanager
-def asking_as(asker: Asker) -> Iterator[None]:
+def asking_as(caller: Caller) -> Iterator[None]:
     """GATEWAY may do everything: only for what the client does not get to see, or has been allowed before."""
-    before = ASKER.set(asker)
+    before = CALLER.set(caller)
     try:
         yield
     finally:
-        ASKER.reset(before)
+        CALLER.reset(before)

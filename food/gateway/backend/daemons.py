@@ -17,7 +17,7 @@ from food.client.channels import Settings
 from food.client.errors import FoodError
 from food.client.retry import Request
 from food.client.status import NodeStatus, parse
-from food.gateway.backend.caller import ASKER, GATEWAY
+from food.gateway.backend.caller import CALLER, GATEWAY
 from food.gateway.backend.shortcut import Shortcut
 from food.gateway.proto.errors import EtcdError, translated
 
@@ -35,11 +35,11 @@ class Daemons:
         self._channels = Shortcut(Settings(endpoints, None, None))
 
     def write(self, op: str, *args: Any) -> Awaitable[Any]:
-        return self._run(Request("w", op, args, None, ASKER.get().claim, UNTIL_KNOWN.get()))
+        return self._run(Request("w", op, args, None, CALLER.get().claim, UNTIL_KNOWN.get()))
 
     def read(self, op: str, *args: Any, stale: bool = False) -> Awaitable[Any]:
         """With `stale`, any node answers, usually this one."""
-        return self._run(Request("s" if stale else "r", op, args, None, ASKER.get().claim))
+        return self._run(Request("s" if stale else "r", op, args, None, CALLER.get().claim))
 
     def start(self, request: Request, done: Done) -> Cancel:
         """Without a task. `done` gets an outcome whose error is food's. Raises EtcdError."""
@@ -50,7 +50,7 @@ class Daemons:
 
     def read_own(self, op: str, *args: Any) -> Awaitable[Any]:
         """Only this node's daemon answers."""
-        return self._run(Request("s", op, args, self._own, ASKER.get().claim))
+        return self._run(Request("s", op, args, self._own, CALLER.get().claim))
 
     async def exchange_token_ends(self, packed: bytes) -> list[Any]:
         """Gives this table to all daemons, and returns the tables of those that have one and answer soon."""

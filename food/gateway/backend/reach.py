@@ -49,7 +49,7 @@ class Reach:
         self._daemons = daemons
         self._since = self._seen = 0.0  # the first and the last look that found this: a pause proves nothing
         self._members = 0  # as last heard
-        self._looking = asyncio.Lock()
+        self._refreshing = asyncio.Lock()
         self._led: dict[asyncio.Timeout, bool] = {}  # the open calls that need a leader, and whether each waits
 
     async def on_status(self, own: NodeStatus) -> None:
@@ -97,14 +97,14 @@ class Reach:
             except (Unavailable, EtcdError) as error:
                 if isinstance(error, EtcdError) and error.args != NO_LEADER:
                     raise
-                await self._look(clock())
+                await self._refresh(clock())
                 # With a primary all the time, others may be writing, and this gateway does not hear of it.
                 if self.is_cut_off(waits=True) or (self.reaches is Reaches.PRIMARY and self._since <= began):
                     raise
             await asyncio.sleep(AGAIN_S)
 
-    async def _look(self, after: float) -> None:
+    async def _refresh(self, after: float) -> None:
         """Before anybody gives up on the word of an older status. All who ask at one time share a look."""
-        async with self._looking:
+        async with self._refreshing:
             if self.reaches is Reaches.PRIMARY and self._seen < after:
                 await self.on_status(await self._daemons.status())

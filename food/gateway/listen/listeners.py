@@ -24,7 +24,7 @@ from food.gateway.listen.connection import Connection, Door
 from food.gateway.listen.local_users import LocalUsers, check_kernel
 from food.gateway.listen.revocation import Revocations, read_crl
 from food.gateway.listen.tls import context, expiries
-from food.gateway.reports import EXPIRES, TROUBLE, tell
+from food.gateway.reports import EXPIRES, TROUBLE, report
 from food.shared.addresses import is_loopback
 from food.shared.x509 import day
 
@@ -98,7 +98,7 @@ class Listeners:
                 check_kernel()
                 self._kernel_tells = True
             except OSError as error:
-                tell(TROUBLE, error)
+                report(TROUBLE, error)
         if self._port and self._args.cert and not self._plaintext:
             await self._load_certificates(services)
 
@@ -111,12 +111,12 @@ class Listeners:
         try:
             if self._tls or not fault:  # the last good list goes on, and a certificate is renewed all the same
                 self._tls = context(args.cert, args.key, args.ca, args.tls12)
-                self._tell_expiries(services)
+                self._report_expiries(services)
         except OSError as error:
             fault = fault or str(error)
         # They may be replaced just now, one after the other. So a fault is told once it is found again.
         if fault and (not self._tls or self._fault == fault):
-            tell(TROUBLE, fault)
+            report(TROUBLE, fault)
         self._fault = fault
         if self._tls and not self._acceptors:
             for address, door in self._tls_doors.items():
@@ -129,16 +129,16 @@ class Listeners:
             for door in self._tls_doors.values():
                 door.drop_withdrawn(door.certified)
 
-    def _tell_expiries(self, services: Services) -> None:
+    def _report_expiries(self, services: Services) -> None:
         found = expiries(self._args.cert, self._args.ca, time.time())
         if found != services.expiries:
             services.expiries.clear()
             services.expiries.update(found)
             if self._args.beats:
-                tell(EXPIRES, json.dumps(found))
+                report(EXPIRES, json.dumps(found))
         for name, (_, end) in found.items():
             if end <= time.time():
-                tell(TROUBLE, f"{name} expired on {day(end)}: replace the file")
+                report(TROUBLE, f"{name} expired on {day(end)}: replace the file")
 
     async def _accept_tls(self, listener: socket.socket, door: Door) -> None:
         """The servers of asyncio would begin any number of handshakes. Here the oldest one gives way to a new one."""

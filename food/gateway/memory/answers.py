@@ -19,17 +19,17 @@ READS_MAX, WRITES_MAX = 24, 256
 class Call:
     """One call's share of the room."""
 
-    __slots__ = ("bytes", "room", "turn")
+    __slots__ = ("bytes", "memory", "turn")
 
-    def __init__(self, room: AnswerRoom):
-        self.room, self.bytes = room, 0
+    def __init__(self, memory: AnswerMemory):
+        self.memory, self.bytes = memory, 0
         self.turn: asyncio.Task[bool] | None = None  # takes the lock for several pages
 
 
 _CALL: ContextVar[Call | None] = ContextVar("call", default=None)
 
 
-class AnswerRoom:
+class AnswerMemory:
     def __init__(self, calls_max: int):
         self.bytes = 0
         self.pages = asyncio.Lock()
@@ -78,5 +78,5 @@ class AnswerRoom:
 async def turn_for_pages() -> None:
     """To be awaited before a call reads more than a first page. It may do so in several tasks."""
     if call := _CALL.get():
-        call.turn = call.turn or asyncio.create_task(call.room.pages.acquire())
+        call.turn = call.turn or asyncio.create_task(call.memory.pages.acquire())
         await asyncio.shield(call.turn)

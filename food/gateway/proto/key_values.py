@@ -12,7 +12,7 @@ LOW = 2**LOW_BITS - 1
 FIELDS_KEPT = 4_000
 
 
-def shown(row: Row) -> dict[str, Any]:
+def to_key_value(row: Row) -> dict[str, Any]:
     key, value, revision, created, version, lease = row
     return {
         "key": key,
@@ -38,7 +38,7 @@ class KeyValues(Sequence[dict[str, Any]]):
     @overload
     def __getitem__(self, at: slice) -> KeyValues: ...
     def __getitem__(self, at: int | slice) -> dict[str, Any] | KeyValues:
-        return KeyValues(self._rows[at]) if isinstance(at, slice) else shown(self._rows[at])
+        return KeyValues(self._rows[at]) if isinstance(at, slice) else to_key_value(self._rows[at])
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Sequence) and [*self] == [*other]

@@ -182,7 +182,7 @@ def _schema(name: str) -> Schema:
     return SCHEMAS.setdefault(name, Schema(name))
 
 
-class Room:
+class ItemLimit:
     """How many items a message may still have. They would keep the gateway busy until its guardian kills it."""
 
     left = ITEMS_MAX
@@ -220,25 +220,25 @@ SMALL = [bytes([number]) for number in range(0x100)]
 def decode(schema: Schema, data: bytes, begin: int = 0) -> Message:
     """Raises BadMessage."""
     try:
-        return _decode(schema, data, begin, len(data), Room(), None)
+        return _decode(schema, data, begin, len(data), ItemLimit(), None)
     except (IndexError, UnicodeDecodeError, RecursionError):
         raise BadMessage(f"{schema.name} cannot be decoded") from None
 
 
-def _decode(schema: Schema, data: bytes, at: int, end: int, room: Room, message: Message | None) -> Message:
+def _decode(schema: Schema, data: bytes, at: int, end: int, limit: ItemLimit, message: Message | None) -> Message:
     """Reads in place: a copy for each level of nesting could take gigabytes. `message` is an earlier part of it."""
     message, by_tag = message or schema.defaults.copy(), schema.by_tag
     while at < end:
-        room.left -= 1
-        if room.left < 0:
-            room.take(0)
+        limit.left -= 1
+        if limit.left < 0:
+            limit.take(0)
         tag = data[at]
         at += 1
         if tag >= 0x80:
             tag, at = _read_varint(data, at - 1)
         field = by_tag.get(tag)
         if field is None:
-            at = _other_field(schema, tag, data, at, room, message)
+            at = _other_field(schema, tag, data, at, limit, message)
             continue
         value: Any = data[at]  # a number, or the length of what follows
         at += 1
@@ -251,7 +251,7 @@ def _decode(schema: Schema, data: bytes, at: int, end: int, room: Room, message:
             if at > end:
                 raise IndexError
             if field.schema:
-                value = _decode(field.schema, data, begin, at, room, None if field.repeated else message[field.name])
+                value = _decode(field.schema, data, begin, at, limit, None if field.repeated else message[field.name])
             else:
                 value = data[begin:at] if field.kind == "bytes" else data[begin:at].decode()
         if field.repeated:
@@ -266,18 +266,18 @@ def _decode(schema: Schema, data: bytes, at: int, end: int, room: Room, message:
     return message
 
 
-def _other_field(schema: Schema, tag: int, data: bytes, at: int, room: Room, message: Message) -> int:
+def _other_field(schema: Schema, tag: int, data: bytes, at: int, limit: ItemLimit, message: Message) -> int:
     """Reads a packed list of numbers, or passes over an unknown field. Returns where it ends."""
     field = schema.by_number.get(tag >> 3)
     if field is None:
-        return _skip(tag, data, at, room)
+        return _skip(tag, data, at, limit)
     if tag & 7 != BYTES or not field.repeated:  # as in etcd. To ignore it would execute another request than was meant
         raise BadMessage(f"{schema.name}: {field.name} has the wrong wire type")
     size, at = _read_varint(data, at)
     end = at + size
     message[field.name] = values = message[field.name] or []
     while at < end:
-        room.take(1)
+        limit.take(1)
         value, at = _read_varint(data, at)
         values.append(field.number_of(value))
     if at > end:
@@ -285,7 +285,7 @@ def _other_field(schema: Schema, tag: int, data: bytes, at: int, room: Room, mes
     return end
 
 
-def _skip(tag: int, data: bytes, at: int, room: Room) -> int:
+def _skip(tag: int, data: bytes, at: int, limit: ItemLimit) -> int:
     wire_type = tag & 7
     if not 0 < tag >> 3 <= FIELD_NUMBER_MAX:
         raise IndexError
@@ -295,11 +295,11 @@ def _skip(tag: int, data: bytes, at: int, room: Room) -> int:
     if wire_type in (FIXED64, FIXED32):
         return at + (8 if wire_type == FIXED64 else 4)
     while wire_type == GROUP:
-        room.take(1)
+        limit.take(1)
         inner, at = _read_varint(data, at)
         if inner == tag - GROUP + GROUP_END:
             return at
-        at = _skip(inner, data, at, room)
+        at = _skip(inner, data, at, limit)
     raise IndexError
 
 
@@ -385,9 +385,9 @@ def encode(schema: Schema, message: Message) -> bytes:
 # --- JSON, as etcd's gateway has it: bytes as base64, 64-bit numbers as strings, no defaults ---
 
 
-def from_json(schema: Schema, given: Any, room: Room | None = None) -> Message:
+def from_json(schema: Schema, given: Any, limit: ItemLimit | None = None) -> Message:
     """Raises BadMessage."""
-    room = room or Room()
+    limit = limit or ItemLimit()
     if type(given) is not dict:
         raise BadMessage(f"{schema.name}: an object is expected")
     message = schema.defaults.copy()
@@ -400,10 +400,10 @@ def from_json(schema: Schema, given: Any, room: Room | None = None) -> Message:
             raise BadMessage(f"{schema.name}: only one of {', '.join(field.oneof)} may be given")
         try:
             if not field.repeated:
-                message[field.name] = _from_json(field, value, room)
+                message[field.name] = _from_json(field, value, limit)
             elif type(value) is list:
-                room.take(len(value))
-                message[field.name] = [_from_json(field, one, room) for one in value]
+                limit.take(len(value))
+                message[field.name] = [_from_json(field, one, limit) for one in value]
             else:
                 raise BadMessage(f"{schema.name}: {name} must be a list")
         except RecursionError:
@@ -415,9 +415,9 @@ def from_json(schema: Schema, given: Any, room: Room | None = None) -> Message:
     return message
 
 
-def _from_json(field: Field, value: Any, room: Room) -> Any:
+def _from_json(field: Field, value: Any, limit: ItemLimit) -> Any:
     if field.schema:
-        return from_json(field.schema, value, room)
+        return from_json(field.schema, value, limit)
     if field.kind in ENUMS:
         return ENUMS[field.kind].index(value) if type(value) is str else _whole(value, "int32")
     match field.kind:

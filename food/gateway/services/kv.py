@@ -38,8 +38,7 @@ from food.gateway.proto.errors import (
     EtcdError,
     refuse,
 )
-from food.gateway.proto.key_values import KeyValues, Row
-from food.gateway.proto.key_values import shown as shown
+from food.gateway.proto.key_values import KeyValues, Row, to_key_value
 from food.gateway.proto.messages import Message
 
 OPS_MAX = 128  # in a list of a transaction, as in etcd
@@ -134,10 +133,10 @@ class Kv:
             uncounted, _ = await self.rest(following, end, True, at, stale)
             count = len(rows) + len(uncounted)
         if len(rows) < LARGE_KEYS:
-            shown_range = answer(request, rows, count)
+            answered_range = answer(request, rows, count)
         else:  # if the loop stood still, the guardian would kill the process
-            shown_range = await asyncio.to_thread(answer, request, rows, count)
-        return {"header": self._identity.header(newest), **shown_range}
+            answered_range = await asyncio.to_thread(answer, request, rows, count)
+        return {"header": self._identity.header(newest), **answered_range}
 
     async def _counted(self, page: list[Any], stale: bool) -> tuple[Any, int | None, int]:
         """A page, how many keys its whole range has if the daemon knows, and the store's revision."""
@@ -308,7 +307,7 @@ class Kv:
                     before = next(answers) if request["prev_kv"] else None
                     next(answers)
                     seen.written.append((request["key"], request["key"] + b"\0"))
-                    response = {"header": {"revision": seen.visible}, "prev_kv": before and shown(before)}
+                    response = {"header": {"revision": seen.visible}, "prev_kv": before and to_key_value(before)}
                     found.append({"response_put": response})
                 case "request_delete_range", request:
                     rows = await self._whole(request, next(answers), False, seen) if request["prev_kv"] else []
@@ -321,11 +320,11 @@ class Kv:
                     responses = await self._responses(request["success" if succeeded else "failure"], iter(inner), seen)
                     found.append({"response_txn": {"header": {}, "succeeded": succeeded, "responses": responses}})
                 case "request_range", request:
-                    shown_range = seen.old.get(id(request))
-                    if type(shown_range) is not dict:
+                    answered_range = seen.old.get(id(request))
+                    if type(answered_range) is not dict:
                         rows = await self._whole(request, next(answers), needs_no_values(request), seen)
-                        shown_range = answer(request, rows)
-                    found.append({"response_range": shown_range | {"header": {"revision": seen.visible}}})
+                        answered_range = answer(request, rows)
+                    found.append({"response_range": answered_range | {"header": {"revision": seen.visible}}})
         return found
 
     async def _whole(self, request: Message, page: Any, keys_only: bool, seen: Seen) -> list[Row]:

@@ -8,7 +8,7 @@ import random
 from collections.abc import AsyncGenerator, AsyncIterator
 
 from food.aio.leases import now_s
-from food.gateway.backend.caller import ASKER, GATEWAY, Asker, asking_as
+from food.gateway.backend.caller import CALLER, GATEWAY, Caller, asking_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import NOT_KNOWN, TTL_TOO_LARGE, EtcdError, refuse
@@ -40,12 +40,12 @@ class Leases:
         A client renews all its leases on one stream. One after the other, thousands would take longer than their TTL.
         """
         renewals: asyncio.Queue[Renewal | None] = asyncio.Queue()  # None: there are no more
-        room = asyncio.Semaphore(RENEWALS_MAX)
+        slots = asyncio.Semaphore(RENEWALS_MAX)
 
         async def begin_each() -> None:
             try:
                 async for request in requests:
-                    await room.acquire()
+                    await slots.acquire()
                     renewals.put_nowait(asyncio.create_task(self._renew(request["ID"])))
             finally:
                 renewals.put_nowait(None)
@@ -56,7 +56,7 @@ class Leases:
                 number, ends_s = await renewal
                 # Clients of etcd count from the answer. It may have waited for others, or this machine may have slept.
                 yield {"header": self._identity.header(), "ID": number, "TTL": max(0, math.ceil(ends_s - now_s()))}
-                room.release()
+                slots.release()
             await reader  # it raises if a request could not be decoded
         finally:
             reader.cancel()
@@ -75,13 +75,13 @@ class Leases:
             left_ms: int = await self._daemons.read("renew", number)
             return asked_s + left_ms / 1000
 
-        asker = ASKER.get()
-        with asking_as(Asker(asker.expired) if asker.expired else asker):
+        caller = CALLER.get()
+        with asking_as(Caller(caller.expired) if caller.expired else caller):
             return number, await self._identity.reach.outlast(renew)
 
     async def time_to_live(self, request: Message) -> Message:
         number = request["ID"]
-        with asking_as(ASKER.get() if request["keys"] else GATEWAY):  # any user may know how long it has
+        with asking_as(CALLER.get() if request["keys"] else GATEWAY):  # any user may know how long it has
             found = await self._daemons.read("lease", number)
         if found is None:
             return {"header": self._identity.header(), "ID": number, "TTL": -1}

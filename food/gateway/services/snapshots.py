@@ -15,7 +15,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
 from pathlib import Path
 
 from food.etcd_snapshot.pages import HASH_BYTES
-from food.gateway.backend.caller import ASKER
+from food.gateway.backend.caller import CALLER
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import INTERNAL, RESOURCE_EXHAUSTED, EtcdError, refuse
@@ -40,7 +40,7 @@ class Snapshots:
         maker, timer = _Maker(), None
         self._running.add(maker)
         try:
-            revision, left = await maker.start([*self._daemons.endpoints], ASKER.get().claim)
+            revision, left = await maker.start([*self._daemons.endpoints], CALLER.get().claim)
             while left:
                 blob = await maker.read(min(BLOB_BYTES, left - HASH_BYTES) or HASH_BYTES)
                 left -= len(blob)

@@ -132,7 +132,7 @@ class GrpcCalls:
             stream.news.set()
         elif stream.ended:
             return self._start(stream)  # its task takes the request in the next turn of the event loop
-        self._streams.give_room(stream)
+        self._streams.send_window_update(stream)
         return self._streams.keep(stream, self._give_up)
 
     def _split(self, stream: Stream, data: bytes) -> tuple[int, str] | None:
@@ -162,8 +162,8 @@ class GrpcCalls:
         assert method
         if method.streaming:
             stream.task = self._loop.create_task(self._stream(stream))
-        elif room := self._streams.rooms.get(method.response.name):
-            stream.task = self._loop.create_task(self._streams.in_turn(room, self._answer, stream))
+        elif memory := self._streams.answer_memory.get(method.response.name):
+            stream.task = self._loop.create_task(self._streams.in_turn(memory, self._answer, stream))
         else:
             stream.task = self._loop.create_task(self._answer(stream))
 
@@ -176,7 +176,7 @@ class GrpcCalls:
             return False
         call = ExpressCall(self, stream)
         try:
-            claim = self._api.asker(stream.head.token, self._peer.common_name).claim
+            claim = self._api.caller(stream.head.token, self._peer.common_name).claim
             call.stop = method.express(decode(method.request, sent, 5), claim, call.done)
         except (BadMessage, EtcdError):  # nothing was sent, and the ordinary way says what is wrong
             return False
@@ -288,7 +288,7 @@ class GrpcCalls:
                 yield await self._next_request(stream)
             if stream.ended:
                 return
-            self._streams.give_room(stream)
+            self._streams.send_window_update(stream)
             assert stream.news
             stream.news.clear()
             await stream.news.wait()

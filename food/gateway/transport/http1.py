@@ -30,8 +30,8 @@ class Http1:
         self._kept = 0  # bytes that `Unfinished` knows of
         self._continued = False
         self._sends_no_more = self._discards = False
-        self._room = asyncio.Event()
-        self._room.set()
+        self._writable = asyncio.Event()
+        self._writable.set()
 
     def receive(self, data: bytes) -> None:
         if self._transport.is_closing() or self._discards:
@@ -75,9 +75,9 @@ class Http1:
 
     def paused(self, paused: bool) -> None:
         if paused:
-            self._room.clear()
+            self._writable.clear()
         else:
-            self._room.set()
+            self._writable.set()
 
     def _next(self) -> None:
         try:
@@ -95,9 +95,9 @@ class Http1:
 
     async def _serve(self, request: Request, body: bytes) -> None:
         try:
-            await self._room.wait()  # or else the answers to a client that does not read would fill the memory
+            await self._writable.wait()  # or else the answers to a client that does not read would fill the memory
             await json_api.answer(self._api, self.peer, request.head, request.timeout, body, self)
-            await self._room.wait()  # it is charged to this task until it has left
+            await self._writable.wait()  # it is charged to this task until it has left
         finally:
             self._task = self._request = None
         if not self._transport.is_closing():
@@ -134,7 +134,7 @@ class Http1:
         self._write(data if self._request.old else b"%x\r\n%b\r\n" % (len(data), data))
 
     async def pace(self) -> None:
-        await self._room.wait()
+        await self._writable.wait()
 
     def end(self) -> None:
         assert self._request

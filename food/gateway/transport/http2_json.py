@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from food.gateway.api import Api
-from food.gateway.memory.answers import READS_MAX, AnswerRoom
+from food.gateway.memory.answers import READS_MAX, AnswerMemory
 from food.gateway.proto.errors import TOO_MANY_REQUESTS, EtcdError
 from food.gateway.proto.responses import BODY_BYTES_MAX, BODY_TOO_LARGE, JSON, Response, date, refusal, text
 from food.gateway.transport import json_api
@@ -18,7 +18,7 @@ from food.gateway.transport.peer import Peer
 class JsonCalls:
     def __init__(self, streams: Streams, api: Api, peer: Peer):
         self._streams, self._api, self._peer = streams, api, peer
-        self._pages = AnswerRoom(READS_MAX)  # of their own, so that a health check waits for no range
+        self._pages = AnswerMemory(READS_MAX)  # of their own, so that a health check waits for no range
 
     def begin(self, stream: Stream) -> bool:
         """The headers are there. Returns False if the request was refused."""
@@ -44,10 +44,10 @@ class JsonCalls:
             return self._give_up(stream, text(*BODY_TOO_LARGE))
         if stream.ended:
             method = self._api.by_json_path.get(stream.head.call)
-            room = streams.rooms.get(method.response.name) if method else self._pages
-            answer = streams.in_turn(room, self._answer, stream) if room else self._answer(stream)
+            memory = streams.answer_memory.get(method.response.name) if method else self._pages
+            answer = streams.in_turn(memory, self._answer, stream) if memory else self._answer(stream)
             stream.task = asyncio.create_task(answer)
-        streams.give_room(stream)
+        streams.send_window_update(stream)
         return streams.keep(stream, self._give_up)
 
     def _give_up(self, stream: Stream, response: Response | None = None) -> None:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from food.gateway.api import Method
-from food.gateway.memory.answers import READS_MAX, WRITES_MAX, AnswerRoom, Call
+from food.gateway.memory.answers import READS_MAX, WRITES_MAX, AnswerMemory, Call
 from food.gateway.memory.unfinished import Unfinished
 from food.gateway.proto.heads import Head
 from food.gateway.transport.frames import (
@@ -95,9 +95,9 @@ class Streams:
         self.writable = asyncio.Event()  # the socket takes more
         self.writable.set()
         self.receiving = True  # if so, `flush` is called when all that was received has been read
-        reads, writes = AnswerRoom(READS_MAX), AnswerRoom(WRITES_MAX)
+        reads, writes = AnswerMemory(READS_MAX), AnswerMemory(WRITES_MAX)
         # A small request may get one of these in any size.
-        self.rooms = {"RangeResponse": reads, "TxnResponse": writes, "DeleteRangeResponse": writes}
+        self.answer_memory = {"RangeResponse": reads, "TxnResponse": writes, "DeleteRangeResponse": writes}
         self._transport = transport
         self._unfinished = unfinished
         self._written: list[bytes] = []  # frames written in one turn of the event loop are sent together
@@ -124,7 +124,7 @@ class Streams:
         if stream.kept:
             self.keep(stream, self.forget)
 
-    def give_room(self, stream: Stream) -> None:
+    def send_window_update(self, stream: Stream) -> None:
         """Lets the client send more, but not before its requests have been taken: they are kept in memory."""
         if stream.unread > WINDOW_BYTES // 2 and not stream.requests and not stream.ended and stream.id in self.open:
             self.write(frame(WINDOW_UPDATE, 0, stream.id, NUMBER.pack(stream.unread)))
@@ -168,17 +168,17 @@ class Streams:
     # --- Waiting for the client to read ---
 
     async def in_turn(
-        self, room: AnswerRoom, answer: Callable[[Stream], Coroutine[Any, Any, int]], stream: Stream
+        self, memory: AnswerMemory, answer: Callable[[Stream], Coroutine[Any, Any, int]], stream: Stream
     ) -> None:
         """The call keeps its room until the answer has left: a client may ask for much, and never read.
 
         `answer` returns the answer's size.
         """
-        call = Call(room)
+        call = Call(memory)
         try:
-            await room.enter(call)
+            await memory.enter(call)
             size = await answer(stream)
-            room.resize(call, size)
+            memory.resize(call, size)
             if size >= FRAME_BYTES_MAX:
                 self.flush()
             if stream in self.blocked:
@@ -186,7 +186,7 @@ class Streams:
             while not self.writable.is_set():
                 await self.writable.wait()
         finally:
-            room.leave(call)
+            memory.leave(call)
 
     async def ready(self) -> None:
         """Before each of a stream's responses. A window says nothing about the socket: nginx gives 2 GiB, whether or
@@ -227,7 +227,7 @@ class Streams:
     def send(self, stream: Stream, kind: int, flags: int, payload: bytes) -> None:
         if stream.id not in self.open:
             return
-        if stream in self.blocked or (kind == DATA and len(payload) > self._room(stream)):
+        if stream in self.blocked or (kind == DATA and len(payload) > self._sendable(stream)):
             self.blocked.setdefault(stream, deque()).append((kind, flags, memoryview(payload)))  # cut without copies
             self._send_some(stream)
         else:
@@ -237,18 +237,18 @@ class Streams:
         for stream in sorted(self.blocked, key=lambda stream: len(self.blocked[stream][0][2])):  # small answers first
             self._send_some(stream)
 
-    def _room(self, stream: Stream) -> int:
+    def _sendable(self, stream: Stream) -> int:
         return min(self.window, self.first_window + stream.credit, self.frame_max)
 
     def _send_some(self, stream: Stream) -> None:
         blocked = self.blocked[stream]
         while blocked:
             kind, flags, payload = blocked[0]
-            if kind == DATA and payload and (room := self._room(stream)) < len(payload):
-                if room <= 0:
+            if kind == DATA and payload and (sendable := self._sendable(stream)) < len(payload):
+                if sendable <= 0:
                     return
-                blocked[0] = kind, flags, payload[room:]
-                self._write_frame(stream, kind, 0, payload[:room])
+                blocked[0] = kind, flags, payload[sendable:]
+                self._write_frame(stream, kind, 0, payload[:sendable])
             else:
                 blocked.popleft()
                 self._write_frame(stream, kind, flags, payload)

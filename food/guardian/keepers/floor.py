@@ -33,7 +33,7 @@ class FloorKeeper(Keeper):
         self._check_at = 0.0
         self._tries = Retry("writing the permanent promotion score", outbox)
 
-    def look_after(self, others: list[str]) -> None:
+    def keep_for(self, others: list[str]) -> None:
         """The primary keeps the floors of the other members, too: their nodes may be off, or run an older food."""
         if {*others} - {*self._others}:
             self._check_at = 0.0

@@ -36,7 +36,7 @@ class Store:
         return growth.size(self.durable.state)
 
     def set_quota(self, size):
-        self.durable.room = LARGE._replace(set_quota=size)
+        self.durable.budget = LARGE._replace(set_quota=size)
         self.quota.tick(0)
 
     def append(self, kind, data):

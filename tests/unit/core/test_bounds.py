@@ -13,7 +13,7 @@ from simulator.node import Node
 from simulator.stage import Stage, founded
 
 from food.core import durable, snapshot
-from food.core.memory_budget import LARGE, MIB, Room
+from food.core.memory_budget import LARGE, MIB, MemoryBudget
 from food.core.messages import Chunk, Fetch, FetchChunk
 from food.core.state.machine import State
 
@@ -26,8 +26,8 @@ def small() -> Iterator[None]:
         yield
 
 
-def give(node: Node, **room: int) -> None:
-    node.room = node.running.durable.room = LARGE._replace(**room)
+def give(node: Node, **budget: int) -> None:
+    node.budget = node.running.durable.budget = LARGE._replace(**budget)
 
 
 def write(stage: Stage, value: bytes, *among: str) -> None:
@@ -231,8 +231,8 @@ def test_one_turn_copies_few_values_and_later_turns_the_others() -> None:
 
 
 def test_history_and_kept_log_give_way_to_a_state_that_is_too_large() -> None:
-    room = Room.of(400 * MIB)
-    assert room.beside(room.default_quota) == room
-    some, much = (room.beside(room.default_quota + mib * MIB) for mib in (10, 100))
-    assert room.history + room.kept_log - some.history - some.kept_log == pytest.approx(11 * MIB, abs=2)
-    assert much.history == much.kept_log == MIB and much.log - much.reader_log == room.log - room.reader_log
+    budget = MemoryBudget.of(400 * MIB)
+    assert budget.beside(budget.default_quota) == budget
+    some, much = (budget.beside(budget.default_quota + mib * MIB) for mib in (10, 100))
+    assert budget.history + budget.kept_log - some.history - some.kept_log == pytest.approx(11 * MIB, abs=2)
+    assert much.history == much.kept_log == MIB and much.log - much.reader_log == budget.log - budget.reader_log

@@ -54,7 +54,7 @@ def test_the_tables_do_not_wait_for_ever(durable):
 def test_a_reload_changes_the_bound(durable):
     for _ in range(KEYS):
         commit(durable, Kind.COMMAND, command("put", b"k", VALUE))
-    durable.room = durable.room._replace(history=50_000)
+    durable.budget = durable.budget._replace(history=50_000)
     for now_ms in (0, 20):
         durable.tick(now_ms)
     assert 0 < durable.state.recent.size <= 50_000

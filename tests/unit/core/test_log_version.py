@@ -54,7 +54,7 @@ def test_the_primary_raises_the_version_once_every_member_knows_it() -> None:
     assert stage.result(granted) == (0, 5_000) and stage.result(new) == (0, [3, True, [3]])
     assert len(hashes(stage)) == 1
     rows = stage.node("n3").running.durable.state.rows
-    assert [rows[key].shown(key)[2:] for key in (b"a", b"b")] == [[3, 1, 2, 1], [2, 2, 1, 0]]
+    assert [rows[key].to_wire(key)[2:] for key in (b"a", b"b")] == [[3, 1, 2, 1], [2, 2, 1, 0]]
     stage.restart("n3")
     stage.run(500)
     assert len(hashes(stage)) == 1

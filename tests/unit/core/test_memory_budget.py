@@ -2,17 +2,17 @@
 
 import pytest
 
-from food.core.memory_budget import LARGE, MIB, PROCESS_BYTES, Room
+from food.core.memory_budget import LARGE, MIB, PROCESS_BYTES, MemoryBudget
 
 
 @pytest.mark.parametrize(
     ("memory", "quota", "history"), [(150, 13, 10), (400, 182, 28), (1024, 602, 73), (3800, 2644, 256)]
 )
 def test_the_defaults_follow_from_the_memory(memory, quota, history):
-    room = Room.of(memory * MIB)
-    assert (room.quota // MIB, room.history // MIB) == (quota, history)
-    assert room.quota * 1.1 + room.history + room.log + PROCESS_BYTES <= room.memory
-    assert room.kept_log < room.reader_log <= room.log
+    budget = MemoryBudget.of(memory * MIB)
+    assert (budget.quota // MIB, budget.history // MIB) == (quota, history)
+    assert budget.quota * 1.1 + budget.history + budget.log + PROCESS_BYTES <= budget.memory
+    assert budget.kept_log < budget.reader_log <= budget.log
 
 
 def test_a_large_node_has_the_greatest_bounds():
@@ -20,21 +20,21 @@ def test_a_large_node_has_the_greatest_bounds():
 
 
 def test_a_tiny_node_takes_some_keys():
-    assert Room.of(64 * MIB).quota == 4 * MIB
+    assert MemoryBudget.of(64 * MIB).quota == 4 * MIB
 
 
 def test_history_is_taken_from_the_default_quota_but_not_from_one_that_was_set():
-    none, much = (Room.of(4096 * MIB, history_mib=mib) for mib in (0, 1100))
+    none, much = (MemoryBudget.of(4096 * MIB, history_mib=mib) for mib in (0, 1100))
     assert (none.history, much.history, none.quota - much.quota) == (0, 1100 * MIB, 1000 * MIB)
-    assert Room.of(4096 * MIB, quota_mib=7, history_mib=1100).quota == 7 * MIB
+    assert MemoryBudget.of(4096 * MIB, quota_mib=7, history_mib=1100).quota == 7 * MIB
 
 
 def test_a_history_that_does_not_fit_leaves_half_to_the_state():
-    room = Room.of(400 * MIB, history_mib=4096)
-    assert (room.history // MIB, room.quota // MIB) == (114, 104)
+    budget = MemoryBudget.of(400 * MIB, history_mib=4096)
+    assert (budget.history // MIB, budget.quota // MIB) == (114, 104)
 
 
 def test_history_and_log_give_way_while_memory_is_short_and_the_quota_stays():
-    short = Room.of(256 * MIB).when_short()
+    short = MemoryBudget.of(256 * MIB).when_short()
     assert (short.history // MIB, short.kept_log // MIB, short.log // MIB) == (4, 4, 36)
-    assert short.quota == Room.of(256 * MIB).quota
+    assert short.quota == MemoryBudget.of(256 * MIB).quota

@@ -16,7 +16,7 @@ from food.core.pair import (
     LOOK_LATER_MS,
     LOOK_MS,
     LOOK_TIMEOUT_MS,
-    SHOWN_WITHIN_MS,
+    SEEN_WITHIN_MS,
 )
 from food.core.proof import Look, Process
 from food.core.replica import Replica
@@ -109,7 +109,7 @@ def test_a_node_returns_only_once_its_process_is_shown() -> None:
     stage.start("n2")
     stage.run(2_000)
     assert members(stage, "n1") == (["n1"], ("n2",))
-    stage.run(SHOWN_WITHIN_MS)
+    stage.run(SEEN_WITHIN_MS)
     assert members(stage, "n1") == (["n1", "n2"], ()), "some processes are never shown"
 
 

@@ -267,26 +267,26 @@ NONE, TEN, HUNDRED = DesiredScore(None, "none"), DesiredScore(10, "ten"), Desire
 def test_the_first_score_of_a_process_comes_at_once() -> None:
     hysteresis = Hysteresis()
     hysteresis.update(TEN, 0, at_once=False)
-    assert hysteresis.shown == TEN
+    assert hysteresis.current == TEN
 
 
 def test_a_score_is_lowered_at_once_and_raised_only_when_deserved_for_a_while() -> None:
     hysteresis = Hysteresis()
     hysteresis.update(HUNDRED, 0, at_once=False)
     hysteresis.update(TEN, 10, at_once=False)
-    assert hysteresis.shown == TEN
+    assert hysteresis.current == TEN
     hysteresis.update(HUNDRED, 20, at_once=False)
     hysteresis.update(HUNDRED, 20 + HOLD_MS - 1, at_once=False)
-    assert hysteresis.shown == TEN
+    assert hysteresis.current == TEN
     hysteresis.update(HUNDRED, 20 + HOLD_MS, at_once=False)
-    assert hysteresis.shown == HUNDRED
+    assert hysteresis.current == HUNDRED
 
 
 def test_after_a_change_of_role_the_score_follows_at_once() -> None:
     hysteresis = Hysteresis()
     hysteresis.update(TEN, 0, at_once=True)
     hysteresis.update(HUNDRED, 1, at_once=True)
-    assert hysteresis.shown == HUNDRED
+    assert hysteresis.current == HUNDRED
 
 
 def test_a_score_that_is_deserved_only_now_and_then_is_not_shown() -> None:
@@ -295,7 +295,7 @@ def test_a_score_that_is_deserved_only_now_and_then_is_not_shown() -> None:
     for now_ms in range(10, 10 * HOLD_MS, HOLD_MS // 2):
         hysteresis.update(HUNDRED, now_ms, at_once=False)
         hysteresis.update(TEN, now_ms + 1, at_once=False)
-    assert hysteresis.shown == TEN
+    assert hysteresis.current == TEN
 
 
 def test_a_wavering_score_is_raised_to_the_least_it_deserved() -> None:
@@ -304,7 +304,7 @@ def test_a_wavering_score_is_raised_to_the_least_it_deserved() -> None:
     hysteresis.update(NONE, 1, at_once=False)
     for now_ms in range(10, 2 * HOLD_MS + 10, 100):
         hysteresis.update(TEN if now_ms % 200 else HUNDRED, now_ms, at_once=False)
-    assert hysteresis.shown == TEN
+    assert hysteresis.current == TEN
 
 
 def test_the_time_to_come_back_doubles_with_each_loss() -> None:
@@ -317,18 +317,18 @@ def test_the_time_to_come_back_doubles_with_each_loss() -> None:
         hysteresis.update(TEN, now_ms, at_once=False)
         now_ms += times * HOLD_MS
         hysteresis.update(TEN, now_ms - 1, at_once=False)
-        assert hysteresis.shown == NONE
+        assert hysteresis.current == NONE
         hysteresis.update(TEN, now_ms, at_once=False)
-        assert hysteresis.shown == TEN
+        assert hysteresis.current == TEN
     now_ms += HOLD_MS_MAX
     hysteresis.update(NONE, now_ms, at_once=False)
     hysteresis.update(TEN, now_ms, at_once=False)
     hysteresis.update(TEN, now_ms + HOLD_MS, at_once=False)
-    assert hysteresis.shown == TEN
+    assert hysteresis.current == TEN
 
 
 def test_the_reason_is_always_the_newest() -> None:
     hysteresis = Hysteresis()
     hysteresis.update(TEN, 0, at_once=False)
     hysteresis.update(DesiredScore(10, "another reason"), 1, at_once=False)
-    assert hysteresis.shown.why == "another reason"
+    assert hysteresis.current.why == "another reason"

@@ -55,11 +55,11 @@ def test_a_guardians_word_of_a_former_process_says_nothing_of_the_next():
     later = Process("store", 4)
     proofs = after(RUNS, RUNS._replace(process=later, former=PROCESS))
     assert ended(proofs) == "stopped" and proofs.has_own_word("n2", PROCESS)
-    assert proofs.is_shown("n2", later) and not proofs.how_ended("n2", later)
+    assert proofs.seen_running("n2", later) and not proofs.how_ended("n2", later)
 
 
 def test_nothing_is_shown_without_an_operation():
-    assert not after(RUNS._replace(operation=None)).is_shown("n2", PROCESS)
+    assert not after(RUNS._replace(operation=None)).seen_running("n2", PROCESS)
 
 
 def test_a_pushed_status_with_a_former_process_costs_no_proof():
@@ -101,7 +101,7 @@ def test_what_is_remembered_is_bounded_and_forgetting_proves_nothing(monkeypatch
     monkeypatch.setattr(proof, "FENCINGS_MAX", 1)
     proofs = after(RUNS, FENCED, FENCED._replace(fenced=(3,)))
     proofs.on_answer("n2", PROCESS, 6)
-    assert not proofs.is_shown("n2", PROCESS)
+    assert not proofs.seen_running("n2", PROCESS)
 
 
 # --- Between two members ---

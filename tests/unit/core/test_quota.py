@@ -6,9 +6,9 @@ from food.core.memory_budget import LARGE, MIB
 from food.core.quota import Limit
 
 
-def give(stage, name, **room):
+def give(stage, name, **budget):
     node = stage.node(name)
-    node.room = node.running.durable.room = LARGE._replace(**room)
+    node.budget = node.running.durable.budget = LARGE._replace(**budget)
 
 
 def limit(stage, name="n1"):

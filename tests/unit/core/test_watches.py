@@ -158,7 +158,7 @@ def test_an_answer_is_bounded_and_ends_with_a_whole_revision(watched: Watched, m
 
 
 def test_a_look_at_much_that_was_missed_takes_several_turns(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watches_module, "LOOK_BACK_MAX", 3)
+    monkeypatch.setattr(watches_module, "SCAN_BACK_MAX", 3)
     watched.put(*[b"a"] * 7, b"b")
     watched.ask("b", [b"b", b"c"], 1)
     found = [watched.turn() for _ in range(8)]

@@ -303,7 +303,7 @@ def test_a_node_that_is_away_for_good_is_named_until_it_is_removed(
 def test_a_primary_whose_writes_wait_says_for_whom(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = lead_alone(monkeypatch)
     why = "writes wait: n2 is silent, not known to be down"
-    monkeypatch.setattr(replica._score, "shown", DesiredScore(1000, why))
+    monkeypatch.setattr(replica._score, "current", DesiredScore(1000, why))
     assert summary(replica, 2_000) == f"primary, epoch 2, {why}"
 
 

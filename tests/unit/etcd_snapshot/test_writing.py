@@ -16,7 +16,7 @@ from food.etcd_snapshot import bolt_writer, spool
 from food.etcd_snapshot.pages import BRANCH, BRANCH_ELEMENT, HEAD
 from food.etcd_snapshot.reader import read
 from food.etcd_snapshot.records import pack_row
-from food.etcd_snapshot.spool import NoRoom
+from food.etcd_snapshot.spool import NoSpace
 from food.etcd_snapshot.writer import Writer, filled
 
 PAGE = 4096
@@ -104,7 +104,7 @@ def test_the_temporary_file_has_no_name_and_a_wrong_place_is_named(tmp_path, mon
         writer.add(rows_of(100, 30_000))
         assert not [*tmp_path.iterdir()]
     monkeypatch.setenv("TMPDIR", str(tmp_path / "absent"))
-    with pytest.raises(NoRoom, match=r"absent cannot be written: No such file or directory.*TMPDIR"):
+    with pytest.raises(NoSpace, match=r"absent cannot be written: No such file or directory.*TMPDIR"):
         Writer(1, {})
 
 
@@ -112,12 +112,12 @@ def test_room_is_left_for_foods_own_data(monkeypatch):
     monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_frsize=2**20, f_blocks=10_000, f_bavail=512))
     with closing(filled(9_999, 10, [], [rows_of(10, 100)])) as small:
         assert small.size()
-    with pytest.raises(NoRoom, match=f"{os.strerror(errno.ENOSPC)} but the 512 MiB that must stay free"):
+    with pytest.raises(NoSpace, match=f"{os.strerror(errno.ENOSPC)} but the 512 MiB that must stay free"):
         filled(9_999, 100, [], [rows_of(100, 30_000)])
 
 
 def test_a_full_disk_is_named(monkeypatch):
     monkeypatch.setattr(spool, "TemporaryFile", lambda **_: open("/dev/full", "wb", buffering=0))  # noqa: SIM115  # the Writer closes it
-    with closing(Writer(9, {})) as writer, pytest.raises(NoRoom, match="No space left on device"):
+    with closing(Writer(9, {})) as writer, pytest.raises(NoSpace, match="No space left on device"):
         writer.add(rows_of(1, 1))
         writer.size()

@@ -348,7 +348,7 @@ def test_a_change_that_may_have_begun_is_not_reported_as_none(
     monkeypatch.setattr(Client, "survive", lambda client, endpoint: ["n1"])
     client = Scripted([first, Status(None, {A: None})], [answer])
     with pytest.raises(OutcomeUnknown, match="run the same command again to continue"):
-        act(client, wait_s=0, tell=print)
+        act(client, wait_s=0, warn=print)
 
 
 # --- Answers ---

@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from food.gateway.backend.caller import ASKER, GATEWAY, asking_as
+from food.gateway.backend.caller import CALLER, GATEWAY, asking_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import DENIALS, LOGIN_FAILED, NO_AUTH, NO_LEADER, UNAVAILABLE, EtcdError, refuse
@@ -65,7 +65,7 @@ class Logins:
 
     def begin_call(self, token: str, common_name: str | None) -> None:
         """Both servers call this first in each call's task."""
-        ASKER.set(self.tokens.asker(token, common_name))
+        CALLER.set(self.tokens.caller(token, common_name))
 
     async def require(self, need: str) -> None:
         """`need`: "log in" or "administer". Raises EtcdError. Without users, such calls work while no daemon does."""

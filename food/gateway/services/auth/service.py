@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from food.client.users import NO_USERS, SHARED, Users, users_of
-from food.gateway.backend.caller import ASKER, GATEWAY, asking_as
+from food.gateway.backend.caller import CALLER, GATEWAY, asking_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import (
@@ -49,7 +49,7 @@ class Auth:
         await self._logins.require("log in")
         with asking_as(GATEWAY):
             table = await self._table()
-        name = ASKER.get().name
+        name = CALLER.get().name
         is_own = name in table.users and (name == user or role in table.users[name].roles)
         return table if is_own else await self._table()
 

@@ -13,7 +13,7 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from hashlib import blake2b
 from struct import Struct
 
-from food.gateway.backend.caller import NOBODY, Asker
+from food.gateway.backend.caller import NOBODY, Caller
 from food.shared import claims
 from food.shared.token_ends import DIGEST_BYTES, TokenEnds
 
@@ -24,13 +24,13 @@ TOKEN_CHARS_MAX = 300
 SIGNATURE_BYTES = 16
 NUMBERS = Struct(">QQ")  # the generation and the end
 # No user has generation 1. So the daemons call this an old login while users are on, and else ignore it, as etcd does.
-INVALID = Asker(claims.of_user("-", 1))
+INVALID = Caller(claims.of_user("-", 1))
 
 
 class Tokens:
     def __init__(self) -> None:
         self._key = b""
-        self._known: dict[str, tuple[Asker, int, bytes]] = {}  # with the signed end, and the digest
+        self._known: dict[str, tuple[Caller, int, bytes]] = {}  # with the signed end, and the digest
         self.ends = TokenEnds()
 
     @property
@@ -47,21 +47,21 @@ class Tokens:
         signed = NUMBERS.pack(generation, int(time.time()) + TOKEN_S + STEP_S) + name.encode()
         return urlsafe_b64encode(self._signature(signed) + signed).decode()
 
-    def asker(self, token: str, common_name: str | None) -> Asker:
+    def caller(self, token: str, common_name: str | None) -> Caller:
         """`common_name` is that of a verified certificate. It counts if there is no token."""
         if not token:
-            return Asker(claims.of_user(common_name), common_name) if common_name else NOBODY
-        asker, signed_end, digest = self._known.get(token) or self._verified(token)
+            return Caller(claims.of_user(common_name), common_name) if common_name else NOBODY
+        caller, signed_end, digest = self._known.get(token) or self._verified(token)
         if not digest:
             return INVALID
         now, end = time.time(), max(signed_end, self.ends.get(digest, 0))
         if now >= end:
-            return INVALID._replace(expired=asker.claim)
+            return INVALID._replace(expired=caller.claim)
         if end < now + TOKEN_S:
             self.ends[digest] = int(now) + TOKEN_S + STEP_S
-        return asker
+        return caller
 
-    def _verified(self, token: str) -> tuple[Asker, int, bytes]:
+    def _verified(self, token: str) -> tuple[Caller, int, bytes]:
         try:
             data = urlsafe_b64decode(token.removeprefix("Bearer ")) if len(token) <= TOKEN_CHARS_MAX else b""
         except ValueError:
@@ -74,7 +74,7 @@ class Tokens:
         if len(self._known) >= KNOWN_MAX:
             self._known.clear()
         digest = blake2b(signature, digest_size=DIGEST_BYTES).digest()
-        found = self._known[token] = Asker(claims.of_user(name, generation), name), ends, digest
+        found = self._known[token] = Caller(claims.of_user(name, generation), name), ends, digest
         return found
 
     def _signature(self, signed: bytes) -> bytes:

@@ -7,8 +7,9 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any
 
+from food.gateway.proto.key_values import to_key_value
 from food.gateway.proto.messages import SCHEMAS, Message, encode, to_json
-from food.gateway.services.kv import Span, shown
+from food.gateway.services.kv import Span
 
 PUT, DELETE = 0, 1  # EventType, and the FilterType that leaves it out
 EVENT_BYTES = 200  # that a response or an event takes besides its keys and values
@@ -108,8 +109,8 @@ class Batch:
         if (number, prev_kv) not in self._events:
             row, before = self._changes[number]
             key, value, revision, *_ = row
-            kind, kv = (DELETE, {"key": key, "mod_revision": revision}) if value is None else (PUT, shown(row))
+            kind, kv = (DELETE, {"key": key, "mod_revision": revision}) if value is None else (PUT, to_key_value(row))
             lacks = prev_kv and not before and kv.get("create_revision") != revision
-            previous = shown(before) if prev_kv and before else None
+            previous = to_key_value(before) if prev_kv and before else None
             self._events[number, prev_kv] = Event(kind, kv, previous, lacks_previous=lacks)
         return self._events[number, prev_kv]

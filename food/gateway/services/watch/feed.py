@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 
 from food.client.errors import Compacted
-from food.gateway.backend.caller import ASKER
+from food.gateway.backend.caller import CALLER
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError, unexpected
 from food.gateway.proto.messages import Message
@@ -39,11 +39,9 @@ class Feed:
         self.progress_s = PROGRESS_S  # between reports to quiet watches; they come up to a second later
         self._history, self._identity = history, identity
         self._following = SpanIndex[Watcher]()
-        self._telling = False
+        self._delivering = False
         self._wanted = asyncio.Event()
         self._reports: dict[Stream, int] = {}  # these have asked for their progress, when this revision was known
-        history.guard.watchers = lambda: (watcher for stream in self.streams for watcher in stream.watchers.values())
-        history.guard.cancel = lambda watcher, reason: self._cancel(watcher, {"cancel_reason": reason})
 
     # --- Watches come and go ---
 
@@ -64,7 +62,7 @@ class Feed:
         if watcher.asking:
             watcher.asking.cancel()
 
-    def _cancel(self, watcher: Watcher, why: Message) -> None:
+    def cancel(self, watcher: Watcher, why: Message) -> None:
         if not watcher.closed:
             self.remove(watcher)
             watcher.stream.put({"header": self._identity.header(), "watch_id": watcher.id, "canceled": True, **why})
@@ -138,27 +136,27 @@ class Feed:
         if self.after != told:  # it has skipped ahead meanwhile
             return None
         batch = Batch(self._identity.header(revision), changes)
-        self.after, self._telling = revision, True
+        self.after, self._delivering = revision, True
         if batch.revisions < revision - told:
             # The revisions have jumped. Whoever waits for one of those between may have it from another history.
             self._send_back(lambda watcher: told < watcher.after < revision, told)
         watchers = self._following.near(batch.keys)
-        await self._tell(batch, watchers, attrgetter("following"), lambda watcher: self._leave(watcher, told))
-        self._telling = False
+        await self._deliver(batch, watchers, attrgetter("following"), lambda watcher: self._leave(watcher, told))
+        self._delivering = False
         return None
 
     def _send_back(self, concerns: Callable[[Watcher], bool], told: int) -> None:
         for watcher in [*filter(concerns, self._following)]:
             self._leave(watcher, told)
 
-    async def _tell(
+    async def _deliver(
         self,
         batch: Batch,
         watchers: Sequence[Watcher],
         is_served: Callable[[Watcher], bool],
-        no_room: Callable[[Watcher], None] | None = None,
+        if_full: Callable[[Watcher], None] | None = None,
     ) -> None:
-        """Without `no_room`, the batch is queued in any case."""
+        """Without `if_full`, the batch is queued in any case."""
         work = 0
         for watcher in watchers:
             if work >= WORK_MAX:
@@ -167,8 +165,8 @@ class Feed:
             if is_served(watcher):
                 events = watcher.news(batch)
                 work += 1 + len(batch.of(watcher.keys, watcher.prev_kv)) if watcher.filters else 1 + len(events)
-                if events and no_room and not watcher.stream.admits(batch):
-                    no_room(watcher)
+                if events and if_full and not watcher.stream.admits(batch):
+                    if_full(watcher)
                 elif events:
                     watcher.stream.put_events(watcher, batch.header, events)
                     watcher.after = batch.revision
@@ -181,11 +179,11 @@ class Feed:
 
     async def _alone(self, watcher: Watcher) -> None:
         stream = watcher.stream
-        ASKER.set(stream.asker)  # this task may have been started for another client
+        CALLER.set(stream.caller)  # this task may have been started for another client
         try:
             revision, changes = await self._history.missed(watcher.keys, watcher.after, watcher.prev_kv)
         except Compacted as compacted:
-            self._cancel(watcher, {"compact_revision": compacted.revision + 1})
+            self.cancel(watcher, {"compact_revision": compacted.revision + 1})
         except Exception as error:
             self.end(stream, error if isinstance(error, EtcdError) else unexpected(error))
         else:
@@ -207,7 +205,7 @@ class Feed:
         try:
             while stream.behind:
                 if stream.is_full:
-                    await stream.room()
+                    await stream.drain()
                     self._skip_ahead()
                 else:
                     await self._together([*stream.behind])
@@ -227,7 +225,7 @@ class Feed:
                     self._ask_alone(watcher)
             return
         batch = Batch(self._identity.header(revision), changes)
-        await self._tell(batch, watchers, lambda watcher: not watcher.closed)
+        await self._deliver(batch, watchers, lambda watcher: not watcher.closed)
         for watcher in watchers:
             if not watcher.closed:
                 watcher.after = max(watcher.after, revision)
@@ -244,7 +242,7 @@ class Feed:
             self._send_reports()
 
     def _send_reports(self) -> None:
-        for stream, known in [*self._reports.items()] if not self._telling else ():
+        for stream, known in [*self._reports.items()] if not self._delivering else ():
             if known <= self.after and not stream.behind and all(map(self._is_level, stream.watchers.values())):
                 del self._reports[stream]
                 stream.put({"header": self._identity.header(self.after), "watch_id": NO_ID})

@@ -6,7 +6,7 @@ Whatever is returned here is exact: if a change may be missing, the answer is Co
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -15,9 +15,9 @@ from food.gateway.backend.caller import GATEWAY, asking_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import COMPACTED, FUTURE, STOPPED, EtcdError, translated
-from food.gateway.services.kv import Span, shown
+from food.gateway.proto.key_values import to_key_value
+from food.gateway.services.kv import Span
 from food.gateway.services.watch.events import Event
-from food.gateway.services.watch.permissions import Guard
 
 # If no daemon has answered a question for so long, all streams end, unless a failover is the reason (reach.py). Daemons
 # answer after 1 s at the latest, and after 1.2 s another one is asked. A node that is cut off answers for another
@@ -31,9 +31,9 @@ Changes = tuple[int, Sequence[Any]]  # a revision, and [row, row before] of all 
 
 
 class History:
-    def __init__(self, daemons: Daemons, identity: Identity):
-        self._daemons, self._identity = daemons, identity
-        self.guard = Guard(daemons, identity.reach)
+    def __init__(self, daemons: Daemons, identity: Identity, on_users: Callable[[int], Awaitable[None]]):
+        """`on_users` gets the hash of the users that comes with an answer, before that is passed on."""
+        self._daemons, self._identity, self._on_users = daemons, identity, on_users
 
     async def now(self, resumed: bool = False) -> int:
         """The revision after which a new watch begins. Raises EtcdError.
@@ -65,7 +65,7 @@ class History:
         ask = partial(self._daemons.watch, *args, timeout_s=FOLLOW_S)
         revision, changes, *users = await self._identity.reach.outlast(ask)
         if users:
-            await self.guard.on_users(users[0])
+            await self._on_users(users[0])
         return revision, changes
 
     async def missed(self, keys: Span, after: int, prev_kv: bool) -> Changes:
@@ -135,4 +135,4 @@ class PreviousValues:
             found = await self._history.page((key, self._end), min(most, PAGE_KEYS), event.revision - 1)
             self._revision, self._rows = event.revision, found and {row[0]: row for row in found[0]}
         row = self._rows and self._rows.get(key)
-        return Event(event["type"], event["kv"], shown(row)) if row else event
+        return Event(event["type"], event["kv"], to_key_value(row)) if row else event

@@ -7,35 +7,31 @@ answer. So a change that came after a withdrawal is never told.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
-from typing import Any
 
-from food.gateway.backend.caller import Asker, asking_as
+from food.gateway.backend.caller import Caller, asking_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.reach import Reach
 from food.gateway.proto.errors import DENIALS, STOPPED, EtcdError
 from food.gateway.services.kv import Span
+from food.gateway.services.watch.feed import Feed
 
 AT_ONCE = 64  # questions
 REFUSED = "rpc error: code = "  # how the reason of such a watch's end begins, as in etcd
 
 
-class Guard:
-    def __init__(self, daemons: Daemons, reach: Reach):
-        # The feed sets both. They deal in stream.py's Watcher, which imports this file.
-        self.watchers: Callable[[], Iterable[Any]] = tuple
-        self.cancel: Callable[[Any, str], None] = lambda watcher, reason: None
-        self._daemons, self._reach = daemons, reach
+class Permissions:
+    def __init__(self, daemons: Daemons, reach: Reach, feed: Feed):
+        self._daemons, self._reach, self._feed = daemons, reach, feed
         self._rounds = 0  # that have begun. None does in a cluster that never had a user
         self._judged_by: int | None = None  # the users' hash
         self._judging = asyncio.Lock()
 
-    async def refusal(self, asker: Asker, keys: Span) -> str:
+    async def refusal(self, caller: Caller, keys: Span) -> str:
         """Of a new watch, which must be added at once if there is none. Raises EtcdError."""
         reason, rounds = "", 0
         while rounds != self._rounds:  # a round that begins meanwhile does not know this watch
             rounds = self._rounds
-            reason = await self._ask(asker, keys)
+            reason = await self._ask(caller, keys)
         return reason
 
     async def on_users(self, users: int) -> None:
@@ -49,19 +45,19 @@ class Guard:
                 self._judged_by = users
 
     async def _judge_all(self) -> None:
-        watchers = [*self.watchers()]
-        asked = [*{(watcher.stream.asker, watcher.keys) for watcher in watchers}]
+        watchers = [watcher for stream in self._feed.streams for watcher in stream.watchers.values()]
+        asked = [*{(watcher.stream.caller, watcher.keys) for watcher in watchers}]
         reasons: list[str] = []
         for at in range(0, len(asked), AT_ONCE):
             reasons += await asyncio.gather(*(self._ask(*one) for one in asked[at : at + AT_ONCE]))
         by_question = dict(zip(asked, reasons, strict=True))
         for watcher in watchers:
-            if not watcher.closed and (reason := by_question[watcher.stream.asker, watcher.keys]):
-                self.cancel(watcher, reason)
+            if not watcher.closed and (reason := by_question[watcher.stream.caller, watcher.keys]):
+                self._feed.cancel(watcher, {"cancel_reason": reason})
 
-    async def _ask(self, asker: Asker, keys: Span) -> str:
+    async def _ask(self, caller: Caller, keys: Span) -> str:
         try:
-            with asking_as(asker):
+            with asking_as(caller):
                 await self._reach.outlast(lambda: self._daemons.read("may", "read", *keys))
         except EtcdError as error:
             if error.args not in DENIALS:

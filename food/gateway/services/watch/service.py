@@ -17,14 +17,16 @@ from food.gateway.proto.messages import Message
 from food.gateway.services.kv import TO_END, Span, span
 from food.gateway.services.watch.feed import Feed
 from food.gateway.services.watch.history import History
+from food.gateway.services.watch.permissions import Permissions
 from food.gateway.services.watch.stream import NO_ID, Stream, Watcher
 
 
 class Watches:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._identity = identity
-        self.history = History(daemons, identity)
+        self.history = History(daemons, identity, lambda users: self.permissions.on_users(users))
         self.feed = Feed(self.history, identity)
+        self.permissions: Permissions = Permissions(daemons, identity.reach, self.feed)
 
     async def run(self) -> None:
         await self.feed.run()
@@ -44,10 +46,10 @@ class Watches:
     async def _read(self, stream: Stream, requests: AsyncIterator[Message]) -> None:
         try:
             async for request in requests:
-                await stream.room()  # each request has a response
+                await stream.drain()  # each request has a response
                 if create := request["create_request"]:
                     revision = await self.history.now(resumed=bool(create["start_revision"]))
-                    denied = await self.history.guard.refusal(stream.asker, _keys(create))
+                    denied = await self.permissions.refusal(stream.caller, _keys(create))
                     self._create(stream, create, revision, denied)
                 elif cancel := request["cancel_request"]:
                     if watcher := stream.watchers.get(cancel["watch_id"]):

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 
-from food.gateway.backend.caller import ASKER
+from food.gateway.backend.caller import CALLER
 from food.gateway.proto.errors import EtcdError
 from food.gateway.proto.messages import Message
 from food.gateway.services.kv import Span
@@ -45,7 +45,7 @@ class Watcher:
 
 class Stream:
     def __init__(self, history: History):
-        self.asker = ASKER.get()
+        self.caller = CALLER.get()
         self.watchers: dict[int, Watcher] = {}
         self.behind: dict[Watcher, None] = {}  # these catch up together, as fast as the client reads
         self.catching_up: asyncio.Task[None] | None = None
@@ -70,7 +70,7 @@ class Stream:
     def is_full(self) -> bool:
         return self.bytes > QUEUE_BYTES_MAX
 
-    async def room(self) -> None:
+    async def drain(self) -> None:
         while self.is_full:
             self._taken.clear()
             await self._taken.wait()

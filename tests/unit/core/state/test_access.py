@@ -250,7 +250,7 @@ def test_no_refusal_tells_the_size_of_a_key_that_the_user_may_not_write(monkeypa
     with_room = answers(b"secret")
     monkeypatch.setattr(transaction, "KEPT_BYTES_MAX", 99)
     durable = cluster.primary.durable
-    durable.room = durable.room._replace(set_quota=1)
+    durable.budget = durable.budget._replace(set_quota=1)
     cluster.stage.run(200)
     assert answers(b"secret") == with_room and {answer.status for answer in with_room} == {"denied"}
     assert [answer.status for answer in answers(b"app/k")] == ["too_large", "no_space", "no_space"]

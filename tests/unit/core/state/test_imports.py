@@ -73,7 +73,7 @@ class Node:
         return self.answers.pop(name, None)
 
     def set_quota(self, size):
-        self.durable.room = LARGE._replace(set_quota=size)
+        self.durable.budget = LARGE._replace(set_quota=size)
         self.wait(100)
 
 
@@ -108,7 +108,7 @@ def test_keys_keep_all_their_numbers_and_later_writes_go_on_from_them(node):
     assert node.read("rows", *ALL, 99, False, RAISED - 1).status == "compacted"
     key, _, _, created, version, _ = SOME.rows[0]
     node.write("put", key, b"new")
-    assert node.state.rows[key].shown(key) == [key, b"new", RAISED + 1, created, version + 1, 0]
+    assert node.state.rows[key].to_wire(key) == [key, b"new", RAISED + 1, created, version + 1, 0]
 
 
 def test_the_revision_never_falls(node):

@@ -100,7 +100,7 @@ def changed_at_random(machine: Machine, rng: Random, commands: int) -> dict[int,
         first, end = sorted(rng.sample(keys, 2))
         puts = [["put", key, b"%d" % number, 0] for key in rng.sample(keys, rng.randrange(1, 9))]
         machine("txn", [], [["del", first, end]] if rng.random() < 0.2 else puts, [])
-        states[machine.state.revision] = [machine.state.rows[key].shown(key) for key in machine.state.keys]
+        states[machine.state.revision] = [machine.state.rows[key].to_wire(key) for key in machine.state.keys]
     return states
 
 

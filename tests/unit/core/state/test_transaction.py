@@ -20,7 +20,7 @@ from food.core.state.commands import (
     VALUE_BYTES_MAX,
     BadCommand,
     has_put,
-    needs_room,
+    needs_space,
 )
 from food.core.state.machine import RESULT_BYTES_MAX, Session, State
 from food.core.state.rows import stored_rows
@@ -67,7 +67,7 @@ def test_a_value_or_a_lease_can_be_kept(machine: Machine) -> None:
     machine("txn", [], [["put", b"k", b"v", 7]], [])
     machine("txn", [], [["put", b"k", b"w", None]], [])
     machine("txn", [], [["put", b"k", None, 0]], [])
-    assert machine.state.rows[b"k"].shown(b"k") == [b"k", b"w", 4, 2, 3, 0]
+    assert machine.state.rows[b"k"].to_wire(b"k") == [b"k", b"w", 4, 2, 3, 0]
 
 
 def test_a_transaction_can_refuse_with_a_text(machine: Machine) -> None:
@@ -177,10 +177,10 @@ def test_a_repeated_transaction_gets_its_revision_and_branch_again_but_large_rea
 
 
 def test_a_full_disk_refuses_what_puts() -> None:
-    assert needs_room("txn", [[], [["txn", [], [], [["put", b"k", b"v", 0]]]], []])
-    assert not needs_room("txn", [[["version", "=", 0, b"k"]], [["del", b"k"]], [GET]])
+    assert needs_space("txn", [[], [["txn", [], [], [["put", b"k", b"v", 0]]]], []])
+    assert not needs_space("txn", [[["version", "=", 0, b"k"]], [["del", b"k"]], [GET]])
     assert not has_put([[], []])
-    assert needs_room("grant", [1, 5_000]) and not needs_room("revoke", [1])
+    assert needs_space("grant", [1, 5_000]) and not needs_space("revoke", [1])
 
 
 def test_new_keys_that_are_put_together_have_the_same_effect_as_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -270,7 +270,7 @@ def test_a_guarded_put_has_the_same_outcome_on_the_general_way(monkeypatch):
 def test_gets_show_small_rows_as_a_page_does(machine):
     machine("put", b"small", bytes(GETS_VALUE_BYTES_MAX))
     revision = machine("put", b"large", bytes(GETS_VALUE_BYTES_MAX + 1)).value
-    (_, *row), query = machine.state.rows[b"small"].shown(b"small"), machine.state.query
+    (_, *row), query = machine.state.rows[b"small"].to_wire(b"small"), machine.state.query
     assert query("gets", [b"absent", b"small", b"large"]) == (0, [revision, [None, (*row,), False]])
     assert {query("gets", keys).status for keys in ([], ["text"], [b"k"] * 129)} == {"bad_request"}
 

@@ -155,13 +155,13 @@ def test_a_new_primary_tells_those_who_have_just_looked_for_one(node: Node, monk
     for number, body, now_ms in ((1, 1, 0), (2, None, 100), (3, 1, 100)):
         node.requests.handle(node.clients, [b"route", pack([number, "i", body])], now_ms)
     node.requests.end_turn()
-    node.requests.tell_seekers(110)
+    node.requests.notify_seekers(110)
     assert [(number, found["role"]) for number, _, found in node.answers] == [(n, "backup") for n in (1, 2, 3)]
     node.answers.clear()
     monkeypatch.setattr(Replica, "role", "primary")
     node.requests.handle(node.clients, [b"route", pack([4, "i", 1])], 160)
-    node.requests.tell_seekers(160)
-    node.requests.tell_seekers(170)
+    node.requests.notify_seekers(160)
+    node.requests.notify_seekers(170)
     assert [(number, found["role"]) for number, _, found in node.answers] == [(4, "primary"), (3, "primary")]
 
 

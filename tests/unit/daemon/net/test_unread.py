@@ -26,7 +26,7 @@ class Served:
     def __init__(self, stack: contextlib.ExitStack):
         self._stack, self._context = stack, stack.enter_context(zmq.Context())
         self._run_dir = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="food-", dir="/tmp")))
-        self.transport = Transport("127.0.2.1", PORT, self._run_dir, keys=None, room=LARGE._replace(answers=8 * MIB))
+        self.transport = Transport("127.0.2.1", PORT, self._run_dir, keys=None, budget=LARGE._replace(answers=8 * MIB))
         stack.callback(self.transport.close)
 
     def client(self) -> tuple[Any, list[bytes]]:

@@ -25,7 +25,7 @@ class Node:
     """A store and what runs on it. `changes` has all that ever changed."""
 
     def __init__(self, directory, history=LARGE.history):
-        self.directory, self.room = directory, LARGE._replace(history=history)
+        self.directory, self.budget = directory, LARGE._replace(history=history)
         self.changes, self.now_ms, self.store = [], 0, None
         self.restart()
         self.durable.promise_epoch(FIRST_EPOCH)
@@ -35,8 +35,8 @@ class Node:
     def restart(self):
         if self.store:
             self.store.close()
-        self.store = Store(self.directory, "n1", room=self.room)
-        self.durable = Durable(self.store.recovered, "nonce", Environment(("n1",), 1_000, log_version=2), self.room)
+        self.store = Store(self.directory, "n1", budget=self.budget)
+        self.durable = Durable(self.store.recovered, "nonce", Environment(("n1",), 1_000, log_version=2), self.budget)
         self.recent = self.durable.state.recent
         self.durable._flushed_ms = self.now_ms
         assert [*self.recent.after(self.recent.since)] == [one for one in self.changes if one[0] > self.recent.since]
@@ -192,18 +192,18 @@ def test_the_history_comes_back_with_a_directory_that_was_moved(node, tmp_path_f
 
 def test_keys_come_first_on_a_full_disk(node):
     history, whole = node.store.history, node.store.history.size
-    assert 0 < history.make_room(1) < whole and not history.complaint
-    assert history.make_room(whole) < whole and "nearly full" in history.complaint
+    assert 0 < history.free_space(1) < whole and not history.complaint
+    assert history.free_space(whole) < whole and "nearly full" in history.complaint
     node.write(2)
     assert not node.files
-    history.make_room(0)
+    history.free_space(0)
     node.write(2)
     node.restart()
     assert node.recent.since == 23
 
 
 def test_revisions_without_changes_do_not_fill_the_disk(node, monkeypatch):
-    monkeypatch.setattr(history_files, "SLACK_BYTES", 3_000 - node.room.history)
+    monkeypatch.setattr(history_files, "SLACK_BYTES", 3_000 - node.budget.history)
     for revision in range(22, 300):
         node("raise", revision)
         node.flush()
@@ -232,9 +232,9 @@ def test_no_start_has_a_gap(tmp_path, monkeypatch, seed):
             node.turn(FLUSH_MS)
         elif chance < 0.96:
             if (save := node.durable.take_ready(node.now_ms + FLUSH_MS).save) and save.history:
-                node.store.history.save(save.history, node.room.history)
+                node.store.history.save(save.history, node.budget.history)
             node.restart()
-            assert node.recent.since <= since or node.room.history < 10**6
+            assert node.recent.since <= since or node.budget.history < 10**6
         elif node.files:
             DAMAGE[rng.choice(["flipped", "cut", "removed"])](rng.choice(node.files))
             node.restart()

@@ -114,7 +114,7 @@ class World:
         self.store.close()
         with closing(DiskRows(scratch)) as rows:
             Salvage(self.directory, rows)
-            return [rows[key].shown(key) for key in rows]
+            return [rows[key].to_wire(key) for key in rows]
 
 
 @pytest.fixture(autouse=True)

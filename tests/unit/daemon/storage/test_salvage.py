@@ -101,7 +101,7 @@ def test_what_is_wrong_is_named(tmp_path: Path, trouble: str, capsys: pytest.Cap
 def test_a_start_loads_as_much_of_the_applied_log_as_it_has_room_for(tmp_path: Path) -> None:
     written(tmp_path, 0)
     whole = reopen(tmp_path)
-    with closing(Store(tmp_path, "n1", room=LARGE._replace(kept_log=30_000))) as store:
+    with closing(Store(tmp_path, "n1", budget=LARGE._replace(kept_log=30_000))) as store:
         assert 0 == whole.log.base.index < store.recovered.log.base.index and store.recovered.log.size <= 30_000
     with closing(Store(tmp_path, "n1", lean=True)) as store:
         lean = store.recovered

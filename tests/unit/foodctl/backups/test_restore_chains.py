@@ -55,7 +55,7 @@ class Chain:
 
     @property
     def users(self):
-        return users_of(self.cluster.state.access.table.shown())
+        return users_of(self.cluster.state.access.table.to_wire())
 
     def foodctl(self, *words):
         return main(["--endpoints", self.cluster.endpoints[0], *map(str, words)])

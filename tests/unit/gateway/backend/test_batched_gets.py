@@ -9,7 +9,7 @@ from support.state_daemons import served
 
 from food.core.state import commands
 from food.gateway.backend import batched_gets as gets
-from food.gateway.backend.caller import ASKER, Asker, asking_as
+from food.gateway.backend.caller import CALLER, Caller, asking_as
 from food.gateway.proto.errors import DENIED, NO_LEADER, UNKNOWN, EtcdError
 
 
@@ -23,7 +23,7 @@ class Asked:
 
     async def read(self, op, *args, stale=False):
         keys = [*args] if op == "gets" else [args[0]]
-        self.requests.append((ASKER.get().claim, stale, keys))
+        self.requests.append((CALLER.get().claim, stale, keys))
         found = await self._read(op, *args)
         await self.go.wait()
         if self.is_older and op == "gets":
@@ -33,7 +33,7 @@ class Asked:
         return found
 
     def begin(self, key, user=b"", stale=False):
-        with asking_as(Asker(user)):
+        with asking_as(Caller(user)):
             return asyncio.create_task(self.gets.get(key, stale))
 
     async def results(self, tasks):

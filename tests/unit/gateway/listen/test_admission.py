@@ -26,7 +26,7 @@ from support.listening import free_port, visit
 from support.waiting import PATIENCE_S, eventually
 
 from food.gateway import api
-from food.gateway.backend import caller as asker
+from food.gateway.backend import caller
 from food.gateway.listen import connection, listeners, local_users, tls
 from food.gateway.proto import heads
 from food.gateway.services.auth.tokens import Tokens
@@ -329,7 +329,7 @@ def test_at_the_nodes_own_address_even_root_needs_a_certificate(files, monkeypat
 
 def test_both_servers_know_the_peer_and_each_requests_token(files, monkeypatch, either_loop):
     seen = []
-    monkeypatch.setattr(Tokens, "asker", lambda self, token, name: seen.append((name, token)) or asker.NOBODY)
+    monkeypatch.setattr(Tokens, "caller", lambda self, token, name: seen.append((name, token)) or caller.NOBODY)
 
     def client(port, wrap):
         once(wrap(connect(port)), Authorization="one")

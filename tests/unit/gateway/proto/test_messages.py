@@ -16,8 +16,8 @@ from food.gateway.proto.messages import (
     SCHEMAS,
     BadMessage,
     Field,
+    ItemLimit,
     Message,
-    Room,
     Schema,
     decode,
     encode,
@@ -141,7 +141,7 @@ def test_broken_protobuf_is_refused(name, data):
 
 @pytest.mark.parametrize("field", ["1801", "7801", "7b7c"])
 def test_every_field_counts_against_the_limit(field, monkeypatch):
-    monkeypatch.setattr(Room, "left", 100)
+    monkeypatch.setattr(ItemLimit, "left", 100)
     decode(PUT, bytes.fromhex(field) * 50)
     with pytest.raises(BadMessage, match="at most"):
         decode(PUT, bytes.fromhex(field) * 101)

@@ -15,7 +15,7 @@ from support.virtual_time import until
 from support.waiting import PATIENCE_S
 
 from food.gateway.api import Method, converted
-from food.gateway.memory import answers as answer_room
+from food.gateway.memory import answers as answers_module
 from food.gateway.memory.unfinished import Unfinished
 from food.gateway.proto.messages import SCHEMAS, Message, Schema, encode
 from food.gateway.services.kv import LARGE_KEYS
@@ -240,7 +240,7 @@ def test_calls_wait_while_their_client_does_not_read_large_answers(window: int) 
             wire.call(stream, "/get")
         for _ in range(10):
             await turns()
-        assert 0 < len(calls) <= answer_room.BYTES_MAX >> 20
+        assert 0 < len(calls) <= answers_module.BYTES_MAX >> 20
         wire.connection.receive(frame(frames.RST_STREAM, 0, 79, bytes(4)))
         wire.socket_bytes = 2**31
         wire.connection.paused(False)
@@ -249,7 +249,7 @@ def test_calls_wait_while_their_client_does_not_read_large_answers(window: int) 
         for _ in range(10):
             await turns()
         assert [payload for _, _, payload in wire.take()].count({"grpc-status": "0"}) == 39
-        assert wire.connection._streams.rooms["RangeResponse"].bytes == 0
+        assert wire.connection._streams.answer_memory["RangeResponse"].bytes == 0
 
     asyncio.run(test())
 

@@ -16,7 +16,7 @@ from support.virtual_time import until
 from food.client.status import parse
 from food.gateway.api import Api, Method, Services
 from food.gateway.backend.identity import Identity
-from food.gateway.memory import answers as answer_room
+from food.gateway.memory import answers as answers_module
 from food.gateway.proto.messages import SCHEMAS
 from food.gateway.proto.responses import BODY_BYTES_MAX
 from food.gateway.transport import http1_requests
@@ -138,7 +138,7 @@ async def test_json_waits_while_its_client_does_not_read_large_answers():
         wire.send(stream, grpc_fields("/v3/get")[:3], b"")
     for _ in range(10):
         await turns()
-    assert 0 < len(calls) <= answer_room.BYTES_MAX >> 20
+    assert 0 < len(calls) <= answers_module.BYTES_MAX >> 20
 
 
 @running

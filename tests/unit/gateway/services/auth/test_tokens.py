@@ -4,7 +4,7 @@ import asyncio
 from random import Random
 from types import SimpleNamespace
 
-from food.gateway.backend.caller import ASKER, NOBODY, Asker
+from food.gateway.backend.caller import CALLER, NOBODY, Caller
 from food.gateway.backend.identity import Identity
 from food.gateway.services.auth import tokens
 from food.gateway.services.auth.tokens import INVALID, STEP_S, TOKEN_S, Tokens
@@ -22,10 +22,10 @@ def gateway(secret=b"secret", cluster="c"):
 def test_a_token_names_its_user_until_its_end(monkeypatch):
     monkeypatch.setattr(tokens, "time", SimpleNamespace(time=lambda: 1_000))
     token, other = gateway().issue("é" * 64, 7), gateway()
-    assert other.asker(token, "certificate") == other.asker(f"Bearer {token}", None)
-    assert other.asker(token, None) == (claims.of_user("é" * 64, 7), "é" * 64, b"")
+    assert other.caller(token, "certificate") == other.caller(f"Bearer {token}", None)
+    assert other.caller(token, None) == (claims.of_user("é" * 64, 7), "é" * 64, b"")
     monkeypatch.setattr(tokens, "time", SimpleNamespace(time=lambda: 1_000 + TOKEN_S + STEP_S))
-    assert other.asker(token, "certificate") == INVALID._replace(expired=claims.of_user("é" * 64, 7))
+    assert other.caller(token, "certificate") == INVALID._replace(expired=claims.of_user("é" * 64, 7))
 
 
 def test_use_at_any_gateway_extends_a_token_and_no_restart_revives_one(monkeypatch):
@@ -38,7 +38,7 @@ def test_use_at_any_gateway_extends_a_token_and_no_restart_revives_one(monkeypat
         if r.random() < 0.1 or not used:
             used[r.choice(gateways).issue("alice", 7)] = now
         token = r.choice([*used][-8:])
-        if r.choice(gateways).asker(token, None).name:
+        if r.choice(gateways).caller(token, None).name:
             assert now < used[token] + TOKEN_S + STEP_S
             used[token] = now
         else:
@@ -66,36 +66,39 @@ def test_no_other_token_counts():
     own = gateway()
     token = own.issue("alice", 7)
     changed = [token[:at] + "AB"[token[at] == "A"] + token[at + 1 :] for at in range(len(token) - 4)]
-    assert {own.asker(one, None) for one in (*changed, token[:-4], "é", "=", "A" * 10_000)} == {INVALID}
-    assert {one.asker(token, None) for one in (gateway(b"another"), gateway(cluster="d"), gateway(b""))} == {INVALID}
-    assert own.asker(token, None).name == "alice"
+    assert {own.caller(one, None) for one in (*changed, token[:-4], "é", "=", "A" * 10_000)} == {INVALID}
+    assert {one.caller(token, None) for one in (gateway(b"another"), gateway(cluster="d"), gateway(b""))} == {INVALID}
+    assert own.caller(token, None).name == "alice"
     own.use_secret(b"changed", "c")
-    assert own.asker(token, None) == INVALID
+    assert own.caller(token, None) == INVALID
 
 
 def test_without_a_token_the_certificate_names_the_user():
-    assert [gateway().asker("", name) for name in ("alice", None)] == [Asker(claims.of_user("alice"), "alice"), NOBODY]
-    assert gateway().asker("", "x" * 129).claim == claims.NOBODY
+    assert [gateway().caller("", name) for name in ("alice", None)] == [
+        Caller(claims.of_user("alice"), "alice"),
+        NOBODY,
+    ]
+    assert gateway().caller("", "x" * 129).claim == claims.NOBODY
 
 
 def test_an_expired_token_renews_a_lease_as_its_user_and_does_nothing_else(monkeypatch):
     asked_as = []
 
     async def ask(*request):
-        asked_as.append(ASKER.get().claim)
+        asked_as.append(CALLER.get().claim)
         return 1_000
 
-    async def calls(asker):
+    async def calls(caller):
         async def requests():
             yield {"ID": 1}
 
         leases = Leases(SimpleNamespace(read=ask, write=ask), Identity(None))
-        ASKER.set(asker)
+        CALLER.set(caller)
         assert [answer["ID"] async for answer in leases.keep_alive(requests())] == [1]
         await leases.revoke({"ID": 1})
 
     own = gateway()
     monkeypatch.setattr(tokens, "TOKEN_S", -1 - STEP_S)
     for token in (own.issue("alice", 7), gateway(b"another").issue("alice", 7)):
-        asyncio.run(calls(own.asker(token, None)))
+        asyncio.run(calls(own.caller(token, None)))
     assert asked_as == [claims.of_user("alice", 7), *[INVALID.claim] * 3]

@@ -38,7 +38,7 @@ MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None  # each save is synce
 SMALL = {
     (core_watches, "EVENTS_BYTES_MAX"): 200,
     (core_watches, "ANSWER_BYTES_MAX"): 1_500,
-    (core_watches, "LOOK_BACK_MAX"): 20,
+    (core_watches, "SCAN_BACK_MAX"): 20,
     (history_files, "FILE_BYTES"): 1_000,
     (watch_stream, "QUEUE_BYTES_MAX"): 1_000,
     (watch_stream, "FRAGMENT_BYTES_MAX"): 600,
