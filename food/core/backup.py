@@ -77,4 +77,4 @@ class Backup:
         """One Ack a turn. It leaves after the save of everything that it acknowledges."""
         if self._ack_due:
             self._ack_due = False
-            self._durable.send(self.primary.node, Ack(self.epoch, self.matched, self._round))
+            self._durable.outbox.send(self.primary.node, Ack(self.epoch, self.matched, self._round))

@@ -9,8 +9,9 @@ Ends with `won` or `failed`. It appends nothing: the barrier is the new primary'
 
 from __future__ import annotations
 
-from food.core.durable import HAD_STORE, Durable
+from food.core.durable import Durable
 from food.core.fetcher import Fetcher
+from food.core.founding import HAD_STORE
 from food.core.messages import (
     START,
     Answer,
@@ -76,7 +77,7 @@ class Candidate:
     def _ask(self, now_ms: int) -> None:
         self._sent_ms = now_ms
         for node in self._durable.peers():
-            self._durable.send(node, Ask(self._durable.incarnation, self._round))
+            self._durable.outbox.send(node, Ask(self._durable.incarnation, self._round))
 
     def on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
         if self.epoch is None and answer.incarnation == self._durable.incarnation and answer.round >= self._round:
@@ -94,7 +95,7 @@ class Candidate:
         if self._pair.survivors_list:
             return True
         if self._durable.log.members is None:
-            return {self._members[store].node for store in stores} >= set(self._durable.founding_nodes)
+            return {self._members[store].node for store in stores} >= set(self._durable.founding.nodes)
         if self._durable.is_quorum(stores):
             return not self._pair.waits_for(self.began_ms)
         return self._pair.list_without_other(now_ms) is not None
@@ -118,13 +119,13 @@ class Candidate:
         sealed_nodes = {self._members[store].node for store in self._sealed}
         for node in self._durable.peers():
             if node not in sealed_nodes:
-                self._durable.send(node, Seal(self.epoch))
+                self._durable.outbox.send(node, Seal(self.epoch))
 
     def on_saved(self, now_ms: int) -> None:
         """This member's own promise is durable, and counts."""
         if self.epoch:
             durable = self._durable
-            self._sealed[durable.store] = Sealed(self.epoch, durable.log.last, 0, durable.founding_offer)
+            self._sealed[durable.store] = Sealed(self.epoch, durable.log.last, 0, durable.founding.offer)
             self._count(now_ms)
 
     def on_sealed(self, sender: Member, sealed: Sealed, now_ms: int) -> None:
@@ -182,14 +183,14 @@ class Candidate:
         if former := next((m.node for m, answer in sorted(sealed.items()) if answer.nodes == HAD_STORE), None):
             self.failed = f"{former} had a store: not founding an empty cluster; see its food-state"
             return
-        nodes = durable.founding_nodes
+        nodes = durable.founding.nodes
         different = next((m.node for m, answer in sorted(sealed.items()) if answer.nodes != nodes), None)
         if different:
             self.failed = f"{different} has another node list than {', '.join(nodes)}: not founding"
             return
         if sorted(member.node for member in sealed) != list(nodes):
             return
-        assert not durable.refuses_founding, "a node that had a store founds a cluster only by command"
+        assert not durable.founding.refused, "a node that had a store founds a cluster only by command"
         self.first_list = MemberList(1, f"{durable.store}-{durable.incarnation}", tuple(sorted(sealed)))
         self.won = True
 
@@ -208,7 +209,9 @@ class Candidate:
             assert self.epoch is not None
             self._fetcher = Fetcher(self._durable, self.epoch, donor, now_ms)
             self._matched = self._durable.commit  # the best log holds what was committed; of the rest we know nothing
-            self._durable.log_line(f"promotion: fetching the better log of {donor.node} after entry {self._matched}")
+            self._durable.outbox.log_line(
+                f"promotion: fetching the better log of {donor.node} after entry {self._matched}"
+            )
         self._fetcher.request(self._matched, now_ms)
 
     def _best_donor(self, better: dict[str, Position]) -> Member:
@@ -266,7 +269,7 @@ class Candidate:
             return waits
         answered = {durable.store, *(self._sealed if self.epoch else self._answers)}
         names = {self._members[store].node for store in answered if store in self._members}
-        wanted = {m.node for m in durable.log.members.members} if durable.log.members else set(durable.founding_nodes)
+        wanted = {m.node for m in durable.log.members.members} if durable.log.members else set(durable.founding.nodes)
         silent = ", ".join(sorted(wanted - names))
         step = "sealing" if self.epoch else "asking"
         no_proof = NO_PROOF.get(self._pair.fencing, "")

@@ -70,7 +70,7 @@ class Donor:
             link.sent(fetch, size, now_ms)
             if sender.store == self._reader:
                 self._sent_bytes = size
-            durable.send(sender.node, Range(fetch.epoch, log.position(fetch.after), entries, durable.commit))
+            durable.outbox.send(sender.node, Range(fetch.epoch, log.position(fetch.after), entries, durable.commit))
 
     def on_fetch_chunk(self, sender: Member, fetch: FetchChunk, now_ms: int) -> None:
         if self._needs_snapshot(0):
@@ -121,7 +121,7 @@ class Donor:
         self.pace.spend(source.cost)
         link.sent(fetch, source.cost, now_ms)
         self._keep_log_for(sender.store, chunk.at.index, now_ms)
-        self._durable.send(sender.node, chunk)
+        self._durable.outbox.send(sender.node, chunk)
 
     def sent_keys(self, store: str) -> Progress | None:
         """How much was sent of a snapshot to that store, if it is receiving one."""

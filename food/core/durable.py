@@ -1,7 +1,7 @@
 """What this member holds: promise, log, commit index and state. Every durable change goes through here.
 
 A change is made in memory at once and noted in the turn's Save. So memory is never behind the disk, and nothing leaves
-the node before the disk has caught up: messages, answers and log lines are collected here, and wait for that save.
+the node before the disk has caught up: messages, answers and log lines wait in the outbox for that save.
 
 Invariants: the promise only rises; no entry at or below the commit index is ever cut. `commit` is what is committed and
 applied to the state in memory. On the disk, the state's tables trail it.
@@ -14,28 +14,28 @@ from typing import Any, NamedTuple
 
 from food.core import quorum
 from food.core.environment import Environment
+from food.core.founding import Founding
 from food.core.log import Log, unpack_members, unpack_version
 from food.core.memory_budget import LARGE, MemoryBudget
 from food.core.messages import (
     COMMAND,
     MEMBERS,
-    NO_EPOCH,
     START,
     VERSION,
     Entry,
     Epoch,
     Member,
     MemberList,
-    Message,
     Position,
     incarnation,
 )
 from food.core.promotions import Promotion, with_barrier
-from food.core.ready import Ready, Save
+from food.core.ready import Outbox, Ready, Save
 from food.core.snapshot import Piece, Snapshot
 from food.core.state import access, imports
 from food.core.state.exports import Exports
 from food.core.state.machine import Result, State
+from food.core.turn_budget import TurnBudget
 
 FLUSH_ENTRIES = 2_000  # the state tables trail the log by at most about this much: a start replays the rest
 FLUSH_BYTES = 8 * 1024 * 1024  # of entries. All rows that they changed are written in one transaction
@@ -48,15 +48,9 @@ KEEP_FOR_READER_BYTES = 512 * 1024 * 1024  # and while one is receiving a snapsh
 COMPACT_ENTRIES_MAX = 2_000  # removed at a time, besides as many as were flushed
 HASH_EVERY_ENTRIES = 1_000  # the state's hash is kept at each multiple of this index, to be compared with other nodes'
 HASHES_KEPT_MAX = 64
-# `State.work` that readers may cause in one turn: about 50 ms. Committed commands may cause twice as much, and the rest
-# waits for the next turn. Otherwise clients could keep a node busy until its watchdog acts, and the next primary again.
-WORK_MAX = 20_000
 BEAT_EVERY_ENTRIES = 4  # one large transaction takes up to 0.12 s, and many may be committed together
 FREED_ROWS_MAX = 100_000  # between two heartbeats
 LOST_REVISIONS = 10**9  # more than were ever given out by a store that an operator gave up: no client sees one twice
-# In place of the founding nodes, from a node that takes part in no founding. It equals no list of nodes, so an older
-# food does not found either, and shows these words.
-HAD_STORE = ("none: it had a store, see its food-state",)
 
 
 class LogTooNew(Exception):
@@ -87,8 +81,9 @@ class Durable:
         self.environment = environment
         self.budget = budget  # the shell replaces it at a reload
         self.feed_watchdog: Callable[[], None] = lambda: None  # for long work: it is no hang
-        self.founders: tuple[str, ...] | None = None  # named by an operator, for this process only: `founding_nodes`
-        self.founds_by_command = False  # an operator has asked this process for a founding
+        self.founding = Founding(lambda: self.environment)
+        self.outbox = Outbox()
+        self.turn = TurnBudget()
         self.starts = recovered.starts
         self.promise = recovered.promise
         self.log = recovered.log
@@ -106,10 +101,6 @@ class Durable:
         self.staged_only = False  # its rows are not kept in memory: see `install`
         self.unloaded = False  # it was installed, and `state` is still the former one: see `load`
         self.commit_target = 0  # Raft's commitIndex; ahead of `commit` only while `advance` has had to stop
-        self._work_before_readers = 0  # what `State.work` would be now if nobody had read in this turn
-        self.cut_short = False  # the last turn had no room for more readers
-        self._read_bytes = 0  # that readers have got in this turn
-        self._applied_work = 0  # what commands have cost in this turn
         self._flushed_ms = self._flushed_bytes = 0
         self._flushed_index = self.state.applied
         self._postponed = 0  # for how many turns the flush has waited for the history
@@ -117,7 +108,6 @@ class Durable:
         # Durable before any other node hears of this incarnation. If a peer remembers one that is not noted here, the
         # disk was copied or rolled back. Counting starts is not enough: an older copy could catch up by restarting.
         self._note(f"{self.store} {self.starts}", self.starts, self.incarnation)
-        self.ready = Ready()
         self.require_version(recovered.state.log_version)
         for entry in recovered.log.between(recovered.log.base.index, recovered.log.last.index):
             if entry.kind == VERSION:
@@ -128,7 +118,7 @@ class Durable:
             self.state.number_sessions_for(self.committed_members.cluster)
         while self.commit < recovered.commit:
             self.advance(recovered.commit)
-            self._applied_work = 0
+            self.turn.end(budget.turn)
         _, self._noted_node = self.remembers.get(f"{self.store} node", (0, ""))
         if not self._noted_node and self.log.members:  # an older food has noted nothing
             self._noted_node = self.log.members.node_of(self.store)
@@ -206,21 +196,6 @@ class Durable:
         return found
 
     @property
-    def founding_nodes(self) -> tuple[str, ...]:
-        """The nodes that must found the cluster together: Corosync's, unless an operator named fewer."""
-        return self.founders if self.founders and {*self.founders} <= {*self.nodes} else self.nodes
-
-    @property
-    def refuses_founding(self) -> bool:
-        """A node that had a store knows that this is no first start. It founds a cluster only by command."""
-        return bool(self.environment.way_back) and not self.founds_by_command
-
-    @property
-    def founding_offer(self) -> tuple[str, ...]:
-        """The founding nodes, as this node tells them to others."""
-        return HAD_STORE if self.refuses_founding else self.founding_nodes
-
-    @property
     def memory_for_reader_used(self) -> float:
         """Share of the memory for entries that a reader is about to fetch. At 1 the oldest of them are removed."""
         kept, for_reader = self._kept_bytes
@@ -273,7 +248,9 @@ class Durable:
                     continue
                 assert entry.index > self.commit, f"entry {entry.index} conflicts below commit {self.commit}"
                 if entry.index <= matched:
-                    self.log_line(f"entry {entry.index} conflicts with what was matched up to {matched}: ignored")
+                    self.outbox.log_line(
+                        f"entry {entry.index} conflicts with what was matched up to {matched}: ignored"
+                    )
                     return None
                 self.log.truncate(entry.index)
                 self._save.truncate(entry.index)
@@ -286,7 +263,7 @@ class Durable:
     @property
     def readers_must_wait(self) -> bool:
         """Whether readers have had enough of this turn."""
-        return self.state.work - self._work_before_readers >= WORK_MAX or self._read_bytes >= self.budget.turn
+        return self.turn.readers_must_wait(self.state.work, self.budget.turn)
 
     def bound_views(self) -> None:
         """Gives up views while their old rows take too much: exports first, because a backup needs its snapshot."""
@@ -294,7 +271,7 @@ class Durable:
         while views and sum(view.kept_bytes for view in views) > self.budget.views:
             view = max((view for view in views if view.kept_bytes), key=lambda view: (view.is_export, view.kept_bytes))
             what = "an export" if view.is_export else "a snapshot for another node"
-            self.log_line(f"gave up {what}: keys of {view.kept_bytes >> 20} MiB changed before it had read them")
+            self.outbox.log_line(f"gave up {what}: keys of {view.kept_bytes >> 20} MiB changed before it had read them")
             view.give_up()
 
     def tick(self, now_ms: int) -> None:
@@ -319,7 +296,7 @@ class Durable:
             return Result(0, [list(promotion) for promotion in self.promotions])
         before = self.state.read_bytes
         result = self.state.query(op, args)
-        self._read_bytes += self.state.read_bytes - before
+        self.turn.read_bytes += self.state.read_bytes - before
         return result
 
     def advance(self, commit: int) -> list[tuple[int, Result]]:
@@ -331,7 +308,7 @@ class Durable:
         self.commit_target = max(self.commit_target, commit)
         results: list[tuple[int, Result]] = []
         apply, before = self.state.apply, self.state.work
-        stop_at = before - self._applied_work + 2 * WORK_MAX
+        stop_at = before + self.turn.left_for_commands
         for entry in self.log.between(self.commit, commit):
             index, _, kind, data = entry
             if self.state.work >= stop_at:
@@ -352,8 +329,7 @@ class Durable:
                 self.feed_watchdog()
         assert self.commit <= self.state.applied <= max(self.commit, commit)
         self.commit = self.state.applied
-        self._applied_work += self.state.work - before
-        self._work_before_readers += self.state.work - before
+        self.turn.on_applied(self.state.work - before)
         return results
 
     def _on_committed_members(self, index: int, data: bytes) -> MemberList:
@@ -448,31 +424,21 @@ class Durable:
 
     # --- Effects ---
 
-    def send(self, node: str, message: Message) -> None:
-        self.ready.send.append((node, message))
-
-    def answer(self, request: object, result: Result) -> None:
-        self.ready.answers.append((request, result))
-
-    def log_line(self, text: str) -> None:
-        self.ready.log_lines.append(text)
-
     def take_ready(self, now_ms: int) -> Ready:
         """Everything wanted since the last call."""
-        self._work_before_readers = self.state.work
+        self.turn.on_ready(self.state.work)
         self.exports.on_turn(self.state.work)
         if not self.unloaded:
             self._flush(now_ms)
         if self._staged and self._staged[0].index <= self.commit:
             self.stage(Piece(START, 0, [], []))  # entries have overtaken the staged snapshot: discard it
             self._staged = None
-        ready, self.ready = self.ready, Ready()
+        ready = self.outbox.take()
         if self._save.needed:
             ready.save, self._save = self._save, Save()
             ready.save.commit = self.commit
-        else:  # the turn is over
-            self.cut_short = self._read_bytes >= self.budget.turn
-            self._applied_work = self._read_bytes = 0
+        else:
+            self.turn.end(self.budget.turn)
         return ready
 
     def flush_soon(self) -> None:
@@ -515,8 +481,3 @@ class Durable:
             members = log.members_at(upto)
             assert members is not None, "what was committed was founded"
             self._save.compact = (log.base, members)
-
-
-def blank(member: Member) -> Recovered:
-    """A store that was just created."""
-    return Recovered(member, 1, NO_EPOCH, Log(), 0, State(), {})

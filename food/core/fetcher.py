@@ -40,7 +40,7 @@ class Fetcher:
             self._requested_ms = now_ms
             assembly = self._assembly
             request = FetchChunk(self._epoch, assembly.at, assembly.next) if assembly else Fetch(self._epoch, after)
-            self._durable.send(self.source.node, request)
+            self._durable.outbox.send(self.source.node, request)
 
     def on_range(self, now_ms: int) -> None:
         """Entries have arrived; the caller merges them."""
@@ -56,20 +56,20 @@ class Fetcher:
                 self._assembly, self._began_ms = Assembly(chunk.at, chunk.data), now_ms
                 durable.require_version(self._assembly.snapshot.numbers.log_version)
                 durable.stage(self._assembly.begin())
-                durable.log_line(f"catch-up: receiving a snapshot at {chunk.at.index} from {self.source.node}")
+                durable.outbox.log_line(f"catch-up: receiving a snapshot at {chunk.at.index} from {self.source.node}")
             elif self._assembly and (self._assembly.at, self._assembly.next) == (chunk.at, chunk.number):
                 durable.stage(self._assembly.add(chunk))
                 if chunk.final:
                     keys = self._assembly.snapshot.keys
                     durable.install(self._assembly.snapshot, self._assembly.finish())
                     self.on_range(now_ms)
-                    durable.log_line(f"catch-up: installed a snapshot at {chunk.at.index} with {keys} keys")
+                    durable.outbox.log_line(f"catch-up: installed a snapshot at {chunk.at.index} with {keys} keys")
                     return chunk.at
                 self._stage_if_too_large(self._assembly)
             else:
                 return None  # a piece of another snapshot, or a piece that came twice
         except ValueError as error:
-            durable.log_line(f"snapshot from {self.source.node} refused, asking again: {error}")
+            durable.outbox.log_line(f"snapshot from {self.source.node} refused, asking again: {error}")
             self._assembly = None
             return None
         self._requested_ms, self.progress_ms = None, now_ms
@@ -81,7 +81,7 @@ class Fetcher:
 
     def _request_before_save(self, request: FetchChunk, now_ms: int) -> None:
         """It must not overtake a repeated request for the last piece: that would make the donor begin again."""
-        ready, self._requested_ms = self._durable.ready, now_ms
+        ready, self._requested_ms = self._durable.outbox.ready, now_ms
         ready.send = [(node, message) for node, message in ready.send if not isinstance(message, FetchChunk)]
         ready.fetch.append((self.source.node, request))
 
@@ -90,6 +90,8 @@ class Fetcher:
         durable = self._durable
         if not durable.staged_only and growth.size(durable.state) + assembly.size > durable.budget.default_quota:
             durable.staged_only = True
-            durable.log_line("catch-up: the snapshot does not fit beside the old keys: it will be read from the disk")
+            durable.outbox.log_line(
+                "catch-up: the snapshot does not fit beside the old keys: it will be read from the disk"
+            )
         if durable.staged_only:
             assembly.forget_rows()

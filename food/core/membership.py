@@ -150,7 +150,7 @@ def name_founders(names: Iterable[str], durable: Durable) -> Result:
         return _refuse(f"Corosync's node list of {node} lacks {', '.join(unknown):.200}")
     if node not in named:
         return _refuse(f"{node} is not among those that are to found the cluster")
-    durable.founders = None if named == nodes else named
-    durable.founds_by_command = True
-    durable.log_line(f"first start: by command, {', '.join(named)} found the cluster")
+    durable.founding.named = None if named == nodes else named
+    durable.founding.by_command = True
+    durable.outbox.log_line(f"first start: by command, {', '.join(named)} found the cluster")
     return Result(0, list(named))

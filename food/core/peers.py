@@ -48,7 +48,7 @@ class Peers:
         for node in self._durable.peers():
             if copy and node not in self._foreign_ms:
                 continue
-            self._durable.send(node, Ask(self._durable.incarnation, self.round))
+            self._durable.outbox.send(node, Ask(self._durable.incarnation, self.round))
         return self.round
 
     def tick(self, now_ms: int) -> None:
@@ -60,7 +60,7 @@ class Peers:
     def _enough_answered(self) -> bool:
         """Whether this process may vote, or take part in the founding."""
         if self._durable.log.members is None:
-            return len(self.known) >= len(self._durable.founding_nodes) - 1
+            return len(self.known) >= len(self._durable.founding.nodes) - 1
         return quorum.holds(self._durable.voters, {self._durable.store, *self.known})
 
     def on_answer(self, sender: Member, answer: Answer) -> str | None:
@@ -69,7 +69,7 @@ class Peers:
             return None
         if answer.round > self._replaced_round.get(sender.store, answer.round):  # it runs after all: PROTOCOL.md, T8
             del self.replaced[sender.store], self._replaced_round[sender.store]
-            self._durable.log_line(f"FALSE PROOF: {sender.node} answers with a store that seemed to be replaced")
+            self._durable.outbox.log_line(f"FALSE PROOF: {sender.node} answers with a store that seemed to be replaced")
         if (asked_ms := self._asked_ms.get(answer.round)) is not None:
             self._note_answer(sender, answer, asked_ms)
         # Also in an answer to an older question, because a candidate counts that.

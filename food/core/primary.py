@@ -110,15 +110,15 @@ class Primary:
             op, args = durable.state.check(command)
         except NeedsVersion:
             if refusal := self._import_refusal(*decode_committed(command)[3:]):
-                return durable.answer(request, refusal)
+                return durable.outbox.answer(request, refusal)
             raise
         except BadCommand as error:
             refused = Result(error.code, error.fields)
             if error.fields.get("reason") == "kept_size":
                 return self._refuse_by_sizes(request, command, caller, refused)
-            return durable.answer(request, refused)
+            return durable.outbox.answer(request, refused)
         if op == "auth" and durable.environment.plaintext and args[0] in NEED_KEYS:
-            return durable.answer(request, PLAINTEXT)
+            return durable.outbox.answer(request, PLAINTEXT)
         if op == imports.BEGIN and (refusal := self._import_refusal(op, args)):
             return self._refuse_by_sizes(request, command, caller, refusal)
         if refusal := self._admission.refusal(command, op, args):
@@ -142,7 +142,7 @@ class Primary:
         state = self._durable.state
         session, seq, done, op, args = decode_committed(command)
         if op == "grant" or not state.access.in_use or not state.refusal(caller, access.of_command(op, args, b"")):
-            return self._durable.answer(request, refusal)
+            return self._durable.outbox.answer(request, refusal)
         harmless = [imports.END, ""] if op in IMPORT_OPS else ["txn", *access.harmless(op, args)]
         self.pending[self._append(COMMAND, caller + msgpack.packb([session, seq, done, *harmless]))] = request
         return None
@@ -156,7 +156,7 @@ class Primary:
         match op, args:
             case "renew", [int(number)]:
                 if refusal := self._durable.refusal(caller, op, args):  # it must not be allowed only by its answer
-                    return self._durable.answer(request, refusal)
+                    return self._durable.outbox.answer(request, refusal)
                 self.leases.on_renewal(number, now_ms)
         self._reads_waiting += 1
         self._reads_next.append(Read(request, op, args, now_ms, caller))
@@ -211,7 +211,7 @@ class Primary:
         self._reads_sent.clear()
 
     def _refuse(self, request: object, code: str, text: str) -> None:
-        self._durable.answer(request, Result(code, {"text": text}))
+        self._durable.outbox.answer(request, Result(code, {"text": text}))
 
     # --- Publishing ---
 
@@ -230,7 +230,7 @@ class Primary:
         if now_ms - self._heartbeat_ms >= HEARTBEAT_MS:
             self._heartbeat_ms = now_ms
             heartbeat = Heartbeat(self.epoch, self._published, self._durable.commit, self._round)
-            self._durable.ready.publish.append(heartbeat)
+            self._durable.outbox.ready.publish.append(heartbeat)
         while self._reads_sent and self._is_overdue(self._reads_sent[0][1][0], now_ms):
             for read in self._pop_reads():
                 text = "no majority of the members answers: the data may be out of date"
@@ -241,7 +241,7 @@ class Primary:
         return now_ms - read.since_ms > max(READ_MS_MAX, self._durable.environment.isolation_ms)
 
     def _publish_entries(self) -> None:
-        log, ready = self._durable.log, self._durable.ready
+        log, ready = self._durable.log, self._durable.outbox.ready
         while self._published.index < log.last.index:
             entries = log.after(self._published.index, APPEND_BYTES_MAX)
             append = Append(self.epoch, self._published, entries, self._durable.commit)
@@ -262,7 +262,7 @@ class Primary:
         store = sender.store
         if ack.matched > self._durable.log.last.index:
             text = f"{sender.node} acknowledges {ack.matched}, which was never appended: ignored"
-            return self._durable.log_line(text)
+            return self._durable.outbox.log_line(text)
         self._matched[store] = max(self._matched.get(store, 0), ack.matched)
         self._echoed[store] = max(self._echoed.get(store, 0), ack.round)
         self._heard_ms[store] = now_ms
@@ -282,7 +282,7 @@ class Primary:
         for index, result in self._durable.advance(commit):
             request = self.pending.pop(index, None)
             if request is not None:
-                self._durable.ready.answers.append((request, result))
+                self._durable.outbox.ready.answers.append((request, result))
 
     def _serve_reads(self, now_ms: int) -> None:
         """Answers the reads of each round that a majority, still promised to this epoch, has echoed.
@@ -300,7 +300,7 @@ class Primary:
                     self._reads_sent.appendleft((round_, reads[number:]))
                     self._reads_waiting += len(reads) - number
                     return
-                durable.answer(read.request, self._query(read, now_ms))
+                durable.outbox.answer(read.request, self._query(read, now_ms))
 
     def _query(self, read: Read, now_ms: int) -> Result:
         if refusal := self._durable.refusal(read.caller, read.op, read.args):

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from food.core.durable import HAD_STORE
 from food.core.environment import Environment
+from food.core.founding import HAD_STORE
 from food.core.membership import admission_command
 from food.core.messages import START, Member, MemberList
 from food.core.peers import Peer

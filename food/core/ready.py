@@ -70,3 +70,23 @@ class Ready:
     send: list[tuple[str, Message]] = field(default_factory=list)  # (node, message), after the save
     answers: list[tuple[object, Result]] = field(default_factory=list)  # (request, result), after the save
     log_lines: list[str] = field(default_factory=list)  # one log line each
+
+
+class Outbox:
+    """Collects what is to leave the node, until the turn's next Ready is taken."""
+
+    def __init__(self) -> None:
+        self.ready = Ready()
+
+    def send(self, node: str, message: Message) -> None:
+        self.ready.send.append((node, message))
+
+    def answer(self, request: object, result: Result) -> None:
+        self.ready.answers.append((request, result))
+
+    def log_line(self, text: str) -> None:
+        self.ready.log_lines.append(text)
+
+    def take(self) -> Ready:
+        ready, self.ready = self.ready, Ready()
+        return ready

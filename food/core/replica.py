@@ -195,7 +195,7 @@ class Replica:
         self.primary.begin(candidate.first_list, promotion)
         self._raise_log_version(self.primary)
         self.pair.on_lead()
-        self.durable.log_line(f"epoch {candidate.epoch.number}: sealed, barrier at {self.primary.barrier}")
+        self.durable.outbox.log_line(f"epoch {candidate.epoch.number}: sealed, barrier at {self.primary.barrier}")
 
     def _raise_log_version(self, primary: Primary, demanded: bool = False) -> None:
         """Allows newer operations as soon as every member knows them. Nobody must be away, who might not."""
@@ -207,7 +207,7 @@ class Replica:
         newest -= newest == ON_DEMAND and not demanded
         if newest > primary.log_version:
             primary.raise_log_version(newest)
-            durable.log_line(f"the log's version is now {newest}: every member runs a food that knows it")
+            durable.outbox.log_line(f"the log's version is now {newest}: every member runs a food that knows it")
 
     # --- Orders of Pacemaker: demote ---
 
@@ -229,7 +229,7 @@ class Replica:
         if self.primary or self.candidate:
             self.failure = why
             if why:
-                self.durable.log_line(f"no longer {self.role}: {why}")
+                self.durable.outbox.log_line(f"no longer {self.role}: {why}")
         self.primary, self.candidate, self._drain_until_ms = None, None, None
 
     def _isolated(self, primary: Primary, now_ms: int) -> bool:
@@ -241,11 +241,11 @@ class Replica:
         if not self.primary:
             return self._refuse_request(request)
         if self.donor.holds_back(command):
-            return self.durable.answer(request, Result("busy", {"text": "a node is catching up: try again"}))
+            return self.durable.outbox.answer(request, Result("busy", {"text": "a node is catching up: try again"}))
         try:
             return self.primary.propose(request, command, caller)
         except NeedsVersion as needed:
-            return self.durable.answer(request, self._demand_version(self.primary, str(needed)))
+            return self.durable.outbox.answer(request, self._demand_version(self.primary, str(needed)))
 
     def _demand_version(self, primary: Primary, why: str) -> Result:
         self._raise_log_version(primary, demanded=True)
@@ -275,14 +275,14 @@ class Replica:
             found = Result("busy", {"text": "too many clients list keys at this node: try again, or another one"})
         else:
             found = self.durable.refusal(caller, op, args) or self.durable.query(op, args)
-        self.durable.answer(request, found)
+        self.durable.outbox.answer(request, found)
 
     def watch(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         """Answered by any node, once something has changed or after a while: food/core/watches.py."""
         if self.divergence.reason:
-            return self.durable.answer(request, Result("no_quorum", {"text": self.divergence.reason}))
+            return self.durable.outbox.answer(request, Result("no_quorum", {"text": self.divergence.reason}))
         if now_ms - self._followed_ms > self.environment.isolation_ms:
-            return self.durable.answer(request, NOT_FOLLOWING)
+            return self.durable.outbox.answer(request, NOT_FOLLOWING)
         return self.watches.add(request, args, now_ms, caller)
 
     @property
@@ -298,17 +298,17 @@ class Replica:
         answering = [peer.member for peer in self.peers.recent(now_ms, ANSWERING_MS).values()]
         members = next_list(change, self.durable, answering, primary.behind)
         if isinstance(members, Result):
-            return self.durable.answer(request, members)
+            return self.durable.outbox.answer(request, members)
         if too_small := self.quota.too_small(change):
-            return self.durable.answer(request, too_small)
+            return self.durable.outbox.answer(request, too_small)
         refused = primary.change_members(members, request)
         assert refused is None, refused
         verb = "added" if change.op == "add" else "removed"
-        return self.durable.log_line(f"member list {members.number}: {change.member.node} {verb} by command")
+        return self.durable.outbox.log_line(f"member list {members.number}: {change.member.node} {verb} by command")
 
     def found_cluster(self, request: object, names: list[str]) -> None:
         """An operator names the nodes that are to found the cluster."""
-        self.durable.answer(request, name_founders(names, self.durable))
+        self.durable.outbox.answer(request, name_founders(names, self.durable))
 
     def survive(self, request: object, now_ms: int) -> None:
         """An operator gives up the other members, whose disks are lost for good. The next promotion leads without them.
@@ -329,15 +329,15 @@ class Replica:
             answer = Result("refused", {"text": f"{durable.member.node} needs no other member to go on"})
         else:
             given_up = self.pair.survive(members)
-            durable.log_line(f"by command, the next promotion goes on without {', '.join(given_up)}")
+            durable.outbox.log_line(f"by command, the next promotion goes on without {', '.join(given_up)}")
             if self.primary:  # it leads, and waits for a member that never comes back
                 self._seal_again(self.primary, now_ms)
             answer = Result(0, list(given_up))
-        durable.answer(request, answer)
+        durable.outbox.answer(request, answer)
 
     def _refuse_request(self, request: object) -> None:
         text = f"{self.durable.member.node} is not the primary"
-        self.durable.answer(request, Result("not_primary", {"text": text}))
+        self.durable.outbox.answer(request, Result("not_primary", {"text": text}))
 
     # --- Messages ---
 
@@ -399,7 +399,7 @@ class Replica:
         # copy, the peer's memory of the true one is the only evidence, and our answer would overwrite it.
         introduce = sender.store in self.peers.known
         reached = {durable.store, *self.peers.recent(now_ms, self.environment.isolation_ms)}
-        durable.send(
+        durable.outbox.send(
             sender.node,
             Answer(
                 incarnation=ask.incarnation,
@@ -408,7 +408,7 @@ class Replica:
                 last=durable.log.last,
                 commit=durable.commit,
                 list_number=durable.log.members.number if durable.log.members else 0,
-                nodes=durable.founding_offer,
+                nodes=durable.founding.offer,
                 role=self.role,
                 score=self.desired_score.score,
                 matched=self.primary is not None or (self.backup is not None and not self.backup.behind),
@@ -426,9 +426,9 @@ class Replica:
                 troubles=self.environment.troubles,
             ),
         )
-        durable.send(sender.node, self.divergence.digest())
+        durable.outbox.send(sender.node, self.divergence.digest())
         if durable.state.log_version < self.environment.log_version:
-            durable.send(sender.node, Supports(self.environment.log_version))
+            durable.outbox.send(sender.node, Supports(self.environment.log_version))
 
     def _on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
         if unusable := self.peers.on_answer(sender, answer):
@@ -478,9 +478,9 @@ class Replica:
             if epoch.number <= durable.promise.number:
                 return self._refuse(sender)
             self._promise(sender, epoch)
-            durable.log_line(f"epoch {epoch.number}: promised to {sender.node}")
+            durable.outbox.log_line(f"epoch {epoch.number}: promised to {sender.node}")
         number = durable.log.members.number if durable.log.members else 0
-        return durable.send(sender.node, Sealed(epoch, durable.log.last, number, durable.founding_offer))
+        return durable.outbox.send(sender.node, Sealed(epoch, durable.log.last, number, durable.founding.offer))
 
     def _promise(self, sender: Member, epoch: Epoch) -> None:
         self._step_down(f"superseded by {sender.node} in epoch {epoch.number}")
@@ -492,7 +492,7 @@ class Replica:
         if sender.store not in self._refused:
             self._refused.add(sender.store)
             led = self.backup is not None or self.primary is not None
-            self.durable.send(sender.node, Refused(self.durable.promise, led))
+            self.durable.outbox.send(sender.node, Refused(self.durable.promise, led))
 
     def _on_refused(self, sender: Member, refused: Refused, now_ms: int) -> None:
         if self.candidate:
@@ -505,7 +505,7 @@ class Replica:
         elif primary.serving and not primary.draining and self._nobody_stands(now_ms):
             # The sender promised a candidate that failed, and would refuse this epoch for ever (PROTOCOL.md, P7).
             number = primary.epoch.number
-            self.durable.log_line(f"epoch {number}: renewing, {sender.node} promised a candidate that failed")
+            self.durable.outbox.log_line(f"epoch {number}: renewing, {sender.node} promised a candidate that failed")
             self._seal_again(primary, now_ms)
 
     def _nobody_stands(self, now_ms: int) -> bool:
@@ -546,7 +546,7 @@ class Replica:
             if not self.pair.may_follow(sender):
                 return None
             self.backup = Backup(durable, sender, epoch, now_ms)
-            durable.log_line(f"epoch {epoch.number}: following {sender.node} from {self.backup.matched}")
+            durable.outbox.log_line(f"epoch {epoch.number}: following {sender.node} from {self.backup.matched}")
         assert self.backup.epoch == epoch
         return self.backup
 
@@ -624,7 +624,7 @@ class Replica:
         durable = self.durable
         if alone := self.pair.list_without_other(now_ms):
             without = ", ".join(alone.away)
-            durable.log_line(f"member list {alone.number}: going on ALONE without {without}: on one disk only")
+            durable.outbox.log_line(f"member list {alone.number}: going on ALONE without {without}: on one disk only")
             self.pair.leave_behind()
             primary.go_on_with(alone)
         elif returning := self._returning(primary, now_ms):
@@ -634,9 +634,11 @@ class Replica:
             refused = primary.change_members(new)
             assert refused is None, refused
             primary.taken_in = durable.log.members_index, now_ms
-            durable.log_line(f"member list {new.number}: {returning.node} is a member again")
+            durable.outbox.log_line(f"member list {new.number}: {returning.node} is a member again")
         elif back := self._list_before_return(primary, now_ms):
-            durable.log_line(f"member list {back.number}: {', '.join(back.away)} does not follow, going on ALONE")
+            durable.outbox.log_line(
+                f"member list {back.number}: {', '.join(back.away)} does not follow, going on ALONE"
+            )
             primary.go_on_with(back)
 
     def _returning(self, primary: Primary, now_ms: int) -> Member | None:
@@ -670,7 +672,7 @@ class Replica:
         role = self.role
         if role == self._role:
             return False
-        self.durable.log_line(f"role: {self._role} -> {role} in epoch {self.durable.promise.number}")
+        self.durable.outbox.log_line(f"role: {self._role} -> {role} in epoch {self.durable.promise.number}")
         self._role, self.role_since_ms = role, now_ms
         return True
 
@@ -710,8 +712,8 @@ class Replica:
             foreign=self._foreign(now_ms),
             member=durable.member,
             members=durable.log.members,
-            founding_nodes=durable.founding_nodes,
-            refuses_founding=durable.refuses_founding,
+            founding_nodes=durable.founding.nodes,
+            refuses_founding=durable.founding.refused,
             peers=peers,
             environment=environment,
             doubt=self.pair.doubt,

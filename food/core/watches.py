@@ -99,7 +99,7 @@ class Watches:
                 (end is None or type(end) is bytes) and is_whole(after) and [*map(type, more)] in ([], [bool])
             ):
                 if refusal := self._durable.refusal(caller, "may", ["read", first, end]):
-                    self._durable.answer(request, refusal)
+                    self._durable.outbox.answer(request, refusal)
                     return
                 if cluster == self._cluster and self._open < WATCHES_MAX:
                     watch = Watch(request, (first, end), after, more == [True], now_ms, caller)
@@ -116,7 +116,7 @@ class Watches:
             case _:
                 text = "a watch is [from, to], and then [cluster, from, to, after, before] as the last answer says"
                 result = Result("bad_request", {"text": text})
-        self._durable.answer(request, result)
+        self._durable.outbox.answer(request, result)
 
     @property
     def cut_short(self) -> bool:
@@ -268,7 +268,7 @@ class Watches:
     def _answer(self, watch: Watch, result: Result) -> None:
         watch.answered = True
         self._open -= 1
-        self._durable.answer(watch.request, self._for(watch.caller, watch.keys, result))
+        self._durable.outbox.answer(watch.request, self._for(watch.caller, watch.keys, result))
         self._stop_waiting(watch)
 
     def _stop_waiting(self, watch: Watch) -> None:

@@ -192,7 +192,7 @@ class Daemon:
         self.say_last_words()
 
     def _sleep_s(self) -> float:
-        if self.replica.durable.cut_short or self.replica.watches.cut_short:
+        if self.replica.durable.turn.cut_short or self.replica.watches.cut_short:
             return 0
         if self._rounds.held:
             return min(self._ticks.sleep_s, max(0, self._rounds.due_ms - self._clock.now_ms) / 1000)

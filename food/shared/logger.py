@@ -35,7 +35,6 @@ class Logger:
     def __init__(self, identity: str, process: str, level: str = "info", *, foreground: bool = False) -> None:
         self.prefix = f"{identity} {process}: "
         self.level = PRIORITIES[level]
-        self.lost_lines = 0
         self._file = -1
         self._socket: socket.socket | None = None
         self._native = False  # whether the socket speaks journald's own protocol, not syslog's
@@ -62,9 +61,6 @@ class Logger:
     def set_level(self, level: str) -> None:
         self.level = PRIORITIES[level]
 
-    def debug(self, text: str) -> None:
-        self.log("debug", text)
-
     def info(self, text: str) -> None:
         self.log("info", text)
 
@@ -88,7 +84,6 @@ class Logger:
             else:
                 self._write(level, line)
         except OSError:
-            self.lost_lines += 1
             if self._socket is not None:
                 self._reconnect()
 

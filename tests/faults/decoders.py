@@ -32,6 +32,7 @@ import msgpack
 import zmq
 from simulator.node import Node
 from simulator.world import OLD_LOGS, Simulation
+from support.blank import blank
 from support.etcd_snapshots import SAMPLES, sample_bytes
 
 from food.client import key_file, keyring
@@ -40,7 +41,7 @@ from food.client.endpoints import split_endpoints
 from food.client.errors import Refused
 from food.client.retry import Request, Requester
 from food.client.status import Status, parse
-from food.core.durable import Durable, LogTooNew, blank
+from food.core.durable import Durable, LogTooNew
 from food.core.environment import Environment
 from food.core.fetcher import Fetcher
 from food.core.log import pack_members, unpack_members
@@ -427,7 +428,7 @@ def clients(data: bytes) -> bool:
     shell = _Shell()
     shell.requests.handle(shell.socket, [b"route", data], NOW_MS)
     shell.daemon.replica.watches.answer_due(NOW_MS + WAIT_MS, NOW_MS + WAIT_MS)
-    answers = shell.answers + shell.daemon.replica.durable.ready.answers
+    answers = shell.answers + shell.daemon.replica.durable.outbox.ready.answers
     assert len(answers) == 1, f"{len(answers)} answers"
     request, result = answers[0]
     assert request[:2] == (shell.socket, [b"route"])

@@ -269,13 +269,13 @@ def founded_with_a_node_missing() -> list[Any]:
     def enough(original: Any, self: Candidate, stores: set[str], now_ms: int) -> bool:
         here = {self._members[store].node for store in stores}
         if self._durable.log.members is None and quorum.holds(self._durable.nodes, here):
-            self._durable.founders = tuple(sorted(here))
+            self._durable.founding.named = tuple(sorted(here))
         return bool(original(self, stores, now_ms))
 
     def found(original: Any, self: Candidate, *args: Any) -> None:
         here = {self._members[store].node for store in self._sealed}
         if quorum.holds(self._durable.nodes, here):
-            nodes = self._durable.founders = tuple(sorted(here))
+            nodes = self._durable.founding.named = tuple(sorted(here))
             self._sealed = {store: sealed._replace(nodes=nodes) for store, sealed in self._sealed.items()}
         original(self, *args)
 
@@ -312,7 +312,7 @@ def old_epochs_entries_counted(original: Any, self: Primary) -> None:
     if agreed > own.commit:
         for index, result in own.advance(agreed):
             if (request := self.pending.pop(index, None)) is not None:
-                own.ready.answers.append((request, result))
+                own.outbox.ready.answers.append((request, result))
 
 
 @defect(Candidate, "_count")
@@ -378,7 +378,7 @@ def what_stands_before_is_not_compared(original: Any, self: Durable, prev: Posit
 def what_is_held_is_acknowledged(original: Any, self: Backup) -> None:
     if self._ack_due:
         self._ack_due = False
-        self._durable.send(self.primary.node, Ack(self.epoch, self._durable.log.last.index, self._round))
+        self._durable.outbox.send(self.primary.node, Ack(self.epoch, self._durable.log.last.index, self._round))
 
 
 @defect(Save, "truncate")
@@ -533,7 +533,7 @@ def list_outlives_its_truncation(original: Any, self: Log, index: int) -> None:
 @defect_of_several
 def list_published_before_its_save() -> list[Any]:
     def publish(original: Any, self: Primary) -> None:
-        ready = self._durable.ready
+        ready = self._durable.outbox.ready
         original(self)
         ready.publish += ready.publish_saved
         ready.publish_saved = []
@@ -598,13 +598,13 @@ def list_answered_at_its_append(
 ) -> str | None:
     refused: str | None = original(self, members, request)
     if request is not None and refused is None:
-        self._durable.ready.answers.append((self.pending.pop(self._durable.log.last.index), Result(0, members)))
+        self._durable.outbox.ready.answers.append((self.pending.pop(self._durable.log.last.index), Result(0, members)))
     return refused
 
 
 @defect(Candidate, "_found_cluster")
 def founders_not_compared(original: Any, self: Candidate) -> None:
-    nodes = self._durable.founding_nodes
+    nodes = self._durable.founding.nodes
     self._sealed = {store: sealed._replace(nodes=nodes) for store, sealed in self._sealed.items()}
     original(self)
 
@@ -627,7 +627,7 @@ def read_without_a_round(
     original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, *_: Any
 ) -> None:
     if self.serving:
-        self._durable.ready.answers.append((request, self._durable.state.query(op, args)))
+        self._durable.outbox.ready.answers.append((request, self._durable.state.query(op, args)))
 
 
 @defect(Primary, "propose")
@@ -640,7 +640,7 @@ def demoted_and_still_writing(original: Any, self: Primary, *args: Any) -> None:
 def reads_answered_at_the_end(original: Any, self: Primary) -> None:
     for reads in [reads for _, reads in self._reads_sent] + [self._reads_next]:
         for read in reads:
-            self._durable.ready.answers.append((read.request, self._durable.state.query(read.op, read.args)))
+            self._durable.outbox.ready.answers.append((read.request, self._durable.state.query(read.op, read.args)))
     self._reads_sent.clear()
     self._reads_next = []
     original(self)
@@ -815,7 +815,7 @@ def renewed_without_a_round(
 ) -> None:
     if op == "renew" and self.serving:
         self.leases.on_renewal(args[0], now_ms)
-        self._durable.answer(request, self._query(Read(request, op, args, now_ms, caller), now_ms))
+        self._durable.outbox.answer(request, self._query(Read(request, op, args, now_ms, caller), now_ms))
     else:
         original(self, request, op, args, now_ms, caller)
 

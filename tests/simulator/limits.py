@@ -7,13 +7,13 @@ from contextlib import AbstractContextManager, contextmanager
 from types import ModuleType
 from typing import NamedTuple
 
-from food.core import donor, durable, pace, primary, snapshot, watches
+from food.core import donor, durable, pace, primary, snapshot, turn_budget, watches
 from food.core.state import machine as state
 
 SMALL = {
     (durable, "FLUSH_ENTRIES"): 6,
     (durable, "FLUSH_MS"): 200,
-    (durable, "WORK_MAX"): 6,
+    (turn_budget, "WORK_MAX"): 6,
     (durable, "KEEP_ENTRIES"): 8,
     (durable, "KEEP_BYTES"): 2_000,
     (durable, "KEEP_FOR_READER_BYTES"): 60_000,

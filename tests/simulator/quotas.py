@@ -61,11 +61,11 @@ class Quotas:
 
     def _propose(self, node: Node, request: object, command: bytes, *caller: bytes) -> None:
         replica, durable = node.running, node.running.durable
-        answered, last = len(durable.ready.answers), durable.log.last
+        answered, last = len(durable.outbox.ready.answers), durable.log.last
         replica.propose(request, command, *caller)
         if replica.primary:
             self._highest[replica.primary.epoch] = node.budget.quota
-        if [result.status for _, result in durable.ready.answers[answered:]] != ["no_space"]:
+        if [result.status for _, result in durable.outbox.ready.answers[answered:]] != ["no_space"]:
             return
         if not durable.environment.no_space:
             self._world.count("store full")

@@ -36,7 +36,7 @@ class StateDaemons:
         self.leases = LeaseClock(self.state.leases)
         members, environment = SimpleNamespace(cluster=CLUSTER), SimpleNamespace(isolation_ms=1_000)
         durable = SimpleNamespace(log=SimpleNamespace(members=members), state=self.state, environment=environment)
-        durable.answer, durable.refusal = self._answer, lambda *_: None  # nobody makes users here
+        durable.outbox.answer, durable.refusal = self._answer, lambda *_: None  # nobody makes users here
         durable.budget = LARGE
         self._watches = Watches(cast(Any, durable))
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+from support.blank import blank
 from support.etcd_model import Delete, Etcd, Put, Txn
 from support.virtual_time import now
 
@@ -18,7 +19,7 @@ from food.client.errors import Unavailable, error_of
 from food.client.retry import Requester
 from food.client.status import parse
 from food.core import messages
-from food.core.durable import LOST_REVISIONS, Durable, blank
+from food.core.durable import LOST_REVISIONS, Durable
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
 from food.core.memory_budget import LARGE

@@ -78,6 +78,8 @@ CORE_ORDER = (
     "snapshot",
     "promotions",
     "ready",
+    "founding",
+    "turn_budget",
     "durable",
     "divergence",
     "watches",

@@ -3,10 +3,11 @@
 from random import Random
 
 import pytest
+from support.blank import blank
 from support.commands import command
 
 from food.core.admission import FEW_KEYS, SMALL_BYTES, Admission
-from food.core.durable import Durable, blank
+from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.log import pack_version
 from food.core.memory_budget import LARGE

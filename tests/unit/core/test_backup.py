@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from support.blank import blank
 from support.commands import put, put_entry
 
 from food.core import snapshot as snapshot_module
 from food.core.backup import Backup
-from food.core.durable import Durable, blank
+from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.fetcher import FETCH_RETRY_MS
 from food.core.log import pack_members

@@ -221,7 +221,7 @@ def test_one_turn_copies_few_values_and_later_turns_the_others() -> None:
         replica.watch(("late", number), [cluster, b"k", None, state.revision - 1], stage.now)
         replica.read(("read", number), "get", [b"k"], stage.now)
     turns = []
-    while not turns or replica.durable.cut_short or replica.watches.cut_short:
+    while not turns or replica.durable.turn.cut_short or replica.watches.cut_short:
         before = len(stage.answers)
         node.turn()
         turns.append(len(stage.answers) - before)

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from simulator.limits import limited
 from simulator.stage import Stage, Wired, founded
+from support.blank import blank
 
 from food.core.candidate import DONOR_PATIENCE_MS, RESEND_MS, Candidate
-from food.core.durable import Durable, blank
+from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.fetcher import FETCH_RETRY_MS
 from food.core.log import pack_members

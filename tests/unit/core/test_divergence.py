@@ -9,10 +9,11 @@ import pytest
 from simulator.defects import DEFECTS
 from simulator.limits import limited
 from simulator.stage import Stage, founded
+from support.blank import blank
 
 from food.core import durable as core_local
 from food.core.divergence import HASHES_SENT, PATIENCE_MS, RECENT_MS, START_MS, Divergence
-from food.core.durable import Durable, Recovered, blank
+from food.core.durable import Durable, Recovered
 from food.core.environment import Environment
 from food.core.log import Log, pack_members
 from food.core.messages import Ack, Digest, Entry, Epoch, Kind, Member, MemberList, Sealed

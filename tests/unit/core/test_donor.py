@@ -6,13 +6,14 @@ from typing import Any
 
 import msgpack
 import pytest
+from support.blank import blank
 
 from food.core import donor as donor_module
 from food.core import durable as local_module
 from food.core import pace
 from food.core import snapshot as snapshot_module
 from food.core.donor import CAUGHT_UP_MS, HOLD_PATIENCE_MS, READER_PATIENCE_MS, SOURCE_IDLE_MS, Donor
-from food.core.durable import Durable, blank
+from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.log import pack_members
 from food.core.messages import Chunk, Entry, Epoch, Fetch, FetchChunk, Kind, Member, MemberList, Position, Range

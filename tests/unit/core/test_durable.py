@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import msgpack
 import pytest
+from support.blank import blank
 from support.commands import put, put_entry
 
 from food.core import durable as local_module
-from food.core.durable import Durable, Recovered, blank
+from food.core.durable import Durable, Recovered
 from food.core.environment import Environment
 from food.core.log import ENTRY_BYTES, Log, pack_members
 from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position

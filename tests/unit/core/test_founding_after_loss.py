@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from simulator.stage import Stage, founded
 
-from food.core.durable import HAD_STORE
+from food.core.founding import HAD_STORE
 from food.core.messages import Answer, Seal, Sealed
 
 

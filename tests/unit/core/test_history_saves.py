@@ -1,10 +1,11 @@
 """The history reaches the store before the state's tables do, and no turn saves much of it."""
 
 import pytest
+from support.blank import blank
 from support.commands import FIRST_EPOCH, command
 
 from food.core import durable as durable_module
-from food.core.durable import FLUSH_MS, Durable, blank
+from food.core.durable import FLUSH_MS, Durable
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
 from food.core.memory_budget import LARGE

@@ -6,10 +6,11 @@ from typing import Any
 
 import pytest
 from simulator.stage import Stage, founded
+from support.blank import blank
 from support.commands import FIRST_EPOCH, Machine, put_entry
 from support.next_version import NEXT, with_replace
 
-from food.core.durable import Durable, LogTooNew, Recovered, blank
+from food.core.durable import Durable, LogTooNew, Recovered
 from food.core.environment import Environment
 from food.core.fetcher import Fetcher
 from food.core.log import pack_members, pack_version, unpack_version

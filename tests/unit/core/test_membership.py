@@ -388,11 +388,11 @@ def test_an_awaited_founder_is_named() -> None:
 def test_named_founders_are_forgotten_at_a_restart_or_if_they_leave_corosync() -> None:
     stage = awaiting()
     stage.tell("n1", "n1", "n2")
-    assert replica(stage, "n1").durable.founding_nodes == ("n1", "n2")
+    assert replica(stage, "n1").durable.founding.nodes == ("n1", "n2")
     stage.node("n1").change_environment(nodes=("n1", "n3"))
-    assert replica(stage, "n1").durable.founding_nodes == ("n1", "n3")
+    assert replica(stage, "n1").durable.founding.nodes == ("n1", "n3")
     stage.restart("n1")
-    assert replica(stage, "n1").durable.founding_nodes == ("n1", "n2", "n3")
+    assert replica(stage, "n1").durable.founding.nodes == ("n1", "n2", "n3")
 
 
 def test_a_list_travels_as_number_cluster_and_members() -> None:

@@ -1,9 +1,10 @@
 """The rate of a catch-up follows what writes feel, and the size of its pieces what clients and link allow."""
 
 import pytest
+from support.blank import blank
 
 from food.core import pace as module
-from food.core.durable import Durable, blank
+from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import Entry, Epoch, Kind, Member
 from food.core.pace import BURST_BYTES, CLIENTS_MS, GENTLE_BYTES, KIB, SPEEDUP_FIRST, SPEEDUP_MAX, Link, Pace

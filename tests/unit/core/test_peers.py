@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 from simulator.stage import Stage, founded
+from support.blank import blank
 
-from food.core.durable import Durable, blank
+from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import NO_EPOCH, START, Answer, Ask, Member
 from food.core.peers import ASK_EAGER_MS, ASK_MS, Peers

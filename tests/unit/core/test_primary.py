@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from support.blank import blank
 from support.commands import command, put
 
-from food.core import durable as durable_module
 from food.core import primary as primary_module
-from food.core.durable import Durable, blank
+from food.core import turn_budget
+from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.log import pack_members
 from food.core.messages import Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
@@ -340,7 +341,7 @@ def test_a_read_that_no_majority_confirms_says_so(led: Led) -> None:
 
 def test_long_lists_take_several_turns(led: Led, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a failover many clients may list all keys at once."""
-    monkeypatch.setattr(durable_module, "WORK_MAX", 1)
+    monkeypatch.setattr(turn_budget, "WORK_MAX", 1)
     for key in (b"a", b"b"):
         led.durable.state.put(key, b"v")
     for number in range(5):

@@ -9,7 +9,7 @@ from simulator.node import Frame
 from simulator.stage import Stage, founded
 
 from food.core import donor as donor_module
-from food.core import durable as durable_module
+from food.core import turn_budget
 from food.core.divergence import START_MS
 from food.core.messages import Ack, Answer, Append, Ask, Epoch, Fetch, Heartbeat, Member, Range, Refused, Seal, Sealed
 from food.core.peers import ROUNDS_KEPT_MAX
@@ -655,7 +655,7 @@ def test_own_messages_are_ignored() -> None:
 
 
 def test_stale_lists_are_refused_once_they_have_taken_enough_of_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(durable_module, "WORK_MAX", 1)
+    monkeypatch.setattr(turn_budget, "WORK_MAX", 1)
     stage = founded(3)
     stage.propose("n1", b"a")
     stage.run(200)
@@ -710,7 +710,7 @@ def test_a_node_that_follows_no_primary_does_not_say_where_a_watch_begins() -> N
 
 def test_what_would_take_a_turn_too_long_is_applied_in_the_next_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a few clients could keep every node busy until its watchdog acts."""
-    monkeypatch.setattr(durable_module, "WORK_MAX", 2)
+    monkeypatch.setattr(turn_budget, "WORK_MAX", 2)
     stage = founded(3)
     stage.run(200)
     for value in (b"1", b"2", b"3", b"4", b"5", b"6", b"7", b"8", b"9"):
@@ -729,7 +729,7 @@ def test_what_would_take_a_turn_too_long_is_applied_in_the_next_ones(monkeypatch
 
 def test_a_new_epoch_finds_a_backup_that_has_more_to_apply(monkeypatch: pytest.MonkeyPatch) -> None:
     """What it lacks of the new primary's log comes in pieces, and the first ends below what it has applied by then."""
-    monkeypatch.setattr(durable_module, "WORK_MAX", 20)
+    monkeypatch.setattr(turn_budget, "WORK_MAX", 20)
     monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 400)
     stage = founded(3)
     stage.run(200)

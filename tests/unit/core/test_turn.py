@@ -225,7 +225,7 @@ def test_the_disk_of_the_simulator_reads_back_what_was_saved() -> None:
 def test_the_next_piece_of_a_snapshot_may_be_asked_for_before_the_save() -> None:
     replica, shell = alone()
     shell.take()
-    replica.durable.ready.fetch.append(("n2", FetchChunk(replica.durable.promise, replica.durable.log.last, 1)))
+    replica.durable.outbox.ready.fetch.append(("n2", FetchChunk(replica.durable.promise, replica.durable.log.last, 1)))
     replica.durable.remember("b", 1, "incarnation")
     finish_turn(replica, shell, 1)
     assert shell.take() == ["send FetchChunk", "save"]

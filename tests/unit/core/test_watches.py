@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from support.blank import blank
 from support.commands import command
 
 from food.client.retry import REPLY_BYTES_MAX
 from food.core import watches as watches_module
-from food.core.durable import Durable, blank
+from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
 from food.core.messages import Entry, Epoch, Kind, Member, MemberList
@@ -48,7 +49,7 @@ class Watched:
     def turn(self, now_ms: int = 0, heard_ms: int | None = None) -> dict[Any, Any]:
         """By request: the code of a refusal, or the revision with the keys that changed."""
         self.watches.answer_due(now_ms, now_ms if heard_ms is None else heard_ms)
-        answers, self.durable.ready.answers = self.durable.ready.answers, []
+        answers, self.durable.outbox.ready.answers = self.durable.outbox.ready.answers, []
         return {
             name: result.status or (result.value[1], [event[0] for event in result.value[2]])
             for name, result in answers
@@ -133,7 +134,7 @@ def test_another_clusters_revision_is_refused(watched: Watched) -> None:
 def test_before_the_founding_there_is_no_cluster_to_name() -> None:
     durable = Durable(blank(ME), "nonce", Environment(("n1",), 1_000))
     Watches(durable).add("w", ALL, 0)
-    assert durable.ready.answers[0][1].value == ["", 0, []]
+    assert durable.outbox.ready.answers[0][1].value == ["", 0, []]
 
 
 def test_the_number_of_watches_that_wait_is_bounded(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -175,7 +176,7 @@ def test_the_rows_before_are_told_to_those_who_ask(watched: Watched) -> None:
     assert watched.turn() == {}
     watched.put(b"a", b"a")
     watched.watches.answer_due(0, 0)
-    answers = {name: result.value[2] for name, result in watched.durable.ready.answers}
+    answers = {name: result.value[2] for name, result in watched.durable.outbox.ready.answers}
     first, second = [b"a", b"v", 2, 2, 1, 0], [b"a", b"v", 3, 2, 2, 0]
     assert answers == {
         "plain": [first, second],
@@ -197,7 +198,7 @@ def test_an_answer_is_never_larger_than_clients_take(watched: Watched) -> None:
         watched.watches.add(f"del {before}", ["c", b"", None, after + 1, before], 0)
     for _ in range(4):  # each of them fills a turn
         watched.watches.answer_due(0, 0)
-    answers = dict(watched.durable.ready.answers)
+    answers = dict(watched.durable.outbox.ready.answers)
     assert {name: result.status for name, result in answers.items()} == {
         "put False": "compacted",
         "put True": "compacted",

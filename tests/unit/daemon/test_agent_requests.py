@@ -10,9 +10,10 @@ from typing import Any
 
 import msgpack
 import pytest
+from support.blank import blank
 
 from food.core import turn
-from food.core.durable import Durable, blank
+from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import START, Ack, Answer, Ask, Epoch, Heartbeat, Member, Message, Position, Seal, Sealed
 from food.core.pair import Look, Process

@@ -22,7 +22,7 @@ def test_without_a_log_service_lines_go_to_a_file(monkeypatch: pytest.MonkeyPatc
     assert line.endswith(" notice: food daemon: two lines \\x1b[31m")
 
 
-def test_a_full_socket_drops_lines_and_counts_them(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_full_socket_drops_lines_instead_of_waiting(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     path = str(tmp_path / "log")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as service:
         service.bind(path)
@@ -32,6 +32,5 @@ def test_a_full_socket_drops_lines_and_counts_them(monkeypatch: pytest.MonkeyPat
         log.warning("first")
         for _ in range(10_000):
             log.warning("x" * 1_000)
-        assert log.lost_lines > 0
         assert service.recv(8_192).endswith(b": food guardian: first")
         log.close()

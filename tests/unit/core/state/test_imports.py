@@ -2,11 +2,12 @@
 
 import msgpack
 import pytest
+from support.blank import blank
 from support.commands import command
 from support.imports import NONE, RAISED, Content, content, shown
 from support.users import ALICE, NOBODY, SHARED, WITH_ALICE, Guarded
 
-from food.core.durable import Durable, blank
+from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.memory_budget import LARGE
 from food.core.messages import Member

@@ -15,10 +15,11 @@ from typing import Any
 import msgpack
 import pytest
 from support import etcd_model as etcd
+from support.blank import blank
 from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put, Range, Txn, WatchCancelled
 from support.long import size
 
-from food.core.durable import Durable, blank
+from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
 from food.core.messages import Chunk, Entry, Epoch, Kind, Member, MemberList, Position
@@ -299,7 +300,7 @@ class Both:
                 self.watches.add(watcher, keys if began else ["c", *keys, watcher.after], self.now_ms)
                 watcher.asked = True
         self.watches.answer_due(self.now_ms, self.now_ms)
-        answers, self.durable.ready.answers = self.durable.ready.answers, []
+        answers, self.durable.outbox.ready.answers = self.durable.outbox.ready.answers, []
         for who, result in answers:
             assert isinstance(who, Watcher)
             who.asked = False

@@ -6,9 +6,10 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from support.blank import blank
 from support.commands import put
 
-from food.core.durable import Durable, blank
+from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import Epoch, Heartbeat, Member, MemberList, Position
 from food.core.replica import Replica

@@ -4,13 +4,14 @@ from contextlib import closing
 from random import Random
 
 import pytest
+from support.blank import blank
 from support.commands import command
 from support.imports import content, shown
 from support.long import size
 from support.stores import MEMBERS, ONE, founding
 
 from food.core import snapshot
-from food.core.durable import FLUSH_MS, Durable, blank
+from food.core.durable import FLUSH_MS, Durable
 from food.core.environment import Environment
 from food.core.log import pack_version
 from food.core.messages import Entry, Kind, Member
