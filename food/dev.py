@@ -16,7 +16,6 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 import zmq
 
@@ -24,6 +23,7 @@ from food.client.endpoints import dev_run_dir
 from food.guardian.parameters import BY_NAME, BadParameter, Value
 from food.shared.codec import pack, unpack
 from food.shared.keys import derive
+from food.shared.packets import Hello, ToDaemon, ToGuardian
 
 NAME, ADDRESS = "dev", "127.0.0.1"
 PYTHON = (sys.executable, "-P")  # -P: a secrets.py in the current directory must not replace Python's own
@@ -79,7 +79,7 @@ def main(argv: Sequence[str]) -> int:
     except OSError as error:
         return _failed(f"{error}; set XDG_RUNTIME_DIR to a directory of yours")
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    ours.send(json.dumps({"hello": _hello(data_dir, run_dir, sizes)}).encode())
+    _send(ours, {"hello": _hello(data_dir, run_dir, sizes)})
     argv = [*PYTHON, "-m", "food.daemon", "--guardian-fd", str(theirs.fileno()), "--lock-fd", str(lock)]
     root = Path(__file__).resolve().parents[1]
     environment = {**os.environ, "PYTHONPATH": str(root), "FOOD_LOG_DIRECTORY": str(data_dir)}
@@ -127,7 +127,7 @@ def serve(pipe: socket.socket, run_dir: Path, welcome: str) -> str:
                 return reason
             reason = packet.get("exiting") or reason
             if "order" in packet:
-                pipe.send(json.dumps({"done": packet["order"], "error": None}).encode())
+                _send(pipe, {"done": packet["order"], "error": None})
             if not promoted and (state := packet.get("attributes", {}).get(f"{NAME}-state")):
                 print(f"food dev: {state}", flush=True)  # what it waits for
             if packet.get("score") is not None and not promoted:
@@ -135,16 +135,20 @@ def serve(pipe: socket.socket, run_dir: Path, welcome: str) -> str:
                 promoted = True  # until the answer says otherwise
 
 
-def _receive(pipe: socket.socket) -> dict[str, Any] | None:
+def _send(pipe: socket.socket, packet: ToDaemon) -> None:
+    pipe.send(json.dumps(packet).encode())
+
+
+def _receive(pipe: socket.socket) -> ToGuardian | None:
     try:
         data = pipe.recv(PACKET_BYTES_MAX)
     except ConnectionError:
         return None
-    packet: dict[str, Any] | None = json.loads(data) if data else None
+    packet: ToGuardian | None = json.loads(data) if data else None
     return packet
 
 
-def _hello(data_dir: Path, run_dir: Path, sizes: dict[str, Value]) -> dict[str, Any]:
+def _hello(data_dir: Path, run_dir: Path, sizes: dict[str, Value]) -> Hello:
     """The guardian's first packet. Clients get the key, which is a new one each time, through client.sock."""
     settings = {
         "id": NAME,

@@ -271,7 +271,8 @@ class Durable:
         while views and sum(view.kept_bytes for view in views) > self.budget.views:
             view = max((view for view in views if view.kept_bytes), key=lambda view: (view.is_export, view.kept_bytes))
             what = "an export" if view.is_export else "a snapshot for another node"
-            self.outbox.log_line(f"gave up {what}: keys of {view.kept_bytes >> 20} MiB changed before it had read them")
+            why = f"keys of {view.kept_bytes >> 20} MiB changed before it had read them"
+            self.outbox.log_line(f"gave up {what}: {why}")
             view.give_up()
 
     def tick(self, now_ms: int) -> None:

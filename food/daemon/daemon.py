@@ -46,6 +46,7 @@ from food.shared import memory
 from food.shared.codec import BadFrame
 from food.shared.keys import DaemonKeys
 from food.shared.logger import Logger
+from food.shared.packets import Hello, Keys
 
 BEAT_EVERY = 16  # requests or answers of clients; each may take a millisecond
 REMIND_MS = 3_000  # well within a donor's SOURCE_IDLE_MS
@@ -58,11 +59,11 @@ CALM_BYTES_MAX = 64 * 1024  # of writing between two measurements. Beyond it, ti
 class Daemon:
     """Carries out the core's effects (`Shell` in food/core/turn.py)."""
 
-    def __init__(self, pipe: GuardianPipe, hello: dict[str, Any], *, lean: bool = False):
+    def __init__(self, pipe: GuardianPipe, hello: Hello, *, lean: bool = False):
         """`hello` is the guardian's first packet. `lean` is the Store's. Raises StoreBroken, CannotListen."""
-        self._settings: dict[str, Any] = hello["settings"]
-        self._node: str = hello["node"]
-        self._addresses: dict[str, str] = hello["nodes"]  # of the cluster's nodes, and of members that left Corosync
+        self._settings = hello["settings"]
+        self._node = hello["node"]
+        self._addresses = hello["nodes"]  # of the cluster's nodes, and of members that left Corosync
         self._logger = Logger(self._settings["id"], "daemon", self._settings["log_level"])
         self._pipe = pipe
         self._stopping = False
@@ -457,6 +458,6 @@ class Daemon:
         return encode(members.cluster if members else "", self._member, message)
 
 
-def _keys(packet: dict[str, str] | None) -> DaemonKeys | None:
+def _keys(packet: Keys) -> DaemonKeys | None:
     """None must be explicit in the packet: it means plaintext, never a missing field."""
     return None if packet is None else DaemonKeys.of_packet(packet)

@@ -8,7 +8,6 @@ of the other one (food/core/pair.py), and a backup whether Pacemaker would promo
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from food.core import quorum
 from food.core.messages import MemberList
@@ -19,6 +18,7 @@ from food.daemon.food_state import Part, line, troubles
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.status import condition, store_text
 from food.daemon.surveys import Survey, Surveys
+from food.shared import packets
 from food.shared.marks import BACKUP
 
 ATTRIBUTE_QUIET_MS = 1_500  # an attribute that changes during a transition makes Pacemaker compute a new one
@@ -98,21 +98,37 @@ class GuardianOrders:
             self._order_attributes(now_ms, acting)
             self._report_deposed(now_ms, acting)
             if node := self._replica.pair.node_to_look_at(now_ms):
-                self._pipe.order(look=node, began=list(self._replica.pair.moment(now_ms)))
+                self._pipe.order(look=node, began=self._replica.pair.moment(now_ms))
 
-    def on_look(self, found: dict[str, Any] | None, now_ms: int) -> None:
+    def on_look(self, found: packets.Look | None, now_ms: int) -> None:
         """The guardian's answer to an order to look at another node. None: one of Pacemaker's tools failed."""
         pair = self._replica.pair
         if found is None:
             pair.on_look(None, now_ms)
             return
-        fields: dict[str, Any] = {name: tuple(value) if type(value) is list else value for name, value in found.items()}
-        look = Look(**fields)
-        process, former = (Process(*one) if one else None for one in (look.process, look.former))
-        began = Moment(*look.began) if look.began else None
-        pair.on_look(look._replace(process=process, former=former, began=began), now_ms)
+        # JSON has made lists of the tuples.
+        process, former, operation, began = found["process"], found["former"], found["operation"], found["began"]
+        look = Look(
+            node=found["node"],
+            process=Process(*process) if process else None,
+            ended=found["ended"],
+            stopped=found["stopped"],
+            off=found["off"],
+            absent=found["absent"],
+            fenced=tuple(found["fenced"]),
+            fencing_failed=found["fencing_failed"],
+            fencing_disabled=found["fencing_disabled"],
+            operation=(operation[0], operation[1]) if operation else None,
+            lost=found["lost"],
+            joins=found["joins"],
+            left=found["left"],
+            maintenance=found["maintenance"],
+            former=Process(*former) if former else None,
+            began=Moment(*began) if began else None,
+        )
+        pair.on_look(look, now_ms)
 
-    def on_survey(self, found: dict[str, Any] | None) -> None:
+    def on_survey(self, found: packets.Survey | None) -> None:
         """The guardian's answer to an order for a survey. None: Pacemaker's tool failed."""
         self._surveys.take(Survey(**found) if found else None)
 

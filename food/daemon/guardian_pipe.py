@@ -1,14 +1,16 @@
 """The daemon's end of the pipe to its guardian.
 
 The daemon sends heartbeats and orders, such as a new promotion score; the guardian carries the orders out and confirms
-each. Every packet is one JSON object (SOCK_SEQPACKET). Nothing here knows Pacemaker's tools.
+each. food/shared/packets.py has their fields. Nothing here knows Pacemaker's tools.
 """
 
 from __future__ import annotations
 
 import json
 import socket
-from typing import Any
+from typing import Any, Unpack
+
+from food.shared.packets import Hello, Order, ToDaemon, ToGuardian
 
 PACKET_BYTES_MAX = 64 * 1024
 HEARTBEAT_MS = 50
@@ -36,15 +38,15 @@ class GuardianPipe:
 
     # --- Receiving ---
 
-    def receive_hello(self) -> dict[str, Any]:
+    def receive_hello(self) -> Hello:
         """Waits for the first packet: the settings, this node's name, the cluster's nodes and the keys."""
-        hello: dict[str, Any] = self._receive()["hello"]
+        hello = self._receive()["hello"]
         self._socket.setblocking(False)
         return hello
 
-    def receive(self) -> list[dict[str, Any]]:
+    def receive(self) -> list[ToDaemon]:
         """The packets that have arrived. Confirmations among them are noted for `is_pending`."""
-        packets: list[dict[str, Any]] = []
+        packets: list[ToDaemon] = []
         while True:
             try:
                 packet = self._receive()
@@ -52,23 +54,23 @@ class GuardianPipe:
                 return packets
             if "done" in packet:
                 self._unconfirmed.discard(packet["done"])
-                if packet.get("error"):
-                    self._failed = packet["done"], packet["error"]
+                if error := packet.get("error"):
+                    self._failed = packet["done"], error
             packets.append(packet)
 
-    def _receive(self) -> dict[str, Any]:
+    def _receive(self) -> ToDaemon:
         try:
             data = self._socket.recv(PACKET_BYTES_MAX)
         except ConnectionError:
             data = b""
         if not data:
             raise GuardianGone("the guardian is gone")
-        packet: dict[str, Any] = json.loads(data)
+        packet: ToDaemon = json.loads(data)
         return packet
 
     # --- Sending: never waits, except for the reason of an exit ---
 
-    def order(self, **fields: Any) -> int:
+    def order(self, **fields: Unpack[Order]) -> int:
         """Sends an order, and returns its number."""
         self._last_order += 1
         self._unconfirmed.add(self._last_order)
@@ -83,7 +85,7 @@ class GuardianPipe:
         failed, why = self._failed
         return why if failed == order else ""
 
-    def send(self, **fields: Any) -> None:
+    def send(self, **fields: Unpack[ToGuardian]) -> None:
         if len(self._unsent) >= UNSENT_MAX:
             raise GuardianGone(f"the guardian left {UNSENT_MAX} packets unread")
         self._unsent.append({name: _shortened(value) for name, value in fields.items()})

@@ -1,5 +1,7 @@
 """The daemon as its parent sees it: a child process, a pipe of packets, and its standard error. Nothing here waits."""
 
+from __future__ import annotations
+
 import contextlib
 import ctypes
 import json
@@ -11,6 +13,10 @@ from collections.abc import Callable, Iterator, Sequence
 
 from food.guardian import locks
 from food.guardian.processes import SIGNALS, Owner, environment, set_oom_score
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from food.shared.packets import ToDaemon
 
 PR_SET_PDEATHSIG = 1
 PACKET_BYTES_MAX = 64 * 1024
@@ -130,7 +136,7 @@ class DaemonProcess:
                 return
             yield packet
 
-    def send(self, message: dict[str, object]) -> None:
+    def send(self, message: ToDaemon) -> None:
         """Sent by `flush`."""
         if self._pipe is not None and len(self._unsent) < UNSENT_MAX:
             self._unsent.append(json.dumps(message, separators=(",", ":")).encode())

@@ -13,10 +13,11 @@ import socket
 import time
 from collections.abc import Callable, Mapping
 
-from food.guardian import locks, pacemaker
+from food.guardian import locks
 from food.guardian.adoption import Adoption
 from food.guardian.clearing import clear
-from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
+from food.guardian.daemon_link import DaemonLink
+from food.guardian.daemon_process import DaemonProcess
 from food.guardian.gateway_process import GatewayProcess
 from food.guardian.keepers.attributes import prefixes
 from food.guardian.pacemaker import Instance
@@ -28,7 +29,6 @@ from food.guardian.processes import (
     action_timeout_s,
     describe,
     ended_children,
-    notify_systemd,
     package_command,
     python_command,
     set_oom_score,
@@ -56,10 +56,9 @@ from food.guardian.startup.validation import check_start, gateway_options
 from food.guardian.successor import Successor, wait_for_end
 from food.guardian.tool_runner import ToolRunner
 from food.shared.keys import INSECURE
-from food.shared.logger import Logger, plain
+from food.shared.logger import Logger
 
 OVERSLEPT_S = 0.2
-TEXT_CHARS_MAX = 200  # of a tool's error, which the daemon passes on to the other nodes
 UNIT_START_S = 600.0  # TimeoutStartSec in deploy/food@.service
 DAEMON_ENDS_PAUSE_S = 0.005  # between two looks whether the daemon of a killed guardian has ended
 
@@ -77,11 +76,6 @@ class Guardian:
         self.identity = str(self.parameters["id"])
         self.external = bool(self.parameters["external"])
         self.owner = check_start(self.parameters)
-        self.sent_keys: dict[str, str] | None = None
-        self.sent_addresses: dict[str, str] = {}
-        self.sent_complaints: list[str] | None = None  # None until the daemon was greeted
-        self.sent_unreported = ""
-        self.sent_expiries: object = None
         self.daemon_lock: os.stat_result | None = None  # the file that the daemon holds, until it is found missing
         self.stop_asked = False
         self.journal: Logger | None = None
@@ -107,6 +101,18 @@ class Guardian:
         self.daemon = DaemonProcess(self.poller, self.log)
         self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log)
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
+        self.link = self.new_link()
+
+    def new_link(self) -> DaemonLink:
+        parts = self.daemon, self.reconciler, self.files, self.adoption, self.had_store, self.instance
+        return DaemonLink(
+            *parts,
+            identity=self.identity,
+            external=self.external,
+            reload=self.reload,
+            would_change=self.would_change,
+            log=self.log,
+        )
 
     def log(self, level: str, text: str) -> None:
         if self.journal:
@@ -204,7 +210,7 @@ class Guardian:
 
     def gateway_command(self) -> list[str]:
         """Empty while there shall be no gateway. There is one only beside a daemon."""
-        addresses, given = dict(self.sent_addresses), self.parameters
+        addresses, given = dict(self.link.addresses), self.parameters
         own = addresses.pop(self.instance.node, "")
         wanted = given["etcd_port"] or given["metrics_port"]
         if not wanted or not own or not self.daemon.pid or self.reconciler.phase != "up":
@@ -259,7 +265,7 @@ class Guardian:
 
     def read(self, now: float) -> None:
         """Takes everything that has come in. The daemon's packets come first, so that the watchdog knows all beats."""
-        self.read_daemon(now)
+        self.link.read(now)
         self.daemon.read_errors()
         self.tools.read()
         if self.signals.asked_to_end():
@@ -283,17 +289,16 @@ class Guardian:
 
     def act(self, now: float) -> None:
         """Does what the reconciler decides."""
-        self.send_addresses()
+        self.greet_daemon()
+        self.link.send_addresses()
         self.gateway.keep(self.gateway_command(), now)
         self.had_store.keep(now)
-        self.send_complaints()
-        self.send_expiries()
         if self.reconciler.attributes.must_note_again(now):
-            self.note_attributes(now)
-        self.send_unreported()
+            self.link.note_attributes(now)
+        self.link.send_changes(self.complaints(), self.gateway.expiries)
         if self.reconciler.phase == "up":
             self.last_good.keep(self.parameters, now)
-            self.start_check.begin_if_due(self.arguments, self.parameters, self.sent_keys, now)
+            self.start_check.begin_if_due(self.arguments, self.parameters, self.link.keys, now)
         if self.reconciler.must_kill(now):
             if self.reconciler.phase == "up" and self.reconciler.role == "primary" and self.reconciler.adopted:
                 self.files.write_moving(now)  # before its death, which a disk that hangs may delay
@@ -322,16 +327,8 @@ class Guardian:
     def flush(self) -> None:
         """Sends and logs what the reconciler has to say."""
         outbox = self.reconciler.outbox
-        for order, error in outbox.answers:
-            self.daemon.send({"done": order, "error": error})
-        # Before any look: what that proves may be newer than writes which the other node has made during the pause.
         paused_s = max(self.pauses.since_last(read_clocks()), self.pauses.by_hardware_clock() if outbox.looks else 0)
-        if paused_s > self.reconciler.looks.token_s and self.sent_addresses:
-            self.daemon.send({"paused_s": paused_s})
-        for look in outbox.looks:
-            self.daemon.send({"look": look})
-        for survey in self.reconciler.surveys.take_results():
-            self.daemon.send({"survey": survey})
+        self.link.send_answers(paused_s)
         for level, text in outbox.lines:
             self.log(level, text)
         if outbox.reason and self.reconciler.daemon_lives:
@@ -354,7 +351,7 @@ class Guardian:
 
     def daemon_died(self, status: int, now: float) -> None:
         self.daemon.ended(status)
-        self.read_daemon(now)  # its last packets: role, reason
+        self.link.read(now)  # its last packets: role, reason
         self.daemon.read_errors()
         self.recover(describe(status) + (f": {self.daemon.last_error}" if self.daemon.last_error else ""), now)
 
@@ -420,141 +417,18 @@ class Guardian:
             self.stop(now)
         self.recover(reason or "its guardian was killed", now)
 
-    # What the daemon sends
-
-    def read_daemon(self, now: float) -> None:
-        for packet in self.daemon.packets():
-            try:
-                self.take_packet(packet, now)
-            except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
-                self.log("error", f"a packet of the daemon's is not understood ({error!r}): {packet[:200]!r}")
-
-    def take_packet(self, packet: bytes, now: float) -> None:
-        if len(packet) > PACKET_BYTES_MAX:
-            raise ValueError(f"longer than {PACKET_BYTES_MAX} bytes")
-        message = json.loads(packet)
-        if "beat" in message:
-            self.reconciler.watchdog.beat(now)
-            if self.external:
-                notify_systemd()
-        if "voters" in message:
-            voters, away = ([str(node) for node in message[name]] for name in ("voters", "away"))
-            if not isinstance(message["needed"], int):
-                raise ValueError("needed is not a number")
-            self.reconciler.members_changed(voters, message["needed"], away)
-        if "role" in message:
-            self.reconciler.role_changed(str(message["role"]), now)
-        if "exiting" in message:
-            self.reconciler.daemon_exits(str(message["exiting"]))
-        if "had_store" in message:
-            self.had_store.known = True
-        if "reload" in message:
-            self.reload(dict(message["reload"]))
-        if "monitored" in message and self.would_change(dict(message["monitored"])):
-            self.reload(dict(message["monitored"]))
-        if "order" in message:
-            self.take_order(message, now)
-
-    def take_order(self, message: dict[str, object], now: float) -> None:
-        """Every order is answered, by its number. The daemon is not trusted: it runs as another user."""
-        order = message["order"]
-        if not isinstance(order, int):
-            raise ValueError("order is not a number")
-        why = str(message.get("why", ""))
-        if "score" in message:
-            score = message["score"]
-            if score is not None and not (isinstance(score, int) and abs(score) <= pacemaker.INFINITY):
-                raise ValueError("score is not a number that Pacemaker knows")
-            self.reconciler.order_score(order, score, why, bool(message.get("if_replaceable")), now)
-        elif "attributes" in message:
-            self.order_attributes(order, message["attributes"], message.get("will") or {})
-            self.note_attributes(now)
-        elif "look" in message:
-            self.reconciler.order_look(order, plain(str(message["look"])), message.get("began"))
-        elif "survey" in message:
-            self.reconciler.order_survey(order)
-        elif "fail" in message:
-            reason = str(message["fail"])
-            self.files.write_reason(reason)
-            self.reconciler.order_report(order, reason, now)
-        elif "adopt" in message:
-            self.adopt(order, message["adopt"])
-        elif "release" in message:
-            self.reconciler.order_release(order, now)
-        else:
-            raise ValueError("an order for nothing")
-
-    def order_attributes(self, order: int, attributes: object, will: object) -> None:
-        if not isinstance(attributes, dict) or not isinstance(will, dict):
-            raise ValueError("attributes or will is not a map")
-        texts = {plain(name): None if text is None else plain(str(text)) for name, text in attributes.items()}
-        last_texts = {plain(name): plain(str(text)) for name, text in will.items()}
-        names = texts | last_texts
-        if not all(name.startswith(prefixes(self.identity, self.instance.resource)) for name in names):
-            raise ValueError("an attribute's name begins with the resource's")
-        if texts and (failure := self.files.last_failure):
-            texts[f"{self.instance.resource}-last-failure"] = plain(failure)
-        self.reconciler.order_attributes(order, texts, last_texts)
-
-    def note_attributes(self, now: float) -> None:
-        """Before they are set: the stop that follows a killed guardian deletes only what is noted."""
-        attributes = self.reconciler.attributes
-        try:
-            self.files.keep_attributes(attributes.names)
-        except OSError as error:
-            missing = {*attributes.names} - {*self.files.attributes}
-            attributes.not_noted(missing, f"{self.files.file('attributes')}: {error.strerror}", now)
-        else:
-            attributes.noted()
-
-    def adopt(self, order: int, parameters: object) -> None:
-        if not isinstance(parameters, dict):
-            raise ValueError("adopt is not a map")
-        error = self.adoption.adopt()
-        if error is None:
-            self.reload(parameters)
-            self.daemon.send({"adopted": self.instance.resource})
-        self.reconciler.outbox.answer(order, error)
-
     # What the daemon is told
 
-    def send_addresses(self) -> None:
-        """The daemon gets its first packet as soon as Corosync's nodes are known, and another one when they change."""
+    def greet_daemon(self) -> None:
+        """It gets its first packet as soon as Corosync's nodes are known."""
         addresses = self.reconciler.nodes.addresses
-        if addresses == self.sent_addresses or not self.daemon.pid:
+        if self.link.addresses or not addresses or not self.daemon.pid:
             return
-        if self.sent_addresses:
-            self.log("notice", f"Corosync's node list changed: {addresses}")
-            self.daemon.send({"nodes": addresses})
-        else:
-            self.files.remove("reason")
-            if self.external:  # from now on it reads its store
-                self.reconciler.watchdog.allow_start(UNIT_START_S)
-            self.sent_keys = keys_packet(self.secret, self.identity)  # now, while the daemon still imports its modules
-            self.secret = None
-            self.sent_complaints = self.complaints()
-            hello = {"settings": self.parameters, "node": self.instance.node, "nodes": addresses}
-            told = {"complaints": self.sent_complaints, "failures": self.files.failures}
-            self.daemon.send({"hello": {**hello, **told, "had_store": self.had_store.known, "keys": self.sent_keys}})
-        self.sent_addresses = addresses
-
-    def send_complaints(self) -> None:
-        """The daemon shows them in food-state."""
-        if self.sent_complaints is not None and (complaints := self.complaints()) != self.sent_complaints:
-            self.sent_complaints = complaints
-            self.daemon.send({"complaints": complaints})
-
-    def send_expiries(self) -> None:
-        """Of the gateway's certificates. The daemon tells them to `foodctl check`."""
-        if self.sent_addresses and self.gateway.expiries != self.sent_expiries:
-            self.sent_expiries = self.gateway.expiries
-            self.daemon.send({"expiries": self.sent_expiries})
-
-    def send_unreported(self) -> None:
-        """food-state cannot show this, so the daemon tells it to `foodctl`."""
-        if self.sent_addresses and (text := self.reconciler.unreported()[:TEXT_CHARS_MAX]) != self.sent_unreported:
-            self.sent_unreported = text
-            self.daemon.send({"unreported": text})
+        self.files.remove("reason")
+        if self.external:  # from now on it reads its store
+            self.reconciler.watchdog.allow_start(UNIT_START_S)
+        keys, self.secret = keys_packet(self.secret, self.identity), None  # while the daemon still imports its modules
+        self.link.greet(self.parameters, keys, self.complaints())
 
     def complaints(self) -> list[str]:
         """Wrong parameters, the gateway's trouble, and a node list of Corosync's that a start would refuse."""
@@ -590,10 +464,7 @@ class Guardian:
         changes = [f"{name}={parameters[name]}" for name in RELOADABLE if before[name] != parameters[name]]
         self.log("notice" if changes else "debug", f"parameters reloaded: {', '.join(changes) or 'no change'}")
         self.refuse(choice.refused)
-        message: dict[str, object] = {"settings": parameters}
-        if keys != self.sent_keys:
-            message["keys"] = self.sent_keys = keys
-        self.daemon.send(message)
+        self.link.send_settings(parameters, keys)
 
     def refuse(self, texts: list[str]) -> None:
         """food-state names every wrong parameter, and what holds instead."""

@@ -122,11 +122,11 @@ class NodeState:
     def maintenance(self) -> bool:
         return self.attributes.get(MAINTENANCE, "").lower() in ("true", "on", "yes", "y", "1")
 
-    def operation(self, resource: str) -> list[int] | None:
+    def operation(self, resource: str) -> tuple[int, int] | None:
         """When the resource's last operation ended, and its call. Both are that node's own, and rise together."""
         found = self._operations.get(f"{resource}_last_0", {})
         try:
-            return [int(found["last-rc-change"]), int(found["call-id"])]
+            return int(found["last-rc-change"]), int(found["call-id"])
         except (KeyError, ValueError):
             return None
 

@@ -6,6 +6,8 @@ What food desires of Pacemaker and Corosync is kept by keepers/. To add another 
 `__init__`, add its kinds of jobs to the table in `_all_kinds`, and give it a place in `_due_jobs`.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator
 
 from food.guardian import node_state, pacemaker
@@ -22,6 +24,10 @@ from food.guardian.keepers.survey import SurveyKeeper
 from food.guardian.keepers.watchdog import Watchdog
 from food.guardian.pacemaker import Argv, Instance
 from food.guardian.patience import USUAL_S, Patience
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from food.shared.packets import Moment
 
 WITHDRAW_LIMIT_S = 2.0  # how long a stop or a release waits for Pacemaker's tools, unless they were seen to be slow
 # With `external`, whoever started the daemon must start it again after it died, even if Pacemaker asks for no stop (in
@@ -177,7 +183,7 @@ class Reconciler:
         if self._accepts(order):
             self.report.order(order, why, now)
 
-    def order_look(self, order: int, node: str, began: object = None) -> None:
+    def order_look(self, order: int, node: str, began: Moment | None = None) -> None:
         if self._accepts(order):
             self.looks.order(order, node, began)
 

@@ -520,7 +520,7 @@ class _OneGuardian:
             for packet in packets:
                 if packet:
                     theirs.send(packet)
-                    self.guardian.read_daemon(time.monotonic())
+                    self.guardian.link.read(time.monotonic())
         self.guardian.daemon._pipe = None
 
     def jobs(self) -> list[list[str]]:

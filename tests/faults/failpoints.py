@@ -70,7 +70,7 @@ DATABASE, SEGMENTS = "food.daemon.storage.database:Database.", "food.daemon.stor
 STAGING = "food.daemon.storage.staging:Staging."
 GUARDIAN, TOOL = "food.guardian.guardian:Guardian.", "food.guardian.tool_runner:Tool.__init__"
 TOOL_ENDED, CHILD = "food.guardian.reconciler:Reconciler.done", "food.guardian.daemon_process:DaemonProcess."
-ADOPTION = "food.guardian.adoption:Adoption."
+ADOPTION, LINK = "food.guardian.adoption:Adoption.", "food.guardian.daemon_link:DaemonLink."
 RUN_DIR, PIPE = "food.guardian.run_directory:RunDirectory.", "food.daemon.guardian_pipe:GuardianPipe."
 IO, BUSY, FULL = "sqlite SQLITE_IOERR", "sqlite SQLITE_BUSY", "sqlite SQLITE_FULL"
 
@@ -270,7 +270,7 @@ POINTS = [
     Point("guardian", "spawn", "os:posix_spawnp", "promote", "crm_master", "before", "os EAGAIN"),
     Point("guardian", "pipe", TOOL, "promote", "crm_master", "before", "os EMFILE", "tried again"),
     Point("guardian", "note", RUN_DIR + "write_attributes", "start", "", "before", "os ENOSPC", "No space", 2),
-    Point("guardian", "hear", GUARDIAN + "read_daemon", "reload", "", "before", "os EIO", "the guardian failed"),
+    Point("guardian", "hear", LINK + "read", "reload", "", "before", "os EIO", "the guardian failed"),
     Point("guardian", "daemon-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "daemon.lock cannot", 3),
     Point("guardian", "tools-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "tools.lock cannot", 2),
     Point("agent", "spawn", "os:posix_spawn", "start", "", "before", "os EAGAIN", "cannot be run"),

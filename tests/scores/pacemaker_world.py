@@ -64,6 +64,7 @@ class Deciding(Guardian):
         self.reconciler = Reconciler(now_s, 1_500, self.instance)
         self.reconciler.nodes.addresses = dict.fromkeys(nodes, "10.0.0.1")
         self.files = Nowhere("")
+        self.link = self.new_link()
 
 
 def _ignore(level: str, text: str) -> None:
@@ -89,7 +90,7 @@ class Instance:
     def order(self, **fields: Any) -> int:
         self._orders += 1
         self._open.add(self._orders)
-        self.guardian.take_order({"order": self._orders, **fields}, self.world.now_s)
+        self.guardian.link.take_order({"order": self._orders, **fields}, self.world.now_s)
         return self._orders
 
     def send(self, **fields: Any) -> None:

@@ -38,6 +38,11 @@ from food.shared.keys import ClientKeys, derive
 SLICE_MS = 100  # between two looks whether a daemon that was asked still lives
 
 
+# What a look has beyond the fields that older versions know.
+NEWER_LOOK = {"fenced": [], "operation": [1, 1], "joins": None, "former": None, "began": None}
+NEWER_LOOK |= dict.fromkeys(("lost", "left", "maintenance"), False)
+
+
 class Node:
     """One daemon, and its guardian's part: `orders` are those that the daemon gave; each is confirmed at once."""
 
@@ -49,7 +54,7 @@ class Node:
         self.data_dir.mkdir(parents=True)
         self.program: Sequence[str] | None = None  # instead of the cluster's, from its next start on
         self.environment: dict[str, str] = {}
-        self.released = False  # it runs a released food, whose guardian told less of another node
+        self.newer_look = NEWER_LOOK  # less if it runs an older food
         self.process: subprocess.Popen[bytes] | None = None
         self.orders: list[dict[str, Any]] = []
         self.score: int | None = None
@@ -108,8 +113,8 @@ class Node:
                         self.store_shown = packet["attributes"].get("food-store", self.store_shown)
                     pipe.send(json.dumps({"done": packet["order"], "error": None}).encode())
                     if "look" in packet:
-                        newer = {} if self.released else {"fenced": [], "operation": [1, 1]}
-                        pipe.send(json.dumps({"look": self.cluster[packet["look"]].shown() | newer}).encode())
+                        look = self.cluster[packet["look"]].shown() | self.newer_look
+                        pipe.send(json.dumps({"look": look}).encode())
                 if "reload" in packet:  # a real guardian checks them first
                     for name, value in packet["reload"].items():
                         if value is not None:

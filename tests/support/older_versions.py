@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from support.daemons import Node
+from support.daemons import NEWER_LOOK, Node
 from support.paths import ROOT
 
 
@@ -27,4 +27,6 @@ def install(node: Node, tree: Path) -> None:
     """From its next start on, the node runs the daemon of that source tree."""
     node.program = ["-P", "-m", "food.daemon"]  # -P: the current directory's food is today's
     node.environment = {"PYTHONPATH": str(tree)}
-    node.released = not (tree / "food" / "core" / "proof.py").exists()
+    proof = tree / "food" / "core" / "proof.py"
+    fields = proof.read_text() if proof.exists() else ""
+    node.newer_look = {name: value for name, value in NEWER_LOOK.items() if f"\n    {name}: " in fields}

@@ -8,7 +8,13 @@ lost are all the same case.
 Pure: the time is passed in, and nothing here runs a tool or writes a log.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from food.shared.packets import Look
 
 RETRY_FIRST_S = 0.2
 RETRY_S_MAX = 10.0
@@ -58,7 +64,7 @@ class Outbox:
     def __init__(self) -> None:
         self.answers: list[tuple[int, str | None]] = []  # (number of the daemon's order, error or None)
         self.lines: list[tuple[str, str]] = []  # (log level, text)
-        self.looks: list[dict[str, object] | None] = []  # what the daemon wanted to know; None if a tool failed
+        self.looks: list[Look | None] = []  # what the daemon wanted to know; None if a tool failed
         self.reason = ""  # why the daemon is not up yet, for an agent whose start runs out of time
         self.failures = 0  # how many there were, for the operators' metrics
 

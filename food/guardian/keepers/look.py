@@ -3,11 +3,17 @@
 Pure: see base.py.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 
 from food.guardian.keepers.base import Answer, Job, Keeper, Outbox, Retry
 from food.guardian.node_state import Fencing, History, Membership, NodeState
 from food.guardian.pacemaker import Instance
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from food.shared.packets import Look, Moment, Process
 
 TOKEN_S = 1.0  # until Corosync has named its own; a third of its default
 
@@ -24,7 +30,7 @@ class LookKeeper(Keeper):
         self._instance = instance
         self._external = external
         self._node = ""  # to look at; empty if nobody has asked
-        self._began: object = None
+        self._began: Moment | None = None
         # What the look has found so far:
         self._fencing: Fencing | None = None
         self._state: NodeState | None = None
@@ -34,7 +40,7 @@ class LookKeeper(Keeper):
         self._started_outside: set[str] = set()  # nodes whose food was started outside Pacemaker, as they last showed
         self._tries = Retry("looking at another node in Pacemaker", outbox)
 
-    def order(self, number: int, node: str, began: object = None) -> None:
+    def order(self, number: int, node: str, began: Moment | None = None) -> None:
         """Answered at once. The result follows in `Outbox.looks`, and repeats `began`, by which the daemon dates it.
 
         A look that is under way goes on, with its own date: begun anew at each order, a slow one would never end.
@@ -88,8 +94,7 @@ class LookKeeper(Keeper):
         self._outbox.looks.append(None)
         self._node = ""
 
-    def _describe(self, state: NodeState, membership: Membership, fencing: Fencing) -> dict[str, object]:
-        """The fields of `Look` in food/core/proof.py."""
+    def _describe(self, state: NodeState, membership: Membership, fencing: Fencing) -> Look:
         resource, node = self._instance.resource, self._node
         shown = state.attributes.get(f"{resource}-store", "")
         process, condition = read_process(shown)
@@ -121,11 +126,11 @@ class LookKeeper(Keeper):
         }
 
 
-def read_process(text: str) -> tuple[list[str | int] | None, str]:
-    """The process that the attribute food-store names, as [store, start], and its condition: "external", "ended" or "".
+def read_process(text: str) -> tuple[Process | None, str]:
+    """The process that the attribute food-store names, and its condition: "external", "ended" or "".
 
     The daemon writes the attribute: `store_text` in food/daemon/status.py.
     """
     store, _, rest = text.partition(", start ")
     start, _, condition = rest.partition(", ")
-    return ([store, int(start)] if store and start.isdecimal() else None), condition
+    return ((store, int(start)) if store and start.isdecimal() else None), condition

@@ -3,10 +3,16 @@
 The result only ever becomes a text for operators: no decision of food rests on it. Pure: see base.py.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 
 from food.guardian.keepers.base import Answer, Job, Keeper, Outbox, Retry
 from food.guardian.pacemaker import EXIT_OK, INFINITY, Argv, Instance
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from food.shared.packets import Survey
 
 PROMOTED = ("Promoted", "Master")  # Pacemaker 2.1 can be built with the former names of the roles
 
@@ -33,7 +39,7 @@ class SurveyKeeper(Keeper):
         super().__init__(outbox)
         self._instance = instance
         self._wanted = False
-        self._results: list[dict[str, object] | None] = []
+        self._results: list[Survey | None] = []
         self._tries = Retry("asking Pacemaker whether it would promote this node", outbox)
 
     def order(self, number: int) -> None:
@@ -57,14 +63,13 @@ class SurveyKeeper(Keeper):
             self._tries.failed(now, answer.error)
             self._results.append(None)
 
-    def take_results(self) -> list[dict[str, object] | None]:
+    def take_results(self) -> list[Survey | None]:
         """What the daemon has not been sent yet. None: the tool failed."""
         results, self._results = self._results, []
         return results
 
 
-def survey(elements: list[Element], instance: Instance) -> dict[str, object]:
-    """The fields of `Survey` in food/daemon/surveys.py."""
+def survey(elements: list[Element], instance: Instance) -> Survey:
     promoted, here, within = list[Fields](), Fields(), dict[str, Fields]()
     controller, bans, busy = Fields(), list[Fields](), False
     for tag, fields, around in elements:

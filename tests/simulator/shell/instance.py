@@ -67,17 +67,17 @@ class Instance(Guardian):
         self.tools = Runner(world, name, self.reconciler)
         self.files = Files()
         self.gateway = self.had_store = self.last_good = self.start_check = self.pauses = NOTHING
-        self.arguments = self.parameters = self.sent_keys = self.sent_complaints = None
-        self.gateway_command = self.send_expiries = self.provide_for_own_death = NOTHING
-        self.sent_addresses, self.sent_unreported = {}, ""
+        self.arguments = self.parameters = None
+        self.gateway_command = self.provide_for_own_death = self.adoption = self.complaints = NOTHING
         self.daemon = Daemon(self)
+        self.link = self.new_link()
 
     def log(self, level, text):
         self.world.note(self.node.name, text)
 
-    def send_addresses(self):
-        if self.reconciler.nodes.addresses and not self.sent_addresses and self.reconciler.daemon_lives:
-            self.sent_addresses = self.reconciler.nodes.addresses
+    def greet_daemon(self):
+        if self.reconciler.nodes.addresses and not self.link.addresses and self.reconciler.daemon_lives:
+            self.link.addresses = self.reconciler.nodes.addresses
             self.daemon.start()
 
     def turn(self):
@@ -102,6 +102,8 @@ class Instance(Guardian):
 
 class Daemon:
     """As its guardian sees it."""
+
+    pid = 0
 
     def __init__(self, guardian):
         self._guardian, self._node = guardian, guardian.node
@@ -151,7 +153,7 @@ class Pipe:
         return self._orders
 
     def send(self, **fields):
-        self._guardian.take_packet(json.dumps(fields).encode(), self._guardian.world.now)
+        self._guardian.link.take_packet(json.dumps(fields).encode(), self._guardian.world.now)
 
     def is_pending(self, order):
         return order in self.pending

@@ -510,7 +510,8 @@ def test_the_guardian_looks_at_the_node_that_the_core_names(node: Node, monkeypa
     node.turn(3)
     assert node.orders("look") == ["n2"]
     found = {"node": "n2", "stopped": False, "off": False, "absent": False, "fenced": [7], "operation": [1, 2]}
-    found |= {"ended": False, "fencing_failed": "", "fencing_disabled": True}
+    found |= {"ended": False, "fencing_failed": "", "fencing_disabled": True, "lost": False, "joins": None}
+    found |= {"left": False, "maintenance": False, "former": None, "began": None}
     for process in (["b", 3], None):
         node.guardian_orders.on_look(found | {"process": process}, node.now_ms)
     node.guardian_orders.on_look(None, node.now_ms)

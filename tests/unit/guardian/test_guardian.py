@@ -34,7 +34,7 @@ def test_a_node_list_that_comes_with_the_daemons_death_leaves_the_reason(tmp_pat
     guardian = new(tmp_path)
     guardian.reconciler.nodes.addresses = {"n1": "10.0.0.1"}
     guardian.daemon_died(256, 1.0)
-    guardian.send_addresses()
+    guardian.greet_daemon()
     assert (tmp_path / "reason").read_text() == "exit status 1"
 
 
@@ -63,7 +63,7 @@ def test_the_gateway_is_told_every_link(tmp_path: Path) -> None:
     guardian, own = new(tmp_path), f"{tmp_path}/client.sock"
     guardian.parameters["etcd_port"] = 2379
     guardian.daemon.pid, guardian.reconciler.phase = 1, "up"
-    guardian.sent_addresses = {"n1": "10.0.0.1,fd00::1", "n2": "10.0.0.2,fd00::2"}
+    guardian.link.addresses = {"n1": "10.0.0.1,fd00::1", "n2": "10.0.0.2,fd00::2"}
     assert {f"{own},10.0.0.2:10001,[fd00::2]:10001", "10.0.0.1,fd00::1"} <= {*guardian.gateway_command()}
-    guardian.sent_addresses = {"n1": "10.0.0.1"}
+    guardian.link.addresses = {"n1": "10.0.0.1"}
     assert own in guardian.gateway_command(), "there is no other node"

@@ -1,0 +1,204 @@
+"""What guardian and daemon say to each other. food/shared/packets.py has the fields, daemon_process.py the pipe."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+
+from food.guardian import pacemaker
+from food.guardian.adoption import Adoption
+from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
+from food.guardian.keepers.attributes import prefixes
+from food.guardian.pacemaker import Instance
+from food.guardian.processes import notify_systemd
+from food.guardian.reconciler import Reconciler
+from food.guardian.run_directory import RunDirectory
+from food.guardian.startup.had_store import HadStore
+from food.shared.logger import plain
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from food.shared.packets import Addresses, Hello, Keys, Settings, ToDaemon, ToGuardian
+
+TEXT_CHARS_MAX = 200  # of a tool's error, which the daemon passes on to the other nodes
+
+
+class DaemonLink:
+    """`reload` takes over the agent's parameters, and `would_change` says whether they are new."""
+
+    def __init__(
+        self,
+        daemon: DaemonProcess,
+        reconciler: Reconciler,
+        files: RunDirectory,
+        adoption: Adoption,
+        had_store: HadStore,
+        instance: Instance,
+        *,
+        identity: str,
+        external: bool,
+        reload: Callable[[dict[str, object]], None],
+        would_change: Callable[[dict[str, object]], bool],
+        log: Callable[[str, str], None],
+    ) -> None:
+        self._daemon, self._reconciler, self._files = daemon, reconciler, files
+        self._adoption, self._had_store, self._instance = adoption, had_store, instance
+        self._identity, self._external = identity, external
+        self._reload, self._would_change, self._log = reload, would_change, log
+        # As the daemon knows them:
+        self.addresses: Addresses = {}  # empty until it was greeted
+        self.keys: Keys = None
+        self._complaints: list[str] = []
+        self._expiries: object = None
+        self._unreported = ""
+
+    # What the daemon sends
+
+    def read(self, now: float) -> None:
+        for packet in self._daemon.packets():
+            try:
+                self.take_packet(packet, now)
+            except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
+                self._log("error", f"a packet of the daemon's is not understood ({error!r}): {packet[:200]!r}")
+
+    def take_packet(self, packet: bytes, now: float) -> None:
+        if len(packet) > PACKET_BYTES_MAX:
+            raise ValueError(f"longer than {PACKET_BYTES_MAX} bytes")
+        message: ToGuardian = json.loads(packet)
+        if "beat" in message:
+            self._reconciler.watchdog.beat(now)
+            if self._external:
+                notify_systemd()
+        if "voters" in message:
+            voters, away = ([*map(str, nodes)] for nodes in (message["voters"], message["away"]))
+            if not isinstance(message["needed"], int):
+                raise ValueError("needed is not a number")
+            self._reconciler.members_changed(voters, message["needed"], away)
+        if "role" in message:
+            self._reconciler.role_changed(str(message["role"]), now)
+        if "exiting" in message:
+            self._reconciler.daemon_exits(str(message["exiting"]))
+        if "had_store" in message:
+            self._had_store.known = True
+        if "reload" in message:
+            self._reload(dict(message["reload"]))
+        if "monitored" in message and self._would_change(dict(message["monitored"])):
+            self._reload(dict(message["monitored"]))
+        if "order" in message:
+            self.take_order(message, now)
+
+    def take_order(self, message: ToGuardian, now: float) -> None:
+        """Every order is answered, by its number. The daemon is not trusted: it runs as another user."""
+        order = message["order"]
+        if not isinstance(order, int):
+            raise ValueError("order is not a number")
+        why = str(message.get("why", ""))
+        if "score" in message:
+            score = message["score"]
+            if score is not None and not (isinstance(score, int) and abs(score) <= pacemaker.INFINITY):
+                raise ValueError("score is not a number that Pacemaker knows")
+            self._reconciler.order_score(order, score, why, bool(message.get("if_replaceable")), now)
+        elif "attributes" in message:
+            self._order_attributes(order, message["attributes"], message.get("will") or {})
+            self.note_attributes(now)
+        elif "look" in message:
+            self._reconciler.order_look(order, plain(str(message["look"])), message.get("began"))
+        elif "survey" in message:
+            self._reconciler.order_survey(order)
+        elif "fail" in message:
+            reason = str(message["fail"])
+            self._files.write_reason(reason)
+            self._reconciler.order_report(order, reason, now)
+        elif "adopt" in message:
+            self._adopt(order, message["adopt"])
+        elif "release" in message:
+            self._reconciler.order_release(order, now)
+        else:
+            raise ValueError("an order for nothing")
+
+    def _order_attributes(self, order: int, attributes: object, will: object) -> None:
+        if not isinstance(attributes, dict) or not isinstance(will, dict):
+            raise ValueError("attributes or will is not a map")
+        texts = {plain(name): None if text is None else plain(str(text)) for name, text in attributes.items()}
+        last_texts = {plain(name): plain(str(text)) for name, text in will.items()}
+        names = texts | last_texts
+        if not all(name.startswith(prefixes(self._identity, self._instance.resource)) for name in names):
+            raise ValueError("an attribute's name begins with the resource's")
+        if texts and (failure := self._files.last_failure):
+            texts[f"{self._instance.resource}-last-failure"] = plain(failure)
+        self._reconciler.order_attributes(order, texts, last_texts)
+
+    def note_attributes(self, now: float) -> None:
+        """Before they are set: the stop that follows a killed guardian deletes only what is noted."""
+        attributes = self._reconciler.attributes
+        try:
+            self._files.keep_attributes(attributes.names)
+        except OSError as error:
+            missing = {*attributes.names} - {*self._files.attributes}
+            attributes.not_noted(missing, f"{self._files.file('attributes')}: {error.strerror}", now)
+        else:
+            attributes.noted()
+
+    def _adopt(self, order: int, parameters: object) -> None:
+        if not isinstance(parameters, dict):
+            raise ValueError("adopt is not a map")
+        error = self._adoption.adopt()
+        if error is None:
+            self._reload(parameters)
+            self._daemon.send({"adopted": self._instance.resource})
+        self._reconciler.outbox.answer(order, error)
+
+    # What the daemon is told
+
+    def greet(self, settings: Settings, keys: Keys, complaints: list[str]) -> None:
+        self.addresses, self.keys, self._complaints = self._reconciler.nodes.addresses, keys, complaints
+        hello: Hello = {
+            "settings": settings,
+            "node": self._instance.node,
+            "nodes": self.addresses,
+            "keys": keys,
+            "complaints": complaints,
+            "failures": self._files.failures,
+            "had_store": self._had_store.known,
+        }
+        self._daemon.send({"hello": hello})
+
+    def send_addresses(self) -> None:
+        addresses = self._reconciler.nodes.addresses
+        if self.addresses and addresses != self.addresses and self._daemon.pid:
+            self._log("notice", f"Corosync's node list changed: {addresses}")
+            self.addresses = addresses
+            self._daemon.send({"nodes": addresses})
+
+    def send_changes(self, complaints: list[str], expiries: object) -> None:
+        """What the daemon shows to operators, in food-state and to `foodctl`."""
+        if not self.addresses:
+            return
+        if complaints != self._complaints:
+            self._complaints = complaints
+            self._daemon.send({"complaints": complaints})
+        if expiries != self._expiries:
+            self._expiries = expiries
+            self._daemon.send({"expiries": expiries})
+        if (text := self._reconciler.unreported()[:TEXT_CHARS_MAX]) != self._unreported:
+            self._unreported = text
+            self._daemon.send({"unreported": text})
+
+    def send_settings(self, settings: Settings, keys: Keys) -> None:
+        packet: ToDaemon = {"settings": settings}
+        if keys != self.keys:
+            packet["keys"] = self.keys = keys
+        self._daemon.send(packet)
+
+    def send_answers(self, paused_s: float) -> None:
+        """`paused_s`: for how long the machine has stood still since the last call."""
+        outbox = self._reconciler.outbox
+        for order, error in outbox.answers:
+            self._daemon.send({"done": order, "error": error})
+        # Before any look: what that proves may be newer than writes which the other node has made during the pause.
+        if paused_s > self._reconciler.looks.token_s and self.addresses:
+            self._daemon.send({"paused_s": paused_s})
+        for look in outbox.looks:
+            self._daemon.send({"look": look})
+        for survey in self._reconciler.surveys.take_results():
+            self._daemon.send({"survey": survey})
