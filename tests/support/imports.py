@@ -61,7 +61,7 @@ def content(seed, keys=20, value_bytes=50, ttl_ms=3_600_000):
     return Content(f"content {seed}", rows, leases)
 
 
-def to_wire(state):
+def shown(state):
     """Rows and leases, as in Content."""
     rows = [state.rows[key].to_wire(key) for key in state.keys]
     for number, lease in state.leases.items():

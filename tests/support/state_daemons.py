@@ -36,7 +36,8 @@ class StateDaemons:
         self.leases = LeaseClock(self.state.leases)
         members, environment = SimpleNamespace(cluster=CLUSTER), SimpleNamespace(isolation_ms=1_000)
         durable = SimpleNamespace(log=SimpleNamespace(members=members), state=self.state, environment=environment)
-        durable.outbox.answer, durable.refusal = self._answer, lambda *_: None  # nobody makes users here
+        durable.outbox = SimpleNamespace(answer=self._answer)
+        durable.refusal = lambda *_: None  # nobody makes users here
         durable.budget = LARGE
         self._watches = Watches(cast(Any, durable))
 
@@ -83,7 +84,7 @@ class StateDaemons:
         with asking_as(Caller(request.claim)):
             return asyncio.create_task(run()).cancel
 
-    read_users = Daemons.read_users
+    ask, ask_of_users = Daemons.ask, Daemons.ask_of_users
 
     async def status(self) -> NodeStatus:
         node = {"node": "n1", "voting": True, "answers": True, "role": "primary", "endpoint": "127.0.0.1:1"}

@@ -15,6 +15,7 @@ from food.core.state.access import Access
 from food.core.state.imports import Import
 from food.core.state.leases import Lease
 from food.core.state.result import Result
+from food.shared import queries
 from food.shared.unpack import is_whole
 
 CHANGES_MAX = 5_000  # in one part, and the rest of the last one's revision
@@ -28,26 +29,27 @@ class State(past.State, Protocol):
 
 
 def query(state: State, args: list[Any]) -> Result:
-    """Answers [] with [revision, hash, compacted], and [after, to] with [a revision up to `to`, its changes' hash]."""
     match args:
         case []:
             state.work += len(state.leases)
             others = (lease.hash(number) for number, lease in state.leases.items())
             of_keys = reduce(xor, others, state.hash ^ state.access.hash ^ state.imported.hash)
-            return Result(0, [state.revision, of_keys, state.compacted])
+            answer: queries.Hash = state.revision, of_keys, state.compacted
+            return Result(0, answer)
         case [after, to] if is_whole(after) and is_whole(to):
-            return past.refusal(state, max(after, to)) or past.refusal(state, after) or _changes(state, after, to)
+            refusal = past.refusal(state, max(after, to)) or past.refusal(state, after)
+            return refusal or Result(0, _changes(state, after, to))
     return Result("bad_request", {"text": "hash takes nothing, or two revisions"})
 
 
-def _changes(state: State, after: int, to: int) -> Result:
+def _changes(state: State, after: int, to: int) -> queries.ChangesHash:
     found, reached = 0, after
     for count, change in enumerate(state.recent.after(after)):
         if change.revision > to:
             break
         if count >= CHANGES_MAX and change.revision > reached:
-            return Result(0, [reached, found])
+            return reached, found
         reached = change.revision
         found ^= (change.row.hash if change.row else 0) ^ (change.before.hash if change.before else 0)
         state.work += 1
-    return Result(0, [to, found])
+    return to, found

@@ -14,12 +14,12 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from operator import attrgetter
-from typing import Any
 
 import msgpack
 
 from food.core.environment import TURN_MS_MAX
 from food.core.state.rows import HASH_BYTES
+from food.shared import queries
 from food.shared.unpack import is_signed, is_whole, unpacked
 
 LEASES_MAX = 16_000  # one answer lists them all
@@ -147,11 +147,11 @@ class LeaseClock:
         """The leases' numbers, with the one that ends first in front."""
         return sorted(self._leases, key=lambda number: self._countdown(number, self._leases[number], now_ms).ends_ms)
 
-    def describe(self, number: int, asked_ms: int, now_ms: int) -> list[Any] | None:
-        """[remaining time, full time, keys] of a lease; None if it is over."""
+    def describe(self, number: int, asked_ms: int, now_ms: int) -> queries.Lease | None:
+        """None if it is over."""
         ttl_ms = self.renewed(number, asked_ms, now_ms)
         if not ttl_ms:
             return None
         lease = self._leases[number]
         remaining_ms = min(ttl_ms, self._countdown(number, lease, asked_ms).ends_ms - asked_ms)
-        return [remaining_ms, ttl_ms, sorted(lease.keys)]
+        return remaining_ms, ttl_ms, sorted(lease.keys)

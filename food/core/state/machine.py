@@ -67,6 +67,7 @@ from food.core.state.rows import (
     first_rows,
     rows_to_wire,
 )
+from food.shared import queries
 from food.shared.unpack import NUMBER_MAX, is_signed, is_whole, new, unpacked
 
 SESSIONS_MAX = 10_000
@@ -568,15 +569,17 @@ class State:
             case "may", ["read" | "write", bytes(), None | bytes()] | ["log in"] | ["administer"]:
                 return Result(0, self.access.table.enabled)  # whoever may not was refused before
             case "auth", ["status"]:
-                return Result(0, [self.access.table.enabled, self.access.table.revision])
+                status: queries.UsersStatus = self.access.table.enabled, self.access.table.revision
+                return Result(0, status)
             case "auth", ["login", str(name)]:
                 user = self.access.table.users.get(name)
-                return Result(0, [self.access.table.enabled, user and [user.password, user.generation]])
+                login: queries.Login = self.access.table.enabled, (user.password, user.generation) if user else None
+                return Result(0, login)
             case "auth", []:
                 self.work += len(self.access.packed or b"") // TABLE_BYTES_A_WORK
                 return Result(0, self.access.table.to_wire())
-            case "together", [*queries] if len(queries) <= TOGETHER_MAX and all(map(_is_single, queries)):
-                results = [self.query(query[0], query[1:]) for query in queries]
+            case "together", [*several] if len(several) <= TOGETHER_MAX and all(map(_is_single, several)):
+                results = [self.query(query[0], query[1:]) for query in several]
                 refused = next((result for result in results if result.status != 0), None)
                 return refused or Result(0, [result.value for result in results])
             case "range", [bytes(prefix), int(limit)]:  # older clients ask so, and are not told that there is more
@@ -588,9 +591,8 @@ class State:
         )
         return Result("bad_request", {"text": text})
 
-    def _gets(self, keys: list[bytes]) -> list[Any]:
-        """The revision, and for each key `Row.to_wire` without the key; None if it is absent, False if it is large."""
-        found: list[Any] = []
+    def _gets(self, keys: list[bytes]) -> queries.Gets:
+        found: list[queries.Got] = []
         size = 0
         for row in map(self.rows.get, keys):
             if row and len(row) <= VALUE_AT + GETS_VALUE_BYTES_MAX:
@@ -598,10 +600,10 @@ class State:
                 found.append((row[VALUE_AT:], revision, created, version or 1, lease))
                 size += len(row)
             else:
-                found.append(row and False)
+                found.append(False if row else None)
         self.work += len(keys) + (size >> 10)
         self.read_bytes += size
-        return [self.revision, found]
+        return self.revision, found
 
     def _read_txn(self, args: list[Any]) -> Result:
         """A transaction that cannot write is answered as the command would be, without a place in the log."""

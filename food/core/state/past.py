@@ -13,6 +13,7 @@ from food.core.state.commands import SCAN_MAX
 from food.core.state.recent_changes import RecentChanges
 from food.core.state.result import Result
 from food.core.state.rows import Row
+from food.shared.queries import Page
 
 CORRECTIONS_MAX = 20_000  # for one page: about 10 ms
 SHARES = (1024, 256, 64, 16, 4, 1)  # keys that a page takes from each index, if it cannot take all
@@ -53,7 +54,8 @@ def rows_at(state: State, revision: int, start: bytes, end: bytes | None, limit:
     """
     present = present_keys(state, start, end)
     if revision == state.revision:
-        return Result(0, [*state.page_of(present, state.rows, limit, keys_only), revision])
+        page: Page = *state.page_of(present, state.rows, limit, keys_only), revision
+        return Result(0, page)
     most = min(SCAN_MAX, max(limit, PAGE_KEYS_MIN))
     keys = [*islice(present, most + 1)]
     to = keys[most] if len(keys) > most else end
@@ -65,7 +67,8 @@ def rows_at(state: State, revision: int, start: bytes, end: bytes | None, limit:
     rows = {key: state.rows[key] for key in keys if key not in changed and (to is None or key < to)}
     rows |= {key: row for key, row in changed.items() if row}
     found, following = state.page_of(iter(sorted(rows)), rows, limit, keys_only)
-    return Result(0, [found, following or (None if to == end else to), revision])
+    page = found, following or (None if to == end else to), revision
+    return Result(0, page)
 
 
 def count_at(state: State, revision: int, start: bytes, end: bytes | None) -> Result:

@@ -16,7 +16,8 @@ from food.client.retry import KEY_BYTES_MAX, Outcome, Request
 from food.gateway.backend.caller import CALLER
 from food.gateway.backend.daemons import Daemons
 from food.gateway.proto.errors import NO_LEADER, NOT_KNOWN, EtcdError, translated
-from food.gateway.proto.key_values import Row
+from food.shared import queries
+from food.shared.queries import ROW_VALUE, Row
 
 KEYS_MAX, VALUE_BYTES_MAX = 128, 16 * 1024  # of the query `gets`: the daemons' limits
 UNDER_WAY_MAX = 2_000  # of all clients. Each may bring a value
@@ -58,15 +59,15 @@ class Gets:
             if isinstance(found, EtcdError):
                 raise found
             return found
-        rows, _, revision = await self._daemons.read("rows", key, key + b"\0", 1, False, 0, stale=stale)
-        if not rows or len(rows[0][1]) <= VALUE_BYTES_MAX:
+        rows, _, revision = await self._daemons.ask(queries.rows(key, key + b"\0", 1, False, 0), stale=stale)
+        if not rows or len(rows[0][ROW_VALUE]) <= VALUE_BYTES_MAX:
             self._large.discard(key)
         return rows, revision
 
     def _ask(self, claim: bytes, stale: bool, group: Group) -> None:
         if self._open.get((claim, stale)) is group:
             del self._open[claim, stale]
-        request = Request("s" if stale else "r", "gets", (*group[0],), None, claim, small=len(group[0]) == 1)
+        request = Request("s" if stale else "r", *queries.gets(group[0]), None, claim, small=len(group[0]) == 1)
         try:
             self._daemons.start(request, partial(self._answered, group))
         except EtcdError as error:
@@ -76,7 +77,8 @@ class Gets:
         if outcome.error:
             return self._failed(group, translated(outcome.error))
         self._under_way -= len(group[0])
-        revision, rows = outcome.value
+        answer: queries.Gets = outcome.value
+        revision, rows = answer
         for key, got, row in zip(*group, rows, strict=True):
             if row is False:
                 self._note_large(key)

@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Any
 
 from food.gateway.backend.caller import GATEWAY, asking_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError
+from food.shared.queries import NEWEST
 
-NEWEST: list[Any] = ["rows", b"", b"", 1, True, 0]  # an empty range: the answer has only the store's revision
 WAIT_S = 0.5  # then the node is cut off or far behind, and old data are what such a read is for
 
 
@@ -33,6 +32,6 @@ class CatchUp:
         shown = self._identity.revision
         with suppress(EtcdError, TimeoutError), asking_as(GATEWAY):
             async with asyncio.timeout(WAIT_S):
-                while (await self._daemons.read(*NEWEST, stale=True))[2] < shown:
-                    await self._daemons.read(*NEWEST)  # its round tells the backups what is committed
+                while (await self._daemons.ask(NEWEST, stale=True))[2] < shown:
+                    await self._daemons.ask(NEWEST)  # its round tells the backups what is committed
         self._awaited = max(self._awaited, shown)

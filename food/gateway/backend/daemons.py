@@ -20,6 +20,7 @@ from food.client.status import NodeStatus, parse
 from food.gateway.backend.caller import CALLER, GATEWAY
 from food.gateway.backend.shortcut import Shortcut
 from food.gateway.proto.errors import EtcdError, translated
+from food.shared.queries import Answer, Query
 
 TIMEOUT_S = 7.0  # etcd's
 EXCHANGE_S = STATUS_S = 1.0
@@ -37,6 +38,9 @@ class Daemons:
     def write(self, op: str, *args: Any) -> Awaitable[Any]:
         return self._run(Request("w", op, args, None, CALLER.get().claim, UNTIL_KNOWN.get()))
 
+    def ask(self, query: Query[Answer], *, stale: bool = False) -> Awaitable[Answer]:
+        return self.read(query.op, *query.args, stale=stale)
+
     def read(self, op: str, *args: Any, stale: bool = False) -> Awaitable[Any]:
         """With `stale`, any node answers, usually this one."""
         return self._run(Request("s" if stale else "r", op, args, None, CALLER.get().claim))
@@ -48,9 +52,9 @@ class Daemons:
         except FoodError as error:
             raise translated(error) from None
 
-    def read_own(self, op: str, *args: Any) -> Awaitable[Any]:
+    def ask_own(self, query: Query[Answer]) -> Awaitable[Answer]:
         """Only this node's daemon answers."""
-        return self._run(Request("s", op, args, self._own, CALLER.get().claim))
+        return self._run(Request("s", *query, self._own, CALLER.get().claim))
 
     async def exchange_token_ends(self, packed: bytes) -> list[Any]:
         """Gives this table to all daemons, and returns the tables of those that have one and answer soon."""
@@ -64,10 +68,10 @@ class Daemons:
         except FoodError as error:
             raise translated(error) from None
 
-    async def read_users(self, *args: Any, stale: bool = False) -> Any:
-        """The query `auth`. None from an older daemon, which has no users."""
+    async def ask_of_users(self, query: Query[Answer], *, stale: bool = False) -> Answer | None:
+        """None from an older daemon, which has no users."""
         try:
-            return await self.read("auth", *args, stale=stale)
+            return await self.ask(query, stale=stale)
         except EtcdError as error:
             if error.reason != "unknown_operation":
                 raise

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from food.gateway.proto.errors import RESOURCE_EXHAUSTED, EtcdError, refuse
 from food.shared import memory
+from food.shared.queries import ROW_KEY, ROW_VALUE
 
 MIB = 1024 * 1024
 PART, BYTES_MIN = 8, 16 * MIB  # of the memory: as large as the spare part in food/core/memory_budget.py
@@ -111,4 +112,4 @@ def charge(size: int, refusable: bool = True) -> None:
 
 
 def charge_rows(rows: list[Any], refusable: bool = True) -> None:
-    charge(sum([ROW_BYTES + len(row[0]) + len(row[1]) for row in rows]), refusable)
+    charge(sum([ROW_BYTES + len(row[ROW_KEY]) + len(row[ROW_VALUE]) for row in rows]), refusable)

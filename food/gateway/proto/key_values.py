@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any, overload
 
-Row = list[Any]  # key, value, revision, created, version, lease
+from food.shared.queries import Row
+
 LOW_BITS = 14  # two bytes of a varint
 LOW = 2**LOW_BITS - 1
 FIELDS_KEPT = 4_000

@@ -15,7 +15,7 @@ from typing import Any
 
 from food.gateway.backend.batched_gets import Gets
 from food.gateway.backend.caller import GATEWAY, asking_as
-from food.gateway.backend.catch_up import NEWEST, CatchUp
+from food.gateway.backend.catch_up import CatchUp
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.memory.answers import turn_for_pages
@@ -38,8 +38,10 @@ from food.gateway.proto.errors import (
     EtcdError,
     refuse,
 )
-from food.gateway.proto.key_values import KeyValues, Row, to_key_value
+from food.gateway.proto.key_values import KeyValues, to_key_value
 from food.gateway.proto.messages import Message
+from food.shared import queries
+from food.shared.queries import ROW_CREATED, ROW_KEY, ROW_REVISION, ROW_VALUE, ROW_VERSION, Page, Query, Row
 
 OPS_MAX = 128  # in a list of a transaction, as in etcd
 PAGE_KEYS = 4_000  # a daemon serves nobody else while it collects a page
@@ -57,7 +59,7 @@ TO_END = b"\0"  # as range_end: all keys from `key` on
 RELATIONS = ("=", ">", "<", "!=")  # by CompareResult
 TARGETS = ("version", "created", "revision", "value", "lease")  # by CompareTarget
 OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
-COLUMNS = (0, 4, 3, 2, 1)  # of a row, by SortTarget
+COLUMNS = (ROW_KEY, ROW_VERSION, ROW_CREATED, ROW_REVISION, ROW_VALUE)  # by SortTarget
 NONE, ASCEND, DESCEND = 0, 1, 2  # SortOrder
 KEY, VALUE = 0, 4  # SortTarget
 BOUNDS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
@@ -95,7 +97,7 @@ class Kv:
             await self.catch_up.wait()
         if is_get(request):
             rows, at = await self.gets.get(request["key"], request["serializable"])
-            charge(len(rows[0][1]) if rows else 0)
+            charge(len(rows[0][ROW_VALUE]) if rows else 0)
             return got(self._identity.header(at), rows)
         return await self._at_one_moment(request["revision"], lambda: self._range(request))
 
@@ -115,14 +117,14 @@ class Kv:
         first, end = span(request)
         keys_only = needs_no_values(request)
         enough = 1 if request["count_only"] else request["limit"] + 1 if limit_comes_first(request) else 0
-        page: list[Any] = ["rows", first, end, min(enough or PAGE_KEYS, PAGE_KEYS + 1), keys_only, max(0, revision)]
+        page = queries.rows(first, end, min(enough or PAGE_KEYS, PAGE_KEYS + 1), keys_only, max(0, revision))
         count: int | None = None
         if enough:
-            (rows, following, at), count, newest = await self._counted(page, stale)
+            (rows, following, at), count, newest = await self._counted(page, (first, end), max(0, revision), stale)
         elif revision > 0:
-            (rows, following, at), (_, _, newest) = await self._together(stale, page, NEWEST)
+            (rows, following, at), (_, _, newest) = await self._daemons.ask(queries.with_newest(page), stale=stale)
         else:
-            rows, following, at = await self._daemons.read(*page, stale=stale)
+            rows, following, at = await self._daemons.ask(page, stale=stale)
             newest = at
         charge_rows(rows)
         if following is not None:
@@ -138,21 +140,19 @@ class Kv:
             answered_range = await asyncio.to_thread(answer, request, rows, count)
         return {"header": self._identity.header(newest), **answered_range}
 
-    async def _counted(self, page: list[Any], stale: bool) -> tuple[Any, int | None, int]:
+    async def _counted(self, page: Query[Page], keys: Span, revision: int, stale: bool) -> tuple[Page, int | None, int]:
         """A page, how many keys its whole range has if the daemon knows, and the store's revision."""
-        _, first, end, *_, revision = page
         if revision:
             try:
-                rows, count, (_, _, newest) = await self._together(stale, page, ["count", first, end, revision], NEWEST)
-                return rows, count, newest
+                query = queries.with_count_and_newest(page, queries.count(*keys, revision))
+                found, count, (_, _, newest) = await self._daemons.ask(query, stale=stale)
+                return found, count, newest
             except EtcdError as error:
                 if error.code != UNKNOWN:  # so an older daemon refuses to count at a revision
                     raise
-        rows, count, (_, _, newest) = await self._together(stale, page, ["count", first, end], NEWEST)
-        return rows, count if rows[2] == newest else None, newest
-
-    async def _together(self, stale: bool, *queries: list[Any]) -> Any:
-        return await self._daemons.read("together", *queries, stale=stale)
+        query = queries.with_count_and_newest(page, queries.count(*keys))
+        found, count, (_, _, newest) = await self._daemons.ask(query, stale=stale)
+        return found, count if found[2] == newest else None, newest
 
     async def rest(
         self, first: bytes, end: bytes | None, keys_only: bool, revision: int, stale: bool, most: int | None = None
@@ -163,8 +163,8 @@ class Kv:
         following: bytes | None = first
         while following is not None and (most is None or len(found) < most):
             size = PAGE_KEYS if most is None else min(PAGE_KEYS, most - len(found))
-            page = following, end, size, keys_only, revision
-            rows, following, _ = await self._daemons.read("rows", *page, stale=stale)
+            page = queries.rows(following, end, size, keys_only, revision)
+            rows, following, _ = await self._daemons.ask(page, stale=stale)
             charge_rows(rows)
             found += rows
         return found, following
@@ -182,7 +182,7 @@ class Kv:
             # If both the key and the lease are missing, etcd reports the lease.
             lease = request["lease"]
             with asking_as(GATEWAY):
-                if error.args == KEY_NOT_FOUND and lease and await self._daemons.read("lease", lease) is None:
+                if error.args == KEY_NOT_FOUND and lease and await self._daemons.ask(queries.lease(lease)) is None:
                     raise EtcdError(*NO_LEASE) from None
             raise
 
@@ -343,8 +343,8 @@ class Kv:
         if not written:
             return rows + before
         after, _ = await self.rest(*rest, keys_only, seen.revision, seen.stale)
-        changed = [row for row in after if any(holds(keys, row[0]) for keys in written)]
-        kept = [row for row in before if not any(holds(keys, row[0]) for keys in written)]
+        changed = [row for row in after if any(holds(keys, row[ROW_KEY]) for keys in written)]
+        kept = [row for row in before if not any(holds(keys, row[ROW_KEY]) for keys in written)]
         return rows + sorted(kept + changed)
 
 
@@ -446,15 +446,15 @@ def answer(request: Message, rows: list[Row], count: int | None = None) -> Messa
         rows = rows[: limit + 1]
     elif any(request[name] for name in BOUNDS):
         least, most, created, created_last = (request[name] for name in BOUNDS)
-        rows = [row for row in rows if row[2] >= least and row[3] >= created]
-        rows = [row for row in rows if row[2] <= (most or row[2]) and row[3] <= (created_last or row[3])]
+        rows = [row for row in rows if least <= row[ROW_REVISION] <= (most or row[ROW_REVISION])]
+        rows = [row for row in rows if created <= row[ROW_CREATED] <= (created_last or row[ROW_CREATED])]
     if order != NONE and target == KEY:
         rows = rows[::-1] if order == DESCEND else rows
     elif order != NONE or target:
         rows = sorted(rows, key=itemgetter(COLUMNS[target]), reverse=order == DESCEND)
     more = 0 < limit < len(rows)
     rows = rows[:limit] if more else rows
-    if request["keys_only"] and any(map(itemgetter(1), rows)):
+    if request["keys_only"] and any(map(itemgetter(ROW_VALUE), rows)):
         rows = [[key, b"", *numbers] for key, _, *numbers in rows]
     return {"kvs": KeyValues(rows), "more": more, "count": count}
 

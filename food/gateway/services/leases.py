@@ -13,6 +13,7 @@ from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import NOT_KNOWN, TTL_TOO_LARGE, EtcdError, refuse
 from food.gateway.proto.messages import Message
+from food.shared import queries
 
 TTL_S_MIN, TTL_S_MAX = 2, 9_000_000_000
 RENEWALS_MAX = 128  # of one stream that are under way, or whose answers the client has not read
@@ -72,7 +73,7 @@ class Leases:
 
         async def renew() -> float:
             asked_s = now_s()  # food counts from the question
-            left_ms: int = await self._daemons.read("renew", number)
+            left_ms = await self._daemons.ask(queries.renew(number))
             return asked_s + left_ms / 1000
 
         caller = CALLER.get()
@@ -82,7 +83,7 @@ class Leases:
     async def time_to_live(self, request: Message) -> Message:
         number = request["ID"]
         with asking_as(CALLER.get() if request["keys"] else GATEWAY):  # any user may know how long it has
-            found = await self._daemons.read("lease", number)
+            found = await self._daemons.ask(queries.lease(number))
         if found is None:
             return {"header": self._identity.header(), "ID": number, "TTL": -1}
         remaining_ms, ttl_ms, keys = found
@@ -91,9 +92,9 @@ class Leases:
 
     async def all(self, request: Message) -> Message:
         try:
-            leases = await self._daemons.read("leases", "by end")
+            leases = await self._daemons.ask(queries.LEASES_BY_END)
         except EtcdError as error:
             if error.reason not in NOT_KNOWN:
                 raise
-            leases = await self._daemons.read("leases")
+            leases = await self._daemons.ask(queries.LEASES)
         return {"header": self._identity.header(), "leases": [{"ID": number} for number in leases]}

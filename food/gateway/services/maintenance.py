@@ -8,6 +8,7 @@ from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import FUTURE, STOPPED, EtcdError, refuse
 from food.gateway.proto.messages import Message
+from food.shared import queries
 
 NEVER_COMPACTED = -1
 ASK_EVERY_S = 0.05
@@ -19,11 +20,11 @@ class Maintenance:
 
     async def hash_kv(self, request: Message) -> Message:
         """Of the keys with all their fields at a revision; 0 is the newest. etcd's covers its history, too."""
-        newest, found, compacted = await self._daemons.read_own("hash")
+        newest, found, compacted = await self._daemons.ask_own(queries.HASH)
         revision = reached = request["revision"] if request["revision"] > 0 else newest
         refuse(revision > newest, FUTURE)
         while reached < newest:
-            reached, changes = await self._daemons.read_own("hash", reached, newest)
+            reached, changes = await self._daemons.ask_own(queries.changes_hash(reached, newest))
             found ^= changes
         return {
             "header": self._identity.header(newest),
@@ -36,10 +37,10 @@ class Maintenance:
         """Returns when this node's database file has shrunk. The daemon goes on if the client gives up."""
         refuse((await self._daemons.status()).revision is None, STOPPED)
         try:
-            under_way = await self._daemons.read_own("defragment", "begin")
+            under_way = await self._daemons.ask_own(queries.BEGIN_DEFRAGMENTING)
             while under_way:
                 await asyncio.sleep(ASK_EVERY_S)
-                under_way = await self._daemons.read_own("defragment")
+                under_way = await self._daemons.ask_own(queries.DEFRAGMENTING)
         except EtcdError as error:
             if error.reason != "unknown_operation":  # an older daemon's file does not shrink
                 raise

@@ -15,6 +15,7 @@ from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import FRESH_S, Identity
 from food.gateway.proto.errors import EtcdError
 from food.gateway.services.call_times import CallTimes
+from food.shared import queries
 
 WRONG_KEYS = (
     "made for another key",
@@ -36,7 +37,7 @@ class Metrics:
 
     async def page(self) -> bytes:
         with suppress(EtcdError, ValueError), asking_as(GATEWAY):
-            self._promotions = parse_history(await self._daemons.read("history", stale=True))
+            self._promotions = parse_history(await self._daemons.ask(queries.PROMOTIONS, stale=True))
         self._resident_bytes = self._identity.status.resident_bytes
         with suppress(TimeoutError):  # `etcdctl check datascale` reads it right before and after its writes
             self._resident_bytes = (await asyncio.wait_for(self._daemons.status(), FRESH_S)).resident_bytes

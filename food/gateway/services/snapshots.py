@@ -20,6 +20,7 @@ from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import INTERNAL, RESOURCE_EXHAUSTED, EtcdError, refuse
 from food.gateway.proto.messages import Message
+from food.shared import queries
 
 AT_ONCE_MAX = 2  # each takes a process, and a temporary file as large as the store
 UNREAD_S_MAX = 60.0  # a client that reads nothing for so long loses its snapshot, so that others get theirs
@@ -61,7 +62,7 @@ class Snapshots:
     async def _require_root(self) -> None:
         """The daemons judge each piece, too. But nobody else shall start a process, or take root's place."""
         try:
-            await self._daemons.read("may", "administer", stale=True)
+            await self._daemons.ask(queries.may("administer"), stale=True)
         except EtcdError as error:
             if error.reason != "unknown_operation":  # an older daemon has no users
                 raise

@@ -679,7 +679,7 @@ def test_the_primary_renews_a_lease_while_it_is_asked_and_then_ends_it() -> None
         renewed, described = stage.read("n1", "renew", 7), stage.read("n1", "lease", 7)
         malformed = stage.read("n1", "renew", [7])
         stage.flow()
-        assert stage.result(renewed) == (0, 1_000) and stage.result(described) == (0, [1_000, 1_000, []])
+        assert stage.result(renewed) == (0, 1_000) and stage.result(described) == (0, (1_000, 1_000, []))
         assert stage.result(malformed).status == "bad_request"  # type: ignore[union-attr]
     stage.run(1_700)
     assert not any(node.running.durable.state.leases for node in stage.nodes)

@@ -22,7 +22,7 @@ from food.gateway.proto.errors import DENIALS, LOGIN_FAILED, NO_AUTH, NO_LEADER,
 from food.gateway.proto.messages import Message
 from food.gateway.reports import Refusals
 from food.gateway.services.auth.tokens import Tokens
-from food.shared import claims, passwords
+from food.shared import claims, passwords, queries
 from food.shared.codec import pack
 
 PENALTY_S = 0.5  # by then this node also knows of a user that was made a moment ago
@@ -71,7 +71,7 @@ class Logins:
         """`need`: "log in" or "administer". Raises EtcdError. Without users, such calls work while no daemon does."""
         try:
             async with asyncio.timeout(None if self._users_on else CHECK_S):
-                self._users_on = await self._daemons.read("may", need, stale=True)
+                self._users_on = await self._daemons.ask(queries.may(need), stale=True)
         except (EtcdError, TimeoutError) as error:
             self._users_on |= error.args in DENIALS or bool(self._identity.status.users_on)
             if self._users_on:
@@ -101,15 +101,15 @@ class Logins:
             if user == tried or not await self._matches(name, password, user):
                 raise self._failed(name, user)
         newest = await self._user(name, stale=False)
-        if newest != user and not await self._matches(name, password, newest):
+        if not newest or (newest != user and not await self._matches(name, password, newest)):
             raise self._failed(name, newest)
         refuse(not self.tokens.has_key, NO_KEYS)
         return {"header": self._identity.header(), "token": self.tokens.issue(name, newest[1])}
 
-    async def _user(self, name: str, stale: bool) -> Any:
+    async def _user(self, name: str, stale: bool) -> queries.Password | None:
         """Its password's hash and its generation; None if there is no such user. Raises EtcdError if users are off."""
         with asking_as(GATEWAY):
-            enabled, user = await self._daemons.read_users("login", name, stale=stale) or (False, None)
+            enabled, user = await self._daemons.ask_of_users(queries.login(name), stale=stale) or (False, None)
         if not enabled and stale:
             return await self._user(name, stale=False)
         refuse(not enabled, NO_AUTH)
@@ -117,7 +117,7 @@ class Logins:
 
     async def has_password(self, name: str, password: str) -> bool:
         """Whether setting it would change nothing that anybody wants changed. Raises EtcdError for all but root."""
-        _, user = await self._daemons.read_users("login", name) or (False, None)
+        _, user = await self._daemons.ask_of_users(queries.login(name)) or (False, None)
         if not user or passwords.is_bcrypt(user[0]):
             return False
         return await self._matches(name, password.encode(errors="replace"), user)

@@ -19,6 +19,7 @@ from food.gateway.proto.errors import (
 )
 from food.gateway.proto.messages import Message
 from food.gateway.services.auth.logins import Logins
+from food.shared import queries
 from food.shared.passwords import PASSWORD_BYTES_MAX
 
 NO_HASHES = UNIMPLEMENTED, "food: hashedPassword is not supported: send the password"
@@ -41,7 +42,7 @@ class Auth:
         return {"header": self._identity.header(revision)}
 
     async def _table(self) -> Users:
-        found = await self._daemons.read_users()
+        found = await self._daemons.ask_of_users(queries.USERS)
         return users_of(found) if found else NO_USERS
 
     async def _table_for(self, user: str = "", role: str = "") -> Users:
@@ -66,7 +67,7 @@ class Auth:
         return await self._change("disable")
 
     async def status(self, request: Message) -> Message:
-        enabled, revision = await self._daemons.read_users("status") or (False, 1)
+        enabled, revision = await self._daemons.ask_of_users(queries.USERS_STATUS) or (False, 1)
         return {"header": self._identity.header(), "enabled": enabled, "authRevision": revision}
 
     # --- Users ---

@@ -10,6 +10,7 @@ from typing import Any
 from food.gateway.proto.key_values import to_key_value
 from food.gateway.proto.messages import SCHEMAS, Message, encode, to_json
 from food.gateway.services.kv import Span
+from food.shared.queries import ROW_KEY, ROW_REVISION
 
 PUT, DELETE = 0, 1  # EventType, and the FilterType that leaves it out
 EVENT_BYTES = 200  # that a response or an event takes besides its keys and values
@@ -85,7 +86,7 @@ class Batch:
         self.header = Header(header)
         self.revision: int = header["revision"]
         self._changes = changes
-        self._by_key = sorted((row[0], number) for number, (row, _) in enumerate(changes))
+        self._by_key = sorted((row[ROW_KEY], number) for number, (row, _) in enumerate(changes))
         self.keys = [key for key, _ in self._by_key]
         self._events: dict[tuple[int, bool], Event] = {}
         self._lists: dict[tuple[Span, bool], Events] = {}
@@ -93,7 +94,7 @@ class Batch:
     @property
     def revisions(self) -> int:
         """How many have changed something."""
-        return len({row[2] for row, _ in self._changes})
+        return len({row[ROW_REVISION] for row, _ in self._changes})
 
     def of(self, keys: Span, prev_kv: bool) -> Events:
         found = self._lists.get((keys, prev_kv))

@@ -18,6 +18,8 @@ from food.gateway.proto.errors import COMPACTED, FUTURE, STOPPED, EtcdError, tra
 from food.gateway.proto.key_values import to_key_value
 from food.gateway.services.kv import Span
 from food.gateway.services.watch.events import Event
+from food.shared import queries
+from food.shared.queries import ROW_KEY
 
 # If no daemon has answered a question for so long, all streams end, unless a failover is the reason (reach.py). Daemons
 # answer after 1 s at the latest, and after 1.2 s another one is asked. A node that is cut off answers for another
@@ -107,11 +109,11 @@ class History:
         except EtcdError:  # an older primary refuses it on a full disk
             await asyncio.sleep(RETRY_S)
 
-    async def page(self, keys: Span, limit: int, revision: int) -> Any:
-        """Rows as they were at this revision, as in food/core/state/machine.py; None if they are no longer known."""
+    async def page(self, keys: Span, limit: int, revision: int) -> queries.Page | None:
+        """Rows as they were at this revision; None if they are no longer known."""
         for stale in (True, False) if revision else (False,):  # this node may know more than the primary, or less
             try:
-                ask = partial(self._daemons.read, "rows", *keys, limit, False, revision, stale=stale)
+                ask = partial(self._daemons.ask, queries.rows(*keys, limit, False, revision), stale=stale)
                 return await self._identity.reach.outlast(ask)
             except EtcdError as error:
                 if error.args not in (COMPACTED, FUTURE):
@@ -133,6 +135,6 @@ class PreviousValues:
         key = event["kv"]["key"]
         if event.revision != self._revision or (self._rows is not None and key not in self._rows):
             found = await self._history.page((key, self._end), min(most, PAGE_KEYS), event.revision - 1)
-            self._revision, self._rows = event.revision, found and {row[0]: row for row in found[0]}
+            self._revision, self._rows = event.revision, {row[ROW_KEY]: row for row in found[0]} if found else None
         row = self._rows and self._rows.get(key)
         return Event(event["type"], event["kv"], to_key_value(row)) if row else event

@@ -14,6 +14,7 @@ from food.gateway.backend.reach import Reach
 from food.gateway.proto.errors import DENIALS, STOPPED, EtcdError
 from food.gateway.services.kv import Span
 from food.gateway.services.watch.feed import Feed
+from food.shared import queries
 
 AT_ONCE = 64  # questions
 REFUSED = "rpc error: code = "  # how the reason of such a watch's end begins, as in etcd
@@ -58,7 +59,7 @@ class Permissions:
     async def _ask(self, caller: Caller, keys: Span) -> str:
         try:
             with asking_as(caller):
-                await self._reach.outlast(lambda: self._daemons.read("may", "read", *keys))
+                await self._reach.outlast(lambda: self._daemons.ask(queries.may("read", *keys)))
         except EtcdError as error:
             if error.args not in DENIALS:
                 raise EtcdError(*STOPPED) from None

@@ -105,7 +105,7 @@ def copy_of(state):
 def test_keys_keep_all_their_numbers_and_later_writes_go_on_from_them(node):
     node.run(SOME.commands())
     assert shown(node.state) == shown(copy_of(node.state)) == (SOME.rows, SOME.leases)
-    assert node.read("rows", *ALL, 99, False, 0).value == [SOME.rows, None, RAISED]
+    assert node.read("rows", *ALL, 99, False, 0).value == (SOME.rows, None, RAISED)
     assert node.read("rows", *ALL, 99, False, RAISED - 1).status == "compacted"
     key, _, _, created, version, _ = SOME.rows[0]
     node.write("put", key, b"new")

@@ -36,7 +36,7 @@ def test_an_older_revision_has_the_hash_that_it_had(monkeypatch):
 
 def test_leases_and_users_do_not_count():
     machine = Guarded()
-    assert machine.state.query("hash", []).value == [1, 0, 0]
+    assert machine.state.query("hash", []).value == (1, 0, 0)
     machine("put", b"k", b"v")
     before = machine.state.query("hash", [])
     machine("grant", 7, 5_000)

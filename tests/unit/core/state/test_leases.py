@@ -148,7 +148,7 @@ def test_a_new_lease_with_a_former_ones_number_has_its_full_time(machine: Machin
 def test_a_question_from_before_the_grant_takes_no_time_from_the_lease(machine: Machine, clock: LeaseClock) -> None:
     """A read may wait for its round for two seconds, which is more than some leases have."""
     machine("grant", 8, 1_000)
-    assert clock.renewed(8, 0, 900) == 1_000 and clock.describe(8, 0, 900) == [1_000, 1_000, []]
+    assert clock.renewed(8, 0, 900) == 1_000 and clock.describe(8, 0, 900) == (1_000, 1_000, [])
     assert clock.tick(1_500) == clock.tick(2_499) == []
     assert clock.tick(2_600) == [8]
 
@@ -159,7 +159,7 @@ def test_the_clock_forgets_a_lease_that_is_gone(machine: Machine, clock: LeaseCl
 
 
 def test_a_client_learns_how_much_time_is_left(clock: LeaseClock) -> None:
-    assert clock.describe(7, 2_000, 2_000) == [3_000, TTL_MS, [b"a", b"b"]]
+    assert clock.describe(7, 2_000, 2_000) == (3_000, TTL_MS, [b"a", b"b"])
 
 
 def test_few_leases_end_in_one_turn_if_they_have_many_keys(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -271,7 +271,7 @@ def test_gets_show_small_rows_as_a_page_does(machine):
     machine("put", b"small", bytes(GETS_VALUE_BYTES_MAX))
     revision = machine("put", b"large", bytes(GETS_VALUE_BYTES_MAX + 1)).value
     (_, *row), query = machine.state.rows[b"small"].to_wire(b"small"), machine.state.query
-    assert query("gets", [b"absent", b"small", b"large"]) == (0, [revision, [None, (*row,), False]])
+    assert query("gets", [b"absent", b"small", b"large"]) == (0, (revision, [None, (*row,), False]))
     assert {query("gets", keys).status for keys in ([], ["text"], [b"k"] * 129)} == {"bad_request"}
 
 

@@ -78,7 +78,7 @@ def test_only_a_real_change_asks_for_the_newer_log():
 
 
 def test_changes_count_as_in_etcd_and_leave_the_stores_revision(machine):
-    assert machine.state.query("auth", ["status"]).value == [True, len(WITH_ALICE)]
+    assert machine.state.query("auth", ["status"]).value == (True, len(WITH_ALICE))
     for change in (("enable",), ("grant_role", "alice", "app"), ("disable",), ("disable",)):
         assert machine.auth(*change) == (0, 1)
     assert machine.state.query("auth", ["status"]).value == [False, len(WITH_ALICE) + 1]
@@ -106,8 +106,8 @@ def test_the_table_is_bounded(machine, monkeypatch):
 
 def test_a_loaded_table_voids_all_logins(machine):
     other = Guarded([("load", machine.state.access.packed)])
-    assert other.state.query("auth", ["login", "alice"]).value == [True, [b"hash", other.state.applied]]
-    assert other.state.query("auth", ["login", "bob"]).value == [True, None]
+    assert other.state.query("auth", ["login", "alice"]).value == (True, (b"hash", other.state.applied))
+    assert other.state.query("auth", ["login", "bob"]).value == (True, None)
     assert other.by(ALICE, "put", b"app/k", b"").status == 0 and other.by(ALICE, "put", b"k", b"").status == "denied"
 
 

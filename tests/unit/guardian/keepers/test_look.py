@@ -18,7 +18,7 @@ from food.guardian.reconciler import Reconciler
 
 CIB = Path(__file__).parent / "cib"
 STORE = "3505fa0806c04f0d987c2a53b83ace5a"
-RUNS = {"process": [STORE, 1], "ended": False, "stopped": False, "off": False, "absent": False}
+RUNS = {"process": (STORE, 1), "ended": False, "stopped": False, "off": False, "absent": False}
 COROSYNC = """runtime.members.1.join_count (u32) = 1
 runtime.members.1.status (str) = joined
 runtime.members.2.config_version (u64) = 0
@@ -73,11 +73,11 @@ def next_look(reconciler: Reconciler, kind: str = "") -> Job:
         "joined": UNKNOWN,  # Pacemaker knows of no operation at all, whatever runs there
         "probing": UNKNOWN,
         "probed": UNKNOWN | {"stopped": True, "absent": True},  # what ran there before has ended
-        "stopping": RUNS | {"process": [STORE, 2]},
+        "stopping": RUNS | {"process": (STORE, 2)},
         "stopped": UNKNOWN | {"stopped": True, "absent": True},  # standby
         "pacemaker-stopped": UNKNOWN,  # in maintenance mode: food goes on, although the node is expected to be down
         "fencing-disabled": UNKNOWN,
-        "running-3.0": RUNS | {"process": ["dcf6bc2f16c1436ca9a54ac378449099", 1]},
+        "running-3.0": RUNS | {"process": ("dcf6bc2f16c1436ca9a54ac378449099", 1)},
         "unclean-3.0": UNKNOWN,
         "fenced-3.0": UNKNOWN | {"off": True, "absent": True},
         "joined-3.0": UNKNOWN,
@@ -161,7 +161,7 @@ def test_a_look_learns_corosyncs_token_timeout() -> None:
 
 
 def test_a_look_names_the_last_operation() -> None:
-    assert look(new(), printed("running"))["operation"] == [1797500947, 11]
+    assert look(new(), printed("running"))["operation"] == (1797500947, 11)
     assert look(new(), printed("joined"))["operation"] is None
 
 
