@@ -15,6 +15,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Sequence
+from importlib.util import find_spec
 from pathlib import Path
 
 import zmq
@@ -64,6 +65,8 @@ def main(argv: Sequence[str]) -> int:
             parser.error(f"{option} is {port}: must be from 1 to {PORT_MAX}")
     if args.metrics_port and args.metrics_port == args.etcd_port:
         parser.error("--metrics-port and --etcd-port are the same: choose two ports")
+    if why := _why_no_gateway(args.etcd_port, args.metrics_port):
+        return _failed(why)
     data_dir = args.directory.expanduser().resolve()
     run_dir = Path(dev_run_dir()) / NAME
     try:
@@ -93,7 +96,8 @@ def main(argv: Sequence[str]) -> int:
         children.append(subprocess.Popen(argv, env=environment, start_new_session=True))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        reason = serve(ours, run_dir, f"one node, data in {data_dir}. Try: foodctl put lamp on")
+        gateway = os.pidfd_open(children[1].pid) if children[1:] else None
+        reason = serve(ours, gateway, run_dir, f"one node, data in {data_dir}. Try: foodctl put lamp on")
         return _failed(reason or f"the daemon has ended; {data_dir}/{NAME}.log may say why")
     except KeyboardInterrupt:
         return 0
@@ -105,8 +109,25 @@ def main(argv: Sequence[str]) -> int:
             (run_dir / name).unlink(missing_ok=True)
 
 
-def serve(pipe: socket.socket, run_dir: Path, welcome: str) -> str:
-    """Does the guardian's and the agent's work until the daemon ends. Returns its reason."""
+def _why_no_gateway(etcd_port: int | None, metrics_port: int | None) -> str:
+    for option, port, module in (
+        ("--etcd-port", etcd_port, "hpack"),
+        ("--metrics-port", metrics_port, "prometheus_client"),
+    ):
+        if not port:
+            continue
+        if find_spec(module) is None:
+            package = module.replace("_", "-")
+            return f"{option} needs the module {module}: run {sys.executable} -m pip install {package}"
+        try:
+            socket.create_server((ADDRESS, port)).close()
+        except OSError as error:
+            return f"{option} {port}: {os.strerror(error.errno or 0)}: choose another port"
+    return ""
+
+
+def serve(pipe: socket.socket, gateway: int | None, run_dir: Path, welcome: str) -> str:
+    """Does the guardian's and the agent's work until the daemon ends, or the pidfd `gateway`. Returns the reason."""
     reason, promoted = "", False
     with zmq.Context() as context, context.socket(zmq.REQ) as agent:
         agent.setsockopt(zmq.LINGER, 0)
@@ -114,8 +135,12 @@ def serve(pipe: socket.socket, run_dir: Path, welcome: str) -> str:
         poller = zmq.Poller()
         poller.register(pipe, zmq.POLLIN)
         poller.register(agent, zmq.POLLIN)
+        if gateway is not None:
+            poller.register(gateway, zmq.POLLIN)
         while True:
             ready = dict(poller.poll())
+            if gateway in ready:
+                return "the gateway has ended, so its ports are not served"
             if agent in ready:
                 answer = unpack(agent.recv(), PACKET_BYTES_MAX)
                 promoted = answer["rc"] == 0

@@ -22,6 +22,7 @@ from food.core.state.growth import KEY_BYTES
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.salvage import DiskRows, Salvage, ScratchFailed
 from food.foodctl.backups.save import new_file, write
+from food.shared.counts import counted
 
 PREFIX = re.compile(rb"/?[^/]*/(?:[^/]*/)?")  # up to two levels: /registry/events/
 PREFIXES_SHOWN = 10
@@ -62,7 +63,7 @@ def _salvage(data_dir: Path, path: str) -> list[str]:
         keys = Pieces(store.revision, len(rows) - store.leased_keys, _pieces(rows, sizes))
         about = write(keys, file, _warn, users_of(store.users))
     return [
-        f"{about.keys:,} keys at revision {about.revision} saved in {path}",
+        f"{counted(about.keys, 'key')} at revision {about.revision} saved in {path}",
         f"EPOCH {store.last.epoch.number}, POSITION {store.last.index}: of several nodes' files, use the highest",
         "the largest prefixes, as the quota counts them:",
         *(f"{sizes[prefix] / MIB:10,.1f} MiB  {show(prefix)}" for prefix in _largest(sizes, PREFIXES_SHOWN)),

@@ -49,6 +49,7 @@ from food.client.listing import (
 from food.client.retry import WATCH_S, Request
 from food.client.text import show
 from food.client.transaction import Delete, Get, Operation, Put, Txn, txn_answer, txn_args
+from food.shared.counts import counted
 
 TIMEOUT_S = 10.0
 STOOD_STILL_S = 1.0  # if a request takes so much longer than its limit, this process stood still
@@ -245,6 +246,7 @@ class Keys:
         limit: int | None = None,
         keys_only: bool = False,
         stale: bool = False,
+        at: int | None = None,
     ) -> AsyncIterator[Item]:
         """Iterates in order over at most `limit` keys with this prefix, from `start` up to but excluding `end`.
 
@@ -252,10 +254,24 @@ class Keys:
 
         The keys are fetched page by page, all at one revision. If you take so long that the servers drop that revision,
         the rest comes from the current one; `range` and `snapshot` never mix revisions. With `stale`, any node answers,
-        and each page may be from another revision.
+        and each page may be from another revision. `at`: see `get`.
         """
         first, stop = span(prefix, start, end, limit)
-        return self._items(first, stop, sys.maxsize if limit is None else limit, keys_only, stale)
+        most = sys.maxsize if limit is None else limit
+        if at is None:
+            return self._items(first, stop, most, keys_only, stale)
+        return self._items_at(at, first, stop, most, keys_only, stale)
+
+    async def _items_at(
+        self, revision: int, start: bytes, end: bytes, limit: int, keys_only: bool, stale: bool
+    ) -> AsyncIterator[Item]:
+        following = start if revision > 0 else None
+        while following is not None and limit > 0:
+            body = following, end, min(limit, PAGE_KEYS), keys_only, revision
+            page = page_of(await self._list("rows", body, stale), following)
+            for item in page.items:
+                yield item
+            following, limit = page.next, limit - len(page.items)
 
     async def _items(self, start: bytes, end: bytes, limit: int, keys_only: bool, stale: bool) -> AsyncIterator[Item]:
         following: bytes | None = start
@@ -319,8 +335,12 @@ class Keys:
         except Unavailable as error:  # which would mean that nothing was changed
             if not deleted:
                 raise
-            raise OutcomeUnknown(f"{error}; {deleted} keys were deleted before") from None
+            raise OutcomeUnknown(f"{error}; {counted(deleted, 'key')} deleted before") from None
         return deleted
+
+    async def compact(self, revision: int) -> None:
+        """Forgets the history before this revision: it can no longer be read or watched."""
+        await self._revision(Request("w", "compact", (revision,)))
 
     # --- Watches ---
 

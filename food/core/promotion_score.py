@@ -186,7 +186,7 @@ def _founding_score(now: Situation) -> DesiredScore:
     if missing:
         waiting = f"waiting for {', '.join(missing)}"
         if nodes == now.environment.nodes:
-            text = f"first start needs every node: {waiting}; to start with fewer: foodctl member found"
+            text = f"first start needs every node: {waiting}; to start with fewer: foodctl member bootstrap"
         else:
             text = f"first start needs {', '.join(nodes)}: {waiting}"
         return DesiredScore(None, text)
@@ -203,7 +203,7 @@ def _after_loss(now: Situation, missing: list[str]) -> str:
     return (
         f"{NO_DATA}, but {now.member.node} had a store: not founding."
         f" To bring the data back from /OLD: {now.environment.way_back}."
-        f" To begin empty: `foodctl member found {' '.join(now.founding_nodes)} --yes`."
+        f" To begin empty: `foodctl member bootstrap {' '.join(now.founding_nodes)} --yes`."
         " To restore a backup: begin empty, then `foodctl restore FILE`"
     )
 

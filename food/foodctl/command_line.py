@@ -1,5 +1,5 @@
-"""The command line of foodctl: arguments, --help, exit codes. What each command does is in food/foodctl/commands.py,
-backup_commands.py and coordination.py."""
+"""The command line of foodctl: arguments, --help, exit codes. What each command does is in commands.py,
+coordination.py, users.py, switchover.py, backups/ and doctor/."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from food.foodctl.interface import (
     NOT_THERE,
     OUTCOME_UNKNOWN,
     REFUSED,
+    SWITCHOVER_S,
     UNAVAILABLE,
     USAGE,
     fail,
@@ -38,6 +39,8 @@ TTL_S_MAX = 10**10  # of a lease, as the servers have it
 
 # For --help and the man page. A command that is not here is its own example.
 EXAMPLES = {
+    "compact": "compact 4711",
+    "switchover": "switchover n2",
     "put": "put lamp on --if-revision 3",
     "get": "get lamp",
     "del": "del lamp",
@@ -62,10 +65,49 @@ EXAMPLES = {
     "member add": "member add n4",
     "member remove": "member remove n3",
     "member replace": "member replace n3",
+    "member bootstrap": "member bootstrap n1 n2 --yes",
     "member found": "member found n1 n2 --yes",
     "member survive": "member survive --yes",
     **users.EXAMPLES,
 }
+COMMANDS = """\
+keys:
+  get           print a key's value, or all keys with a prefix
+  put           set a key
+  del           delete a key, or all keys with a prefix
+  list          show keys in a table
+  txn           run several operations atomically, if conditions hold
+  watch         print each change as it happens
+  compact       forget the history before a revision
+
+coordination:
+  lease         grant, renew, revoke and show leases
+  lock          run a command while holding a lock
+  elect         run a command on one machine at a time
+
+the cluster:
+  status        show the members, and whether a failover would work
+  check         print one line for a monitoring system
+  doctor        find dangers in the cluster's configuration
+  history       show the last promotions
+  switchover    make another node the primary
+  member        show and change the nodes that vote
+  collect       gather what a bug report needs
+  bench         measure writes or reads per second
+
+backups:
+  backup        save all keys to a file
+  check-backup  check such a file, or a snapshot of etcd
+  restore       write such a file into the cluster
+
+access:
+  user          manage users
+  role          manage roles and their permissions
+  auth          turn permissions on or off
+  client-key    make a key file for clients on other machines
+
+foodctl COMMAND --help shows a command's options, and an example.
+"""
 EXIT_CODES = """\
 exit codes:
   0   success
@@ -86,11 +128,19 @@ class Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         super().error(escaped(message))  # it quotes what was typed
 
+    def _parse_optional(self, arg_string: str) -> Any:
+        """A value such as "-w 5" is no option, although it begins like one."""
+        return None if arg_string.startswith("-w") and " " in arg_string else super()._parse_optional(arg_string)
+
 
 def main(argv: Sequence[str] | None = None) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # for characters that the locale's encoding lacks
-    options = parser().parse_args(argv)
+    top = parser()
+    options = top.parse_args(argv)
+    if "run" not in options:
+        print(f"{top.format_usage()}\n{COMMANDS}", end="")
+        return USAGE
     try:
         code: int = options.run(options)
         sys.stdout.flush()
@@ -117,16 +167,17 @@ def main(argv: Sequence[str] | None = None) -> int:
 def parser() -> argparse.ArgumentParser:
     top = Parser(
         prog="foodctl",
-        description="Reads, writes and inspects the replicated state of food.",
+        usage="foodctl COMMAND [OPTIONS]",
+        description=f"Reads, writes and inspects the replicated state of food.\n\n{COMMANDS}",
         epilog=EXIT_CODES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     top.add_argument("--version", action="version", version=f"foodctl {__version__}")
     _common(top, {})
-    subparsers = top.add_subparsers(required=True, metavar="COMMAND")
+    subparsers = top.add_subparsers(prog="foodctl", metavar="COMMAND", help=argparse.SUPPRESS)
 
     def command(name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
-        made = subparsers.add_parser(name, help=text, description=text, epilog=_example(name))
+        made = subparsers.add_parser(name, description=text, epilog=_example(name))
         # The common options may stand before the command or after it. Without SUPPRESS the defaults of the second place
         # would replace what was given in the first.
         _common(made, {"default": argparse.SUPPRESS})
@@ -147,6 +198,8 @@ def parser() -> argparse.ArgumentParser:
     )
     get = command("get", commands.do_get, "Prints the value of a key.")
     get.add_argument("key")
+    get.add_argument("--prefix", action="store_true", help="all keys with the prefix KEY, each followed by its value")
+    get.add_argument("--rev", type=_count, metavar="REVISION", help="as of this revision (default, or 0: the newest)")
     get.add_argument(
         "--stale", action="store_true", help="read from any node, even without a primary; the result may be out of date"
     )
@@ -163,10 +216,17 @@ def parser() -> argparse.ArgumentParser:
     listing.add_argument("--to", dest="end", metavar="KEY", help="stop before this key")
     listing.add_argument("--limit", type=_count, metavar="N", help="only the first N keys")
     listing.add_argument("--keys-only", action="store_true", help="do not fetch or print the values")
+    listing.add_argument("--whole", action="store_true", help="do not shorten long keys and values")
     listing.add_argument("--count", action="store_true", help="print only the number of keys")
     listing.add_argument(
         "--stale", action="store_true", help="read from any node, even without a primary; the result may be out of date"
     )
+    compact = command(
+        "compact",
+        commands.do_compact,
+        "Forgets the history before a revision, which can then no longer be read or watched. No key changes.",
+    )
+    compact.add_argument("revision", type=_whole(NUMBER_MAX, 1))
     _coordination_parsers(command)
     saving = command(
         "backup", backup_commands.do_backup, "Saves the users, and all keys without a lease as of one moment."
@@ -259,6 +319,13 @@ def parser() -> argparse.ArgumentParser:
         "Checks the cluster's configuration, and prints one line for each finding, with the command that fixes it. "
         "Exits with 1 if a finding endangers data or failover. Run it as root on a node; it changes nothing.",
     )
+    switchover = command(
+        "switchover",
+        _do_switchover,
+        "Has Pacemaker move the primary to a node that is in sync, and waits until that one serves. It leaves no "
+        "constraint behind. Run it as root on a node.",
+    )
+    switchover.add_argument("node", nargs="?", help="default: any that may be promoted")
     _member_parsers(
         command("member", commands.do_member_list, "Shows and changes the member list: the nodes that vote on writes.")
     )
@@ -300,6 +367,12 @@ def _do_doctor(options: argparse.Namespace) -> int:
     return do_doctor(options)
 
 
+def _do_switchover(options: argparse.Namespace) -> int:
+    from food.foodctl.switchover import do_switchover  # which uses the doctor's modules
+
+    return do_switchover(options)
+
+
 def _example(command: str) -> str:
     return f"Example: foodctl {EXAMPLES.get(command, command)}"
 
@@ -323,11 +396,12 @@ def _common(to: argparse.ArgumentParser, suppress: dict[str, Any]) -> None:
         "--timeout",
         type=_positive,
         metavar="SECONDS",
-        help=f"for each request (default: {TIMEOUT_S:g}); for member, for the whole command (default: {WAIT_S:g})",
+        help=f"for each request (default: {TIMEOUT_S:g}); for the whole command with member "
+        f"(default: {WAIT_S:g}) and switchover (default: {SWITCHOVER_S:g})",
         **suppress,
     )
     how = "text for people, json for scripts (default: text)"
-    to.add_argument("--output", choices=["text", "json"], help=how, **(suppress or {"default": "text"}))
+    to.add_argument("-w", "--output", choices=["text", "json"], help=how, **(suppress or {"default": "text"}))
 
 
 def _verbs(group: argparse.ArgumentParser, group_name: str) -> Callable[..., argparse.ArgumentParser]:
@@ -424,17 +498,17 @@ def _member_parsers(member: argparse.ArgumentParser) -> None:
             action="store_true",
             help="even if writes must then wait for members to catch up, or the new one has too little memory",
         )
-    first = verb(
-        "found",
-        commands.do_member_found,
-        "Creates an empty cluster from only some of Corosync's nodes, or after every store was lost.",
-    )
-    first.add_argument("nodes", nargs="+", metavar="node", help="the members of the new cluster; all must be empty")
-    first.add_argument(
-        "--yes",
-        action="store_true",
-        help="confirm that the other nodes never held this cluster's data, and that you give up lost stores",
-    )
+    for name, text in (
+        ("bootstrap", "Creates an empty cluster from only some of Corosync's nodes, or after every store was lost."),
+        ("found", "The former name of bootstrap."),
+    ):
+        first = verb(name, commands.do_member_bootstrap, text)
+        first.add_argument("nodes", nargs="+", metavar="node", help="the members of the new cluster; all must be empty")
+        first.add_argument(
+            "--yes",
+            action="store_true",
+            help="confirm that the other nodes never held this cluster's data, and that you give up lost stores",
+        )
     last = verb(
         "survive",
         commands.do_member_survive,

@@ -8,7 +8,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from shlex import quote
 from typing import Any
 
@@ -46,6 +46,7 @@ from food.foodctl.members import WAIT_S, Done, View, change, found_cluster, mean
 from food.foodctl.messages import warn
 from food.foodctl.status_text import describe, describe_history, describe_members, in_order, table
 from food.foodctl.users import key_id
+from food.shared.counts import counted
 from food.shared.curve import public_of
 from food.shared.keys import INSECURE, KEY_BYTES, ClientKeys
 
@@ -77,8 +78,10 @@ def _read_value() -> bytes:
 
 def do_get(options: argparse.Namespace) -> int:
     key = typed(options.key)
+    if options.prefix:
+        return _get_prefix(options, key)
     with client_of(options) as client:
-        row = client.get(key, stale=options.stale)
+        row = client.get(key, stale=options.stale, at=options.rev or None)
     if row is None:
         return fail(options, f"{show(key)}: no such key", NOT_THERE)
     if options.output == "json":
@@ -88,11 +91,36 @@ def do_get(options: argparse.Namespace) -> int:
     return 0
 
 
+def _get_prefix(options: argparse.Namespace, prefix: bytes) -> int:
+    """As etcdctl prints them: a line for each key, and one for its value."""
+    with client_of(options) as client:
+        items = client.items(prefix, stale=options.stale, at=options.rev or None)
+        if not (first := next(items, None)):
+            return fail(options, f"{show(prefix)}: no key has this prefix", NOT_THERE)
+        if options.output == "json":
+            _print_json_items(chain([first], items), keys_only=False)
+        else:
+            for item in chain([first], items):
+                print(_whole(item.key), _whole(item.value), sep="\n")
+    return 0
+
+
+def _whole(data: bytes) -> str:
+    return escaped(data.decode("utf-8", "backslashreplace"))
+
+
+def do_compact(options: argparse.Namespace) -> int:
+    with client_of(options) as client:
+        client.compact(options.revision)
+    say(options, f"compacted: the oldest revision is {options.revision}", {"revision": options.revision})
+    return 0
+
+
 def do_delete(options: argparse.Namespace) -> int:
     with client_of(options) as client:
         if options.prefix:
             deleted = client.delete_all(typed(options.key))
-            say(options, f"{deleted} keys deleted", {"deleted": deleted})
+            say(options, f"{counted(deleted, 'key', grouped=False)} deleted", {"deleted": deleted})
             return 0
         revision = client.delete(typed(options.key))
     say(options, f"revision {revision}" if revision else "was absent", {"revision": revision})
@@ -111,14 +139,16 @@ def do_list(options: argparse.Namespace) -> int:
     one_more = None if options.limit is None else options.limit + 1  # to see whether the list is cut
     with client_of(options) as client:
         items = _items(client, where, one_more, options.keys_only)
-        print_items = _print_json_items if options.output == "json" else _print_items
-        print_items(islice(items, options.limit), options.keys_only)
+        if options.output == "json":
+            _print_json_items(islice(items, options.limit), options.keys_only)
+        else:
+            _print_items(islice(items, options.limit), options.keys_only, _whole if options.whole else show)
         following = next(items, None)
     if following:
         # --from would leave keys out if the end of its key were missing, or anything in it not as it is.
         key = show(following.key, 4 * KEY_BYTES_MAX)
         remedy = "raise --limit" + (f", or continue with --from {quote(key)}" if key.encode() == following.key else "")
-        warn(f"stopped after {options.limit} keys; {remedy}")
+        warn(f"stopped after {counted(options.limit, 'key', grouped=False)}; {remedy}")
     return 0
 
 
@@ -146,9 +176,9 @@ def _print_count(options: argparse.Namespace, where: dict[str, Any]) -> int:
     return 0
 
 
-def _print_items(items: Iterable[Item], keys_only: bool) -> None:
+def _print_items(items: Iterable[Item], keys_only: bool, text: Callable[[bytes], str]) -> None:
     columns = 2 if keys_only else 3
-    rows = [[show(item.key), str(item.revision), show(item.value)][:columns] for item in items]
+    rows = [[text(item.key), str(item.revision), text(item.value)][:columns] for item in items]
     if rows:
         print(table(["KEY", "REVISION", "VALUE"][:columns], rows))
 
@@ -342,7 +372,7 @@ def do_member_change(options: argparse.Namespace) -> int:
     return 0
 
 
-def do_member_found(options: argparse.Namespace) -> int:
+def do_member_bootstrap(options: argparse.Namespace) -> int:
     nodes = sorted(set(options.nodes))
     with client_of(options) as client:
         view = found_cluster(client, nodes, options.yes, options.timeout or WAIT_S, _progress_line())

@@ -25,6 +25,7 @@ from food.foodctl.backups.file import named
 from food.foodctl.interface import COMPARE, client_of, interrupted_later, say, typed
 from food.foodctl.messages import warn
 from food.foodctl.quoting import words
+from food.shared.counts import counted
 
 LOOK_S = 0.2  # at a lock while its command runs
 GRACE_S = 5.0  # for a command to end after SIGTERM
@@ -151,7 +152,7 @@ def do_lease_show(options: argparse.Namespace) -> int:
     keys = [show(key) for key in info.keys]
     say(
         options,
-        [f"{info.remaining_s:.1f} of {info.ttl_s:.15g} s left; {len(keys)} keys", *keys],
+        [f"{info.remaining_s:.1f} of {info.ttl_s:.15g} s left; {counted(len(keys), 'key', grouped=False)}", *keys],
         {"remaining_s": info.remaining_s, "ttl_s": info.ttl_s, "keys": [named("key", key) for key in info.keys]},
     )
     return 0

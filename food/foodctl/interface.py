@@ -19,6 +19,7 @@ from food.foodctl.messages import warn
 from food.shared.codec import abbreviated
 
 NOT_THERE, USAGE, UNAVAILABLE, OUTCOME_UNKNOWN, COMPARE, REFUSED, INTERRUPTED = 1, 2, 3, 4, 5, 6, 130
+SWITCHOVER_S = 60.0
 STANDARD_STREAM = "-"  # in place of a file or a value
 
 

@@ -24,7 +24,7 @@ MIB = 1024 * 1024
 
 
 def table(head: list[str], rows: list[list[str]]) -> str:
-    widths = [max(len(row[column]) for row in [head, *rows]) for column in range(len(head))]
+    widths = [*(max(len(row[column]) for row in [head, *rows]) for column in range(len(head) - 1)), 0]
     lines = ("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)) for row in [head, *rows])
     return "\n".join(line.rstrip() for line in lines)
 
@@ -157,7 +157,8 @@ def unfinished_import(node: NodeStatus | None) -> str:
         return ""
     keys, announced, giving_up = node.importing
     if giving_up:
-        return f"an import is being given up, {keys:,} keys are left, and none is served: run foodctl restore --give-up"
+        left = "1 key is" if keys == 1 else f"{keys:,} keys are"
+        return f"an import is being given up, {left} left, and none is served: run foodctl restore --give-up"
     return (
         f"an import is UNFINISHED at {keys:,} of {announced:,} keys, and none is served: if foodctl restore has ended,"
         " run it again, or foodctl restore --give-up"

@@ -407,7 +407,7 @@ def lose_all_stores(plane: ControlPlane) -> None:
     plane.lab.start(*plane.nodes)
     plane.lab.wait_online()
     for node in plane.nodes:
-        plane.cluster.wait_state(node, "member found")
+        plane.cluster.wait_state(node, "member bootstrap")
 
 
 def test_a_snapshot_brings_every_object_back_after_all_disks_are_lost(running: ControlPlane) -> None:
@@ -452,7 +452,7 @@ def test_a_cluster_moves_in_from_etcd(plane: ControlPlane) -> None:
     stop, copy, switch, start = steps("Move an existing cluster in")
     plane.type("n1", "pcs resource delete kubernetes-ip; pcs resource update food etcd_port=")
     lose_all_stores(plane)
-    plane.type("n1", "foodctl member found n1 n2 --yes")
+    plane.type("n1", "foodctl member bootstrap n1 n2 --yes")
     for node in plane.nodes:
         config = (plane.home(node) / "kubeadm.yaml").read_text()
         (plane.home(node) / "stacked.yaml").write_text(config.partition("\netcd:")[0])

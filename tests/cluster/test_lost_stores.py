@@ -62,14 +62,14 @@ def test_one_emptied_node_is_filled_again_and_never_told_to_found(two_nodes: Clu
     cluster = two_nodes
     noted(cluster)
     (backup,) = cluster.backups()
-    told, pid = times_logged(cluster, backup, "member found"), cluster.daemon(backup)
+    told, pid = times_logged(cluster, backup, "member bootstrap"), cluster.daemon(backup)
     with cluster.load() as load:
         cluster.operator("sh", "-c", f"rm -r {DATA}/*", node=backup)
         cluster.wait_restarted(backup, pid)
         cluster.repair()
     assert_clean(load)
     cluster.assert_converged()
-    assert times_logged(cluster, backup, "member found") == told
+    assert times_logged(cluster, backup, "member bootstrap") == told
 
 
 def test_a_resource_that_is_created_again_without_its_data_is_founded_by_command(two_nodes: Cluster) -> None:

@@ -52,7 +52,7 @@ def test_the_cluster_is_rebuilt_without_a_prefix(settled: Cluster) -> None:
         )
         chosen, positions = nodes[0], {}
         for everywhere, command in steps():
-            if "member found" in command:
+            if "member bootstrap" in command:
                 for node in nodes:
                     cluster.wait_state(node, "no node has data")
             for node in nodes if everywhere else [chosen]:

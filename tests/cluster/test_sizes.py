@@ -66,7 +66,7 @@ def fewer_than_nodes(lab: Lab) -> Cluster:
     without = [node for node in lab.nodes if node not in cluster.hosts]
 
     def named() -> bool:
-        words = f"waiting for {', '.join(without)}; to start with fewer: foodctl member found"
+        words = f"waiting for {', '.join(without)}; to start with fewer: foodctl member bootstrap"
         states = cluster.states()
         return len(states) == INSTANCES and all(words in state for state in states.values())
 

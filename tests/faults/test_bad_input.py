@@ -908,6 +908,9 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("locks.py", "asyncio.get_running_loop().time"),
         ("budget.py", "call.task.get_loop().time"),
         ("responses.py", "time.time"),  # HTTP's header Date
+        ("switchover.py", "time.time"),  # the end of its constraint, as the next two
+        ("switchover.py", "time.gmtime"),
+        ("switchover.py", "time.strftime"),
         ("reading.py", "time.time"),  # for `foodctl doctor`
         ("health.py", "time.time"),  # to warn of a certificate's end, as the next two
         ("listeners.py", "time.time"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -81,6 +82,20 @@ def test_clients_of_etcd_are_served_as_well(tmp_path: Path) -> None:
         with Client(timeout_s=PATIENCE_S) as food:
             row = food.get("lamp")
             assert row and row.text == "on"
+
+
+def test_it_ends_with_an_error_if_the_etcd_port_cannot_be_served(tmp_path, monkeypatch, capsys) -> None:
+    with dev(tmp_path / "data", "--etcd-port", "23793") as process:
+        assert process.stdout.readline()
+        eventually("the gateway", lambda: "is open" in process.stderr.readline())
+        assert main([str(tmp_path / "other"), "--etcd-port", "23793"]) == 1
+        assert "--etcd-port 23793: Address already in use: choose another port" in capsys.readouterr().err
+        _, gateway = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
+        os.kill(int(gateway), signal.SIGKILL)
+        assert process.wait(PATIENCE_S) == 1 and "the gateway has ended" in process.stderr.read()
+    monkeypatch.setitem(sys.modules, "hpack", None)
+    assert main([str(tmp_path / "data"), "--etcd-port", "23793"]) == 1
+    assert capsys.readouterr().err.endswith("-m pip install hpack\n")
 
 
 def test_a_run_directory_that_cannot_be_made_is_named_with_the_remedy(

@@ -133,6 +133,7 @@ ASKED = {
     "watch": "--after 1 --count 1",
     "txn": "--then 'get k'",
     "del": "k",
+    "compact": "2",
     "lease grant": "60",
     "lease renew": "{lease}",
     "lease show": "{lease}",
@@ -169,6 +170,7 @@ ASKED = {
     "member list": "",
     "member add": "n3",
     "member replace": "n3",
+    "member bootstrap": "n1 n2 n3",
     "member found": "n1 n2 n3",
     "member remove": "n3",
     "member survive": "--yes",
@@ -180,7 +182,7 @@ def test_every_command_prints_json(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     known = {name for name, command in MANUAL["commands"](parser()) if not MANUAL["below"](command)}
-    assert ASKED.keys() == known - {"doctor"}  # which needs Pacemaker: tests/cluster/doctor.py reads its JSON
+    assert ASKED.keys() == known - {"doctor", "switchover"}  # which need Pacemaker: tests/cluster reads their JSON
     monkeypatch.setattr(commands, "own_socket", lambda _: str(cluster["n1"].run_dir / "client.sock"))
     given = {"file": tmp_path / "backup"}
     for name, words in ASKED.items():

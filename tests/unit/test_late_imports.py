@@ -16,7 +16,7 @@ AT_THE_START = {
     "__main__.py": {"main"},
     "gateway/__main__.py": {"main", "check"},
     "foodctl/__main__.py": {"main"},
-    "foodctl/command_line.py": {"_do_doctor"},
+    "foodctl/command_line.py": {"_do_doctor", "_do_switchover"},
     "foodctl/collect.py": {"collect"},
     "foodctl/backups/commands.py": {"do_backup", "do_check_backup", "do_restore"},
 }

@@ -17,6 +17,7 @@ from food.foodctl.client_pool import ClientPool
 from food.foodctl.endpoints import whom_to_ask
 from food.foodctl.interface import STANDARD_STREAM, client_of, say, typed
 from food.foodctl.messages import warn
+from food.shared.counts import counted
 
 
 def do_backup(options: argparse.Namespace) -> int:
@@ -68,7 +69,7 @@ def do_check_backup(options: argparse.Namespace) -> int:
 
 
 def _summary(about: About) -> str:
-    return f"{about.keys:,} keys at revision {about.revision}, saved {about.made}"
+    return f"{counted(about.keys, 'key')} at revision {about.revision}, saved {about.made}"
 
 
 def do_restore(options: argparse.Namespace) -> int:
@@ -113,7 +114,7 @@ def _restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         restore_steps.finish(client, begun, users)
     if not users.empty and not begun.with_users:
         warn(KEPT)
-    text = f"{done.written:,} keys written" + (f", {done.present:,} already existed" if done.present else "")
+    text = f"{counted(done.written, 'key')} written" + (f", {done.present:,} already existed" if done.present else "")
     fields = {"written": done.written, "present": done.present}
     if begun.with_users:
         text, fields = f"{text}, and the users and roles", fields | {"users": True}

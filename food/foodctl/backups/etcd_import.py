@@ -28,6 +28,7 @@ from food.foodctl.interface import REFUSED, client_of, say, typed
 from food.foodctl.messages import warn
 from food.foodctl.progress import MIB, Progress
 from food.shared.codec import pack
+from food.shared.counts import counted
 from food.shared.hashing import hash_refusal
 from food.shared.marks import RESTORE_LEASE
 
@@ -85,18 +86,14 @@ def _copied(pipe: IO[bytes], name: str, copy: IO[bytes]) -> IO[bytes]:
     return copy
 
 
-def _counted(number: int, what: str) -> str:
-    return f"{number:,} {what}{'' if number == 1 else 's'}"
-
-
 def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
     with _contents(options, file, name) as (contents, _):
         snapshot, obstacles = contents.snapshot, contents.obstacles
-    users = f"{_counted(len(snapshot.users), 'user')} and {_counted(len(snapshot.roles), 'role')}"
+    users = f"{counted(len(snapshot.users), 'user')} and {counted(len(snapshot.roles), 'role')}"
     lines = [
-        f"a snapshot of etcd: {_counted(snapshot.keys, 'key')} at revision {snapshot.revision},"
-        f" {_counted(len(snapshot.leases), 'lease')}, {users}; users are {'on' if snapshot.auth_enabled else 'off'}",
-        *([f"{_counted(contents.left_out, 'key')} would be left out"] if options.without else []),
+        f"a snapshot of etcd: {counted(snapshot.keys, 'key')} at revision {snapshot.revision},"
+        f" {counted(len(snapshot.leases), 'lease')}, {users}; users are {'on' if snapshot.auth_enabled else 'off'}",
+        *([f"{counted(contents.left_out, 'key')} would be left out"] if options.without else []),
         f"it needs {contents.size / MIB:,.1f} MiB of the quota",
         *(["food cannot restore it:"] if obstacles else []),
         *(f"  {obstacle.text}" for obstacle in obstacles),
@@ -135,7 +132,7 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
             had = _import(client, contents, plan.first_revision(saved, time.time(), options.above), loads)
     users = contents.users if loads else present
     has_users = not contents.users.empty and users == contents.users
-    text = f"{_counted(contents.keys, 'key')} and {_counted(len(contents.leases), 'lease')} imported"
+    text = f"{counted(contents.keys, 'key')} and {counted(len(contents.leases), 'lease')} imported"
     fields = {"written": contents.keys - had, "present": had, "leases": len(contents.leases), "users_on": users.enabled}
     if has_users:
         text, fields = f"{text}, and the users and roles", fields | {"users": True}

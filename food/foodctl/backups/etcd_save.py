@@ -21,6 +21,7 @@ from food.foodctl.backups.save import TRIES_MAX, exported, new_file
 from food.foodctl.interface import STANDARD_STREAM, client_of, say
 from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
+from food.shared.counts import counted
 
 OPEN = "the file has no users or roles: a cluster that is restored from it is open to every client that reaches it"
 CLOSED = (
@@ -43,7 +44,8 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
     if users.enabled:
         warn(OPEN if options.no_users else CLOSED)
     revision, made = writer.revision - 1, datetime.now(UTC).isoformat(timespec="seconds")
-    text = f"{writer.keys:,} keys and {len(writer.leases):,} leases at revision {revision}, saved {made} for etcd"
+    contents = f"{counted(writer.keys, 'key')} and {counted(len(writer.leases), 'lease')}"
+    text = f"{contents} at revision {revision}, saved {made} for etcd"
     if piped:
         warn(text)
     else:

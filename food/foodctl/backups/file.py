@@ -27,6 +27,7 @@ from food.client.errors import FoodError
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX, Request, check
 from food.client.users import NO_USERS, Users, users_of
 from food.shared.codec import pack, unpack
+from food.shared.counts import counted
 from food.shared.file_kinds import other_kind
 from food.shared.text_file import encoding_of, size_text
 
@@ -165,7 +166,7 @@ class Reader:
         while done < self.about.keys:
             lines = self._take(self.about.keys - done)
             if not lines:
-                raise self._damaged(f"it ends after {done:,} of {self.about.keys:,} keys")
+                raise self._damaged(f"it ends after {done:,} of {counted(self.about.keys, 'key')}")
             piece = _plain_pairs(lines) or self._pairs(lines)
             done += len(piece)
             yield piece

@@ -21,6 +21,7 @@ from food.client.users import ROOT, SHARED, Users
 from food.foodctl.backups import restore_plan as plan
 from food.foodctl.backups.file import About, Pair
 from food.shared.codec import pack
+from food.shared.counts import counted
 from food.shared.marks import RESTORE_LEASE
 
 MARK_S_MIN, MARK_S_MAX = 10**9, 9 * 10**9  # etcd takes no longer one
@@ -73,7 +74,8 @@ def begin(
     if keys and not (missing or goes_on):
         unfinished = ", from an unfinished restore of another file" if mark else ""
         raise Refused(
-            f"the cluster has {keys} keys{unfinished}: a backup is restored into an empty one. To add only the missing"
+            f"the cluster has {counted(keys, 'key', grouped=False)}{unfinished}: a backup is restored into an empty"
+            " one. To add only the missing"
             " keys, use --missing"
         )
     in_use = bool(keys) or missing  # its clients are still there if all keys were deleted by mistake

@@ -25,6 +25,7 @@ from food.foodctl.backups.file import About, BadBackup, Reader
 from food.foodctl.backups.save import check, new_file, save_to, sync_directory
 from food.foodctl.interface import client_of, say
 from food.foodctl.messages import warn
+from food.shared.counts import counted
 from food.shared.marks import BACKUP_NOTE, RESTORE_LEASE, read_backup_note, write_backup_note
 from food.shared.x509 import day
 
@@ -47,7 +48,8 @@ def do_series(options: argparse.Namespace) -> int:
         warn(
             f"{len(spared)} older backups have more than twice the keys, and stay until you delete them: {spared[0]} …"
         )
-    text = f"{about.keys:,} keys at revision {about.revision}, saved and checked: {path}; {deleted} older deleted"
+    keys = counted(about.keys, "key")
+    text = f"{keys} at revision {about.revision}, saved and checked: {path}; {deleted} older deleted"
     say(options, text, about._asdict() | {"file": str(path), "deleted": deleted})
     return 0
 

@@ -105,6 +105,20 @@ class Scheduler:
         outages = {food.resource.id: list(self._outages(facts, food, root, usual, losses)) for food in facts.foods}
         return Forecast(outages, {node: loss.fencing_delay_s for node, loss in losses.items()})
 
+    def move(self, resource: Resource, preference: Element, source: str, target: str) -> tuple[bool, bool]:
+        """Whether the constraint would move the role to the target, and whether it would stay there without it."""
+        root = ElementTree.parse(self._cib).getroot()
+        root.findall("configuration/constraints")[0].append(preference)
+        self._write(root)
+        moves = self._after().roles(resource).get(target, False)
+        moved = ElementTree.parse(self._cib).getroot()
+        constraints = moved.findall("configuration/constraints")[0]
+        constraints[:] = [one for one in constraints if one.get("id") != preference.get("id")]
+        for node, value in ((source, placement.IN_SYNC), (target, placement.PRIMARY)):
+            set_attribute(moved, node, f"master-{resource.id}", str(value))
+        self._write(moved)
+        return moves, self._after().roles(resource).get(target, False)
+
     def _outages(
         self, facts: Facts, food: Food, root: Element, usual: Outcome, losses: dict[str, Outcome]
     ) -> Iterator[Outage]:

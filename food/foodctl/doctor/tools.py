@@ -20,9 +20,13 @@ def is_installed(name: str) -> bool:
     return shutil.which(name, path=_path()) is not None
 
 
+def environment() -> dict[str, str]:
+    return {**os.environ, "PATH": _path(), "LC_ALL": "C"}
+
+
 def run(*argv: str, accepted: tuple[int, ...] = (0,), **variables: str) -> str:
     """Raises Unavailable. Its text never has the tool's output, which may have passwords."""
-    env = {**os.environ, "PATH": _path(), "LC_ALL": "C", **variables}
+    env = environment() | variables
     try:
         done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=TOOL_S, env=env, check=False)
     except subprocess.TimeoutExpired:

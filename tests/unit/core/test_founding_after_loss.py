@@ -28,7 +28,7 @@ def test_nothing_is_founded_even_if_pacemaker_promotes(size: int, had: list[str]
     stage = emptied(size, *had)
     for name in stage.names:
         if name in had:
-            command = f"`foodctl member found {' '.join(stage.names)} --yes`"
+            command = f"`foodctl member bootstrap {' '.join(stage.names)} --yes`"
             assert all(part in why(stage, name) for part in ("THE COMMANDS", command, "`foodctl restore FILE`"))
         else:
             assert why(stage, name) == f"empty, and {had[0]} had a store: not founding; see its food-state"
@@ -79,5 +79,5 @@ def test_a_single_emptied_node_is_never_told_to_found_and_is_filled_again() -> N
     assert why(stage, "n3") == "empty, but had a store: waiting for n1, n2, which may have the data"
     for _ in range(30):
         stage.run(50)
-        assert "member found" not in why(stage, "n3")
+        assert "member bootstrap" not in why(stage, "n3")
     assert why(stage, "n3").startswith("learner")

@@ -246,7 +246,7 @@ def test_before_the_founding_every_node_is_awaited_by_name() -> None:
     stage = Stage(3)
     stage.run(300, "n1", "n2")
     assert score_of(stage, "n1") == DesiredScore(
-        None, "first start needs every node: waiting for n3; to start with fewer: foodctl member found"
+        None, "first start needs every node: waiting for n3; to start with fewer: foodctl member bootstrap"
     )
     stage.run(300)
     assert score_of(stage, "n1").score == 10

@@ -28,7 +28,7 @@ from food.client.leases import Term
 from food.client.status import Status
 from food.foodctl import bench, coordination
 from food.foodctl.client_pool import ClientPool, PooledConnection
-from food.foodctl.command_line import main
+from food.foodctl.command_line import main, parser
 from food.foodctl.interface import as_json
 from food.foodctl.status_text import describe
 
@@ -79,6 +79,35 @@ def test_put_get_del(foodctl: Foodctl) -> None:
     assert foodctl("del", "k").out == "was absent\n"
     missing = foodctl("get", "k")
     assert (missing.code, missing.out, missing.err) == (1, "", "foodctl: k: no such key\n")
+
+
+def test_get_by_prefix_and_revision_until_it_is_compacted(foodctl: Foodctl) -> None:
+    for key, value in (("a/1", "one"), ("a/2", "two\nlines"), ("b", "other"), ("a/1", "new")):
+        foodctl("put", key, value)
+    assert foodctl("get", "a/", "--prefix").out == "a/1\nnew\na/2\ntwo\\nlines\n"
+    assert [foodctl("get", "a/1", "--rev", revision).out for revision in "304"] == ["one", "new", "new"]
+    old = foodctl("get", "a/", "--prefix", "--rev", "1", "-w", "json")
+    assert old.json() == [{"key": "a/1", "value": "one", "revision": 1}]
+    assert (foodctl("get", "c", "--prefix").code, foodctl("get", "b", "--rev", "2").code) == (1, 1)
+    assert foodctl("compact", "3").out == "compacted: the oldest revision is 3\n"
+    assert foodctl("get", "a/1", "--rev", "3").out == "one"
+    for words in ("get a/1 --rev 2", "get a/ --prefix --rev 2", "get a/1 --rev 9", "compact 2", "compact 9"):
+        refused = foodctl(*words.split())
+        assert (refused.code, refused.out) == (6, ""), words
+
+
+def test_whole_values_and_counts_of_one(foodctl: Foodctl) -> None:
+    value = "-w " + "x" * 100  # which is no option
+    foodctl("put", "k", value)
+    assert value not in foodctl("list").out and foodctl("list", "--whole").out.endswith(f"  {value}\n")
+    assert foodctl("del", "k", "--prefix").out == "1 key deleted\n"
+
+
+def test_alone_it_prints_each_command_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main([]) == 2
+    listed = [line.split()[0] for line in capsys.readouterr().out.splitlines() if line.startswith("  ")]
+    [commands] = parser()._subparsers._group_actions
+    assert sorted(listed) == sorted(commands.choices)
 
 
 def test_put_if_revision(foodctl: Foodctl) -> None:
@@ -281,7 +310,6 @@ def test_interrupted(foodctl: Foodctl, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        ([], "the following arguments are required: COMMAND"),
         (["nonsense"], "invalid choice: 'nonsense'"),
         (["get"], "the following arguments are required: key"),
         (["bench", "--clients", "0"], "0: expected numbers from 1 to 4000, separated by commas"),
@@ -409,7 +437,7 @@ def test_a_list_as_json_says_that_it_is_cut_and_an_interrupted_one_cannot_pass_f
     for key in ("1", "2", "3"):
         foodctl("put", key, "v")
     cut = foodctl("list", "--output", "json", "--limit", "1")
-    assert len(cut.json()) == 1 and "stopped after 1 keys" in cut.err
+    assert len(cut.json()) == 1 and "stopped after 1 key;" in cut.err
     monkeypatch.setattr("food.client.keys.PAGE_KEYS", 2)
     cluster.faults.extend(["ok", "too_large"])
     interrupted = foodctl("list", "--output", "json")

@@ -1,0 +1,183 @@
+"""`foodctl switchover`: has Pacemaker move the promoted role, by a constraint that lasts as long as the command.
+
+The constraint prefers the target, and bans nobody. So it cannot stand in the way of a failover: a node without a score
+is never promoted (food/guardian/keepers/floor.py).
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from xml.etree import ElementTree
+from xml.etree.ElementTree import Element, SubElement
+
+from food import __version__
+from food.client.errors import OutcomeUnknown, Refused, Unavailable
+from food.client.status import MemberStatus, NodeStatus
+from food.foodctl.doctor import tools
+from food.foodctl.doctor.cib import Cib, Resource, score
+from food.foodctl.doctor.facts import Facts, Food, resources_of_food
+from food.foodctl.doctor.placement import PRIMARY
+from food.foodctl.doctor.reading import parse_keys, read_cib
+from food.foodctl.doctor.scheduler import Scheduler
+from food.foodctl.interface import SWITCHOVER_S, client_of, say
+
+CHECK_EVERY_S = 0.1
+# It creates the constraint, and deletes it once its input ends: also if foodctl is killed, at whatever moment.
+HOLDER = """trap '' HUP INT PIPE TERM
+cibadmin --create --scope constraints --xml-text "$1" >/dev/null || exit
+echo created
+read -r _
+exec cibadmin --delete --scope constraints --xml-text "$2" >/dev/null"""
+
+
+def do_switchover(options: argparse.Namespace) -> int:
+    if options.endpoints or options.key_file:
+        raise ValueError("switchover asks this machine's Pacemaker: run it on a node, without --endpoints, --key-file")
+    if os.geteuid() != 0:
+        raise Refused("only root can have Pacemaker move the role: run `sudo foodctl switchover` on a node")
+    cib, wait_s = read_cib(), options.timeout or SWITCHOVER_S
+    resource = _resource(cib, options.id)
+    options.id, options.timeout = resource.id, None
+    with client_of(options) as client:
+        primary = client.status(everybody=True).primary
+        if primary is None or primary.node is None:
+            raise Unavailable("there is no primary to move: foodctl status says why")
+        source = primary.node
+        if (options.node or "").lower() == source.lower():
+            say(options, f"{source} is the primary already", {"primary": source, "former": source})
+            return 0
+        cib = _without_leftover(cib, resource)
+        target = _target(cib, resource, primary, options.node)
+        until = time.monotonic() + wait_s
+        with _held(_preference(resource, target, wait_s)):
+            while not (_leads(client.status(everybody=True).primary, target) and _is_promoted(resource, target)):
+                if time.monotonic() > until:
+                    raise OutcomeUnknown(f"{target} has not become the primary within {wait_s:g} s: see crm_mon -A1")
+                time.sleep(CHECK_EVERY_S)
+    say(options, f"{target} is the primary, in place of {source}", {"primary": target, "former": source})
+    return 0
+
+
+def _resource(cib: Cib, name: str | None) -> Resource:
+    clones = [one for one in resources_of_food(cib) if one.promotable]
+    chosen = [one for one in clones if name is None or name in one.family]
+    if len(chosen) != 1:
+        raise ValueError(f"name a clone of food with --id; the cluster has {', '.join(c.id for c in clones) or 'none'}")
+    return chosen[0]
+
+
+def _leads(primary: NodeStatus | None, node: str) -> bool:
+    return primary is not None and primary.node == node
+
+
+def _is_promoted(resource: Resource, node: str) -> bool:
+    """Only with the primary's score does the role stay there without the constraint."""
+    return score(read_cib().attributes(node).get(f"master-{resource.id}")) >= PRIMARY
+
+
+# --- Which node ---
+
+
+def _target(cib: Cib, resource: Resource, primary: NodeStatus, named: str | None) -> str:
+    """Raises Refused."""
+    others = [one for one in primary.stores if (one.voting or one.away) and one.node != primary.node]
+    chosen = [one for one in others if named is None or one.node.lower() == named.lower()]
+    if not chosen:
+        names = ", ".join(one.node for one in others) or "no other node is one"
+        raise Refused(f"{named} is not a member: {names}" if named else f"{primary.node} is the only member")
+    reasons = []
+    for member in sorted(chosen, key=lambda one: (one.lag or 0, one.node)):
+        if not (why := _why_unready(member) or _why_unpromoted(cib, resource, primary, member.node)):
+            return member.node
+        reasons.append(why)
+    raise Refused("; ".join(reasons))
+
+
+def _why_unready(member: MemberStatus) -> str:
+    if not member.answers:
+        return f"{member.node} does not answer: start food there"
+    if not (member.voting and member.in_sync):
+        return f"{member.node} is not in sync ({member.state}): wait until foodctl status shows that"
+    return f"{member.node} has no promotion score: see its food-state" if member.score is None else ""
+
+
+def _why_unpromoted(cib: Cib, resource: Resource, primary: NodeStatus, node: str) -> str:
+    food = Food(resource, {}, members=[one.node for one in primary.stores if one.voting])
+    facts = Facts(cib, parse_keys(tools.run("corosync-cmapctl", "nodelist.")), [food], time.time(), __version__)
+    with tempfile.TemporaryDirectory(prefix="foodctl-switchover-") as directory:
+        scheduler = Scheduler(facts, directory)
+        moves, stays = scheduler.move(resource, _preference(resource, node, SWITCHOVER_S), primary.node or "", node)
+    if not moves:
+        return f"Pacemaker would not promote {node}: see pcs constraint, and pcs status for maintenance or a standby"
+    return "" if stays else f"Pacemaker would take the role from {node} again at once: see pcs constraint"
+
+
+# --- The constraint ---
+
+
+def _name(resource: Resource) -> str:
+    return f"{resource.top}-switchover"
+
+
+def _date(from_now_s: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(time.time() + from_now_s))
+
+
+def _preference(resource: Resource, node: str, lifetime_s: float) -> Element:
+    """It ends by itself, for the case that this whole machine dies."""
+    name = _name(resource)
+    constraint = Element("rsc_location", id=name, rsc=resource.top)
+    rule = SubElement(constraint, "rule", id=f"{name}-rule", role="Promoted", score="INFINITY")
+    SubElement(rule, "expression", id=f"{name}-node", attribute="#uname", operation="eq", value=node)
+    SubElement(rule, "date_expression", id=f"{name}-end", operation="lt", end=_date(lifetime_s + 1))
+    return constraint
+
+
+def _reference(name: str) -> str:
+    return ElementTree.tostring(Element("rsc_location", id=name), "unicode")
+
+
+def _without_leftover(cib: Cib, resource: Resource) -> Cib:
+    """Deletes a constraint that has ended. Raises Refused for one that has not."""
+    name = _name(resource)
+    found = cib.root.find(f"configuration/constraints//date_expression[@id='{name}-end']")
+    if found is None:
+        return cib
+    if found.get("end", "") > _date(0):
+        raise Refused(f"another switchover is under way, until {found.get('end')} at the latest: wait for it")
+    tools.run("cibadmin", "--delete", "--scope", "constraints", "--xml-text", _reference(name))
+    return read_cib()
+
+
+@contextmanager
+def _held(constraint: Element) -> Iterator[None]:
+    name = constraint.get("id", "")
+    argv = ["sh", "-c", HOLDER, "sh", ElementTree.tostring(constraint, "unicode"), _reference(name)]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(
+        argv,
+        stdin=pipe,
+        stdout=pipe,
+        stderr=subprocess.STDOUT,
+        text=True,
+        env=tools.environment(),
+        start_new_session=True,
+    ) as holder:
+        assert holder.stdout
+        said: list[str] = []
+        while (line := holder.stdout.readline()) != "created\n":
+            if not line:
+                raise Refused(f"Pacemaker has not taken the constraint {name}: {' '.join(said)}")
+            said.append(line.strip())
+        try:
+            yield
+        finally:
+            why, _ = holder.communicate()
+            if holder.returncode:
+                raise OutcomeUnknown(f"{name} is left ({why.strip()}): run pcs constraint delete {name}")

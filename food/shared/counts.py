@@ -1,0 +1,6 @@
+"""A number with its noun."""
+
+
+def counted(number: int, noun: str, *, grouped: bool = True) -> str:
+    """1 key, 2,000 keys. Without `grouped`, 2000 keys."""
+    return f"{number:{',' if grouped else ''}} {noun}{'' if number == 1 else 's'}"
