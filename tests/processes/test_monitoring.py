@@ -174,9 +174,9 @@ def test_prometheus_reads_every_metric_and_the_dashboard_finds_them(tmp_path: Pa
             eventually(f"Prometheus has all of {sorted(wanted)}", lambda: wanted <= scraped())
             for panel in json.loads(DASHBOARD.read_text())["panels"]:
                 for target in panel["targets"]:
-                    eventually(
-                        f"data for {target['expr']}", lambda expr=target["expr"]: ask("query", query=expr)["result"]
-                    )
+                    own, other = (target["expr"].replace("$cluster", name) for name in ("", "another"))
+                    eventually(f"data for {own}", lambda own=own: ask("query", query=own)["result"])
+                    assert not ask("query", query=other)["result"]
             alerts = ask("alerts")["alerts"]
             assert [alert for alert in alerts if alert["state"] == "firing"] == []
 
