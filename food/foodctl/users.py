@@ -51,7 +51,7 @@ Verb = Callable[..., argparse.ArgumentParser]
 
 def add_parsers(group: Callable[[str, str], Verb]) -> None:
     """`group` adds a command, and returns the function that adds its subcommands."""
-    verb = group("user", "Manages users. They count once `foodctl auth enable` has turned them on.")
+    verb = group("user", "Manages users. Permissions apply after `foodctl auth enable`.")
     verb("list", do_user_list, "Prints each user with its roles.")
     verb("show", do_user_show, "Shows a user's roles, keys and permissions.").add_argument("user")
     for name, run, text in (

@@ -35,7 +35,7 @@ def programs(page: str) -> list[str]:
 
 @only_long
 def test_the_callers_see_no_error(settled: Cluster) -> None:
-    (leading,) = programs("README.md")
+    (leading,) = programs("food/client/README.md")
     assert "term.wait(60)" in leading
     leading = ITS_FUNCTIONS + leading.replace("term.wait(60)", "term.wait(0.05)")
     following = programs("food/client/PYTHON.md")[2]

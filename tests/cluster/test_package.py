@@ -151,8 +151,8 @@ def test_the_pages_lead_from_no_food_to_the_first_write(tmp_path: Path) -> None:
     with Lab("pages-tests", 3) as lab:
         reader = Reader(Cluster(lab), checkout)
         reader.follow("README.md", "Install")
-        reader.follow("README.md", "Use it")
         reader.follow("deploy/README.md", "Check")
+        reader.follow("deploy/README.md", "Use it")
 
 
 @only_long
