@@ -44,7 +44,6 @@ from food.daemon.storage.store import Store, quarantine
 from food.daemon.ticks import LIMIT_MS_MIN, Ticks
 from food.shared import memory
 from food.shared.codec import BadFrame
-from food.shared.counts import counted
 from food.shared.keys import DaemonKeys
 from food.shared.logger import Logger
 from food.shared.packets import Hello, Keys
@@ -108,10 +107,10 @@ class Daemon:
         self._client_requests.failures = hello.get("failures", 0)
         for error in self._apply_settings():  # as after a reload: the others' addresses work
             self._logger.error(error)
-        keys, last = counted(len(durable.state.rows), "key", grouped=False), durable.log.last.index
+        keys, last = len(durable.state.rows), durable.log.last.index
         self._logger.notice(
             f"up: food {__version__}, store {durable.store}, start {durable.starts}, epoch {durable.promise.number},"
-            f" log to {last}, committed to {durable.commit}, {keys}, on {address}"
+            f" log to {last}, committed to {durable.commit}, {keys} keys, on {address}"
         )
         self._report_keys()
 

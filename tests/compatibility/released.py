@@ -10,7 +10,7 @@ from support.waiting import PATIENCE_S
 from zmq.utils import z85
 
 SAMPLES = Path(__file__).parent / "samples"
-FIRST, SECOND = SAMPLES / "979db28", SAMPLES / "6071b96"  # the releases
+FIRST, SECOND, THIRD = SAMPLES / "979db28", SAMPLES / "6071b96", SAMPLES / "5bac40c"  # the releases
 ANSWER_MS = int(PATIENCE_S * 1000)
 
 

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import msgpack
 import pytest
-from compatibility.released import FIRST, SAMPLES, SECOND, SampleNode, Wire, has
+from compatibility.released import FIRST, SAMPLES, SECOND, THIRD, SampleNode, Wire, has, private
 from support.daemons import Cluster
 from support.waiting import eventually
 
@@ -19,6 +19,7 @@ from food.foodctl.backups.file import KINDS
 from food.foodctl.command_line import main as foodctl
 from food.guardian.parameters import BadParameter
 from food.guardian.startup import last_good, store_place
+from food.guardian.startup.had_store import HadStore
 
 PORT = 21_350
 EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(SAMPLES.glob("*/expected.json"))}
@@ -127,6 +128,27 @@ def test_a_backup_with_users_is_restored():
             assert foodctl(["--endpoints", socket, "--timeout", "60", "restore", str(sample / "food.backup")]) == 0
             assert in_hex([item[:2] for item in client.range(b"")]) == expected["rows"]
             assert client.users_on() and in_hex(client.users().for_loading()) == expected["users"]
+
+
+def test_a_snapshot_for_etcd_is_restored_and_a_users_key_file_reads_it(node):
+    expected, snapshot = json.loads((THIRD / "etcd.json").read_text()), node.directory / "etcd.db"
+    snapshot.write_bytes(lzma.decompress((THIRD / "etcd.db.xz").read_bytes()))
+    [[user, *_, [public]]] = (one for one in expected["users"][2] if one[0] == "root")
+    node.up()
+    for words in (["restore", str(snapshot)], ["auth", "enable"]):
+        assert foodctl(["--endpoints", node.socket, "--timeout", "60", *words]) == 0
+    with node.client(60) as client:
+        client.change_users("add_key", user, bytes.fromhex(public))
+    with Client([node.endpoint], 60, key_file=private(THIRD / "user.key", node.directory / "user.key")) as client:
+        assert in_hex(client.range(b"")) == expected["rows"]
+
+
+@pytest.mark.quick
+def test_the_note_that_a_node_had_a_store_is_read(tmp_path):
+    shutil.copy(THIRD / "food.founded", tmp_path)
+    had_store = HadStore(str(tmp_path / "food.place"), str(tmp_path))
+    had_store.recall(str(tmp_path))
+    assert had_store.known and last_good.read(str(tmp_path / "food.founded"))["founded"] is True
 
 
 @pytest.mark.quick

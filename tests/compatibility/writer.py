@@ -254,6 +254,36 @@ def backup_with_users(sample):
         subprocess.run([*foodctl, "backup", sample / "food.backup"], check=True)
 
 
+def files_of_users(sample):
+    from support.real_node import RealNode
+
+    with tempfile.TemporaryDirectory(prefix="food-") as name, closing(RealNode(Path(name))) as node:
+        secret = Path(node.environment["OCF_RESKEY_key_file"])
+        secret.chmod(0o600)
+        secret.write_bytes(SECRET)
+        node.up()
+        Path(name, "runtime").mkdir()
+        Path(name, "runtime/food").symlink_to(node.run_dir.parent)
+        os.environ["XDG_RUNTIME_DIR"] = f"{name}/runtime"
+        foodctl = [sys.executable, "-m", "food.foodctl"]
+        with node.client(60) as client:
+            while not client.revision():  # until the log's version has risen
+                time.sleep(0.1)
+            pairs = [[b"empty", b""], [b"lamp", "größe\n".encode()], [b"\xff\x00", bytes(range(256))]]
+            rows = [[key, value, client.put(key, value)] for key, value in pairs]
+            subprocess.run([*foodctl, "backup", "--format", "etcd", f"{name}/etcd.db"], check=True)
+            client.change_users("add_role", "root")
+            client.change_users("add_user", "root", b"")
+            client.change_users("grant_role", "root", "root")
+            subprocess.run([*foodctl, "client-key", "--user", "root", sample / "user.key"], check=True)
+            expected = {"rows": rows, "users": client.users().for_loading()}
+        (sample / "etcd.db.xz").write_bytes(lzma.compress(Path(name, "etcd.db").read_bytes()))
+        (sample / "etcd.json").write_text(json.dumps(expected, default=bytes.hex) + "\n")
+        while not (node.run_dir / "founded").exists():
+            time.sleep(FLUSH_S)
+        shutil.copy(node.run_dir / "founded", sample / "food.founded")
+
+
 def interface(sample):
     """What programs and scripts call."""
     import food

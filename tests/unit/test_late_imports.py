@@ -1,11 +1,15 @@
 """An upgrade replaces food's files under its running processes, so each loads all that it needs when it starts."""
 
 import ast
+import os
 import shutil
 import socket
+import subprocess
 
 import pytest
-from support.gateways import Gateway
+from support.daemons import Cluster
+from support.gateways import ETCDCTL_ENVIRONMENT, Gateway
+from support.older_versions import install, source_tree
 from support.paths import ROOT
 from support.waiting import PATIENCE_S, eventually
 
@@ -53,3 +57,21 @@ def test_a_gateway_takes_its_first_grpc_connection_after_its_files_are_gone(clus
         assert gateway.get("/metrics")[0] == 200
     finally:
         gateway.close()
+
+
+@pytest.mark.processes
+def test_the_released_gateway_that_imports_late_serves_after_its_files_are_replaced(tmp_path):
+    cluster = Cluster(1, PORT)
+    install(cluster["n1"], source_tree("5bac40c", tmp_path))
+    with cluster:
+        cluster.promote("n1")
+        gateway = Gateway.beside(cluster["n1"], tree=tmp_path)
+        try:
+            eventually("a healthy gateway", gateway.ready)
+            shutil.rmtree(tmp_path / "food")
+            shutil.copytree(ROOT / "food", tmp_path / "food")
+            argv = ["etcdctl", f"--endpoints={gateway.endpoint}", "put", "lamp", "on"]
+            assert subprocess.check_output(argv, env=os.environ | ETCDCTL_ENVIRONMENT) == b"OK\n"
+            assert gateway.process.poll() is None and gateway.call("kv/range", key=b"lamp")["count"] == "1"
+        finally:
+            gateway.close()

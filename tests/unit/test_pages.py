@@ -104,7 +104,8 @@ def test_wrong_links_are_found() -> None:
 # Length, and no diary
 
 WORDS_MAX = 2_100  # "about 2,000"
-REFERENCES = {TROUBLESHOOTING, ROOT / "food" / "core" / "PROTOCOL.md"}  # nobody reads their tables from top to bottom
+# Nobody reads their tables from top to bottom.
+REFERENCES = {TROUBLESHOOTING, ROOT / "food/core/PROTOCOL.md", ROOT / "food/client/WIRE.md"}
 DIARY = re.compile(
     r"\b20\d\d-\d\d-\d\d\b"  # a date
     r"|\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7}\b"  # a commit

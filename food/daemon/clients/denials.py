@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
-from food.shared.counts import counted
-
 LOG_EVERY_MS = 10_000
 KINDS_MAX = 20
 
@@ -27,5 +25,5 @@ class Denials:
         if self._counts and now_ms - self._logged_ms >= LOG_EVERY_MS:
             self._logged_ms = now_ms
             for what, count in self._counts.most_common():
-                warn(f"denied {counted(count, 'request', grouped=False)}: {what}")
+                warn(f"denied {count} requests: {what}")
             self._counts.clear()
