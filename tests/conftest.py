@@ -6,6 +6,7 @@ import.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -68,7 +69,7 @@ def pytest_report_header() -> str:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     kept, too_long = [], []
     for item in items:
-        folder = "/".join(item.path.relative_to(ROOT / "tests").parent.parts[:2])
+        folder = "/".join(os.path.relpath(item.path.parent, ROOT / "tests").split("/")[:2])
         marks = {mark.name for mark in item.iter_markers()}
         if not marks & STAGES:
             item.add_marker(STAGE_OF_FOLDER.get(folder, "modules"))

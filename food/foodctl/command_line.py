@@ -70,6 +70,7 @@ EXAMPLES = {
     "member survive": "member survive --yes",
     **users.EXAMPLES,
 }
+SYNOPSIS = "foodctl COMMAND [OPTIONS]"
 COMMANDS = """\
 keys:
   get           print a key's value, or all keys with a prefix
@@ -136,11 +137,7 @@ class Parser(argparse.ArgumentParser):
 def main(argv: Sequence[str] | None = None) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # for characters that the locale's encoding lacks
-    top = parser()
-    options = top.parse_args(argv)
-    if "run" not in options:
-        print(f"{top.format_usage()}\n{COMMANDS}", end="")
-        return USAGE
+    options = parser().parse_args(argv)
     try:
         code: int = options.run(options)
         sys.stdout.flush()
@@ -167,13 +164,14 @@ def main(argv: Sequence[str] | None = None) -> int:
 def parser() -> argparse.ArgumentParser:
     top = Parser(
         prog="foodctl",
-        usage="foodctl COMMAND [OPTIONS]",
+        usage=SYNOPSIS,
         description=f"Reads, writes and inspects the replicated state of food.\n\n{COMMANDS}",
         epilog=EXIT_CODES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     top.add_argument("--version", action="version", version=f"foodctl {__version__}")
     _common(top, {})
+    top.set_defaults(run=_list_commands)
     subparsers = top.add_subparsers(prog="foodctl", metavar="COMMAND", help=argparse.SUPPRESS)
 
     def command(name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
@@ -359,6 +357,11 @@ def parser() -> argparse.ArgumentParser:
     )
     measure.add_argument("--reads", action="store_true", help="measure linearizable reads instead of writes")
     return top
+
+
+def _list_commands(options: argparse.Namespace) -> int:
+    print(f"usage: {SYNOPSIS}\n\n{COMMANDS}", end="")
+    return USAGE
 
 
 def _do_doctor(options: argparse.Namespace) -> int:

@@ -77,8 +77,8 @@ def test_the_timer_goes_on_through_a_failover_and_tells_of_a_full_disk(settled: 
         good = files()
         assert check().returncode == 1 and len(good) == 2
         for name in good:
-            assert "1 keys" in shell(f"foodctl check-backup {directory}/{name}")
+            assert "1 key" in shell(f"foodctl check-backup {directory}/{name}")
         settled.operator("foodctl", "del", "lamp")
-        assert shell(f"foodctl restore {directory}/{max(good)}; foodctl get lamp") == "1 keys written\non"
+        assert shell(f"foodctl restore {directory}/{max(good)}; foodctl get lamp") == "1 key written\non"
         shell(f"rm {directory}/filler")
         settled.wait(lambda: check().returncode == 0 and files() != good, "the next good backup")

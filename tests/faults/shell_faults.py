@@ -62,8 +62,8 @@ FAULTS = (
         name="joined_reads_are_stale",
         promise="A read returns the latest acknowledged write, or an error (README.md).",
         path="food/gateway/backend/batched_gets.py",
-        right='Request("s" if stale else "r", "gets"',
-        wrong='Request("s", "gets"',
+        right='Request("s" if stale else "r", *queries.gets',
+        wrong='Request("s", *queries.gets',
     ),
     Fault(
         name="check_passes_without_a_read",

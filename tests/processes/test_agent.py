@@ -116,7 +116,7 @@ def test_monitor_of_a_killed_daemon_says_why(node: AgentNode) -> None:
 
 def test_a_monitor_does_not_fail_a_dead_primary_whose_role_is_being_moved(node: AgentNode) -> None:
     """After a failed monitor, Pacemaker would restart it first and promote another node only then."""
-    node.set_constants({"failure_report.ROLE_MOVE_LIMIT_S": HOUR_S})
+    node.set_constants({"keepers.failure_report.ROLE_MOVE_LIMIT_S": HOUR_S})
     node.count_waits()
     assert node("start", OCF_RESKEY_watchdog_ms="1000") == 0
     node.say(node.tools.n2_could_go_on())

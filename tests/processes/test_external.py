@@ -114,7 +114,7 @@ def test_an_adopted_daemon_has_the_resources_reloadable_parameters(node: Externa
 
 
 def test_a_dead_primarys_role_moves_and_the_next_start_adopts_its_successor(node: ExternalNode) -> None:
-    node.set_constants({"failure_report.ROLE_MOVE_LIMIT_S": HOUR_S, "reconciler.LEAVE_S": HOUR_S})
+    node.set_constants({"keepers.failure_report.ROLE_MOVE_LIMIT_S": HOUR_S, "reconciler.LEAVE_S": HOUR_S})
     node.enable()
     node.promoted()
     guardian, daemon = node.pids()

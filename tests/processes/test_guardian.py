@@ -130,7 +130,7 @@ def test_own_address_replaces_only_this_nodes(guarded: Guarded) -> None:
 
 
 def test_the_daemon_is_told_a_changed_node_list(guarded: Guarded) -> None:
-    guarded.constants["corosync.READ_AGAIN_S"] = 0.2
+    guarded.constants["keepers.corosync.READ_AGAIN_S"] = 0.2
     guarded.up()
     nodes = guarded.tools.directory / "nodelist"
     more = "nodelist.node.2.name (str) = n3\nnodelist.node.2.ring0_addr (str) = 10.0.0.3\n"
@@ -169,7 +169,7 @@ def test_a_daemon_that_is_being_stopped_is_not_adopted(guarded: Guarded) -> None
 
 
 def test_a_killed_primary_loses_its_score_before_it_is_reported(guarded: Guarded) -> None:
-    guarded.constants["failure_report.ROLE_MOVE_LIMIT_S"] = HOUR_S
+    guarded.constants["keepers.failure_report.ROLE_MOVE_LIMIT_S"] = HOUR_S
     guarded.up("primary", 1000)
     os.kill(guarded.daemon_pid, signal.SIGKILL)
     eventually("score gone", lambda: guarded.tools.score is None)
@@ -230,7 +230,7 @@ def test_the_will_is_written_although_no_attribute_was_yet(guarded: Guarded) -> 
 
 
 def test_a_suspended_daemon_is_killed_and_the_reason_says_why(guarded: Guarded) -> None:
-    guarded.constants["stall_keeper.PATIENCE_S"] = HOUR_S  # which is for a daemon that no other can replace
+    guarded.constants["keepers.stall.PATIENCE_S"] = HOUR_S  # which is for a daemon that no other can replace
     guarded.up("backup", 100, "--watchdog-ms", "500")
     os.kill(guarded.daemon_pid, signal.SIGSTOP)
     eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"))
@@ -238,7 +238,7 @@ def test_a_suspended_daemon_is_killed_and_the_reason_says_why(guarded: Guarded) 
 
 
 def test_a_suspended_daemon_is_spared_while_the_other_one_stands_still_too(guarded: Guarded) -> None:
-    guarded.constants["stall_keeper.PATIENCE_S"] = HOUR_S
+    guarded.constants["keepers.stall.PATIENCE_S"] = HOUR_S
     guarded.up("primary", 1000, "--watchdog-ms", "500")
     (guarded.tools.directory / "score.n2").write_text("99\n")
     pid = guarded.daemon_pid

@@ -146,7 +146,7 @@ def test_a_tokens_end_that_one_gateway_has_put_off_reaches_the_others(world):
         with mock.patch("time.time", return_value=time.time() - 400):
             idle, busy = (elsewhere.issue(name, 0) for name in ("root", "alice"))
         with mock.patch("time.time", return_value=time.time() - 200):
-            assert elsewhere.asker(busy, None).name
+            assert elsewhere.caller(busy, None).name
         while not await daemons.exchange_token_ends(elsewhere.ends.pack()):
             pass
         await daemons._channels.close()

@@ -25,7 +25,11 @@ WILL = {"food-store": "a1, start 3, ended"}
 def node(tmp_path: Path) -> Iterator[AgentNode]:
     """No failure that waits for anything is reported."""
     found = AgentNode(tmp_path)
-    waits = "failure_report.ROLE_MOVE_LIMIT_S", "failure_report.CANDIDATE_PATIENCE_S", "clearing.ORPHANS_LIMIT_S"
+    waits = (
+        "keepers.failure_report.ROLE_MOVE_LIMIT_S",
+        "keepers.failure_report.CANDIDATE_PATIENCE_S",
+        "clearing.ORPHANS_LIMIT_S",
+    )
     found.set_constants(dict.fromkeys(waits, HOUR_S))
     yield found
     found.close()

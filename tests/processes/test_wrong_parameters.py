@@ -24,7 +24,7 @@ RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[RealNode]:
     found = RealNode(tmp_path)
-    found.set_constants({"start_check.EVERY_S": 1})
+    found.set_constants({"startup.start_check.EVERY_S": 1})
     yield found
     found.close()
 
@@ -148,7 +148,7 @@ def test_a_secret_that_is_lost_is_noticed_before_the_next_start(node: RealNode) 
 
 def test_food_says_at_once_if_it_could_not_start_again(node: RealNode) -> None:
     """Its only key file is gone, so nothing can replace the wrong one."""
-    node.set_constants({"start_check.EVERY_S": HOUR_S})
+    node.set_constants({"startup.start_check.EVERY_S": HOUR_S})
     node.up()
     Path(node.environment["OCF_RESKEY_key_file"]).unlink()
     wrong = parameters(key_file="/nowhere/key")

@@ -55,7 +55,7 @@ def lease_is_kept() -> None:
         stage.run(800)
         renewed, described = stage.read("n1", "renew", 7), stage.read("n1", "lease", 7)
         stage.flow()
-        assert stage.result(renewed) == (0, TTL_MS) and stage.result(described) == (0, [TTL_MS, TTL_MS, []])
+        assert stage.result(renewed) == (0, TTL_MS) and stage.result(described) == (0, (TTL_MS, TTL_MS, []))
 
 
 def new_primary_gives_full_time() -> None:

@@ -29,7 +29,7 @@ def setting(constants: Mapping[str, float]) -> str:
     """A line of Python that changes constants of the guardian, each named as "module.NAME"."""
     statements = ["import food"]
     for name, value in constants.items():
-        module = f"food.guardian.{name.partition('.')[0]}"
+        module = f"food.guardian.{name.rpartition('.')[0]}"
         statements += [f"import {module}", f"food.guardian.{name}", f"food.guardian.{name} = {value}"]  # it must exist
     return "; ".join(statements)
 

@@ -237,7 +237,7 @@ def test_every_node_copies_the_keys_in_the_same_direction(place: str, copy: str)
 @pytest.mark.parametrize(("given", "path"), [("", "/etc/key"), ("/etc/key", "/./etc/key"), ("/./etc/key", "/etc/key")])
 def test_a_changed_secret_is_read_again_and_not_copied(given: str, path: str) -> None:
     text = f"/etc/key {SECRET_CHANGED}"
-    assert SECRET_CHANGED in (ROOT / "food" / "guardian" / "start_check.py").read_text()
+    assert SECRET_CHANGED in (ROOT / "food" / "guardian" / "startup" / "start_check.py").read_text()
     facts = with_attribute(TWO, "food-keys", text, n1="keys 1 from /etc/key", n2="keys 2 from /etc/key")
     facts.foods[0].resource.parameters["key_file"] = given
     facts = with_food(facts, troubles=[("n1", Trouble("guardian", text))])

@@ -139,13 +139,13 @@ def test_an_option_after_the_key_is_not_run_as_a_command(foodctl, cluster, comma
 def test_a_dash_is_standard_output_and_standard_input(foodctl, cluster, tmp_path, monkeypatch, capsys):
     foodctl("put", "k", "ä")
     saved = foodctl("backup", "-", "--output", "json")
-    assert saved.code == 0 and saved.err.startswith("foodctl: 1 keys at revision 1")
+    assert saved.code == 0 and saved.err.startswith("foodctl: 1 key at revision 1")
     assert foodctl("check-backup", "-", stdin=Pipe(saved.out.encode())).code == 0
     for stream in (Pipe, io.BytesIO):
         foodctl("del", "k")
         cut = foodctl("restore", "-", stdin=stream(saved.out.encode()[:-9]))
         assert (cut.code, cluster.state.rows) == (6, {}) and "standard input is damaged or incomplete" in cut.err
-        assert foodctl("restore", "-", stdin=stream(saved.out.encode())).out == "1 keys written\n"
+        assert foodctl("restore", "-", stdin=stream(saved.out.encode())).out == "1 key written\n"
         assert cluster.state.rows[b"k"].value == "ä".encode()
     monkeypatch.setattr(commands, "collect", lambda: [("log", f"one\n{EVIL}")])
     assert foodctl("collect", "-").out.endswith("=== log\none\na\\x1b[2J\nb\\x9b\n\n")

@@ -81,7 +81,7 @@ def test_changes_count_as_in_etcd_and_leave_the_stores_revision(machine):
     assert machine.state.query("auth", ["status"]).value == (True, len(WITH_ALICE))
     for change in (("enable",), ("grant_role", "alice", "app"), ("disable",), ("disable",)):
         assert machine.auth(*change) == (0, 1)
-    assert machine.state.query("auth", ["status"]).value == [False, len(WITH_ALICE) + 1]
+    assert machine.state.query("auth", ["status"]).value == (False, len(WITH_ALICE) + 1)
 
 
 def test_everything_can_be_taken_back(machine):

@@ -36,7 +36,7 @@ def test_time_that_has_passed_before_the_answer_is_taken_off(
 async def test_renewals_of_a_stream_go_on_together_and_are_answered_in_order(services, state):
     count, answers = 3 * leases.RENEWALS_MAX, {}
 
-    async def renew(op, number):
+    async def renew(op, number, stale):
         answers[number] = asyncio.get_running_loop().create_future()
         return await answers[number]
 
