@@ -65,8 +65,6 @@ def main(argv: Sequence[str]) -> int:
             parser.error(f"{option} is {port}: must be from 1 to {PORT_MAX}")
     if args.metrics_port and args.metrics_port == args.etcd_port:
         parser.error("--metrics-port and --etcd-port are the same: choose two ports")
-    if why := _why_no_gateway(args.etcd_port, args.metrics_port):
-        return _failed(why)
     data_dir = args.directory.expanduser().resolve()
     run_dir = Path(dev_run_dir()) / NAME
     try:
@@ -81,6 +79,8 @@ def main(argv: Sequence[str]) -> int:
         return _failed(f"it runs already: {run_dir}/client.sock")
     except OSError as error:
         return _failed(f"{error}; set XDG_RUNTIME_DIR to a directory of yours")
+    if why := _why_no_gateway(args.etcd_port, args.metrics_port):
+        return _failed(why)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     _send(ours, {"hello": _hello(data_dir, run_dir, sizes)})
     argv = [*PYTHON, "-m", "food.daemon", "--guardian-fd", str(theirs.fileno()), "--lock-fd", str(lock)]
@@ -89,14 +89,16 @@ def main(argv: Sequence[str]) -> int:
     # In a session of its own it does not get the terminal's Ctrl-C, and so ends in order.
     children = [subprocess.Popen(argv, pass_fds=(theirs.fileno(), lock), env=environment, start_new_session=True)]
     theirs.close()
+    gateway = None
     if args.etcd_port or args.metrics_port:
         argv = [*PYTHON, "-m", "food.gateway", "--daemons", f"{run_dir}/client.sock", f"--port={args.etcd_port or 0}"]
         argv += [f"--metrics-port={args.metrics_port or 0}", f"--local={args.etcd_local}", f"--hosts={hosts}"]
         argv += [f"--progress-s={progress_s}"]
-        children.append(subprocess.Popen(argv, env=environment, start_new_session=True))
+        gateway, its_end = os.pipe()  # which closes when it ends
+        children.append(subprocess.Popen(argv, pass_fds=(its_end,), env=environment, start_new_session=True))
+        os.close(its_end)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        gateway = os.pidfd_open(children[1].pid) if children[1:] else None
         reason = serve(ours, gateway, run_dir, f"one node, data in {data_dir}. Try: foodctl put lamp on")
         return _failed(reason or f"the daemon has ended; {data_dir}/{NAME}.log may say why")
     except KeyboardInterrupt:
@@ -127,7 +129,7 @@ def _why_no_gateway(etcd_port: int | None, metrics_port: int | None) -> str:
 
 
 def serve(pipe: socket.socket, gateway: int | None, run_dir: Path, welcome: str) -> str:
-    """Does the guardian's and the agent's work until the daemon ends, or the pidfd `gateway`. Returns the reason."""
+    """Does the guardian's and the agent's work until the daemon ends, or the gateway. Returns the reason."""
     reason, promoted = "", False
     with zmq.Context() as context, context.socket(zmq.REQ) as agent:
         agent.setsockopt(zmq.LINGER, 0)

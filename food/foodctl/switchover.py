@@ -13,27 +13,32 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from subprocess import PIPE, STDOUT
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element, SubElement
 
 from food import __version__
+from food.client.client import Client
 from food.client.errors import OutcomeUnknown, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus
 from food.foodctl.doctor import tools
 from food.foodctl.doctor.cib import Cib, Resource, score
 from food.foodctl.doctor.facts import Facts, Food, resources_of_food
-from food.foodctl.doctor.placement import PRIMARY
+from food.foodctl.doctor.placement import IN_SYNC, PRIMARY
 from food.foodctl.doctor.reading import parse_keys, read_cib
 from food.foodctl.doctor.scheduler import Scheduler
 from food.foodctl.interface import SWITCHOVER_S, client_of, say
 
 CHECK_EVERY_S = 0.1
 # It creates the constraint, and deletes it once its input ends: also if foodctl is killed, at whatever moment.
+# A create that fails may have taken effect, unless it fails with 108: then the constraint is another foodctl's.
 HOLDER = """trap '' HUP INT PIPE TERM
-cibadmin --create --scope constraints --xml-text "$1" >/dev/null || exit
-echo created
-read -r _
-exec cibadmin --delete --scope constraints --xml-text "$2" >/dev/null"""
+cibadmin --create --scope constraints --xml-text "$CONSTRAINT" >/dev/null
+case $? in
+    0) echo created; read -r _ ;;
+    108) exit 1 ;;
+esac
+exec cibadmin --delete --scope constraints --xml-text "$REFERENCE" >/dev/null"""
 
 
 def do_switchover(options: argparse.Namespace) -> int:
@@ -56,7 +61,7 @@ def do_switchover(options: argparse.Namespace) -> int:
         target = _target(cib, resource, primary, options.node)
         until = time.monotonic() + wait_s
         with _held(_preference(resource, target, wait_s)):
-            while not (_leads(client.status(everybody=True).primary, target) and _is_promoted(resource, target)):
+            while not _has_moved(client, resource, source, target):
                 if time.monotonic() > until:
                     raise OutcomeUnknown(f"{target} has not become the primary within {wait_s:g} s: see crm_mon -A1")
                 time.sleep(CHECK_EVERY_S)
@@ -72,13 +77,17 @@ def _resource(cib: Cib, name: str | None) -> Resource:
     return chosen[0]
 
 
-def _leads(primary: NodeStatus | None, node: str) -> bool:
-    return primary is not None and primary.node == node
-
-
-def _is_promoted(resource: Resource, node: str) -> bool:
-    """Only with the primary's score does the role stay there without the constraint."""
-    return score(read_cib().attributes(node).get(f"master-{resource.id}")) >= PRIMARY
+def _has_moved(client: Client, resource: Resource, source: str, target: str) -> bool:
+    """Also by the scores, or the role might go back without the constraint: a demoted node keeps its for a moment."""
+    try:
+        primary = client.status(everybody=True).primary
+        if primary is None or primary.node != target:
+            return False
+        cib = read_cib()
+    except Unavailable:  # which would tell the operator that nothing was changed
+        return False
+    old, new = (score(cib.attributes(node).get(f"master-{resource.id}")) for node in (source, target))
+    return old <= IN_SYNC and new >= PRIMARY
 
 
 # --- Which node ---
@@ -158,16 +167,11 @@ def _without_leftover(cib: Cib, resource: Resource) -> Cib:
 @contextmanager
 def _held(constraint: Element) -> Iterator[None]:
     name = constraint.get("id", "")
-    argv = ["sh", "-c", HOLDER, "sh", ElementTree.tostring(constraint, "unicode"), _reference(name)]
-    pipe = subprocess.PIPE
+    # Not as arguments: `pkill -f switchover` must not find the holder.
+    texts = {"CONSTRAINT": ElementTree.tostring(constraint, "unicode"), "REFERENCE": _reference(name)}
+    env = tools.environment() | texts
     with subprocess.Popen(
-        argv,
-        stdin=pipe,
-        stdout=pipe,
-        stderr=subprocess.STDOUT,
-        text=True,
-        env=tools.environment(),
-        start_new_session=True,
+        ["sh", "-c", HOLDER], stdin=PIPE, stdout=PIPE, stderr=STDOUT, text=True, env=env, start_new_session=True
     ) as holder:
         assert holder.stdout
         said: list[str] = []

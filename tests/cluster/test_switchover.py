@@ -39,8 +39,13 @@ def test_the_role_moves_where_it_may_and_the_constraints_stay_as_they_were(settl
         assert_clean(load)
         assert settled.primary() == other and pids == [*map(settled.daemon, settled.lab.nodes)]
         assert settled.operator("foodctl", "switchover", other.upper()) == f"{other} is the primary already\n"
-        locate(settled, other, "5000")
-        assert f"would take the role from {first} again" in refusal(settled, first)
+        locate(settled, other, "5")  # a preferred primary, as in the handbook
+        settled.operator("foodctl", "switchover", first)
+        epoch = settled.epoch(first)
+        settled.settle()
+        assert (settled.primary(), settled.epoch(first)) == (first, epoch)
+        locate(settled, first, "5000")
+        assert f"would take the role from {other} again" in refusal(settled, other)
     finally:
         settled.operator("cibadmin", "--delete", "--xml-text", '<rsc_location id="own"/>')
 

@@ -88,12 +88,14 @@ def test_it_ends_with_an_error_if_the_etcd_port_cannot_be_served(tmp_path, monke
     with dev(tmp_path / "data", "--etcd-port", "23793") as process:
         assert process.stdout.readline()
         eventually("the gateway", lambda: "is open" in process.stderr.readline())
+        monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "second"))
         assert main([str(tmp_path / "other"), "--etcd-port", "23793"]) == 1
         assert "--etcd-port 23793: Address already in use: choose another port" in capsys.readouterr().err
         _, gateway = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
         os.kill(int(gateway), signal.SIGKILL)
         assert process.wait(PATIENCE_S) == 1 and "the gateway has ended" in process.stderr.read()
     monkeypatch.setitem(sys.modules, "hpack", None)
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "third"))
     assert main([str(tmp_path / "data"), "--etcd-port", "23793"]) == 1
     assert capsys.readouterr().err.endswith("-m pip install hpack\n")
 
