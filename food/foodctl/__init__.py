@@ -1,1 +1,1 @@
-"""The operator's command `foodctl`. It reaches the cluster through the client library only."""
+"""The operator's command `foodctl`. It reaches food by the client library, and Pacemaker by its tools."""

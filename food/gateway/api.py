@@ -43,7 +43,7 @@ Handler = Unary | Streaming
 
 # What food has instead of a call, by a part of its path in gRPC or JSON.
 INSTEAD = {
-    "leader": "`pcs resource move food-clone --promoted` moves the primary",
+    "leader": "`foodctl switchover` or `pcs resource move` moves the primary",
     "/member": "`foodctl member` changes the member list",
 }
 PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}  # by service

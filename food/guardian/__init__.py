@@ -1,4 +1,4 @@
-"""The guardian (root): the daemon's parent, and the only process that talks to Pacemaker and Corosync.
+"""The guardian (root): the daemon's parent, which talks to Pacemaker and Corosync for it.
 
 Begin with guardian.py, the loop. ../GLOSSARY.md explains the words.
 
