@@ -194,7 +194,8 @@ def test_a_killed_primary_is_reported_after_another_has_had_time_to_be_promoted(
 
 
 def test_a_killed_backup_is_reported_at_once(guarded: Guarded) -> None:
-    guarded.constants = {f"failure_report.{name}": HOUR_S for name in ("ROLE_MOVE_LIMIT_S", "CANDIDATE_PATIENCE_S")}
+    limits = "ROLE_MOVE_LIMIT_S", "CANDIDATE_PATIENCE_S"
+    guarded.constants = {f"keepers.failure_report.{name}": HOUR_S for name in limits}
     guarded.up()
     os.kill(guarded.daemon_pid, signal.SIGKILL)
     eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"))
