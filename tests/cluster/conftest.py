@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import contextlib
 import os
+import tempfile
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -55,6 +57,14 @@ def two_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         found.directory = tmp_path_factory.mktemp("two-nodes")
         found.create()
         yield found
+
+
+@pytest.fixture
+def readable_path() -> Iterator[Path]:
+    """pytest's directories are root's alone."""
+    with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
 
 
 @pytest.fixture

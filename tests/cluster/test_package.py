@@ -8,12 +8,12 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
-import tempfile
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cluster.operations import Cluster, assert_clean
+from cluster.upgrading import install, restart, restart_all, upgrade_command, versions
 from lab import Lab, layout
 from lab.clone import COMMAND_S
 from support.built_package import build
@@ -24,40 +24,6 @@ from support.wheel import copy_source
 pytestmark = pytest.mark.cluster
 
 PROMPT = "n1# "
-APT_S = 120.0
-
-
-def upgrade_command(beginning: str, name: str = "", to: object = "") -> list[str]:
-    """The command that begins so on the handbook's page on upgrades, with `to` in place of the page's `name`."""
-    page = (ROOT / "deploy/handbook/upgrading.md").read_text()
-    found = re.search(f"`({re.escape(beginning)}[^`]*)`", page)
-    assert found, f"the handbook has no {beginning}"
-    return found[1].replace(name, str(to)).split()
-
-
-def install(cluster: Cluster, node: str, *argv: str) -> None:
-    cluster.lab.run(node, argv, input="y\n", timeout_s=APT_S)
-
-
-def restart(cluster: Cluster, node: str) -> None:
-    before = cluster.daemon(node)
-    cluster.operator(*upgrade_command("pcs node standby", "n1", node))
-    cluster.operator(*upgrade_command("pcs node unstandby", "n1", node))
-    cluster.wait_restarted(node, before)
-    cluster.settle()
-
-
-def restart_all(cluster: Cluster) -> None:
-    last = cluster.primary()
-    for node in cluster.backups():
-        restart(cluster, node)
-    cluster.operator(*upgrade_command("pcs resource move"))
-    cluster.settle()
-    restart(cluster, last)
-
-
-def versions(cluster: Cluster) -> dict[str, str]:
-    return {node: cluster.status(node)["self"]["version"] for node in cluster.lab.nodes}
 
 
 @only_long
@@ -156,28 +122,25 @@ def test_the_pages_lead_from_no_food_to_the_first_write(tmp_path: Path) -> None:
 
 
 @only_long
-def test_after_pip_install_any_user_runs_food_dev() -> None:
+def test_after_pip_install_any_user_runs_food_dev(readable_path: Path) -> None:
     """As food/client/README.md says. It needs no cluster, but the network."""
-    with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as name:  # pytest's directories are root's alone
-        directory = Path(name)
-        directory.chmod(0o755)
-        source, venv, home = (directory / part for part in ("source", "venv", "home"))
-        copy_source(source)
-        subprocess.run(["/usr/bin/python3", "-m", "venv", venv], check=True)
-        subprocess.run([venv / "bin/pip", "install", "--quiet", f"{source}[etcd]"], check=True)
-        home.mkdir()
-        shutil.chown(home, "nobody")
-        user = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"]
-        place: dict[str, Any] = {
-            "cwd": home,
-            "env": {"PATH": f"{venv}/bin:/usr/bin", "HOME": str(home), "XDG_RUNTIME_DIR": str(home)},
-            "stdout": subprocess.PIPE,
-            "text": True,
-        }
-        with subprocess.Popen([*user, "food", "dev"], **place) as process:
-            try:
-                assert process.stdout and "food dev: one node" in process.stdout.readline()
-                subprocess.run([*user, "foodctl", "put", "lamp", "on"], check=True, **place)
-                assert subprocess.run([*user, "foodctl", "get", "lamp"], check=True, **place).stdout == "on"
-            finally:
-                process.terminate()
+    source, venv, home = (readable_path / part for part in ("source", "venv", "home"))
+    copy_source(source)
+    subprocess.run(["/usr/bin/python3", "-m", "venv", venv], check=True)
+    subprocess.run([venv / "bin/pip", "install", "--quiet", f"{source}[etcd]"], check=True)
+    home.mkdir()
+    shutil.chown(home, "nobody")
+    user = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"]
+    place: dict[str, Any] = {
+        "cwd": home,
+        "env": {"PATH": f"{venv}/bin:/usr/bin", "HOME": str(home), "XDG_RUNTIME_DIR": str(home)},
+        "stdout": subprocess.PIPE,
+        "text": True,
+    }
+    with subprocess.Popen([*user, "food", "dev"], **place) as process:
+        try:
+            assert process.stdout and "food dev: one node" in process.stdout.readline()
+            subprocess.run([*user, "foodctl", "put", "lamp", "on"], check=True, **place)
+            assert subprocess.run([*user, "foodctl", "get", "lamp"], check=True, **place).stdout == "on"
+        finally:
+            process.terminate()

@@ -2,12 +2,11 @@
 
 import shutil
 import tarfile
-import tempfile
 import zipfile
-from pathlib import Path
 
 import pytest
 from cluster.operations import AGENT, CLONE, RESOURCE, Cluster
+from cluster.upgrading import INSTALL_S
 from lab import Lab
 from support import wheel
 from support.marks import only_long, only_release
@@ -16,15 +15,6 @@ from food import __version__
 from food.install import files
 
 pytestmark = [pytest.mark.cluster, only_long]
-
-INSTALL_S = 300.0
-
-
-@pytest.fixture
-def directory():
-    with tempfile.TemporaryDirectory(prefix="food-", dir="/tmp") as name:  # pytest's directories are root's alone
-        Path(name).chmod(0o755)
-        yield Path(name)
 
 
 def install_write_and_fail_over(lab, venv, *parameters):
@@ -45,26 +35,26 @@ def install_write_and_fail_over(lab, venv, *parameters):
 
 
 @only_release
-def test_a_wheel_on_another_python_than_the_systems(directory):
-    python = wheel.other_python(directory)
+def test_a_wheel_on_another_python_than_the_systems(readable_path):
+    python = wheel.other_python(readable_path)
     if not python:
         pytest.skip("needs micromamba, or FOOD_OTHER_PYTHON=PATH")
-    sdist, built, said = wheel.build(directory)
+    sdist, built, said = wheel.build(readable_path)
     assert "deprecat" not in said.lower(), said
     carried = {str(path.relative_to(files.SOURCE)) for pattern in files.CARRIED for path in files.SOURCE.glob(pattern)}
     with tarfile.open(sdist) as source, zipfile.ZipFile(built) as archive:
         assert {f"food-{__version__}/{name}" for name in carried} <= {*source.getnames()}
         assert {f"food/install/{name}" for name in carried} <= {*archive.namelist()}
-    venv = wheel.environment(python, directory / "venv", f"{built}[etcd]")
+    venv = wheel.environment(python, readable_path / "venv", f"{built}[etcd]")
     print(wheel.run(venv / "bin/python", "--version"))
     with Lab("pip-wheel", 3, token_ms=3000) as lab:
         cluster = install_write_and_fail_over(lab, venv, "etcd_port=2379")
         assert cluster.operator("etcdctl", "get", "--print-value-only", "lamp") == "off\n"
 
 
-def test_a_git_url_then_an_upgrade_in_place_and_the_removal(directory):
-    source = directory / "source"
-    venv = wheel.environment(wheel.SYSTEM_PYTHON, directory / "venv", wheel.git_url(source))
+def test_a_git_url_then_an_upgrade_in_place_and_the_removal(readable_path):
+    source = readable_path / "source"
+    venv = wheel.environment(wheel.SYSTEM_PYTHON, readable_path / "venv", wheel.git_url(source))
     with Lab("pip-git", 3, token_ms=3000) as lab:
         cluster = install_write_and_fail_over(lab, venv)
         node, first = cluster.primary(), source / "food/__init__.py"

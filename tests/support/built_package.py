@@ -1,4 +1,4 @@
-"""food's packages, built from this source tree."""
+"""food's packages, built from a source tree."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from pathlib import Path
 from support.paths import ROOT
 
 
-def build(folder: Path, *options: str) -> Path:
+def build(folder: Path, *options: str, tree: Path = ROOT) -> Path:
     """The path of the new package in `folder`."""
-    done = subprocess.run([ROOT / "deploy/package", *options, folder], capture_output=True, text=True, check=False)
+    done = subprocess.run([tree / "deploy/package", *options, folder], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return Path(done.stdout.strip())

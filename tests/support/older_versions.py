@@ -12,13 +12,19 @@ from support.paths import ROOT
 
 def source_tree(commit: str, tree: Path) -> Path:
     """Unpacks the food of that commit into the directory `tree`."""
-    argv = ["git", "-c", f"safe.directory={ROOT}", "archive", commit, "food", ":(glob)tests/**/small_limits.py"]
+    return checkout(commit, tree, "food", ":(glob)tests/**/small_limits.py")
+
+
+def checkout(commit: str, tree: Path, *paths: str) -> Path:
+    """Unpacks these paths of the commit, or else all."""
+    argv = ["git", "-c", f"safe.directory={ROOT}", "-c", "tar.umask=022", "archive", commit, *paths]
     done = subprocess.run(argv, cwd=ROOT, capture_output=True, check=False)
     if done.returncode:
         pytest.fail(
             f"this test needs commit {commit[:7]} from the repository's history, and git does not find it:"
             f" {done.stderr.decode().strip()}. Clone the repository with its whole history (git fetch --unshallow)."
         )
+    tree.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", tree], input=done.stdout, check=True)
     return tree
 

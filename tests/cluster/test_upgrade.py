@@ -1,0 +1,177 @@
+"""A release is upgraded as the handbook says, while etcd's clients and food's own use it. No request may fail."""
+
+import base64
+import contextlib
+import itertools
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from cluster.operations import Cluster, assert_clean
+from cluster.upgrading import install, restart, restart_all, versions
+from lab import Lab
+from support import wheel
+from support.built_package import build
+from support.gateways import ETCDCTL_ENVIRONMENT
+from support.marks import only_long
+from support.older_versions import checkout
+
+from food import __version__
+
+pytestmark = [pytest.mark.cluster, only_long]
+
+GATEWAY = r"food\.gateway"
+URL = "http://127.0.0.1:2379"
+PAUSE_S = 0.5
+EARLIEST = "6071b96"  # it has no `food install`, writes no snapshots, and keeps no history over a restart
+
+
+def by_package(tree, directory):
+    return ["apt", "install", str(build(directory, tree=tree))]
+
+
+def by_pip(tree, directory):
+    """Upgrades the environment, if there is one. All nodes share it."""
+    venv = wheel.environment(wheel.SYSTEM_PYTHON, directory / "venv", "--upgrade", f"{tree}[etcd]")
+    return [f"{venv}/bin/food", "install"]
+
+
+def by_script(tree, _):
+    return [f"{tree}/deploy/install"]
+
+
+class EtcdClients:
+    """Count at one node after the other, by gRPC and by JSON."""
+
+    def __init__(self, cluster):
+        self.cluster, self.count, self.watches = cluster, 0, {}
+        self.without_grpc, self._spared = set(), set()
+        self._asking, self._ended = threading.Lock(), threading.Event()
+
+    def etcdctl(self, node, *words):
+        return self.cluster.lab.run(node, ["etcdctl", *words], env=ETCDCTL_ENVIRONMENT, timeout_s=120).stdout
+
+    def curl(self, node, path, **fields):
+        body = {name: base64.b64encode(value.encode()).decode() for name, value in fields.items()}
+        argv = ["curl", "-sS", "--fail-with-body", f"{URL}/{path}", *(["-d", json.dumps(body)] if body else [])]
+        return self.cluster.lab.run(node, argv, timeout_s=120).stdout
+
+    def wait_healthy(self, node):
+        argv = ["curl", "--fail", f"{URL}/health"]
+        self.cluster.wait(lambda: not self.cluster.lab.run(node, argv, check=False).returncode, f"{node}'s gateway")
+
+    def ask(self, node):
+        self.count += 1
+        if node in self.without_grpc:
+            self.curl(node, "v3/kv/put", key="count", value=str(self.count))
+        else:
+            self.etcdctl(node, "put", "count", str(self.count))
+        [found] = json.loads(self.curl(node, "v3/kv/range", key="count"))["kvs"]
+        assert int(base64.b64decode(found["value"])) == self.count
+        assert "food_" in self.curl(node, "metrics")
+
+    def _ask_all(self):
+        for node in itertools.cycle(self.cluster.hosts):
+            if self._ended.wait(PAUSE_S):
+                return
+            with self._asking:
+                if node not in self._spared:
+                    self.ask(node)
+
+    @contextlib.contextmanager
+    def counting(self, watched_at):
+        with contextlib.ExitStack() as stack:
+            for node in watched_at:
+                self.watches[node] = log = self.cluster.directory / f"watch-{node}"
+                argv = ["etcdctl", "watch", "count", f"--rev={self.cluster.status(node)['revision'] + 1}"]
+                file = stack.enter_context(log.open("w"))
+                watch = self.cluster.lab.popen(node, argv, env=ETCDCTL_ENVIRONMENT, stdout=file, stderr=file)
+                stack.callback(watch.wait)
+                stack.callback(watch.kill)
+            asking = stack.enter_context(ThreadPoolExecutor(1)).submit(self._ask_all)
+            stack.callback(self._ended.set)
+            yield
+            self._ended.set()
+            asking.result()
+            for log in self.watches.values():
+                self.cluster.wait(lambda log=log: {str(self.count), "compacted"} & {*log.read_text().split()}, "events")
+
+    @contextlib.contextmanager
+    def sparing(self, node):
+        """For the time in which its gateway restarts."""
+        with self._asking:
+            self._spared.add(node)
+        yield
+        self.wait_healthy(node)
+        with self._asking:
+            self._spared.remove(node)
+
+    def ask_everywhere(self):
+        with self._asking:
+            for node in self.cluster.hosts:
+                self.ask(node)
+
+    def assert_watches_missed_nothing(self, may_be_compacted):
+        for log in self.watches.values():
+            text = log.read_text()
+            seen = [int(line) for line in text.splitlines() if line.isdigit()]
+            assert seen and seen == list(range(1, len(seen) + 1)), text
+            assert len(seen) == self.count or (may_be_compacted and "compacted" in text), text
+
+
+@pytest.mark.parametrize(
+    ("release", "old_way", "new_way"),
+    [
+        ("5bac40c", by_package, by_package),
+        ("5bac40c", by_pip, by_pip),
+        ("5bac40c", by_script, by_package),
+        (EARLIEST, by_package, by_package),
+        (EARLIEST, by_script, by_pip),
+    ],
+)
+def test_no_request_fails(readable_path, release, old_way, new_way):
+    directory = readable_path
+    with Lab(f"upgrade-{release}", 3, token_ms=3000) as lab:
+        cluster = Cluster(lab)
+        cluster.directory, clients = directory, EtcdClients(cluster)
+        command = old_way(checkout(release, directory / "old"), directory)
+        for node in lab.nodes:
+            install(cluster, node, *command)
+        cluster.create("etcd_port=2379")
+        for node in lab.nodes:
+            clients.wait_healthy(node)
+
+        def processes(pattern):
+            return {node: lab.pid_of(node, pattern) for node in lab.nodes}
+
+        def restart_spared(cluster, node):
+            with clients.sparing(node):
+                restart(cluster, node)
+            clients.ask_everywhere()
+
+        # Each gateway meets the new files in another way: at its first call by gRPC, at its next start, or not at all.
+        primary, (first_call, untouched) = cluster.primary(), cluster.backups()
+        clients.without_grpc.add(first_call)
+        daemons, gateways = processes(r"food\.daemon"), processes(GATEWAY)
+        files_move = (old_way, new_way) == (by_script, by_package)  # the package then ends the gateway
+        with cluster.load("--shared", writers=2, readers=1) as load, clients.counting(watched_at=(primary, untouched)):
+            command = new_way(wheel.copy_source(directory / "new"), directory)
+            for node in lab.nodes:
+                with clients.sparing(node) if files_move else contextlib.nullcontext():
+                    install(cluster, node, *command)
+            clients.without_grpc.clear()
+            clients.ask_everywhere()
+            assert all((pid != gateways[node]) == files_move for node, pid in processes(GATEWAY).items())
+            with clients.sparing(primary):
+                lab.signal(primary, GATEWAY, "KILL")
+            clients.ask_everywhere()
+            for node in lab.nodes if release != EARLIEST else ():
+                clients.etcdctl(node, "snapshot", "save", "/var/cache/snapshot.db")
+            assert processes(r"food\.daemon") == daemons
+            restart_all(cluster, restart_spared)
+        print(f"{clients.count} rounds of etcd's clients")
+        assert_clean(load)
+        clients.assert_watches_missed_nothing(may_be_compacted=release == EARLIEST)
+        assert all(version.startswith(__version__) for version in versions(cluster).values())
+        assert not cluster.failures()

@@ -1,0 +1,44 @@
+"""The steps of the handbook's page on upgrades, typed as it shows them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+from cluster.operations import Cluster
+from support.paths import ROOT
+
+INSTALL_S = 300.0
+
+
+def upgrade_command(beginning: str, name: str = "", to: object = "") -> list[str]:
+    """The command that begins so on the page, with `to` in place of the page's `name`."""
+    page = (ROOT / "deploy/handbook/upgrading.md").read_text()
+    found = re.search(f"`({re.escape(beginning)}[^`]*)`", page)
+    assert found, f"the handbook has no {beginning}"
+    return found[1].replace(name, str(to)).split()
+
+
+def install(cluster: Cluster, node: str, *argv: str) -> None:
+    cluster.lab.run(node, argv, input="y\n", timeout_s=INSTALL_S)
+
+
+def restart(cluster: Cluster, node: str) -> None:
+    before = cluster.daemon(node)
+    cluster.operator(*upgrade_command("pcs node standby", "n1", node))
+    cluster.operator(*upgrade_command("pcs node unstandby", "n1", node))
+    cluster.wait_restarted(node, before)
+    cluster.settle()
+
+
+def restart_all(cluster: Cluster, restart: Callable[[Cluster, str], None] = restart) -> None:
+    last = cluster.primary()
+    for node in cluster.backups():
+        restart(cluster, node)
+    cluster.operator(*upgrade_command("pcs resource move"))
+    cluster.settle()
+    restart(cluster, last)
+
+
+def versions(cluster: Cluster) -> dict[str, str]:
+    return {node: cluster.status(node)["self"]["version"] for node in cluster.lab.nodes}
