@@ -25,6 +25,7 @@ from food.core.state.change_block import Change
 from food.core.state.imports import UNDER_WAY
 from food.core.state.machine import Result
 from food.core.state.transaction import Span, holds
+from food.shared.queries import Watched
 from food.shared.unpack import is_whole
 
 WAIT_MS = 1_000  # then a watch is answered even if nothing has changed
@@ -94,7 +95,7 @@ class Watches:
             case [bytes(), _] if self._durable.state.importing:  # one that has begun waits, and is told "compacted"
                 result = UNDER_WAY
             case [bytes(), end] if end is None or type(end) is bytes:
-                result = self._for(caller, (args[0], end), Result(0, [self._cluster, self._durable.state.revision, []]))
+                result = self._for(caller, (args[0], end), self._watched(self._durable.state.revision, []))
             case [str(cluster), bytes(first), end, after, *more] if (
                 (end is None or type(end) is bytes) and is_whole(after) and [*map(type, more)] in ([], [bool])
             ):
@@ -201,7 +202,7 @@ class Watches:
                 text = f"revision {told} changed more than an answer can hold: read the keys again"
                 return Result("compacted", {"text": text, "revision": told})
             events = [[event, None] for event, _ in events]
-        return Result(0, [self._cluster, revision, events])
+        return self._watched(revision, events)
 
     # --- What has changed since the revision that a new watch names ---
 
@@ -297,7 +298,11 @@ class Watches:
             self._answer(watch, Result("no_quorum", {"text": "this node has not caught up: ask another one"}))
         else:  # if it is still new, what it has missed was looked at up to `after`
             revision = self._seen if watch in self._waiting.get(watch.keys, {}) else watch.after
-            self._answer(watch, Result(0, [self._cluster, revision, []]))
+            self._answer(watch, self._watched(revision, []))
+
+    def _watched(self, revision: int, events: list[Any]) -> Result:
+        answer: Watched = self._cluster, revision, events
+        return Result(0, [*answer])
 
     @property
     def _cluster(self) -> str:

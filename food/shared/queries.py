@@ -1,10 +1,12 @@
 """What the gateway asks a daemon, and the form of each answer. food/client/WIRE.md describes those for all clients.
 
-On the wire, every tuple is an array. Transactions have a grammar of their own: food/core/state/transaction.py.
+On the wire, every tuple is an array. The compares and operations in a transaction have a grammar of their own:
+food/core/state/transaction.py.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
 Answer = TypeVar("Answer")
@@ -20,11 +22,33 @@ ChangesHash = tuple[int, int]  # up to which revision, and the hash of the chang
 UsersStatus = tuple[bool, int]  # whether users are on, and their revision
 Password = tuple[bytes, int]  # its hash, and the user's generation
 Login = tuple[bool, Password | None]  # whether users are on; None if there is no such user
+Txn = tuple[int, bool, list[Any] | None]  # the revision, whether the compares held, and the answers if still known
+Watched = tuple[str, int, Sequence[Any]]  # the cluster, a revision, and all events up to it
 
 
 class Query(NamedTuple, Generic[Answer]):
     op: str
     args: tuple[Any, ...] = ()
+
+
+class Command(NamedTuple, Generic[Answer]):
+    """It goes through the log. Unless it says otherwise, its answer is the store's revision."""
+
+    op: str
+    args: tuple[Any, ...]
+
+
+class Watch(NamedTuple):
+    """Answered with `Watched`, and after that the hash of the users if there ever were any."""
+
+    cluster: str
+    start: bytes
+    end: bytes | None
+    after: int
+    with_rows_before: bool = True
+
+
+# --- Queries ---
 
 
 def rows(start: bytes, end: bytes | None, limit: int, keys_only: bool, revision: int) -> Query[Page]:
@@ -79,6 +103,16 @@ def changes_hash(after: int, to: int) -> Query[ChangesHash]:
     return Query("hash", (after, to))
 
 
+def read_txn(compares: Sequence[Any], then: Sequence[Any], otherwise: Sequence[Any]) -> Query[Txn]:
+    """For one that cannot write."""
+    return Query("txn", (compares, then, otherwise))
+
+
+def token_ends(table: bytes) -> Query[bytes]:
+    """The daemon merges the table into its own, and answers with that."""
+    return Query("tokens", (table,))
+
+
 LEASES: Query[list[int]] = Query("leases")
 LEASES_BY_END: Query[list[int]] = Query("leases", ("by end",))
 USERS: Query[list[Any]] = Query("auth")  # food/client/users.py reads it
@@ -87,3 +121,36 @@ HASH: Query[Hash] = Query("hash")
 PROMOTIONS: Query[list[Any]] = Query("history")  # food/client/status.py reads it
 BEGIN_DEFRAGMENTING: Query[bool] = Query("defragment", ("begin",))  # whether it is under way, as the next one
 DEFRAGMENTING: Query[bool] = Query("defragment")
+WATCH_BEGINS = b"", None  # in place of a Watch: answered at once, without events
+
+
+# --- Commands ---
+
+
+def put(key: bytes, value: bytes) -> Command[int]:
+    return Command("put", (key, value))
+
+
+def txn(compares: Sequence[Any], then: Sequence[Any], otherwise: Sequence[Any]) -> Command[Txn]:
+    return Command("txn", (compares, then, otherwise))
+
+
+def grant(number: int, ttl_ms: int) -> Command[int]:
+    """The answer is the lease's time in ms."""
+    return Command("grant", (number, ttl_ms))
+
+
+def revoke(number: int) -> Command[int]:
+    return Command("revoke", (number,))
+
+
+def compact(revision: int) -> Command[int]:
+    return Command("compact", (revision,))
+
+
+def raise_revision(to: int) -> Command[int]:
+    return Command("raise", (to,))
+
+
+def change_users(change: str, args: list[Any]) -> Command[int]:
+    return Command("auth", (change, args))

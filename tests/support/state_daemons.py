@@ -84,7 +84,7 @@ class StateDaemons:
         with asking_as(Caller(request.claim)):
             return asyncio.create_task(run()).cancel
 
-    ask, ask_of_users = Daemons.ask, Daemons.ask_of_users
+    ask, ask_of_users, execute = Daemons.ask, Daemons.ask_of_users, Daemons.execute
 
     async def status(self) -> NodeStatus:
         node = {"node": "n1", "voting": True, "answers": True, "role": "primary", "endpoint": "127.0.0.1:1"}

@@ -337,7 +337,7 @@ class State:
                 else:
                     transaction.check_chosen(self, chosen)
                     answers = transaction.run(self, chosen)
-                return Result(0, [self._finish(), chosen.succeeded, answers])
+                return _txn_result((self._finish(), chosen.succeeded, answers))
             case "grant", [number, ttl_ms]:
                 return self._grant(number, ttl_ms)
             case "revoke", [number]:
@@ -616,7 +616,7 @@ class State:
             transaction.check_chosen(self, chosen)
         except BadCommand as error:
             return Result(error.code, error.fields)
-        return Result(0, [self.revision, chosen.succeeded, transaction.run(self, chosen)])
+        return _txn_result((self.revision, chosen.succeeded, transaction.run(self, chosen)))
 
     def count(self, start: bytes, end: bytes | None) -> int:
         first: int = self.keys.bisect_left(start)
@@ -723,4 +723,9 @@ def _without_large_reads(result: Result) -> Result:
     revision, succeeded, answers = result.value
     if len(answers) == 1 and type(answers[0]) is int:
         return result
-    return result if len(msgpack.packb(answers)) <= RESULT_BYTES_MAX else Result(0, [revision, succeeded, None])
+    return result if len(msgpack.packb(answers)) <= RESULT_BYTES_MAX else _txn_result((revision, succeeded, None))
+
+
+def _txn_result(answer: queries.Txn) -> Result:
+    """A list, as it is after a session's result has been stored and read again."""
+    return Result(0, [*answer])

@@ -20,7 +20,8 @@ from food.client.status import NodeStatus, parse
 from food.gateway.backend.caller import CALLER, GATEWAY
 from food.gateway.backend.shortcut import Shortcut
 from food.gateway.proto.errors import EtcdError, translated
-from food.shared.queries import Answer, Query
+from food.shared import queries
+from food.shared.queries import Answer, Command, Query
 
 TIMEOUT_S = 7.0  # etcd's
 EXCHANGE_S = STATUS_S = 1.0
@@ -34,6 +35,9 @@ class Daemons:
         """The first one is this node's own."""
         self.endpoints, self._own = endpoints, endpoints[0]
         self._channels = Shortcut(Settings(endpoints, None, None))
+
+    def execute(self, command: Command[Answer]) -> Awaitable[Answer]:
+        return self.write(command.op, *command.args)
 
     def write(self, op: str, *args: Any) -> Awaitable[Any]:
         return self._run(Request("w", op, args, None, CALLER.get().claim, UNTIL_KNOWN.get()))
@@ -56,11 +60,11 @@ class Daemons:
         """Only this node's daemon answers."""
         return self._run(Request("s", *query, self._own, CALLER.get().claim))
 
-    async def exchange_token_ends(self, packed: bytes) -> list[Any]:
+    async def exchange_token_ends(self, packed: bytes) -> list[bytes]:
         """Gives this table to all daemons, and returns the tables of those that have one and answer soon."""
-        requests = (Request("s", "tokens", (packed,), endpoint, GATEWAY.claim) for endpoint in self.endpoints)
+        requests = (Request("s", *queries.token_ends(packed), endpoint, GATEWAY.claim) for endpoint in self.endpoints)
         found = await asyncio.gather(*(self._channels.run(one, EXCHANGE_S) for one in requests), return_exceptions=True)
-        return [table for table in found if not isinstance(table, Exception)]
+        return [table for table in found if isinstance(table, bytes)]
 
     async def _run(self, request: Request) -> Any:
         try:
@@ -84,8 +88,8 @@ class Daemons:
         return secret
 
     async def watch(self, *args: Any, timeout_s: float) -> Sequence[Any]:
-        """Returns a revision, all events up to it, and the users' hash if there ever were any. `args` are those of
-        food/core/watches.py. It asks as the gateway: permissions.py judges the clients.
+        """Returns a revision, all events up to it, and the users' hash if there ever were any. `args` are a
+        queries.Watch, or WATCH_BEGINS. It asks as the gateway: permissions.py judges the clients.
 
         Raises Compacted, Unavailable.
         """

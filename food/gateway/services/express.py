@@ -17,6 +17,7 @@ from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError, translated
 from food.gateway.proto.messages import Message, encode_put
 from food.gateway.services import kv
+from food.shared.queries import Txn
 
 Done = Callable[[Message | bytes | EtcdError | None], None]
 Start = Callable[[Message, bytes, Done], Cancel | None]
@@ -65,7 +66,8 @@ class Express:
     def _ran(self, done: Done, gets_otherwise: bool, outcome: Outcome) -> None:
         if outcome.error:
             return done(translated(outcome.error))
-        revision, succeeded, _ = outcome.value
+        answer: Txn = outcome.value
+        revision, succeeded, _ = answer
         if succeeded:
             return done(encode_put(self._header(revision), True))
         return done(None if gets_otherwise else {"header": self._header(revision)})

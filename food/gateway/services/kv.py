@@ -174,7 +174,7 @@ class Kv:
     async def put(self, request: Message) -> Message:
         if not (request["lease"] or any(BEYOND_A_PUT(request))):
             refuse(not request["key"], NO_KEY)
-            revision = await self._daemons.write("put", request["key"], request["value"])
+            revision = await self._daemons.execute(queries.put(request["key"], request["value"]))
             return {"header": self._identity.header(revision)}
         try:
             return await self._alone("put", request)
@@ -236,7 +236,7 @@ class Kv:
         return await self._at_one_moment(any(ask["revision"] for ask in ranges), read)
 
     async def _write_txn(self, request: Message) -> Message:
-        seen, succeeded, answers = await self._send_txn(request, self._daemons.write)
+        seen, succeeded, answers = await self._send_txn(request, writes=True)
         refuse(answers is None, TIMED_OUT)  # it was executed, but its answer is no longer known
         try:
             return await self._txn_response(request, seen, succeeded, answers)
@@ -246,7 +246,7 @@ class Kv:
     async def _read_txn(self, request: Message, stale: bool) -> Message:
         """One that cannot write needs no place in the log."""
         try:
-            seen, succeeded, answers = await self._send_txn(request, partial(self._daemons.read, stale=stale))
+            seen, succeeded, answers = await self._send_txn(request, writes=False, stale=stale)
         except EtcdError as error:
             if error.reason not in NOT_KNOWN:
                 raise
@@ -254,12 +254,16 @@ class Kv:
         seen.stale = stale
         return await self._txn_response(request, seen, succeeded, answers)
 
-    async def _send_txn(self, request: Message, send: Callable[..., Awaitable[Any]]) -> tuple[Seen, bool, Any]:
+    async def _send_txn(self, request: Message, writes: bool, stale: bool = False) -> tuple[Seen, bool, Any]:
         at_revisions = (ask for kind, ask in steps_of(request) if kind == "request_range" and ask["revision"])
         old = {id(ask): await self._range_or_refusal(ask) for ask in [*at_revisions]}
         compares, then, otherwise = txn_of(request, old)
         try:
-            revision, succeeded, answers = await send("txn", compares, then, otherwise)
+            revision, succeeded, answers = await (
+                self._daemons.execute(queries.txn(compares, then, otherwise))
+                if writes
+                else self._daemons.ask(queries.read_txn(compares, then, otherwise), stale=stale)
+            )
         except EtcdError as error:
             for refusal in (COMPACTED, FUTURE):
                 refuse(refusal[1] in error.text, refusal)
@@ -283,10 +287,10 @@ class Kv:
 
     async def delete_written(self, key: bytes, revision: int) -> None:
         """Deletes a key if it was last written at this revision."""
-        await self._daemons.write("txn", [["revision", "=", revision, key]], [["del", key]], [])
+        await self._daemons.execute(queries.txn([["revision", "=", revision, key]], [["del", key]], []))
 
     async def compact(self, request: Message) -> Message:
-        revision = await self._daemons.write("compact", max(0, request["revision"]))
+        revision = await self._daemons.execute(queries.compact(max(0, request["revision"])))
         return {"header": self._identity.header(revision)}
 
     async def _range_or_refusal(self, request: Message) -> Message | str:

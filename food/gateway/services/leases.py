@@ -29,11 +29,11 @@ class Leases:
         ttl_s = max(request["TTL"], TTL_S_MIN)
         refuse(ttl_s > TTL_S_MAX, TTL_TOO_LARGE)
         number = request["ID"] or random.randrange(1, 2**63)
-        await self._daemons.write("grant", number, ttl_s * 1000)
+        await self._daemons.execute(queries.grant(number, ttl_s * 1000))
         return {"header": self._identity.header(), "ID": number, "TTL": ttl_s}
 
     async def revoke(self, request: Message) -> Message:
-        return {"header": self._identity.header(await self._daemons.write("revoke", request["ID"]))}
+        return {"header": self._identity.header(await self._daemons.execute(queries.revoke(request["ID"])))}
 
     async def keep_alive(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
         """Answers in the order of the requests. The answer for a lease that has ended has no TTL.

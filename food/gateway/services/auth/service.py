@@ -33,7 +33,7 @@ class Auth:
 
     async def _change(self, change: str, *args: Any) -> Message:
         try:
-            revision = await self._daemons.write("auth", change, [*args])
+            revision = await self._daemons.execute(queries.change_users(change, [*args]))
         except EtcdError as error:
             refuse(error.reason == "unknown_operation", OLDER_PRIMARY)
             if error.reason != "no_users":  # then there is nothing to change

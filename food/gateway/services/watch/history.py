@@ -43,7 +43,7 @@ class History:
         During an import none does. But one that is `resumed` at a revision waits, to be told "compacted" at the end.
         """
         try:
-            revision, _ = await self._watch(b"", None)
+            revision, _ = await self._watch(queries.WATCH_BEGINS)
         except Unavailable:
             raise EtcdError(*STOPPED) from None
         except Refused as error:
@@ -55,7 +55,7 @@ class History:
     async def changes(self, keys: Span, after: int) -> Changes:
         """Raises Compacted, EtcdError."""
         try:
-            return await self._watch(self._identity.cluster, *keys, after, True)
+            return await self._watch(queries.Watch(self._identity.cluster, *keys, after))
         except Unavailable:
             raise EtcdError(*STOPPED) from None
         except Compacted as compacted:
@@ -63,8 +63,8 @@ class History:
                 raise EtcdError(*STOPPED) from None
             raise
 
-    async def _watch(self, *args: Any) -> Changes:
-        ask = partial(self._daemons.watch, *args, timeout_s=FOLLOW_S)
+    async def _watch(self, watch: queries.Watch | tuple[bytes, None]) -> Changes:
+        ask = partial(self._daemons.watch, *watch, timeout_s=FOLLOW_S)
         revision, changes, *users = await self._identity.reach.outlast(ask)
         if users:
             await self._on_users(users[0])
@@ -105,7 +105,7 @@ class History:
         """
         try:
             with asking_as(GATEWAY):
-                await self._daemons.write("raise", revision + 1)
+                await self._daemons.execute(queries.raise_revision(revision + 1))
         except EtcdError:  # an older primary refuses it on a full disk
             await asyncio.sleep(RETRY_S)
 
