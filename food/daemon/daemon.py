@@ -308,7 +308,7 @@ class Daemon:
             if "look" in packet:
                 self._orders.on_look(packet["look"], now_ms)
             if "survey" in packet:
-                self._orders.on_survey(packet["survey"])
+                self._orders.on_survey(packet["survey"], now_ms)
             if "adopted" in packet:
                 self._agent_requests.on_adopted(packet["adopted"])
             if "keys" in packet:

@@ -128,9 +128,9 @@ class GuardianOrders:
         )
         pair.on_look(look, now_ms)
 
-    def on_survey(self, found: packets.Survey | None) -> None:
+    def on_survey(self, found: packets.Survey | None, now_ms: int) -> None:
         """The guardian's answer to an order for a survey. None: Pacemaker's tool failed."""
-        self._surveys.take(Survey(**found) if found else None)
+        self._surveys.take(Survey(**found) if found else None, now_ms)
 
     def _order_survey(self, now_ms: int) -> None:
         surveys, environment = self._surveys, self._replica.environment

@@ -15,7 +15,7 @@ from food.core.membership import ANSWERING_MS
 from food.core.replica import Replica
 from food.shared.bans import is_meant
 
-SURVEY_CALM_MS = 10_000  # between two surveys
+SURVEY_CALM_MS = 10_000  # from the end of a survey to the next one, so that a slow tool does not run all the time
 # While the role is vacant, and before the first survey then: an ordinary failover costs none. Also while this node is
 # barred, so that the warning ends soon after a move or a short maintenance.
 SURVEY_MS = 2_000
@@ -41,7 +41,7 @@ class Surveys:
         self._replica = replica
         self._asked_ms = now_ms
         self._vacant_ms: int | None = None  # since when this node has been ready, and nobody has led
-        self._barred_ms: int | None = None  # since when `barred` has had a text
+        self._barred_ms: int | None = None  # since when something has barred it that an operator may lift
         self._found = ""  # what `unpromoted` would be by the last survey alone
 
     def due(self, now_ms: int) -> bool:
@@ -52,21 +52,23 @@ class Surveys:
         elif self._vacant_ms is None:
             self._vacant_ms = self._asked_ms = now_ms
         if not _eligible(replica):
-            self.barred, self._asked_ms = "", now_ms
-        if not self.barred:
-            self._barred_ms = None
-        elif self._barred_ms is None:
-            self._barred_ms = now_ms
+            self.barred, self._barred_ms, self._asked_ms = "", None, now_ms
         urgent = any(since is not None and now_ms - since < LONG_MS for since in (self._vacant_ms, self._barred_ms))
         if now_ms - self._asked_ms < (SURVEY_MS if urgent else SURVEY_CALM_MS):
             return False
         self._asked_ms = now_ms
         return True
 
-    def take(self, survey: Survey | None) -> None:
+    def take(self, survey: Survey | None, now_ms: int) -> None:
         """None: Pacemaker's tool failed, so what it said before may no longer be true."""
         node = self._replica.durable.member.node
+        self._asked_ms = now_ms
         self.barred = _why_barred(survey, node) if survey else ""
+        if survey:  # a failure must not begin the quick surveys anew: they may be what overloads the machine
+            if not self.barred or (survey.managed and is_meant(survey.ban)):
+                self._barred_ms = None
+            elif self._barred_ms is None:
+                self._barred_ms = now_ms
         if self._vacant_ms is not None:
             found = _why_unpromoted(survey, node) if survey else ""
             if found == self._found:  # twice in a row: between two steps of a failover Pacemaker looks idle, too

@@ -62,7 +62,8 @@ class Machines(Cluster):
     def assert_doctor_silent(self, node: str) -> None:
         """On one node only, since it takes half a minute here."""
         done = self.lab.run(node, ["foodctl", "doctor"], check=False, timeout_s=DOCTOR_S)
-        assert (done.returncode, done.stdout + done.stderr) == (0, "")
+        said = done.stdout + done.stderr
+        assert (done.returncode, said) == (0, ""), said
 
     def assert_undisturbed(self, since: float) -> None:
         assert not self.lab.said(FENCING, since)

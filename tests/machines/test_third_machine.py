@@ -12,12 +12,6 @@ MISSED = 300  # writes
 RATE_S = 10
 
 
-def test_check_and_doctor_are_silent_and_the_third_sets_the_quota(cluster):
-    cluster.assert_doctor_silent(THIRD)
-    assert "3 of 3 in sync |" in cluster.operator("foodctl", "check", node=THIRD)
-    assert THIRD in next(line for line in cluster.operator("foodctl", "status").splitlines() if "quota" in line)
-
-
 def test_a_third_that_stands_still_holds_up_no_write(cluster, figure):
     def rate():
         began = time.monotonic()
@@ -73,3 +67,9 @@ def test_the_last_node_resets_itself(cluster):
         cluster.lab.kill(other, THIRD)
         cluster.lab.wait_said(RESET, began, last)
         cluster.lab.start(other, THIRD)
+
+
+def test_check_and_doctor_are_silent_and_the_third_sets_the_quota(cluster):
+    cluster.assert_doctor_silent(THIRD)
+    assert "3 of 3 in sync |" in cluster.operator("foodctl", "check", node=THIRD)
+    assert THIRD in next(line for line in cluster.operator("foodctl", "status").splitlines() if "quota" in line)

@@ -13,7 +13,8 @@ from food.guardian.pacemaker import EXIT_NOT_FOUND, Instance
 
 CHECK_S = 2.0
 CHECK_FIRST_S = 0.5
-CHECK_NO_SCORE_S = 10.0
+CHECK_CALM_S = 10.0  # without a score, and at most
+RESTS = 4  # a check is followed by a pause so many times as long: on a slow machine, others need the processor
 CIB_LAG_S = 5.0  # on a busy cluster the CIB may show an older score than attrd for this long
 ASK_OTHERS_S = 0.5
 
@@ -169,7 +170,8 @@ class ScoreKeeper(Keeper):
         """Restores a score that the CIB shows differently than it was written."""
         if self.desired is UNKNOWN:
             return  # the daemon was released in the meantime
-        self._check_at = now + (CHECK_NO_SCORE_S if self.desired is None else CHECK_S)
+        pause_s = max(CHECK_CALM_S if self.desired is None else CHECK_S, RESTS * (now - self._check_began_at))
+        self._check_at = now + min(pause_s, CHECK_CALM_S)
         if not answer.worked or not self._settled() or self._check_began_at < self._written_at:  # a mark overtook it
             return
         if answer.value == self.desired:

@@ -28,7 +28,7 @@ class Watched:
         for _ in range(ms // 250):
             self.stage.run(250)
             if self.surveys.due(self.node.now):
-                self.surveys.take(answers[count % len(answers)])
+                self.surveys.take(answers[count % len(answers)], self.node.now)
                 count += 1
             self.said.add(self.surveys.unpromoted)
         return count
@@ -124,3 +124,21 @@ def test_a_backup_knows_beforehand_that_it_would_not_be_promoted(
     assert watched.surveys.barred == why and watched.said == {""}
     watched.run(SURVEY_MS, later)
     assert watched.surveys.barred == ""
+
+
+def test_a_node_that_never_leads_asks_rarely_from_the_start() -> None:
+    assert Watched(founded(3)).run(3 * SURVEY_CALM_MS, IDLE._replace(ban="food-never-leads", promoted=True)) == 3
+
+
+def test_a_tool_that_fails_now_and_then_does_not_keep_the_surveys_quick() -> None:
+    watched, answers = Watched(founded(3)), (BANNED._replace(promoted=True), None)
+    watched.run(SURVEY_CALM_MS + LONG_MS, *answers)
+    assert watched.run(3 * SURVEY_CALM_MS, *answers) == 3
+
+
+def test_a_slow_survey_is_followed_by_a_whole_pause() -> None:
+    watched = Watched(founded(3))
+    watched.run(SURVEY_CALM_MS, IDLE)
+    watched.stage.run(SURVEY_CALM_MS - 1_000)
+    watched.surveys.take(IDLE, watched.node.now)
+    assert watched.run(SURVEY_CALM_MS - 1_000, IDLE) == 0
