@@ -44,6 +44,7 @@ from food.daemon.storage.store import Store, quarantine
 from food.daemon.ticks import LIMIT_MS_MIN, Ticks
 from food.shared import memory
 from food.shared.codec import BadFrame
+from food.shared.counts import counted
 from food.shared.keys import DaemonKeys
 from food.shared.logger import Logger
 from food.shared.packets import Hello, Keys
@@ -110,7 +111,7 @@ class Daemon:
         keys, last = len(durable.state.rows), durable.log.last.index
         self._logger.notice(
             f"up: food {__version__}, store {durable.store}, start {durable.starts}, epoch {durable.promise.number},"
-            f" log to {last}, committed to {durable.commit}, {keys} keys, on {address}"
+            f" log to {last}, committed to {durable.commit}, {counted(keys, 'key', grouped=False)}, on {address}"
         )
         self._report_keys()
 

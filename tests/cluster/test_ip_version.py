@@ -49,7 +49,7 @@ def address_of_corosync(lab: Lab, node: str) -> str:
 
 
 def addresses_of_food(lab: Lab, node: str) -> list[str]:
-    return str(re.findall(r" keys, on (\S+)", lab.path(node, FOOD_LOG).read_text())[-1]).split(",")
+    return str(re.findall(r" keys?, on (\S+)", lab.path(node, FOOD_LOG).read_text())[-1]).split(",")
 
 
 @pytest.mark.parametrize(

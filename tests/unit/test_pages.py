@@ -360,6 +360,9 @@ def messages() -> frozenset[str]:
         if isinstance(value, ast.Constant):
             return str(value.value)
         inner = value.value if isinstance(value, ast.FormattedValue) else value
+        match inner:
+            case ast.Call(ast.Name("counted"), [_, ast.Constant(noun)]):
+                return f"\0 {noun}s"
         name = inner.id if isinstance(inner, ast.Name) else inner.attr if isinstance(inner, ast.Attribute) else ""
         return constants.get(name, "\0")
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
+from food.shared.counts import counted
+
 LOG_EVERY_MS = 10_000
 KINDS_MAX = 20
 
@@ -25,5 +27,5 @@ class Denials:
         if self._counts and now_ms - self._logged_ms >= LOG_EVERY_MS:
             self._logged_ms = now_ms
             for what, count in self._counts.most_common():
-                warn(f"denied {count} requests: {what}")
+                warn(f"denied {counted(count, 'request', grouped=False)}: {what}")
             self._counts.clear()
