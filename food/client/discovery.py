@@ -181,6 +181,8 @@ class PrimaryFinder:
             else:
                 age = f", {now - seen.at:.1f} s ago" if now - seen.at > 2 * self.probe_every_s else ""
                 parts.append(f"{endpoint}: {seen.text}{age}")
+        if self._claims:
+            parts.append("foodctl status shows why the primary does not serve")
         return "; ".join(parts)
 
     def _not_primary(self, endpoint: str, now: float) -> None:

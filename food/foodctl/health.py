@@ -84,7 +84,8 @@ def judge(status: Status) -> Health:
     text = "; ".join([text, *(f"{_name(node.node)}: {printable(node.no_space)}" for node in full)])
     text = "; ".join([text, *(printable(member.advice) for member in voters if member.advice)])
     obstacles = failover_obstacles(primary)
-    text = "; ".join([text, *further_troubles(status), *obstacles])
+    troubles = (trouble for trouble in further_troubles(status) if trouble not in "; ".join(obstacles))
+    text = "; ".join([text, *dict.fromkeys(troubles), *obstacles])
     if primary.failover_ready is not None:
         figures["failover_ready"] = int(primary.failover_ready)
     usage, tight = primary.usage, ""

@@ -19,6 +19,7 @@ from food.shared.addresses import is_numeric_address
 
 WAIT_S = 300.0  # for a new disk to catch up, unless --timeout says otherwise
 REMIND_FIRST_S, REMIND_S = 5.0, 30.0  # a command that waits says for how much longer: first, and then again
+FOUNDING_S = 3.0  # until then, nodes may still say why they did not found a cluster by themselves
 LOOK_S = 1.0  # between two looks at the status
 # A store counts as answering for 1.5 s after its last answer. So if a disk was replaced just now, the primary may still
 # say that nothing is to be done. After this time it is right.
@@ -205,7 +206,7 @@ def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: floa
     `sure` confirms that Corosync's other nodes never had data of this cluster, and that a store which a named node had
     is given up. Raises FoodError.
     """
-    waiting = Waiting(wait_s, warn)
+    waiting = Waiting(wait_s, warn, quiet_s=FOUNDING_S)
     status = client.status()
     if not status.nodes:
         raise Unavailable(f"no node answered: {', '.join(status.answers)}")
@@ -300,7 +301,8 @@ def _members(status: Status) -> Iterator[MemberStatus]:
 class Waiting:
     """The time that one command may wait. Tells the operator for what, and now and then for how much longer."""
 
-    def __init__(self, wait_s: float, warn: Warn):
+    def __init__(self, wait_s: float, warn: Warn, quiet_s: float = 0.0):
+        self._quiet_until = time.monotonic() + quiet_s
         self._deadline, self._remind_at = time.monotonic() + wait_s, time.monotonic() + REMIND_FIRST_S
         self._warn = warn
 
@@ -317,7 +319,8 @@ class Waiting:
             self._remind_at = now + REMIND_S
             left_s = self._deadline - now
             self._warn(f"waiting for up to {left_s:.0f} s more; Ctrl-C is safe, and the command can be run again")
-        self._warn(why)
+        if now >= self._quiet_until:
+            self._warn(why)
         time.sleep(LOOK_S)
 
 

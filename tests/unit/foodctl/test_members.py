@@ -253,7 +253,11 @@ def unfounded(*rows: dict[str, Any], why: str = "waiting for n3") -> dict[str, A
     return {"node": "n1", "self": {"member_list": 0, "why": why}, "members": list(rows)}
 
 
-def test_every_named_node_is_told_where_it_answers() -> None:
+@pytest.mark.parametrize(("quiet_s", "reasons"), [(0, ["n1: waiting for n3; n2: ?"]), (600, [])])
+def test_every_named_node_is_told_where_it_answers(
+    monkeypatch: pytest.MonkeyPatch, quiet_s: int, reasons: list[str]
+) -> None:
+    monkeypatch.setattr("food.foodctl.members.FOUNDING_S", quiet_s)
     far = row("n2", "s2", False, endpoint="10.0.0.2:10001")
     client = Scripted(
         [Status(None, {A: unfounded(far)}), Status(None, {A: unfounded(), B: {"node": "n2"}}), look(VOTER, number=1)],
@@ -262,7 +266,7 @@ def test_every_named_node_is_told_where_it_answers() -> None:
     said: list[str] = []
     assert found_cluster(client, ["n1", "n2"], False, 5, said.append).number == 1
     assert client.asked == [(A, ["n1", "n2"]), ("10.0.0.2:10001", ["n1", "n2"])]
-    assert said == ["n1 accepted the request", "n2 accepted the request", "n1: waiting for n3; n2: ?"]
+    assert said == ["n1 accepted the request", "n2 accepted the request", *reasons]
 
 
 def test_a_node_that_refuses_is_named_and_those_that_were_told() -> None:
