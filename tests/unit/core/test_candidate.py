@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from simulator.limits import limited
-from simulator.stage import Stage, Wired, founded
+from simulator.stage import Stage, Wired, founded, paired
 from support.blank import blank
 
 from food.core.candidate import DONOR_PATIENCE_MS, RESEND_MS, Candidate
@@ -128,6 +128,18 @@ def test_a_store_that_has_a_log_by_now_does_not_found() -> None:
     assert stage.pass_on("n1", "n2", Fetch) == Fetch(Epoch(1, "n1.1"), 0)
     stage.run(1_500, "n1")
     assert failure(stage, "n1") == "no promotion in the time given: the log of n2 is better and did not arrive"
+
+
+def test_a_lone_member_that_has_restarted_waits_for_a_slow_look() -> None:
+    stage = paired()
+    stage.power_off("n2", "n1")
+    stage.restart("n1")
+    stage.promote("n1", "n1", ms=DEADLINE_MS)
+    stage.run(3 * ISOLATION_MS, "n1")
+    assert (stage.role("n1"), failure(stage, "n1")) == ("candidate", "")
+    stage.show_end("n1", "n2")
+    stage.run(1_000, "n1")
+    assert stage.role("n1") == "primary"
 
 
 def test_a_cluster_of_one() -> None:
