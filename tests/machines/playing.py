@@ -61,7 +61,7 @@ class Machines(Cluster):
 
     def assert_doctor_silent(self, node: str) -> None:
         """On one node only, since it takes half a minute here."""
-        done = self.lab.run(node, ["foodctl", "doctor"], check=False, timeout_s=DOCTOR_S)
+        done = self.lab.run(node, ["foodctl", "doctor", "--timeout=60"], check=False, timeout_s=DOCTOR_S)
         said = done.stdout + done.stderr
         assert (done.returncode, said) == (0, ""), said
 

@@ -15,6 +15,8 @@ RELEASE = "5bac40c"
 SHARED_DISK = "/dev/vdc"
 # Corosync's default is 3 s and sbd's 5 s. An emulator that shares its processor can stand still for that long.
 TOKEN_MS, WATCHDOG_S = 5_000, 15
+# Three emulators share two processors, and a daemon may wait for its turn longer than the default of 1.5 s.
+CROWDED = "isolation_ms=10000 watchdog_ms=30000"
 
 
 def start_cluster(room: Room, *services: str) -> None:
@@ -72,4 +74,5 @@ def two_and_a_small_third(directory: Path) -> Iterator[Machines]:
         configure_sbd(room)
         start_cluster(room, "sbd")
         third = (line.replace("=10s", f"={2 * WATCHDOG_S}s") for line in recipes.shell("third-machine.pcs.sh"))
-        yield with_food(room, *recipes.shell("food.pcs.sh"), *third)
+        clone = (line.replace(" promotable", f" {CROWDED} promotable") for line in recipes.shell("food.pcs.sh"))
+        yield with_food(room, *clone, *third)

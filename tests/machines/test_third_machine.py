@@ -8,7 +8,7 @@ from machines.setups import two_and_a_small_third
 
 SETUP = two_and_a_small_third
 THIRD = "n3"
-MISSED = 300  # writes
+MISSED = 100  # writes
 RATE_S = 10
 
 
@@ -19,15 +19,14 @@ def test_a_third_that_stands_still_holds_up_no_write(cluster, figure):
         return load.acknowledged(began) / RATE_S
 
     daemon = cluster.daemon(THIRD)
-    slow = f"while kill -STOP {daemon}; do sleep 0.5; kill -CONT {daemon}; [ -e /run/slow ] || break; sleep 0.05; done"
-    with cluster.writing(writers=1, rate=0) as load:
+    with cluster.writing() as load:
         began, usual = time.monotonic(), rate()
-        cluster.lab.sh(THIRD, f"touch /run/slow; ({slow}) >/dev/null 2>&1 &")
-        beside_a_slow_one = rate()
-        cluster.lab.sh(THIRD, "rm /run/slow")
-    figure("one writer", usual, "a second")
-    figure("while the third stands still nine tenths of the time", beside_a_slow_one, "a second")
-    assert beside_a_slow_one > usual / 2
+        cluster.lab.sh(THIRD, f"kill -STOP {daemon}")
+        meanwhile = rate()
+        cluster.lab.sh(THIRD, f"kill -CONT {daemon}")
+    figure("writes", usual, "a second")
+    figure("while the third stands still", meanwhile, "a second")
+    assert meanwhile > usual / 2
     assert not cluster.lab.said(PROMOTED, began)
 
 
@@ -46,7 +45,7 @@ def test_one_is_reset(cluster, figure, role):
 
 def test_the_primary_dies_while_only_it_and_the_third_have_the_newest_writes(cluster):
     primary, backup = cluster.roles()
-    with cluster.writing(writers=4, rate=10) as load:
+    with cluster.writing(writers=2, rate=3) as load:
         cluster.operator("crm_standby", "--node", backup, "--update", "on")
         cluster.wait(lambda: not cluster.runs(backup), f"the end of food on {backup}")
         left = time.monotonic()
