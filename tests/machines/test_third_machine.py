@@ -59,13 +59,15 @@ def test_the_primary_dies_while_only_it_and_the_third_have_the_newest_writes(clu
     assert not cluster.lab.said(PROMOTED, 0, THIRD)
 
 
-def test_the_last_node_resets_itself(cluster):
+def test_the_last_node_resets_itself_and_serves_once_a_second_one_is_back(cluster):
     last, other = cluster.roles()
-    with cluster.writing():
+    with cluster.writing() as load:
         began = time.monotonic()
         cluster.lab.kill(other, THIRD)
         cluster.lab.wait_said(RESET, began, last)
-        cluster.lab.start(other, THIRD)
+        cluster.lab.start(other)
+        cluster.wait_written(load, time.monotonic())
+        cluster.lab.start(THIRD)
 
 
 def test_check_and_doctor_are_silent_and_the_third_sets_the_quota(cluster):
