@@ -92,7 +92,7 @@ def test_an_expired_token_renews_a_lease_as_its_user_and_does_nothing_else(monke
         async def requests():
             yield {"ID": 1}
 
-        leases = Leases(SimpleNamespace(ask=ask, write=ask), Identity(None))
+        leases = Leases(SimpleNamespace(ask=ask, execute=ask), Identity(None))
         CALLER.set(caller)
         assert [answer["ID"] async for answer in leases.keep_alive(requests())] == [1]
         await leases.revoke({"ID": 1})
