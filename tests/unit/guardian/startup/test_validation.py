@@ -164,9 +164,8 @@ def test_the_certificates_are_checked_as_the_user_that_loads_them(given, monkeyp
         directory.chmod(0o755)
         issue(directory, "127.0.0.1")
         # The user nobody may be unable to reach this checkout and this Python, so it changes user after the imports.
-        code = (
-            "import food.gateway.listen.tls, food.gateway.__main__ as m, os, sys; m.find_spec = bool; os.setuid(65534)"
-        )
+        code = "from food.gateway.listen import local_users, revocation, tls; import food.gateway.__main__ as m, os"
+        code += "; m.find_spec = bool; os.setuid(65534)"
         start_child = validation.start_child
 
         def late_change(argv, owner, stderr, prepare):
