@@ -69,13 +69,17 @@ def test_a_released_backup_goes_on_replicating(systemd: Units, settled: Cluster)
 
 @pytest.mark.parametrize("part", PARTS)
 def test_the_external_primary_is_killed(systemd: Units, settled: Cluster, part: str) -> None:
+    """A busy Pacemaker runs one action at a time. If the failed monitor comes before the promote, it first starts food
+    there again, and may then choose that node like any other that is in sync."""
     old, pid = settled.primary(), settled.daemon(settled.primary())
     with settled.load() as load:
+        mark = settled.mark()
         settled.operator("kill", "-KILL", str(getattr(settled, part)(old)), node=old)
-        new = settled.wait_primary_not(old)
         settled.wait_restarted(old, pid)
         settled.settle()
-        assert settled.primary() == new, "the role went back"
+        actions = [(action.name, action.node) for action in settled.actions(mark, "start", "promote")]
+        assert [node for name, node in actions if name == "promote"] == [settled.primary()], "the role went back"
+        assert settled.primary() != old or (actions[0] == ("start", old) and settled.throttled())
     settled.assert_died(old, *PARTS[part], "not adopted by Pacemaker")  # if food runs again already
     assert_clean(load)
 
