@@ -84,8 +84,8 @@ def test_a_backup_under_load_has_every_key_as_it_was_at_its_revision(cluster: Cl
 
 @only_long
 def test_a_backup_and_a_node_that_catches_up_do_not_disturb_each_other(tmp_path: Path) -> None:
-    """The limits are so small that the node needs a snapshot."""
-    environment = {"FOOD_LOG_DIRECTORY": str(tmp_path)}
+    """The limits are so small that the node needs a snapshot. The export lies idle meanwhile, however long that is."""
+    environment = {"FOOD_LOG_DIRECTORY": str(tmp_path), "EXPORT_IDLE_MS": "3600000"}
     with Cluster(3, PORT, program=[str(SUPPORT / "small_limits.py")], environment=environment) as cluster:
         cluster.promote("n1")
         with client(cluster) as writer, client(cluster) as reader:

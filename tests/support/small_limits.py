@@ -10,6 +10,7 @@ import food.core.durable
 import food.core.pace
 import food.core.replica
 import food.core.snapshot
+import food.core.state.exports
 import food.daemon.storage.database
 from food.daemon.__main__ import main
 
@@ -21,5 +22,7 @@ food.daemon.storage.database.CHECKPOINT_BYTES = 256 * 1024
 if pace := os.environ.get("PACE_BYTES_PER_MS"):
     food.core.pace.BYTES_PER_MS, food.core.pace.SPEEDUP_MAX = int(pace), 1
     food.core.pace.BURST_BYTES = food.core.snapshot.CHUNK_BYTES_MAX  # so each piece must be waited for
+if idle := os.environ.get("EXPORT_IDLE_MS"):
+    food.core.state.exports.IDLE_MS = int(idle)
 
 sys.exit(main())
