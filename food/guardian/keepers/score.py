@@ -13,8 +13,8 @@ from food.guardian.pacemaker import EXIT_NOT_FOUND, Instance
 
 CHECK_S = 2.0
 CHECK_FIRST_S = 0.5
-CHECK_CALM_S = 10.0  # without a score, and at most
-RESTS = 4  # a check is followed by a pause so many times as long: on a slow machine, others need the processor
+CHECK_CALM_S = 10.0  # between two checks while there is no score; no pause is longer
+RESTS = 4  # the pause after a check is this many times its duration, so that a slow machine has time for other work
 CIB_LAG_S = 5.0  # on a busy cluster the CIB may show an older score than attrd for this long
 ASK_OTHERS_S = 0.5
 
