@@ -9,6 +9,7 @@ from food.core.durable import Durable
 from food.core.messages import Chunk, Epoch, Fetch, FetchChunk, Member, Position
 from food.core.snapshot import Assembly, Progress
 from food.core.state import growth
+from food.shared.counts import counted
 
 FETCH_RETRY_MS = 300
 OVERLAP_BYTES = 32 * 1024  # while a piece of this size is saved, the donor puts the next one together
@@ -60,10 +61,10 @@ class Fetcher:
             elif self._assembly and (self._assembly.at, self._assembly.next) == (chunk.at, chunk.number):
                 durable.stage(self._assembly.add(chunk))
                 if chunk.final:
-                    keys = self._assembly.snapshot.keys
+                    keys = counted(self._assembly.snapshot.keys, "key", grouped=False)
                     durable.install(self._assembly.snapshot, self._assembly.finish())
                     self.on_range(now_ms)
-                    durable.outbox.log_line(f"catch-up: installed a snapshot at {chunk.at.index} with {keys} keys")
+                    durable.outbox.log_line(f"catch-up: installed a snapshot at {chunk.at.index} with {keys}")
                     return chunk.at
                 self._stage_if_too_large(self._assembly)
             else:

@@ -23,7 +23,7 @@ MODULES_MAX = 32  # in one folder
 # Package: what it may import of food. Packages of different processes share no import but through `shared`.
 MAY_IMPORT = {
     "shared": {"shared"},
-    "core": {"core", "shared.queries", "shared.unpack"},
+    "core": {"core", "shared.counts", "shared.queries", "shared.unpack"},
     "daemon": {"daemon", "core", "shared"},
     "guardian": {"guardian", "shared"},
     "client": {"client", "shared"},
@@ -165,13 +165,16 @@ def test_every_package_has_its_place_in_the_architecture() -> None:
     assert {path.name for path in (ROOT / "food").iterdir() if (path / "__init__.py").exists()} == {*MAY_IMPORT}
 
 
+SHARED_WITH_CORE = [ROOT / f"food/{name.replace('.', '/')}.py" for name in sorted(MAY_IMPORT["core"] - {"core"})]
+
+
 @pytest.mark.parametrize("path", CORE, ids=name_of)
 def test_the_core_is_pure(path: Path) -> None:
     foreign = {name.partition(".")[0] for name in imports(path) if not name.startswith("food.")}
     assert foreign <= CORE_MAY_IMPORT
 
 
-@pytest.mark.parametrize("path", [*CORE, ROOT / "food/shared/queries.py", ROOT / "food/shared/unpack.py"], ids=name_of)
+@pytest.mark.parametrize("path", [*CORE, *SHARED_WITH_CORE], ids=name_of)
 def test_no_builtin_reaches_out_of_the_core(path: Path) -> None:
     names = {node.id for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Name)}
     assert not names & {"open", "print", "input", "exec", "eval", "__import__", "breakpoint"}
