@@ -107,6 +107,14 @@ def test_hints_are_bounded_and_checked() -> None:
     assert "h99:1" in finder.learned
 
 
+def test_an_error_points_to_the_status_only_if_a_node_says_that_it_is_primary() -> None:
+    finder = PrimaryFinder(["a:1", "b:1"])
+    finder.on_info("a:1", info("backup", 1), 0.0)
+    assert "foodctl status" not in finder.describe(0.0)
+    finder.on_info("b:1", info("primary", 1), 0.0)
+    assert finder.describe(0.0).endswith("; foodctl status shows why the primary does not serve")
+
+
 def test_a_servers_texts_are_cut_and_escaped() -> None:
     finder = PrimaryFinder(["a:1", "b:1"])
     deep: list[object] = []

@@ -154,3 +154,14 @@ def test_a_certificate_near_its_end(renew: int, end: int, level: int, text: str)
     health = judge(Status(A, {A: {**primary(ITSELF).answers[A], "expiries": expiries}}))
     assert (health.level, health.figures["certificate_days"]) == (level, end) and text in health.text
     assert health.line().endswith(f"certificate_days={end}")
+
+
+def test_the_check_says_each_trouble_once():
+    """A node may report the same text as two kinds of trouble, and the primary may report it as an obstacle, too."""
+    troubles = [["gateway", "no port"], ["score", "no port"], ["score", "crm_master fails"]]
+    info = {"node": "n1", "role": "primary", "members": [ITSELF, member("n2", troubles=troubles)]}
+    status = Status(A, {A: {**info, "failover": {"n1": "n2: crm_master fails", "n2": ""}}})
+    assert judge(status)[:2] == (
+        WARNING,
+        "n1 is primary, 2 of 2 in sync; n2: no port; losing n1 would stop writes: n2: crm_master fails",
+    )
