@@ -27,6 +27,7 @@ from support import load
 
 BEFORE_S, AFTER_S = 0.3, 0.1
 WATCH_S = 5.0
+WARM_UP_S = 2.0  # the search for the gap begins a second before the event, and all writers must have begun by then
 # What Pacemaker plans, orders, and gets back from the agent.
 PACEMAKER = re.compile(
     r"^(\w{3} \d\d [\d:.]+) \S+ pacemaker-\w+ .*?"
@@ -77,6 +78,7 @@ def main() -> int:
         cluster.settle()
         old = cluster.primary()
         with cluster.load(rate=100) as writers:
+            time.sleep(WARM_UP_S)
             at, since_1970 = time.monotonic(), time.time() - time.monotonic()
             if event == "move":
                 cluster.operator("pcs", "resource", "move", CLONE, "--promoted", node=old)
