@@ -164,6 +164,16 @@ class Cluster(Operator):
                 self.lab.run(node, [AGENT, "stop"], env=env)
 
     @contextlib.contextmanager
+    def one_action_at_a_time(self) -> Iterator[None]:
+        """As Pacemaker works in a cluster of two or three while any node is busy."""
+        option = ["crm_attribute", "--type", "crm_config", "--name", "batch-limit"]
+        self.operator(*option, "--update", "1")
+        try:
+            yield
+        finally:
+            self.operator(*option, "--delete")
+
+    @contextlib.contextmanager
     def rarely_monitored(self) -> Iterator[None]:
         """Pacemaker monitors the clone only every ten hours. So what it learns meanwhile, food has told it."""
 

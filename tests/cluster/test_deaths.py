@@ -42,6 +42,26 @@ def test_the_primary_is_killed(settled: Cluster, part: str) -> None:
 
 
 @only_long
+@pytest.mark.parametrize("part", PARTS)
+def test_a_throttled_pacemaker_promotes_before_it_restarts_the_dead_primary(settled: Cluster, part: str) -> None:
+    """It may run the demoted node's monitor before the promote. That depends on the nodes' order: try each."""
+    with settled.one_action_at_a_time(), settled.load() as load:
+        for old in settled.hosts:
+            settled.operator("foodctl", "switchover", old)
+            settled.settle()
+            pid, mark = settled.daemon(old), settled.mark()
+            settled.operator("kill", "-KILL", str(getattr(settled, part)(old)), node=old)
+            settled.wait_restarted(old, pid)
+            settled.settle()
+            assert [action.name for action in settled.actions(mark, "promote", "stop")] == ["promote", "stop"]
+            assert settled.primary() != old
+            settled.assert_died(old, PARTS[part])
+            settled.operator("crm_resource", "--cleanup", "--resource", RESOURCE)
+            settled.settle()
+    assert_clean(load)
+
+
+@only_long
 @pytest.mark.parametrize(("part", "signal"), [("daemon", "KILL"), ("guardian", "KILL"), ("daemon", "STOP")])
 def test_a_backup_is_killed_or_stands_still(settled: Cluster, part: str, signal: str) -> None:
     """Pacemaker restarts it without a monitor's help, and the primary is not affected."""

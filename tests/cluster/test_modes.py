@@ -85,7 +85,7 @@ def test_two_clones_side_by_side(settled: Cluster, second: Cluster) -> None:
         second.operator("kill", "-KILL", str(pid), node=victim)
         second.wait_restarted(victim, pid)
         second.settle()
-        assert second.primary() != victim or settled.throttled(), "the role stayed, though Pacemaker had time"
+        assert second.primary() != victim, "the role stayed"
         assert undisturbed(settled) == before, "the other clone was disturbed"
         kept = undisturbed(second)
         settled.operator("pcs", "resource", "move", CLONE, "--promoted")

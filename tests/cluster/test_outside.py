@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import nullcontext
 
 import pytest
 from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
@@ -67,19 +68,21 @@ def test_a_released_backup_goes_on_replicating(systemd: Units, settled: Cluster)
     assert_clean(load)
 
 
+@pytest.mark.parametrize("throttled", [False, True], ids=["idle", "throttled"])
 @pytest.mark.parametrize("part", PARTS)
-def test_the_external_primary_is_killed(systemd: Units, settled: Cluster, part: str) -> None:
-    """A busy Pacemaker runs one action at a time. If the failed monitor comes before the promote, it first starts food
-    there again, and may then choose that node like any other that is in sync."""
+def test_the_external_primary_is_killed(systemd: Units, settled: Cluster, part: str, throttled: bool) -> None:
+    """A killed guardian's successor makes way for the unit's next guardian, so nobody holds the failure back. Then a
+    throttled Pacemaker may first start food there again, and choose that node like any other that is in sync."""
     old, pid = settled.primary(), settled.daemon(settled.primary())
-    with settled.load() as load:
+    with settled.one_action_at_a_time() if throttled else nullcontext(), settled.load() as load:
         mark = settled.mark()
         settled.operator("kill", "-KILL", str(getattr(settled, part)(old)), node=old)
         settled.wait_restarted(old, pid)
         settled.settle()
         actions = [(action.name, action.node) for action in settled.actions(mark, "start", "promote")]
         assert [node for name, node in actions if name == "promote"] == [settled.primary()], "the role went back"
-        assert settled.primary() != old or (actions[0] == ("start", old) and settled.throttled())
+        may_stay = part == "guardian" and actions[0] == ("start", old) and (throttled or settled.throttled())
+        assert settled.primary() != old or may_stay
     settled.assert_died(old, *PARTS[part], "not adopted by Pacemaker")  # if food runs again already
     assert_clean(load)
 

@@ -10,7 +10,6 @@ import ast
 import json
 import os
 import resource
-import runpy
 import signal
 import statistics
 import subprocess
@@ -127,17 +126,16 @@ def test_a_monitor_does_not_fail_a_dead_primary_whose_role_is_being_moved(node: 
     assert node("monitor", **recurring) == 8
     assert node("monitor") == 7, "a probe"
     assert node("demote") == 0
-    assert node("monitor", **recurring, FAKE_LOAD="9999") == 0, "a busy Pacemaker would restart it first"
+    assert node("monitor", **recurring) == 7, "no other node has a score, so there is no promote to wait for"
+    cib, hangs = node.tools.directory / "output.cibadmin", node.tools.directory / "hang.cibadmin"
+    cib.write_text('<nvpair name="master-food" value="100"/>')
+    assert node("monitor", **recurring) == 0, "a throttled Pacemaker has not begun the promote yet"
+    cib.write_text('<nvpair name="master-food" value="100"/> <lrm_rsc_op operation="promote"/>')
     assert node("monitor", **recurring) == 7
     assert "stalled" in node.reason
-
-
-def test_a_machine_is_busy_when_pacemaker_runs_one_action_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    is_busy = runpy.run_path(str(AGENT))["is_busy"]
-    monkeypatch.setattr(os, "cpu_count", lambda: 2)
-    for load, busy in ((3.1, False), (3.3, True)):
-        monkeypatch.setattr(os, "getloadavg", lambda load=load: (load, 0.0, 0.0))
-        assert is_busy() == busy
+    hangs.touch()
+    assert node("monitor", **recurring) == 0, "a slow Pacemaker has probably not begun it either"
+    hangs.unlink()
 
 
 def test_a_monitor_fails_a_dead_primary_whose_role_did_not_move(node: AgentNode) -> None:

@@ -122,7 +122,7 @@ def test_a_dead_primarys_role_moves_and_the_next_start_adopts_its_successor(node
     eventually("the score is gone", lambda: node.tools.score is None)
     assert node("monitor", **RECURRING) == 8, "the role is being moved"
     assert node("demote") == 0
-    assert node("monitor", **RECURRING) in (0, 7), "0 on a busy machine, so that another node is promoted first"
+    assert node("monitor", **RECURRING) == 7
     assert node("stop") == 0
     assert node.pid(locks.GUARDIAN_LOCK) != guardian, "the stop ends it, so that the unit starts another"
     assert node("start") == 0, node.errors

@@ -1,9 +1,8 @@
 """counted_agent.py FILE ACTION: the agent on a clock that only its own waits advance. Their sum is written to FILE.
 
-So the agent's deadlines can be checked on a machine of any speed. FAKE_LOAD is the load average that it sees.
+So the agent's deadlines can be checked on a machine of any speed.
 """
 
-import os
 import runpy
 import select
 import sys
@@ -38,7 +37,6 @@ time.sleep = lambda seconds: counted(_sleep(seconds), 1000 * seconds)
 zmq.Socket.poll = lambda socket, limit_ms: counted(_socket_poll(socket, limit_ms), limit_ms)
 time.clock_gettime = lambda _: 0.0  # so the process has no age
 select.poll = Poller
-os.getloadavg = lambda: (float(os.environ.get("FAKE_LOAD", "0")),) * 3
 
 result = Path(sys.argv.pop(1))
 try:

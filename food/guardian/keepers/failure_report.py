@@ -51,7 +51,7 @@ class FailureReport(Keeper):
     def role_moved(self, now: float) -> None:
         """Pacemaker has demoted the dead primary, and promotes another one.
 
-        Usually a monitor finds the failure meanwhile. On a busy machine the agent conceals it until this report.
+        Usually a monitor finds the failure meanwhile. One that runs before the promote leaves it to this report.
         """
         self.at = now + ROLE_MOVE_LIMIT_S
 
