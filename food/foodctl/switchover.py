@@ -98,8 +98,9 @@ def _target(cib: Cib, resource: Resource, primary: NodeStatus, named: str | None
     others = [one for one in primary.stores if (one.voting or one.away) and one.node != primary.node]
     chosen = [one for one in others if named is None or one.node.lower() == named.lower()]
     if not chosen:
-        names = ", ".join(one.node for one in others) or "no other node is one"
-        raise Refused(f"{named} is not a member: {names}" if named else f"{primary.node} is the only member")
+        names = ", ".join(one.node for one in others)
+        choice = f"{primary.node} is " + (f"primary, and can hand over to {names}" if names else "the only member")
+        raise Refused(f"{named} is not a member: {choice}" if named else choice)
     reasons = []
     for member in sorted(chosen, key=lambda one: (one.lag or 0, one.node)):
         if not (why := _why_unready(member) or _why_unpromoted(cib, resource, primary, member.node)):

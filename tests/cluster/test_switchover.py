@@ -31,7 +31,7 @@ def test_the_role_moves_where_it_may_and_the_constraints_stay_as_they_were(settl
     try:
         before = constraints(settled)
         assert f"Pacemaker would not promote {banned}" in refusal(settled, banned)
-        assert "n9 is not a member" in refusal(settled, "n9")
+        assert f"n9 is not a member: {first} is primary, and can hand over to n" in refusal(settled, "n9")
         with settled.load() as load:
             said = settled.operator("foodctl", "-w", "json", "switchover")
             assert (json.loads(said), constraints(settled)) == ({"primary": other, "former": first}, before)

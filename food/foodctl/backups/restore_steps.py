@@ -75,8 +75,8 @@ def begin(
         unfinished = ", from an unfinished restore of another file" if mark else ""
         raise Refused(
             f"the cluster has {counted(keys, 'key', grouped=False)}{unfinished}: a backup is restored into an empty"
-            " one. To add only the missing"
-            " keys, use --missing"
+            " one. To add only the missing keys, use --missing. To undo all later writes, see Go back to a backup"
+            " in the handbook"
         )
     in_use = bool(keys) or missing  # its clients are still there if all keys were deleted by mistake
     has_them = not users.empty and present in (users, _meanwhile(users))

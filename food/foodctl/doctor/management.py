@@ -35,7 +35,7 @@ def examine(facts: Facts, food: Food) -> Iterator[Finding]:
         yield Finding(DANGER, "not-promotable", text, "Make it one", command)
     yield from _options(facts, resource)
     yield from _monitors(facts, resource)
-    yield from _nodes(facts, resource)
+    yield from _nodes(facts, food)
     if food.hidden_failures is None:
         text = "attrd_updater or cibadmin gives no answer, so hidden fail counts were not checked"
         show = shlex.join(["attrd_updater", "--query", "--all", "--name", f"{resource.id}-state"])
@@ -79,7 +79,8 @@ def _monitors(facts: Facts, resource: Resource) -> Iterator[Finding]:
         yield Finding(DANGER, "no-monitor", text, "Add one", in_turn(*commands))
 
 
-def _nodes(facts: Facts, resource: Resource) -> Iterator[Finding]:
+def _nodes(facts: Facts, food: Food) -> Iterator[Finding]:
+    resource = food.resource
     level, limit = failover.level(facts, resource), score(resource.option("migration-threshold")) or INFINITY
     for node in hosts(facts, resource):
         attributes = facts.cib.attributes(node)
@@ -90,7 +91,11 @@ def _nodes(facts: Facts, resource: Resource) -> Iterator[Finding]:
             )
         if is_true(attributes.get("standby")):
             text = f"{node} is in standby, so {resource.id} has one copy less and cannot fail over to it"
-            yield Finding(level, "standby", text, "When the work is done", facts.commands.end_mode(node, "standby"))
+            remedy = "When the work is done"
+            if food.members and not food.primary:
+                text = f"{node} is in standby, and no node is primary: nothing can be written"
+                remedy = "End the standby"
+            yield Finding(level, "standby", text, remedy, facts.commands.end_mode(node, "standby"))
         counts = (value for name, value in attributes.items() if name.startswith(f"fail-count-{resource.id}#"))
         if sum(map(score, counts)) >= limit:
             text = f"{resource.id} has failed on {node}, and Pacemaker does not start it there again"

@@ -170,6 +170,13 @@ def test_a_standby_until_the_reboot_is_found() -> None:
     assert commands(facts) == ["crm_attribute --node n2 --name standby --delete --lifetime reboot"]
 
 
+@pytest.mark.parametrize(("primary", "urgent"), [("n1", False), ("", True)])
+def test_a_standby_cannot_wait_while_no_node_is_primary(primary: str, urgent: bool) -> None:
+    facts = with_attribute(THREE, "standby", n2="on", n3="on")
+    facts = facts._replace(foods=[facts.foods[0]._replace(members=["n1", "n2", "n3"], primary=primary)])
+    assert ["nothing can be written" in one.text for one in judge(facts) if one.name == "standby"] == [urgent] * 2
+
+
 @pytest.mark.parametrize(("text", "expected"), [("5", 5), ("2min", 120), ("500ms", 0.5), ("PT5S", 5), ("soon", 0)])
 def test_times(text: str, expected: float) -> None:
     assert seconds(text) == expected
