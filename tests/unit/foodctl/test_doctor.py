@@ -173,7 +173,7 @@ def test_a_standby_until_the_reboot_is_found() -> None:
 @pytest.mark.parametrize(("primary", "urgent"), [("n1", False), ("", True)])
 def test_a_standby_cannot_wait_while_no_node_is_primary(primary: str, urgent: bool) -> None:
     facts = with_attribute(THREE, "standby", n2="on", n3="on")
-    facts = facts._replace(foods=[facts.foods[0]._replace(members=["n1", "n2", "n3"], primary=primary)])
+    facts = dataclasses.replace(facts, foods=[facts.foods[0]._replace(members=["n1", "n2", "n3"], primary=primary)])
     assert ["nothing can be written" in one.text for one in judge(facts) if one.name == "standby"] == [urgent] * 2
 
 
