@@ -10,6 +10,7 @@ import ast
 import json
 import os
 import resource
+import runpy
 import signal
 import statistics
 import subprocess
@@ -136,6 +137,41 @@ def test_a_monitor_does_not_fail_a_dead_primary_whose_role_is_being_moved(node: 
     hangs.touch()
     assert node("monitor", **recurring) == 0, "a slow Pacemaker has probably not begun it either"
     hangs.unlink()
+
+
+@pytest.mark.parametrize(
+    ("node", "score", "last_action", "expected"),
+    [
+        ("n2", "100", "start", True),
+        ("n2", "100", "demote", True),
+        ("n2", "100", "promote", False),
+        ("n2", "-INFINITY", "start", False),
+        ("n1", "1000", "demote", False),
+    ],
+)
+def test_the_real_cibadmin_tells_whether_a_promote_is_to_come(
+    node: str, score: str, last_action: str, expected: bool, tmp_path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "cib.xml").write_text(
+        f"""<cib validate-with="pacemaker-3.0" epoch="1" num_updates="0" admin_epoch="0">
+        <configuration><crm_config/><nodes/><resources/><constraints/></configuration>
+        <status><node_state id="1" uname="{node}">
+          <transient_attributes id="1"><instance_attributes id="a">
+            <nvpair id="b" name="master-food" value="{score}"/>
+          </instance_attributes></transient_attributes>
+          <lrm id="1"><lrm_resources><lrm_resource id="food">
+            <lrm_rsc_op id="food_last_0" operation="{last_action}"/>
+          </lrm_resource></lrm_resources></lrm>
+        </node_state></status></cib>"""
+    )
+    monkeypatch.setenv("CIB_file", str(tmp_path / "cib.xml"))
+    monkeypatch.setenv("OCF_RESOURCE_INSTANCE", "food")
+    monkeypatch.setenv("OCF_RESKEY_CRM_meta_on_node", "n1")
+    monkeypatch.setenv("OCF_RESKEY_CRM_meta_timeout", "300000")
+    monkeypatch.setenv("PATH", os.environ["PATH"])  # the agent extends it
+    promote_is_to_come = runpy.run_path(str(AGENT))["promote_is_to_come"]
+    monkeypatch.setitem(promote_is_to_come.__globals__, "CIB_ANSWERS_S", 120.0)
+    assert promote_is_to_come() == expected
 
 
 def test_a_monitor_fails_a_dead_primary_whose_role_did_not_move(node: AgentNode) -> None:
