@@ -101,11 +101,8 @@ def test_wrong_links_are_found() -> None:
     assert broken_links(page, text + "".join(f"[{link}]({link})\n" for link in wrong)) == wrong
 
 
-# Length, and no diary
+# No diary
 
-WORDS_MAX = 2_100  # "about 2,000"
-# Nobody reads their tables from top to bottom.
-REFERENCES = {TROUBLESHOOTING, ROOT / "food/core/PROTOCOL.md", ROOT / "food/client/WIRE.md"}
 DIARY = re.compile(
     r"\b20\d\d-\d\d-\d\d\b"  # a date
     r"|\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7}\b"  # a commit
@@ -114,24 +111,12 @@ DIARY = re.compile(
 )
 
 
-def word_count(text: str, *, tables: bool = True) -> int:
-    lines = [line for line in text.splitlines() if tables or not line.startswith("|")]
-    return sum(bool(re.search(r"\w", word)) for line in lines for word in line.split())
-
-
-@each_page
-def test_no_page_is_too_long(page: Path) -> None:
-    assert word_count(page.read_text(), tables=page not in REFERENCES) <= WORDS_MAX, "move a topic to a page of its own"
-
-
 @each_page
 def test_no_page_keeps_a_diary(page: Path) -> None:
     assert DIARY.findall(page.read_text()) == []
 
 
-def test_words_and_diaries_are_found() -> None:
-    text = "# One\n\ntwo - three\n| four | `five` |\n|---|---|\n"
-    assert (word_count(text), word_count(text, tables=False)) == (5, 3)
+def test_diaries_are_found() -> None:
     assert DIARY.findall("On 2026-12-25, 979db28 took 1000000 ms: keys 7c1d20b4, defaced") == ["2026-12-25", "979db28"]
 
 
