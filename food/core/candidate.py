@@ -57,6 +57,7 @@ class Candidate:
         self._matched = 0  # up to here our log equals the donor's
         self._silent: set[str] = set()  # donors that stopped answering
         self._patience_ms = DONOR_PATIENCE_MS  # the promote's deadline bounds it
+        self._logged_missing = ""
         self.epoch: Epoch | None = None  # None while it asks
         # The epoch's first entry, if it is a member list: that of the founding, or of a member that goes on alone.
         self.first_list: MemberList | None = None
@@ -70,6 +71,7 @@ class Candidate:
         if members and not self._durable.listed and not self._pair.survivors_list:
             self.failed = _unlisted(members)  # before it asks: its seals would only disturb the others
             return
+        self._debug(f"polling the other nodes, log ends at {_describe(self._durable.log.last)}")
         self._pair.look_soon(now_ms)
         self._ask(now_ms)
         self._seal_if_answered(now_ms)  # a cluster of one has nobody to wait for
@@ -81,6 +83,8 @@ class Candidate:
 
     def on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
         if self.epoch is None and answer.incarnation == self._durable.incarnation and answer.round >= self._round:
+            if sender.store not in self._answers:
+                self._debug(f"{sender.node} answered, promised epoch {answer.promise.number}")
             self._members[sender.store] = sender
             self._answers[sender.store] = answer
             self._highest = max(self._highest, answer.promise.number, answer.last.epoch.number)
@@ -110,6 +114,7 @@ class Candidate:
         self.epoch = Epoch(number, durable.store)
         self._majority_ms = now_ms
         durable.promise_epoch(self.epoch)  # the Seals leave after the save, when this promise is durable
+        self._debug(f"requesting promises for epoch {number}")
         self._sealed = {}
         self._send_seals(now_ms)
 
@@ -130,6 +135,8 @@ class Candidate:
 
     def on_sealed(self, sender: Member, sealed: Sealed, now_ms: int) -> None:
         if sealed.epoch == self.epoch:
+            if sender.store not in self._sealed:
+                self._debug(f"{sender.node} promised epoch {sealed.epoch.number}, log ends at {_describe(sealed.last)}")
             self._members[sender.store] = sender
             self._sealed[sender.store] = sealed
             self._count(now_ms)
@@ -137,6 +144,7 @@ class Candidate:
     def on_refused(self, refused: Refused, now_ms: int) -> None:
         """Somebody promised a newer epoch: begin again with a higher number."""
         if self.epoch and refused.promise.number >= self.epoch.number:
+            self._debug(f"epoch {self.epoch.number} refused, a peer promised epoch {refused.promise.number}: retrying")
             self._highest = max(self._highest, refused.promise.number)
             self.epoch = None
             self._answers, self._fetcher, self._majority_ms = {}, None, now_ms
@@ -201,6 +209,7 @@ class Candidate:
             return
         if self._fetcher and now_ms - self._fetcher.progress_ms >= self._patience_ms:
             # It may only be slow. Then beginning anew after the same time would never end.
+            self._debug(f"fetch from {self._fetcher.source.node} timed out after {self._patience_ms} ms")
             self._patience_ms *= 2
             self._silent.add(self._fetcher.source.store)
             self._fetcher = None
@@ -209,8 +218,8 @@ class Candidate:
             assert self.epoch is not None
             self._fetcher = Fetcher(self._durable, self.epoch, donor, now_ms)
             self._matched = self._durable.commit  # the best log holds what was committed; of the rest we know nothing
-            self._durable.outbox.log_line(
-                f"promotion: fetching the better log of {donor.node} after entry {self._matched}"
+            self._durable.outbox.log(
+                "notice", f"promotion: fetching the better log of {donor.node} after entry {self._matched}"
             )
         self._fetcher.request(self._matched, now_ms)
 
@@ -251,6 +260,9 @@ class Candidate:
             # Pacemaker restarts daemons that died only after this promote has ended: do not wait for them.
             self.failed = f"isolated: {self._unanswered()}"
         elif now_ms - self._sent_ms >= RESEND_MS:
+            if (missing := self.missing()) != self._logged_missing:
+                self._logged_missing = missing
+                self._debug(f"waiting: {missing}")
             if self.epoch is None:
                 self._ask(now_ms)
             else:
@@ -274,6 +286,13 @@ class Candidate:
         step = "sealing" if self.epoch else "asking"
         no_proof = NO_PROOF.get(self._pair.fencing, "")
         return f"no answer from {silent} ({step}){no_proof}" if silent else f"waiting for a majority ({step})"
+
+    def _debug(self, text: str) -> None:
+        self._durable.outbox.log("debug", f"promotion: {text}")
+
+
+def _describe(position: Position) -> str:
+    return f"entry {position.index} of epoch {position.epoch.number}"
 
 
 def _unlisted(members: MemberList) -> str:

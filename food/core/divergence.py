@@ -97,13 +97,13 @@ class Divergence:
             self.differing.pop(node, None)
         else:
             if node not in self.differing:
-                self._durable.outbox.log_line(f"the state of {node} differs {difference}")
+                self._durable.outbox.log("error", f"the state of {node} differs {difference}")
             self.differing[node] = difference
 
     def _agrees(self) -> None:
         self._differs_ms = None
         if self.reason:
-            self._durable.outbox.log_line("the state no longer differs: this member votes again")
+            self._durable.outbox.log("notice", "the state no longer differs: this member votes again")
             self.reason = ""
 
     def _outvoted(self, difference: Difference, there: dict[Member, int], now_ms: int) -> str | None:
@@ -118,4 +118,4 @@ class Divergence:
         elif now_ms - self._differs_ms >= PATIENCE_MS and not self.reason:
             remedy = f"move the data directory away, then foodctl member replace {self._durable.member.node}"
             self.reason = f"the state differs from {primary.node}'s {difference}: not voting; {remedy}"
-            self._durable.outbox.log_line(self.reason)
+            self._durable.outbox.log("error", self.reason)

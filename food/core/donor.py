@@ -70,6 +70,7 @@ class Donor:
             link.sent(fetch, size, now_ms)
             if sender.store == self._reader:
                 self._sent_bytes = size
+            durable.outbox.log("debug", f"catch-up: sending entries after {fetch.after} to {sender.node}: {size} bytes")
             durable.outbox.send(sender.node, Range(fetch.epoch, log.position(fetch.after), entries, durable.commit))
 
     def on_fetch_chunk(self, sender: Member, fetch: FetchChunk, now_ms: int) -> None:
@@ -114,6 +115,7 @@ class Donor:
             self._close()
             self._source = source = self._open()
             self._opened_ms, chunk = now_ms, source.chunk(fetch.epoch, 0)
+            self._durable.outbox.log("debug", f"catch-up: sending a snapshot at {source.at.index} to {sender.node}")
         assert chunk is not None, "piece 0 is there from the start"
         self._read_ms, self._holding, self._allowed_bytes = now_ms, True, None
         self._installing = chunk.at.index if chunk.final else None

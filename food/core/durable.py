@@ -248,10 +248,11 @@ class Durable:
                     continue
                 assert entry.index > self.commit, f"entry {entry.index} conflicts below commit {self.commit}"
                 if entry.index <= matched:
-                    self.outbox.log_line(
-                        f"entry {entry.index} conflicts with what was matched up to {matched}: ignored"
+                    self.outbox.log(
+                        "error", f"entry {entry.index} conflicts with what was matched up to {matched}: ignored"
                     )
                     return None
+                self.outbox.log("debug", f"catch-up: discarding uncommitted entries from {entry.index} on")
                 self.log.truncate(entry.index)
                 self._save.truncate(entry.index)
             self.append(entries[offset:])
@@ -272,7 +273,7 @@ class Durable:
             view = max((view for view in views if view.kept_bytes), key=lambda view: (view.is_export, view.kept_bytes))
             what = "an export" if view.is_export else "a snapshot for another node"
             why = f"keys of {view.kept_bytes >> 20} MiB changed before it had read them"
-            self.outbox.log_line(f"gave up {what}: {why}")
+            self.outbox.log("warning", f"gave up {what}: {why}")
             view.give_up()
 
     def tick(self, now_ms: int) -> None:

@@ -42,6 +42,8 @@ class Fetcher:
             assembly = self._assembly
             request = FetchChunk(self._epoch, assembly.at, assembly.next) if assembly else Fetch(self._epoch, after)
             self._durable.outbox.send(self.source.node, request)
+            if not assembly:
+                self._durable.outbox.log("debug", f"catch-up: requesting entries after {after} from {self.source.node}")
 
     def on_range(self, now_ms: int) -> None:
         """Entries have arrived; the caller merges them."""
@@ -57,20 +59,22 @@ class Fetcher:
                 self._assembly, self._began_ms = Assembly(chunk.at, chunk.data), now_ms
                 durable.require_version(self._assembly.snapshot.numbers.log_version)
                 durable.stage(self._assembly.begin())
-                durable.outbox.log_line(f"catch-up: receiving a snapshot at {chunk.at.index} from {self.source.node}")
+                durable.outbox.log(
+                    "notice", f"catch-up: receiving a snapshot at {chunk.at.index} from {self.source.node}"
+                )
             elif self._assembly and (self._assembly.at, self._assembly.next) == (chunk.at, chunk.number):
                 durable.stage(self._assembly.add(chunk))
                 if chunk.final:
                     keys = counted(self._assembly.snapshot.keys, "key", grouped=False)
                     durable.install(self._assembly.snapshot, self._assembly.finish())
                     self.on_range(now_ms)
-                    durable.outbox.log_line(f"catch-up: installed a snapshot at {chunk.at.index} with {keys}")
+                    durable.outbox.log("notice", f"catch-up: installed a snapshot at {chunk.at.index} with {keys}")
                     return chunk.at
                 self._stage_if_too_large(self._assembly)
             else:
                 return None  # a piece of another snapshot, or a piece that came twice
         except ValueError as error:
-            durable.outbox.log_line(f"snapshot from {self.source.node} refused, asking again: {error}")
+            durable.outbox.log("warning", f"snapshot from {self.source.node} refused, asking again: {error}")
             self._assembly = None
             return None
         self._requested_ms, self.progress_ms = None, now_ms
@@ -91,8 +95,8 @@ class Fetcher:
         durable = self._durable
         if not durable.staged_only and growth.size(durable.state) + assembly.size > durable.budget.default_quota:
             durable.staged_only = True
-            durable.outbox.log_line(
-                "catch-up: the snapshot does not fit beside the old keys: it will be read from the disk"
+            durable.outbox.log(
+                "notice", "catch-up: the snapshot does not fit beside the old keys: it will be read from the disk"
             )
         if durable.staged_only:
             assembly.forget_rows()

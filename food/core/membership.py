@@ -152,5 +152,5 @@ def name_founders(names: Iterable[str], durable: Durable) -> Result:
         return _refuse(f"{node} is not among those that are to found the cluster")
     durable.founding.named = None if named == nodes else named
     durable.founding.by_command = True
-    durable.outbox.log_line(f"first start: by command, {', '.join(named)} found the cluster")
+    durable.outbox.log("notice", f"first start: by command, {', '.join(named)} found the cluster")
     return Result(0, list(named))

@@ -153,7 +153,7 @@ class Pair:
     def _note_false_proof(self, node: str, process: Process, how: str, now_ms: int) -> None:
         if (self._false_proof or ())[:3] != (node, process, how):
             self._false_proof = node, process, how, now_ms
-            self._durable.outbox.log_line(f"FALSE PROOF: {node} was reported as {how}, and its food still answers")
+            self._durable.outbox.log("error", f"FALSE PROOF: {node} was reported as {how}, and its food still answers")
 
     def on_ask(self, sender: Member, now_ms: int) -> None:
         """Food runs on the sender's node."""
@@ -204,7 +204,9 @@ class Pair:
     def _doubt(self, why: str) -> None:
         if self.other():
             self.doubt = why
-            self._durable.outbox.log_line(f"{why}: it does not go on alone before the other member has answered again")
+            self._durable.outbox.log(
+                "warning", f"{why}: it does not go on alone before the other member has answered again"
+            )
         self._paired, self._doubted_round = None, self._peers.round
 
     def verdict_on(self, sender: Member, ask: Ask) -> Verdict:
@@ -341,7 +343,9 @@ class Pair:
         # A member that has data is not lost: an operator's command to go on without it does not hold any more.
         if self.survivors_list and answer.last != START:
             self.survivors_list = None
-            self._durable.outbox.log_line("the command to go on without the others is void: another node has data")
+            self._durable.outbox.log(
+                "warning", "the command to go on without the others is void: another node has data"
+            )
 
     def waits_for(self, since_ms: int) -> str:
         """Why a member whose list of one is older than its process must not lead yet; "" if it may.

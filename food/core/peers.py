@@ -69,7 +69,9 @@ class Peers:
             return None
         if answer.round > self._replaced_round.get(sender.store, answer.round):  # it runs after all: PROTOCOL.md, T8
             del self.replaced[sender.store], self._replaced_round[sender.store]
-            self._durable.outbox.log_line(f"FALSE PROOF: {sender.node} answers with a store that seemed to be replaced")
+            self._durable.outbox.log(
+                "error", f"FALSE PROOF: {sender.node} answers with a store that seemed to be replaced"
+            )
         if (asked_ms := self._asked_ms.get(answer.round)) is not None:
             self._note_answer(sender, answer, asked_ms)
         # Also in an answer to an older question, because a candidate counts that.

@@ -262,7 +262,7 @@ class Primary:
         store = sender.store
         if ack.matched > self._durable.log.last.index:
             text = f"{sender.node} acknowledges {ack.matched}, which was never appended: ignored"
-            return self._durable.outbox.log_line(text)
+            return self._durable.outbox.log("error", text)
         self._matched[store] = max(self._matched.get(store, 0), ack.matched)
         self._echoed[store] = max(self._echoed.get(store, 0), ack.round)
         self._heard_ms[store] = now_ms

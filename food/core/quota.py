@@ -91,10 +91,10 @@ class Quota:
         self._wanted = self.wanted
         if self.full:
             if not self.reached:
-                self._durable.outbox.log_line(f"full, writes that need room are refused: {self.describe()}")
+                self._durable.outbox.log("warning", f"full, writes that need room are refused: {self.describe()}")
             self.reached = True
         elif self.reached and growth.size(self._durable.state) * 100 < self.limit.bytes * RELIEVED_PERCENT:
-            self._durable.outbox.log_line("the store is well below its quota again")
+            self._durable.outbox.log("notice", "the store is well below its quota again")
             self.reached = False
 
     def _settle(self, now_ms: int) -> None:

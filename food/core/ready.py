@@ -6,6 +6,7 @@ The protocol is safe only if a Ready is carried out in the order of its fields (
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Literal
 
 from food.core.messages import Entry, Epoch, FetchChunk, MemberList, Message, Position
 from food.core.promotions import Promotion
@@ -14,6 +15,10 @@ from food.core.state.machine import Changes, Result
 from food.core.state.recent_changes import Unsaved
 
 STAGE_PIECES = 4  # pieces of a snapshot that share a transaction, unless something else needs one earlier
+
+# error: an assumption that safety rests on is violated. warning: service or redundancy is reduced.
+# notice: a normal change of state. debug: a step of a promotion or a catch-up, never of a write or a read.
+Severity = Literal["error", "warning", "notice", "debug"]
 
 
 @dataclass(slots=True)
@@ -69,7 +74,7 @@ class Ready:
     publish_saved: list[Message] = field(default_factory=list)  # to all nodes, after the save
     send: list[tuple[str, Message]] = field(default_factory=list)  # (node, message), after the save
     answers: list[tuple[object, Result]] = field(default_factory=list)  # (request, result), after the save
-    log_lines: list[str] = field(default_factory=list)  # one log line each
+    log_lines: list[tuple[Severity, str]] = field(default_factory=list)
 
 
 class Outbox:
@@ -84,8 +89,8 @@ class Outbox:
     def answer(self, request: object, result: Result) -> None:
         self.ready.answers.append((request, result))
 
-    def log_line(self, text: str) -> None:
-        self.ready.log_lines.append(text)
+    def log(self, severity: Severity, text: str) -> None:
+        self.ready.log_lines.append((severity, text))
 
     def take(self) -> Ready:
         ready, self.ready = self.ready, Ready()

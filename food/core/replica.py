@@ -191,11 +191,13 @@ class Replica:
         promotion = pack_promotion(self.former.describe(candidate.epoch.number, candidate.began_ms, now_ms))
         self.primary = Primary(self.durable, candidate.epoch, now_ms, self.quota)
         if candidate.first_list:
+            if candidate.first_list.away:
+                self._log_alone(candidate.first_list)
             self.pair.leave_behind()
         self.primary.begin(candidate.first_list, promotion)
         self._raise_log_version(self.primary)
         self.pair.on_lead()
-        self.durable.outbox.log_line(f"epoch {candidate.epoch.number}: sealed, barrier at {self.primary.barrier}")
+        self.durable.outbox.log("notice", f"epoch {candidate.epoch.number}: sealed, barrier at {self.primary.barrier}")
 
     def _raise_log_version(self, primary: Primary, demanded: bool = False) -> None:
         """Allows newer operations as soon as every member knows them. Nobody must be away, who might not."""
@@ -207,7 +209,7 @@ class Replica:
         newest -= newest == ON_DEMAND and not demanded
         if newest > primary.log_version:
             primary.raise_log_version(newest)
-            durable.outbox.log_line(f"the log's version is now {newest}: every member runs a food that knows it")
+            durable.outbox.log("notice", f"the log's version is now {newest}: every member runs a food that knows it")
 
     # --- Orders of Pacemaker: demote ---
 
@@ -229,7 +231,7 @@ class Replica:
         if self.primary or self.candidate:
             self.failure = why
             if why:
-                self.durable.outbox.log_line(f"no longer {self.role}: {why}")
+                self.durable.outbox.log("warning", f"no longer {self.role}: {why}")
         self.primary, self.candidate, self._drain_until_ms = None, None, None
 
     def _isolated(self, primary: Primary, now_ms: int) -> bool:
@@ -304,7 +306,9 @@ class Replica:
         refused = primary.change_members(members, request)
         assert refused is None, refused
         verb = "added" if change.op == "add" else "removed"
-        return self.durable.outbox.log_line(f"member list {members.number}: {change.member.node} {verb} by command")
+        return self.durable.outbox.log(
+            "notice", f"member list {members.number}: {change.member.node} {verb} by command"
+        )
 
     def found_cluster(self, request: object, names: list[str]) -> None:
         """An operator names the nodes that are to found the cluster."""
@@ -329,7 +333,7 @@ class Replica:
             answer = Result("refused", {"text": f"{durable.member.node} needs no other member to go on"})
         else:
             given_up = self.pair.survive(members)
-            durable.outbox.log_line(f"by command, the next promotion goes on without {', '.join(given_up)}")
+            durable.outbox.log("warning", f"by command, the next promotion goes on without {', '.join(given_up)}")
             if self.primary:  # it leads, and waits for a member that never comes back
                 self._seal_again(self.primary, now_ms)
             answer = Result(0, list(given_up))
@@ -478,7 +482,7 @@ class Replica:
             if epoch.number <= durable.promise.number:
                 return self._refuse(sender)
             self._promise(sender, epoch)
-            durable.outbox.log_line(f"epoch {epoch.number}: promised to {sender.node}")
+            durable.outbox.log("notice", f"epoch {epoch.number}: promised to {sender.node}")
         number = durable.log.members.number if durable.log.members else 0
         return durable.outbox.send(sender.node, Sealed(epoch, durable.log.last, number, durable.founding.offer))
 
@@ -505,7 +509,9 @@ class Replica:
         elif primary.serving and not primary.draining and self._nobody_stands(now_ms):
             # The sender promised a candidate that failed, and would refuse this epoch for ever (PROTOCOL.md, P7).
             number = primary.epoch.number
-            self.durable.outbox.log_line(f"epoch {number}: renewing, {sender.node} promised a candidate that failed")
+            self.durable.outbox.log(
+                "notice", f"epoch {number}: renewing, {sender.node} promised a candidate that failed"
+            )
             self._seal_again(primary, now_ms)
 
     def _nobody_stands(self, now_ms: int) -> bool:
@@ -546,7 +552,7 @@ class Replica:
             if not self.pair.may_follow(sender):
                 return None
             self.backup = Backup(durable, sender, epoch, now_ms)
-            durable.outbox.log_line(f"epoch {epoch.number}: following {sender.node} from {self.backup.matched}")
+            durable.outbox.log("notice", f"epoch {epoch.number}: following {sender.node} from {self.backup.matched}")
         assert self.backup.epoch == epoch
         return self.backup
 
@@ -556,6 +562,8 @@ class Replica:
         if self.backup and self.backup.primary == sender:
             if isinstance(message, Range):
                 self.backup.on_append(message, now_ms)
+                progress = f"log matches up to entry {self.backup.matched}, {self.backup.behind} behind"
+                self.durable.outbox.log("debug", f"catch-up: received entries from {sender.node}, {progress}")
             else:
                 self.backup.on_chunk(message, now_ms)
         elif self.candidate:
@@ -623,8 +631,7 @@ class Replica:
     def _tick_pair(self, primary: Primary, now_ms: int) -> None:
         durable = self.durable
         if alone := self.pair.list_without_other(now_ms):
-            without = ", ".join(alone.away)
-            durable.outbox.log_line(f"member list {alone.number}: going on ALONE without {without}: on one disk only")
+            self._log_alone(alone)
             self.pair.leave_behind()
             primary.go_on_with(alone)
         elif returning := self._returning(primary, now_ms):
@@ -634,12 +641,16 @@ class Replica:
             refused = primary.change_members(new)
             assert refused is None, refused
             primary.taken_in = durable.log.members_index, now_ms
-            durable.outbox.log_line(f"member list {new.number}: {returning.node} is a member again")
+            durable.outbox.log("notice", f"member list {new.number}: {returning.node} is a member again")
         elif back := self._list_before_return(primary, now_ms):
-            durable.outbox.log_line(
-                f"member list {back.number}: {', '.join(back.away)} does not follow, going on ALONE"
+            durable.outbox.log(
+                "warning", f"member list {back.number}: {', '.join(back.away)} does not follow, going on ALONE"
             )
             primary.go_on_with(back)
+
+    def _log_alone(self, members: MemberList) -> None:
+        text = f"member list {members.number}: going on ALONE without {', '.join(members.away)}: on one disk only"
+        self.durable.outbox.log("warning", text)
 
     def _returning(self, primary: Primary, now_ms: int) -> Member | None:
         """A member of a node that was away, once it has acknowledged the list that leaves it out, and has caught up."""
@@ -672,7 +683,7 @@ class Replica:
         role = self.role
         if role == self._role:
             return False
-        self.durable.outbox.log_line(f"role: {self._role} -> {role} in epoch {self.durable.promise.number}")
+        self.durable.outbox.log("notice", f"role: {self._role} -> {role} in epoch {self.durable.promise.number}")
         self._role, self.role_since_ms = role, now_ms
         return True
 

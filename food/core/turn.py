@@ -12,7 +12,7 @@ from functools import partial
 from typing import Protocol
 
 from food.core.messages import Fetch, Message
-from food.core.ready import Save
+from food.core.ready import Save, Severity
 from food.core.replica import Replica
 from food.core.state.machine import Result, State
 
@@ -37,8 +37,8 @@ class Shell(Protocol):
     def answer(self, request: object, result: Result) -> None:
         """To the client or operator that sent `request`."""
 
-    def log_line(self, text: str) -> None:
-        """One log line."""
+    def log_line(self, severity: Severity, text: str) -> None:
+        """Write a log line. A debug line must have no other effect."""
 
 
 def finish_turn(replica: Replica, shell: Shell, now_ms: int) -> None:
@@ -71,5 +71,5 @@ def finish_turn(replica: Replica, shell: Shell, now_ms: int) -> None:
             shell.send(node, message)
         for request, result in ready.answers:
             shell.answer(request, result)
-        for text in ready.log_lines:
-            shell.log_line(text)
+        for severity, text in ready.log_lines:
+            shell.log_line(severity, text)

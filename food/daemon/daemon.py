@@ -22,7 +22,7 @@ from food.core.environment import Environment
 from food.core.memory_budget import LEAN_BYTES, MemoryBudget
 from food.core.messages import Ack, Ended, Message
 from food.core.quota import in_mib
-from food.core.ready import Save
+from food.core.ready import Save, Severity
 from food.core.replica import Replica
 from food.core.state import growth
 from food.core.state.commands import LOG_VERSION
@@ -450,9 +450,10 @@ class Daemon:
         self._client_requests.answer(request, result)
         self._count_handled()
 
-    def log_line(self, text: str) -> None:
-        self._ticks.stir()
-        self._logger.notice(text)
+    def log_line(self, severity: Severity, text: str) -> None:
+        if severity != "debug":  # the other lines mark a change of state, which may need ticks to go on
+            self._ticks.stir()
+        self._logger.log(severity, text)
 
     def _encode(self, message: Message) -> bytes:
         members = self.replica.durable.log.members

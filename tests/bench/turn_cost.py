@@ -91,8 +91,8 @@ class Node:
         self.session = result.value
         self.answered += 1
 
-    def log_line(self, text: str) -> None:
-        pass
+    def log_line(self, *line: str) -> None:
+        """Ignore the line. Released versions, which this script also measures, pass no severity."""
 
 
 class Trio:

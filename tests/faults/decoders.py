@@ -320,7 +320,7 @@ def snapshot(data: bytes) -> bool:
         except LogTooNew as error:
             return refused(error)
     ready = durable.take_ready(NOW_MS)
-    for event in ready.log_lines:
+    for _, event in ready.log_lines:
         refused(event)
     if durable.commit != 9:
         return False

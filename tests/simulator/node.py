@@ -319,5 +319,6 @@ class Node:
             self._point("answer")
         self.world.clients.answered(self, request, result)
 
-    def log_line(self, text: str) -> None:
-        self.world.note(self.name, text)
+    def log_line(self, severity: str, text: str) -> None:
+        if severity != "debug":
+            self.world.note(self.name, text)

@@ -252,7 +252,7 @@ def test_a_damaged_snapshot_is_asked_for_again(durable: Durable, backup: Backup,
 
 def test_a_header_that_is_none_is_refused(durable: Durable, backup: Backup) -> None:
     backup.on_chunk(Chunk(TWO, Position(TWO, 9), 0, False, b"\x01"), 0)
-    assert any("refused" in event for event in durable.take_ready(0).log_lines)
+    assert any("refused" in event for _, event in durable.take_ready(0).log_lines)
     assert backup.matched == 1
 
 

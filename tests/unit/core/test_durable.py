@@ -102,7 +102,7 @@ def test_a_late_answer_cannot_cut_what_is_matched(durable: Durable) -> None:
     assert durable.log.last == Position(ONE, 3)
     ready = durable.take_ready(0)
     assert ready.save is None
-    assert "ignored" in ready.log_lines[0]
+    assert "ignored" in ready.log_lines[0][1]
 
 
 def test_a_cut_within_the_turn_takes_what_was_not_saved_yet(durable: Durable) -> None:

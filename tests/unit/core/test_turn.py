@@ -63,7 +63,7 @@ class Recorder:
     def answer(self, request: object, result: Result) -> None:
         self.done.append(f"answer {request} {result.status}")
 
-    def log_line(self, text: str) -> None:
+    def log_line(self, severity: str, text: str) -> None:
         self.done.append("event")
 
     def take(self) -> list[str]:

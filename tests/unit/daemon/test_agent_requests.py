@@ -71,7 +71,7 @@ class Node:
     def answer(self, request: object, result: Result) -> None:
         self.answers.append((request, result))
 
-    def log_line(self, text: str) -> None:
+    def log_line(self, severity: str, text: str) -> None:
         self.log.append(text)
 
     # What the test does to it
