@@ -11,6 +11,7 @@ from food.gateway.services import health
 METRICS = "text/plain; version=0.0.4; charset=utf-8"
 NO_METRICS = "/metrics needs the module prometheus_client: install python3-prometheus-client, restart food"
 NOT_GRPC = "this path is gRPC's: it needs POST over HTTP/2, with the content type application/grpc"
+NO_V2 = "food: etcd's API v2 is not served: use a client for API v3, such as vip-manager 3, or set ETCDCTL_API=3"
 PATHS = ("/version", "/metrics", *health.PATHS)
 
 
@@ -24,6 +25,9 @@ async def answer(api: Api, head: Head) -> Response:
         return text(415, NOT_GRPC) if head.verb == "POST" else text(405, NOT_GRPC, "POST, OPTIONS")
     if head.call in api.by_json_path:
         return text(405, "a call needs the method POST", "POST, OPTIONS")
+    if head.path == "/v2" or head.path.startswith("/v2/"):
+        # v2 clients print an error only in this JSON form. It has no errorCode, so none takes it for a missing key.
+        return Response(404, JSON, packed({"message": NO_V2, "cause": "API v2"}))
     if not is_page:
         return text(404, "404 page not found")
     if head.verb not in ("GET", "HEAD"):

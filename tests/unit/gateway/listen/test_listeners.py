@@ -59,6 +59,8 @@ def test_json_and_grpc_share_a_port() -> None:
         status, answer = ask(plain, "/v3/kv/put", '{"lease": 1, "key": "YQ=="}')
         assert (status, answer["code"], answer["message"]) == (404, 5, "etcdserver: requested lease not found")
         assert ask(plain, "/v3/kv/put", "{")[0] == 400
+        for request in (["/v2"], ["/v2/keys/leader?quorum=true"], ["/v2/keys/queue", "value=1"]):
+            assert ask(plain, *request) == (404, {"message": pages.NO_V2, "cause": "API v2"})
         assert ask(plain, "/v3/maintenance/downgrade", "{}")[0] == 501
         plain.close()
         with socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S) as grpc:
