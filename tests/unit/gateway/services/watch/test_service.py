@@ -227,6 +227,31 @@ def test_a_watch_from_a_future_revision_hears_nothing_before_it(monkeypatch):
     running(test)()
 
 
+def test_a_future_watch_suspends_progress_requests_of_its_stream_until_its_revision(monkeypatch):
+    """etcd's progressIfSync does the same. The other watches keep their periodic notifications."""
+    monkeypatch.setattr(watch_feed, "PROGRESS_S", 0.0)
+
+    async def test(on, state):
+        client, start = Client(on), state.state.revision + 4
+        await client.create(key=b"future", start_revision=start)
+        await client.create(key=b"now", progress_notify=True)
+        client.ask_for_progress()
+        revision = await state.write("put", b"other", b"")
+        while (response := await anext(client.stream))["header"]["revision"] < revision:
+            assert response["watch_id"] == 1
+        assert response["watch_id"] == 1
+        while revision < start:
+            revision = await state.write("put", b"future", b"")
+        await until(lambda: on.feed.after == start)
+        client.ask_for_progress()
+        seen = []
+        while (response := await anext(client.stream))["watch_id"] != -1:
+            seen += [event["kv"]["mod_revision"] for event in response.get("events", ())]
+        assert seen == [start] and response["header"]["revision"] == start
+
+    running(test)()
+
+
 @running
 async def test_progress_is_reported_after_all_events_of_a_watch_that_catches_up(on, state):
     for number in range(5):
