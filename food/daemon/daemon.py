@@ -73,6 +73,7 @@ class Daemon:
         self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
         self._data_dir = Path(self._settings["data_dir"])
         self._limits, self._ceiling = memory.limits(), Ceiling()
+        self._warn_below_history_mib = float("inf")
         if lean:
             self._logger.warning("the last start did not finish, perhaps for lack of memory: starting without history")
         self._store = self._open_store(lean)
@@ -134,7 +135,16 @@ class Daemon:
         if self._store.defragmenting:
             budget = budget.keeping(budget.history, min(budget.kept_log, LEAN_BYTES))
         durable.budget = self._store.budget = budget
+        self._warn_if_history_limited(budget.history // MIB)
         return budget
+
+    def _warn_if_history_limited(self, allowed_mib: int) -> None:
+        """Log that the history gets less than `history_mib`, and again whenever its share has halved."""
+        wanted_mib = self._settings.get("history_mib") or 0
+        if allowed_mib < min(wanted_mib, self._warn_below_history_mib):
+            self._warn_below_history_mib = allowed_mib / 2
+            text = f"history_mib is {wanted_mib}, but the memory here allows {allowed_mib}"
+            self._logger.warning(f"{text}: keeping less history; lower history_mib, or give this node more memory")
 
     def _quarantine(self, why: str, empty: bool = False) -> None:
         place = quarantine(self._data_dir, why, time.strftime("%Y%m%d-%H%M%S"), empty=empty)
@@ -324,7 +334,7 @@ class Daemon:
         self._logger.set_level(self._settings["log_level"])
         self.replica.environment = self.replica.environment._replace(isolation_ms=self._settings["isolation_ms"])
         self._ticks.watchdog_ms = self._settings.get("watchdog_ms") or LIMIT_MS_MIN
-        self._limits = memory.limits()
+        self._limits, self._warn_below_history_mib = memory.limits(), float("inf")
         budget = self._share_memory()
         if budget.quota > budget.default_quota:
             text = f"quota_mib is {budget.quota // MIB}, but the memory here allows {budget.default_quota // MIB}"
@@ -441,7 +451,7 @@ class Daemon:
     def send(self, node: str, message: Message) -> None:
         self._ticks.on_sent(message)
         if address := self._transport.send(node, self._encode(message)):
-            self._logger.notice(f"lost the connection to {node}: using another link, {address}")
+            self._logger.warning(f"lost the connection to {node}: using another link, {address}")
 
     def answer(self, request: object, result: Result) -> None:
         assert isinstance(request, ClientRequest)  # the core does not know what it passes back

@@ -179,7 +179,8 @@ class Guardian:
             self.files.remove("attributes")
             self.files.remove("adopted")  # last: while it is there, the next guardian looks for something to clear
         self.successor.dismiss()
-        self.log("info", "the guardian ends" + (f": {self.reconciler.reason}" if self.reconciler.reason else ""))
+        reason = self.reconciler.reason
+        self.log("warning" if reason else "notice", "the guardian ends" + (f": {reason}" if reason else ""))
         return self.exit_status()
 
     def exit_status(self) -> int:
@@ -304,7 +305,7 @@ class Guardian:
                 self.files.write_moving(now)  # before its death, which a disk that hangs may delay
             self.daemon.signal(signal.SIGKILL)
         if self.reconciler.awaits_role_move() and self.files.has("demoted"):
-            self.log("info", "Pacemaker has demoted the dead daemon")
+            self.log("notice", "Pacemaker has demoted the dead daemon")
             self.reconciler.role_moved(now)
         if self.reconciler.release_ended(now):
             self.adoption.release()

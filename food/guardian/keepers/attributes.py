@@ -186,5 +186,5 @@ class AttributeKeeper(Keeper):
             return
         if answer.value != desired:
             text = f"node attribute {job.name} was {desired!r}, and is {answer.value!r} in the CIB: restoring it"
-            self._outbox.log("info", text)
+            self._outbox.log("warning", text)
             self._believed[job.name] = LOST

@@ -116,7 +116,7 @@ class FailureReport(Keeper):
         if not answer.worked:
             self._failed(answer, now)
             return
-        self._outbox.log("notice", f"failure reported to Pacemaker: {job.why}")
+        self._outbox.log("warning", f"failure reported to Pacemaker: {job.why}")
         self._tries.worked()
         self._answer(None)
         if self._daemon_died:

@@ -70,7 +70,7 @@ class FloorKeeper(Keeper):
 
     def written(self, job: Job, answer: Answer, now: float) -> None:
         if answer.worked:
-            self._outbox.log("info", f"set the permanent promotion score of {job.name} to -INFINITY")
+            self._outbox.log("notice", f"set the permanent promotion score of {job.name} to -INFINITY")
         self._ended(job.name, answer, now)
 
     def _ended(self, node: str, answer: Answer, now: float) -> None:

@@ -209,5 +209,5 @@ class ScoreKeeper(Keeper):
             not isinstance(answer.value, list)
             or not survey(answer.value, Instance(self._instance.resource, node))["ban"]
         ):
-            self._outbox.log("info", f"promotion score deleted, {node} shows {shown}: {self._why}")
+            self._outbox.log("warning", f"promotion score deleted, {node} shows {shown}: {self._why}")
             self._desire(None, self._why)

@@ -113,6 +113,11 @@ def test_a_heartbeat_over_an_old_tail_matches_nothing(durable: Durable, backup: 
     assert durable.commit == 1
 
 
+def test_stale_heartbeat_from_another_log_requests_nothing(durable: Durable, backup: Backup) -> None:
+    backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 1), 1, 0), 0)
+    assert sent(durable) == []
+
+
 def test_a_heartbeat_that_ends_where_we_do_matches_everything(durable: Durable, backup: Backup) -> None:
     backup.on_heartbeat(Heartbeat(TWO, Position(ONE, 3), 2, 0), 0)
     assert acked(durable, backup).matched == 3

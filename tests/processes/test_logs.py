@@ -1,0 +1,83 @@
+"""What an operator can learn from the logs of real daemons."""
+
+import re
+
+from support.daemons import Cluster, client, level, report
+from support.paths import SUPPORT
+from support.waiting import eventually
+
+PORT = 19_560
+
+
+def assert_logged_in_order(path, *patterns):
+    """Wait until the log has a line for each pattern, in this order. A pattern starts with the severity."""
+    lines = (pattern.replace(": ", ": food daemon: ", 1) for pattern in patterns)
+    expected = re.compile(r"(?s:.*?)".join(rf"\] {line}" for line in lines))
+    try:
+        eventually(f"the log has {patterns}", lambda: expected.search(path.read_text()))
+    except AssertionError as error:
+        error.add_note(path.read_text())
+        raise
+
+
+def test_debug_log_traces_a_promotion_and_a_catch_up(tmp_path):
+    cluster = Cluster(3, PORT, [str(SUPPORT / "small_limits.py")], log_level="debug")
+    for node in cluster:
+        (tmp_path / node.name).mkdir()
+        node.environment["FOOD_LOG_DIRECTORY"] = str(tmp_path / node.name)
+    n1_log, n3_log = tmp_path / "n1/food.log", tmp_path / "n3/food.log"
+    with cluster:
+        cluster.promote("n1")
+        assert_logged_in_order(
+            n1_log,
+            "notice: promote ordered",
+            "debug: promotion: polling the other nodes, log ends at entry 0 of epoch 0",
+            "debug: promotion: n[23] answered, promised epoch 0",
+            "debug: promotion: requesting promises for epoch 1",
+            "debug: promotion: n[23] promised epoch 1, log ends at entry 0 of epoch 0",
+            "notice: epoch 1: sealed, barrier at 1",
+            r"notice: role: \w+ -> primary in epoch 1",
+        )
+
+        def restart_n3_after(writes):
+            level(cluster)
+            cluster["n3"].kill()
+            n3_log.write_text("")
+            with client(cluster, "n1") as writer:
+                for number in range(writes):
+                    writer.put(b"key %d" % number, b"x" * 100)
+            cluster["n3"].start()
+
+        restart_n3_after(5)
+        assert_logged_in_order(
+            n3_log,
+            "notice: epoch 1: following n1",
+            r"debug: catch-up: requesting entries after \d+ from n1",
+            r"debug: catch-up: received entries from n1, log matches up to entry \d+, 0 behind",
+        )
+        assert_logged_in_order(n1_log, r"debug: catch-up: sending entries after \d+ to n3")
+
+        restart_n3_after(200)  # more than the primary keeps in its log
+        assert_logged_in_order(
+            n3_log,
+            r"debug: catch-up: requesting entries after \d+ from n1",
+            r"notice: catch-up: receiving a snapshot at \d+ from n1",
+            r"notice: catch-up: installed a snapshot at \d+ with 200 keys",
+        )
+        assert_logged_in_order(n1_log, r"debug: catch-up: sending a snapshot at \d+ to n3")
+
+
+def test_history_that_does_not_fit_is_reported_once_per_reload(tmp_path):
+    log = tmp_path / "food.log"
+    with Cluster(1, PORT, environment={"FOOD_LOG_DIRECTORY": str(tmp_path)}, log_level="warning") as cluster:
+        cluster.promote("n1")
+        for wanted in ("8", "16777215", "16777216"):
+            assert cluster["n1"].request("reload", settings={"history_mib": wanted})["rc"] == 0
+            eventually("the reload", lambda wanted=wanted: cluster["n1"].settings.get("history_mib") == int(wanted))
+        assert_logged_in_order(log, r"warning: history_mib is 16777216, but the memory here allows \d+: ")
+        with client(cluster) as writer:  # enough bytes to make the daemon share out its memory again
+            for _ in range(20):
+                writer.put(b"key", b"x" * 1_000_000)
+        assert report(cluster["n1"])
+    assert re.findall(r"history_mib is (\d+)", log.read_text()) == ["16777215", "16777216"]
+    assert " notice: " not in log.read_text()

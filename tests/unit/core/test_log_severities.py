@@ -1,0 +1,60 @@
+"""The severity of the core's log lines: what `log_level=warning` must show, and what must log nothing."""
+
+import pytest
+from simulator.false_reports import reported
+from simulator.node import Node
+from simulator.stage import founded, paired
+
+pytestmark = pytest.mark.quick
+
+
+@pytest.fixture
+def lines(monkeypatch):
+    """Collect (severity, text) from all nodes, including the debug lines that the simulator drops."""
+    collected = []
+    monkeypatch.setattr(Node, "log_line", lambda _, severity, text: collected.append((severity, text)))
+    return collected
+
+
+def severities(lines, phrase):
+    return {severity for severity, text in lines if phrase in text}
+
+
+def test_false_fencing_report_is_an_error(lines):
+    stage = paired()
+    reported(stage, "n2", "n1", 7)
+    stage.run(1_000)
+    assert severities(lines, "FALSE PROOF") == {"error"}
+
+
+def test_diverged_state_is_an_error(lines):
+    stage = founded(3)
+    stage.propose("n1", b"a")
+    stage.run(2_000)
+    stage.flip("n3")
+    stage.run(500)
+    assert severities(lines, "the state of n3 differs") == {"error"}
+
+
+@pytest.mark.parametrize(("survivor", "lost"), [("n1", "n2"), ("n2", "n1")], ids=["primary", "backup"])
+def test_continuing_alone_is_a_warning(lines, survivor, lost):
+    stage = paired()
+    stage.node(lost).crash()
+    stage.run(1_000, survivor)
+    stage.promote(survivor, survivor, ms=10_000)
+    stage.show_end(survivor, lost)
+    stage.run(200, survivor)
+    assert stage.role(survivor) == "primary"
+    assert severities(lines, f"going on ALONE without {lost}") == {"warning"}
+
+
+def test_healthy_cluster_logs_no_warning_and_nothing_for_writes_or_reads(lines):
+    stage = founded(3)
+    stage.run(1_000)
+    assert severities(lines, "") == {"notice", "debug"}
+    lines.clear()
+    stage.propose("n1", b"a")
+    read = stage.ask("n1")
+    stage.run(1_000)
+    assert stage.answer_to(b"a") == 0 and stage.read_answer(read)
+    assert lines == []
