@@ -75,6 +75,8 @@ def main(argv: Sequence[str]) -> int:
         run_dir.mkdir(0o700, parents=True, exist_ok=True)
         lock = os.open(run_dir / "daemon.lock", os.O_RDWR | os.O_CREAT, 0o600)
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        (run_dir / "data").unlink(missing_ok=True)
+        (run_dir / "data").symlink_to(data_dir)  # tells foodctl which file system a backup must not fill
     except BlockingIOError:
         return _failed(f"it runs already: {run_dir}/client.sock")
     except OSError as error:
@@ -107,7 +109,7 @@ def main(argv: Sequence[str]) -> int:
         for child in reversed(children):
             child.terminate()
             child.wait()
-        for name in ("client.sock", "gateway.sock"):
+        for name in ("client.sock", "gateway.sock", "data"):
             (run_dir / name).unlink(missing_ok=True)
 
 

@@ -232,13 +232,13 @@ def parser() -> argparse.ArgumentParser:
     saving.add_argument("file", help="must not exist yet; - writes to standard output. With --keep, a directory")
     saving.add_argument(
         "--keep",
-        type=_whole(NUMBER_MAX, 1),
+        type=_deferring_errors(_whole(NUMBER_MAX, 1)),
         metavar="N",
         help="add a checked backup to the directory, and keep the newest N of this node's",
     )
     saving.add_argument(
         "--overdue-h",
-        type=_whole(HOURS_MAX, 1),
+        type=_deferring_errors(_whole(HOURS_MAX, 1)),
         metavar="HOURS",
         help="with --keep, as root on a node: `check` warns if this backup fails, or none follows in time",
     )
@@ -555,6 +555,18 @@ def _whole(most: int, least: int = 0) -> Callable[[str], int]:
         return value
 
     return number
+
+
+def _deferring_errors(parse: Callable[[str], int]) -> Callable[[str], int | argparse.ArgumentTypeError]:
+    """Make a parser return its error instead of raising it, for a command that must record its own failures."""
+
+    def value_or_error(text: str) -> int | argparse.ArgumentTypeError:
+        try:
+            return parse(text)
+        except argparse.ArgumentTypeError as error:
+            return error
+
+    return value_or_error
 
 
 _count, _lease = _whole(NUMBER_MAX), _whole(NUMBER_MAX, -NUMBER_MAX - 1)

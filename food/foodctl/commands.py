@@ -27,6 +27,7 @@ from food.client.text import escaped, show
 from food.foodctl.backups.file import named
 from food.foodctl.bench import Figures, bench
 from food.foodctl.collect import collect
+from food.foodctl.disk_space import explain_write_errors, require_space
 from food.foodctl.endpoints import is_deleted, whom_to_ask
 from food.foodctl.health import CRITICAL, UNKNOWN, WORDS, Health, judge, probe, summary
 from food.foodctl.interface import (
@@ -304,11 +305,15 @@ def do_collect(options: argparse.Namespace) -> int:
         found["foodctl history" if found else "foodctl status"] = str(error)
     found |= collect()
     if options.output == "json":
-        write_out(options.file, json.dumps(found) + "\n")
+        report = json.dumps(found) + "\n"
     else:
         report = "".join(f"=== {title}\n{text.rstrip()}\n\n" for title, text in found.items())
-        write_out(options.file, "\n".join(escaped(line.expandtabs()) for line in report.split("\n")))
-    if options.file not in (None, STANDARD_STREAM):
+        report = "\n".join(escaped(line.expandtabs()) for line in report.split("\n"))
+    path = None if options.file == STANDARD_STREAM else options.file
+    require_space(path, len(report.encode(errors="replace")))
+    with explain_write_errors(path or "standard output"):
+        write_out(path, report)
+    if path:
         warn(f"{options.file} contains node names, addresses and logs: read it before you send it")
     return 0
 

@@ -25,16 +25,8 @@ def read_options(resource: str, parameters: Collection[str] = ()) -> str:
 
     Raises Unreadable, also if the file sets something for food that would not arrive.
     """
-    try:
-        data, _ = read_bytes(PATH.format(resource), CONFIG_BYTES_MAX)
-    except Unreadable as error:
-        if error.errno == errno.ENOENT:
-            return ""
-        raise
-    if b"\0" in data or encoding_of(data) not in ("utf-8", "utf-8-sig"):
-        raise Unreadable(f"systemd cannot read UTF-16 or binary files: {SAVE_AS_UTF8}")
     options = ""
-    for line, name, value in _statements(data.decode(errors="replace").replace("\r\n", "\n").replace("\r", "\n")):
+    for line, name, value in read_statements(PATH.format(resource)):
         if name == VARIABLE and value is not None:
             if re.search(r"#\s", value):
                 raise Unreadable(f"line {line}: systemd passes the comment on as an option; give it a line of its own")
@@ -42,6 +34,22 @@ def read_options(resource: str, parameters: Collection[str] = ()) -> str:
         elif remedy := _remedy(name, value, parameters):
             raise Unreadable(f"line {line} has no effect: {remedy}")
     return options
+
+
+def read_statements(path: str) -> list[tuple[int, str, str | None]]:
+    """Parse an environment file as systemd does, into (line number, name, value or None).
+
+    A missing file has no statements. Raises Unreadable.
+    """
+    try:
+        data, _ = read_bytes(path, CONFIG_BYTES_MAX)
+    except Unreadable as error:
+        if error.errno == errno.ENOENT:
+            return []
+        raise
+    if b"\0" in data or encoding_of(data) not in ("utf-8", "utf-8-sig"):
+        raise Unreadable(f"systemd cannot read UTF-16 or binary files: {SAVE_AS_UTF8}")
+    return [*_statements(data.decode(errors="replace").replace("\r\n", "\n").replace("\r", "\n"))]
 
 
 def _statements(text: str) -> Iterator[tuple[int, str, str | None]]:

@@ -13,6 +13,7 @@ from support.marks import only_long
 pytestmark = pytest.mark.cluster
 
 FILE = "/var/lib/food/backup"  # beside the stores: it is on the node's own disk in the lab, too
+SHARE = "/var/backups/share"
 
 
 @only_long
@@ -39,7 +40,7 @@ def test_all_disks_are_lost_and_a_backup_is_restored(settled: Cluster) -> None:
 
 
 @only_long
-def test_the_timer_goes_on_through_a_failover_and_tells_of_a_full_disk(settled: Cluster) -> None:
+def test_the_timer_goes_on_through_a_failover_and_reports_each_failure(settled: Cluster) -> None:
     """The installed units under a real systemd. Only their schedule is another."""
     lab, node, old = settled.lab, settled.backups()[0], settled.primary()
     timer, directory, home = "food-backup@food.timer", "/var/backups/food", HOME["XDG_RUNTIME_DIR"]
@@ -59,7 +60,7 @@ def test_the_timer_goes_on_through_a_failover_and_tells_of_a_full_disk(settled: 
     shell(f"mkdir -p {directory} {home}/{timer}.d; printf '{often}' >{home}/{timer}.d/often.conf")
     shell(f"mount -t tmpfs -o size=1m tmpfs {directory}; echo KEEP=2 >/etc/default/food-backup@food")
     with ExitStack() as stack:
-        stack.callback(shell, f"umount {directory}; rm -f /etc/food/food.backup-note /etc/default/food-backup@food")
+        stack.callback(shell, f"umount {directory}; rm -f /etc/food/food.backup-* /etc/default/food-backup@food")
         units = stack.enter_context(closing(Units(lab, timer)))
         stack.callback(units.systemctl, node, "stop", timer, "food-backup@food")
         units.start(node)
@@ -82,3 +83,17 @@ def test_the_timer_goes_on_through_a_failover_and_tells_of_a_full_disk(settled: 
         assert shell(f"foodctl restore {directory}/{max(good)}; foodctl get lamp") == "1 key written\non"
         shell(f"rm {directory}/filler")
         settled.wait(lambda: check().returncode == 0 and files() != good, "the next good backup")
+
+        shell("echo export KEEP=90 >/etc/default/food-backup@food")
+        settled.wait(lambda: "line 1 has no effect" in check().stdout, "the warning about the ignored setting")
+        shell("echo KEEP=2 >/etc/default/food-backup@food")
+        settled.wait(lambda: check().returncode == 0, "the end of that warning")
+
+        units.systemctl(node, "stop", timer, "food-backup@food")
+        shell(f"mkdir -p {SHARE}; mount -t tmpfs tmpfs {SHARE}")
+        stack.callback(shell, f"! mountpoint -q {SHARE} || umount {SHARE}")
+        shell(f"foodctl backup --keep 2 --overdue-h 26 {SHARE}; umount {SHARE}")
+        assert lab.run(node, ["foodctl", "backup", "--keep=2", "--overdue-h=26", SHARE], check=False).returncode == 6
+        settled.wait(lambda: f"{SHARE} is not mounted" in check().stdout, "the warning about the share")
+        shell(f"foodctl backup --keep 2 --overdue-h 26 {directory}")
+        settled.wait(lambda: check().returncode == 0, "the end of that warning")

@@ -902,7 +902,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("restore_steps.py", "time.time"),  # the same for a restore, as the next one
         ("writer.py", "time.time"),
         ("series.py", "datetime.fromtimestamp(about.made_s, UTC).strftime"),  # in a backup's name
-        ("series.py", "time.time"),  # to warn of an overdue backup, as the next one
+        ("alarm.py", "time.time"),  # to warn of an overdue backup, as the next one
         ("start_check.py", "time.time"),
         ("reach.py", "asyncio.get_running_loop().time"),
         ("locks.py", "asyncio.get_running_loop().time"),

@@ -24,8 +24,6 @@ def do_backup(options: argparse.Namespace) -> int:
     if options.keep:
         from food.foodctl.backups.series import do_series  # other commands need not load it
 
-        if options.format == "etcd" or options.stale or options.no_users:
-            raise ValueError("--keep makes whole backups in food's format: leave out --format, --stale and --no-users")
         return do_series(options)
     if options.overdue_h:
         raise ValueError("--overdue-h is for a series of backups: add --keep N")

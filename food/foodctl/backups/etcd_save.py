@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import closing, nullcontext
+from contextlib import closing
 from datetime import UTC, datetime
 from typing import IO, Any
 
@@ -18,6 +18,7 @@ from food.client.errors import FoodError, Refused
 from food.client.users import Users
 from food.etcd_snapshot.writer import Writer, filled
 from food.foodctl.backups.save import TRIES_MAX, exported, new_file
+from food.foodctl.disk_space import guarded_stdout
 from food.foodctl.interface import STANDARD_STREAM, client_of, say
 from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
@@ -36,7 +37,7 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
         options.output = "text"  # so that an error goes to standard error, and not into the file
         if sys.stdout is None or sys.stdout.isatty():
             raise ValueError("- means standard output, which is closed or a terminal: pipe it on, or name a file")
-    with nullcontext(sys.stdout.buffer) if piped else new_file(options.file) as file:
+    with guarded_stdout() if piped else new_file(options.file) as file:
         with client_of(options) as client:
             writer, users = _fetched(client, options)
         with closing(writer):

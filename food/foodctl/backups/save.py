@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -15,6 +14,7 @@ from food.client.errors import FoodError, Refused, Unavailable
 from food.client.keys import Pieces
 from food.client.users import NO_USERS, Users
 from food.foodctl.backups.file import About, Reader, Writer
+from food.foodctl.disk_space import explain_write_errors, guarded_stdout, guarded_temporary_file, guarded_writer
 from food.foodctl.interface import STANDARD_STREAM, standard_input
 from food.foodctl.progress import Progress
 from food.shared.hashing import hash_refusal
@@ -56,24 +56,25 @@ def save_to(client: Client, file: IO[bytes], warn: Warn, stale: bool = False, wi
 
 @contextmanager
 def new_file(path: str) -> Iterator[IO[bytes]]:
-    """It gets its name once it is whole: part of a backup must not look like one."""
+    """Create a file that gets its name only once it is complete: part of a backup must not look like one.
+
+    Writes to it fail before they take the space that a store needs.
+    """
     _require_hash()
     if os.path.lexists(path):
         raise FileExistsError(f"{path} already exists, and a backup never overwrites a file: choose another name")
     part = f"{path}.part-{os.getpid()}"  # stays only if this process is killed
-    try:
-        descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    except OSError as error:
-        raise OSError(f"{path} cannot be written: {error.strerror}") from None
-    with open(descriptor, "wb") as file:
-        try:
-            yield file
-            os.fsync(file.fileno())
-            _rename(part, path)
-        finally:  # also if somebody interrupts it
-            with suppress(FileNotFoundError):
-                os.unlink(part)
-    sync_directory(path)
+    with explain_write_errors(path):
+        with guarded_writer(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)) as file:
+            try:
+                yield file
+                file.flush()
+                os.fsync(file.fileno())
+                _rename(part, path)
+            finally:  # also if somebody interrupts it
+                with suppress(FileNotFoundError):
+                    os.unlink(part)
+        sync_directory(path)
 
 
 def _rename(part: str, path: str) -> None:
@@ -157,7 +158,8 @@ def stream(client: Client, warn: Warn, stale: bool = False, with_users: bool = T
     """Writes to standard output. That cannot be taken back, so a failure leaves a backup without its checksum."""
     _require_hash()
     try:
-        return _save(client, sys.stdout.buffer, warn, stale, with_users)
+        with guarded_stdout() as file:
+            return _save(client, file, warn, stale, with_users)
     except BrokenPipeError:  # which other commands take for the normal end of `| head`
         raise FoodError("the backup is incomplete: the program that reads standard output has closed it") from None
 
@@ -205,10 +207,8 @@ def checked(file: IO[bytes], name: str, look: Callable[..., None] | None = None)
 
     It is opened once, so that what is restored is what was checked. A pipe is copied to a temporary file meanwhile.
     """
-    from tempfile import TemporaryFile  # takes 5 ms, which other commands need not spend
-
     with ExitStack() as stack:
-        copy = None if file.seekable() else stack.enter_context(TemporaryFile())
+        copy = None if file.seekable() else stack.enter_context(guarded_temporary_file())
         start = 0 if copy else file.tell()
         try:
             check(file, name, copy, look)

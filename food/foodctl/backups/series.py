@@ -2,9 +2,12 @@
 
 A file is deleted only if all of this holds:
 - A new backup was written, and read back without a fault.
+- The unit's settings file has no line that systemd ignores.
 - Its name says that it is of this node and this cluster, and has a digest of its first line, which no other file has.
   A cluster that is founded again has another identity.
 - It is not among the newest N, and has at most twice the keys of the new one. So no emptied store replaces a full one.
+
+Runs of one series hold a lock from the first write to the last deletion, so none deletes what another has just made.
 """
 
 from __future__ import annotations
@@ -13,37 +16,46 @@ import argparse
 import os
 import re
 import socket
-import time
 from contextlib import suppress
 from datetime import UTC, datetime
 from hashlib import blake2b
 from pathlib import Path
 
 from food.client.client import Client
+from food.client.endpoints import USUAL_NAME
 from food.client.errors import FoodError, Refused, Unavailable
+from food.foodctl.backups.alarm import Alarm
+from food.foodctl.backups.directory import ExpectedMounts, exclusive_lock
 from food.foodctl.backups.file import About, BadBackup, Reader
 from food.foodctl.backups.save import check, new_file, save_to, sync_directory
+from food.foodctl.backups.unit_settings import find_ignored_setting
+from food.foodctl.disk_space import describe_os_error
 from food.foodctl.interface import client_of, say
 from food.foodctl.messages import warn
 from food.shared.counts import counted
-from food.shared.marks import BACKUP_NOTE, RESTORE_LEASE, read_backup_note, write_backup_note
-from food.shared.x509 import day
+from food.shared.marks import RESTORE_LEASE
 
 SHRUNK_TO = 2  # a part of the keys
-BACKUP_S_MAX = 3_600  # then one that has not ended counts as failed: it may have been killed
 STAMP = "%Y%m%dT%H%M%SZ"
 
 
 def do_series(options: argparse.Namespace) -> int:
-    name = options.id or "food"
-    note = Note(name, options.overdue_h)
-    note.begun()
+    alarm = Alarm(options)
+    alarm.begin()
+    clone = alarm.clone or USUAL_NAME
+    in_effect = {"DIRECTORY": options.file, "KEEP": str(options.keep), "OVERDUE_H": str(options.overdue_h)}
+    if ignored := find_ignored_setting(clone, in_effect):
+        warn(f"no old backups are deleted: {ignored}")
     try:
-        about, path, deleted, spared = _add(options, name)
+        _validate(options)
+        about, path, deleted, spared = _add(options, ExpectedMounts(clone), rotate=not ignored)
     except (FoodError, OSError, ValueError) as error:
-        note.failed(error)
+        alarm.fail(f"failed: {ignored}; {error}" if ignored else f"failed: {error}")
         raise
-    note.done()
+    if ignored:
+        alarm.fail(f"deletes no old backups: {ignored}")
+    else:
+        alarm.succeed(options.overdue_h or 0)
     if spared:
         warn(
             f"{len(spared)} older backups have more than twice the keys, and stay until you delete them: {spared[0]} …"
@@ -54,18 +66,40 @@ def do_series(options: argparse.Namespace) -> int:
     return 0
 
 
-def _add(options: argparse.Namespace, name: str) -> tuple[About, Path, int, list[Path]]:
+def _validate(options: argparse.Namespace) -> None:
+    """Raise ValueError for wrong usage. The parser leaves this to us, so that it raises the alarm, too."""
+    for flag, value in (("--keep", options.keep), ("--overdue-h", options.overdue_h)):
+        if isinstance(value, argparse.ArgumentTypeError):
+            raise ValueError(f"argument {flag}: {value}")
+    if options.format == "etcd" or options.stale or options.no_users:
+        raise ValueError("--keep makes whole backups in food's format: leave out --format, --stale and --no-users")
+    if not options.file:  # an empty variable, which Path would take for the current directory
+        raise ValueError("the directory's name is empty: set DIRECTORY, or name one")
+
+
+def _add(options: argparse.Namespace, mounts: ExpectedMounts, rotate: bool) -> tuple[About, Path, int, list[Path]]:
+    """Add a backup. Return its header, its path, the number of deleted files, and the files spared for their size."""
     directory = Path(options.file)
-    if not directory.is_dir():  # its file system may not be mounted
-        raise ValueError(f"{directory} is no directory: make it, or mount it")
-    with client_of(options) as client:
-        series = f"{name}-{socket.gethostname().partition('.')[0]}-{_cluster(client)}-"
-        about, path = _saved(client, directory, series)
-    older = _files(directory, series, but=path)[options.keep - 1 :]
-    spared = [file for file, keys in older if keys > SHRUNK_TO * about.keys]
-    for file, _ in older:
-        if file not in spared:
-            file.unlink(missing_ok=True)
+    try:
+        if not directory.is_dir():  # its file system may not be mounted
+            raise ValueError(f"{directory} is no directory: make it, or mount it")
+        mounts.require_mounted(directory)
+        # File names depend on --id only, whatever the clone is called: existing files must stay in the rotation.
+        prefix = f"{options.id or USUAL_NAME}-{socket.gethostname().partition('.')[0]}-"
+        with client_of(options) as client, exclusive_lock(directory / f".{prefix}lock"):
+            mounts.require_mounted(directory)  # again, now that the open lock file keeps it mounted
+            mounts.record(directory)
+            series = f"{prefix}{_cluster(client)}-"
+            about, path = _saved(client, directory, series)
+            older = _files(directory, series, but=path)[options.keep - 1 :] if rotate else []
+            spared = [file for file, keys in older if keys > SHRUNK_TO * about.keys]
+            for file, _ in older:
+                if file not in spared:
+                    file.unlink(missing_ok=True)
+    except OSError as error:
+        if error.errno is None:  # already explained
+            raise
+        raise OSError(describe_os_error(error, str(error.filename or directory))) from None
     return about, path, len(older) - len(spared), spared
 
 
@@ -117,32 +151,3 @@ def _files(directory: Path, series: str, but: Path) -> list[tuple[Path, int]]:
                 if path.name == _name(series, about := Reader(file, path.name).about):
                     found.append((about.revision, about.made_s, path, about.keys))
     return [(path, keys) for _, _, path, keys in sorted(found, reverse=True)]
-
-
-class Note:
-    """Tells this node's guardian, and so `foodctl check`, a metric and an alert. Only if backups can be overdue."""
-
-    def __init__(self, name: str, overdue_h: float | None):
-        self._path, self._unit = BACKUP_NOTE.format(name), f"food-backup@{name}"
-        self._overdue_h = overdue_h
-
-    def begun(self) -> None:
-        by_s, before = time.time() + BACKUP_S_MAX, read_backup_note(self._path)
-        if not before or before[1] > by_s:
-            self._write(f"of {day(time.time())} has not ended: see journalctl -u {self._unit}", by_s)
-
-    def failed(self, error: Exception) -> None:
-        self._write(f"failed: {error}; then run systemctl start {self._unit}", 0)
-
-    def done(self) -> None:
-        remedy = f"see systemctl status {self._unit}.timer; if none is wanted any more, remove {self._path}"
-        self._write(
-            f"is overdue, the last is of {day(time.time())}: {remedy}", time.time() + 3600 * (self._overdue_h or 0)
-        )
-
-    def _write(self, trouble: str, from_s: float) -> None:
-        if self._overdue_h:
-            try:
-                write_backup_note(self._path, trouble, from_s)
-            except OSError as error:  # that must not cost the backup
-                warn(f"{self._path} cannot be written, so foodctl check will not tell of backups: {error.strerror}")

@@ -1,0 +1,97 @@
+"""Report the outcome of scheduled backups to the guardian, and so to `foodctl check`, a metric and an alert.
+
+Each guardian reads only the backup note that has its clone's name (food/shared/marks.py). If a run cannot be attributed
+to a clone of this node, its failure is therefore reported to all of them.
+"""
+
+from __future__ import annotations
+
+import argparse
+import glob
+import os
+import time
+from pathlib import Path
+
+from food.client.endpoints import PLACE_NOTE, RUN_DIR, USUAL_NAME, dev_run_dir, listens
+from food.foodctl.endpoints import PACEMAKER_CIB
+from food.foodctl.messages import warn
+from food.foodctl.parameters import read_clones
+from food.shared.marks import BACKUP_NOTE, read_backup_note, write_backup_note
+from food.shared.text_file import Unreadable
+from food.shared.x509 import day
+
+BACKUP_S_MAX = 3_600  # a run that has not ended by then counts as failed: it may have been killed
+
+
+def local_clones() -> list[str]:
+    """Return the names of the clones that run on this node or are configured for it."""
+    sockets = [path for root in (RUN_DIR, dev_run_dir()) for path in glob.glob(f"{glob.escape(root)}/*/client.sock")]
+    running = {Path(path).parent.name for path in sockets if listens(path)}
+    try:
+        configured = set(read_clones(PACEMAKER_CIB))
+    except Unreadable:
+        configured = {Path(path).stem for path in glob.glob(PLACE_NOTE.format("*"))}
+    return sorted(running | configured)
+
+
+def _clone_to_back_up(options: argparse.Namespace, clones: list[str]) -> str | None:
+    """Return the name of the clone that the command addresses, or None if that is ambiguous."""
+    if options.id:
+        return str(options.id)
+    endpoint = Path(options.endpoints or os.environ.get("FOOD_ENDPOINTS", ""))
+    if endpoint.name == "client.sock" and endpoint.parent.name in clones:
+        return endpoint.parent.name
+    if len(clones) > 1:
+        return None
+    return clones[0] if clones else USUAL_NAME
+
+
+class Alarm:
+    """The backup note of the clone that a run is for. Nothing is written without --overdue-h."""
+
+    def __init__(self, options: argparse.Namespace) -> None:
+        self._is_enabled = options.overdue_h is not None
+        self._clones = local_clones()
+        self.clone = _clone_to_back_up(options, self._clones)
+        self._unit = f"food-backup@{self.clone}"
+
+    def begin(self) -> None:
+        """Arm the alarm for the case that this run is killed or hangs."""
+        if self.clone:
+            deadline_s, before = time.time() + BACKUP_S_MAX, read_backup_note(BACKUP_NOTE.format(self.clone))
+            if not before or before[1] > deadline_s:
+                text = f"of {day(time.time())} has not ended: see journalctl -u {self._unit}"
+                self._write(self.clone, text, deadline_s)
+
+    def succeed(self, overdue_h: int) -> None:
+        """Clear the alarm until the next backup is overdue."""
+        if self.clone:
+            remedy = f"see systemctl status {self._unit}.timer; if none is wanted any more, remove"
+            text = f"is overdue, the last is of {day(time.time())}: {remedy} {BACKUP_NOTE.format(self.clone)}"
+            self._write(self.clone, text, time.time() + 3600 * overdue_h)
+        if self._is_enabled and self._is_misaddressed():
+            warn(f"foodctl check will not report on this schedule: {self._address_problem()}")
+
+    def fail(self, problem: str) -> None:
+        """Raise the alarm now. `problem` continues the words "scheduled backup"."""
+        if self._is_misaddressed():
+            for clone in self._clones:
+                text = f"failed: {self._address_problem()}, then remove {BACKUP_NOTE.format(clone)}. It {problem}"
+                self._write(clone, text, 0)
+        if self.clone:
+            self._write(self.clone, f"{problem}; then run systemctl start {self._unit}", 0)
+
+    def _is_misaddressed(self) -> bool:
+        return bool(self._clones) and self.clone not in self._clones
+
+    def _address_problem(self) -> str:
+        named = f"the clone {self.clone}" if self.clone else "no clone"
+        return f"it names {named}, and this node has {', '.join(self._clones)}: correct --id or the timer's name"
+
+    def _write(self, clone: str, text: str, from_s: float) -> None:
+        if self._is_enabled and "/" not in clone:
+            path = BACKUP_NOTE.format(clone)
+            try:
+                write_backup_note(path, text, from_s)
+            except OSError as error:  # that must not cost the backup
+                warn(f"{path} cannot be written, so foodctl check will not tell of backups: {error.strerror}")

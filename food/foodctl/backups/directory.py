@@ -1,0 +1,102 @@
+"""Guard the directory of scheduled backups against a missing mount and against overlapping runs."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from food.client.errors import Refused
+from food.foodctl.messages import warn
+from food.foodctl.mounts import FSTAB, fstab_mount_points, mount_of_directory
+
+MOUNT_RECORD = "/etc/food/{}.backup-mounts"  # by clone: the mount points that held its backups, one per line
+MOUNT_POINTS_MAX = 16
+LOCK_WAIT_S = 3_600
+LOCK_POLL_S = 0.05
+
+
+class ExpectedMounts:
+    """The mount points that backups belong on: those in /etc/fstab, and those that held earlier backups."""
+
+    def __init__(self, clone: str) -> None:
+        self._path = Path(MOUNT_RECORD.format(clone))
+
+    def require_mounted(self, directory: Path) -> None:
+        """Raise Refused if the directory lies below an expected mount point on which nothing is mounted."""
+        if not (mount := mount_of_directory(directory)):
+            return
+        real = Path(os.path.realpath(directory))
+        for source, points in ((FSTAB, fstab_mount_points()), (self._path, self._recorded())):
+            for point in (Path(os.path.realpath(point)) for point in points):
+                if real.is_relative_to(point) and Path(mount.point) in point.parents:
+                    raise Refused(
+                        f"{point} is not mounted, so the backup would go to the file system of {mount.point}: mount"
+                        f" it. If that is intended, remove its line from {source}"
+                    )
+
+    def record(self, directory: Path) -> None:
+        """Remember the mount point that holds the directory."""
+        mount, recorded = mount_of_directory(directory), self._recorded()
+        if not mount or mount.point in ("/", *recorded):
+            return
+        lines = "".join(f"{point}\n" for point in [*recorded, mount.point][-MOUNT_POINTS_MAX:])
+        new = self._path.with_name(f"{self._path.name}.{os.getpid()}")
+        try:
+            with new.open("wb") as file:
+                file.write(os.fsencode(lines))
+                file.flush()
+                os.fsync(file.fileno())
+            new.rename(self._path)
+        except (FileNotFoundError, PermissionError):
+            pass  # not root on a node: only /etc/fstab is checked
+        except OSError as error:
+            warn(f"{self._path} cannot be written, so an unmounted {mount.point} may go unnoticed: {error.strerror}")
+            with suppress(OSError):
+                new.unlink()
+
+    def _recorded(self) -> list[str]:
+        try:
+            return [line for line in os.fsdecode(self._path.read_bytes()).split("\n") if line.startswith("/")]
+        except OSError:
+            return []
+
+
+@contextmanager
+def exclusive_lock(path: Path) -> Iterator[None]:
+    """Hold a lock file, and remove it afterwards. Raise Refused if another run holds it for LOCK_WAIT_S."""
+    descriptor = _try_lock(path)
+    if descriptor is None:
+        warn(f"waiting for another backup into {path.parent}")
+    deadline = time.monotonic() + LOCK_WAIT_S
+    while descriptor is None:
+        if time.monotonic() > deadline:
+            raise Refused(f"another backup has held {path} for {LOCK_WAIT_S:,} s: end that process, and try again")
+        time.sleep(LOCK_POLL_S)
+        descriptor = _try_lock(path)
+    try:
+        yield
+    finally:
+        with suppress(OSError):
+            path.unlink()
+        os.close(descriptor)
+
+
+def _try_lock(path: Path) -> int | None:
+    """Return the descriptor that holds the lock, or None if another process has it."""
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if os.path.samestat(os.fstat(descriptor), path.stat()):  # the last holder may have removed it meanwhile
+            return descriptor
+    except OSError as error:
+        if error.errno not in (errno.EAGAIN, errno.EACCES, errno.ENOENT, errno.ESTALE):
+            # Some shares have no locks. A backup without one is better than none.
+            warn(f"{path} cannot be locked, so do not run two backups at once: {error.strerror}")
+            return descriptor
+    os.close(descriptor)
+    return None
