@@ -1,0 +1,43 @@
+"""Seeded nights of backups on real file systems. tests/support/backup_schedules.py has the events and invariants."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+from support.long import SEED, size
+from support.marks import only_long
+from support.paths import ROOT
+from support.scratch import HANGS_S, NAMESPACES
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount")
+
+TOUR_SEED = 17  # a clone that is not called food, no --id, and a share that is not in /etc/fstab
+SEEDS = size(20, 20, 200)
+SEEDS_PER_TEST = 50
+
+
+def test_one_night_of_each_kind() -> None:
+    generate("--tour", TOUR_SEED)
+
+
+@only_long
+@pytest.mark.parametrize("offset", range(0, SEEDS, SEEDS_PER_TEST))
+def test_a_backup_is_made_or_check_warns_and_the_store_keeps_its_disk(offset: int) -> None:
+    generate(*range(SEED, SEED + SEEDS)[offset : offset + SEEDS_PER_TEST])
+
+
+def generate(*arguments: object) -> None:
+    script = f'ip link set lo up && exec "$0" -m support.backup_schedules {" ".join(map(str, arguments))}'
+    done = subprocess.run(
+        [*NAMESPACES, "--net", "sh", "-c", script, sys.executable],
+        env=os.environ | {"PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}"},
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=HANGS_S,
+    )
+    print(done.stdout)
+    assert done.returncode == 0, done.stderr
