@@ -19,6 +19,7 @@ from food.guardian.startup.preflight import (
     Refused,
     check_installed,
 )
+from food.guardian.startup.store_place import NotMounted
 from food.guardian.startup.validation import validate
 from food.shared.keys import KeyMissing, KeyUnusable
 from food.shared.logger import plain
@@ -40,6 +41,8 @@ def main(argv: Sequence[str] | None = None) -> int:
             return EXIT_OK
         return run(given, switches)
     except (BadParameter, KeyUnusable) as error:
+        if isinstance(error, NotMounted) and "OCF_RESOURCE_INSTANCE" in os.environ:
+            print(error.line_for_agent, file=sys.stderr)  # first, because the last line becomes the exit reason
         print(error, file=sys.stderr)
         return EXIT_ARGUMENTS
     except KeyMissing as error:

@@ -1,6 +1,7 @@
 """`food install`: makes a node of this machine. deploy/install and deploy/package run the same code.
 
 files.py        which file goes where
+agent_bundle.py joins the agent's modules into one file
 agent_front.py  what is put in front of the agent
 python.py       whether a Python can run food
 node.py         what else a node needs: the user, the data directory, systemd

@@ -1,9 +1,11 @@
 """The few lines of sh in front of the installed agent. They make one file that both sh and Python can run.
 
-- sh answers meta-data. Before each start, Pacemaker's controller waits for that action, and does not survive a cleanup
-  meanwhile (tests/cluster/controller-crash).
-- Python compiles a script at every call. So the actions that a failover waits for use a compiled copy in /run/food,
-  which the first of them writes. A stop depends on nothing but the file itself.
+- Workaround: sh prints the metadata, to keep that action short. Pacemaker's controller runs it before each start, and
+  crashes if a cleanup arrives meanwhile.
+  Versions: Pacemaker 2.1.5 and later.
+  Test: tests/cluster/controller-crash
+- Python compiles a script on every run. So the actions that a failover waits for use bytecode that is cached in
+  /run/food. A stop depends on nothing but the file itself.
 """
 
 from __future__ import annotations

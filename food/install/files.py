@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from food import __version__
 from food.install import Refused
+from food.install.agent_bundle import bundle
 from food.install.agent_front import with_front
 
 HERE = Path(__file__).resolve().parent
@@ -21,6 +22,7 @@ PACKAGE = HERE.parent
 SOURCE = HERE if (HERE / "agent").is_dir() else PACKAGE.parent
 CARRIED = (
     "agent/food",
+    "agent/*.py",
     "deploy/*.conf",
     "deploy/*.service",
     "deploy/*.timer",
@@ -77,6 +79,7 @@ def put(root: Path, layout: Layout, python: str, version: str) -> None:
     first_line = f"#!{python} -Es\n"
     # Read before the library is replaced, which may be where they come from.
     texts = {place: (SOURCE / name).read_text("utf-8") for name, place in places(layout)}
+    texts[AGENT] = bundle(SOURCE / "agent")
     _put_library(_below(root, layout.library), layout, python, version)
     search = "" if layout.packaged else f'sys.path.insert(0, "{layout.library}")\n'
     for name, module in COMMANDS.items():

@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.doctor, only_release]
 ROUNDS_MAX = 3
 # pcs wants the agents' metadata. Pacemaker's own tools work on the file that CIB_file names.
 ON_A_FILE = f"""
-install -D {AGENT} /usr/lib/ocf/resource.d/food/food
+mkdir -p /usr/lib/ocf/resource.d/food && ln -sf {AGENT} /usr/lib/ocf/resource.d/food/food
 install {layout.PACKAGE}/guest/fence_lab /usr/sbin
 export CIB_file=/run/cib.xml
 pcs() {{ command pcs -f $CIB_file "$@"; }}

@@ -183,16 +183,16 @@ POINTS = [
     # --- The agent, and an operator's command ---
     *_sides(
         "agent",
-        ("is-up", "agent:confirm_up", "start"),
-        ("spawn", "agent:spawn", "start"),
-        ("complaint", "agent:read_all", "start"),
-        ("end", "agent:end_processes", "stop"),
-        ("terminate", "agent:kill", "stop", ", 15"),
-        ("clear", "agent:run_to_end", "stop without guardian", "--clear"),
-        ("promote", "agent:ask", "promote"),
-        ("demote", "agent:ask", "demote"),
+        ("is-up", "agent:confirm_ready", "start"),
+        ("spawn", "agent:spawn_food", "start"),
+        ("complaint", "agent:read_until_eof", "start"),
+        ("end", "agent:terminate_processes", "stop"),
+        ("terminate", "agent:signal_holder", "stop", ", 15"),
+        ("clear", "agent:run_food", "stop without guardian", "--clear"),
+        ("promote", "agent:request", "promote"),
+        ("demote", "agent:request", "demote"),
         ("mark-demoted", "agent:mark_demoted", "demote the dead"),
-        ("reload", "agent:ask", "reload"),
+        ("reload", "agent:request", "reload"),
     ),
     Point("agent", "promoting", "zmq:Socket.poll", "promote", mode="late"),  # the request has been sent
     Point("agent", "demoting", "zmq:Socket.poll", "demote", mode="late"),
@@ -289,7 +289,9 @@ EXTERNAL = [
         ("succeed", ADOPTION + "clear_predecessor", "succeed"),
         ("succeed-score", TOOL, "succeed", "crm_master.*'-D'"),
     ),
-    *_sides("agent", ("adopt", "agent:ask", "adopt", "'adopt'"), ("release", "agent:ask", "release", "'release'")),
+    *_sides(
+        "agent", ("adopt", "agent:request", "adopt", "'adopt'"), ("release", "agent:request", "release", "'release'")
+    ),
 ]
 # Not tested by themselves: provocations.py needs them on the way to other points.
 STEPS = [
@@ -387,17 +389,15 @@ def _wrap(process: str, target: str) -> None:
     setattr(owner, name, staticmethod(wrapped) if static else wrapped)
 
 
-def _agent() -> Callable[[], int]:
-    from importlib.machinery import SourceFileLoader
-    from importlib.util import module_from_spec, spec_from_loader
+def load_agent() -> Any:
+    """Load the agent as it is installed. It has one namespace, so wrapping a function affects every caller."""
+    from types import ModuleType
 
-    spec = spec_from_loader("agent", SourceFileLoader("agent", str(ROOT / "agent" / "food")))
-    assert spec and spec.loader
-    sys.dont_write_bytecode = True
-    module = sys.modules["agent"] = module_from_spec(spec)
-    spec.loader.exec_module(module)
-    found: Callable[[], int] = module.main
-    return found
+    from food.install.agent_bundle import bundle
+
+    module = ModuleType("agent")
+    exec(bundle(ROOT / "agent"), vars(module))
+    return module
 
 
 def _small_limits() -> None:
@@ -417,7 +417,8 @@ def main(process: str, arguments: list[str]) -> int:
     sys.argv[1:] = arguments
     sys.path.insert(0, str(ROOT))
     if process == "agent":
-        run = _agent()
+        sys.modules["agent"] = load_agent()
+        run = sys.modules["agent"].main
     elif process == "daemon":
         _small_limits()
         from food.daemon.__main__ import main as run

@@ -878,7 +878,7 @@ def test_wall_clock_time_decides_nothing() -> None:
     stores. The guardian takes a jump of it for a possible pause, which only makes food more careful."""
     found, in_doctor = set(), ("x509.py", "locations.py")
     in_backups = "save.py", "file.py", "series.py", "etcd_save.py"
-    for path in [*(ROOT / "food").rglob("*.py"), AGENT]:
+    for path in [*(ROOT / "food").rglob("*.py"), AGENT, *AGENT.parent.glob("*.py")]:
         for part in ast.walk(ast.parse(path.read_text())):
             if isinstance(part, ast.Attribute) and part.attr in ("time", "time_ns", "strftime", "localtime", "gmtime"):
                 found.add((path.name, ast.unparse(part)))
@@ -892,7 +892,7 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("agent_requests.py", "time.time_ns"),  # for `foodctl history`, as the next two
         ("status_text.py", "time.localtime"),
         ("status_text.py", "time.strftime"),
-        ("food", "time.strftime"),
+        ("ocf.py", "time.strftime"),
         ("guardian.py", "time.strftime"),  # in the attribute food-last-failure
         ("guardian.py", "time.time"),  # to compare with Pacemaker's times: a jump can only repeat or spare a report
         ("pauses.py", "time.time"),

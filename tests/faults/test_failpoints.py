@@ -8,17 +8,14 @@ run also a third of the others, and a release all. `tests/faults/failpoints` rea
 from __future__ import annotations
 
 import importlib
-import runpy
 from collections.abc import Iterator
-from types import SimpleNamespace
 
 import pytest
-from faults.failpoints import BY_NAME, EXTERNAL, POINTS, Point, arm
+from faults.failpoints import BY_NAME, EXTERNAL, POINTS, Point, arm, load_agent
 from support.clone import Clone, launched
 from support.external_node import ExternalNode
 from support.long import SEED
 from support.marks import only_long, only_release
-from support.paths import AGENT
 from support.waiting import eventually
 
 from food.guardian import locks
@@ -86,7 +83,7 @@ def clones() -> Iterator[Clones]:
 
 
 def test_every_point_is_a_function_that_ships() -> None:
-    agent = SimpleNamespace(**runpy.run_path(str(AGENT)))
+    agent = load_agent()
     missing = [point.name for point in BY_NAME.values() if not _there(point, agent)]
     assert not missing, f"moved or renamed: {missing}"
     assert BY_NAME.keys() >= PLAIN

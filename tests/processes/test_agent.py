@@ -6,11 +6,9 @@ FOOD_REWRITE_GOLDEN=1 writes them anew.
 
 from __future__ import annotations
 
-import ast
 import json
 import os
 import resource
-import runpy
 import signal
 import statistics
 import subprocess
@@ -28,6 +26,7 @@ from support.marks import only_long
 from support.paths import AGENT, SUPPORT
 from support.waiting import HOUR_S, PATIENCE_MS, PATIENCE_S, eventually
 
+from agent import command_line, ocf, parameters, processes, workarounds
 from food.guardian import locks
 
 GOLDEN = SUPPORT / "agent_requests.json"
@@ -169,9 +168,10 @@ def test_the_real_cibadmin_tells_whether_a_promote_is_to_come(
     monkeypatch.setenv("OCF_RESKEY_CRM_meta_on_node", "n1")
     monkeypatch.setenv("OCF_RESKEY_CRM_meta_timeout", "300000")
     monkeypatch.setenv("PATH", os.environ["PATH"])  # the agent extends it
-    promote_is_to_come = runpy.run_path(str(AGENT))["promote_is_to_come"]
-    monkeypatch.setitem(promote_is_to_come.__globals__, "CIB_ANSWERS_S", 120.0)
-    assert promote_is_to_come() == expected
+    monkeypatch.setattr(workarounds, "CIB_QUERY_TIMEOUT_S", 120.0)
+    monkeypatch.setattr(workarounds, "timer", ocf.ActionTimer())
+    workarounds.timer.reset()
+    assert workarounds.is_promote_pending() == expected
 
 
 def test_a_monitor_fails_a_dead_primary_whose_role_did_not_move(node: AgentNode) -> None:
@@ -194,9 +194,8 @@ def test_monitor_of_a_daemon_that_does_not_answer_ends_in_time(node: AgentNode) 
 
 def test_the_time_before_the_agents_first_line_counts(node: AgentNode) -> None:
     """A slow start of Python would let Pacemaker's timeout come first, which shows no reason."""
-    program = (
-        f"import runpy, time; time.sleep(0.3); print(time.monotonic() - runpy.run_path({str(AGENT)!r})['BEGAN_S'])"
-    )
+    started_s = f"runpy.run_path({str(AGENT)!r})['timer'].started_s"
+    program = f"import runpy, time; time.sleep(0.3); print(time.monotonic() - {started_s})"
     assert float(subprocess.check_output([*PYTHON, "-c", program])) >= 0.3
 
 
@@ -490,20 +489,13 @@ def test_metadata_is_complete(node: AgentNode) -> None:
     assert offered >= {"start", "stop", "promote", "demote", "notify", "reload-agent", "validate-all", "meta-data"}
 
 
-def names_of_the_agent() -> dict[str, Any]:
-    namespace: dict[str, Any] = {"__name__": "agent"}
-    exec(compile(AGENT.read_text(), str(AGENT), "exec"), namespace)
-    return namespace
-
-
 def test_root_kills_no_process_that_is_not_the_daemons_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """That user can write any number into daemon.lock."""
-    agent = names_of_the_agent()
-    monkeypatch.setitem(agent, "run_path", lambda name: str(tmp_path / name))
-    assert agent["belongs_to_food"]("daemon.lock", os.getpid())
+    monkeypatch.setattr(processes, "run_path", lambda name: str(tmp_path / name))
+    assert processes.belongs_to_food("daemon.lock", os.getpid())
     if os.geteuid() == 0:
         os.chown(tmp_path, 12345, 12345)
-        assert not agent["belongs_to_food"]("daemon.lock", os.getpid())
+        assert not processes.belongs_to_food("daemon.lock", os.getpid())
 
 
 def test_a_stop_ends_a_guardian_whose_lock_file_was_given_away(node: AgentNode) -> None:
@@ -517,7 +509,7 @@ def test_a_stop_ends_a_guardian_whose_lock_file_was_given_away(node: AgentNode) 
 def test_a_reload_keeps_what_args_sets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OCF_RESKEY_log_level", "debug")
     monkeypatch.setenv("OCF_RESKEY_args", "--watchdog_ms 5000 --isolation-ms=4000")
-    settings = names_of_the_agent()["live_settings"]()
+    settings = command_line.reloadable_settings()
     assert (settings["log_level"], settings["watchdog_ms"], settings["isolation_ms"]) == ("debug", "5000", "4000")
     assert settings["degraded"] is None
 
@@ -525,23 +517,13 @@ def test_a_reload_keeps_what_args_sets(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_metadata_and_settings_agree() -> None:
     from food.guardian import parameters as settings
 
-    namespace = names_of_the_agent()
-    for name, _, default, _, reloadable, *_ in namespace["PARAMETERS"]:
+    for name, _, default, _, reloadable, *_ in parameters.PARAMETERS:
         if name == "args":
             continue
         parameter = settings.BY_NAME[name]
         assert reloadable == parameter.reloadable, name
         assert default == ("" if parameter.default is None else str(parameter.default).lower()), name
-    assert set(namespace["RELOADABLE"]) == set(settings.RELOADABLE)
-
-
-def test_the_agent_stands_alone() -> None:
-    tree = ast.parse(AGENT.read_text())
-    top = {alias.name for item in tree.body if isinstance(item, ast.Import) for alias in item.names}
-    assert top == {"fcntl", "gc", "os", "sys", "time"}, "every action has to wait for these imports"
-    every = {alias.name for item in ast.walk(tree) if isinstance(item, ast.Import) for alias in item.names}
-    assert not [name for name in every if name.startswith("food")]
-    assert not [item for item in ast.walk(tree) if isinstance(item, ast.ImportFrom)]
+    assert set(parameters.RELOADABLE) == set(settings.RELOADABLE)
 
 
 @only_long

@@ -11,9 +11,7 @@ import pytest
 from support.agent_node import HOUR, AgentNode
 from support.waiting import eventually
 
-from food.guardian.parameters import BadParameter
 from food.guardian.startup.last_good import write
-from food.guardian.startup.store_place import check_place
 
 # It ends only when the test lets it, however long that takes.
 HELD = """#!/bin/sh
@@ -62,9 +60,9 @@ def test_a_start_that_failed_for_a_late_mount_is_cleaned_up_once_that_is_there(n
     disk, note = tmp_path / "late disk", tmp_path / "food.place"
     disk.mkdir()
     write(str(note), {"data_dir": str(disk), "mount": str(disk)})
-    with pytest.raises(BadParameter) as refusal:
-        check_place(str(note), str(disk))
-    Path(node.environment["FOOD_COMMAND"]).write_text(f"#!/bin/sh\necho 'food: {refusal.value}' >&2; exit 2\n")
+    command = Path(node.environment["FOOD_COMMAND"])  # the real guardian, with its note outside /etc
+    redirect = f"import food.guardian.startup.validation as v; v.path_of_note = lambda *_: {str(note)!r}\n"
+    command.write_text(command.read_text().replace("sys.exit(", f"{redirect}sys.exit("))
     assert node("start") == 2 and "mount it" in node.reason
     assert not node.tools.calls("crm_resource")
     subprocess.run(["mount", "-t", "tmpfs", "late", disk], check=True)

@@ -1,6 +1,8 @@
 """`food install` into a staging root, and what is in the wheel. tests/processes/test_install.py has whole nodes."""
 
+import ast
 import os
+import re
 import runpy
 import subprocess
 import sys
@@ -11,11 +13,13 @@ from support.paths import AGENT, ROOT
 
 from food import __version__
 from food.install import files
+from food.install.agent_bundle import bundle
 from food.install.command import main
 
 pytestmark = pytest.mark.quick
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
+AGENT_MODULES = sorted(AGENT.parent.glob("*.py"))
 
 
 @pytest.fixture(autouse=True)
@@ -33,13 +37,13 @@ def test_the_wheel_has_every_package_and_all_that_the_installer_needs():
     assert [f"{top}/{name}" for top in ("agent", "deploy") for name in data[f"food.install.{top}"]] == [*files.CARRIED]
     carried = {str(path.relative_to(ROOT)) for pattern in files.CARRIED for path in ROOT.glob(pattern)}
     placed = {name for name, _ in files.places(files.Layout("/usr", "", packaged=True))}
-    assert carried == placed | {"deploy/debian/food.postrm"}
+    assert carried == placed | {"deploy/debian/food.postrm", *(f"agent/{path.name}" for path in AGENT_MODULES)}
 
 
 def test_the_version_stands_in_one_place(capsys):
     runpy.run_path(str(AGENT))["meta_data"]()
     assert f'<resource-agent name="food" version="{__version__}">' in capsys.readouterr().out
-    programs = [AGENT, ROOT / "pyproject.toml", *ROOT.glob("food/**/*.py")]
+    programs = [AGENT, *AGENT_MODULES, ROOT / "pyproject.toml", *ROOT.glob("food/**/*.py")]
     assert [path for path in programs if f'"{__version__}"' in path.read_text()] == [ROOT / "food/__init__.py"]
 
 
@@ -81,6 +85,39 @@ def test_a_package_gets_a_distributions_paths(tmp_path):
     assert (tmp_path / "usr/lib/sysusers.d/food.conf").exists()
 
 
+def test_the_bundled_agent_is_self_contained_and_imports_little():
+    source = bundle(AGENT.parent)
+    tree = ast.parse(source)
+    assert all(f"# Start of agent/{path.name}\n" in source for path in AGENT_MODULES if path.stem != "__init__")
+    assert "sys.path" not in source
+    eager = {alias.name for node in tree.body if isinstance(node, ast.Import) for alias in node.names}
+    assert eager == {"fcntl", "gc", "os", "sys", "time"}, "every action waits for these imports"
+    assert not [node for node in tree.body if isinstance(node, ast.ImportFrom)]
+    assert not re.findall(r"^\s*(?:from|import) (?:food|agent)\b", source, re.MULTILINE)
+
+
+def test_the_agents_modules_can_share_one_namespace():
+    names = []
+    for path in (AGENT, *AGENT_MODULES):
+        for node in ast.parse(path.read_text()).body:
+            if isinstance(node, ast.FunctionDef | ast.ClassDef):
+                names.append(node.name)
+            elif isinstance(node, ast.Assign | ast.AnnAssign):
+                stored = (part for part in ast.walk(node) if isinstance(getattr(part, "ctx", None), ast.Store))
+                names += {part.id for part in stored if isinstance(part, ast.Name)}
+            elif isinstance(node, ast.Import | ast.ImportFrom):
+                assert not any(alias.asname for alias in node.names), path
+    assert {name for name in names if names.count(name) > 1} == {"TYPE_CHECKING"}
+
+
+def test_each_workaround_names_its_versions_and_an_existing_test():
+    text = "".join(path.read_text() for path in (*AGENT_MODULES, ROOT / "food/install/agent_front.py"))
+    references = re.findall(r"Versions: .+\n[ #]*Test: (?:(\w+) in )?(?:tests/cluster/)?(\S+)", text)
+    assert len(references) == text.count("Versions:") == text.count("Test:") >= 7
+    for test, file in references:
+        assert (f"def {test}(" if test else "") in (ROOT / "tests/cluster" / file).read_text()
+
+
 def installed_agent(tmp_path, python=sys.executable):
     assert main(["--root", str(tmp_path), "--site", "/usr/lib/site", "--python", python]) == 0
     return tmp_path / files.AGENT[1:]
@@ -112,7 +149,7 @@ def test_the_installed_agent_is_compiled_once_and_works_without_that_copy(tmp_pa
     for size in (1000, 3):
         os.truncate(copy, size)
         assert monitor() == 7
-    agent.write_text(agent.read_text().replace("    return NOT_RUNNING\n", "    return 77\n"))
+    agent.write_text(agent.read_text().replace("    return OCF_NOT_RUNNING\n", "    return 77\n"))
     assert monitor() == 77, "an upgrade"
     if os.geteuid() == 0:
         copy.unlink()

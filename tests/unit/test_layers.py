@@ -189,16 +189,6 @@ def test_the_core_is_layered(path: Path) -> None:
     assert {name.removeprefix("core.") for name in own(path) if name.startswith("core.")} <= set(below)
 
 
-def test_the_agent_stands_alone() -> None:
-    assert not {name for name in imports(ROOT / "agent/food") if name.split(".")[0] == "food"}
-
-
-def test_the_agent_imports_nothing_heavy_before_it_knows_its_action() -> None:
-    tree = ast.parse((ROOT / "agent/food").read_text())
-    first = {alias.name for node in tree.body if isinstance(node, ast.Import) for alias in node.names}
-    assert not first & {"zmq", "msgpack", "json", "subprocess", "re", "logging", "argparse", "typing"}
-
-
 def test_the_guardian_needs_neither_zeromq_nor_msgpack() -> None:
     brought = {name.split(".")[0] for name in reachable("food.guardian.__main__")}
     assert not brought & {"zmq", "msgpack", "sortedcontainers", "sqlite3"}

@@ -331,7 +331,8 @@ def table(text: str, first: str) -> list[list[str]]:
 @functools.cache
 def messages() -> frozenset[str]:
     """All texts in the code but docstrings; what is filled in at run time is a zero character."""
-    trees = [ast.parse(file.read_text()) for file in [*(ROOT / "food").rglob("*.py"), ROOT / "agent" / "food"]]
+    files = [*ROOT.glob("food/**/*.py"), *ROOT.glob("agent/*.py"), ROOT / "agent" / "food"]
+    trees = [ast.parse(file.read_text()) for file in files]
     constants = {
         target.id: node.value.value
         for tree in trees

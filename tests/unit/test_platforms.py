@@ -9,6 +9,7 @@ import pytest
 from support.paths import AGENT, ROOT
 
 from food.foodctl.endpoints import in_memory
+from food.install.agent_bundle import bundle
 
 pytestmark = pytest.mark.quick
 
@@ -39,11 +40,15 @@ def run(program):
     return subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.parametrize("path", [AGENT, ROOT / "food/__init__.py"], ids=["agent", "package"])
-def test_python_3_6_can_parse_what_has_to_refuse_it(path):
+@pytest.mark.parametrize(
+    "source",
+    [AGENT.read_text(), bundle(AGENT.parent), (ROOT / "food/__init__.py").read_text()],
+    ids=["script", "agent", "package"],
+)
+def test_python_3_6_can_parse_what_has_to_refuse_it(source):
     """That is the system's Python of RHEL 8 and SLES 15."""
-    assert "__future__" not in path.read_text()
-    ast.parse(path.read_text(), feature_version=(3, 6))
+    assert "__future__" not in source
+    ast.parse(source, feature_version=(3, 6))
 
 
 @pytest.mark.parametrize("command", ["-m", "/usr/local/bin/food", "foodctl"])
@@ -56,10 +61,12 @@ def test_an_application_on_an_old_python_gets_an_import_error():
     assert "ImportError: food needs Python 3.11 or newer" in run(f"{OLD}from food import Client").stderr
 
 
-def test_the_agent_on_an_old_python_is_not_installed():
-    done = run(f"{OLD}runpy.run_path({str(AGENT)!r})")
-    assert done.returncode == 5
-    assert done.stderr == f"ocf-exit-reason:food needs Python 3.11 or newer, and {sys.executable} is older\n"
+def test_the_agent_on_an_old_python_is_not_installed(tmp_path):
+    (tmp_path / "bundled").write_text(bundle(AGENT.parent))
+    for path in (AGENT, tmp_path / "bundled"):
+        done = run(f"{OLD}runpy.run_path({str(path)!r})")
+        assert done.returncode == 5
+        assert done.stderr == f"ocf-exit-reason:food needs Python 3.11 or newer, and {sys.executable} is older\n"
 
 
 @pytest.mark.parametrize("platform", ["darwin", "win32"])

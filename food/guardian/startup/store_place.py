@@ -14,6 +14,14 @@ STORE_FILES = ("food.db", "food.db-wal")
 COPIED_S = 2.0  # by how much a copy may look older: some programs and file systems round times
 
 
+class NotMounted(BadParameter):
+    """The store's file system is not mounted."""
+
+    def __init__(self, mount: str, message: str) -> None:
+        super().__init__(message)
+        self.line_for_agent = f"food-missing-mount:{os.fsencode(mount).hex()}"  # read by agent/late_mount.py
+
+
 def path_of_note(resource: str, run_dir: str) -> str:
     """Empty for a food with a run directory of its own: that is a trial beside the real one."""
     return f"/etc/food/{resource}.place" if run_dir == settle({"id": resource}, {})["run_dir"] else ""
@@ -31,8 +39,7 @@ def check_place(note: str, data_dir: str) -> None:
         )
     # The note is as old as the place of the store. So a newer store was moved here, and an older one was left behind.
     if mount not in _mounts() and here + COPIED_S < _changed_at(note):
-        # By these words, the agent knows that it should wait for the mount.
-        raise BadParameter(f"the store is on {mount}, which is not mounted: mount it; {otherwise}")
+        raise NotMounted(mount, f"the store is on {mount}, which is not mounted: mount it; {otherwise}")
     if there > here + COPIED_S:
         found = "an older store" if here else "no store"
         raise BadParameter(

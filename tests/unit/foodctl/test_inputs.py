@@ -447,7 +447,7 @@ def agent():
 )
 def test_foodctl_reads_the_parameters_as_food_does(configured, agent, parameters):
     configured(parameters)
-    given, _ = read_arguments(["--id", "food", *agent["options"]()])
+    given, _ = read_arguments(["--id", "food", *agent["parameter_arguments"]()])
     settled = settle(given, read_config_file(given.get("config")))
     found, key_file = endpoints.find("food")
     assert found == [f"10.0.0.{number}:{settled['port'] + 2}" for number in (1, 2)]

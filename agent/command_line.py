@@ -1,0 +1,84 @@
+"""Translate the resource's parameters into the guardian's command line, and into settings for a running daemon."""
+
+from agent.ocf import OCF_ERR_ARGS, OcfError, crm_meta, parameter, resource_name
+from agent.parameters import ALLOWED_WITH_EXTERNAL, PARAMETERS, RELOADABLE
+from agent.run_directory import RUN_DIRECTORY
+
+# If `args` overrode these, the agent would not find the instance that it started, and a stop would stop nothing.
+RESERVED_OPTIONS = ("--id", "--run-dir", "--node", "--external", "--foreground")
+NO_START_OPTIONS = ("--check", "--clear", "--help", "--version")  # with these, food succeeds without starting
+
+
+def is_external_configured() -> bool:
+    return parameter("external").lower() in ("true", "yes", "on", "1")
+
+
+def systemd_unit() -> str:
+    return f"food@{resource_name()}.service"
+
+
+def identity_arguments() -> list[str]:
+    """Return the arguments that begin every command line. restart.py relies on their order in a running guardian."""
+    name, node = resource_name(), crm_meta("on_node")
+    return ["--id", name, "--run-dir", f"{RUN_DIRECTORY}/{name}", *(["--node", node] if node else [])]
+
+
+def parameter_arguments() -> list[str]:
+    """Return the resource's parameters as command-line arguments. Raises OcfError."""
+    if is_external_configured() and misplaced_parameter_error():
+        raise OcfError(OCF_ERR_ARGS, misplaced_parameter_error())
+    arguments = []
+    for name, *_ in PARAMETERS:
+        option, value = "--" + name.replace("_", "-"), parameter(name)
+        if name != "args" and value:
+            arguments += [f"{option}={value}"] if value.startswith("--") else [option, value]
+    return arguments + extra_arguments()
+
+
+def extra_arguments() -> list[str]:
+    """Split and check the parameter `args`. Raises OcfError."""
+    text = parameter("args")
+    if not text:
+        return []
+    import shlex  # slow, because it imports re
+
+    try:
+        arguments = shlex.split(text)
+    except ValueError as error:
+        raise OcfError(OCF_ERR_ARGS, f"args is {text!r}: {error}") from None
+    for argument in arguments:
+        if argument in NO_START_OPTIONS:
+            raise OcfError(OCF_ERR_ARGS, f"args is {text!r}: must not set {argument}, with which nothing starts")
+        if argument.partition("=")[0].replace("_", "-") in RESERVED_OPTIONS:
+            raise OcfError(OCF_ERR_ARGS, f"args is {text!r}: must not set {argument}, which the agent does")
+    return arguments
+
+
+def misplaced_parameter_error() -> str:
+    """Describe the first parameter that external=true requires in the systemd unit instead, or return ""."""
+    for name, *_ in PARAMETERS:
+        if name not in ALLOWED_WITH_EXTERNAL and parameter(name):
+            option = "" if name == "args" else f"--{name.replace('_', '-')} "
+            remedy = f'unset it here, and write FOOD_OPTIONS="{option}…" in /etc/default/food@{resource_name()}'
+            return f"{name} is set and external is true: {systemd_unit()} starts the daemon, so {remedy}"
+    return ""
+
+
+def split_reloadable(arguments: list[str]) -> tuple[dict[str, str], list[str]]:
+    """Split a command line into the values of reloadable parameters and all other arguments."""
+    reloadable, others, remaining = {}, [], iter(arguments)
+    for argument in remaining:
+        option, equals, value = argument.partition("=")
+        name = option[2:].replace("-", "_")  # `args` may use either spelling
+        if option.startswith("--") and name in RELOADABLE:
+            reloadable[name] = value if equals else next(remaining, "")
+        else:
+            others.append(argument)
+    return reloadable, others
+
+
+def reloadable_settings() -> dict[str, str | None]:
+    """Return the settings for a running daemon. For None, the configuration file or the default applies."""
+    if is_external_configured():
+        return {name: parameter(name) or None for name in RELOADABLE if name in ALLOWED_WITH_EXTERNAL}
+    return {**dict.fromkeys(RELOADABLE), **split_reloadable(parameter_arguments())[0]}  # `args` may set them, too

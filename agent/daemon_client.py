@@ -1,0 +1,142 @@
+"""Requests to the daemon's control socket. food/daemon/agent_requests.py is the other side."""
+
+import sys
+import time
+
+from agent.command_line import is_external_configured, misplaced_parameter_error
+from agent.ocf import (
+    MONITOR_CODES,
+    MULTIPLE_PRIMARIES,
+    OCF_ERR_GENERIC,
+    OCF_SUCCESS,
+    OcfError,
+    allows_multiple_primaries,
+    crm_meta,
+    is_manual_run,
+    resource_name,
+    timer,
+)
+from agent.processes import is_daemon_killed
+from agent.run_directory import TEXT_BYTES_MAX, is_daemon_running, run_path
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+REPLY_BYTES_MAX = 65536
+LIVENESS_INTERVAL_MS = 50  # how often to check that the daemon still runs while waiting for its reply
+NOTIFY_TIMEOUT_S = 5.0
+NOTIFY_LISTS = {  # the daemon's name for each list of nodes: Pacemaker's current and legacy names
+    "start": ("start",),
+    "stop": ("stop",),
+    "promote": ("promote",),
+    "demote": ("demote",),
+    "active": ("active",),
+    "promoted": ("promoted", "master"),
+    "unpromoted": ("unpromoted", "slave"),
+    "available": ("available",),
+}
+
+
+class NotReady(OcfError):
+    """The daemon replied, but a monitor would fail. It may need more time."""
+
+
+class RequestTimeout(OcfError):
+    """The daemon is running, but did not reply in time."""
+
+
+class DaemonNotRunning(Exception):
+    """Nobody holds the daemon's lock."""
+
+
+class DaemonKilled(DaemonNotRunning):
+    """The daemon was killed and will never run again, but a hung disk keeps it from exiting."""
+
+
+def request(
+    action: str, timeout_s: float, is_killed: "Callable[[], bool] | None" = None, **fields: object
+) -> tuple[int, str]:
+    """Send one request, and return the daemon's OCF exit code and reason.
+
+    Raises DaemonNotRunning, OcfError, and DaemonKilled as soon as `is_killed()` is true.
+    """
+    try:
+        import msgpack
+        import zmq
+    except ImportError as error:
+        # Not OCF_ERR_INSTALLED, because the daemon is running: Pacemaker reads that code as "not running" in a probe,
+        # and bans the node after any other action.
+        raise OcfError(
+            OCF_ERR_GENERIC,
+            f"{sys.executable} lacks {error.name}: install python3-{error.name} or your distribution's equivalent",
+        ) from None
+    deadline = time.monotonic() + timeout_s
+    message = {"v": 1, "action": action, "timeout_ms": max(1, int(timeout_s * 1000)), **fields}
+    warning = configuration_warning()
+    if warning is not None:
+        message["trouble"] = warning
+    if is_manual_run():
+        message["by_hand"] = True
+    # One socket per request, because a REQ socket cannot send again until it has received a reply.
+    socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.REQ)
+    try:
+        socket.setsockopt(zmq.LINGER, 0)
+        socket.setsockopt(zmq.RECONNECT_IVL, 10)
+        socket.setsockopt(zmq.MAXMSGSIZE, REPLY_BYTES_MAX)
+        socket.connect("ipc://" + run_path("control.sock"))
+        socket.send(msgpack.packb(message), zmq.DONTWAIT)
+        while not socket.poll(int(min(LIVENESS_INTERVAL_MS, max(0, (deadline - time.monotonic()) * 1000)))):
+            if not is_daemon_running():
+                raise DaemonNotRunning
+            if is_killed and is_killed():
+                raise DaemonKilled
+            if time.monotonic() >= deadline:
+                raise RequestTimeout(OCF_ERR_GENERIC, f"the daemon did not answer {action} within {timeout_s:.1f} s")
+        frame = socket.recv()
+    finally:
+        socket.close()
+    try:
+        reply = msgpack.unpackb(frame)
+        code, reason = reply["rc"], reply.get("reason", "")
+    except (ValueError, TypeError, KeyError, AttributeError) as error:
+        raise NotReady(OCF_ERR_GENERIC, f"the daemon's answer to {action} is not understood: {error!r}") from None
+    if type(code) is not int or type(reason) is not str:
+        text = f"the daemon's answer to {action} is not understood: {reply!r}"
+        raise NotReady(OCF_ERR_GENERIC, text[:TEXT_BYTES_MAX])
+    return code, reason
+
+
+def configuration_warning() -> str | None:
+    """Describe what is wrong with the resource's configuration, for food-state and the log.
+
+    Returns "" if nothing is, and None if this action cannot tell.
+    """
+    if is_external_configured() and misplaced_parameter_error():
+        return f"{misplaced_parameter_error()}; food would not start again"
+    if is_manual_run():
+        return None
+    if allows_multiple_primaries():
+        return MULTIPLE_PRIMARIES
+    if crm_meta("promoted_max") or crm_meta("master_max"):
+        return ""
+    name = resource_name()
+    remedy = f"meta {name}-clone promotable=true" if crm_meta("clone") else f"promotable {name}"
+    return f"not a promotable clone, so no node will be primary: pcs resource {remedy}"
+
+
+def change_role(action: str) -> None:
+    """Have the daemon "promote" or "demote" itself. Raises DaemonNotRunning or OcfError."""
+    if not is_daemon_running():
+        raise DaemonNotRunning
+    code, reason = request(action, timer.remaining_s(), is_daemon_killed if action == "demote" else None)
+    if code != OCF_SUCCESS:
+        raise OcfError(code if code in MONITOR_CODES else OCF_ERR_GENERIC, reason or f"the daemon answers {code}")
+
+
+def send_notification() -> None:
+    """Forward Pacemaker's notification variables to the daemon."""
+    fields: dict[str, object] = {"type": crm_meta("notify_type"), "operation": crm_meta("notify_operation")}
+    for key, names in NOTIFY_LISTS.items():  # Pacemaker passes one space for an empty list
+        fields[key] = [node for name in names for node in crm_meta(f"notify_{name}_uname").split()]
+    request("notify", NOTIFY_TIMEOUT_S, None, **fields)

@@ -1,0 +1,47 @@
+"""Explain why the daemon is not running, for Pacemaker's exit reason."""
+
+import os
+import time
+
+from agent.command_line import is_external_configured, systemd_unit
+from agent.ocf import POLL_INTERVAL_S
+from agent.run_directory import RUN_DIRECTORY, has_run_file, is_guardian_running, read_run_file, run_path
+
+REASON_TIMEOUT_S = 0.2  # the guardian needs a moment to notice the daemon's death and record the reason
+
+
+def recorded_reason() -> str:
+    """Return the guardian's record of why the daemon exited, or ""."""
+    deadline = time.monotonic() + REASON_TIMEOUT_S
+    while True:
+        try:
+            return read_run_file("reason")
+        except OSError:
+            if time.monotonic() > deadline or not is_guardian_running():
+                return ""
+        time.sleep(POLL_INTERVAL_S)
+
+
+def crash_reason() -> str:
+    """Return why the daemon is not running, or "" after a clean stop."""
+    reason = recorded_reason()
+    if not reason and has_run_file("attributes") and not is_guardian_running():
+        return inferred_reason()
+    return reason
+
+
+def inferred_reason() -> str:
+    """Infer why the daemon is not running when the guardian has recorded no reason."""
+    try:
+        is_full = os.statvfs(run_path("")).f_bfree == 0
+    except OSError:
+        return f"somebody removed {run_path('').rstrip('/')}"
+    if is_full:
+        return f"{RUN_DIRECTORY} is full, so the reason is only in food's log"
+    if is_guardian_running():
+        return "its guardian has given no reason yet: see food's log"
+    if has_run_file("attributes"):  # a clean stop removes it
+        return "its guardian has ended too and left no reason: killed?"
+    if is_external_configured():
+        return f"{systemd_unit()} has ended: see its journal"
+    return "it was stopped, but not by the cluster: by hand (pcs resource debug-stop), or by a signal to its guardian"

@@ -1,0 +1,40 @@
+"""Have Pacemaker retry a start that failed because the store's file system was not mounted yet.
+
+After a failed start, Pacemaker tries no other until a cleanup. But a slow disk, or one that needs a passphrase, is only
+late.
+"""
+
+import os
+import time
+
+from agent.background import pacemaker_cli, run_detached
+from agent.ocf import crm_meta, is_manual_run, ocf_log, resource_name
+from agent.run_directory import is_daemon_running
+
+# The guardian reports the mount point in a line of its standard error: this tag, then the path in hexadecimal.
+MISSING_MOUNT_TAG = "food-missing-mount:"
+MOUNT_TIMEOUT_S, MOUNT_POLL_S = 86_400.0, 1.0
+
+
+def retry_if_mount_missing(guardian_stderr: str) -> None:
+    for line in guardian_stderr.splitlines():
+        if line.startswith(MISSING_MOUNT_TAG) and not is_manual_run():
+            mount = os.fsdecode(bytes.fromhex(line.removeprefix(MISSING_MOUNT_TAG)))
+            run_detached(lambda: clean_up_when_mounted(mount))  # noqa: B023
+
+
+def clean_up_when_mounted(mount: str) -> None:
+    deadline = time.monotonic() + MOUNT_TIMEOUT_S
+    while not is_mounted(mount):
+        if time.monotonic() > deadline or is_daemon_running():
+            return
+        time.sleep(MOUNT_POLL_S)
+    pacemaker_cli("crm_resource", "--wait")  # until Pacemaker has recorded the failure
+    if not is_daemon_running():
+        ocf_log("notice", f"{mount} is mounted now: asking Pacemaker for another start")
+        pacemaker_cli("crm_resource", "--cleanup", "--resource", resource_name(), "--node", crm_meta("on_node"))
+
+
+def is_mounted(path: str) -> bool:
+    with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
+        return any(line.split()[4].replace("\\040", " ") == path for line in file)

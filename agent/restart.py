@@ -1,0 +1,160 @@
+"""Workaround: restart an unpromoted instance whose parameters have changed, if Pacemaker omits that restart.
+
+Pacemaker detects a change by comparing the parameters of an instance's last action, unless that action was a demote.
+So it skips a former primary, and also the current one if it computes a new transition between demote and stop. The
+agent restarts such a backup node itself. A skipped primary, as after a refresh, fails its monitor instead.
+
+Versions: seen in Pacemaker 2.1.5; no version is known to be fixed.
+Test: test_a_change_of_a_parameter_is_no_failed_action in tests/cluster/test_commands.py
+"""
+
+import fcntl
+import os
+import time
+
+from agent.background import pacemaker_cli, run_detached
+from agent.command_line import (
+    identity_arguments,
+    is_external_configured,
+    parameter_arguments,
+    split_reloadable,
+    systemd_unit,
+)
+from agent.ocf import (
+    MARGIN_FRACTION,
+    OCF_ERR_GENERIC,
+    POLL_INTERVAL_S,
+    UNPROMOTED_CODES,
+    OcfError,
+    is_manual_run,
+    ocf_log,
+    resource_name,
+    timer,
+)
+from agent.processes import SIGKILL, read_proc, signal_holder
+from agent.run_directory import (
+    GUARDIAN_LOCK,
+    RESTART_LOCK,
+    is_guardian_external,
+    lock_holder,
+    remove_run_file,
+    run_path,
+    write_run_file,
+)
+from agent.shutdown import stop_instance
+from agent.startup import start_instance
+
+TIMEOUT_VARIABLE = "OCF_RESKEY_CRM_meta_timeout"
+DEFAULT_START_TIMEOUT_MS = "60000"
+CANCEL_TIMEOUT_S = 2.0  # for a killed process to release its lock
+
+
+def outdated_arguments() -> str:
+    """Describe how the guardian was started if a start would differ now. Otherwise return ""."""
+    is_external = is_guardian_external()
+    if is_external != is_external_configured():
+        return f"external=true, started by {systemd_unit()}" if is_external else "external=false"
+    if is_external:
+        return ""  # the unit sets its parameters
+    argv = read_proc(lock_holder(GUARDIAN_LOCK), "cmdline").split("\0")[:-1]
+    argv = argv[argv.index("--id") :] if "--id" in argv else []
+    if argv[:4] != identity_arguments()[:4]:
+        return ""  # not started by this agent
+    argv = argv[6:] if argv[4:5] == ["--node"] else argv[4:]
+    running, wanted = split_reloadable(argv)[1], split_reloadable(parameter_arguments())[1]
+    return "" if running == wanted else " ".join(running) or "the defaults"
+
+
+def restart_or_fail_if_outdated(monitor_code: int) -> None:
+    """In a monitor: restart an outdated backup node, or raise OcfError so that Pacemaker restarts the instance."""
+    arguments = outdated_arguments()
+    # Pacemaker itself restarts an unmanaged resource once it is managed again.
+    if arguments and is_managed() and not (monitor_code in UNPROMOTED_CODES and begin_restart()):
+        reason = f"the parameters have changed, so it must restart: it still runs with {arguments}"
+        raise OcfError(OCF_ERR_GENERIC, reason)
+
+
+def restart_if_outdated() -> None:
+    try:
+        if outdated_arguments():
+            begin_restart()
+    except OcfError:  # an invalid parameter must not fail a role change; the next monitor reports it
+        pass
+
+
+def is_managed() -> bool:
+    """Return whether Pacemaker manages the resource. A timeout counts as no, since the next monitor checks again."""
+    if is_manual_run():
+        return True
+    query = ("crm_resource", "--resource", resource_name(), "--meta", "-g", "is-managed")
+    value = pacemaker_cli(*query, timeout_s=timer.remaining_s())
+    return value is not None and value.strip().lower() not in ("false", "no", "n", "off", "0")
+
+
+def begin_restart() -> bool:
+    """Begin a restart in the background, and return whether that worked.
+
+    Waits until the old guardian has exited and deleted its score. Otherwise Pacemaker might promote this node now.
+    """
+    guardian = lock_holder(GUARDIAN_LOCK)
+    if is_manual_run() or is_external_configured() or is_guardian_external() or not fork_restart():
+        return False
+    while is_restarting() and lock_holder(GUARDIAN_LOCK) == guardian and timer.remaining_s() > 0:
+        time.sleep(POLL_INTERVAL_S)
+    return True
+
+
+def fork_restart() -> bool:
+    """Run the restart in its own process, because it may take longer than this action's timeout."""
+    remove_run_file(RESTART_LOCK)
+    try:
+        lock = os.open(run_path(RESTART_LOCK), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
+    except OSError:
+        return False
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)  # before the fork, so that the next action cannot miss it
+        os.write(lock, b"0")  # fail now if /run has no space for the PID
+        return run_detached(lambda: restart_instance(lock))
+    except OSError:
+        return False
+    finally:
+        os.close(lock)
+
+
+def restart_instance(lock: int) -> None:
+    """Stop and start the instance, each with the last start's timeout. The lock is held until the daemon is ready."""
+    os.pwrite(lock, b"%d" % os.getpid(), 0)
+    environment = "\0" + read_proc(lock_holder(GUARDIAN_LOCK), "environ")  # inherited from the start action
+    start_timeout_ms = environment.partition(f"\0{TIMEOUT_VARIABLE}=")[2].partition("\0")[0]
+    os.environ[TIMEOUT_VARIABLE] = start_timeout_ms or DEFAULT_START_TIMEOUT_MS
+    ocf_log("notice", "restarting for new parameters")
+    try:
+        timer.reset()
+        stop_instance()
+        timer.reset()
+        start_instance(parameter_arguments())
+    except OcfError as error:
+        ocf_log("error", f"restart failed: {error}")
+        remove_run_file("reason")
+        write_run_file("reason", f"it did not start with the new parameters: {error}")  # for the next monitor
+        stop_instance()  # the daemon may merely have been too slow
+
+
+def is_restarting() -> bool:
+    """Return whether a restart is in progress. Meanwhile, Pacemaker is told that the instance runs unpromoted."""
+    return lock_holder(RESTART_LOCK) is not None
+
+
+def wait_for_restart() -> None:
+    while is_restarting():
+        if timer.remaining_s() <= 0:
+            raise OcfError(OCF_ERR_GENERIC, "food is still restarting for new parameters")
+        time.sleep(POLL_INTERVAL_S)
+
+
+def cancel_restart() -> None:
+    """Kill a restart in progress. Like any killed start, it leaves no guardian that a stop would miss."""
+    deadline = time.monotonic() + min(CANCEL_TIMEOUT_S, timer.remaining_s() * MARGIN_FRACTION)
+    while is_restarting() and time.monotonic() < deadline:
+        signal_holder(RESTART_LOCK, lock_holder(RESTART_LOCK), SIGKILL)
+        time.sleep(POLL_INTERVAL_S)

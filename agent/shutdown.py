@@ -1,0 +1,83 @@
+"""Stop the guardian and the daemon, or release them if systemd started them."""
+
+import sys
+import time
+
+from agent.daemon_client import DaemonNotRunning, request
+from agent.ocf import OCF_ERR_GENERIC, OCF_SUCCESS, POLL_INTERVAL_S, OcfError, timer
+from agent.processes import SIGKILL, SIGTERM, run_food, signal_holder
+from agent.run_directory import (
+    DAEMON_LOCK,
+    GUARDIAN_LOCK,
+    has_run_file,
+    is_guardian_external,
+    lock_holder,
+    remove_run_file,
+)
+
+GRACE_FRACTION = 0.6  # of the action's time; whatever still runs after that is killed
+CLEAR_TIMEOUT_S = 10.0  # Pacemaker's tools may fail for a while, and a stop that gives up leaves a score behind
+CLEAR_RETRY_S = 0.2
+
+
+def stop_instance() -> None:
+    remove_run_file("adopting")  # a start that was killed may still have a request in flight
+    kill_at = timer.deadline(GRACE_FRACTION)
+    if not (is_guardian_external() and release_external(kill_at)):
+        terminate_processes(kill_at)
+    clear_attributes()
+
+
+def terminate_processes(kill_at: float) -> None:
+    """Send SIGTERM to the guardian, which stops its daemon first. Send SIGKILL to both at `kill_at`."""
+    is_external, first_guardian = is_guardian_external(), lock_holder(GUARDIAN_LOCK)
+    terminated = 0
+    while True:
+        guardian, daemon = lock_holder(GUARDIAN_LOCK), lock_holder(DAEMON_LOCK)
+        if guardian is None and daemon is None:
+            return
+        if is_external and guardian and guardian != first_guardian:
+            return  # systemd has already started a new one
+        if timer.remaining_s() <= 0:
+            holders = (("guardian", guardian), ("daemon", daemon))
+            alive = " and ".join(f"the {name} (process {pid or 'unknown'})" for name, pid in holders if pid is not None)
+            raise OcfError(OCF_ERR_GENERIC, f"not even SIGKILL ends {alive}")
+        if time.monotonic() >= kill_at or guardian is None:
+            signal_holder(GUARDIAN_LOCK, guardian, SIGKILL)
+            signal_holder(DAEMON_LOCK, daemon, SIGKILL)
+        elif guardian and guardian != terminated:
+            terminated = guardian
+            signal_holder(GUARDIAN_LOCK, guardian, SIGTERM)
+        time.sleep(POLL_INTERVAL_S)
+
+
+def release_external(deadline: float) -> bool:
+    """Detach an adopted daemon from this resource, and return whether that worked.
+
+    If it did not, for example because the daemon is dead, the caller must terminate it. systemd then starts a new one.
+    """
+    if not has_run_file("adopted"):
+        return True
+    try:
+        code, reason = request("release", max(0.1, deadline - time.monotonic()))
+    except (DaemonNotRunning, OcfError) as error:
+        code, reason = OCF_ERR_GENERIC, str(error)
+    if code != OCF_SUCCESS:
+        print(f"food: not released, ending it: {reason}", file=sys.stderr)
+    return code == OCF_SUCCESS
+
+
+def clear_attributes() -> None:
+    """Delete the node attributes that a killed guardian left. A stopped instance must not keep its promotion score."""
+    deadline = time.monotonic() + min(CLEAR_TIMEOUT_S, timer.remaining_s())
+    while has_run_file("attributes"):
+        try:
+            status, stderr = run_food("--clear", timeout_s=max(0.1, timer.remaining_s()))
+        except OcfError as error:
+            status, stderr = error.code, str(error)
+        if status == OCF_SUCCESS:
+            return
+        if time.monotonic() > deadline:
+            print(f"food: score and attributes may be left: {stderr}", file=sys.stderr)
+            return
+        time.sleep(CLEAR_RETRY_S)

@@ -1,0 +1,200 @@
+"""Start the guardian, or adopt one that systemd started, and wait until a monitor would succeed."""
+
+import os
+import sys
+import time
+
+from agent.command_line import reloadable_settings, systemd_unit
+from agent.daemon_client import DaemonNotRunning, NotReady, RequestTimeout, request
+from agent.diagnosis import recorded_reason
+from agent.late_mount import retry_if_mount_missing
+from agent.ocf import (
+    OCF_ERR_ARGS,
+    OCF_ERR_GENERIC,
+    OCF_SUCCESS,
+    POLL_INTERVAL_S,
+    PROMOTED_CODES,
+    UNPROMOTED_CODES,
+    OcfError,
+    crm_meta,
+    is_manual_run,
+    ocf_log,
+    resource_name,
+    timer,
+)
+from agent.processes import SIGTERM, error_from_exit, read_until_eof, signal_holder, spawn_food
+from agent.run_directory import (
+    GUARDIAN_LOCK,
+    has_run_file,
+    is_daemon_running,
+    is_guardian_external,
+    is_guardian_running,
+    lock_fields,
+    remove_run_file,
+    run_path,
+    write_run_file,
+)
+from agent.shutdown import stop_instance
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+NOT_UP = "the daemon is not up yet"
+# The first request's timeout is short, because the daemon may be replaced meanwhile. Each timeout doubles it.
+FIRST_REQUEST_TIMEOUT_S = 1.0
+UNIT_START_TIMEOUT_S = 15.0  # for a systemd unit that is just starting its daemon, at boot or after a crash
+
+
+class DiedDuringStart(OcfError):
+    """The daemon came up, but died while the start action was still waiting for it."""
+
+
+def start_instance(arguments: list[str]) -> None:
+    if is_guardian_external():
+        unit = systemd_unit()
+        raise OcfError(
+            OCF_ERR_ARGS, f"{unit} started food outside Pacemaker: set external=true, or systemctl disable --now {unit}"
+        )
+    if is_manual_run() and is_daemon_running():  # the cluster would see a restart as a failure
+        problem = wait_until_ready(lambda _: is_daemon_running(), confirm_ready)
+        if problem:
+            raise OcfError(OCF_ERR_GENERIC, f"food already runs here, and was left as it is: {problem}")
+    elif not is_already_ready():
+        try:
+            launch_guardian(arguments)
+        except DiedDuringStart as error:
+            # The machine may just be busy, as after a boot. Retry, because after a failed start Pacemaker bans this
+            # node until an operator's cleanup.
+            ocf_log("error", f"starting again: {error}")
+            launch_guardian(arguments)
+
+
+def launch_guardian(arguments: list[str]) -> None:
+    if is_guardian_running() or is_daemon_running():
+        stop_instance()  # half of an earlier instance is still running
+    remove_run_file("reason")  # an earlier daemon's; the guardian writes a new one if this start fails
+    pid, pipe = spawn_food(*arguments)
+    stderr = read_until_eof(pipe, timer.remaining_s())  # the guardian closes it when it is ready, or has failed
+
+    def check_guardian(saw_socket: bool) -> bool:
+        exited, status = os.waitpid(pid, os.WNOHANG)
+        if exited:
+            retry_if_mount_missing(stderr)
+            reason = recorded_reason()
+            text = f"the daemon did not start: {reason}" if reason else stderr
+            raise error_from_exit(os.waitstatus_to_exitcode(status), text)
+        if saw_socket and not is_daemon_running() and has_run_file("reason"):
+            # The guardian keeps running until a stop, so that it can report the death.
+            raise DiedDuringStart(OCF_ERR_GENERIC, f"the daemon did not start: {recorded_reason()}")
+        return True
+
+    problem = wait_until_ready(check_guardian, confirm_ready)
+    if problem:
+        reason = (problem == NOT_UP and recorded_reason()) or problem
+        raise OcfError(OCF_ERR_GENERIC, f"start did not end in time: {reason}")
+
+
+def wait_until_ready(check_guardian: "Callable[[bool], bool]", query_daemon: "Callable[[float], None]") -> str:
+    """Poll the daemon until it is ready, and return "". If the action's time runs out, return why it is not ready.
+
+    `check_guardian` is called before each poll, with whether the daemon's socket has been seen. It returns False, or
+    raises OcfError, if waiting longer would not help.
+    """
+    problem, saw_socket, timeout_s = NOT_UP, False, FIRST_REQUEST_TIMEOUT_S
+    while timer.remaining_s() > 0 and check_guardian(saw_socket):
+        if is_daemon_running() and has_run_file("control.sock"):
+            saw_socket = True
+            try:
+                query_daemon(timeout_s)
+                return ""
+            except NotReady as error:
+                problem = str(error)
+            except RequestTimeout as error:
+                timeout_s *= 2
+                if problem == NOT_UP:  # an earlier reply is more informative than a timeout
+                    problem = str(error)
+            except DaemonNotRunning:
+                pass  # the guardian will record why
+        time.sleep(POLL_INTERVAL_S)
+    return problem
+
+
+def confirm_ready(timeout_s: float) -> None:
+    """Raise unless a monitor would succeed.
+
+    Demotes a primary, because the cluster assumes that a start ends unpromoted. A manual start leaves the role alone,
+    because the cluster does not learn of it.
+    """
+    code, reason = request("monitor", min(timeout_s, timer.remaining_s()))
+    if code in PROMOTED_CODES:
+        if is_manual_run():
+            print("food: already runs here as the primary, and was left as it is", file=sys.stderr)
+            return
+        code, reason = request("demote", timer.remaining_s())
+    if code not in UNPROMOTED_CODES:
+        raise NotReady(OCF_ERR_GENERIC, reason or f"the daemon answers {code}")
+
+
+def is_already_ready() -> bool:
+    if not is_daemon_running():
+        return False
+    try:
+        confirm_ready(FIRST_REQUEST_TIMEOUT_S)
+    except (NotReady, RequestTimeout, DaemonNotRunning):
+        return False
+    return True
+
+
+def adopt_instance() -> None:
+    """Take over the daemon that a systemd unit runs (external=true)."""
+    problem = wait_until_ready(ExternalGuardian().check, request_adoption)
+    if not problem:
+        return
+    reason, unit = recorded_reason() or problem, systemd_unit()
+    if is_guardian_running():
+        raise OcfError(OCF_ERR_GENERIC, f"{unit} did not come up in time: {reason}")
+    detail = f" (last reason: {reason})" if reason != NOT_UP else ""
+    raise OcfError(OCF_ERR_GENERIC, f"external is true, and no food runs here: systemctl enable --now {unit}{detail}")
+
+
+class ExternalGuardian:
+    """The guardian that systemd has started, is about to start, or restarts after we terminate it."""
+
+    def __init__(self) -> None:
+        self.deadline = time.monotonic() + UNIT_START_TIMEOUT_S
+        self.terminated_pid = 0
+
+    def check(self, saw_socket: bool) -> bool:
+        fields = lock_fields(GUARDIAN_LOCK)
+        if not fields:
+            return is_daemon_running() or time.monotonic() <= self.deadline
+        self.deadline = time.monotonic() + UNIT_START_TIMEOUT_S
+        if "external" not in fields:
+            raise OcfError(
+                OCF_ERR_ARGS,
+                f"external is true, and process {fields[0]} runs a food that {systemd_unit()} did not start: end it"
+                f" with kill {fields[0]}, then systemctl enable --now {systemd_unit()}",
+            )
+        # When an adopted daemon dies, its guardian waits for a stop. If none came, terminate the guardian so that
+        # systemd starts a new one. "clearing" marks a guardian that is cleaning up before it starts its daemon.
+        if not is_daemon_running() and "clearing" not in fields and has_run_file("adopted"):
+            pid = int(fields[0])
+            if pid != self.terminated_pid:
+                signal_holder(GUARDIAN_LOCK, pid, SIGTERM)
+                self.terminated_pid = pid
+        return True
+
+
+def request_adoption(timeout_s: float) -> None:
+    """Attach an external daemon to this resource, and confirm that it is ready."""
+    # The guardian accepts the request only while this file names the resource. A stop removes the file, which voids
+    # any request that arrives late.
+    try:
+        write_run_file("adopting", f"{resource_name()}\n{crm_meta('on_node')}\n")
+    except OSError as error:  # /run may have space again before the start times out
+        raise NotReady(OCF_ERR_GENERIC, f"{run_path('adopting')} cannot be written: {error.strerror}") from None
+    code, reason = request("adopt", min(timeout_s, timer.remaining_s()), settings=reloadable_settings())
+    if code != OCF_SUCCESS:
+        raise NotReady(OCF_ERR_GENERIC, reason or f"the daemon answers {code}")
+    confirm_ready(timeout_s)
