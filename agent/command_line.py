@@ -1,12 +1,15 @@
 """Translate the resource's parameters into the guardian's command line, and into settings for a running daemon."""
 
 from agent.ocf import OCF_ERR_ARGS, OcfError, crm_meta, parameter, resource_name
-from agent.parameters import ALLOWED_WITH_EXTERNAL, PARAMETERS, RELOADABLE
+from agent.parameters import PARAMETERS, RELOADABLE
 from agent.run_directory import RUN_DIRECTORY
 
 # If `args` overrode these, the agent would not find the instance that it started, and a stop would stop nothing.
 RESERVED_OPTIONS = ("--id", "--run-dir", "--node", "--external", "--foreground")
 NO_START_OPTIONS = ("--check", "--clear", "--help", "--version")  # with these, food succeeds without starting
+# With external=true, the systemd unit sets all other parameters. That includes the keys: a released daemon continues
+# without this resource's parameters, and could not talk to the other nodes without the cluster's keys.
+ALLOWED_WITH_EXTERNAL = {"external", *RELOADABLE} - {"key_file", "plaintext"}
 
 
 def is_external_configured() -> bool:

@@ -22,6 +22,7 @@ import zmq
 
 from food.client.endpoints import dev_run_dir
 from food.guardian.parameters import BY_NAME, BadParameter, Value
+from food.guardian.startup.validation import gateway_options
 from food.shared.codec import pack, unpack
 from food.shared.keys import derive
 from food.shared.packets import Hello, ToDaemon, ToGuardian
@@ -29,12 +30,9 @@ from food.shared.packets import Hello, ToDaemon, ToGuardian
 NAME, ADDRESS = "dev", "127.0.0.1"
 PYTHON = (sys.executable, "-P")  # -P: a secrets.py in the current directory must not replace Python's own
 PORTS = 3  # next to each other: for the log, between nodes, for clients
-PORT_MAX = 65_535
 PACKET_BYTES_MAX = 64 * 1024
 PROMOTE_MS = 10_000
-ISOLATION_MS = 1_500
-SIZES = ("quota_mib", "history_mib")
-PROGRESS = BY_NAME["etcd_progress_s"]
+OPTIONS = ("etcd_port", "etcd_hosts", "etcd_progress_s", "metrics_port", "quota_mib", "history_mib")
 
 
 def main(argv: Sequence[str]) -> int:
@@ -44,26 +42,21 @@ def main(argv: Sequence[str]) -> int:
         epilog="Example: food dev /tmp/food",
     )
     parser.add_argument("directory", nargs="?", type=Path, default=Path("~/.local/share/food-dev"), help="for the data")
-    parser.add_argument("--etcd-port", type=int, help="also serve clients of etcd here")
     parser.add_argument(
         "--etcd-local", choices=("open", "group"), default="open", help="group: only you, your group and root use it"
     )
-    parser.add_argument("--etcd-hosts", metavar="NAMES", help=BY_NAME["etcd_hosts"].text)
-    parser.add_argument("--etcd-progress-s", default=PROGRESS.default, metavar="SECONDS", help=PROGRESS.text)
-    parser.add_argument("--metrics-port", type=int, help=BY_NAME["metrics_port"].text)
-    for name in SIZES:
-        parser.add_argument(BY_NAME[name].option(), metavar="MIB", help=BY_NAME[name].text)
+    for name in OPTIONS:
+        parser.add_argument(BY_NAME[name].option(), metavar="VALUE", help=BY_NAME[name].help())
     args = parser.parse_args(argv)
+    settings = {name: parameter.default for name, parameter in BY_NAME.items()} | {"etcd_local": args.etcd_local}
     try:
-        sizes = {name: BY_NAME[name].check(name, raw) for name in SIZES if (raw := getattr(args, name)) is not None}
-        hosts = BY_NAME["etcd_hosts"].check("--etcd-hosts", args.etcd_hosts) if args.etcd_hosts else ""
-        progress_s = PROGRESS.check(PROGRESS.option(), args.etcd_progress_s)
+        for name in OPTIONS:
+            if raw := getattr(args, name):
+                settings[name] = BY_NAME[name].check(name, raw)
     except BadParameter as error:
         parser.error(str(error))
-    for option, port in (("--etcd-port", args.etcd_port), ("--metrics-port", args.metrics_port)):
-        if port is not None and not 1 <= port <= PORT_MAX:
-            parser.error(f"{option} is {port}: must be from 1 to {PORT_MAX}")
-    if args.metrics_port and args.metrics_port == args.etcd_port:
+    etcd_port, metrics_port = int(settings["etcd_port"] or 0), int(settings["metrics_port"] or 0)
+    if metrics_port and metrics_port == etcd_port:
         parser.error("--metrics-port and --etcd-port are the same: choose two ports")
     data_dir = args.directory.expanduser().resolve()
     run_dir = Path(dev_run_dir()) / NAME
@@ -81,10 +74,10 @@ def main(argv: Sequence[str]) -> int:
         return _failed(f"it runs already: {run_dir}/client.sock")
     except OSError as error:
         return _failed(f"{error}; set XDG_RUNTIME_DIR to a directory of yours")
-    if why := _why_no_gateway(args.etcd_port, args.metrics_port):
+    if why := _why_no_gateway(etcd_port, metrics_port):
         return _failed(why)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    _send(ours, {"hello": _hello(data_dir, run_dir, sizes)})
+    _send(ours, {"hello": _hello(data_dir, run_dir, settings)})
     argv = [*PYTHON, "-m", "food.daemon", "--guardian-fd", str(theirs.fileno()), "--lock-fd", str(lock)]
     root = Path(__file__).resolve().parents[1]
     environment = {**os.environ, "PYTHONPATH": str(root), "FOOD_LOG_DIRECTORY": str(data_dir)}
@@ -92,10 +85,8 @@ def main(argv: Sequence[str]) -> int:
     children = [subprocess.Popen(argv, pass_fds=(theirs.fileno(), lock), env=environment, start_new_session=True)]
     theirs.close()
     gateway = None
-    if args.etcd_port or args.metrics_port:
-        argv = [*PYTHON, "-m", "food.gateway", "--daemons", f"{run_dir}/client.sock", f"--port={args.etcd_port or 0}"]
-        argv += [f"--metrics-port={args.metrics_port or 0}", f"--local={args.etcd_local}", f"--hosts={hosts}"]
-        argv += [f"--progress-s={progress_s}"]
+    if etcd_port or metrics_port:
+        argv = [*PYTHON, "-m", "food.gateway", "--daemons", f"{run_dir}/client.sock", *gateway_options(settings)]
         gateway, its_end = os.pipe()  # which closes when it ends
         children.append(subprocess.Popen(argv, pass_fds=(its_end,), env=environment, start_new_session=True))
         os.close(its_end)
@@ -113,7 +104,7 @@ def main(argv: Sequence[str]) -> int:
             (run_dir / name).unlink(missing_ok=True)
 
 
-def _why_no_gateway(etcd_port: int | None, metrics_port: int | None) -> str:
+def _why_no_gateway(etcd_port: int, metrics_port: int) -> str:
     for option, port, module in (
         ("--etcd-port", etcd_port, "hpack"),
         ("--metrics-port", metrics_port, "prometheus_client"),
@@ -177,18 +168,16 @@ def _receive(pipe: socket.socket) -> ToGuardian | None:
     return packet
 
 
-def _hello(data_dir: Path, run_dir: Path, sizes: dict[str, Value]) -> Hello:
+def _hello(data_dir: Path, run_dir: Path, parameters: dict[str, Value]) -> Hello:
     """The guardian's first packet. Clients get the key, which is a new one each time, through client.sock."""
     settings = {
+        **parameters,
         "id": NAME,
         "port": _free_ports(),
         "address": ADDRESS,
         "run_dir": str(run_dir),
         "data_dir": str(data_dir),
-        "isolation_ms": ISOLATION_MS,
-        "log_level": "info",
         "dev": True,
-        **sizes,
     }
     keys = derive(os.urandom(64), NAME, "food dev").packet()
     return {"settings": settings, "node": NAME, "nodes": {NAME: ADDRESS}, "keys": keys, "complaints": []}

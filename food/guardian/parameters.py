@@ -1,19 +1,22 @@
-"""The parameters: their names, limits and defaults, and how the value of each is found.
+"""The table of food's parameters, and the code that parses and validates their values.
+
+To add a parameter, declare it in PARAMETERS and run deploy/manual. That regenerates the agent's metadata, the man pages
+and the handbook's table. The command line, --help, the configuration file, validation and reloads use the table itself.
 
 The configuration file (TOML) overrides a default, and the command line overrides the file. The agent passes the
 resource's parameters on the command line. Every refusal names the parameter, its limits and the remedy.
 
-Pure: reads text, and no files. Importing this module must stay cheap, because every start of the guardian does it. So
-tomllib is imported only if there is a configuration file.
+This module reads no files. Every start of the guardian imports it, so it imports tomllib only when that is needed.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 
 from food.shared.addresses import SOCKET_PATH_LIMIT_BYTES, is_numeric_address, parse_address
-from food.shared.keys import INSECURE
+from food.shared.keys import CLUSTER_SECRET, INSECURE
 
 Value = str | int | bool | None
 
+RESOURCE, COMMAND_LINE, CONFIG_FILE = "resource", "command line", "configuration file"
 LONGEST_SOCKET_NAME = "/control.sock"  # in run_dir
 ID_LIMIT_BYTES = 64
 ADDRESSES_MAX = 16
@@ -37,29 +40,45 @@ class BadParameter(ValueError):
 
 
 class Parameter:
-    """One parameter. `check` turns a raw value, which is text or a TOML value, into the one that food uses."""
+    """The declaration of one parameter.
 
-    __slots__ = ("check", "default", "name", "reloadable", "text", "where")
+    `check` converts a raw value (text, or a TOML value) and raises BadParameter if it is invalid. `summary` is for
+    --help and the OCF shortdesc. `description` is Markdown with links relative to deploy/handbook. Neither repeats the
+    default or the range, which are appended.
+    """
 
     def __init__(
         self,
         name: str,
-        default: Value,
         check: Callable[[str, object], Value],
-        text: str,
+        summary: str,
+        description: str = "",
         *,
-        reloadable: bool = False,
-        where: str = "both",
+        default: Value = None,
+        if_unset: str = "",  # describes a default that is determined at run time
+        reloadable: bool = False,  # a running instance can apply a new value
+        unique: bool = False,  # no two resources may have the same value
+        sources: tuple[str, ...] = (RESOURCE, COMMAND_LINE, CONFIG_FILE),  # where it can be set
+        gateway_option: str = "",  # the option that passes it on to the gateway
     ) -> None:
-        self.name = name
-        self.default = default
-        self.check = check
-        self.text = text
-        self.reloadable = reloadable  # a running daemon can take over a new value
-        self.where = where  # "both", or "command line" if the configuration file must not set it
+        self.name, self.check, self.summary, self.description = name, check, summary, description or f"{summary}."
+        self.default, self.if_unset, self.reloadable, self.unique = default, if_unset, reloadable, unique
+        self.sources, self.gateway_option = sources, gateway_option
+        self.limits = check.limits if isinstance(check, (Integer, OneOf)) else ""
 
     def option(self) -> str:
         return "--" + self.name.replace("_", "-")
+
+    def default_text(self) -> str:
+        """Return the default as an operator would write it, or "" if there is no fixed one."""
+        if isinstance(self.default, bool):
+            return str(self.default).lower()
+        return "" if self.default is None else str(self.default)
+
+    def help(self) -> str:
+        default = self.default_text() or self.if_unset
+        notes = "; ".join(filter(None, [self.limits, default and f"default: {default}"]))
+        return f"{self.summary} ({notes})" if notes else self.summary
 
 
 def _in_unit(text: str, unit: str) -> int | None:
@@ -73,30 +92,44 @@ def _in_unit(text: str, unit: str) -> int | None:
     return int(found) if found is not None and found.is_integer() else None
 
 
-def whole(low: int, high: int, unit: str = "") -> Callable[[str, object], Value]:
-    def check(name: str, raw: object) -> Value:
-        limits = f"a whole number from {low} to {high}{unit and ' ' + unit}"
-        value = raw
+class Integer:
+    """Check that a value is a whole number in a range."""
+
+    def __init__(self, low: int, high: int, unit: str = "") -> None:
+        self._low, self._high, self._unit = low, high, unit
+        self.limits = f"{low} to {high} {unit}".rstrip()
+
+    def __call__(self, name: str, raw: object) -> Value:
+        value, rule = raw, f"must be a whole number from {self.limits}"
         if isinstance(raw, str) and raw.strip().isascii() and raw.strip().isdigit():
-            value = int(raw.strip().lstrip("0")[:12] or 0)
+            value = int(raw.strip().lstrip("0")[:12] or 0)  # 12 digits exceed every limit
         if isinstance(value, bool) or not isinstance(value, int):
-            meant = _in_unit(str(raw), unit)
-            advice = f"; write {meant}" if meant is not None and low <= meant <= high else ""
-            raise BadParameter(f"{name} is {raw!r}: must be {limits}{advice}")
-        if not low <= value <= high:
-            raise BadParameter(f"{name} is {value}: must be {limits}")
+            meant = _in_unit(str(raw), self._unit)
+            advice = f"; write {meant}" if meant is not None and self._low <= meant <= self._high else ""
+            raise BadParameter(f"{name} is {raw!r}: {rule}{advice}")
+        if not self._low <= value <= self._high:
+            raise BadParameter(f"{name} is {value}: {rule}")
         return value
 
-    return check
+
+class Port(Integer):
+    """Check that a value is the first of `count` consecutive TCP ports."""
+
+    def __init__(self, count: int = 1) -> None:
+        super().__init__(1, 65536 - count)
 
 
-def choice(*words: str) -> Callable[[str, object], Value]:
-    def check(name: str, raw: object) -> Value:
-        if not isinstance(raw, str) or raw.strip().lower() not in words:
-            raise BadParameter(f"{name} is {raw!r}: must be one of {', '.join(words)}")
+class OneOf:
+    """Check that a value is one of a few words, in any case."""
+
+    def __init__(self, *choices: str) -> None:
+        self._choices = choices
+        self.limits = f"one of {', '.join(choices)}"
+
+    def __call__(self, name: str, raw: object) -> Value:
+        if not isinstance(raw, str) or raw.strip().lower() not in self._choices:
+            raise BadParameter(f"{name} is {raw!r}: must be {self.limits}")
         return raw.strip().lower()
-
-    return check
 
 
 def flag(name: str, raw: object) -> Value:
@@ -158,94 +191,115 @@ def host_names(name: str, raw: object) -> Value:
     return ",".join(dict.fromkeys(found))
 
 
+# Do not reorder existing entries. The agent builds the guardian's command line in this order, and restarts a running
+# instance whose command line differs.
 PARAMETERS = (
-    Parameter("id", None, identifier, "the resource's name", where="command line"),
-    Parameter("config", None, path, "configuration file (TOML)", where="command line"),
-    Parameter("node", None, word, "this node's name in the cluster (default from Corosync)", where="command line"),
-    Parameter("run_dir", None, path, "locks and local sockets (default /run/food/ID)", where="command line"),
-    Parameter("daemon", None, path, "the daemon's program (default the installed one)"),
-    Parameter("address", None, numeric_address, "this node's own address (default from Corosync's node list)"),
-    Parameter(
-        "client_addresses",
-        None,
-        numeric_addresses,
-        "additional addresses for clients, such as a virtual IP",
-        reloadable=True,
-    ),
-    # Three ports in a row are used: log, peers, clients.
-    Parameter("port", 9999, whole(1, 65533), "first of three TCP ports: log, peers, clients"),
-    Parameter("etcd_port", None, whole(1, 65535), "port for etcd clients, usually 2379 (default off)"),
-    Parameter(
-        "etcd_local",
-        "open",
-        choice("open", "group", "certificate"),
-        "who is served there on loopback: open (every user), group (as at client.sock), or certificate",
-    ),
-    Parameter("etcd_hosts", None, host_names, "more names that clients on loopback may call this node by"),
-    Parameter("etcd_cert", None, path, "certificate of the etcd port (PEM)"),
-    Parameter("etcd_key", None, path, "its key (PEM), which `user` can read"),
-    Parameter("etcd_ca", None, path, "authorities that sign client certificates (PEM)"),
-    Parameter("etcd_crl", None, path, "list of the clients' certificates that were withdrawn (PEM or DER)"),
-    Parameter("etcd_tls12", False, flag, "allow TLS 1.2 at the etcd port, for clients that know no 1.3"),
-    Parameter("etcd_progress_s", 600, whole(1, 86_400, "s"), "time between progress reports to quiet watches"),
-    Parameter("metrics_port", None, whole(1, 65535), "port for /metrics and the health pages, usually 2381"),
-    Parameter("data_dir", None, path, "directory of the store (default /var/lib/food/ID)"),
-    Parameter(
-        "key_file",
-        None,
-        path,
-        "the cluster's secret, the same on every node (default /etc/corosync/authkey)",
-        reloadable=True,
-    ),
-    Parameter(
-        "plaintext",
-        "no",
-        choice("no", INSECURE),
-        f"{INSECURE}: no keys; anybody who reaches the ports can read and write everything",
-        reloadable=True,
-    ),
-    Parameter("user", "food", word, "the user that the daemon runs as"),
-    Parameter(
-        "watchdog_ms",
-        1500,
-        whole(300, 600_000, "ms"),
-        "a daemon whose main loop stalls for this long is killed",
-        reloadable=True,
-    ),
-    Parameter(
-        "isolation_ms",
-        1500,
-        whole(300, 600_000, "ms"),
-        "a primary that reaches no majority for this long gives up its role",
-        reloadable=True,
-    ),
-    Parameter(
-        "quota_mib",
-        None,
-        whole(1, MIB_MAX, "MiB"),
-        "size of the store beyond which writes that need room are refused (default from the members' memory)",
-        reloadable=True,
-    ),
-    Parameter(
-        "history_mib",
-        None,
-        whole(HISTORY_MIB_MIN, MIB_MAX, "MiB"),
-        "memory for past changes, which watches need (default from this node's memory, at most 256)",
-        reloadable=True,
-    ),
-    Parameter(
-        "external",
-        False,
-        flag,
-        "food is started outside Pacemaker, and waits until a resource adopts it",
-        where="command line",
-    ),
-    Parameter("degraded", False, flag, "report degraded states to Pacemaker (190, 191)", reloadable=True),
-    Parameter("log_level", "info", choice(*LOG_LEVELS), "lowest level that is logged", reloadable=True),
-)
-BY_NAME = {parameter.name: parameter for parameter in PARAMETERS}
+    Parameter("id", identifier, "Name of the resource", sources=(COMMAND_LINE,)),
+    Parameter("node", word, "Name of this node in the cluster", if_unset="from Corosync", sources=(COMMAND_LINE,)),
+    Parameter("run_dir", path, "Directory for locks and sockets", if_unset="/run/food/ID", sources=(COMMAND_LINE,)),
+    Parameter("port", Port(count=3), "First of three consecutive TCP ports",
+        "The first of three consecutive TCP ports, for log replication, peer requests and clients. A second clone on"
+        " the same nodes needs its own three ports.",
+        default=9999, unique=True),
+    Parameter("address", numeric_address, "Address of this node",
+        "The numeric address that this node listens on, in addition to loopback. It differs from node to node, so leave"
+        " it unset, or set it with a rule for each node.",
+        if_unset="its Corosync address on every link"),
+    Parameter("client_addresses", numeric_addresses, "Additional addresses for clients, such as a virtual IP",
+        f"Up to {ADDRESSES_MAX} additional numeric addresses for clients, separated by commas. A node need not have"
+        " them at the moment, so they suit a virtual IP that follows the primary, as well as a client network.",
+        reloadable=True),
+    Parameter("etcd_port", Port(), "Port for etcd clients, usually 2379",
+        "The TCP port for [etcd's v3 API](../../food/gateway/README.md), usually 2379. Unless you also set"
+        " `etcd_local`, every local user of a node can read and write every key through this port.",
+        if_unset="off"),
+    Parameter("etcd_local", OneOf("open", "group", "certificate"), "Who may use the etcd port on loopback",
+        "Who may [use the etcd port on loopback](security.md#local-clients-of-the-etcd-port). With `open`, every local"
+        " user may. With `group`, only root and the group food may, as on client.sock. With `certificate`, local"
+        " clients need TLS and a client certificate, like remote ones.",
+        default="open", gateway_option="--local"),
+    Parameter("etcd_hosts", host_names, "Additional host names that loopback clients may use",
+        f"Up to {HOSTS_MAX} additional host names, separated by commas. Without TLS, the host in a loopback request"
+        " must be an address, localhost, the node's name or one of these. This [blocks requests from web"
+        " pages](security.md#web-pages).",
+        gateway_option="--hosts"),
+    Parameter("etcd_cert", path, "Server certificate of the etcd port (PEM)",
+        "The server certificate of the etcd port, as a PEM file. Without it, the port serves only local clients.",
+        gateway_option="--cert"),
+    Parameter("etcd_key", path, "Private key of the etcd port (PEM)",
+        "The private key of `etcd_cert`, as a PEM file. The daemon's user must be able to read it.",
+        gateway_option="--key"),
+    Parameter("etcd_ca", path, "Certificate authorities for etcd clients (PEM)",
+        "The trusted certificate authorities, as a PEM file. Remote clients need a certificate signed by one of them.",
+        gateway_option="--ca"),
+    Parameter("etcd_crl", path, "Certificate revocation list for etcd clients (PEM or DER)",
+        "A [certificate revocation list](security.md#withdrawing-a-clients-certificate), as a PEM or DER file. Clients"
+        " with a revoked certificate are rejected, and their open connections are closed.",
+        gateway_option="--crl"),
+    Parameter("etcd_tls12", flag, "Allow TLS 1.2 on the etcd port",
+        "Allow TLS 1.2 on the etcd port, for clients that lack TLS 1.3. Only ECDHE with AES-GCM or ChaCha20 is"
+        " offered.",
+        default=False, gateway_option="--tls12"),
+    Parameter("etcd_progress_s", Integer(1, 86_400, "s"), "Interval between progress notifications to idle watches",
+        "An etcd watch that requested progress notifications gets one after this many seconds without an event. For"
+        " Kubernetes, set it to 5.",
+        default=600, gateway_option="--progress-s"),
+    Parameter("metrics_port", Port(), "Port for /metrics and the health endpoints, usually 2381",
+        "The TCP port for [Prometheus and health checks](monitoring.md#prometheus), usually 2381. It requires no"
+        " authentication and serves no keys.",
+        if_unset="off", gateway_option="--metrics-port"),
+    Parameter("data_dir", path, "Data directory",
+        "The [data directory](#the-data-directory), on a local file system. ID stands for the resource's name.",
+        if_unset="/var/lib/food/ID"),
+    Parameter("key_file", path, "File with the cluster's secret",
+        "The file with the [cluster's secret](security.md#the-secret): at least 32 random bytes, identical on every"
+        " node and readable only by root. Keys derived from it encrypt the traffic of nodes and remote clients.",
+        if_unset=CLUSTER_SECRET, reloadable=True),
+    Parameter("plaintext", OneOf("no", INSECURE), "Disable encryption: anyone can then read and write everything",
+        f"The value `{INSECURE}` disables encryption, so anyone who can reach the ports can read and write everything."
+        " With `etcd_local=open`, this includes the etcd port, even if `etcd_cert` is set. Use the same value on every"
+        " node.",
+        default="no", reloadable=True),
+    Parameter("user", word, "User that the daemon runs as", default="food"),
+    Parameter("watchdog_ms", Integer(300, 600_000, "ms"), "Timeout for a stalled daemon",
+        "A daemon whose main loop stalls for this long is killed and restarted [if the other nodes can continue without"
+        " it](failover.md#a-stalled-daemon). Otherwise the timeout is at least 10 seconds.",
+        default=1500, reloadable=True),
+    Parameter("isolation_ms", Integer(300, 600_000, "ms"), "Timeout for a primary without a majority",
+        "A primary that cannot reach a majority for this long gives up its role, if another node can take over.",
+        default=1500, reloadable=True),
+    Parameter("quota_mib", Integer(1, MIB_MAX, "MiB"), "Size quota of the store",
+        "Writes that would grow the store beyond this [quota](size.md#the-quota) are rejected. Lower it if other"
+        " programs on the nodes need much memory.",
+        if_unset="what the smallest member's memory allows", reloadable=True),
+    Parameter("history_mib", Integer(HISTORY_MIB_MIN, MIB_MAX, "MiB"), "Memory for the history of changes",
+        "Memory for the [history of changes](size.md#history), which serves watches and reads at older revisions. It"
+        " reduces the default quota. A node that cannot afford this much keeps less, and logs a warning.",
+        if_unset="1/14 of the node's memory, at most 256", reloadable=True),
+    Parameter("degraded", flag, "Report degraded states to Pacemaker",
+        "Make the monitor return 190 for a backup that is catching up or isolated, and 191 for a primary with members"
+        " that are not in sync. crm_mon lists these results as failed actions until a cleanup. With Pacemaker 2.1.5,"
+        " such a result can delay a later failover by a minute.",
+        default=False, reloadable=True),
+    Parameter("log_level", OneOf(*LOG_LEVELS), "Lowest severity that is logged",
+        "The lowest [severity](monitoring.md#the-log) that the daemon and the guardian log.",
+        default="info", reloadable=True),
+    Parameter("external", flag, "Run outside Pacemaker, until a resource adopts the instance",
+        "The systemd unit food@ID.service [starts food outside Pacemaker](#started-outside-pacemaker); the start action"
+        " adopts it, and the stop action releases it. Set the parameters that are not reloadable in the unit. Use this"
+        " only if food must run while Pacemaker does not, because two managers can contradict each other.",
+        default=False, sources=(RESOURCE, COMMAND_LINE)),
+    Parameter("config", path, "Configuration file (TOML)",
+        "A TOML file with defaults for the other parameters, identical on every node.",
+        sources=(RESOURCE, COMMAND_LINE)),
+    Parameter("args", word, "Extra arguments for the food command",
+        "Extra arguments for the `food` command, quoted as in a shell. They override the other parameters.",
+        sources=(RESOURCE,)),  # the agent splits and checks them
+    Parameter("daemon", path, "Program to run as the daemon", if_unset="the installed one"),
+)  # fmt: skip
+BY_NAME = {parameter.name: parameter for parameter in PARAMETERS if COMMAND_LINE in parameter.sources}
 RELOADABLE = tuple(parameter.name for parameter in PARAMETERS if parameter.reloadable)
-IN_CONFIG = tuple(parameter.name for parameter in PARAMETERS if parameter.where == "both")
+IN_CONFIG = tuple(parameter.name for parameter in PARAMETERS if CONFIG_FILE in parameter.sources)
 
 
 def read_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
@@ -304,7 +358,7 @@ def settle(
 ) -> dict[str, Value]:
     """The value of every parameter. Raises BadParameter, unless `replace` has another value for a wrong one."""
     settled: dict[str, Value] = {}
-    for parameter in PARAMETERS:
+    for parameter in BY_NAME.values():
         value = parameter.default
         for source in (config, arguments):
             if source.get(parameter.name) not in (None, ""):
@@ -343,9 +397,7 @@ def settle(
 
 def usage() -> str:
     lines = ["food --id ID [options]", ""]
-    for parameter in PARAMETERS:
-        default = "" if parameter.default is None else f" (default {str(parameter.default).lower()})"
-        lines.append(f"  {parameter.option() + ' …':22}{parameter.text}{default}")
+    lines += [f"  {parameter.option() + ' …':22}{parameter.help()}" for parameter in BY_NAME.values()]
     lines += [
         "",
         "  --foreground          stay attached to the terminal and log to standard error",

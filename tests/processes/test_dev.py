@@ -123,7 +123,7 @@ def test_modules_in_the_current_directory_do_not_replace_pythons(tmp_path: Path)
 def test_an_etcd_port_that_cannot_exist_is_refused(port: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
         main(["--etcd-port", port])
-    assert f"--etcd-port is {port}: must be from 1 to 65535" in capsys.readouterr().err
+    assert f"etcd_port is {port}: must be a whole number from 1 to 65535" in capsys.readouterr().err
 
 
 def test_a_store_above_its_quota_opens_and_can_be_emptied(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Mapping
 
 from food.guardian.daemon_process import start_child
-from food.guardian.parameters import BY_NAME, BadParameter, Value, read_arguments, settle
+from food.guardian.parameters import BY_NAME, BadParameter, Port, Value, read_arguments, settle
 from food.guardian.processes import Owner, package_command
 from food.guardian.startup.preflight import (
     EXIT_ARGUMENTS,
@@ -33,9 +33,6 @@ from food.shared.unit_options import read_options
 FIRST_FREE_PORT = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
 PRIVILEGED_PORTS = 1024  # unless that file says otherwise
 ERRORS_BYTES_MAX = 64 * 1024
-GATEWAY_OPTIONS = {"etcd_cert": "--cert", "etcd_key": "--key", "etcd_ca": "--ca", "etcd_crl": "--crl"}
-GATEWAY_OPTIONS |= {"etcd_local": "--local", "etcd_hosts": "--hosts", "metrics_port": "--metrics-port"}
-GATEWAY_OPTIONS |= {"etcd_progress_s": "--progress-s"}
 
 
 def check_start(settled: Mapping[str, Value]) -> Owner:
@@ -90,7 +87,7 @@ def unit_options(resource: str) -> str:
 
 
 def _check_ports(settled: Mapping[str, Value], owner: Owner) -> None:
-    for name in ("port", "etcd_port", "metrics_port"):
+    for name in (name for name, parameter in BY_NAME.items() if isinstance(parameter.check, Port)):
         port = int(settled[name] or PRIVILEGED_PORTS)
         if port < PRIVILEGED_PORTS and owner.uid and not settled["daemon"] and port < (first := _first_free_port()):
             raise BadParameter(f"{name} is {port}: user {owner.name} may listen only on ports from {first} on")
@@ -116,10 +113,13 @@ def _check_address(address: str) -> None:
 
 
 def gateway_options(settled: Mapping[str, Value]) -> list[str]:
-    words = ["--port", str(settled["etcd_port"] or 0), *(["--tls12"] if settled["etcd_tls12"] else [])]
-    for name, option in GATEWAY_OPTIONS.items():
-        words += [option, str(settled[name])] if settled[name] else []
-    return words
+    """Return the gateway's arguments for the parameters that it uses."""
+    arguments = ["--port", str(settled["etcd_port"] or 0)]
+    for name, parameter in BY_NAME.items():
+        value = settled[name]
+        if parameter.gateway_option and value is not None and value is not False:
+            arguments += [parameter.gateway_option] if value is True else [parameter.gateway_option, str(value)]
+    return arguments
 
 
 def _check_gateway(settled: Mapping[str, Value], owner: Owner) -> None:

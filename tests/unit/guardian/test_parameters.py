@@ -134,3 +134,31 @@ def test_importing_guardian_and_settings_stays_cheap() -> None:
 def test_who_gets_in_is_checked(given: dict[str, str], text: str) -> None:
     with pytest.raises(BadParameter, match=text):
         settle(given)
+
+
+RELEASED_ORDER = (
+    "port address client_addresses etcd_port etcd_local etcd_hosts etcd_cert etcd_key etcd_ca etcd_crl etcd_tls12"
+    " etcd_progress_s metrics_port data_dir key_file plaintext user watchdog_ms isolation_ms quota_mib history_mib"
+    " degraded log_level external config args daemon"
+)
+
+
+def test_released_parameters_keep_their_order() -> None:
+    """After a reordering, the upgraded agent would see another command line, and restart the running instance."""
+    released = RELEASED_ORDER.split()
+    assert [parameter.name for parameter in settings.PARAMETERS if parameter.name in released] == released
+
+
+def test_every_declaration_is_consistent() -> None:
+    assert len({parameter.name for parameter in settings.PARAMETERS}) == len(settings.PARAMETERS)
+    for parameter in settings.PARAMETERS:
+        if parameter.default is not None:
+            assert parameter.check(parameter.name, parameter.default_text()) == parameter.default
+            assert not parameter.if_unset, parameter.name
+
+
+def test_args_is_only_a_resource_parameter() -> None:
+    with pytest.raises(BadParameter, match="not an option"):
+        settings.read_arguments(["--args=x"])
+    with pytest.raises(BadParameter, match="may set only"):
+        settings.read_config('args = "x"')
