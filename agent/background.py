@@ -1,9 +1,11 @@
 """Jobs that outlive the action, and Pacemaker's command-line tools."""
 
+import fcntl
 import os
 
-from agent.ocf import OCF_SUCCESS
+from agent.ocf import OCF_SUCCESS, is_manual_run, resource_name
 from agent.processes import wait_for_exit
+from agent.run_directory import RUN_DIRECTORY
 
 TYPE_CHECKING = False  # type checkers assume True; importing `typing` would slow down every action
 if TYPE_CHECKING:
@@ -28,6 +30,48 @@ def run_detached(job: "Callable[[], None]") -> bool:
         job()
     finally:
         os._exit(OCF_SUCCESS)
+
+
+def schedule_job(name: str, job: "Callable[[str], None]", argument: str) -> None:
+    """Run `job(argument)` in the background, in at most one process per resource and job name.
+
+    Pacemaker repeats actions, for example at every failure-timeout. If the job is already running, it runs once more
+    afterwards, with the latest argument. A manual run schedules nothing, because the jobs act on the cluster's records.
+    """
+    if not is_manual_run():
+        run_detached(lambda: serve_job(name, job, argument))
+
+
+def serve_job(name: str, job: "Callable[[str], None]", argument: str) -> None:
+    """Queue a request for the job, and serve the queue unless another process does."""
+    os.umask(0o022)  # Pacemaker's is stricter, and the daemon's user must be able to enter the directory
+    try:
+        os.mkdir(RUN_DIRECTORY)
+    except FileExistsError:
+        pass
+    lock = os.open(job_path(name, "lock"), os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    # A request is a symbolic link to its argument: that is written atomically, and a short one fits in a full /run.
+    queued, temporary = job_path(name, "queued"), job_path(name, str(os.getpid()))
+    os.symlink(argument, temporary)
+    os.rename(temporary, queued)
+    while is_job_queued(name):  # checked after unlocking, so that no request is missed
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return
+        if is_job_queued(name):
+            os.rename(queued, job_path(name, "started"))
+            job(os.readlink(job_path(name, "started")))
+        fcntl.flock(lock, fcntl.LOCK_UN)
+
+
+def is_job_queued(name: str) -> bool:
+    return os.path.islink(job_path(name, "queued"))
+
+
+def job_path(name: str, suffix: str) -> str:
+    """Return a path beside the resource's run directory, which does not exist before the first successful start."""
+    return f"{RUN_DIRECTORY}/.{resource_name()}.{name}.{suffix}"
 
 
 def pacemaker_cli(*argv: str, timeout_s: float = CLI_TIMEOUT_S) -> str | None:

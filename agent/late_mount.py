@@ -7,30 +7,32 @@ late.
 import os
 import time
 
-from agent.background import pacemaker_cli, run_detached
-from agent.ocf import crm_meta, is_manual_run, ocf_log, resource_name
+from agent.background import is_job_queued, pacemaker_cli, schedule_job
+from agent.ocf import crm_meta, ocf_log, resource_name
 from agent.run_directory import is_daemon_running
 
 # The guardian reports the mount point in a line of its standard error: this tag, then the path in hexadecimal.
 MISSING_MOUNT_TAG = "food-missing-mount:"
+MOUNT_JOB = "mount"
 MOUNT_TIMEOUT_S, MOUNT_POLL_S = 86_400.0, 1.0
 
 
 def retry_if_mount_missing(guardian_stderr: str) -> None:
     for line in guardian_stderr.splitlines():
-        if line.startswith(MISSING_MOUNT_TAG) and not is_manual_run():
+        if line.startswith(MISSING_MOUNT_TAG):
             mount = os.fsdecode(bytes.fromhex(line.removeprefix(MISSING_MOUNT_TAG)))
-            run_detached(lambda: clean_up_when_mounted(mount))  # noqa: B023
+            schedule_job(MOUNT_JOB, clean_up_when_mounted, mount)
 
 
 def clean_up_when_mounted(mount: str) -> None:
+    """Wait for the mount, then clean up the resource. Yield to the job of any later failed start."""
     deadline = time.monotonic() + MOUNT_TIMEOUT_S
     while not is_mounted(mount):
-        if time.monotonic() > deadline or is_daemon_running():
+        if time.monotonic() > deadline or is_daemon_running() or is_job_queued(MOUNT_JOB):
             return
         time.sleep(MOUNT_POLL_S)
     pacemaker_cli("crm_resource", "--wait")  # until Pacemaker has recorded the failure
-    if not is_daemon_running():
+    if not is_daemon_running() and not is_job_queued(MOUNT_JOB):
         ocf_log("notice", f"{mount} is mounted now: asking Pacemaker for another start")
         pacemaker_cli("crm_resource", "--cleanup", "--resource", resource_name(), "--node", crm_meta("on_node"))
 

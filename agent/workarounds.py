@@ -82,7 +82,7 @@ def is_promote_pending() -> bool:
     return found is None or ("<nvpair" in found and "<lrm_rsc_op" not in found)
 
 
-def clear_stale_fail_count() -> None:
+def clear_stale_fail_count(node: str) -> None:
     """After a successful start, delete a start failure count that only attrd still has.
 
     When a node's controller restarts, the CIB loses its fail counts but attrd keeps them. They return when another node
@@ -91,19 +91,19 @@ def clear_stale_fail_count() -> None:
     Versions: seen in Pacemaker 2.1.5; no version is known to be fixed.
     Test: test_a_start_lifts_a_ban_that_only_attrd_knows in test_commands.py
     """
-    attribute = ("attrd_updater", "-N", crm_meta("on_node"), "-n", f"fail-count-{resource_name()}#start_0")
+    attribute = ("attrd_updater", "-N", node, "-n", f"fail-count-{resource_name()}#start_0")
     # If the daemon is not running any more, the count may come from a later start.
     if 'value="INFINITY"' in (pacemaker_cli(*attribute, "-Q") or "") and is_daemon_running():
         pacemaker_cli(*attribute, "-D")
 
 
-def delete_stale_history() -> None:
+def delete_stale_history(node: str) -> None:
     """After a stop, delete two kinds of false entries from the operation history in the CIB's status section.
 
     No Pacemaker command removes only these. Never delete `_last_0`: in a two-node cluster, the peer reads it as proof
     of this stop.
     """
-    node, name = crm_meta("on_node"), resource_name()
+    name = resource_name()
     entries = f'/cib/status/node_state[@uname="{node}"]/lrm/*/lrm_resource[@id="{name}"]/lrm_rsc_op'
     # A recurring monitor that failed on its first run stays pending, and every `--wait` waits for it. Pacemaker cancels
     # all monitors before a stop. If a slow cibadmin deletes a monitor of the next start, its result is still recorded.

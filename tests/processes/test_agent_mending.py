@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import subprocess
 from collections.abc import Iterator
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from support.agent_node import HOUR, AgentNode
+from support.paths import AGENT
 from support.waiting import eventually
 
 from food.guardian.startup.last_good import write
@@ -55,18 +57,46 @@ def test_a_stop_deletes_untrue_entries_and_does_not_wait_for_that(node: AgentNod
     eventually("the refresh, now that no start is near", lambda: node.tools.calls("crm_resource --refresh"))
 
 
+def background_jobs(node: AgentNode) -> list[str]:
+    """Return the PIDs of the agent's processes for this node."""
+    marker, pids = f"FOOD_RUN_DIR={node.run_dir.parent}\0".encode(), []
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if bytes(AGENT) in (process / "cmdline").read_bytes() and marker in (process / "environ").read_bytes():
+                pids.append(process.name)
+    return pids
+
+
+@pytest.mark.parametrize(
+    ("action", "tool", "query"), [("start", "attrd_updater", "-Q"), ("stop", "cibadmin", "--query")]
+)
+def test_repeated_actions_share_one_job_that_runs_again_for_the_last(node: AgentNode, action, tool, query) -> None:
+    hold(node, tool, query, "")
+    assert node(action) == 0
+    eventually("the first job", lambda: node.tools.calls(tool, query))
+    for _ in range(3):
+        assert node(action) == 0
+    eventually("one job", lambda: len(background_jobs(node)) == 1)
+    release(node)
+    eventually("no job", lambda: not background_jobs(node))
+    assert len(node.tools.calls(tool, query)) == 2
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount")
-def test_a_start_that_failed_for_a_late_mount_is_cleaned_up_once_that_is_there(node: AgentNode, tmp_path) -> None:
-    disk, note = tmp_path / "late disk", tmp_path / "food.place"
+def test_failed_starts_share_one_waiter_that_cleans_up_once_the_last_disk_is_mounted(node: AgentNode, tmp_path) -> None:
+    disk, note = tmp_path / "late disk, which is not mounted", tmp_path / "food.place"
     disk.mkdir()
-    write(str(note), {"data_dir": str(disk), "mount": str(disk)})
     command = Path(node.environment["FOOD_COMMAND"])  # the real guardian, with its note outside /etc
     redirect = f"import food.guardian.startup.validation as v; v.path_of_note = lambda *_: {str(note)!r}\n"
     command.write_text(command.read_text().replace("sys.exit(", f"{redirect}sys.exit("))
-    assert node("start") == 2 and "mount it" in node.reason
+    for mount in (tmp_path / "never mounted", disk, disk):
+        write(str(note), {"data_dir": str(mount), "mount": str(mount)})
+        assert node("start") == 2 and node.reason.startswith(f"the store is on {mount}")
+    eventually("one waiter", lambda: len(background_jobs(node)) == 1)
     assert not node.tools.calls("crm_resource")
     subprocess.run(["mount", "-t", "tmpfs", "late", disk], check=True)
     try:
-        eventually("the cleanup", lambda: node.tools.calls("crm_resource --cleanup --resource food --node n1"))
+        eventually("no waiter", lambda: not background_jobs(node))
     finally:
         subprocess.run(["umount", disk], check=True)
+    assert len(node.tools.calls("crm_resource --cleanup --resource food --node n1")) == 1
