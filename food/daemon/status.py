@@ -25,7 +25,7 @@ from food.daemon.food_state import Part, line
 from food.daemon.net.transport import Transport
 from food.shared import memory
 from food.shared.keys import DaemonKeys
-from food.shared.marks import RESTORE_LEASE
+from food.shared.marks import RESTORE_LEASES
 
 ESTIMATE_AFTER_MS = 1_000  # of a snapshot; before that its speed says little
 
@@ -44,7 +44,7 @@ def condition(replica: Replica, now_ms: int) -> list[Part]:
         parts.append(Part("quota", "at its quota", ", "))
     if leads and replica.durable.state.importing:
         parts.append(Part("import", "import unfinished", ", "))
-    if leads and RESTORE_LEASE in replica.durable.state.leases:
+    if leads and any(lease in replica.durable.state.leases for lease in RESTORE_LEASES):
         parts.append(Part("restore", "restore unfinished: wait for foodctl restore, or run it again"))
     if replica.environment.no_space:
         parts.append(Part("space", "no space", ", "))

@@ -3,9 +3,10 @@
 import json
 import os
 
-RESTORE_LEASE = int.from_bytes(
-    b"restore"
-)  # exists while a restore is unfinished: food/foodctl/backups/restore_steps.py
+# A restore is unfinished while either lease exists: food/foodctl/backups/restore_steps.py.
+RESTORE_LEASE = int.from_bytes(b"restore")
+RESTORE_GRANT_LEASE = int.from_bytes(b"restore+")  # the restore has given the shared key the role root
+RESTORE_LEASES = RESTORE_LEASE, RESTORE_GRANT_LEASE
 BACKUP_NOTE = "/etc/food/{}.backup-note"  # by the clone's name, on a node that makes backups on a schedule
 BACKUP = "scheduled backup"  # how each text in it begins
 NOTE_BYTES = 2048
