@@ -29,6 +29,7 @@ READ_BYTES = 1024 * 1024
 PROGRESS_RECORDS = 4_096
 CHANGED = "it was changed while it was read"
 
+BIG_ENDIAN_MAGIC = MAGIC.to_bytes(4, "big")  # bbolt writes numbers in the byte order of its machine
 _BUCKETS = records.KEYS, records.LEASES, records.MARKS, records.AUTH, records.USERS, records.ROLES, records.FOOD
 _ENTRY = Struct("=QIIqqqq")  # the value's position, size and CRC; revision, created, version, lease
 
@@ -105,7 +106,7 @@ class Snapshot:
 
 def looks_like(beginning: bytes) -> bool:
     """Whether a file that begins with these bytes, 20 or more, is meant to be a snapshot."""
-    return beginning[HEAD.size : HEAD.size + 4] == MAGIC.to_bytes(4, "little")
+    return beginning[HEAD.size : HEAD.size + 4] in (MAGIC.to_bytes(4, "little"), BIG_ENDIAN_MAGIC)
 
 
 def read(file: IO[bytes], name: str, need_hash: bool = True, progress: Progress | None = None) -> Snapshot:
@@ -113,6 +114,12 @@ def read(file: IO[bytes], name: str, need_hash: bool = True, progress: Progress 
     source = _File(file, name)
     if not looks_like(source.some(0, HEAD.size + 4)):
         raise BadSnapshot(f"{name} is not a snapshot of etcd: `etcdctl snapshot save` makes one")
+    if source.some(HEAD.size, 4) == BIG_ENDIAN_MAGIC:
+        raise BadSnapshot(
+            f"{name} is a snapshot of etcd from a big-endian machine, such as s390x, and food reads only little-endian"
+            " ones: copy the keys to an etcd on a little-endian machine with `etcdctl make-mirror`, and take a snapshot"
+            " there"
+        )
     if source.size > FILE_BYTES_MAX:
         raise BadSnapshot(f"{name} is larger than the limit of {FILE_BYTES_MAX // 2**30} GiB: compact and defragment")
     try:

@@ -135,6 +135,13 @@ def test_other_files_are_named_as_such(reading):
             reading(data, need_hash=False)
 
 
+def test_a_big_endian_snapshot_is_named_as_such(reading):
+    data = struct.pack(">QHHIIII", 0, 4, 0, 0, 0xED0CDAED, 2, 4096).ljust(16_384, b"\0")
+    assert looks_like(data[:20]), "or foodctl would read it as a backup of food's own"
+    with pytest.raises(BadSnapshot, match=r"etcd\.db is a snapshot of etcd from a big-endian machine"):
+        reading(data, need_hash=False)
+
+
 def changed(data, at, new):
     data[at : at + len(new)] = new
     return data
