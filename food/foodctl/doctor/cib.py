@@ -9,6 +9,8 @@ from xml.etree.ElementTree import Element
 
 INFINITY = 1_000_000
 PROMOTED = ("Promoted", "Master")
+LEGACY_ROLES = {"Promoted": "Master", "Unpromoted": "Slave"}
+NEW_ROLES_SCHEMA = (3, 7)  # older CIB schemas accept only the legacy names
 # Pacemaker 3.0.2 has new names for these options. If both are set, the new one holds.
 NEW_NAMES = {
     "stonith-enabled": "fencing-enabled",
@@ -101,6 +103,11 @@ class Cib:
             state.get("uname", ""): self._pairs(state.findall("transient_attributes/instance_attributes"))
             for state in root.iterfind("status/node_state")
         }
+
+    def role_name(self, role: str) -> str:
+        """Return the name for Promoted or Unpromoted that this CIB's schema accepts."""
+        schema = re.fullmatch(r"pacemaker-(\d+)\.(\d+)", self.root.get("validate-with", ""))
+        return LEGACY_ROLES[role] if schema and tuple(map(int, schema.groups())) < NEW_ROLES_SCHEMA else role
 
     def option_name(self, name: str) -> str:
         """The name under which a cluster option is set."""

@@ -37,11 +37,6 @@ def _pairs(tag: str, owner: str, name: str, value: str) -> str:
     return f'<{tag} id="{owner}-{tag}"><nvpair id="{owner}-{name}" name="{name}" value="{value}"/></{tag}>'
 
 
-def _monitor(resource: str, role: str, interval_s: int) -> str:
-    name = f"{resource}-monitor-{interval_s}s"
-    return f'<op id="{name}" name="monitor" interval="{interval_s}s" timeout="20s" role="{role}"/>'
-
-
 def _change(name: str, value: str) -> tuple[str, ...]:
     return ("--set-parameter", name, "--parameter-value", value) if value else ("--delete-parameter", name)
 
@@ -81,9 +76,13 @@ class Commands(NamedTuple):
 
     # Resources
 
+    def _monitor(self, resource: str, role: str, interval_s: int) -> str:
+        name, role = f"{resource}-monitor-{interval_s}s", self.cib.role_name(role)
+        return f'<op id="{name}" name="monitor" interval="{interval_s}s" timeout="20s" role="{role}"/>'
+
     def create_food(self) -> str:
         timed = (f'<op id="food-{op}" name="{op}" interval="0s" timeout="{time}s"/>' for op, time in TIMEOUTS_S.items())
-        operations = "".join([*timed, *(_monitor("food", *monitor) for monitor in MONITORS_S.items())])
+        operations = "".join([*timed, *(self._monitor("food", *monitor) for monitor in MONITORS_S.items())])
         clone = (
             f'<resources><clone id="food-clone">{_pairs("meta_attributes", "food-clone", "promotable", "true")}'
             f'<primitive id="food" class="ocf" provider="food" type="food"><operations>{operations}</operations>'
@@ -107,7 +106,8 @@ class Commands(NamedTuple):
 
     def add_monitor(self, resource: str, role: str, interval_s: int) -> str:
         words = ("monitor", f"interval={interval_s}s", "timeout=20s", f"role={role}")
-        xml = f'<primitive id="{resource}"><operations>{_monitor(resource, role, interval_s)}</operations></primitive>'
+        monitor = self._monitor(resource, role, interval_s)
+        xml = f'<primitive id="{resource}"><operations>{monitor}</operations></primitive>'
         return self._either(("resource", "op", "add", resource, *words), modify(xml))
 
     def restart(self, resource: str, node: str) -> str:
