@@ -1,28 +1,39 @@
-"""Reads the etcd port's certificates and key, and says what is wrong with a file where OpenSSL only says "PEM lib"."""
+"""Read the etcd port's certificates and key, and name a file's fault where OpenSSL would only say "PEM lib".
 
+OpenSSL silently skips a block whose BEGIN line is not exact, so it is only given what this module has parsed.
+Invariant: every block of the requested kind is returned, is commented out with "#", or makes the whole file fail.
+"""
+
+import base64
+import codecs
 import re
+from collections.abc import Iterator
 
 from food.shared.file_kinds import other_kind
 from food.shared.text_file import Unreadable, encoding_of, read_bytes
 
 FILE_BYTES_MAX = 4 * 1024 * 1024  # a distribution's whole list of authorities has a twentieth of that
 CERTIFICATE, PRIVATE_KEY = "CERTIFICATE", "PRIVATE KEY"
+LABELS = {CERTIFICATE: rb"(?:X509 |TRUSTED )?CERTIFICATE", PRIVATE_KEY: rb"(?:(?!OPENSSH)[A-Z0-9]{1,20} )?PRIVATE KEY"}
+BLOCK = re.compile(rb"BEGIN ([A-Z0-9 ]+)-----([A-Za-z0-9+/=\s]+)-----END \1-----")
+END_LINE = re.compile(rb"-----END [A-Z0-9 ]{1,40}-----")
+BLANK = b" \t" + codecs.BOM_UTF8  # joining files leaves byte order marks between the blocks
 DER_SEQUENCE = (b"\x30\x81", b"\x30\x82", b"\x30\x83", b"\x30\x77", b"\x30\x2e")  # how certificates and keys begin
 PKCS7 = re.compile(rb"-----BEGIN [A-Z0-9 ]+-----\s*MI[A-Za-z0-9+/]{4}YJKoZIhvcNAQcC")  # the identifier of signedData
 
 
 def read_pem(path: str, kind: str) -> bytes:
-    """The content of a file that has at least one block of this kind. Raises Unreadable."""
+    """Return a file's blocks of this kind as canonical PEM. Raises Unreadable if there is none, or one is damaged."""
     data, _ = read_bytes(path, FILE_BYTES_MAX)
     labels = [label.decode() for label in re.findall(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----", data)]
     if kind == PRIVATE_KEY and ("ENCRYPTED PRIVATE KEY" in labels or b"Proc-Type: 4,ENCRYPTED" in data):
         raise Unreadable("the key has a passphrase: remove that with openssl pkey -in FILE -out NEW")
     if kind == CERTIFICATE and PKCS7.search(data):  # whatever its label says
         raise Unreadable("it is PKCS #7: convert it with openssl pkcs7 -print_certs -in FILE")
-    if any(label.endswith(kind) and not label.startswith("OPENSSH") for label in labels):
-        if b"\r" in data and b"\n" not in data:
-            raise Unreadable("its lines end with CR alone: save it with LF or CRLF")
-        return data
+    if any(re.fullmatch(LABELS[kind], label.encode()) for label in labels):
+        if blocks := b"".join(_canonical_blocks(data, kind)):
+            return blocks
+        raise Unreadable(f"its every {kind.lower()} is commented out: remove the # signs")
     if labels:
         raise Unreadable(f"it has no {kind.lower()} in PEM format, only {', '.join(dict.fromkeys(labels))}")
     if other := other_kind(data):
@@ -35,14 +46,50 @@ def read_pem(path: str, kind: str) -> bytes:
     raise Unreadable(f"it has no {kind.lower()} in PEM format")
 
 
-def damage(data: bytes) -> str:
-    """What copying and pasting may have done to a file that OpenSSL refuses; empty if nothing is found."""
-    if data.count(b"-----BEGIN ") != data.count(b"-----END "):
-        return "it is cut off: a BEGIN line has no END line"
-    if re.search(rb"\n-----END [A-Z0-9 ]+-----[^\n]*-----BEGIN ", data):
-        return "two files were joined, and the first had no last line end: put BEGIN on a line of its own"
-    if re.search(rb"^[ \t]+-----BEGIN |-----BEGIN [A-Z0-9 ]+-----[ \t]*\S", data, re.M):
-        return "it is indented, or has lost its line ends: BEGIN and END must each start a line of their own"
-    if any(re.search(rb"\n[ \t\r]*\n", block.partition(b"-----END ")[0]) for block in data.split(b"-----BEGIN ")[1:]):
-        return "it has blank lines between BEGIN and END: remove them"
-    return ""
+def find_hidden_block(data: bytes, label: str) -> int | None:
+    """Return the offset of binary data, or of a BEGIN line that is cut off at the end: either may hide a block."""
+    data = data.rstrip(b"\0\r\n")  # some programs write a C string's terminator
+    if b"\0" in data:
+        return data.index(b"\0")
+    last_line = data.rpartition(b"\n")[2].lstrip()
+    is_cut = last_line.strip(b"-") and f"-----BEGIN {label}".encode().startswith(last_line)
+    return len(data) - 1 if is_cut else None
+
+
+def _canonical_blocks(data: bytes, kind: str) -> Iterator[bytes]:
+    """Yield each block without the whitespace that pasting has added or changed. Raises Unreadable."""
+    data = data.replace(b"\r\n", b"\n").replace(b"\r", b"\n") + b"\n"
+
+    def line(offset: int) -> str:
+        return "line " + str(data.count(b"\n", 0, offset) + 1)
+
+    if (offset := find_hidden_block(data, kind)) is not None:
+        raise Unreadable(f"{line(offset)} is cut off, or is DER or UTF-16: join only whole PEM files in UTF-8")
+    parsed, is_commented = 0, False
+    for marker in re.finditer(rb"(BEGIN|END) %b(?! ?[A-Z])" % LABELS[kind], data):
+        start, begins = marker.start(), marker[1] == b"BEGIN"
+        if start < parsed:
+            continue
+        before = data[parsed:start].rpartition(b"\n")[2].lstrip(BLANK)
+        if before.startswith(b"#"):
+            parsed, is_commented = data.index(b"\n", start), begins
+            continue
+        if is_commented and not begins:  # as in OpenSSL, a "#" before BEGIN disables the whole block
+            parsed, is_commented = marker.end() + len(b"-----"), False
+            continue
+        if not begins:
+            raise Unreadable(f"{line(start)} ends a {kind.lower()} that has no BEGIN line: copy it again")
+        if END_LINE.split(before)[-1].lstrip(BLANK) != b"-----":  # it may be joined to a block of another kind
+            raise Unreadable(
+                f"{line(start)} has text before BEGIN, or not five hyphens: correct it, or begin it with #"
+            )
+        block = BLOCK.match(data, start)
+        try:
+            if not block:
+                raise ValueError("no END line, or a character outside base64")
+            content = base64.b64encode(base64.b64decode(b"".join(block[2].split()), validate=True))
+        except ValueError:
+            raise Unreadable(f"the {kind.lower()} at {line(start)} is cut off or damaged: copy it again") from None
+        parsed, is_commented = block.end(), False
+        lines = b"\n".join(re.findall(rb".{1,64}", content))
+        yield b"-----BEGIN %b-----\n%b\n-----END %b-----\n" % (block[1], lines, block[1])

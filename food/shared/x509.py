@@ -9,11 +9,22 @@ import base64
 import re
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
+from typing import NamedTuple
+
+from food.shared.pem import CERTIFICATE, LABELS, find_hidden_block
 
 INTEGER, UTC_TIME, GENERALIZED_TIME, SEQUENCE, VERSION = 0x02, 0x17, 0x18, 0x30, 0xA0  # tags of DER
 BARE_BASE64 = re.compile(rb"M[A-Za-z0-9+/\s]{40,}={0,2}")
 DAY_S = 86_400
 WARNING_S = 30 * DAY_S  # before a certificate expires
+
+
+def certificates(pem: bytes) -> list[bytes]:
+    """Return each certificate of a PEM file as DER. Raises ValueError."""
+    try:
+        return [base64.b64decode(text) for text in _blocks(pem, LABELS[CERTIFICATE])]
+    except ValueError:
+        raise ValueError("it is damaged") from None
 
 
 def ends(pem: bytes) -> list[float]:
@@ -23,11 +34,11 @@ def ends(pem: bytes) -> list[float]:
 
 def validities(pem: bytes) -> list[tuple[float, float]]:
     """The same, with the time at which each begins."""
-    found = _blocks(pem, b"CERTIFICATE")
+    found = certificates(pem)
     if not found:
         raise ValueError("it has none in PEM format")
     try:
-        return [_validity(base64.b64decode(text)) for text in found]
+        return [_validity(der) for der in found]
     except (IndexError, StopIteration, ValueError):
         raise ValueError("it is damaged") from None
 
@@ -42,15 +53,22 @@ def day(end: float) -> str:
     return datetime.fromtimestamp(end, UTC).strftime("%Y-%m-%d %H:%M UTC")
 
 
-def serial(der: bytes) -> int:
-    """Of a certificate."""
-    return int.from_bytes(_fields(der)[0], signed=True)
+class Certificate(NamedTuple):
+    """The fields that identify a certificate. The names and the key are DER."""
+
+    serial: int
+    issuer: bytes
+    subject: bytes
+    public_key: bytes
 
 
-def issuer_and_subject(der: bytes) -> tuple[bytes, bytes]:
-    """Of a certificate, in DER."""
-    _, _, issuer, _, subject, *_ = _fields(der)
-    return issuer, subject
+def parse_certificate(der: bytes) -> Certificate:
+    """Raises ValueError."""
+    try:
+        serial, _, issuer, _, subject, public_key, *_ = _fields(der)
+    except (IndexError, StopIteration, ValueError):
+        raise ValueError("a certificate is not valid DER: issue it again") from None
+    return Certificate(int.from_bytes(serial, signed=True), issuer, subject, public_key)
 
 
 def revoked_serials(data: bytes) -> frozenset[int]:
@@ -61,8 +79,10 @@ def revoked_serials(data: bytes) -> frozenset[int]:
     if not found and not data.startswith(bytes([SEQUENCE])):
         raise ValueError("it has no revocation list in PEM or DER format: make one with openssl ca -gencrl")
     try:
-        if len(found) != data.count(b"-----BEGIN X509 CRL"):
+        if not len(found) == data.count(b"BEGIN X509 CRL") == data.count(b"END X509 CRL"):
             raise ValueError("cut off")
+        if found and find_hidden_block(data, "X509 CRL") is not None:
+            raise ValueError("not only PEM")
         lists = [base64.b64decode(text) for text in found] or [data]
         return frozenset(number for der in lists for number in _revoked(der))
     except (IndexError, StopIteration, ValueError):

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import textwrap
 import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from cluster.operations import CLONE, RESOURCE, Cluster
+from support.certificates import issue
 from support.etcd_watchers import watchers
 from support.long import size
 from support.marks import only_long
@@ -101,6 +103,48 @@ def test_a_node_that_is_cut_off_sends_its_clients_elsewhere(settled: Cluster, fi
         time.sleep(ttl_s + 5)
         assert {*leases} <= {*etcdctl(settled, primary, "lease", "list").split()}
         assert not any("expired" in log.read_text() for log in logs)
+
+
+@only_long
+def test_an_indented_authority_admits_its_clients_until_it_is_removed(settled: Cluster, tmp_path) -> None:
+    lab, node = settled.lab, settled.primary()
+    issue(tmp_path, "127.0.0.1")
+    files = {path.name: path.read_text() for path in tmp_path.iterdir() if path.suffix in (".pem", ".key")}
+    files["trusted.pem"] = files["stranger.pem"] + textwrap.indent(files["ca.pem"], "  ")
+    for host in settled.hosts:
+        for name, content in files.items():
+            lab.run(host, ["tee", f"/etc/{name}"], input=content)
+    given = {"etcd_port": PORT, "etcd_local": "certificate", "etcd_ca": "/etc/trusted.pem"}
+    given |= {"etcd_cert": "/etc/node.pem", "etcd_key": "/etc/node.key"}
+
+    def as_client(name: str) -> list[str]:
+        endpoint = f"--endpoints=https://127.0.0.1:{PORT}"
+        return [endpoint, "--cacert=/etc/ca.pem", f"--cert=/etc/{name}.pem", f"--key=/etc/{name}.key"]
+
+    def put(name: str, value: str) -> bool:
+        return etcdctl(settled, node, *as_client(name), "put", "trusted", value) == "OK\n"
+
+    with contextlib.ExitStack() as stack:
+        stack.callback(settled.operator, "pcs", "resource", "update", RESOURCE, *(f"{name}=" for name in given))
+        settled.operator("pcs", "resource", "update", RESOURCE, *(f"{name}={value}" for name, value in given.items()))
+        settled.settle()
+        for name in ("client", "stranger"):
+            with (tmp_path / name).open("w") as file:
+                argv = ["etcdctl", *as_client(name), "watch", "trusted"]
+                watch = lab.popen(node, argv, env=ETCD, stdout=file, stderr=file)
+            stack.callback(watch.wait)
+            stack.callback(watch.kill)
+
+        def seen(name: str, value: str) -> bool:
+            return value in (tmp_path / name).read_text().split()
+
+        settled.wait(lambda: put("client", "old") and seen("client", "old") and seen("stranger", "old"), "both watches")
+        lab.run(node, ["sh", "-ec", "cp /etc/stranger.pem /etc/next.pem; mv /etc/next.pem /etc/trusted.pem"])
+        settled.wait(lambda: not put("client", "old"), "the reload of etcd_ca")
+        for value in ("new", "newer"):
+            assert put("stranger", value)
+            settled.wait(lambda value=value: seen("stranger", value), "the event")
+        assert not seen("client", "new")
 
 
 @only_long

@@ -13,7 +13,7 @@ from typing import Any, cast
 from food.gateway.api import Api
 from food.gateway.listen.handshakes import TLS_AT_PLAIN_PORT
 from food.gateway.listen.local_users import LocalUsers, owner_of_peer
-from food.gateway.listen.revocation import Revocations
+from food.gateway.listen.revocation import Chain, ClientTrust
 from food.gateway.memory.budget import Account
 from food.gateway.proto.responses import text
 from food.gateway.reports import Refusals
@@ -37,17 +37,22 @@ class Door:
     hosts: Collection[str]
     refusals: Refusals
     users: LocalUsers | None = None  # if only they are admitted
-    revocations: Revocations | None = None
+    trust: ClientTrust | None = None  # if it speaks TLS
 
     def __post_init__(self) -> None:
         self.guests: dict[Connection, None] = {}
-        self.certified: dict[Connection, tuple[int, ...]] = {}  # with their chains, if there are revocations
+        self.certified: dict[Connection, Chain] = {}  # all that use TLS
 
-    def drop_withdrawn(self, connections: Collection[Connection]) -> None:
-        assert self.revocations
+    def drop_untrusted(self, connections: Collection[Connection]) -> None:
+        """Abort those of the connections whose certificate was revoked, or whose authority has left etcd_ca."""
+        assert self.trust
         for connection in [*connections]:
-            if (serial := self.revocations.withdrawn(self.certified[connection])) is not None:
-                self.refusals.add("revoked", f"etcd_crl lists serial {serial:X}, of {connection.peer.common_name!a}")
+            chain, name = self.certified[connection], connection.peer.common_name
+            if (serial := self.trust.find_revoked(chain)) is not None:
+                self.refusals.add("revoked", f"etcd_crl lists serial {serial:X}, of {name!a}")
+                connection.abort()
+            elif not self.trust.is_anchored(chain):
+                self.refusals.add("revoked", f"etcd_ca no longer has the authority of {name!a}", "etcd_ca")
                 connection.abort()
 
 
@@ -82,12 +87,14 @@ class Connection(asyncio.Protocol):
         subject: Any = (tls.getpeercert() or {}).get("subject", ())
         names = [value for part in subject for name, value in part if name == "commonName"]
         self.peer.tls, self.peer.common_name = True, names[-1] if names else None  # of several, etcd takes the last
-        if self._door.revocations:
-            chain = self._door.certified[self] = self._door.revocations.chain_of(tls)
-            if chain:
-                self._door.drop_withdrawn([self])
-            else:
-                self.abort()
+        assert self._door.trust
+        try:
+            self._door.certified[self] = self._door.trust.chain_of(tls)
+        except ValueError as error:
+            self._door.refusals.add_handshake(self._transport.get_extra_info("peername"), str(error))
+            self.abort()
+        else:
+            self._door.drop_untrusted([self])
 
     def _admit(self, unwelcome: str) -> None:
         if self._gone:

@@ -12,7 +12,6 @@ import asyncio
 import contextlib
 import json
 import socket
-import ssl
 import time
 from collections.abc import Callable
 from functools import partial
@@ -22,8 +21,8 @@ from food.gateway.backend.identity import Identity
 from food.gateway.listen import handshakes
 from food.gateway.listen.connection import Connection, Door
 from food.gateway.listen.local_users import LocalUsers, check_kernel
-from food.gateway.listen.revocation import Revocations, read_crl
-from food.gateway.listen.tls import context, expiries
+from food.gateway.listen.revocation import ClientTrust, read_crl
+from food.gateway.listen.tls import ServerContext, context, expiries
 from food.gateway.reports import EXPIRES, TROUBLE, report
 from food.shared.addresses import is_loopback
 from food.shared.x509 import day
@@ -56,8 +55,8 @@ class Listeners:
             self._addresses = [LOOPBACK, *self._optional, *addresses]
         self._users = LocalUsers() if args.local == "group" else None
         self._kernel_tells = False
-        self._revocations = Revocations() if args.crl else None
-        self._tls: ssl.SSLContext | None = None  # from the newest files that could be used
+        self._trust = ClientTrust()
+        self._tls: ServerContext | None = None  # from the newest files that could be used
         self._fault = ""  # of the certificates, when they were loaded last
         self._tls_doors: dict[str, Door] = {}  # by address
         self._servers: list[asyncio.Server] = []  # without TLS
@@ -83,11 +82,11 @@ class Listeners:
             elif loopback and self._args.local != "certificate":
                 await self._listen(address, self._port, door(local, users=self._users))
             else:
-                self._tls_doors[address] = door(remote, revocations=self._revocations)
+                self._tls_doors[address] = door(remote, trust=self._trust)
         await self._renew(services)
 
     async def renew_certificates(self, services: Services) -> None:
-        """New connections use the newest files, as with etcd."""
+        """Reload the files periodically, for new connections and to end those that are no longer trusted."""
         while True:
             await asyncio.sleep(LOAD_EVERY_S)
             await self._renew(services)
@@ -105,15 +104,19 @@ class Listeners:
     async def _load_certificates(self, services: Services) -> None:
         args, fault = self._args, ""
         try:
-            await self._load_revocations()
+            if args.crl:
+                self._trust.revoked_serials = await asyncio.to_thread(read_crl, args.crl)
         except OSError as error:
             fault = str(error)
         try:
             if self._tls or not fault:  # the last good list goes on, and a certificate is renewed all the same
                 self._tls = context(args.cert, args.key, args.ca, args.tls12)
+                self._trust.set_authorities(self._tls.authorities)
                 self._report_expiries(services)
         except OSError as error:
             fault = fault or str(error)
+        for door in self._tls_doors.values():
+            door.drop_untrusted(door.certified)
         # They may be replaced just now, one after the other. So a fault is told once it is found again.
         if fault and (not self._tls or self._fault == fault):
             report(TROUBLE, fault)
@@ -122,12 +125,6 @@ class Listeners:
             for address, door in self._tls_doors.items():
                 if listener := self._bound(address, self._port):
                     self._acceptors.append(self._tasks.create_task(self._accept_tls(listener, door)))
-
-    async def _load_revocations(self) -> None:
-        if self._revocations:
-            self._revocations.serials = await asyncio.to_thread(read_crl, self._args.crl)
-            for door in self._tls_doors.values():
-                door.drop_withdrawn(door.certified)
 
     def _report_expiries(self, services: Services) -> None:
         found = expiries(self._args.cert, self._args.ca, time.time())

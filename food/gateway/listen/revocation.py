@@ -1,15 +1,19 @@
-"""etcd_crl: the certificates that were withdrawn.
+"""Decide whether a client that has passed the TLS handshake is still trusted, by etcd_crl and etcd_ca.
 
-As in etcd, only serial numbers count, and the list's dates and signature do not. OpenSSL's own check would refuse every
-client once the list is out of date, and could not end the connections that a withdrawn certificate already has.
+Invariant: no connection stays open whose chain has a certificate in the last good etcd_crl, or has none in the last
+good etcd_ca. That is checked after each handshake, which may have begun with older files, and after each load.
+
+As in etcd, only the list's serial numbers count, and its dates and signature do not. OpenSSL's own check would refuse
+every client once the list is out of date, and could not end the connections that a revoked certificate already has.
 """
 
 from __future__ import annotations
 
+import hashlib
 import ssl
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
-from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 from food.shared import x509
 from food.shared.pem import FILE_BYTES_MAX
@@ -27,46 +31,82 @@ def read_crl(path: str) -> frozenset[int]:
         raise OSError(f"etcd_crl {path} cannot be used: {error}") from None
 
 
-class Revocations:
+class Chain(NamedTuple):
+    """What must be kept of a client's certificates to check them against files that are loaded later."""
+
+    serials: tuple[int, ...]  # of all that it has sent or was verified with, except roots
+    anchors: frozenset[bytes]  # `_identity` of each certificate on the verified path: etcd_ca must have one of them
+    issuers: frozenset[bytes]  # names of the authorities above these, which etcd_ca may have
+
+
+class ClientTrust:
+    """The revoked serial numbers and the authorities, from the last files that loaded successfully."""
+
     def __init__(self) -> None:
-        self.serials: frozenset[int] = frozenset()
-        self._chains: dict[bytes, tuple[int, ...]] = {}  # by the client's certificate
+        self.revoked_serials: frozenset[int] = frozenset()
+        self._anchors: frozenset[bytes] = frozenset()
+        self._intermediates: dict[bytes, list[x509.Certificate]] = {}  # those in etcd_ca, by subject
+        self._chains: dict[bytes, Chain] = {}  # by the client's certificate, the least recently verified first
 
-    def chain_of(self, tls: ssl.SSLObject) -> tuple[int, ...]:
-        """The serial numbers of a client's certificate and of the authorities between it and the root; empty if they
-        are not known. A session of TLS 1.2 may be resumed, and then has only the client's own certificate."""
-        own = tls.getpeercert(binary_form=True) or b""
+    def set_authorities(self, authorities: Sequence[x509.Certificate]) -> None:
+        self._anchors = frozenset(map(_identity, authorities))
+        self._intermediates = {}
+        for one in _without_roots(authorities):
+            self._intermediates.setdefault(one.subject, []).append(one)
+
+    def chain_of(self, tls: ssl.SSLObject) -> Chain:
+        """Return the chain of a client that has finished its handshake. Raises ValueError if it is not known.
+
+        A resumed TLS 1.2 session has no verified path, so it gets that of the certificate's last full handshake.
+        """
+        key = hashlib.sha256(tls.getpeercert(binary_form=True) or b"").digest()
         if not tls.session_reused:
-            if len(self._chains) >= CHAINS_MAX:
+            self._chains.pop(key, None)
+            self._chains[key] = _read_chain(tls)
+            if len(self._chains) > CHAINS_MAX:
                 del self._chains[next(iter(self._chains))]
-            self._chains[own] = tuple(map(x509.serial, [own, *_authorities(tls)]))
-        return self._chains.get(own, ())
+        if key not in self._chains:
+            raise ValueError("it has resumed a session that is no longer known: let it connect again")
+        return self._chains[key]
 
-    def withdrawn(self, chain: tuple[int, ...]) -> int | None:
-        return next((serial for serial in chain if serial in self.serials), None)
+    def is_anchored(self, chain: Chain) -> bool:
+        return not self._anchors.isdisjoint(chain.anchors)
 
-
-def _authorities(tls: ssl.SSLObject) -> list[bytes]:
-    """Without a root, whose number may be that of another certificate on its own list.
-
-    OpenSSL stops at the first authority that is in etcd_ca. One above it may be there, too, and be withdrawn.
-    """
-    chain = _verified_chain(tls)
-    for certificate in islice(chain, len(chain) - 1, None):  # it grows meanwhile
-        issuer, _ = x509.issuer_and_subject(certificate)
-        chain.extend([one for one in _by_subject(tls.context).get(issuer, ()) if one not in chain])
-    return [one for one in chain[1:] if len({*x509.issuer_and_subject(one)}) > 1]
-
-
-@lru_cache(1)
-def _by_subject(context: ssl.SSLContext) -> dict[bytes, list[bytes]]:
-    found: dict[bytes, list[bytes]] = {}
-    for certificate in context.get_ca_certs(binary_form=True):
-        found.setdefault(x509.issuer_and_subject(certificate)[1], []).append(certificate)
-    return found
+    def find_revoked(self, chain: Chain) -> int | None:
+        """Return a revoked serial number of the chain, or of an authority above it that is in etcd_ca."""
+        serials, names = [*chain.serials], [*chain.issuers]
+        for name in names:  # it grows meanwhile
+            for authority in self._intermediates.get(name, ()):
+                serials.append(authority.serial)
+                if authority.issuer not in names:
+                    names.append(authority.issuer)
+        return next((serial for serial in serials if serial in self.revoked_serials), None)
 
 
-def _verified_chain(tls: Any) -> list[bytes]:
-    if hasattr(tls, "get_verified_chain"):  # public from Python 3.13 on
-        return list(tls.get_verified_chain())
-    return [ssl.PEM_cert_to_DER_cert(one.public_bytes()) for one in tls._sslobj.get_verified_chain()]
+def _read_chain(tls: ssl.SSLObject) -> Chain:
+    # OpenSSL's path ends at the first authority in etcd_ca. Like etcd, also check what the client has sent beyond that.
+    verified = _peer_certificates(tls, "get_verified_chain")
+    beyond = [one for one in _peer_certificates(tls, "get_unverified_chain") if one not in verified]
+    return Chain(
+        serials=tuple(one.serial for one in (verified[0], *_without_roots(verified[1:] + beyond))),
+        anchors=frozenset(map(_identity, verified)),
+        issuers=frozenset(one.issuer for one in (verified[-1], *beyond)),
+    )
+
+
+def _peer_certificates(tls: Any, method: str) -> list[x509.Certificate]:
+    if hasattr(tls, method):  # public from Python 3.13 on
+        found = getattr(tls, method)()
+    else:
+        found = [ssl.PEM_cert_to_DER_cert(one.public_bytes()) for one in getattr(tls._sslobj, method)()]
+    return [x509.parse_certificate(der) for der in found]
+
+
+def _without_roots(certificates: Iterable[x509.Certificate]) -> list[x509.Certificate]:
+    """Drop self-issued certificates: a root's serial number may be that of another certificate on its own list."""
+    return [one for one in certificates if one.issuer != one.subject]
+
+
+def _identity(certificate: x509.Certificate) -> bytes:
+    """Return a digest of the subject and the key, which stay the same when an authority's certificate is renewed."""
+    return hashlib.sha256(certificate.subject + certificate.public_key).digest()

@@ -6,22 +6,28 @@ import errno
 import os
 import pwd
 import ssl
-from contextlib import suppress
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from food.shared import x509
-from food.shared.pem import CERTIFICATE, PRIVATE_KEY, damage, read_pem
+from food.shared.pem import CERTIFICATE, PRIVATE_KEY, read_pem
 from food.shared.text_file import Unreadable
 
 MISMATCH = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")  # OpenSSL's reasons
 TLS12_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"  # with forward secrecy, and authenticated
 
 
-def context(cert: str, key: str, ca: str, tls12: bool = False) -> ssl.SSLContext:
+class ServerContext(ssl.SSLContext):
+    authorities: list[x509.Certificate]  # all of etcd_ca; get_ca_certs() omits those without the CA flag
+
+
+def context(cert: str, key: str, ca: str, tls12: bool = False) -> ServerContext:
     """For mutual TLS: clients must have a certificate, too. Raises OSError, which names the file and its fault."""
-    in_cert = _check("etcd_cert", cert, CERTIFICATE)
-    in_key = _check("etcd_key", key, PRIVATE_KEY)
-    in_ca = _check("etcd_ca", ca, CERTIFICATE)
-    found = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    cert_pem = _read("etcd_cert", cert, CERTIFICATE)
+    key_pem = _read("etcd_key", key, PRIVATE_KEY)
+    ca_pem = _read("etcd_ca", ca, CERTIFICATE)
+    found = ServerContext(ssl.PROTOCOL_TLS_SERVER)
     # Nobody looks at a client's certificate again when its session is resumed. So there are no tickets. TLS 1.2 resumes
     # sessions without them, but only within this context, which is replaced whenever the files are loaded.
     found.minimum_version = ssl.TLSVersion.TLSv1_2 if tls12 else ssl.TLSVersion.TLSv1_3
@@ -33,16 +39,19 @@ def context(cert: str, key: str, ca: str, tls12: bool = False) -> ssl.SSLContext
     # The first one that the client supports is used. A proxy that offers both may carry gRPC, which needs h2.
     found.set_alpn_protocols(["h2", "http/1.1"])
     try:
-        found.load_cert_chain(cert, key, password="")  # without one, OpenSSL would ask at the terminal
+        with _memory_file(cert_pem + key_pem) as path:
+            found.load_cert_chain(path, password="")  # without one, OpenSSL would ask at the terminal
     except OSError as error:  # an SSLError is one
         if getattr(error, "reason", "") in MISMATCH:
             text = f"etcd_key {key} cannot be used: it is not the key of the first certificate in {cert}"
             raise OSError(text) from None
-        raise OSError(in_cert or in_key or f"etcd_cert {cert} or etcd_key {key} cannot be used: {error}") from None
+        raise OSError(f"etcd_cert {cert} or etcd_key {key} cannot be used: {error}") from None
     try:
-        found.load_verify_locations(ca)
-    except OSError as error:
-        raise OSError(in_ca or f"etcd_ca {ca} cannot be used: {error}") from None
+        with _memory_file(ca_pem) as path:
+            found.load_verify_locations(path)
+        found.authorities = [x509.parse_certificate(der) for der in x509.certificates(ca_pem)]
+    except (OSError, ValueError) as error:
+        raise OSError(f"etcd_ca {ca} cannot be used: {error}") from None
     return found
 
 
@@ -50,7 +59,7 @@ def expiries(cert: str, ca: str, now: float) -> dict[str, tuple[int, int]]:
     """By parameter, in seconds since 1970: from when on its file should be renewed, and when it expires."""
     found = {}
     for name, path in (("etcd_cert", cert), ("etcd_ca", ca)):
-        with suppress(ValueError):  # it is being replaced, or has a form that only OpenSSL reads
+        with suppress(ValueError):  # it is being replaced
             begins = {end: begin for begin, end in x509.validities(read_pem(path, CERTIFICATE))}
             end = x509.end_of_file(name, [*begins], now)
             # A certificate that lives for days, and is renewed by a program, must not be warned of all its life.
@@ -58,11 +67,20 @@ def expiries(cert: str, ca: str, now: float) -> dict[str, tuple[int, int]]:
     return found
 
 
-def _check(name: str, path: str, kind: str) -> str:
-    """Raises OSError if the file is of no use. Returns what to say in case OpenSSL refuses it."""
+@contextmanager
+def _memory_file(content: bytes) -> Iterator[str]:
+    """Yield a path to this content, which never reaches a disk. Python loads a certificate and key only by path."""
+    has_memfd = hasattr(os, "memfd_create")  # not if Python was built for an old glibc, as conda's is
+    with open(os.memfd_create("food-pem"), "wb") if has_memfd else tempfile.TemporaryFile(dir="/dev/shm") as file:
+        file.write(content)
+        file.flush()
+        yield f"/proc/self/fd/{file.fileno()}"
+
+
+def _read(name: str, path: str, kind: str) -> bytes:
+    """Return a parameter's file as canonical PEM. Raises OSError, which names the file and its fault."""
     try:
-        found = damage(read_pem(path, kind))
-        return found and f"{name} {path} cannot be used: {found}"
+        return read_pem(path, kind)
     except Unreadable as error:
         remedy = ""
         if error.errno == errno.EACCES:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import base64
+import contextlib
 import gzip
 import ssl
 import subprocess
+import textwrap
 from types import SimpleNamespace
 
 import pytest
@@ -22,6 +25,8 @@ from food.gateway.listen.tls import context
 from food.gateway.proto.errors import DUPLICATE_KEY, INVALID_ARGUMENT, TOO_LARGE, reason_of, translated
 from food.gateway.proto.messages import SCHEMAS, BadMessage
 from food.gateway.transport import json_api
+from food.shared import x509
+from food.shared.pem import CERTIFICATE, read_pem
 
 
 def read(name, text):
@@ -136,8 +141,7 @@ def issued(tmp_path_factory):
     subprocess.run(locked, cwd=directory, check=True)
     (directory / "node.der").write_bytes(ssl.PEM_cert_to_DER_cert((directory / "node.pem").read_text()))
     (directory / "cut.pem").write_bytes((directory / "ca.pem").read_bytes()[:200])
-    (directory / "pasted.pem").write_text((directory / "ca.pem").read_text().replace("\n", " "))
-    (directory / "joined.pem").write_text((directory / "ca.pem").read_text().rstrip() * 2)
+    (directory / "quoted.pem").write_text(textwrap.indent((directory / "ca.pem").read_text(), "> "))
     chain = subprocess.check_output(["openssl", "crl2pkcs7", "-nocrl", "-certfile", directory / "ca.pem"])
     (directory / "windows.cer").write_bytes(chain.replace(b"PKCS7", b"CERTIFICATE"))
     (directory / "ca.gz").write_bytes(gzip.compress((directory / "ca.pem").read_bytes()))
@@ -149,9 +153,8 @@ def issued(tmp_path_factory):
 def test_a_pem_file_is_read_or_its_form_is_named(issued, tmp_path, name, form):
     (tmp_path / name).write_bytes(FORMS[form]((issued / name).read_text()))
     files = [str((tmp_path if one == name else issued) / one) for one in ("node.pem", "node.key", "ca.pem")]
-    cause = {"cr": "CR alone", "blank lines": "blank lines"}.get(form, "save it as UTF-8" * form.startswith("utf"))
-    if cause:
-        with pytest.raises(OSError, match=f"{tmp_path}/{name} cannot be used: .*{cause}"):
+    if form.startswith("utf"):
+        with pytest.raises(OSError, match=f"{tmp_path}/{name} cannot be used: .*save it as UTF-8"):
             context(*files)
     else:
         assert context(*files).cert_store_stats()["x509"] == 1
@@ -164,9 +167,8 @@ def test_a_pem_file_is_read_or_its_form_is_named(issued, tmp_path, name, form):
         ("node.pem client.key ca.pem", "etcd_key .* it is not the key of the first certificate"),
         ("node.pem locked.key ca.pem", "etcd_key .* has a passphrase: remove that with openssl pkey"),
         ("node.der node.key ca.pem", "etcd_cert .* it is DER"),
-        ("node.pem node.key cut.pem", "etcd_ca .*cut.pem cannot be used: it is cut off"),
-        ("node.pem node.key pasted.pem", "etcd_ca .* has lost its line ends"),
-        ("node.pem node.key joined.pem", "etcd_ca .* two files were joined"),
+        ("node.pem node.key cut.pem", "etcd_ca .*cut.pem cannot be used: the certificate at line 1 is cut off"),
+        ("node.pem node.key quoted.pem", "etcd_ca .* line 1 has text before BEGIN"),
         ("node.pem node.key windows.cer", "etcd_ca .* it is PKCS #7: convert it"),
         ("node.pem node.key ca.gz", "etcd_ca .* it is compressed"),
         ("node.pem node.key /dev/zero", "etcd_ca .* larger than the limit of 4 MiB"),
@@ -176,6 +178,80 @@ def test_a_pem_file_is_read_or_its_form_is_named(issued, tmp_path, name, form):
 def test_a_wrong_pem_file_is_named_with_the_true_cause(issued, files, words):
     with pytest.raises(OSError, match=words):
         context(*(str(issued / name) for name in files.split()))
+
+
+READABLE = {name: form for name, form in FORMS.items() if not name.startswith("utf")} | {
+    "indented": lambda text: textwrap.indent(text, "    ").encode(),
+    "indented by tabs": lambda text: textwrap.indent(text, "\t").encode(),
+    "first line indented": lambda text: f" {text}".encode(),
+    "one line": lambda text: text.replace("\n", " ").encode(),
+    "in YAML": lambda text: f"\nca.crt: |\n{textwrap.indent(text, '  ')}kind: Secret\n".encode(),
+}
+DAMAGED = {
+    "short BEGIN line": lambda text: text.replace("-----BEGIN", "----BEGIN").encode(),
+    "no BEGIN line": lambda text: text.partition("\n")[2].encode(),
+    "typographic dashes": lambda text: text.replace("--", "\N{EM DASH}").encode(),
+    "no END line": lambda text: text.partition("-----END")[0].encode(),
+    "cut in the BEGIN line": lambda text: text[:13].encode(),
+    "utf-16": FORMS["utf-16"],
+    "der": lambda text: base64.b64decode("".join(text.splitlines()[1:-1])),
+}
+
+
+def handshake_chain(server):
+    """Return the certificates that a server with this context presents."""
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ours, theirs = client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)
+    for side in (ours, theirs, ours):
+        with contextlib.suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    return [one.public_bytes() for one in ours._sslobj.get_unverified_chain()]
+
+
+@pytest.mark.parametrize("second", READABLE)
+def test_every_pem_block_is_read_whatever_its_whitespace(issued, tmp_path, second):
+    node, key, ca, other = ((issued / name).read_text() for name in ("node.pem", "node.key", "ca.pem", "stranger.pem"))
+    files = [tmp_path / name for name in ("chain", "key", "authorities")]
+    for first in READABLE.values():
+        for path, texts in zip(files, ((node, other), (node, key), (ca, other)), strict=True):
+            path.write_bytes(first(texts[0]) + READABLE[second](texts[1]))
+        loaded = context(*map(str, files))
+        assert handshake_chain(loaded) == [node, other]
+        assert {*loaded.get_ca_certs(binary_form=True)} == {*map(ssl.PEM_cert_to_DER_cert, (ca, other))}
+        assert len(x509.ends(read_pem(str(files[2]), CERTIFICATE))) == 2  # as the doctor reads it
+
+
+@pytest.mark.parametrize("form", [*DAMAGED, "disabled"])
+@pytest.mark.parametrize("name", ["node.pem", "node.key", "ca.pem"])
+def test_a_damaged_pem_block_beside_a_good_one_is_named(issued, tmp_path, name, form):
+    text = (issued / name).read_text()
+    files = [str((tmp_path if one == name else issued) / one) for one in ("node.pem", "node.key", "ca.pem")]
+    damaged = DAMAGED.get(form, lambda text: f";{text}".encode())(text)
+    if (name, form) == ("node.key", "der"):
+        damaged += b"\0\1"  # unlike a certificate, a key need not contain a zero byte
+    (tmp_path / name).write_bytes(text.encode() + damaged)
+    with pytest.raises(OSError, match=rf"{tmp_path}/{name} cannot be used: .*line \d+"):
+        context(*files)
+
+
+@pytest.mark.parametrize("comment", [lambda text: textwrap.indent(text, "# "), "#{}".format])
+def test_an_authority_that_is_commented_out_is_not_trusted(issued, tmp_path, comment):
+    ca, other = ((issued / name).read_text() for name in ("ca.pem", "stranger.pem"))
+    (tmp_path / "ca").write_text(comment(other) + "# Add -----BEGIN CERTIFICATE----- blocks:\n" + ca + comment(other))
+    loaded = context(f"{issued}/node.pem", f"{issued}/node.key", f"{tmp_path}/ca")
+    assert loaded.get_ca_certs(binary_form=True) == [ssl.PEM_cert_to_DER_cert(ca)]
+    assert len(x509.ends(read_pem(f"{tmp_path}/ca", CERTIFICATE))) == 1
+
+
+def test_a_second_revocation_list_is_read_or_named(issued, tmp_path):
+    empty, listing = revoke(issued, tmp_path).read_bytes(), revoke(issued, tmp_path, "client").read_text()
+    for form in READABLE.values():
+        assert x509.revoked_serials(empty + form(listing)) == x509.revoked_serials(listing.encode()) != frozenset()
+    for form in DAMAGED.values():
+        with pytest.raises(ValueError, match="damaged"):
+            x509.revoked_serials(empty + form(listing))
 
 
 def test_a_revocation_list_may_be_bare_base64_as_cfssl_prints_it(issued, tmp_path):
