@@ -189,7 +189,10 @@ class Channels:
             self.cancel(requester, done)
             raise
         if error:
-            raise error
+            try:
+                raise error
+            finally:
+                del error, answer, done  # they hold the error, whose traceback holds this frame
         return value
 
     def start(self, request: Request, timeout_s: float, done: Done) -> Requester:
@@ -200,7 +203,10 @@ class Channels:
         if refused := requester.submit(request, time.monotonic(), timeout_s):
             self._idle.append(requester)
             assert refused.error
-            raise refused.error
+            try:
+                raise refused.error
+            finally:
+                del refused  # as in `run`
         self._under_way[requester] = done
         self._send_soon(requester)
         return requester
@@ -240,6 +246,8 @@ class Channels:
                 await closed
         finally:
             self._under_way.clear()
+            if self._ticking:  # it refers to this object, and may outlive the event loop
+                self._ticking.cancel()
             self._release.now()
 
     # --- Inside ---

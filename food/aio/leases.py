@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from operator import index
 from typing import Self
+from weakref import WeakValueDictionary
 
 from food.aio.keys import Keys
 from food.aio.waiting import Flag, Lock, start
@@ -44,7 +45,9 @@ class Lease:
         self.ttl_s = ttl_s
         self.number = 0
         self.terms: dict[int, Term | None] = {}  # what is held under this lease, by token; None: nobody may hold it
-        self.left: dict[tuple[bytes, bytes], Term] = {}  # by key and name: an election's, whose loop was left
+        # Terms of elections whose loop was left, by key and name. `terms` keeps them alive while they are held; a
+        # strong reference here would leave a cycle once they are over.
+        self.left: WeakValueDictionary[tuple[bytes, bytes], Term] = WeakValueDictionary()
         self.stopped = True  # by `end`, until `begin`
         self._until = 0.0  # counted from when the last renewal was sent, so the servers never end the lease earlier
         self._ended = Flag()

@@ -193,7 +193,10 @@ class Channel:
     def run(self, request: Request, timeout_s: float) -> Any:
         outcome = self._until_done(self._requester.submit(request, time.monotonic(), timeout_s))
         if outcome.error:
-            raise outcome.error
+            try:
+                raise outcome.error
+            finally:
+                del outcome  # it holds the error, whose traceback holds this frame
         return outcome.value
 
     def status(self, timeout_s: float, everybody: bool) -> Status:

@@ -106,7 +106,10 @@ def span(prefix: Text, start: Text = b"", end: Text | None = None, limit: int | 
     for what, key in (("prefix", first), ("start", at), ("end", b"" if to is None else to)):
         error = check_key("items", what, key, 0)
         if error:
-            raise error
+            try:
+                raise error
+            finally:
+                del error  # its traceback holds this frame
     if limit is not None and (type(limit) is not int or limit < 0):
         raise BadRequest(f"items: the limit must be a whole number from 0 on, or None, not {abbreviated(limit)}")
     return max(bytes(first), bytes(at)), end_of(first) if to is None else min(end_of(first), bytes(to))

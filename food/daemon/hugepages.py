@@ -18,6 +18,7 @@ from pathlib import Path
 
 HUGE_PAGE_BYTES = 2 * 1024 * 1024  # on x86-64, and on ARM with pages of 4 KiB. With larger ones the kernel declines.
 MADV_HUGEPAGE, MADV_COLLAPSE = 14, 25  # madvise(2)
+_LIBC = ctypes.CDLL(None)  # loaded once: each CDLL object is a reference cycle
 CHECK_EVERY_S = 10.0
 # The process must have grown by both before its pages are worth another walk.
 GROWTH_BYTES, GROWTH_FACTOR = 32 * 1024 * 1024, 1.25
@@ -48,7 +49,7 @@ def collapse() -> None:
     """Moves all memory into huge pages, which takes some ms for each. Raises OSError if the kernel has none."""
     if "[never]" in ENABLED.read_text():
         return
-    madvise = ctypes.CDLL(None).madvise
+    madvise = _LIBC.madvise
     madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
     for start, end in _ranges():
         # Errors are ignored: if the kernel refuses, or the memory was freed meanwhile, that costs only speed.

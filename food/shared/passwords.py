@@ -11,6 +11,8 @@ import hashlib
 import hmac
 import os
 import re
+from functools import cache
+from typing import Any
 
 PASSWORD_BYTES_MAX = 1024
 SALT_BYTES, HASH_BYTES = 16, 32
@@ -47,13 +49,20 @@ def is_bcrypt(stored: bytes) -> bool:
     return found is not None and BCRYPT_COST_MIN <= int(found[1]) <= BCRYPT_COST_MAX
 
 
+@cache  # each CDLL object is a reference cycle
+def _library(name: str) -> Any:
+    import ctypes
+
+    return ctypes.CDLL(name)
+
+
 def _matches_bcrypt(password: bytes, stored: bytes) -> bool:
     """Raises OSError if this machine cannot tell."""
     import ctypes  # few clusters need it
 
     for name in LIBCRYPT:
         try:
-            crypt = ctypes.CDLL(name).crypt_r
+            crypt = _library(name).crypt_r
         except OSError:
             continue
         crypt.restype = ctypes.c_char_p

@@ -328,7 +328,7 @@ def check_chosen(state: State, chosen: Chosen) -> None:
     """Raises BadCommand if an operation lacks its key or its lease, or refuses, or if too much would change or be
     read."""
     changed = put_bytes = 0
-    refusal = None
+    refusals = []
     leased: dict[int, int] = {}  # new keys by lease
     gets = []
     for op in chosen.steps():
@@ -347,9 +347,9 @@ def check_chosen(state: State, chosen: Chosen) -> None:
         elif op[0] == "get":
             gets.append(op[1:])
         else:
-            refusal = refusal or BadCommand("refused", op[1])
-    if refusal:
-        raise refusal
+            refusals.append(op[1])
+    if refusals:
+        raise BadCommand("refused", refusals[0])
     if changed > CHANGED_KEYS_MAX:
         text = f"the transaction would change {changed} keys, the limit is {CHANGED_KEYS_MAX}: do it in parts"
         raise BadCommand("too_large", text, "changed_keys")

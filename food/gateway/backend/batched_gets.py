@@ -57,7 +57,7 @@ class Gets:
         answer: asyncio.Future[Found | EtcdError | None] = asyncio.get_running_loop().create_future()
         if self.start(key, stale, CALLER.get().claim, partial(_resolve, answer)) and (found := await answer):
             if isinstance(found, EtcdError):
-                raise found
+                raise found.copy()
             return found
         rows, _, revision = await self._daemons.ask(queries.rows(key, key + b"\0", 1, False, 0), stale=stale)
         if not rows or len(rows[0][ROW_VALUE]) <= VALUE_BYTES_MAX:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 
 BYTES_MAX = 16 * 1024 * 1024
 FIRST_GUESS_BYTES = 2 * 1024 * 1024
@@ -78,5 +78,6 @@ class AnswerMemory:
 async def turn_for_pages() -> None:
     """To be awaited before a call reads more than a first page. It may do so in several tasks."""
     if call := _CALL.get():
-        call.turn = call.turn or asyncio.create_task(call.memory.pages.acquire())
+        # An empty context, because this one refers to the call, which would form a cycle.
+        call.turn = call.turn or asyncio.create_task(call.memory.pages.acquire(), context=Context())
         await asyncio.shield(call.turn)

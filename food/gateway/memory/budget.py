@@ -8,6 +8,7 @@ a range is answered as a whole.
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -83,11 +84,21 @@ class Budget:
             self.bytes -= share.bytes
 
 
-class Account(NamedTuple):
-    """A connection's."""
+class Account:
+    """Link a connection's calls to the budget. `abort` is the connection's method that closes it.
 
-    budget: Budget
-    abort: Callable[[], None]
+    The reference to the connection is weak: the connection owns its account, and timers that copy a call's context
+    would keep a closed connection and its TLS buffers.
+    """
+
+    __slots__ = ("_abort", "budget")
+
+    def __init__(self, budget: Budget, abort: Callable[[], None]):
+        self.budget, self._abort = budget, weakref.WeakMethod(abort)
+
+    def abort(self) -> None:
+        if abort := self._abort():
+            abort()
 
 
 class Call(NamedTuple):
@@ -96,20 +107,27 @@ class Call(NamedTuple):
     copies: int
 
 
-_CALL: ContextVar[tuple[Account, asyncio.Task[Any], int] | None] = ContextVar("charged call", default=None)
+# The task owns its context, so a strong reference to the task would be a cycle.
+_CALL: ContextVar[tuple[Account, weakref.ref[asyncio.Task[Any]], int] | None] = ContextVar("charged call", default=None)
 
 
 def begin_call(account: Account | None, copies: int) -> None:
     """In the task of a call that has one answer and waits for nobody. The tasks that it starts are charged to it."""
     if account and (task := asyncio.current_task()):
-        _CALL.set((account, task, copies))
+        _CALL.set((account, weakref.ref(task), copies))
 
 
 def charge(size: int, refusable: bool = True) -> None:
     """The running call holds so much more data. Raises EtcdError."""
     if size > FREE_BYTES and (call := _CALL.get()):
-        call[0].budget.charge(Call(*call), size, refusable)
+        account, task_reference, copies = call
+        if task := task_reference():
+            account.budget.charge(Call(account, task, copies), size, refusable)
+
+
+def rows_bytes(rows: list[Any]) -> int:
+    return sum([ROW_BYTES + len(row[ROW_KEY]) + len(row[ROW_VALUE]) for row in rows])
 
 
 def charge_rows(rows: list[Any], refusable: bool = True) -> None:
-    charge(sum([ROW_BYTES + len(row[ROW_KEY]) + len(row[ROW_VALUE]) for row in rows]), refusable)
+    charge(rows_bytes(rows), refusable)

@@ -21,6 +21,13 @@ class EtcdError(Exception):
         self.code, self.text = code, text
         self.reason = reason  # food's
 
+    def copy(self) -> EtcdError:
+        """Return the same error without a traceback.
+
+        Store or raise a copy wherever the traceback's frames would refer to the error's holder, which is a cycle.
+        """
+        return EtcdError(self.code, self.text, self.reason)
+
 
 Refusal = tuple[int, str]  # the arguments of EtcdError
 

@@ -64,6 +64,8 @@ class Leases:
             while not renewals.empty():
                 if renewal := renewals.get_nowait():
                     renewal.cancel()
+            renewal = None  # a failed task holds its exception, whose traceback holds this frame
+            del reader
 
     async def _renew(self, number: int) -> tuple[int, float]:
         """An expired token will do, as it does on a stream that was opened in time. The daemons still judge its user.

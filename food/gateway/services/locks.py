@@ -169,7 +169,10 @@ class Locks:
         except BaseException:  # cancelled or timed out: the key may still be written, and must not stay in the queue
             self._clean_up(self._leave(joining, key))
             raise
-        return joining.result()
+        else:
+            return joining.result()
+        finally:
+            del joining  # a failed task holds its exception, whose traceback holds this frame
 
     async def _leave(self, joining: asyncio.Task[Message], key: bytes) -> None:
         """The client has gone before it knew that it is in the queue."""
@@ -177,6 +180,7 @@ class Locks:
             done = await joining
             if done["succeeded"]:
                 await self._remove(key, done["header"]["revision"])
+        del joining  # as in `_join`
 
     async def _remove(self, key: bytes, written: int) -> None:
         """Until it is done: a key that stayed would get the lock for a client that does not know it."""

@@ -73,23 +73,33 @@ class _Maker:
 
     _process: Process
     _reader: asyncio.StreamReader
-    _writer: asyncio.StreamWriter | None = None
+    _transport: asyncio.Transport | None = None
 
     async def start(self, endpoints: list[str], claim: bytes) -> tuple[int, int]:
         """Returns the store's revision and the file's size, once the process has all keys."""
         try:
             ours, theirs = socket.socketpair()
             with theirs:
-                self._reader, self._writer = await asyncio.open_unix_connection(sock=ours, limit=BLOB_BYTES)
+                self._transport = await self._connect(ours)
                 both = theirs.fileno()
                 self._process = await asyncio.create_subprocess_exec(*_command(), stdin=both, stdout=both)
         except OSError as error:
             raise EtcdError(RESOURCE_EXHAUSTED, f"food: no process can be started for the snapshot: {error}") from None
-        self._writer.write(json.dumps({"endpoints": endpoints, "claim": claim.hex()}).encode() + b"\n")
+        self._transport.write(json.dumps({"endpoints": endpoints, "claim": claim.hex()}).encode() + b"\n")
         said = json.loads(await self._heard(self._reader.readuntil()))
         if "error" in said:
             raise EtcdError(*said["error"])
         return said["revision"], said["size"]
+
+    async def _connect(self, ours: socket.socket) -> asyncio.Transport:
+        self._reader = asyncio.StreamReader(BLOB_BYTES)
+        protocol = asyncio.StreamReaderProtocol(self._reader)
+        try:
+            transport, _ = await asyncio.get_running_loop().create_unix_connection(lambda: protocol, sock=ours)
+        except asyncio.CancelledError:
+            protocol.connection_lost(None)  # uvloop omits this, so protocol and transport would remain as a cycle
+            raise
+        return transport
 
     async def read(self, size: int) -> bytes:
         return await self._heard(self._reader.readexactly(size))
@@ -104,8 +114,8 @@ class _Maker:
 
     def close(self) -> None:
         """The process then ends."""
-        if self._writer:
-            self._writer.transport.abort()
+        if self._transport:
+            self._transport.abort()
 
 
 def _command() -> list[str]:

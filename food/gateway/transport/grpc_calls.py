@@ -194,13 +194,13 @@ class GrpcCalls:
         if found is None or must_wait:
             Context().run(self._start, stream)  # whichever task has last used the daemons has left its own here
             return None
+        if isinstance(found, EtcdError):
+            self._refuse(stream, found)
+            return found.code
         try:
-            if isinstance(found, EtcdError):
-                raise found
             message = encode(stream.method.response, found)
         except Exception as error:
-            self._refuse(stream, status := _as_status(error))
-            return status.code
+            return self.end_express(stream, _as_status(error))
         self._respond(stream, message)
         return 0
 

@@ -6,6 +6,7 @@ import asyncio
 from http import HTTPStatus
 
 from food.gateway.api import Api
+from food.gateway.memory.tasks import cancel_and_free
 from food.gateway.proto.errors import TOO_MANY_REQUESTS, EtcdError
 from food.gateway.proto.heads import HEAD_BYTES_MAX, BadHttp
 from food.gateway.proto.responses import JSON, Response, date, refusal, text
@@ -71,7 +72,7 @@ class Http1:
         self._requests.clear()
         self._keep()
         if self._task:
-            self._task.cancel()
+            cancel_and_free(self._task)
 
     def paused(self, paused: bool) -> None:
         if paused:

@@ -51,8 +51,7 @@ class JsonCalls:
         return streams.keep(stream, self._give_up)
 
     def _give_up(self, stream: Stream, response: Response | None = None) -> None:
-        if stream.task:
-            stream.task.cancel()
+        stream.cancel_call()
         self._streams.release(stream)
         Reply(self._streams, stream).whole(response or refusal(EtcdError(*TOO_MANY_REQUESTS)))
 

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from food.gateway.api import Method
 from food.gateway.memory.answers import READS_MAX, WRITES_MAX, AnswerMemory, Call
+from food.gateway.memory.tasks import cancel_and_free
 from food.gateway.memory.unfinished import Unfinished
 from food.gateway.proto.heads import Head
 from food.gateway.transport.frames import (
@@ -81,6 +82,15 @@ class Stream:
         self.news: asyncio.Event | None = None  # if its task takes the requests as they come
         self.task: Cancellable | None = None
         self.drained: asyncio.Event | None = None
+
+    def cancel_call(self) -> None:
+        """Cancel the call, unless it is the running task, and drop the reference to it: it refers to this stream."""
+        task, self.task = self.task, None
+        if isinstance(task, asyncio.Task):
+            if task is not asyncio.current_task():
+                cancel_and_free(task)
+        elif task:
+            task.cancel()
 
 
 class Streams:
@@ -162,8 +172,7 @@ class Streams:
         self.open.pop(stream.id, None)
         self.release(stream)
         self.blocked.pop(stream, None)
-        if stream.task and stream.task is not asyncio.current_task():
-            stream.task.cancel()
+        stream.cancel_call()
 
     # --- Waiting for the client to read ---
 

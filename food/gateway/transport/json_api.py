@@ -99,12 +99,15 @@ async def _stream(method: Method, messages: Sequence[Message], left_s: float | N
     except Exception as raised:
         if not begun:
             raise
-        error = _as_status(raised)
-        codes = {"grpc_code": error.code, "http_code": STATUS.get(error.code, 500)}  # Patroni reads both
-        reply.part(packed({"error": error_fields(error) | codes}) + b"\n")
+        reply.part(_error_line(_as_status(raised)))
     if not begun:
         reply.begin()
     reply.end()
+
+
+def _error_line(error: EtcdError) -> bytes:
+    codes = {"grpc_code": error.code, "http_code": STATUS.get(error.code, 500)}  # Patroni reads both
+    return packed({"error": error_fields(error) | codes}) + b"\n"
 
 
 def _as_status(error: Exception) -> EtcdError:

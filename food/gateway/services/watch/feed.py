@@ -20,6 +20,7 @@ from operator import attrgetter
 from food.client.errors import Compacted
 from food.gateway.backend.caller import CALLER
 from food.gateway.backend.identity import Identity
+from food.gateway.memory.tasks import cancel_and_free
 from food.gateway.proto.errors import EtcdError, unexpected
 from food.gateway.proto.messages import Message
 from food.gateway.services.watch.events import Batch
@@ -60,7 +61,7 @@ class Feed:
             self._following.remove(watcher.keys, watcher)
             watcher.following = False
         if watcher.asking:
-            watcher.asking.cancel()
+            cancel_and_free(watcher.asking)
 
     def cancel(self, watcher: Watcher, why: Message) -> None:
         if not watcher.closed:
@@ -74,7 +75,7 @@ class Feed:
         for watcher in [*stream.watchers.values()]:
             self.remove(watcher)
         if stream.catching_up:
-            stream.catching_up.cancel()
+            cancel_and_free(stream.catching_up)
 
     def end_all(self, error: EtcdError) -> None:
         for stream in [*self.streams]:

@@ -95,7 +95,7 @@ class Stream:
             self._news.set()
 
     def end(self, error: EtcdError) -> None:
-        self.error = self.error or error
+        self.error = self.error or error.copy()
         self._news.set()
 
     # --- Emptying it ---
@@ -114,7 +114,7 @@ class Stream:
                 self._taken.set()
                 del response  # an idle stream must not keep a large one
             if self.error:
-                raise self.error
+                raise self.error.copy()
             self._counted = None
             self._news.clear()
             await self._news.wait()

@@ -1,7 +1,6 @@
 """The memory that all clients' large calls share."""
 
 import asyncio
-from unittest import mock
 
 import pytest
 from support.virtual_time import VirtualLoop, settled
@@ -20,11 +19,18 @@ def run(monkeypatch):
         yield lambda test: runner.run(test(Budget(Limits(256 * MIB, UNLIMITED, UNLIMITED), lambda: 56 * MIB)))
 
 
-async def holding(shared, *sizes, abort=None):
+class Connection:
+    is_aborted = False
+
+    def abort(self):
+        self.is_aborted = True
+
+
+async def holding(shared, *sizes, connection=None):
     """A call that goes on until it is cancelled, unless it is refused."""
 
     async def call():
-        budget.begin_call(Account(shared, abort), 4)
+        budget.begin_call(Account(shared, (connection or Connection()).abort), 4)
         try:
             for size in sizes:
                 budget.charge(size)
@@ -53,10 +59,10 @@ def test_calls_share_it_one_goes_beyond_and_small_ones_are_free(run):
 
 def test_who_never_reads_its_answer_gives_way(run):
     async def test(shared):
-        abort = mock.Mock()
-        await holding(shared, 20 * MIB, abort=abort)
+        connection = Connection()
+        await holding(shared, 20 * MIB, connection=connection)
         for waited_s in (0, budget.STUCK_S + 1):
             await asyncio.sleep(waited_s)
-            assert (await holding(shared, 20 * MIB)).result() == budget.BUSY and abort.called == bool(waited_s)
+            assert (await holding(shared, 20 * MIB)).result() == budget.BUSY and connection.is_aborted == bool(waited_s)
 
     run(test)
