@@ -25,10 +25,11 @@ from food.gateway.services import health
 from food.gateway.services.auth.logins import Logins
 from food.gateway.services.auth.service import Auth
 from food.gateway.services.express import Done, Express, Start
-from food.gateway.services.kv import LARGE_KEYS, Kv
+from food.gateway.services.kv import Kv
 from food.gateway.services.leases import Leases
 from food.gateway.services.locks import Locks
 from food.gateway.services.maintenance import Maintenance
+from food.gateway.services.range_selection import LARGE_KEYS
 from food.gateway.services.snapshots import Snapshots
 from food.gateway.services.watch.service import Watches
 from food.shared import memory

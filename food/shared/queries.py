@@ -76,6 +76,11 @@ def with_count_and_newest(page: Query[Page], counted: Query[int]) -> Query[tuple
     return _together(page, counted, NEWEST)
 
 
+def keys_at(versions: Sequence[tuple[bytes, int]]) -> Query[list[Page]]:
+    """Read each key at its own revision."""
+    return _together(*(rows(key, key + b"\0", 1, False, revision) for key, revision in versions))
+
+
 def _together(*queries: Query[Any]) -> Query[Any]:
     """All are answered at one moment."""
     return Query("together", tuple([query.op, *query.args] for query in queries))

@@ -7,19 +7,23 @@ prev_kv (a get before the write), and the revision in the answers inside a trans
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from bisect import bisect_left
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import filterfalse
 from operator import itemgetter
 from typing import Any
 
+from food.gateway.backend.batched_gets import KEYS_MAX as GETS_KEYS_MAX
 from food.gateway.backend.batched_gets import Gets
 from food.gateway.backend.caller import GATEWAY, asking_as
 from food.gateway.backend.catch_up import CatchUp
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.memory.answers import turn_for_pages
-from food.gateway.memory.budget import charge, charge_rows
+from food.gateway.memory.budget import FREE_BYTES, charge, charge_rows
+from food.gateway.memory.tasks import gather_or_cancel
 from food.gateway.proto.errors import (
     COMPACTED,
     FUTURE,
@@ -39,16 +43,26 @@ from food.gateway.proto.errors import (
     refuse,
 )
 from food.gateway.proto.key_values import KeyValues, to_key_value
-from food.gateway.proto.messages import Message
+from food.gateway.proto.messages import SCHEMAS, Message
+from food.gateway.services.range_selection import (
+    BOUNDS,
+    COLUMNS,
+    DESCEND,
+    LARGE_KEYS,
+    Selection,
+    answer,
+    limit_comes_first,
+    needs_no_values,
+)
 from food.shared import queries
-from food.shared.queries import ROW_CREATED, ROW_KEY, ROW_REVISION, ROW_VALUE, ROW_VERSION, Page, Query, Row
+from food.shared.queries import ROW_KEY, ROW_REVISION, ROW_VALUE, Page, Query, Row
 
 OPS_MAX = 128  # in a list of a transaction, as in etcd
 PAGE_KEYS = 4_000  # a daemon serves nobody else while it collects a page
 KEYS_MAX = 10_000  # in one answer of a transaction
 PART_KEYS = 5_000  # that a large deletion deletes at a time; twice as many are allowed, and others may be adding some
-LARGE_KEYS = 10_000  # take about 0.05 s to convert
 READS_MAX = 5
+TOGETHER_MAX = 4  # queries in one request: the daemons' limit
 CHANGING = UNAVAILABLE, "food: the keys change faster than the history holds them: read fewer at a time, or try again"
 
 Span = tuple[bytes, bytes | None]
@@ -59,10 +73,6 @@ TO_END = b"\0"  # as range_end: all keys from `key` on
 RELATIONS = ("=", ">", "<", "!=")  # by CompareResult
 TARGETS = ("version", "created", "revision", "value", "lease")  # by CompareTarget
 OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
-COLUMNS = (ROW_KEY, ROW_VERSION, ROW_CREATED, ROW_REVISION, ROW_VALUE)  # by SortTarget
-NONE, ASCEND, DESCEND = 0, 1, 2  # SortOrder
-KEY, VALUE = 0, 4  # SortTarget
-BOUNDS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
 BEYOND_A_GET = itemgetter("range_end", "revision", "keys_only", "count_only", "sort_order", "sort_target", *BOUNDS)
 BEYOND_A_PUT = itemgetter("prev_kv", "ignore_value", "ignore_lease")
 
@@ -127,13 +137,16 @@ class Kv:
             rows, following, at = await self._daemons.ask(page, stale=stale)
             newest = at
         charge_rows(rows)
-        if following is not None:
-            most = max(0, enough - len(rows)) if enough else None
-            more, following = await self.rest(following, end, keys_only, at, stale, most)
+        if following is not None and not enough:
+            selection = Selection(request, rows)
+            async for rows in self._pages(following, end, selection.keys_only, at, stale):
+                await selection.add(rows)
+            rows, count = await self._selected_rows(selection, following, at, stale), selection.count
+        elif following is not None:
+            more, following = await self.rest(following, end, keys_only, at, stale, max(0, enough - len(rows)))
             rows += more
-        if following is not None and count is None:
-            uncounted, _ = await self.rest(following, end, True, at, stale)
-            count = len(rows) + len(uncounted)
+            if following is not None and count is None:
+                count = len(rows) + sum([len(page) async for page in self._pages(following, end, True, at, stale)])
         if len(rows) < LARGE_KEYS:
             answered_range = answer(request, rows, count)
         else:  # if the loop stood still, the guardian would kill the process
@@ -155,19 +168,73 @@ class Kv:
         return found, count if found[2] == newest else None, newest
 
     async def rest(
-        self, first: bytes, end: bytes | None, keys_only: bool, revision: int, stale: bool, most: int | None = None
+        self, first: bytes, end: bytes | None, keys_only: bool, revision: int, stale: bool, most: int
     ) -> tuple[list[Row], bytes | None]:
-        """The keys from `first` on, as they were at this revision: all, or the first `most` and the next key."""
+        """Return at most `most` rows from `first` on, as they were at this revision, and the next key."""
         await turn_for_pages()
         found: list[Row] = []
         following: bytes | None = first
-        while following is not None and (most is None or len(found) < most):
-            size = PAGE_KEYS if most is None else min(PAGE_KEYS, most - len(found))
-            page = queries.rows(following, end, size, keys_only, revision)
+        while following is not None and len(found) < most:
+            page = queries.rows(following, end, min(PAGE_KEYS, most - len(found)), keys_only, revision)
             rows, following, _ = await self._daemons.ask(page, stale=stale)
             charge_rows(rows)
             found += rows
         return found, following
+
+    async def _pages(
+        self, first: bytes, end: bytes | None, keys_only: bool, revision: int, stale: bool
+    ) -> AsyncIterator[list[Row]]:
+        """Yield the pages from `first` on, as they were at this revision. The caller charges for what it keeps."""
+        await turn_for_pages()
+        following: bytes | None = first
+        while following is not None:
+            page = queries.rows(following, end, PAGE_KEYS, keys_only, revision)
+            rows, following, _ = await self._daemons.ask(page, stale=stale)
+            yield rows
+
+    async def _selected_rows(self, selection: Selection, second_page: bytes, revision: int, stale: bool) -> list[Row]:
+        """Finish a selection, and fetch the values that it has deferred.
+
+        The first page always comes with values, so that a small range takes one round trip. `second_page` is the first
+        key after it.
+        """
+        rows, returned = await selection.finish()
+        if selection.defers_values:
+            for at in range(bisect_left(returned, second_page, key=itemgetter(ROW_KEY)), len(returned), GETS_KEYS_MAX):
+                await self._fetch_values(returned[at : at + GETS_KEYS_MAX], revision, stale)
+        return rows
+
+    async def _fetch_values(self, rows: list[Row], revision: int, stale: bool) -> None:
+        """Fill in the values of rows that were read without them at `revision`, or written by the transaction after it.
+
+        Invariant: a row only gets the value that was written at its own mod_revision. One query returns the current
+        small values of many keys; large values and keys that have changed since are read from the history.
+        """
+        current: list[queries.Got] = [None] * len(rows)
+        try:
+            _, current = await self._daemons.ask(queries.gets([row[ROW_KEY] for row in rows]), stale=stale)
+        except EtcdError as error:
+            if error.reason not in NOT_KNOWN:
+                raise
+        remaining, size = [], 0
+        for row, found in zip(rows, current, strict=True):
+            if found and found[1] == row[ROW_REVISION]:
+                row[ROW_VALUE] = found[0]
+                size += len(found[0])
+            else:
+                remaining.append(row)
+        for at in range(0, len(remaining), TOGETHER_MAX):
+            batch = remaining[at : at + TOGETHER_MAX]
+            versions = [(row[ROW_KEY], max(revision, row[ROW_REVISION])) for row in batch]
+            pages = await self._daemons.ask(queries.keys_at(versions), stale=stale)
+            for row, (old_rows, _, _) in zip(batch, pages, strict=True):
+                refuse([old[ROW_REVISION] for old in old_rows] != [row[ROW_REVISION]], COMPACTED)
+                row[ROW_VALUE] = old_rows[0][ROW_VALUE]
+                size += len(row[ROW_VALUE])
+            if size > FREE_BYTES:
+                charge(size)
+                size = 0
+        charge(size)
 
     # --- Writing ---
 
@@ -281,7 +348,7 @@ class Kv:
         first = await self._range(requests[0] | stale)
         revision = first["header"]["revision"]
         others = (self._range(one | stale | {"revision": one["revision"] or revision}) for one in requests[1:])
-        found = [first, *await asyncio.gather(*others)]  # one after the other, 128 would take as many round trips
+        found = [first, *await gather_or_cancel(others)]  # one after the other, 128 would take as many round trips
         responses = [{"response_range": one | {"header": {"revision": revision}}} for one in found]
         return {"header": self._identity.header(revision), "succeeded": True, "responses": responses}
 
@@ -314,7 +381,9 @@ class Kv:
                     response = {"header": {"revision": seen.visible}, "prev_kv": before and to_key_value(before)}
                     found.append({"response_put": response})
                 case "request_delete_range", request:
-                    rows = await self._whole(request, next(answers), False, seen) if request["prev_kv"] else []
+                    rows: list[Row] = []
+                    if request["prev_kv"]:
+                        rows, _ = await self._txn_rows(SCHEMAS["RangeRequest"].defaults | request, next(answers), seen)
                     deleted = next(answers)
                     seen.written += [span(request)] if deleted else []
                     response = {"header": {"revision": seen.visible}, "deleted": deleted}
@@ -326,30 +395,33 @@ class Kv:
                 case "request_range", request:
                     answered_range = seen.old.get(id(request))
                     if type(answered_range) is not dict:
-                        rows = await self._whole(request, next(answers), needs_no_values(request), seen)
-                        answered_range = answer(request, rows)
+                        rows, count = await self._txn_rows(request, next(answers), seen)
+                        answered_range = answer(request, rows, count)
                     found.append({"response_range": answered_range | {"header": {"revision": seen.visible}}})
         return found
 
-    async def _whole(self, request: Message, page: Any, keys_only: bool, seen: Seen) -> list[Row]:
-        """All rows of a transaction's read. `page` has the first ones; the others are read now.
+    async def _txn_rows(self, request: Message, page: Any, seen: Seen) -> tuple[list[Row], int]:
+        """Return the rows that a range in a transaction needs for its response, and the number of keys in the range.
 
-        A transaction changes a key at most once. So the read saw those that were written before it as they are
-        afterwards, and all others as they were before.
+        `page` has the first rows; the others are read now. A transaction changes a key at most once. So the range saw
+        the keys that were written before it as they are afterwards, and all others as they were before.
         """
-        rows: list[Row] = page[0]
+        rows, following = page[0], page[1]
         charge_rows(rows, refusable=False)  # the transaction may have written
-        if page[1] is None:
-            return rows
-        rest = page[1], span(request)[1]
+        if following is None:
+            return rows, len(rows)
+        selection, rest = Selection(request, rows), (following, span(request)[1])
         written = [keys for keys in seen.written if overlap(keys, rest)]
-        before, _ = await self.rest(*rest, keys_only, seen.before, seen.stale)
-        if not written:
-            return rows + before
-        after, _ = await self.rest(*rest, keys_only, seen.revision, seen.stale)
-        changed = [row for row in after if any(holds(keys, row[ROW_KEY]) for keys in written)]
-        kept = [row for row in before if not any(holds(keys, row[ROW_KEY]) for keys in written)]
-        return rows + sorted(kept + changed)
+
+        def is_written(row: Row) -> bool:
+            return any(holds(keys, row[ROW_KEY]) for keys in written)
+
+        async for rows in self._pages(*rest, selection.keys_only, seen.before, seen.stale):
+            await selection.add([*filterfalse(is_written, rows)] if written else rows)
+        if written:
+            async for rows in self._pages(*rest, selection.keys_only, seen.revision, seen.stale):
+                await selection.add([*filter(is_written, rows)])
+        return await self._selected_rows(selection, following, seen.before, seen.stale), selection.count
 
 
 @dataclass(slots=True)
@@ -425,42 +497,6 @@ def has_written(ops: Sequence[Any], answers: Sequence[Any]) -> bool:
         ):
             return True
     return False
-
-
-# --- Answers to a range ---
-
-
-def needs_no_values(request: Message) -> bool:
-    return bool(request["count_only"] or (request["keys_only"] and request["sort_target"] != VALUE))
-
-
-def limit_comes_first(request: Message) -> bool:
-    """If no order is given, etcd applies the limit before it sorts by the target."""
-    as_stored = request["sort_order"] == NONE or (request["sort_order"], request["sort_target"]) == (ASCEND, KEY)
-    return request["limit"] > 0 and as_stored and not any(request[name] for name in BOUNDS)
-
-
-def answer(request: Message, rows: list[Row], count: int | None = None) -> Message:
-    """`rows` is the whole range, or only its beginning if `count` is given."""
-    count = len(rows) if count is None else count
-    if request["count_only"]:
-        return {"count": count}
-    limit, target, order = request["limit"], request["sort_target"], request["sort_order"]
-    if limit_comes_first(request):
-        rows = rows[: limit + 1]
-    elif any(request[name] for name in BOUNDS):
-        least, most, created, created_last = (request[name] for name in BOUNDS)
-        rows = [row for row in rows if least <= row[ROW_REVISION] <= (most or row[ROW_REVISION])]
-        rows = [row for row in rows if created <= row[ROW_CREATED] <= (created_last or row[ROW_CREATED])]
-    if order != NONE and target == KEY:
-        rows = rows[::-1] if order == DESCEND else rows
-    elif order != NONE or target:
-        rows = sorted(rows, key=itemgetter(COLUMNS[target]), reverse=order == DESCEND)
-    more = 0 < limit < len(rows)
-    rows = rows[:limit] if more else rows
-    if request["keys_only"] and any(map(itemgetter(ROW_VALUE), rows)):
-        rows = [[key, b"", *numbers] for key, _, *numbers in rows]
-    return {"kvs": KeyValues(rows), "more": more, "count": count}
 
 
 # --- Checks before anything is sent to food ---
