@@ -29,6 +29,7 @@ from food.foodctl.interface import (
     fail,
 )
 from food.foodctl.members import WAIT_S
+from food.foodctl.wildcards import warn_of_wildcards
 from food.shared.text_file import size_text
 from food.shared.unpack import NUMBER_MAX
 
@@ -139,6 +140,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         sys.stdout.reconfigure(errors="backslashreplace")  # for characters that the locale's encoding lacks
     options = parser().parse_args(argv)
     try:
+        warn_of_wildcards(options)
         code: int = options.run(options)
         sys.stdout.flush()
         return code

@@ -272,7 +272,9 @@ def _range(options: argparse.Namespace) -> tuple[bytes, bytes]:
 
 def do_role_grant(options: argparse.Namespace) -> int:
     key, end = _range(options)
-    if not end and key.endswith((b"/", b"*")):
+    if b"*" in key + end and not options.prefix:  # wildcards.py covers prefixes
+        warn("* is not a wildcard: for all keys that begin with KEY, leave the * out and give --prefix")
+    elif not end and key.endswith(b"/"):
         warn(f"this is for the one key {show(key)}: --prefix would be for all keys that begin with KEY")
     return _change(options, "grant", _name(options.role), key, end, KINDS.index(options.access))
 

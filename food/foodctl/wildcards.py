@@ -1,0 +1,31 @@
+"""Warn when a prefix on the command line looks like a wildcard pattern."""
+
+from __future__ import annotations
+
+import argparse
+
+from food.client.text import show
+from food.foodctl.interface import typed
+from food.foodctl.messages import warn
+
+
+def warn_of_wildcards(options: argparse.Namespace) -> None:
+    """Warn of each prefix that contains `*`. It is no error, because keys may contain that character."""
+    for prefix in _prefixes(options):
+        if "*" in prefix:
+            literal, meant = show(typed(prefix)), show(typed(prefix.partition("*")[0])) if prefix[0] != "*" else "''"
+            warn(
+                f"* is not a wildcard: the prefix {literal} matches only keys that contain the * itself."
+                f" The prefix {meant} matches whatever follows"
+            )
+
+
+def _prefixes(options: argparse.Namespace) -> list[str]:
+    """Return the values of --without, and the PREFIX argument or the KEY that --prefix makes one."""
+    prefixes: list[str] = [*getattr(options, "without", ())]
+    match getattr(options, "prefix", None):
+        case True:
+            prefixes.append(options.key)
+        case str(prefix) if not getattr(options, "exact", False):
+            prefixes.append(prefix)
+    return prefixes
