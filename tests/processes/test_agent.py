@@ -481,7 +481,8 @@ def test_metadata_is_complete(node: AgentNode) -> None:
     assert parameters["port"].get("unique") == "1"
     live = {name for name, item in parameters.items() if item.get("reloadable") == "1"}
     limits = {"watchdog_ms", "isolation_ms", "quota_mib", "history_mib"}
-    assert live == {"client_addresses", "key_file", "plaintext", "degraded", "log_level", *limits}
+    released = {"client_addresses", "key_file", "plaintext", "degraded", "log_level", *limits}
+    assert released <= live == set(command_line.RELOADABLE)
     assert all(item.findtext("longdesc") and item.findtext("shortdesc") for item in parameters.values())
     intervals = [item.get("interval") for item in root.iter("action") if item.get("name") == "monitor"]
     assert len(set(intervals)) == 2
