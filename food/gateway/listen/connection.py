@@ -165,7 +165,6 @@ class Connection(asyncio.Protocol):
         self._gone = True
         self._door.guests.pop(self, None)
         self._door.certified.pop(self, None)
-        self.peer.account = None  # which refers to this connection
         if self._api:
             self._api.connections -= 1
         if self._protocol:

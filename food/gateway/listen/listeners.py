@@ -161,6 +161,7 @@ class Listeners:
         except OSError as error:
             if cause := handshakes.cause(error):
                 door.refusals.add_handshake(address, cause)
+            error.__traceback__ = None  # asyncio's frames hold the error, so they and the TLS buffers form a cycle
         self._handshakes.pop(client, None)
 
     def _remote_url(self, node: str, address: str) -> str:
