@@ -26,14 +26,14 @@ from food.core.messages import (
     Seal,
     Sealed,
 )
-from food.core.pair import Pair
+from food.core.pair import Fencing, Pair
 
 RESEND_MS = 100
 DONOR_PATIENCE_MS = 700  # without progress: then another donor is tried
 NO_PROOF = {
-    "disabled": "; fencing is disabled",
-    "failed": "; its fencing failed",
-    "unproven": "; its fencing proves nothing",
+    Fencing.DISABLED: "; fencing is disabled",
+    Fencing.FAILED: "; its fencing failed",
+    Fencing.UNPROVEN: "; its fencing proves nothing",
 }
 
 
@@ -278,7 +278,7 @@ class Candidate:
     def _unanswered(self) -> str:
         durable = self._durable
         if waits := self._pair.waits_for(self.began_ms):
-            return waits
+            return waits.text
         answered = {durable.store, *(self._sealed if self.epoch else self._answers)}
         names = {self._members[store].node for store in answered if store in self._members}
         wanted = {m.node for m in durable.log.members.members} if durable.log.members else set(durable.founding.nodes)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from food.conditions.catalog import Code, Condition
 from food.core import quorum
 from food.core.durable import Durable
 from food.core.messages import Digest, Member
@@ -45,7 +46,7 @@ class Divergence:
     def __init__(self, durable: Durable, now_ms: int):
         self._durable = durable
         self._began_ms = now_ms
-        self.reason = ""  # why this member does not vote: its state diverged
+        self.reason: Condition | None = None  # why this member does not vote: its state diverged
         self.differing: dict[str, Difference] = {}  # by node: every other member whose state differs from ours
         self._digests: dict[str, PeerDigest] = {}  # recent ones, by node
         self._differs_ms: int | None = None  # since when our state has differed from the primary's
@@ -104,7 +105,7 @@ class Divergence:
         self._differs_ms = None
         if self.reason:
             self._durable.outbox.log("notice", "the state no longer differs: this member votes again")
-            self.reason = ""
+            self.reason = None
 
     def _outvoted(self, difference: Difference, there: dict[Member, int], now_ms: int) -> str | None:
         if now_ms - self._began_ms < START_MS:
@@ -116,6 +117,5 @@ class Divergence:
         if self._differs_ms is None:
             self._differs_ms = now_ms
         elif now_ms - self._differs_ms >= PATIENCE_MS and not self.reason:
-            remedy = f"move the data directory away, then foodctl member replace {self._durable.member.node}"
-            self.reason = f"the state differs from {primary.node}'s {difference}: not voting; {remedy}"
-            self._durable.outbox.log("error", self.reason)
+            self.reason = Code.DIVERGED(primary=primary.node, difference=difference, node=self._durable.member.node)
+            self._durable.outbox.log("error", self.reason.text)

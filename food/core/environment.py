@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from food.conditions.catalog import Condition
+
 # By how much the core's time goes on at most from one turn to the next (food/daemon/clock.py). So what arrives during a
 # turn may be so much younger than the turn's time.
 TURN_MS_MAX = 400
@@ -14,16 +16,15 @@ class Environment(NamedTuple):
 
     nodes: tuple[str, ...]  # Corosync's node list, sorted
     isolation_ms: int  # a node that has not reached a majority for this long is isolated
-    ineligible_reason: str = ""  # why Pacemaker must not promote this node, however good its log is
+    adopted: bool = True  # a Pacemaker resource owns this daemon. If not, it must not be promoted
     no_space: str = ""  # why commands that need room are refused
     log_version: int = 1  # the newest version of the log that this food can apply: food/core/state/commands.py
     plaintext: bool = False  # there are no keys, so nobody's connection tells who it is
     sweep_due: bool = False  # the store holds many outdated rows, which the next flush removes
-    unreported: str = ""  # why Pacemaker lacks this node's score or attributes
+    unreported: Condition | None = None  # why Pacemaker lacks this node's score or attributes
     # For operators only, from food/daemon/guardian_orders.py:
-    barred: str = ""  # why Pacemaker would not promote this backup
-    unpromoted: str = ""  # that Pacemaker promotes nobody although this node is ready, and what to do
+    barred: Condition | None = None  # why Pacemaker would not promote this backup
+    unpromoted: Condition | None = None  # that Pacemaker promotes nobody although this node is ready, and what to do
     way_back: str = ""  # the commands that bring back a store that this node had; empty if it never had one
     ceiling: int | None = None  # the size that the store may grow to while this process is short of memory
-    # All that is amiss by this node's food-state, each as its kind and its text. The core only passes it on.
-    troubles: tuple[tuple[str, str], ...] = ()
+    troubles: tuple[Condition, ...] = ()  # the health conditions in this node's food-state, for the other nodes

@@ -132,7 +132,10 @@ class Answer(NamedTuple):
     ceiling: int | None = None  # what it allows for now, if its process is short of memory
     wanted: int = 0  # the growth of the write that was refused last, while there is no room for it
     independent: bool = False  # it reaches a majority without the node that asks
-    troubles: tuple[tuple[str, str], ...] = ()  # `Environment.troubles`
+    troubles: tuple[tuple[str, str], ...] = ()  # the kind and text of each of `Environment.troubles`
+    # Codes from food/conditions/catalog.py. They trail, because released daemons accept no other shape of the above.
+    obstacle_code: str = ""
+    trouble_codes: tuple[str, ...] = ()
 
 
 class Digest(NamedTuple):

@@ -19,6 +19,9 @@ A process that starts with a list of one first asks whether there is a newer lis
 
 from __future__ import annotations
 
+from enum import StrEnum
+
+from food.conditions.catalog import Code, Condition
 from food.core.durable import Durable
 from food.core.messages import START, Answer, Ask, Ended, Member, MemberList, Verdict, start_number
 from food.core.peers import Peer, Peers
@@ -36,6 +39,16 @@ LOOK_TIMEOUT_MS = 5_000  # then the order is repeated, in case it was lost. A lo
 ABSENT_MS = 12_000  # how long the promotion score relies on a quick look that found no food on a node
 SEEN_WITHIN_MS = 10_000  # a returned process that Pacemaker does not show by then is taken in all the same
 WARN_MS = 3_600_000  # for so long the node's state tells of a false proof
+
+
+class Fencing(StrEnum):
+    """Why fencing may never prove that the other member has ended."""
+
+    POSSIBLE = ""
+    DISABLED = "disabled"
+    FAILED = "failed"
+    UNPROVEN = "unproven"  # Pacemaker believes that the node is fenced, but the evidence is not enough
+    LEFT = "left"  # Pacemaker was stopped on that node, so nobody will fence it
 
 
 class TakenForEnded(Exception):
@@ -174,26 +187,25 @@ class Pair:
         return self._proofs.seen_running(peer.member.node, _process(peer))
 
     @property
-    def fencing(self) -> str:
-        """Why the other member's end may never be proven: fencing is "disabled", has "failed", is "unproven" although
-        Pacemaker believes in it, or will not come because Pacemaker has "left" that node. Else ""."""
+    def fencing(self) -> Fencing:
+        """Return why the other member's end may never be proven."""
         peer = self._other_member()
         if peer is None or self.how_ended(peer) or (look := self._last_looks.get(peer.member.node)) is None:
-            return ""
+            return Fencing.POSSIBLE
         if look.fencing_disabled:
-            return "disabled"
+            return Fencing.DISABLED
         if self._proofs.has_fencing_failed(_process(peer), look):
-            return "failed"
+            return Fencing.FAILED
         if not self._seen_running(peer):
-            return ""
-        return "unproven" if look.off else "left" if look.left else ""
+            return Fencing.POSSIBLE
+        return Fencing.UNPROVEN if look.off else Fencing.LEFT if look.left else Fencing.POSSIBLE
 
     def take_over_possible(self) -> bool:
         """Whether the end of the other process could be proven: without that, a promote would only fail."""
         peer = self.other()
         if peer is None:
             return False
-        return bool(self.how_ended(peer)) or (self._seen_running(peer) and self.fencing != "disabled")
+        return bool(self.how_ended(peer)) or (self._seen_running(peer) and self.fencing != Fencing.DISABLED)
 
     # --- Taken for ended ---
 
@@ -242,47 +254,44 @@ class Pair:
             return True
         return self._peers.known[sender.store].answer.list_number > members.number
 
-    def forked(self) -> str:
+    def forked(self) -> Condition | None:
         """Says so if each of the two has gone on without the other. Only an operator can choose between the stores."""
         members = self._durable.log.members
         for peer in self._peers.known.values():
             node, answer = peer.member.node, peer.answer
             if members and answer.alone and answer.list_number == members.number and self.is_alone_without(node):
-                return f"split brain: this node and {node} have both written alone: move one data directory away"
-        return ""
+                return Code.SPLIT_BRAIN(node=node)
+        return None
 
-    def warning(self, now_ms: int) -> str:
-        """Tells operators of a false proof, and what to do."""
+    def warning(self, now_ms: int) -> Condition | None:
+        """Return the condition that reports a recent false proof to operators."""
         if self._false_proof is None or self.forked():
-            return ""
+            return None
         node, process, how, at_ms = self._false_proof
-        text = f"{node} was reported as {how} while its food ran"
-        remedy = "check the fence device, and never suspend a node" if how == "fenced" else "see the log there"
+        code = Code.FALSE_FENCING_REPORT if how == "fenced" else Code.FALSE_STOP_REPORT
         if self._is_left_behind(node) and self._left_behind[node] == process:
-            return f"{text}: restart the cluster on {node}, {remedy}"
-        return f"{text}: {remedy}" if now_ms - at_ms < WARN_MS else ""
+            return code(node=node, restart=f"restart the cluster on {node}, ")
+        return code(node=node, restart="") if now_ms - at_ms < WARN_MS else None
 
-    def obstacle(self) -> str:
-        """Why this one of two members could not go on if the other one's node were lost now; "" if it could."""
+    def obstacle(self) -> Condition | None:
+        """Return why this one of two members could not continue if its peer's node were lost now."""
         members, own = self._durable.committed_members, self._durable.member
         if members is None or len(members.members) != 2 or own not in members.members:
-            return ""
+            return None
         peer = self.other()
         if peer is None:
             (node,) = (member.node for member in members.members if member != own)
-            return f"{own.node} is not paired with {node} yet" + (f": {self.doubt}" if self.doubt else "")
+            return Code.BLOCKED_NOT_PAIRED(node=own.node, peer=node, cause=f": {self.doubt}" if self.doubt else "")
         node = peer.member.node  # the list has its former name, if it was renamed
         if (look := self._last_looks.get(node)) is None:
-            return f"{own.node} gets no answer from Pacemaker about {node}: see the log on {own.node}"
+            return Code.BLOCKED_PEER_CHECK_FAILS(node=own.node, peer=node)
         if look.fencing_disabled:
-            return "fencing is disabled: pcs property set stonith-enabled=true"
+            return Code.BLOCKED_FENCING_DISABLED()
         if not self._seen_running(peer):
-            return f"Pacemaker does not show food on {node}, so {own.node} could not prove its end: see the log there"
+            return Code.BLOCKED_PEER_NOT_SHOWN(node=own.node, peer=node)
         if look.left:
-            return f"Pacemaker does not run on {node}, so nobody would fence it: pcs cluster start {node}"
-        if look.maintenance:
-            return "the cluster is in maintenance mode, so Pacemaker would fence and promote nobody"
-        return ""
+            return Code.BLOCKED_PACEMAKER_STOPPED(peer=node)
+        return Code.BLOCKED_MAINTENANCE() if look.maintenance else None
 
     # --- Alone ---
 
@@ -347,25 +356,25 @@ class Pair:
                 "warning", "the command to go on without the others is void: another node has data"
             )
 
-    def waits_for(self, since_ms: int) -> str:
-        """Why a member whose list of one is older than its process must not lead yet; "" if it may.
+    def waits_for(self, since_ms: int) -> Condition | None:
+        """Return why a member whose list of one is older than its process must not lead yet, or None if it may.
 
         Another node may have gone on with a newer list, while this disk was away or before it was restored. So every
         other node has to answer, or a look after `since_ms` has to show that it runs no food.
         """
         durable, members = self._durable, self._durable.log.members
         if members is None or len(members.members) != 1 or members.number != self._list_at_start:
-            return ""
+            return None
         answers = {peer.member.node: peer.answer for peer in self._peers.known.values()}
         for node in durable.nodes:
             if node == durable.member.node or node in self._peers.given_up:
                 continue
             if node in answers:
                 if answers[node].list_number > members.number:
-                    return f"{node} knows a newer member list"
+                    return Code.PEER_IS_NEWER(node=node)
             elif node not in self._absent_ms or self._absent_ms[node] < since_ms:
-                return f"{node} may hold newer writes: it does not answer, and is not known to be down"
-        return ""
+                return Code.PEER_MAY_BE_NEWER(node=node)
+        return None
 
     def absent_since(self, now_ms: int) -> int:
         """`since_ms` for what is no promotion. A slow look counts until the next one at that node can have ended."""

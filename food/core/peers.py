@@ -8,9 +8,12 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from food.conditions.catalog import Code, Condition
+from food.conditions.entry import Kind
 from food.core import quorum
 from food.core.durable import Durable
 from food.core.messages import Answer, Ask, Member, start_number
+from food.shared.roles import Role
 
 ASK_MS = 250
 ASK_EAGER_MS = 50  # until a majority has answered this process: a start should not wait for the next question
@@ -23,6 +26,11 @@ class Peer(NamedTuple):
     member: Member
     answer: Answer
     asked_ms: int  # when the question was sent: the answer is at least that recent
+
+    @property
+    def accepts_writes(self) -> bool:
+        """Return whether this peer is a primary that reports nothing that stops its writes."""
+        return self.answer.role == Role.PRIMARY and Kind.WRITES not in dict(self.answer.troubles)
 
 
 class Peers:
@@ -117,7 +125,7 @@ class Peers:
         elif node in self._durable.nodes:
             self._foreign_ms[node] = now_ms
 
-    def outnumbered(self, now_ms: int, max_ms: int) -> str | None:
+    def outnumbered(self, now_ms: int, max_ms: int) -> Condition | None:
         """Why this store seems to belong to another cluster than the nodes around it, or None.
 
         It does if at least as many nodes hold a store of another cluster as hold one of ours. Without this check a
@@ -129,7 +137,7 @@ class Peers:
         ours = {peer.member.node for peer in self.recent(now_ms, max_ms).values()} | {self._durable.member.node}
         if not foreign or len(foreign) < len(ours - {*foreign}):
             return None
-        return f"this store is of another cluster than that of {', '.join(foreign)}"
+        return Code.FOREIGN_STORE(nodes=", ".join(foreign))
 
     def recent(self, now_ms: int, max_ms: int) -> dict[str, Peer]:
         """Peers that vote and answered a question at most `max_ms` old. One that does not vote counts as absent."""

@@ -9,22 +9,30 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from food.conditions.catalog import Code, Condition
+from food.core import quorum
 from food.core.environment import Environment
 from food.core.founding import HAD_STORE
 from food.core.membership import admission_command
 from food.core.messages import START, Member, MemberList
+from food.core.pair import Fencing
 from food.core.peers import Peer
+from food.shared.roles import Role
 
 SCORE_PRIMARY = 1000  # larger than any difference among backups: the role does not wander
 SCORE_IN_SYNC = 100
 SCORE_ELIGIBLE = 10
 
-ISOLATED = "isolated: no majority answers over food's links"
-NO_ANSWER_OF_TWO = "isolated: no answer from {0}, which may have written alone"
-NO_DATA = "no node has data"  # how the reason begins that names the ways out
 SETTLE_MS = 3_000  # a node that could be a candidate shows a score this long after its start or change of role
 HOLD_MS = 1_000  # a better score must be deserved for this long; doubles with every loss, so that nothing flaps
 HOLD_MS_MAX = 60_000
+PEER_SILENT = {
+    Fencing.POSSIBLE: Code.PEER_SILENT,
+    Fencing.DISABLED: Code.PEER_SILENT_FENCING_DISABLED,
+    Fencing.FAILED: Code.PEER_SILENT_FENCING_FAILED,
+    Fencing.UNPROVEN: Code.PEER_SILENT_FENCING_UNPROVEN,
+    Fencing.LEFT: Code.PEER_SILENT_PACEMAKER_STOPPED,
+}
 
 
 class DesiredScore(NamedTuple):
@@ -34,36 +42,40 @@ class DesiredScore(NamedTuple):
     """
 
     score: int | None
-    why: str
+    reason: Condition
     if_replaceable: bool = False
+
+    @property
+    def why(self) -> str:
+        return self.reason.text
 
 
 class Situation(NamedTuple):
     """Everything that the score depends on, at one moment."""
 
-    role: str
-    lost_role: str  # why this node does not lead although Pacemaker believes it promoted; "" if it does not
+    role: Role
+    lost_role: Condition | None  # why this node does not lead although Pacemaker believes it promoted
     leads: bool  # it has sealed an epoch, and is not being demoted
     isolated: bool  # it leads, and has not reached a majority for `isolation_ms`
     indispensable: bool  # no majority is possible without it
     reaches_majority: bool  # enough members answer to elect a primary
     silent: str  # the other one of two members, if it has stopped answering
-    fencing: str  # why the end of that one may never be proven: `Pair.fencing`
+    fencing: Fencing  # why the end of that one may never be proven
     take_over_possible: bool  # this one of two may go on alone once the other one's end is proven
     survives: bool  # an operator gave all others up
-    waits_for: str  # why a member whose list names no other must not lead yet
+    waits_for: Condition | None  # why a member whose list names no other must not lead yet
     handing_over: bool  # it was demoted a moment ago
-    diverged: str  # why its state counts as wrong, or ""
+    diverged: Condition | None  # why its state counts as wrong
     in_sync: bool
-    foreign: str | None  # why its store seems to belong to another cluster
+    foreign: Condition | None  # why its store seems to belong to another cluster
     member: Member
     members: MemberList | None  # None before the founding
     founding_nodes: tuple[str, ...]
-    peers: Mapping[str, Peer]  # by store: those that answered recently, if this node does not lead
+    peers: Mapping[str, Peer]  # by store: those that answered recently. Empty for a leader that is not isolated
     environment: Environment
     doubt: str = ""  # why this one of two members gave its pairing up
     refuses_founding: bool = False  # this node had a store, and no operator has asked for a founding
-    offers: str = ""  # why this primary offers its role although it is not isolated: food/core/standstill.py
+    offers: Condition | None = None  # why this primary offers its role although it is not isolated (standstill.py)
     stands_back: bool = False  # it has given the role up for that, and nobody has taken it yet
 
 
@@ -74,20 +86,19 @@ def promotion_score(now: Situation) -> DesiredScore | None:
     if now.leads and now.offers:
         return DesiredScore(None, now.offers, if_replaceable=True)
     if now.leads and not now.isolated:
-        return DesiredScore(SCORE_PRIMARY, "primary")
+        return DesiredScore(SCORE_PRIMARY, Code.PRIMARY())
     if now.leads and now.indispensable:  # giving the score up helps nobody: no other node could lead
-        return DesiredScore(
-            SCORE_PRIMARY, _waiting_for_proof(now) if now.silent else _waiting_in_doubt(now) or ISOLATED
-        )
+        reason = _waiting_for_proof(now) if now.silent else _missing_stores(now) or _waiting_in_doubt(now)
+        return DesiredScore(SCORE_PRIMARY, (reason or Code.NO_MAJORITY()).stopping_writes())
     if now.leads:  # the others may have a majority without it
-        return DesiredScore(None, ISOLATED, if_replaceable=True)
-    if now.role == "candidate":  # it keeps the score that it was promoted for
+        return DesiredScore(None, (_missing_stores(now) or Code.NO_MAJORITY()).stopping_writes(), if_replaceable=True)
+    if now.role == Role.CANDIDATE:  # it keeps the score that it was promoted for
         return None
     backup = _backup_score(now)
     if now.stands_back and backup.score is not None:
-        return DesiredScore(None, "its entries reached no majority: another node goes first")
-    if now.environment.ineligible_reason:
-        return DesiredScore(None, f"{now.environment.ineligible_reason}; {backup.why}")
+        return DesiredScore(None, Code.YIELDING())
+    if not now.environment.adopted:
+        return DesiredScore(None, Code.NOT_ADOPTED().followed_by(backup.reason))
     if now.handing_over and backup.score is not None:  # the new primary's score comes first: a tie keeps the old one
         return None
     return backup
@@ -99,63 +110,82 @@ def _backup_score(now: Situation) -> DesiredScore:
     if now.diverged:
         return DesiredScore(None, now.diverged)
     if now.survives:
-        return DesiredScore(SCORE_ELIGIBLE, "goes on without the others, by command")
+        return DesiredScore(SCORE_ELIGIBLE, Code.SURVIVING())
     if now.members is None:
         return _founding_score(now)
     store, members = now.member.store, now.members
     if store not in members.stores:
         if now.member.node in members.away:
-            if silent := _silent_members(now, members):
-                return DesiredScore(None, NO_ANSWER_OF_TWO.format(silent[0]))
-            return DesiredScore(None, "catching up: a member again once it holds everything")
+            silent = _silent_members(now, members)
+            waiting = Code.PEER_NOT_SEEN(node=silent[0].node) if silent else Code.REJOINING()
+            return DesiredScore(None, _missing_stores(now) or waiting)
         command = admission_command(members, now.member.node)
-        return DesiredScore(None, f"learner: this store is not in member list {members.number}; {command}")
+        has_primary = any(peer.accepts_writes for peer in now.peers.values())
+        return DesiredScore(None, Code.LEARNER(number=members.number, command=command, with_remedy=has_primary))
     if newer := next((peer for peer in now.peers.values() if _leads_with_newer_list(peer, members)), None):
-        return DesiredScore(None, f"catching up: {newer.member.node} knows a newer member list")
+        return DesiredScore(None, Code.MEMBER_LIST_OUTDATED(node=newer.member.node))
     if now.foreign:
         return DesiredScore(None, now.foreign)
     if now.waits_for:
         return DesiredScore(None, now.waits_for)
     if not now.reaches_majority:
         return _isolated_score(now, members)
-    return DesiredScore(SCORE_IN_SYNC, "in sync") if now.in_sync else DesiredScore(SCORE_ELIGIBLE, "catching up")
+    if now.in_sync:
+        return DesiredScore(SCORE_IN_SYNC, Code.IN_SYNC())
+    return DesiredScore(SCORE_ELIGIBLE, Code.CATCHING_UP())
 
 
 def _isolated_score(now: Situation, members: MemberList) -> DesiredScore:
     """One of two members keeps its score when the other one dies: it holds every acknowledged write, and Pacemaker has
     to find somebody to promote."""
+    if now.take_over_possible and now.fencing:
+        return DesiredScore(SCORE_IN_SYNC, _waiting_for_proof(now).preceded_by(Code.IN_SYNC()))
     if now.take_over_possible:
-        waiting = _waiting_for_proof(now) if now.fencing else f"{now.silent} is silent"
-        return DesiredScore(SCORE_IN_SYNC, f"in sync; {waiting}")
+        return DesiredScore(SCORE_IN_SYNC, Code.AWAITING_TAKEOVER(node=now.silent))
     if now.silent:
         return DesiredScore(None, _waiting_for_proof(now))
-    silent = _silent_members(now, members)
+    if missing := _missing_stores(now):
+        return DesiredScore(None, missing)
+    answering = {peer.member.node for peer in now.peers.values()}
+    silent = [member.node for member in _silent_members(now, members) if member.node not in answering]
     if not silent:  # the store that is missing is one that this list removes
-        return DesiredScore(None, f"isolated: member list {members.number} waits for the member that it removes")
+        return DesiredScore(None, Code.REMOVAL_PENDING(number=members.number))
     if len(members.members) == 2:
-        return DesiredScore(None, _waiting_in_doubt(now) or NO_ANSWER_OF_TWO.format(silent[0]))
-    return DesiredScore(None, f"isolated: no answer from {', '.join(silent)}")
+        return DesiredScore(None, _waiting_in_doubt(now) or Code.PEER_NOT_SEEN(node=silent[0]))
+    return DesiredScore(None, Code.ISOLATED(nodes=", ".join(silent)))
 
 
-def _silent_members(now: Situation, members: MemberList) -> list[str]:
-    return [member.node for member in members.members if member.store not in {now.member.store, *now.peers}]
+def _silent_members(now: Situation, members: MemberList) -> list[Member]:
+    """Return the members whose stores do not answer. Their nodes may answer with other stores."""
+    return [member for member in members.members if member.store not in {now.member.store, *now.peers}]
 
 
-def _waiting_for_proof(now: Situation) -> str:
-    remedy = {
-        "disabled": f"; fencing is disabled: start {now.silent}",
-        "failed": f"; its fencing failed: make sure it is off, then pcs stonith confirm {now.silent}",
-        "unproven": f"; its fencing proves nothing: make sure it is off, then pcs stonith confirm {now.silent}",
-        "left": f"; Pacemaker does not run there, and will not fence it: pcs stonith fence {now.silent}",
-    }
-    return f"writes wait: {now.silent} is silent, not known to be down{remedy.get(now.fencing, '')}"
+def _missing_stores(now: Situation) -> Condition | None:
+    """Return the condition for a majority that is impossible because nodes have come back with other stores.
+
+    `foodctl member survive` is named only when it would be accepted, and when no silent node could still help.
+    """
+    assert now.members is not None
+    answering = {now.member.node, *(peer.member.node for peer in now.peers.values())}
+    silent = _silent_members(now, now.members)
+    replaced = [member for member in silent if member.node in answering]
+    if quorum.holds(now.members.stores, {*now.members.stores} - {member.store for member in replaced}):
+        return None
+    nodes = ", ".join(member.node for member in replaced)
+    if silent == replaced and all(peer.answer.last == START for peer in now.peers.values()):
+        return Code.LAST_STORE(nodes=nodes, here=now.member.node)
+    return Code.STORE_MISSING(nodes=nodes)
 
 
-def _waiting_in_doubt(now: Situation) -> str:
+def _waiting_for_proof(now: Situation) -> Condition:
+    return PEER_SILENT[now.fencing](node=now.silent)
+
+
+def _waiting_in_doubt(now: Situation) -> Condition | None:
     if not now.doubt or now.members is None:
-        return ""
+        return None
     other = ", ".join(member.node for member in now.members.members if member != now.member)
-    return f"writes wait: {now.doubt}, and {other} may have written alone: start {other}"
+    return Code.PAIRING_LOST(cause=now.doubt, node=other)
 
 
 def _leads_with_newer_list(peer: Peer, members: MemberList) -> bool:
@@ -175,44 +205,37 @@ def _founding_score(now: Situation) -> DesiredScore:
     the longer one. All nodes are there then, and can found the cluster together.
     """
     peers, nodes = now.peers.values(), now.founding_nodes
-    founded = next((peer.member.node for peer in peers if peer.answer.last != START), None)
-    if founded:
-        return DesiredScore(None, f"empty: waiting for the log from {founded}")
-    missing = sorted(set(nodes) - {now.member.node} - {peer.member.node for peer in peers})
+    if with_data := [peer for peer in peers if peer.answer.last != START]:
+        may_lead = any(peer.answer.score is not None or peer.answer.role != Role.BACKUP for peer in with_data)
+        code = Code.EMPTY_AWAITING_LOG if may_lead else Code.EMPTY_AWAITING_PRIMARY
+        return DesiredScore(None, code(node=with_data[0].member.node))
+    missing = ", ".join(sorted(set(nodes) - {now.member.node} - {peer.member.node for peer in peers}))
     if now.refuses_founding:
         return DesiredScore(None, _after_loss(now, missing))
     if former := next((peer.member.node for peer in peers if peer.answer.nodes == HAD_STORE), None):
-        return DesiredScore(None, f"empty, and {former} had a store: not founding; see its food-state")
+        return DesiredScore(None, Code.EMPTY_PEER_HAD_STORE(node=former))
     if missing:
-        waiting = f"waiting for {', '.join(missing)}"
-        if nodes == now.environment.nodes:
-            text = f"first start needs every node: {waiting}; to start with fewer: foodctl member bootstrap"
-        else:
-            text = f"first start needs {', '.join(nodes)}: {waiting}"
-        return DesiredScore(None, text)
+        code = Code.BOOTSTRAP_NEEDS_ALL if nodes == now.environment.nodes else Code.BOOTSTRAP_NEEDS_NAMED
+        return DesiredScore(None, code(nodes=", ".join(nodes), missing=missing))
     if other := next((peer for peer in peers if peer.answer.nodes != nodes), None):
-        list_ = ", ".join(other.answer.nodes)
-        return DesiredScore(None, f"first start: {other.member.node} has another node list ({list_})")
-    return DesiredScore(SCORE_ELIGIBLE, "ready for the first start")
+        differing = Code.BOOTSTRAP_NODES_DIFFER(node=other.member.node, nodes=", ".join(other.answer.nodes))
+        return DesiredScore(None, differing)
+    return DesiredScore(SCORE_ELIGIBLE, Code.BOOTSTRAP_READY())
 
 
-def _after_loss(now: Situation, missing: list[str]) -> str:
+def _after_loss(now: Situation, missing: str) -> Condition:
     """A founding is suggested only once every node has said that it is empty: a silent one may hold all data."""
     if missing:
-        return f"empty, but had a store: waiting for {', '.join(missing)}, which may have the data"
-    return (
-        f"{NO_DATA}, but {now.member.node} had a store: not founding."
-        f" To bring the data back from /OLD: {now.environment.way_back}."
-        f" To begin empty: `foodctl member bootstrap {' '.join(now.founding_nodes)} --yes`."
-        " To restore a backup: begin empty, then `foodctl restore FILE`"
-    )
+        return Code.EMPTY_AWAITING_PEERS(missing=missing)
+    nodes = " ".join(now.founding_nodes)
+    return Code.ALL_STORES_LOST(node=now.member.node, recovery=now.environment.way_back, nodes=nodes)
 
 
 class Hysteresis:
     """The score that is shown: lowered at once, and raised only after a better one was deserved for a while."""
 
     def __init__(self) -> None:
-        self.current = DesiredScore(None, "starting")
+        self.current = DesiredScore(None, Code.STARTING())
         self._better: tuple[DesiredScore, int] | None = None  # and since when it has been deserved
         self._hold_ms = 0  # a process shows its first score at once
         self._raised_ms = 0

@@ -27,6 +27,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from food.conditions.catalog import Code, Condition
 from food.core import quorum
 from food.core.backup import Backup
 from food.core.candidate import Candidate
@@ -70,6 +71,7 @@ from food.core.state.callers import ROOT
 from food.core.state.commands import ON_DEMAND, NeedsVersion
 from food.core.state.machine import Result
 from food.core.watches import NOT_FOLLOWING, Watches
+from food.shared.roles import Role
 
 IN_SYNC_MS = 1_000  # a backup is in sync if it had all that the primary had this recently
 RENEW_MS = 2_000
@@ -103,7 +105,7 @@ class Replica:
         self.promoted = False  # Pacemaker's view: it ordered a promote, and no demote since
         self.failure: str | None = None  # why the last promote failed, or why the leadership was lost
         self.role_since_ms = self._began_ms = now_ms
-        self._role = "backup"  # as it was logged last
+        self._role = Role.BACKUP  # as it was logged last
         self._promote_deadline_ms = 0
         self._drain_until_ms: int | None = None
         self._demoted_ms = now_ms - HAND_OVER_MS
@@ -111,7 +113,7 @@ class Replica:
         self._refused: set[str] = set()  # stores that were refused in this turn: one refusal is enough
         self._last_piece: tuple[Member, Chunk] | None = None  # of a snapshot; it waits for the end of the turn
         self._score = Hysteresis()
-        self._scored_reason = ""  # the ineligible_reason that the score took into account last
+        self._scored_adopted = True  # `Environment.adopted`, as the score last took it into account
 
     @property
     def environment(self) -> Environment:
@@ -123,10 +125,10 @@ class Replica:
         self.durable.environment = environment
 
     @property
-    def role(self) -> str:
+    def role(self) -> Role:
         if self.primary and self.primary.serving:
-            return "primary"
-        return "candidate" if self.primary or self.candidate else "backup"
+            return Role.PRIMARY
+        return Role.CANDIDATE if self.primary or self.candidate else Role.BACKUP
 
     @property
     def deposed(self) -> bool:
@@ -134,19 +136,26 @@ class Replica:
         return self.promoted and not self.primary and not self.candidate
 
     @property
+    def lost_role(self) -> Condition | None:
+        """Return why this node is deposed, or None if it is not."""
+        if not self.deposed:
+            return None
+        return Code.PROMOTION_LOST(epoch=self.durable.promise.number, cause=self.failure or "superseded")
+
+    @property
     def desired_score(self) -> DesiredScore:
         return self._score.current
 
-    def obstacle(self, now_ms: int) -> str:
-        """Why this node could not go on if another member's node were lost now; "" if it knows of no reason."""
+    def obstacle(self, now_ms: int) -> Condition | None:
+        """Return why this node could not continue if another member's node were lost now."""
         environment, node = self.environment, self.durable.member.node
-        if environment.ineligible_reason:
-            return f"{node} is {environment.ineligible_reason}"
+        if not environment.adopted:
+            return Code.BLOCKED_NOT_ADOPTED(node=node)
         if why := environment.unreported or self.pair.obstacle() or environment.barred:
             return why
         if environment.no_space and not self.primary:  # a primary is no worse off for the loss of a backup
-            return f"{node} has no space, and would take only deletes: make room there"
-        return ""
+            return Code.BLOCKED_NO_SPACE(node=node)
+        return None
 
     # --- Orders of Pacemaker: promote ---
 
@@ -165,8 +174,9 @@ class Replica:
         if self.candidate:
             self.candidate.deadline_ms = deadline_ms
             return
-        self.failure = self._foreign(now_ms) or self.divergence.reason or None
-        if not self.failure:
+        if unfit := self._foreign(now_ms) or self.divergence.reason:
+            self.failure = unfit.text
+        else:
             self._become_candidate(now_ms)
 
     def _become_candidate(self, now_ms: int) -> None:
@@ -270,7 +280,7 @@ class Replica:
 
     def read_stale(self, request: object, op: object, args: list[Any], caller: bytes = ROOT) -> None:
         if self.divergence.reason:
-            found = Result("no_quorum", {"text": self.divergence.reason})
+            found = Result("no_quorum", {"text": self.divergence.reason.text})
         elif self.durable.log.members is None:
             found = Result("no_quorum", {"text": f"{self.durable.member.node} has no data yet: ask another node"})
         elif self.durable.readers_must_wait:
@@ -282,7 +292,7 @@ class Replica:
     def watch(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         """Answered by any node, once something has changed or after a while: food/core/watches.py."""
         if self.divergence.reason:
-            return self.durable.outbox.answer(request, Result("no_quorum", {"text": self.divergence.reason}))
+            return self.durable.outbox.answer(request, Result("no_quorum", {"text": self.divergence.reason.text}))
         if now_ms - self._followed_ms > self.environment.isolation_ms:
             return self.durable.outbox.answer(request, NOT_FOLLOWING)
         return self.watches.add(request, args, now_ms, caller)
@@ -403,6 +413,7 @@ class Replica:
         # copy, the peer's memory of the true one is the only evidence, and our answer would overwrite it.
         introduce = sender.store in self.peers.known
         reached = {durable.store, *self.peers.recent(now_ms, self.environment.isolation_ms)}
+        obstacle, troubles = self.obstacle(now_ms), self.environment.troubles
         durable.outbox.send(
             sender.node,
             Answer(
@@ -422,12 +433,14 @@ class Replica:
                 remembers=durable.remembers.get(sender.store),
                 verdict=int(self.pair.verdict_on(sender, ask)),
                 alone=self.pair.is_alone_without(sender.node),
-                obstacle=self.obstacle(now_ms),
+                obstacle=obstacle.text if obstacle else "",
                 quota=durable.budget.default_quota,
                 ceiling=self.environment.ceiling,
                 wanted=self.quota.wanted,
                 independent=durable.is_quorum(reached - {sender.store}),
-                troubles=self.environment.troubles,
+                troubles=tuple((trouble.kind, trouble.text) for trouble in troubles),
+                obstacle_code=str(obstacle.code) if obstacle else "",
+                trouble_codes=tuple(str(trouble.code) for trouble in troubles),
             ),
         )
         durable.outbox.send(sender.node, self.divergence.digest())
@@ -442,7 +455,7 @@ class Replica:
         if self.backup and self.backup.primary == sender:
             self.quota.follow(answer)
         if answer.alone and (forked := self.pair.forked()):
-            self._step_down(forked)
+            self._step_down(forked.text)
         if self.candidate and sender.store not in self.peers.not_voting:
             self.candidate.on_answer(sender, answer, now_ms)
 
@@ -452,7 +465,7 @@ class Replica:
         if unusable := self.divergence.on_digest(sender, digest, primary, now_ms):
             raise StoreUnusable(unusable)
         if self.candidate and self.divergence.reason:
-            self._step_down(self.divergence.reason)
+            self._step_down(self.divergence.reason.text)
 
     def _may_vote_for(self, sender: Member) -> bool:
         """Whether a majority, and `sender`, who would count its vote, have told this process what they remember of this
@@ -517,7 +530,7 @@ class Replica:
     def _nobody_stands(self, now_ms: int) -> bool:
         """Whether a majority answers this primary, and no candidate is among those that answer."""
         answering = self.peers.recent(now_ms, ANSWERING_MS)
-        candidates = [peer for peer in answering.values() if peer.answer.role == "candidate"]
+        candidates = [peer for peer in answering.values() if peer.answer.role == Role.CANDIDATE]
         return not candidates and self.durable.is_quorum({self.durable.store, *answering})
 
     def _seal_again(self, primary: Primary, now_ms: int) -> None:
@@ -694,8 +707,8 @@ class Replica:
             return
         at_once = bool(now.lost_role) or (role_changed and not now.isolated)
         if not now.lost_role and not now.leads:
-            reason = self.environment.ineligible_reason
-            at_once, self._scored_reason = at_once or reason != self._scored_reason, reason
+            adopted = self.environment.adopted
+            at_once, self._scored_adopted = at_once or adopted != self._scored_adopted, adopted
         self._score.update(score, now_ms, at_once)
 
     def _situation(self, now_ms: int) -> Situation:
@@ -704,12 +717,13 @@ class Replica:
         leads = primary is not None and not primary.draining
         # An uncommitted list may rule here only, and others may lead with the former one: see `needed_besides`.
         needs_all = not durable.members_pending and quorum.majority(durable.voters) == len(durable.voters)
-        peers = {} if leads else self.peers.recent(now_ms, environment.isolation_ms)
+        isolated = primary is not None and leads and self._isolated(primary, now_ms)
+        peers = {} if leads and not isolated else self.peers.recent(now_ms, environment.isolation_ms)
         return Situation(
             role=self.role,
-            lost_role=(self.failure or "superseded") if self.deposed else "",
+            lost_role=self.lost_role,
             leads=leads,
-            isolated=primary is not None and leads and self._isolated(primary, now_ms),
+            isolated=isolated,
             indispensable=needs_all or durable.store in durable.needed_besides,
             reaches_majority=durable.is_quorum({durable.store, *peers}),
             silent=silent.member.node if (silent := self.pair.silent(now_ms)) else "",
@@ -728,16 +742,16 @@ class Replica:
             peers=peers,
             environment=environment,
             doubt=self.pair.doubt,
-            offers=self.standstill.why if self.standstill.offers else "",
+            offers=self.standstill.why if self.standstill.offers else None,
             stands_back=self.backup is None and self.standstill.stands_back(now_ms),
         )
 
-    def _foreign(self, now_ms: int) -> str | None:
+    def _foreign(self, now_ms: int) -> Condition | None:
         """Why this store must not lead here, if it belongs to another node or cluster, or has forked."""
         node, another_cluster = self.durable.copy_of, self.peers.outnumbered(now_ms, self.environment.isolation_ms)
         if node and not another_cluster:
-            return f"this is the store of {node}: bring it back there, or move it away if {node} has it, too"
-        return another_cluster or self.pair.forked() or None
+            return Code.MISPLACED_STORE(node=node)
+        return another_cluster or self.pair.forked()
 
     def _in_sync(self, peers: Mapping[str, Peer], now_ms: int) -> bool:
         """Whether this backup has what the primary has; without one, what the best log among those that answer has.

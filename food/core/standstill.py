@@ -6,12 +6,12 @@ majority does not show that writes work. All this decides only about texts and s
 
 from __future__ import annotations
 
+from food.conditions.catalog import Code, Condition
 from food.core.donor import Donor
 from food.core.durable import Durable
 from food.core.peers import Peers
 from food.core.primary import Primary
 
-WRITES_WAIT = "writes wait"  # how every reason begins for which a primary acknowledges nothing
 STILL_MS = 5_000  # without a commit, while an entry waits for one
 HEARD_AFTER_MS = 2_000  # a member that was heard only before that may have died at the beginning
 # If the fault is not this node's, the role would go round in a circle. So each offer takes twice as long as the last.
@@ -22,7 +22,7 @@ STAND_BACK_MS = 10_000  # after the demote. Its log is the longest, so it would 
 class Standstill:
     def __init__(self, durable: Durable, peers: Peers, donor: Donor):
         self._durable, self._peers, self._donor = durable, peers, donor
-        self.why = ""  # empty while commits go on
+        self.why: Condition | None = None  # None while commits go on
         self.explains = False  # `why` says more than that members are silent
         self.offers = False  # its role, because another member would have a majority without this one
         self._at: object = None  # the epoch and commit index at which an entry waits
@@ -36,7 +36,7 @@ class Standstill:
         at = (primary.epoch, durable.commit) if primary and durable.commit < durable.log.last.index else None
         if at != self._at:
             self._at, self._since_ms = at, now_ms
-        self.why, self.explains, self.offers = "", False, False
+        self.why, self.explains, self.offers = None, False, False
         if primary and at:
             self._judge(primary, now_ms)
 
@@ -54,11 +54,11 @@ class Standstill:
         names, idle_ms = ", ".join(map(self._name, heard or lacking)), now_ms - self._progress[1]
         self.explains = bool(heard)
         if not heard:
-            self.why = f"{WRITES_WAIT}: no answer from {names}"
+            self.why = Code.COMMITS_UNANSWERED(nodes=names)
         elif idle_ms < STILL_MS:
-            self.why = f"{WRITES_WAIT}: {names} must catch up first"
+            self.why = Code.COMMITS_AWAIT_CATCH_UP(nodes=names)
         else:
-            self.why = f"{WRITES_WAIT}: entries do not reach {names}; check the network's MTU, and the disk there"
+            self.why = Code.ENTRIES_NOT_DELIVERED(nodes=names)
             if self._gave_way_ms is not None and now_ms - self._gave_way_ms >= FORGET_MS:
                 self._offer_ms, self._gave_way_ms = STILL_MS, None
             self.offers = idle_ms >= self._offer_ms and self._has_successor(now_ms)

@@ -14,13 +14,15 @@ import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from food.conditions.catalog import Code
 from food.core.promotion_score import SCORE_IN_SYNC
 from food.core.replica import Replica
+from food.daemon.food_state import summary
 from food.daemon.guardian_orders import GuardianOrders
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.hand_over import HandOver
-from food.daemon.status import summary
 from food.shared.codec import REQUEST_ITEMS_MAX, BadFrame, abbreviated, pack, unpack
+from food.shared.roles import Role
 
 OCF_SUCCESS, OCF_ERR_GENERIC, OCF_ERR_ARGS = 0, 1, 2
 OCF_NOT_RUNNING, OCF_RUNNING_PROMOTED, OCF_FAILED_PROMOTED = 7, 8, 9
@@ -36,7 +38,6 @@ HAND_OVER_SHARE = 0.6  # for taking the other one of two members back in before 
 DRAIN_SHARE = 0.2  # for writes in flight when a primary is demoted
 ANSWER_SHARE = 0.95  # after this the agent gets an answer in any case, before Pacemaker kills it
 DRAIN_MS_MAX = 2_000
-NOT_ADOPTED = "not adopted by Pacemaker"
 
 Reply = Callable[[bytes], None]
 Outcome = tuple[int, str]  # an OCF exit code, and the reason for an operator
@@ -110,16 +111,14 @@ class AgentRequests:
 
     def _note_trouble(self, trouble: object) -> None:
         """Only the agent knows how the resource is set up: whether it is a promotable clone, for example."""
-        text = trouble if isinstance(trouble, str) else ""
-        if text != self.orders.trouble:
-            self.orders.trouble = text
-            self._log("error" if text else "notice", text or "the resource is in order now")
+        known = isinstance(trouble, str) and trouble
+        self.orders.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=trouble) if known else None
 
     # --- Requests that take several turns ---
 
     def _promote(self, request: Request, now_ms: int) -> None:
         if not self.adopted:
-            answer(request.reply, OCF_NOT_RUNNING, NOT_ADOPTED)
+            answer(request.reply, OCF_NOT_RUNNING, Code.NOT_ADOPTED().text)
             return
         self._log("notice", f"promote {request.ordered}")
         for action in self._pending:
@@ -176,8 +175,7 @@ class AgentRequests:
         answer(request.reply, OCF_ERR_ARGS, "started by Pacemaker, not outside: it cannot be adopted or released")
 
     def _allow_promotion(self, allowed: bool) -> None:
-        reason = "" if allowed else NOT_ADOPTED
-        self.replica.environment = self.replica.environment._replace(ineligible_reason=reason)
+        self.replica.environment = self.replica.environment._replace(adopted=allowed)
 
     def on_adopted(self, name: str | None) -> None:
         """The guardian says which resource this daemon belongs to from now on. After a release it is none."""
@@ -209,19 +207,19 @@ class AgentRequests:
     def monitor(self, now_ms: int) -> Outcome:
         replica = self.replica
         if not self.adopted:
-            return OCF_NOT_RUNNING, NOT_ADOPTED
+            return OCF_NOT_RUNNING, Code.NOT_ADOPTED().text
         if replica.deposed:
             self.orders.on_failure()
             return OCF_FAILED_PROMOTED, replica.failure or "another node is primary"
         # A primary that renews its epoch is a candidate for a moment, and still promoted for Pacemaker.
         renewing = replica.candidate is not None and not any(isinstance(action, Promote) for action in self._pending)
-        if replica.role == "primary" or renewing:
+        if replica.role == Role.PRIMARY or renewing:
             if self.degraded and replica.primary:
                 in_sync = replica.primary.in_sync(now_ms - replica.environment.isolation_ms)
                 if len(in_sync) < len(replica.durable.voters):
                     return OCF_DEGRADED_PROMOTED, summary(replica, now_ms)
             return OCF_RUNNING_PROMOTED, ""
-        healthy = replica.desired_score.score == SCORE_IN_SYNC or replica.role == "candidate"
+        healthy = replica.desired_score.score == SCORE_IN_SYNC or replica.role == Role.CANDIDATE
         return (OCF_DEGRADED, summary(replica, now_ms)) if self.degraded and not healthy else (OCF_SUCCESS, "")
 
     def _notify(self, request: Request, now_ms: int) -> None:
@@ -279,9 +277,9 @@ class Promote(PendingAction):
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
         role, settled = agent.replica.role, late or agent.orders.score_written
-        if role == "primary" and settled:
+        if role == Role.PRIMARY and settled:
             return OCF_SUCCESS, ""
-        if late or (role == "backup" and settled):
+        if late or (role == Role.BACKUP and settled):
             agent.orders.on_failure()
             return OCF_ERR_GENERIC, agent.replica.failure or "not promoted in the time given"
         return None
@@ -297,7 +295,7 @@ class Demote(PendingAction):
         self.step_down_ms = now_ms + int(request.timeout_ms * HAND_OVER_SHARE)
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
-        demoted = agent.replica.role == "backup" and agent.orders.score_written
+        demoted = agent.replica.role == Role.BACKUP and agent.orders.score_written
         return (OCF_SUCCESS, "") if demoted or late else None
 
 
@@ -323,7 +321,7 @@ class Release(PendingAction):
         self._order = 0
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
-        if not self._order and agent.replica.role == "backup":
+        if not self._order and agent.replica.role == Role.BACKUP:
             self._order = agent.pipe.order(release=True)
         if not late and (not self._order or agent.pipe.is_pending(self._order)):
             return None

@@ -16,6 +16,7 @@ from typing import Any
 import zmq
 
 from food import __version__
+from food.conditions.catalog import Code
 from food.core import turn
 from food.core.durable import Durable
 from food.core.environment import Environment
@@ -31,6 +32,7 @@ from food.daemon.agent_requests import AgentRequests
 from food.daemon.ceiling import Ceiling
 from food.daemon.clients.requests import ClientRequest, ClientRequests
 from food.daemon.clock import Clock, monotonic_ms
+from food.daemon.compat import guardian_conditions
 from food.daemon.former_store import FormerStore
 from food.daemon.guardian_orders import GuardianOrders
 from food.daemon.guardian_pipe import GuardianPipe
@@ -103,7 +105,7 @@ class Daemon:
         external = bool(self._settings.get("external"))
         log = self._logger.log
         self._orders = GuardianOrders(self.replica, pipe, self._settings["id"], log, now_ms, external=external)
-        self._orders.complaints = hello["complaints"]
+        self._orders.complaints = guardian_conditions(hello)
         self._agent_requests = AgentRequests(self.replica, pipe, self._orders, log, external=external)
         self._client_requests = ClientRequests(self.replica, self._transport, self._store, self._dropped)
         self._client_requests.failures = hello.get("failures", 0)
@@ -307,9 +309,10 @@ class Daemon:
                 for error in self._apply_settings():
                     self._logger.error(error)
             if "complaints" in packet:
-                self._orders.complaints = packet["complaints"]
+                self._orders.complaints = guardian_conditions(packet)
             if "unreported" in packet:
-                self.replica.environment = self.replica.environment._replace(unreported=packet["unreported"])
+                unreported = Code.PACEMAKER_TOOL_FAILS(detail=packet["unreported"]) if packet["unreported"] else None
+                self.replica.environment = self.replica.environment._replace(unreported=unreported)
             if "expiries" in packet:
                 self._client_requests.expiries = packet["expiries"]
             if "failures" in packet:
@@ -352,7 +355,7 @@ class Daemon:
     def _change_nodes(self, nodes: dict[str, str]) -> None:
         self._addresses |= nodes
         errors = self._transport.set_links(self._settings.get("address") or self._addresses[self._node])
-        self._orders.links = "; ".join(f"{error}, and restart food here" for error in errors)
+        self._orders.links = [Code.LINK_UNUSED(detail=error) for error in errors]
         self.replica.environment = self.replica.environment._replace(nodes=tuple(sorted(nodes)))
         self._update_addresses()
         self._logger.notice(f"the cluster's nodes are now {', '.join(sorted(nodes))}")
@@ -392,8 +395,7 @@ class Daemon:
             self._logger.notice("there is space again: all writes are taken")
         no_space = f"no space: {text}: make room there, or delete keys" if space.low else ""
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
-        inodes = f"hardly any inodes are left for {self._data_dir}: delete files there, or food may not start again"
-        self._orders.inodes = inodes if space.few_inodes else ""
+        self._orders.inodes = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
         if more_bytes > CALM_BYTES_MAX or self._ceiling.size is not None:
             self._ticks.stir()
 

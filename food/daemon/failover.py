@@ -6,16 +6,18 @@ Reads the core and changes nothing. The texts hold no numbers that change, becau
 
 from __future__ import annotations
 
+from food.conditions.catalog import Code, Condition
 from food.core import quorum
 from food.core.membership import IN_SYNC_ENTRIES, admission_command
 from food.core.messages import Member, MemberList
 from food.core.peers import Peer
 from food.core.primary import Primary
 from food.core.replica import Replica
+from food.daemon.food_state import why_writes_wait
 
 
-def obstacles(replica: Replica, now_ms: int) -> dict[str, str] | None:
-    """By member's node: why its loss would stop writes, or "" if food sees no reason.
+def obstacles(replica: Replica, now_ms: int) -> dict[str, Condition | None] | None:
+    """Return, for each member's node, why its loss would stop writes, or None if food sees no reason.
 
     None if this node is not the primary, or if the cluster is meant to have only one member.
     """
@@ -24,9 +26,9 @@ def obstacles(replica: Replica, now_ms: int) -> dict[str, str] | None:
         return None
     if len(members.members) == 1:
         node, away = replica.durable.member.node, ", ".join(members.away)
-        return {node: f"only {node} has the newest writes, until {away} is a member again"}
+        return {node: Code.BLOCKED_ALONE(node=node, peers=away)}
     outlook = Outlook(replica, primary, members, now_ms)
-    stuck = replica.standstill.why if replica.standstill.explains else ""
+    stuck = replica.standstill.why if replica.standstill.explains else None
     return {outlook.name(member): outlook.without(member) or stuck for member in members.members}
 
 
@@ -47,52 +49,53 @@ class Outlook:
         peer = self._replica.peers.known.get(member.store)
         return peer.member.node if peer else member.node
 
-    def without(self, lost: Member) -> str:
-        """Why the other members could not go on; "" if they could."""
+    def without(self, lost: Member) -> Condition | None:
+        """Return why the other members could not continue without this one."""
         rest = {member: self._why_no_vote(member) for member in self._members.members if member != lost}
         voting = [member.store for member, why in rest.items() if not why]
-        missing = "; ".join(filter(None, rest.values()))
+        missing = [why for why in rest.values() if why]
         one_of_two = len(rest) == 1
-        if one_of_two and (why := missing or self._why_never_alone(*rest)):
+        if one_of_two and (why := missing[0] if missing else self._why_never_alone(*rest)):
             return why
         if not one_of_two and not quorum.holds(self._members.stores, voting):
-            return f"no majority would be left: {missing}"
+            return Code.BLOCKED_NO_MAJORITY(causes="; ".join(map(str, missing)))
         if lost.store != self._own:  # the primary stays, and of two it must be able to prove the other one's end
-            return self._replica.obstacle(self._now_ms) if one_of_two else ""
-        reasons = [_why_no_successor(self._replica.peers.known[store]) for store in voting]
-        return "; ".join(dict.fromkeys(reasons)) if all(reasons) else ""
+            return self._replica.obstacle(self._now_ms) if one_of_two else None
+        first, *others = dict.fromkeys(_why_no_successor(self._replica.peers.known[store]) for store in voting)
+        return first.followed_by(*others) if first and all(others) else None
 
-    def _why_never_alone(self, member: Member) -> str:
+    def _why_never_alone(self, member: Member) -> Condition | None:
         """One of two members is paired only under the name that the member list has for it (food/core/pair.py)."""
         node = self.name(member)
-        return f"{node} cannot go on alone while it is listed as {member.node}" if node != member.node else ""
+        return Code.BLOCKED_RENAMED(node=node, former=member.node) if node != member.node else None
 
-    def _why_no_vote(self, member: Member) -> str:
-        """Why this member would not help to acknowledge the next write."""
+    def _why_no_vote(self, member: Member) -> Condition | None:
+        """Return why this member would not help to acknowledge the next write."""
         if member.store == self._own:
-            return ""
+            return None
         replica, node = self._replica, self.name(member)
         peer = replica.peers.known.get(member.store)
         if peer is None or self._now_ms - peer.asked_ms > replica.environment.isolation_ms:
             return self._why_silent(node)
         if member.store in replica.peers.not_voting:
-            return f"{node} does not vote, because its state differs: see its food-state"
+            return Code.BLOCKED_DIVERGED(node=node)
         if not peer.answer.matched and self._primary.behind(member.store) > IN_SYNC_ENTRIES:
-            return f"{node} is still catching up"
-        return ""
+            return Code.BLOCKED_CATCHING_UP(node=node)
+        return None
 
-    def _why_silent(self, node: str) -> str:
+    def _why_silent(self, node: str) -> Condition:
         replica = self._replica
         if node not in replica.durable.nodes:
-            return f"{node} left Corosync, and counts until you run foodctl member remove {node}"
+            return Code.BLOCKED_DEPARTED(node=node)
         others = (peer for store, peer in replica.peers.known.items() if store not in self._members.stores)
         if any(peer.member.node == node for peer in others):
-            return f"{node} has a new store, which votes once you run {admission_command(self._members, node)}"
-        return f"{node} does not answer"
+            command = admission_command(self._members, node)
+            return Code.BLOCKED_NEW_STORE(node=node, command=command, with_remedy=not why_writes_wait(replica))
+        return Code.BLOCKED_SILENT(node=node)
 
 
-def _why_no_successor(peer: Peer) -> str:
-    """Why this backup could not take the primary's place. An older food names no obstacle: only its score tells."""
+def _why_no_successor(peer: Peer) -> Condition | None:
+    """Return why this backup could not replace the primary. An older version sends no obstacle, only its score."""
     if peer.answer.obstacle:
-        return peer.answer.obstacle
-    return f"{peer.member.node} has no promotion score: see its food-state" if peer.answer.score is None else ""
+        return Condition.parse(peer.answer.obstacle_code, peer.answer.obstacle)
+    return Code.BLOCKED_NO_SCORE(node=peer.member.node) if peer.answer.score is None else None

@@ -1,34 +1,129 @@
-"""What a node says of its condition, as a list of parts. Joined, they are the attribute food-state.
+"""Derives a node's conditions from the core, and joins conditions into the node attribute food-state.
 
-Each part that tells of something amiss is also a trouble. Troubles go to the other nodes and into the status, and from
-there to `foodctl check`, the doctor, a metric and an alert. Only ROUTINE words are no trouble, so that no text can
-reach food-state alone.
-
-The texts hold no numbers that change all the time: every change is a write to the CIB, and a new label of the metric.
+Every condition whose severity is not OK is also a *trouble*. Troubles travel to the other nodes and into the status,
+and from there to `foodctl check`, the doctor and the metrics, so no problem shows in food-state alone.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable
-from typing import NamedTuple
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
 
-# A backup that catches up is the primary's trouble, which sees it sooner and ends it sooner.
-ROUTINE = re.compile(r"(primary|backup|candidate), epoch \d+|in sync|catching up|(\d+) of \2 in sync")
+from food.conditions.catalog import Code, Condition
+from food.conditions.entry import Kind, Severity
+from food.core.messages import Member
+from food.core.replica import Replica
+from food.shared.marks import RESTORE_LEASES
+
 TROUBLES_MAX, TEXT_CHARS_MAX = 16, 1_000  # they travel with every answer to another node
+AFTER_COMMA = (Code.QUOTA_REACHED, Code.IMPORT_UNFINISHED, Code.NO_SPACE)  # short enough to continue a clause
 
 
-class Part(NamedTuple):
-    kind: str  # deploy/handbook/monitoring.md lists them
-    text: str  # the part is left out if this is empty
-    joint: str = "; "
+def line(conditions: Sequence[Condition]) -> str:
+    """Join conditions into the text of food-state."""
+    text = conditions[0].text
+    for previous, condition in pairwise(conditions):
+        text += (", " if previous.code is Code.ROLE or condition.code in AFTER_COMMA else "; ") + condition.text
+    return text
 
 
-def line(parts: Iterable[Part]) -> str:
-    first, *others = (part for part in parts if part.text)
-    return first.text + "".join(part.joint + part.text for part in others)
+def troubles(conditions: Sequence[Condition]) -> tuple[Condition, ...]:
+    """Return the conditions that are not OK, cut to the size that other nodes receive."""
+    found = [condition for condition in conditions if condition.severity is not Severity.OK]
+    return tuple(Condition(one.code, one.text[:TEXT_CHARS_MAX], one.kind) for one in found[:TROUBLES_MAX])
 
 
-def troubles(parts: Iterable[Part]) -> tuple[tuple[str, str], ...]:
-    amiss = (part for part in parts if part.text and not ROUTINE.fullmatch(part.text))
-    return tuple((part.kind, part.text[:TEXT_CHARS_MAX]) for part in amiss)[:TROUBLES_MAX]
+def summary(replica: Replica, now_ms: int) -> str:
+    return line(core_conditions(replica, now_ms))
+
+
+def core_conditions(replica: Replica, now_ms: int) -> list[Condition]:
+    """Return the conditions that follow from the core's state, beginning with the role."""
+    divergence, state, leads = replica.divergence, replica.durable.state, replica.primary is not None
+    found = [*_role_conditions(replica, now_ms)]
+    if divergence.differing and not divergence.reason:  # otherwise the role's condition already says so
+        found.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
+    if leads and replica.quota.reached:
+        found.append(Code.QUOTA_REACHED())
+    if leads and state.importing:
+        found.append(Code.IMPORT_UNFINISHED())
+    if leads and any(lease in state.leases for lease in RESTORE_LEASES):
+        found.append(Code.RESTORE_UNFINISHED())
+    if replica.environment.no_space:
+        found.append(Code.NO_SPACE())
+    return found
+
+
+def _role_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
+    if lost_role := replica.lost_role:
+        yield lost_role
+        return
+    yield Code.ROLE(role=replica.role, epoch=replica.durable.promise.number)
+    if replica.primary is None:
+        reason = replica.desired_score.reason  # a demoted node keeps a primary's score and reason for a moment
+        yield Code.DEMOTED() if reason.code is Code.PRIMARY or reason.kind is Kind.WRITES else reason
+        if replica.environment.unpromoted:
+            yield replica.environment.unpromoted
+        return
+    if why := why_writes_wait(replica):
+        yield why
+        return
+    away, members = [*_away_conditions(replica, now_ms)], len(replica.durable.voters)
+    if away and members == 1:
+        yield Code.ALONE(peers=", ".join(map(str, away)))
+    else:
+        in_sync = len(replica.primary.in_sync(now_ms - replica.environment.isolation_ms))
+        yield (Code.ALL_IN_SYNC if in_sync == members else Code.MEMBERS_NOT_IN_SYNC)(in_sync=in_sync, members=members)
+        yield from away
+    yield from (Code.MEMBER_DEPARTED(node=node) for node in departed_members(replica))
+    yield from (renamed_condition(replica, former, node) for former, node in renamed_members(replica).items())
+
+
+def why_writes_wait(replica: Replica) -> Condition | None:
+    """Return why this primary acknowledges no writes. If members are silent, its score's reason has the remedy."""
+    standstill, reason = replica.standstill, replica.desired_score.reason
+    return reason if not standstill.explains and reason.kind is Kind.WRITES else standstill.why
+
+
+# --- Members that are away, have left Corosync, or were renamed ---
+
+
+def away_nodes(replica: Replica) -> tuple[str, ...]:
+    """Return the nodes that the member list was changed without. Each rejoins by itself when it returns."""
+    members = replica.durable.log.members
+    return members.away if members else ()
+
+
+def _away_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
+    for node in away_nodes(replica):
+        peer = next((peer for peer in replica.peers.known.values() if peer.member.node == node), None)
+        if node not in replica.durable.nodes:
+            yield Code.AWAY_MEMBER_DEPARTED(node=node)
+        elif peer and now_ms - peer.asked_ms <= replica.environment.isolation_ms:
+            yield Code.MEMBER_AWAY(node=node, state=Code.CATCHING_UP())
+        else:
+            yield Code.MEMBER_AWAY(node=node, state=(replica.pair.how_ended(peer) if peer else "") or "away")
+
+
+def departed_members(replica: Replica) -> list[str]:
+    """Return the members that left Corosync's node list. They still vote until an operator removes them."""
+    renamed = renamed_members(replica)
+    return [member.node for member in _unlisted(replica) if member.node not in renamed]
+
+
+def renamed_members(replica: Replica) -> dict[str, str]:
+    """Map the listed name of each renamed member to its node's present name. Its store still votes."""
+    present = {store: peer.member.node for store, peer in replica.peers.known.items()}
+    present[replica.durable.store] = replica.durable.member.node
+    return {m.node: present[m.store] for m in _unlisted(replica) if present.get(m.store) in replica.durable.nodes}
+
+
+def renamed_condition(replica: Replica, former: str, node: str, *, with_remedy: bool = True) -> Condition:
+    first = "move the role away, " if replica.primary and node == replica.durable.member.node else ""
+    return Code.MEMBER_RENAMED(node=node, former=former, first=first, with_remedy=with_remedy)
+
+
+def _unlisted(replica: Replica) -> list[Member]:
+    """Return the members whose names are not in Corosync's node list."""
+    members = replica.durable.log.members
+    return [member for member in members.members if member.node not in replica.durable.nodes] if members else []

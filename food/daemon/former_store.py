@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from food.core.promotion_score import NO_DATA
+from food.conditions.catalog import Code
 from food.core.replica import Replica
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.storage.store import last_set_aside
@@ -30,7 +30,7 @@ class FormerStore:
         if not self._noted and (self.way_back or replica.durable.log.members):
             self._noted = True
             pipe.send(had_store=True)
-        if self.way_back and not self._logged and NO_DATA in replica.desired_score.why:
+        if self.way_back and not self._logged and replica.desired_score.reason.code is Code.ALL_STORES_LOST:
             self._logged = True
             log(replica.desired_score.why)
 

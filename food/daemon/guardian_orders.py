@@ -9,24 +9,25 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from food.conditions.catalog import Code, Condition
 from food.core import quorum
 from food.core.messages import MemberList
 from food.core.promotion_score import DesiredScore
 from food.core.proof import Look, Moment, Process
 from food.core.replica import Replica
-from food.daemon.food_state import Part, line, troubles
+from food.daemon import food_state
+from food.daemon.condition_log import ConditionLog
 from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.status import condition, store_text
+from food.daemon.status import store_text
 from food.daemon.surveys import Survey, Surveys
 from food.shared import packets
-from food.shared.marks import BACKUP
+from food.shared.roles import Role
 
 ATTRIBUTE_QUIET_MS = 1_500  # an attribute that changes during a transition makes Pacemaker compute a new one
 ATTRIBUTE_LATE_MS = 10_000  # then one that keeps changing is written all the same
 ROLE_MOVE_MS = 3_000  # within this time Pacemaker must have moved the role away from a node without a score
 FAIL_AGAIN_MS = 30_000
 RESTART_MS = 30_000  # for so long after a failure its restart is expected. After a cleanup, none may come
-LEAN = "short of memory, so it keeps little history and log: delete keys, or give it more memory"
 
 
 class GuardianOrders:
@@ -43,12 +44,11 @@ class GuardianOrders:
         external: bool,
     ):
         self.keys = ""
-        # The guardian's: wrong parameters, and what holds instead; the gateway's trouble.
-        self.complaints: list[str] = []
+        self.complaints: list[Condition] = []  # from the guardian: parameters, files, backups and the gateway
         self.lean = False  # memory is short, or was lately
-        self.trouble = ""  # what the agent says is wrong with the resource
-        self.links = ""  # why it does not listen on a link that was added
-        self.inodes = ""  # that the data directory has hardly any left
+        self.misconfigured: Condition | None = None  # what the agent says is wrong with the resource
+        self.links: list[Condition] = []  # links that were added, and that the daemon cannot listen on
+        self.inodes: Condition | None = None
         self.enabled = not external  # whether a resource owns the daemon
         self.role = ""  # as the guardian knows it
         self._external = external
@@ -56,9 +56,11 @@ class GuardianOrders:
         self._pipe = pipe
         self._name = name
         self._log = log
+        self._condition_log = ConditionLog(log)
         self._members: MemberList | None = None  # as the guardian knows them
         self._score: DesiredScore | None = None  # as ordered last
         self._score_order = 0
+        self._conditions: list[Condition] = []
         self._summary, self._summary_since_ms = "", now_ms
         self._outdated_ms: int | None = None  # since when Pacemaker has had another one, at least now and then
         self._attributes = ("", "")  # summary and keys, as ordered last
@@ -139,15 +141,13 @@ class GuardianOrders:
         barred = surveys.barred or self._restart_ahead()
         if (barred, surveys.unpromoted) != (environment.barred, environment.unpromoted):
             self._replica.environment = environment._replace(barred=barred, unpromoted=surveys.unpromoted)
-            if surveys.unpromoted not in ("", environment.unpromoted):
-                self._log("warning", surveys.unpromoted)
 
-    def _restart_ahead(self) -> str:
+    def _restart_ahead(self) -> Condition | None:
         """The next process of one of two members cannot go on alone before it has met the other one (T1)."""
         durable = self._replica.durable
         if self._now_ms >= self._restart_until_ms or len(durable.voters) != 2 or self._external:
-            return ""
-        return f"food has failed on {durable.member.node}, and Pacemaker is about to restart it"
+            return None
+        return Code.BLOCKED_RESTART_PENDING(node=durable.member.node)
 
     def _report_members(self) -> None:
         """The guardian must know who could go on if this daemon stood still (food/guardian/keepers/stall.py)."""
@@ -172,23 +172,21 @@ class GuardianOrders:
     def _describe(self, now_ms: int) -> None:
         """The only source of food-state, and of the troubles."""
         replica = self._replica
-        parts = [
-            *condition(replica, now_ms),
-            Part("fencing", replica.pair.warning(now_ms)),
-            Part("resource", self.trouble),
-            Part("links", self.links),
-            Part("inodes", self.inodes),
-            Part("memory", LEAN if self.lean else ""),
-            Part("pacemaker", replica.environment.unreported),
-            *(Part("backup" if text.startswith(BACKUP) else "guardian", text) for text in self.complaints),
+        candidates = [
+            *food_state.core_conditions(replica, now_ms),
+            replica.pair.warning(now_ms),
+            self.misconfigured,
+            *self.links,
+            self.inodes,
+            Code.LOW_MEMORY() if self.lean else None,
+            replica.environment.unreported,
+            *self.complaints,
         ]
-        if (text := line(parts)) == self._summary:
-            return
-        self._summary, self._summary_since_ms = text, now_ms
-        before, found = dict(replica.environment.troubles), troubles(parts)
-        replica.environment = replica.environment._replace(troubles=found)
-        if (why := dict(found).get("writes")) and why != before.get("writes"):
-            self._log("warning", why)
+        conditions = [condition for condition in candidates if condition]
+        if conditions != self._conditions:
+            self._conditions, self._summary, self._summary_since_ms = conditions, food_state.line(conditions), now_ms
+            replica.environment = replica.environment._replace(troubles=food_state.troubles(conditions))
+        self._condition_log.update(replica.environment.troubles, now_ms)
 
     def _order_attributes(self, now_ms: int, acting: bool) -> None:
         text, quiet = self._summary, now_ms - self._summary_since_ms >= ATTRIBUTE_QUIET_MS
@@ -202,7 +200,7 @@ class GuardianOrders:
         # A list of two still counts while the list that follows it is not committed.
         one_of_two = len(durable.voters) == 2 or durable.needed_besides
         will = {f"{self._name}-store": store_text(durable, "ended")} if one_of_two else {}
-        if will and self._replica.role == "backup":
+        if will and self._replica.role == Role.BACKUP:
             # Pacemaker may stop and start this instance before the primary has looked, so this one outlives the stop.
             # A primary does without it: the other one is promoted first, and each attribute would delay that.
             will[f"{self._name}-ended"] = store_text(durable)

@@ -1,132 +1,32 @@
-"""Describes a running daemon to operators: in the node's attributes, and in the status that foodctl shows.
+"""Builds the status document (food/shared/status.py) and the attributes food-store and food-keys.
 
-Reads the core and changes nothing.
+It reads the core and changes nothing.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from dataclasses import replace
 
 from food import __version__
+from food.conditions.catalog import Code, Condition
 from food.core.durable import Durable
 from food.core.membership import admission_command
 from food.core.messages import Member
 from food.core.peers import Peer
-from food.core.promotion_score import ISOLATED
-from food.core.quota import Quota
 from food.core.replica import Replica
 from food.core.snapshot import Progress
-from food.core.standstill import WRITES_WAIT
 from food.core.state import growth
 from food.core.state.imports import GIVING_UP
 from food.core.state.machine import State
 from food.daemon.failover import obstacles
-from food.daemon.food_state import Part, line
+from food.daemon.food_state import away_nodes, departed_members, renamed_condition, renamed_members, why_writes_wait
 from food.daemon.net.transport import Transport
 from food.shared import memory
 from food.shared.keys import DaemonKeys
-from food.shared.marks import RESTORE_LEASES
+from food.shared.roles import Role
+from food.shared.status import HashMismatch, Importing, MemberStatus, NodeStatus, PrimaryAddress, Trouble
 
 ESTIMATE_AFTER_MS = 1_000  # of a snapshot; before that its speed says little
-
-
-def summary(replica: Replica, now_ms: int) -> str:
-    return line(condition(replica, now_ms))
-
-
-def condition(replica: Replica, now_ms: int) -> list[Part]:
-    """The core's parts of food-state."""
-    divergence, leads = replica.divergence, replica.primary is not None
-    parts = _state(replica, now_ms)
-    if divergence.differing and not divergence.reason:  # else the state says it already
-        parts.append(Part("differs", f"the state of {', '.join(sorted(divergence.differing))} differs"))
-    if leads and replica.quota.reached:
-        parts.append(Part("quota", "at its quota", ", "))
-    if leads and replica.durable.state.importing:
-        parts.append(Part("import", "import unfinished", ", "))
-    if leads and any(lease in replica.durable.state.leases for lease in RESTORE_LEASES):
-        parts.append(Part("restore", "restore unfinished: wait for foodctl restore, or run it again"))
-    if replica.environment.no_space:
-        parts.append(Part("space", "no space", ", "))
-    return parts
-
-
-def _state(replica: Replica, now_ms: int) -> list[Part]:
-    epoch, primary = replica.durable.promise.number, replica.primary
-    if replica.deposed:
-        return [Part("role", f"failed in epoch {epoch}: {replica.failure or 'superseded'}")]
-    role = Part("role", f"{replica.role}, epoch {epoch}")
-    if primary is None:
-        return [role, Part("role", replica.desired_score.why, ", "), Part("role", replica.environment.unpromoted)]
-    if why := why_writes_wait(replica):
-        return [role, Part("writes", why, ", ")]
-    away, voters = _describe_away(replica, now_ms), replica.durable.voters
-    if away and len(voters) == 1:
-        first, away = f"ALONE ({', '.join(away)}): on one disk only", []
-    else:
-        first = f"{len(primary.in_sync(now_ms - replica.environment.isolation_ms))} of {len(voters)} in sync"
-    departed = (_describe_departed(node) for node in departed_members(replica))
-    renamed = (_describe_renamed(replica, former, node) for former, node in renamed_members(replica).items())
-    return [role, Part("members", first, ", "), *(Part("members", text) for text in (*away, *departed, *renamed))]
-
-
-def why_writes_wait(replica: Replica) -> str:
-    """Of a primary. If members are silent, the reason for its score knows the remedy."""
-    standstill, why = replica.standstill, replica.desired_score.why
-    return why if not standstill.explains and why.startswith((ISOLATED, WRITES_WAIT)) else standstill.why
-
-
-def _why(replica: Replica) -> str:
-    """The reason for this node's score, and why it is not promoted if it should be."""
-    waits = f"being promoted: {replica.candidate.missing()}" if replica.candidate else ""
-    return "; ".join(filter(None, [replica.desired_score.why, waits, replica.environment.unpromoted]))
-
-
-def departed_members(replica: Replica) -> list[str]:
-    """Nodes that left Corosync's list. They still vote until an operator removes them."""
-    renamed = renamed_members(replica)
-    return [member.node for member in _unlisted(replica) if member.node not in renamed]
-
-
-def renamed_members(replica: Replica) -> dict[str, str]:
-    """The present name of each member whose node was renamed, by its name in the member list. Its store still votes."""
-    present = {store: peer.member.node for store, peer in replica.peers.known.items()}
-    present[replica.durable.store] = replica.durable.member.node
-    return {m.node: present[m.store] for m in _unlisted(replica) if present.get(m.store) in replica.durable.nodes}
-
-
-def _unlisted(replica: Replica) -> list[Member]:
-    """Members whose names are not in Corosync's list."""
-    members = replica.durable.log.members
-    return [member for member in members.members if member.node not in replica.durable.nodes] if members else []
-
-
-def away_nodes(replica: Replica) -> tuple[str, ...]:
-    """Nodes that the member list was changed without. Each becomes a member again by itself when it returns."""
-    members = replica.durable.log.members
-    return members.away if members else ()
-
-
-def _describe_away(replica: Replica, now_ms: int) -> list[str]:
-    texts = []
-    for node in away_nodes(replica):
-        peer = next((peer for peer in replica.peers.known.values() if peer.member.node == node), None)
-        if node not in replica.durable.nodes:
-            texts.append(f"{node} left Corosync: foodctl member remove {node}")
-        elif peer and now_ms - peer.asked_ms <= replica.environment.isolation_ms:
-            texts.append(f"{node} catching up")
-        else:
-            texts.append(f"{node} {(replica.pair.how_ended(peer) if peer else '') or 'away'}")
-    return texts
-
-
-def _describe_departed(node: str) -> str:
-    return f"{node} left Corosync, still counts: foodctl member remove {node}"
-
-
-def _describe_renamed(replica: Replica, former: str, node: str) -> str:
-    first = "move the role away, " if replica.primary and node == replica.durable.member.node else ""
-    return f"{node} is listed as {former}: {first}foodctl member remove {former}, then foodctl member add {node}"
 
 
 def store_text(durable: Durable, condition: str = "") -> str:
@@ -143,64 +43,69 @@ def keys_text(keys: DaemonKeys | None) -> str:
     return f"keys {keys.name} from {keys.source}" if keys else "PLAINTEXT, anyone can read and write"
 
 
-def report(replica: Replica, transport: Transport, now_ms: int) -> dict[str, Any]:
-    """The answer to a client's request "i": this node, the primary if it is known, and every member."""
-    durable = replica.durable
-    members = durable.log.members
-    return {
-        "node": durable.member.node,
-        "cluster": members.cluster if members else None,
-        "role": replica.role,
-        "epoch": list(durable.promise),
-        "primary": _primary(replica, transport),
-        "commit": durable.commit,
-        "last": durable.log.last.index,
-        "applied": durable.state.applied,
-        "revision": durable.state.revision,
-        "keys": len(durable.state.rows),
-        "sessions": len(durable.state.sessions),
-        "size": growth.size(durable.state),
-        "quota": _quota(replica.quota),
-        "members": [_member(replica, transport, member, now_ms) for member in _nodes(replica)],
-        "failover": obstacles(replica, now_ms),
-        **_import(durable.state),
-        "self": {
-            "version": __version__,
-            "store": durable.store,
-            "starts": durable.starts,
-            "score": replica.desired_score.score,
-            "why": _why(replica),
-            "unpromoted": replica.environment.unpromoted or None,
-            "no_space": replica.environment.no_space or None,
-            "memory": {"resident": memory.use().resident, "limit": durable.budget.memory},
-            "state_hash": f"{durable.state.hash:016x}",
-            "votes": not replica.divergence.reason,
-            "member_list": members.number if members else 0,
-            "member_list_pending": durable.members_pending,
-            "keys": keys_text(transport.keys),
-            "refused": dict(transport.authenticator.lately),
-        },
-    }
+def node_status(replica: Replica, transport: Transport, now_ms: int) -> NodeStatus:
+    """Return the status of this node, the primary and every member. The caller adds the request counters."""
+    durable, environment, limit = replica.durable, replica.environment, replica.quota.limit
+    members, state = durable.log.members, durable.state
+    blockers = obstacles(replica, now_ms) or {}
+    promoting = f"being promoted: {replica.candidate.missing()}" if replica.candidate else ""
+    reason = replica.desired_score.reason.followed_by(promoting, environment.unpromoted)
+    return NodeStatus(
+        node=durable.member.node,
+        role=replica.role,
+        promise=durable.promise,
+        cluster=members.cluster if members else None,
+        primary=_primary(replica, transport),
+        version=__version__,
+        batches=True,
+        last=durable.log.last.index,
+        commit=durable.commit,
+        applied=state.applied,
+        revision=state.revision,
+        key_count=len(state.rows),
+        sessions=len(state.sessions),
+        state_hash=f"{state.hash:016x}",
+        users_on=state.access.table.enabled,
+        importing=_importing(state),
+        store=durable.store,
+        starts=durable.starts,
+        votes=not replica.divergence.reason,
+        member_list=members.number if members else 0,
+        member_list_pending=durable.members_pending,
+        had_store=None if members else bool(environment.way_back),
+        members=tuple(_member(replica, transport, member, now_ms) for member in _nodes(replica)),
+        score=replica.desired_score.score,
+        why=reason.text,
+        why_code=(environment.unpromoted or reason).code,
+        unpromoted=environment.unpromoted.text if environment.unpromoted else None,
+        failover={node: blocker.text if blocker else "" for node, blocker in blockers.items()},
+        failover_codes={node: blocker.code for node, blocker in blockers.items() if blocker},
+        size_bytes=growth.size(state),
+        quota_bytes=limit.bytes,
+        quota_reason=limit.reason,
+        quota_remedy=limit.remedy,
+        full=replica.quota.full,
+        no_space=environment.no_space or None,
+        resident_bytes=memory.use().resident,
+        memory_limit_bytes=durable.budget.memory,
+        keys=keys_text(transport.keys),
+        plaintext=transport.keys is None,
+        refused=dict(transport.authenticator.lately),
+    )
 
 
-def _import(state: State) -> dict[str, Any]:
+def _importing(state: State) -> Importing | None:
     if not state.importing:
-        return {}
-    announced = state.imported
-    return {"import": {"keys": len(state.rows), "announced": announced.keys, "giving_up": announced.phase == GIVING_UP}}
+        return None
+    return Importing(len(state.rows), state.imported.keys, state.imported.phase == GIVING_UP)
 
 
-def _quota(quota: Quota) -> dict[str, Any]:
-    limit = quota.limit
-    return {"bytes": limit.bytes, "reason": limit.reason, "remedy": limit.remedy, "full": quota.full}
-
-
-def _primary(replica: Replica, transport: Transport) -> dict[str, Any] | None:
-    if replica.role == "primary":
-        return {"node": replica.durable.member.node, "endpoint": transport.endpoint}
+def _primary(replica: Replica, transport: Transport) -> PrimaryAddress | None:
+    if replica.role == Role.PRIMARY:
+        return PrimaryAddress(replica.durable.member.node, transport.endpoint)
     if replica.backup:
         node = replica.backup.primary.node
-        return {"node": node, "endpoint": transport.client_endpoint(node)}
+        return PrimaryAddress(node, transport.client_endpoint(node))
     return None
 
 
@@ -217,56 +122,71 @@ def _nodes(replica: Replica) -> list[Member]:
     return sorted(known) + [Member(node, "") for node in others_of_list if node not in names]
 
 
-def _member(replica: Replica, transport: Transport, member: Member, now_ms: int) -> dict[str, Any]:
-    durable = replica.durable
-    members = durable.log.members
-    voting = members is not None and member in members.members  # by node and store: the node may have been renamed
-    row: dict[str, Any] = {"node": member.node, "store": member.store, "voting": voting, "answers": False}
-    row["away"] = not voting and member.node in away_nodes(replica)
-    row["differs"] = _differs(replica, member)
-    row["endpoint"] = transport.client_endpoint(member.node)
-    row["troubles"] = ()  # of a node that is silent, they would be old
-    peer = replica.peers.known.get(member.store)
+def _member(replica: Replica, transport: Transport, member: Member, now_ms: int) -> MemberStatus:
+    durable, node = replica.durable, member.node
+    members, peer = durable.log.members, replica.peers.known.get(member.store)
     if member.store == durable.store:
-        row |= _this_node(replica, transport, now_ms)
+        row, state = _this_node(replica, transport.endpoint, now_ms)
     elif peer:
-        row |= _other_node(replica, peer, now_ms)
+        row, state = _other_node(replica, peer, now_ms)
     else:
-        row |= dict.fromkeys(("role", "epoch", "last", "lag", "score", "since_s"))
-        row["state"] = "never answered this process"
-    renamed = renamed_members(replica)
-    former = next((old for old, new in renamed.items() if new == member.node), None)
-    row["renamed_to"] = renamed.get(member.node) if voting else None
+        row, state = MemberStatus(), Code.PEER_NEVER_ANSWERED()
+    voting = members is not None and member in members.members  # by node and store: the node may have been renamed
+    away = not voting and node in away_nodes(replica)
+    renamed, advice = renamed_members(replica), ""
+    former = next((old for old, new in renamed.items() if new == node), None)
+    can_change = _can_change_members(replica, now_ms)
     if former and not voting:  # the store has a second row, under the name by which it votes
-        row["state"] = f"{row['state']}; {_describe_renamed(replica, former, member.node)}"
-    elif voting and member.node in departed_members(replica):
-        row["state"] = f"{row['state']}; {_describe_departed(member.node)}"
-    elif row["away"] and member.node not in durable.nodes:
-        row["state"] = f"away, left Corosync: foodctl member remove {member.node}"
-    elif row["away"]:
-        row["state"] = f"away, {row['state']}: a member again once it has caught up"
-    elif peer and durable.log.members and not voting:
-        row["state"] = f"learner, {row['state']}: {admission_command(durable.log.members, member.node)}"
-    return row
+        rename = renamed_condition(replica, former, node, with_remedy=can_change)
+        state, advice = rename.preceded_by(state), rename.text
+    elif voting and node in departed_members(replica):
+        state = Code.MEMBER_DEPARTED(node=node, with_remedy=can_change).preceded_by(state)
+    elif away and node not in durable.nodes:
+        state = Code.PEER_DEPARTED(node=node, with_remedy=can_change)
+    elif away:
+        state = Code.PEER_AWAY(state=state)
+    elif peer and members and not voting:
+        state = Code.PEER_LEARNER(state=state, command=admission_command(members, node), with_remedy=can_change)
+    return replace(
+        row,
+        node=node,
+        store=member.store,
+        voting=voting,
+        away=away,
+        endpoint=row.endpoint or transport.client_endpoint(node),
+        differs=_hash_mismatch(replica, member),
+        renamed_to=renamed.get(node) if voting else None,
+        advice=advice,
+        state=state.text,
+        state_code=state.code,
+    )
 
 
-def _this_node(replica: Replica, transport: Transport, now_ms: int) -> dict[str, Any]:
-    durable, backup = replica.durable, replica.backup
-    return {
-        "answers": True,
-        "endpoint": transport.endpoint,
-        "role": replica.role,
-        "epoch": durable.promise.number,
-        "last": durable.log.last.index,
-        "lag": backup.behind if backup else 0,
-        "state": _with_snapshot(replica.desired_score.why, backup.received_keys if backup else None, now_ms),
-        "score": replica.desired_score.score,
-        "since_s": (now_ms - replica.role_since_ms) // 1000,
-        "troubles": replica.environment.troubles,
-    }
+def _can_change_members(replica: Replica, now_ms: int) -> bool:
+    """Return whether `foodctl member add`, `remove` and `replace` could succeed now: they need a working primary."""
+    if replica.role == Role.PRIMARY:
+        return not why_writes_wait(replica)
+    return any(peer.accepts_writes for peer in replica.peers.recent(now_ms, replica.environment.isolation_ms).values())
 
 
-def _other_node(replica: Replica, peer: Peer, now_ms: int) -> dict[str, Any]:
+def _this_node(replica: Replica, endpoint: str, now_ms: int) -> tuple[MemberStatus, Condition]:
+    durable, backup, troubles = replica.durable, replica.backup, replica.environment.troubles
+    row = MemberStatus(
+        answers=True,
+        endpoint=endpoint,
+        role=replica.role,
+        epoch=durable.promise.number,
+        last=durable.log.last.index,
+        lag=backup.behind if backup else 0,
+        score=replica.desired_score.score,
+        since_s=(now_ms - replica.role_since_ms) // 1000,
+        troubles=tuple(Trouble(trouble.kind, trouble.text) for trouble in troubles),
+        trouble_codes=tuple(trouble.code for trouble in troubles),
+    )
+    return row, _with_snapshot(replica.desired_score.reason, backup.received_keys if backup else None, now_ms)
+
+
+def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus, Condition]:
     answer = peer.answer
     age_ms = now_ms - peer.asked_ms
     sent_keys = replica.donor.sent_keys(peer.member.store)
@@ -278,38 +198,36 @@ def _other_node(replica: Replica, peer: Peer, now_ms: int) -> dict[str, Any]:
     lag = max(0, replica.durable.log.last.index - answer.last.index)
     if replica.primary:  # since that answer, thousands of writes may have been acknowledged
         lag = min(lag, replica.primary.behind(peer.member.store))
-    state = _with_snapshot("in sync" if in_sync else "catching up", sent_keys, now_ms)
-    if differs := _differs(replica, peer.member):
-        state = f"the state differs at entry {differs['entry']}: {differs['there']}, here {differs['here']}"
-    on_disk = {"epoch": answer.promise.number, "last": answer.last.index, "lag": lag}
+    state = _with_snapshot(Code.IN_SYNC() if in_sync else Code.CATCHING_UP(), sent_keys, now_ms)
+    if differs := _hash_mismatch(replica, peer.member):
+        state = Code.PEER_DIVERGED(entry=differs.entry, there=differs.there, here=differs.here)
     answers = age_ms <= replica.environment.isolation_ms
     if not answers:
-        state = ", ".join(filter(None, [f"no answer for {age_ms // 1000} s", replica.pair.how_ended(peer)]))
-    if not recent:  # its process may have ended, and its role and score with it
-        return {"answers": answers, "role": None, **on_disk, "state": state, "score": None, "since_s": None}
-    return {
-        "answers": True,
-        "role": answer.role,
-        **on_disk,
-        "state": state,
-        "score": answer.score,
-        "since_s": answer.role_age_ms // 1000,
-        "troubles": answer.troubles,
-    }
+        state = Code.PEER_UNREACHABLE(seconds=age_ms // 1000).followed_by(replica.pair.how_ended(peer), separator=", ")
+    row = MemberStatus(answers=answers, epoch=answer.promise.number, last=answer.last.index, lag=lag)
+    if recent:  # otherwise its process may have exited, and its role, score and conditions are out of date
+        row = replace(
+            row,
+            role=answer.role,
+            score=answer.score,
+            since_s=answer.role_age_ms // 1000,
+            troubles=tuple(Trouble(*trouble) for trouble in answer.troubles),
+            trouble_codes=tuple(map(Code.parse, answer.trouble_codes)),
+        )
+    return row, state
 
 
-def _differs(replica: Replica, member: Member) -> dict[str, Any] | None:
-    """The entry at which another node's state has a different hash."""
+def _hash_mismatch(replica: Replica, member: Member) -> HashMismatch | None:
     found = replica.divergence.differing.get(member.node)
-    return {"entry": found.index, "here": f"{found.here:016x}", "there": f"{found.there:016x}"} if found else None
+    return HashMismatch(found.index, f"{found.here:016x}", f"{found.there:016x}") if found else None
 
 
-def _with_snapshot(state: str, progress: Progress | None, now_ms: int) -> str:
+def _with_snapshot(state: Condition, progress: Progress | None, now_ms: int) -> Condition:
     if not progress:
         return state
     keys, total, began_ms = progress
-    text = f"{state}: snapshot, {keys:,} of {total:,} keys ({100 * keys // max(1, total)} %)"
-    if not keys or now_ms - began_ms < ESTIMATE_AFTER_MS:
-        return text
-    left_s = (now_ms - began_ms) * (total - keys) // keys // 1000 + 1
-    return f"{text}, about {f'{left_s} s' if left_s < 120 else f'{left_s // 60} min'} left"
+    text = f"{keys:,} of {total:,} keys ({100 * keys // max(1, total)} %)"
+    if keys and now_ms - began_ms >= ESTIMATE_AFTER_MS:
+        left_s = (now_ms - began_ms) * (total - keys) // keys // 1000 + 1
+        text += f", about {f'{left_s} s' if left_s < 120 else f'{left_s // 60} min'} left"
+    return Code.PEER_RECEIVING_SNAPSHOT(state=state, progress=text)

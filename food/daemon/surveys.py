@@ -11,16 +11,17 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from food.conditions.catalog import Code, Condition
 from food.core.membership import ANSWERING_MS
 from food.core.replica import Replica
 from food.shared.bans import is_meant
+from food.shared.roles import Role
 
 SURVEY_CALM_MS = 10_000  # from the end of a survey to the next one, so that a slow tool does not run all the time
 # While the role is vacant, and before the first survey then: an ordinary failover costs none. Also while this node is
 # barred, so that the warning ends soon after a move or a short maintenance.
 SURVEY_MS = 2_000
 LONG_MS = 60_000  # after this, SURVEY_CALM_MS holds again
-NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
 
 
 class Survey(NamedTuple):
@@ -36,23 +37,23 @@ class Survey(NamedTuple):
 
 class Surveys:
     def __init__(self, replica: Replica, now_ms: int):
-        self.barred = ""  # why Pacemaker would not promote this node if the primary were lost
-        self.unpromoted = ""  # that Pacemaker promotes nobody although this node is ready, and what to do
+        self.barred: Condition | None = None  # why Pacemaker would not promote this node if the primary were lost
+        self.unpromoted: Condition | None = None  # why Pacemaker promotes nobody although this node is ready
         self._replica = replica
         self._asked_ms = now_ms
         self._vacant_ms: int | None = None  # since when this node has been ready, and nobody has led
         self._barred_ms: int | None = None  # since when something has barred it that an operator may lift
-        self._found = ""  # what `unpromoted` would be by the last survey alone
+        self._found: Condition | None = None  # what `unpromoted` would be by the last survey alone
 
     def due(self, now_ms: int) -> bool:
         """Call this at every tick. If it returns True, order a survey, and pass its result to `take`."""
         replica = self._replica
         if not _eligible(replica) or not _could_lead(replica, now_ms) or _somebody_leads(replica, now_ms):
-            self.unpromoted, self._found, self._vacant_ms = "", "", None
+            self.unpromoted, self._found, self._vacant_ms = None, None, None
         elif self._vacant_ms is None:
             self._vacant_ms = self._asked_ms = now_ms
         if not _eligible(replica):
-            self.barred, self._barred_ms, self._asked_ms = "", None, now_ms
+            self.barred, self._barred_ms, self._asked_ms = None, None, now_ms
         urgent = any(since is not None and now_ms - since < LONG_MS for since in (self._vacant_ms, self._barred_ms))
         if now_ms - self._asked_ms < (SURVEY_MS if urgent else SURVEY_CALM_MS):
             return False
@@ -63,14 +64,14 @@ class Surveys:
         """None: Pacemaker's tool failed, so what it said before may no longer be true."""
         node = self._replica.durable.member.node
         self._asked_ms = now_ms
-        self.barred = _why_barred(survey, node) if survey else ""
+        self.barred = _why_barred(survey, node) if survey else None
         if survey:  # a failure must not begin the quick surveys anew: they may be what overloads the machine
             if not self.barred or (survey.managed and is_meant(survey.ban)):
                 self._barred_ms = None
             elif self._barred_ms is None:
                 self._barred_ms = now_ms
         if self._vacant_ms is not None:
-            found = _why_unpromoted(survey, node) if survey else ""
+            found = _why_unpromoted(survey, node) if survey else None
             if found == self._found:  # twice in a row: between two steps of a failover Pacemaker looks idle, too
                 self.unpromoted = found
             self._found = found
@@ -78,7 +79,7 @@ class Surveys:
 
 def _eligible(replica: Replica) -> bool:
     """Whether Pacemaker knows this node as a backup with a score."""
-    backup = replica.role == "backup" and not replica.promoted
+    backup = replica.role == Role.BACKUP and not replica.promoted
     return backup and replica.desired_score.score is not None and not replica.environment.unreported
 
 
@@ -91,30 +92,30 @@ def _could_lead(replica: Replica, now_ms: int) -> bool:
 def _somebody_leads(replica: Replica, now_ms: int) -> bool:
     if replica.backup and now_ms - replica.backup.received_ms <= ANSWERING_MS:
         return True
-    return any(peer.answer.role != "backup" for peer in replica.peers.recent(now_ms, ANSWERING_MS).values())
+    return any(peer.answer.role != Role.BACKUP for peer in replica.peers.recent(now_ms, ANSWERING_MS).values())
 
 
-def _why_barred(survey: Survey, node: str) -> str:
+def _why_barred(survey: Survey, node: str) -> Condition | None:
     if not survey.clone:  # the agent says what is wrong with such a resource
-        return ""
+        return None
     if not survey.managed:
-        return f"{survey.clone} is unmanaged or in maintenance, see pcs status"
+        return Code.BLOCKED_UNMANAGED(clone=survey.clone)
     if not survey.ban:
-        return ""
+        return None
     if is_meant(survey.ban):
-        return f"{node} never leads"
+        return Code.BLOCKED_NEVER_LEADS(node=node)
     left_by_move = survey.ban.startswith("cli-")
-    remedy = f"pcs resource clear {survey.clone}" if left_by_move else f"pcs constraint delete {survey.ban}"
-    return f"{survey.ban} bans {node}, see pcs constraint; to lift it: {remedy}"
+    command = f"pcs resource clear {survey.clone}" if left_by_move else f"pcs constraint delete {survey.ban}"
+    return Code.BLOCKED_BANNED(constraint=survey.ban, node=node, command=command)
 
 
-def _why_unpromoted(survey: Survey, node: str) -> str:
+def _why_unpromoted(survey: Survey, node: str) -> Condition | None:
     """Pacemaker neither fences for an unmanaged clone nor notices that its promoted instance has died."""
     if not survey.clone or (survey.managed and (survey.busy or survey.promoted)):
-        return ""
+        return None
     if survey.managed and not survey.quorum:
-        return f"{NOBODY_PROMOTED}: it has no quorum, see pcs quorum status"
+        return Code.UNPROMOTED_NO_QUORUM()
     if survey.managed and is_meant(survey.ban):  # the nodes that may lead say why they do not
-        return ""
-    why = _why_barred(survey, node) or f"see pcs constraint, and the target-role of {survey.clone}"
-    return f"{NOBODY_PROMOTED}: {why}"
+        return None
+    cause = _why_barred(survey, node)
+    return Code.UNPROMOTED_BLOCKED(cause=cause) if cause else Code.UNPROMOTED(clone=survey.clone)

@@ -11,6 +11,8 @@ from food.client.client import Client
 from food.client.errors import FoodError, PermissionDenied, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
+from food.conditions.catalog import Code
+from food.conditions.entry import Severity
 from food.foodctl.status_text import failover_obstacles, further_troubles, lack_of_space, members_of, unfinished_import
 from food.shared.x509 import DAY_S, day
 
@@ -19,7 +21,7 @@ WORDS = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
 READ_KEY = b"foodctl check"  # which need not exist
 # In the order of the line. A new one goes to the end, because some monitoring systems store them by position.
 FIGURES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size", "quota", "certificate_days")
-READY = ("in sync", "catching up")
+READY = (Code.IN_SYNC, Code.CATCHING_UP)
 PACEMAKERS_TURN = "Pacemaker has not promoted one yet: crm_mon -A1 shows what it is doing"
 
 
@@ -96,9 +98,10 @@ def judge(status: Status) -> Health:
     certificates = _certificates(status, time.time())
     text, figures = "; ".join(filter(None, [text, certificates.text])), {**figures, **certificates.figures}
     text = "; ".join(filter(None, [text, unfinished_import(primary)]))
-    if primary.no_space or (usage and usage.full) or primary.importing or primary.writes_wait:
+    critical = any(one.severity is Severity.CRITICAL for one in primary.conditions.get(primary.node or "", ()))
+    if critical or primary.no_space or primary.full or primary.importing:
         return Health(CRITICAL, text, figures)
-    amiss = late or away or full or obstacles or tight or status.troubles
+    amiss = late or away or full or obstacles or tight or status.conditions
     return Health(max(WARNING if amiss else OK, certificates.level), text, figures)
 
 
@@ -120,7 +123,7 @@ def _without_primary(status: Status) -> Health:
         reasons = [f"{_name(node.node)}: {printable(node.why or '?')}" for node in status.nodes.values()]
         told = "; ".join(reasons)
         reasons += [text for text in further_troubles(status) if text.partition(": ")[2] not in told]
-        if all(node.why in READY for node in status.nodes.values()):  # none has found a cause in Pacemaker yet
+        if all(node.why_code in READY for node in status.nodes.values()):  # none has found a cause in Pacemaker yet
             reasons.append(PACEMAKERS_TURN)
         return Health(CRITICAL, f"nobody is primary; {'; '.join(reasons)}")
     if status.failed:  # for example a wrong key: that says nothing about food
@@ -137,6 +140,11 @@ def summary(status: Status) -> dict[str, Any]:
         "healthy": health.level == OK,
         "text": health.text,
         "members": [_fields(member, primary) for member in members_of(status)],
+        "conditions": [
+            {"node": node, "code": str(one.code), "severity": one.severity.name.lower(), "text": one.text}
+            for node, conditions in status.conditions.items()
+            for one in conditions
+        ],
         "failover": _failover(primary),
         "size": usage.size if usage else None,
         "quota": usage.quota if usage else None,
@@ -146,10 +154,10 @@ def summary(status: Status) -> dict[str, Any]:
 
 
 def _failover(primary: NodeStatus | None) -> dict[str, Any]:
-    found = primary.failover.items() if primary else ()
+    found = primary.failover_blockers.items() if primary else ()
     return {
         "ready": primary.failover_ready if primary else None,
-        "obstacles": [{"lost": node, "why": why} for node, why in found if why],
+        "obstacles": [{"lost": node, "why": why.text, "code": str(why.code)} for node, why in found],
     }
 
 
@@ -161,6 +169,7 @@ def _fields(member: MemberStatus, primary: NodeStatus | None) -> dict[str, Any]:
         "in_sync": primary is not None and member.in_sync,
         "lag": member.lag,
         "state": member.state,
+        "code": str(member.state_code),
     }
 
 

@@ -226,8 +226,7 @@ def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: floa
         raise Refused(
             f"this would found an empty cluster without {without}: add --yes if none of them ever held its data"
         )
-    answers = filter(None, status.answers.values())
-    if not sure and (emptied := sorted(printable(one.get("node")) for one in answers if one.get("had_store"))):
+    if not sure and (emptied := sorted(printable(node.node) for node in status.nodes.values() if node.had_store)):
         raise Refused(
             f"this would found an empty cluster although {', '.join(emptied)} had data: bring that back as"
             " food-state says, or add --yes to give it up"

@@ -11,7 +11,9 @@ from dataclasses import replace
 
 from food.client.status import MemberStatus, NodeStatus, Promotion, Status, Usage
 from food.client.text import printable
+from food.conditions.entry import Kind
 from food.foodctl.members import View, meaning
+from food.shared.roles import Role
 
 NAME_CHARS_MAX = 60
 STATE_CHARS_MAX = 200  # a member's state may name a remedy
@@ -91,7 +93,7 @@ def _headline(status: Status) -> str:
     leader, nodes = status.primary, status.nodes.values()
     if leader:
         text = f"{_name(leader.node)} is primary, epoch {_number(leader.epoch)}, at {status.leader}"
-        rivals = [_name(node.node) for node in nodes if node.role == "primary" and node.node != leader.node]
+        rivals = [_name(node.node) for node in nodes if node.role == Role.PRIMARY and node.node != leader.node]
         if rivals:
             text += f"; {', '.join(rivals)} still claims the role, of an older epoch: it cannot acknowledge anything"
         return f"{text}. Revision {_number(leader.revision)}."
@@ -129,15 +131,15 @@ def members_of(status: Status) -> list[MemberStatus]:
 def further_troubles(status: Status) -> list[str]:
     """What the nodes' food-state tells, but for what the status has in more detail."""
     primary, asked = status.primary, {node.node for node in status.nodes.values()}
-    known = {(node, "space") for node in asked}
+    known = {(node, Kind.SPACE) for node in asked}
     if primary:
-        known |= {(primary.node, "import")}
-        known |= {(primary.node, "quota")} if primary.usage and lack_of_space(primary.usage) else set()
+        known |= {(primary.node, Kind.IMPORT)}
+        known |= {(primary.node, Kind.QUOTA)} if primary.usage and lack_of_space(primary.usage) else set()
         amiss = (member.away or member.advice or (member.voting and not member.in_sync) for member in primary.stores)
-        known |= {(primary.node, "members")} if any(amiss) else set()
+        known |= {(primary.node, Kind.MEMBERS)} if any(amiss) else set()
     return [
         f"{_name(node)}: {printable(trouble.text, OBSTACLE_CHARS_MAX)}"
-        for node, troubles in status.troubles.items()
+        for node, troubles in status.conditions.items()
         for trouble in troubles
         if (node, trouble.kind) not in known
     ]
@@ -155,8 +157,8 @@ def failover_obstacles(primary: NodeStatus) -> list[str]:
 def unfinished_import(node: NodeStatus | None) -> str:
     if node is None or node.importing is None:
         return ""
-    keys, announced, giving_up = node.importing
-    if giving_up:
+    keys, announced = node.importing.keys, node.importing.announced
+    if node.importing.giving_up:
         left = "1 key is" if keys == 1 else f"{keys:,} keys are"
         return f"an import is being given up, {left} left, and none is served: run foodctl restore --give-up"
     return (
@@ -204,7 +206,7 @@ def _warnings(nodes: Iterable[NodeStatus]) -> list[str]:
     """What an operator must not overlook: a cluster without keys, and connections that were refused."""
     lines = []
     for node in nodes:
-        if node.keys and node.keys.startswith("PLAINTEXT"):
+        if node.plaintext:
             lines.append(f"{_name(node.node)}: {printable(node.keys, NAME_CHARS_MAX)}.")
         if node.refused:
             counts = sorted((_name(kind), _name(count)) for kind, count in node.refused.items())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 
+from food.conditions.catalog import Condition
 from food.guardian import pacemaker
 from food.guardian.adoption import Adoption
 from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
@@ -48,7 +49,7 @@ class DaemonLink:
         # As the daemon knows them:
         self.addresses: Addresses = {}  # empty until it was greeted
         self.keys: Keys = None
-        self._complaints: list[str] = []
+        self._complaints: list[Condition] = []
         self._expiries: object = None
         self._unreported = ""
 
@@ -150,14 +151,15 @@ class DaemonLink:
 
     # What the daemon is told
 
-    def greet(self, settings: Settings, keys: Keys, complaints: list[str]) -> None:
+    def greet(self, settings: Settings, keys: Keys, complaints: list[Condition]) -> None:
         self.addresses, self.keys, self._complaints = self._reconciler.nodes.addresses, keys, complaints
         hello: Hello = {
             "settings": settings,
             "node": self._instance.node,
             "nodes": self.addresses,
             "keys": keys,
-            "complaints": complaints,
+            "complaints": [complaint.text for complaint in complaints],
+            "complaint_codes": [str(complaint.code) for complaint in complaints],
             "failures": self._files.failures,
             "had_store": self._had_store.known,
         }
@@ -170,13 +172,14 @@ class DaemonLink:
             self.addresses = addresses
             self._daemon.send({"nodes": addresses})
 
-    def send_changes(self, complaints: list[str], expiries: object) -> None:
+    def send_changes(self, complaints: list[Condition], expiries: object) -> None:
         """What the daemon shows to operators, in food-state and to `foodctl`."""
         if not self.addresses:
             return
         if complaints != self._complaints:
             self._complaints = complaints
-            self._daemon.send({"complaints": complaints})
+            texts, codes = [one.text for one in complaints], [str(one.code) for one in complaints]
+            self._daemon.send({"complaints": texts, "complaint_codes": codes})
         if expiries != self._expiries:
             self._expiries = expiries
             self._daemon.send({"expiries": expiries})

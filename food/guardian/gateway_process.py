@@ -9,6 +9,7 @@ import os
 import signal
 from collections.abc import Callable, Sequence
 
+from food.conditions.catalog import Code, Condition
 from food.guardian.daemon_process import start_child
 from food.guardian.keepers.base import Outbox, Retry
 from food.guardian.processes import Owner, describe, set_oom_score
@@ -27,7 +28,7 @@ OOM_EARLY = 1000  # if memory runs out, the kernel kills it before a daemon of a
 class GatewayProcess:
     def __init__(self, owner: Owner, outbox: Outbox, log: Callable[[str, str], None]) -> None:
         self.pid = 0  # 0 while it does not run
-        self.trouble = ""  # why it is down, or what it complains of
+        self.trouble: Condition | None = None  # why it is down, or what it complains of
         self.expiries: object = None
         self._trouble_until = 0.0
         self._owner = owner
@@ -50,11 +51,11 @@ class GatewayProcess:
             elif self._tries.failures and now - self._started_at > STEADY_S:
                 self._tries.worked()
             elif not self._tries.failures and now > self._trouble_until:
-                self.trouble = ""
+                self.trouble = None
         elif argv and (argv != self._argv or now >= self._tries.at):
             self._start(argv, now)
         elif not argv:
-            self.trouble = ""
+            self.trouble = None
 
     def overslept(self, late_s: float) -> None:
         """The guardian itself stood still, perhaps with the whole machine."""
@@ -84,7 +85,7 @@ class GatewayProcess:
 
     def _failed(self, why: str, now: float) -> None:
         self._tries.failed(now, why)
-        self.trouble = f"the etcd gateway is down: {why}"
+        self.trouble = Code.GATEWAY_DOWN(cause=why)
 
     def _read_errors(self, now: float) -> None:
         """Reads its standard error. An empty line is a heartbeat."""
@@ -101,7 +102,8 @@ class GatewayProcess:
                     self._log("warning", f"the etcd gateway says: {line.removeprefix(NOTE)}")
                     continue
                 if line.startswith(TROUBLE):
-                    self.trouble, self._trouble_until = f"the etcd gateway: {line[len(TROUBLE) :]}", now + TROUBLE_S_MAX
+                    self.trouble = Code.GATEWAY_DEGRADED(detail=line.removeprefix(TROUBLE))
+                    self._trouble_until = now + TROUBLE_S_MAX
                 if line != self._last_error:
                     self._last_error = line
                     self._log("warning", f"the etcd gateway says: {line}")

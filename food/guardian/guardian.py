@@ -13,6 +13,7 @@ import socket
 import time
 from collections.abc import Callable, Mapping
 
+from food.conditions.catalog import Code, Condition
 from food.guardian import locks
 from food.guardian.adoption import Adoption
 from food.guardian.clearing import clear
@@ -50,7 +51,7 @@ from food.guardian.startup.preflight import (
     share_lock,
     take_lock,
 )
-from food.guardian.startup.start_check import StartCheck, no_start
+from food.guardian.startup.start_check import StartCheck
 from food.guardian.startup.store_place import note_place, path_of_note
 from food.guardian.startup.validation import check_start, gateway_options
 from food.guardian.successor import Successor, wait_for_end
@@ -71,7 +72,8 @@ class Guardian:
         self.last_good = LastGood(given)
         self.start_check = StartCheck(self.last_good)
         choice = self.last_good.start(given)
-        self.parameters, self.secret, self.refused = choice.parameters, choice.secret, choice.refused
+        self.parameters, self.secret = choice.parameters, choice.secret
+        self.refused = [Code.SETTING_REPLACED(detail=text) for text in choice.refused]
         self.foreground = foreground
         self.identity = str(self.parameters["id"])
         self.external = bool(self.parameters["external"])
@@ -143,8 +145,8 @@ class Guardian:
             self.adoption.clear_predecessor(self.identity)
         with refused_as(self.files.path):
             locks.sign(self.lock, os.getpid(), "external" if self.external else "")
-        for text in self.refused:
-            self.log("error", text)
+        for condition in self.refused:
+            self.log("error", condition.text)
         self.recall()  # after the clearing, which waits for the tools' lock
 
     def recall(self) -> None:
@@ -431,10 +433,10 @@ class Guardian:
         keys, self.secret = keys_packet(self.secret, self.identity), None  # while the daemon still imports its modules
         self.link.greet(self.parameters, keys, self.complaints())
 
-    def complaints(self) -> list[str]:
+    def complaints(self) -> list[Condition]:
         """Wrong parameters, the gateway's trouble, and a node list of Corosync's that a start would refuse."""
         nodes = self.reconciler.nodes
-        unfit = nodes.refusal and no_start(nodes.refusal)
+        unfit = Code.START_WOULD_FAIL(detail=nodes.refusal) if nodes.refusal else None
         return [*self.refused, *filter(None, [self.gateway.trouble, unfit, self.had_store.trouble])]
 
     def reloaded(self, changed: dict[str, object]) -> dict[str, str]:
@@ -455,7 +457,7 @@ class Guardian:
         try:
             choice = self.last_good.choose(self.arguments)
         except ValueError as error:  # it goes on with the old ones
-            self.refuse([no_start(shortened(error))])
+            self.refuse([Code.START_WOULD_FAIL(detail=shortened(error))])
             return
         parameters, keys = choice.parameters, keys_packet(choice.secret, self.identity)
         before, self.parameters = self.parameters, parameters
@@ -464,15 +466,15 @@ class Guardian:
             self.journal.set_level(str(parameters["log_level"]))
         changes = [f"{name}={parameters[name]}" for name in RELOADABLE if before[name] != parameters[name]]
         self.log("notice" if changes else "debug", f"parameters reloaded: {', '.join(changes) or 'no change'}")
-        self.refuse(choice.refused)
+        self.refuse([Code.SETTING_REPLACED(detail=text) for text in choice.refused])
         self.link.send_settings(parameters, keys)
 
-    def refuse(self, texts: list[str]) -> None:
+    def refuse(self, conditions: list[Condition]) -> None:
         """food-state names every wrong parameter, and what holds instead."""
-        for text in texts:
-            if text not in self.refused:
-                self.log("error", text)
-        self.refused = texts
+        for condition in conditions:
+            if condition not in self.refused:
+                self.log("error", condition.text)
+        self.refused = conditions
 
 
 def place(error: BaseException) -> str:

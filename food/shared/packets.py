@@ -59,6 +59,7 @@ class Hello(TypedDict):
     nodes: Addresses
     keys: Keys
     complaints: list[str]
+    complaint_codes: NotRequired[list[str]]
     failures: NotRequired[int]
     had_store: NotRequired[bool]
 
@@ -106,7 +107,8 @@ class ToDaemon(TypedDict, total=False):
     keys: Keys
     nodes: Addresses
     adopted: str | None  # the resource that has the daemon now
-    complaints: list[str]  # for food-state
+    complaints: list[str]  # the texts of the guardian's conditions, for food-state
+    complaint_codes: list[str]  # their codes, which a released guardian does not send
     unreported: str  # what Pacemaker lacks, so that food-state cannot show it
-    expiries: object  # of the gateway's certificates
+    expiries: Any  # of the gateway's certificates
     failures: int

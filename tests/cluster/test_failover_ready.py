@@ -14,7 +14,9 @@ from lab import Lab
 from lab.demo import broken_fencing
 from support.marks import only_long
 
-from food.daemon.surveys import NOBODY_PROMOTED, SURVEY_MS
+from food.daemon.surveys import SURVEY_MS
+
+NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
 
 pytestmark = pytest.mark.cluster
 

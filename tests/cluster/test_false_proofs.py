@@ -177,7 +177,7 @@ def test_a_frozen_node_is_resumed_after_the_other_one_has_died(pair, role):
         lab.kill(survivor)
         resume(cluster, victim)
         lab.wait_fenced(survivor)
-        wait_says(cluster, victim, f"{survivor} may have written alone: start {survivor}")
+        wait_says(cluster, victim, f"{survivor} may have written alone; start {survivor}")
         assert "this node was paused for" in cluster.states(victim)[victim]
         assert_writes_wait(cluster, load)
         assert not times_logged(cluster, victim, ALONE)

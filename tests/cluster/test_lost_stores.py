@@ -82,7 +82,7 @@ def test_a_resource_that_is_created_again_without_its_data_is_founded_by_command
         cluster.operator("sh", "-c", f"rm -r /var/lib/food/* /run/food/{RESOURCE}", node=node)
     cluster.operator("pcs", "resource", "create", RESOURCE, "ocf:food:food", "promotable")
     *_, found, restore = commands(cluster)
-    cluster.operator("sh", "-c", found)
+    cluster.operator("sh", "-c", f"{found} --yes")
     cluster.operator("sh", "-c", restore.replace("FILE", "/run/backup"))
     assert cluster.operator("foodctl", "get", "lamp") == "on"
     cluster.repair()

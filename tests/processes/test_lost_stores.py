@@ -23,7 +23,7 @@ from food.foodctl.command_line import main as foodctl
 
 PORT = 20_410
 RELEASE = "6071b96"
-WAITS = "no node has data, but n1 had a store: not founding."
+WAITS = "no node has data, but n1 had a store: not founding;"
 OK, INSTALLED = 0, 5
 
 
@@ -69,7 +69,7 @@ def test_a_store_leaves_under_the_running_daemon_and_is_brought_back(node: RealN
 def test_a_founding_needs_the_command_and_its_yes(node: RealNode, capsys: pytest.CaptureFixture[str]) -> None:
     assert node("stop") == OK
     shutil.rmtree(node.data_dir)
-    _, *words, yes = commands(restart_and_wait(node))[3].split()
+    _, *words = commands(restart_and_wait(node))[3].split()
     assert node("promote") != OK and "n1 had a store: not founding" in node.reason
     assert node("stop") == OK and node("start") == OK
     here = ["--endpoints", str(node.run_dir / "client.sock")]
@@ -77,7 +77,7 @@ def test_a_founding_needs_the_command_and_its_yes(node: RealNode, capsys: pytest
     assert "n1 had data" in capsys.readouterr().err
 
     def ready() -> str | None:
-        assert foodctl([*here, "--timeout", "0.5", *words, yes]) in (3, 4), "nobody has promoted it yet"
+        assert foodctl([*here, "--timeout", "0.5", *words, "--yes"]) in (3, 4), "nobody has promoted it yet"
         return node.tools.score
 
     eventually("it is ready", ready)
@@ -134,7 +134,7 @@ def test_food_dev_waits_after_a_damaged_store(tmp_path: Path, monkeypatch: pytes
             assert dev.stdout
             said = dev.stdout.readline()
             assert "not founding" in said and "/why first" in said and "pcs" not in said
-            assert foodctl(commands(said)[1].split()[1:]) == 0
+            assert foodctl([*commands(said)[1].split()[1:], "--yes"]) == 0
             with Client(timeout_s=PATIENCE_S) as food:
                 assert food.put("lamp", "on")
         finally:

@@ -85,7 +85,8 @@ def test_what_food_state_says_after_an_update_is_what_holds_after_the_next_start
     lose_power(node)
     node.up(**wrong)
     eventually("food-state names them again", lambda: all(text in state(node) for text in expected))
-    assert all(node.log.count(text) == 2 for text in expected), "at the reload and at the start"
+    logged = "".join(line for line in node.log.splitlines() if "food guardian: " in line)
+    assert all(logged.count(text) == 2 for text in expected), "at the reload and at the start"
     assert node("reload-agent", **good) == 0
     eventually("nothing is wrong any more", lambda: state(node).endswith("1 of 1 in sync"))
 
@@ -166,7 +167,7 @@ def test_a_clone_that_is_not_promotable_is_named_with_the_command_that_mends_it(
     assert node("start", OCF_RESKEY_CRM_meta_clone="0") == 0
     text = "not a promotable clone, so no node will be primary: pcs resource meta food-clone promotable=true"
     eventually("food-state says so", lambda: state(node).endswith(text))
-    assert f"food daemon: {text}" in node.log
+    eventually("the log says so", lambda: f"condition raised: resource_misconfigured: {text}" in node.log)
     assert node("monitor", **RECURRING) == 0, "a resource that is no clone at all"
     eventually("another remedy", lambda: state(node).endswith("pcs resource promotable food"))
     assert node("promote", OCF_RESKEY_CRM_meta_promoted_max="1") == 0

@@ -505,7 +505,7 @@ def in_sync_although(word: str) -> Iterator[None]:
 
     def generous(*args: Any) -> DesiredScore:
         found = original(*args)
-        return DesiredScore(SCORE_IN_SYNC, found.why) if word in found.why else found
+        return DesiredScore(SCORE_IN_SYNC, found.reason) if word in found.why else found
 
     with patch.object(promotion_score, "_backup_score", generous):
         yield

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from food.conditions.catalog import Code
 from food.core.promotion_score import DesiredScore
 from simulator.node import Node
 
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
 DRAIN_MS = 200
 LATE_MS = 1_500  # how late an order may come
-NONE = DesiredScore(None, "")
+NONE = DesiredScore(None, Code.STARTING())
 
 
 class Manager:

@@ -22,16 +22,17 @@ MODULES_MAX = 32  # in one folder
 
 # Package: what it may import of food. Packages of different processes share no import but through `shared`.
 MAY_IMPORT = {
-    "shared": {"shared"},
-    "core": {"core", "shared.counts", "shared.queries", "shared.unpack"},
-    "daemon": {"daemon", "core", "shared"},
-    "guardian": {"guardian", "shared"},
-    "client": {"client", "shared"},
+    "conditions": {"conditions"},
+    "shared": {"shared", "conditions"},
+    "core": {"core", "conditions", "shared.counts", "shared.queries", "shared.roles", "shared.unpack"},
+    "daemon": {"daemon", "core", "conditions", "shared"},
+    "guardian": {"guardian", "conditions", "shared"},
+    "client": {"client", "conditions", "shared"},
     "aio": {"aio", "client", "shared"},
     "etcd_snapshot": {"etcd_snapshot"},
-    "foodctl": {"foodctl", "etcd_snapshot", "client", "shared"},
+    "foodctl": {"foodctl", "etcd_snapshot", "client", "conditions", "shared"},
     "install": {"install"},
-    "gateway": {"gateway", "etcd_snapshot", "aio", "client", "shared"},
+    "gateway": {"gateway", "etcd_snapshot", "aio", "client", "conditions", "shared"},
 }
 
 # Nothing here reads a clock, opens a file or a socket, starts a thread or draws a random number.
@@ -165,7 +166,8 @@ def test_every_package_has_its_place_in_the_architecture() -> None:
     assert {path.name for path in (ROOT / "food").iterdir() if (path / "__init__.py").exists()} == {*MAY_IMPORT}
 
 
-SHARED_WITH_CORE = [ROOT / f"food/{name.replace('.', '/')}.py" for name in sorted(MAY_IMPORT["core"] - {"core"})]
+SHARED_WITH_CORE = [ROOT / f"food/{name.replace('.', '/')}.py" for name in sorted(MAY_IMPORT["core"]) if "." in name]
+SHARED_WITH_CORE += sorted((ROOT / "food/conditions").glob("*.py"))
 
 
 @pytest.mark.parametrize("path", CORE, ids=name_of)

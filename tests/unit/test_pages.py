@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from food.conditions.catalog import Code
 from food.foodctl.command_line import parser as foodctl_parser
 from food.guardian.parameters import usage as food_usage
 from food.install.command import parser as install_parser
@@ -25,9 +26,7 @@ ROOT = Path(__file__).resolve().parents[2]
 FRONT = ROOT / "README.md"
 HANDBOOK = ROOT / "deploy" / "README.md"
 TROUBLESHOOTING = ROOT / "deploy" / "TROUBLESHOOTING.md"
-CONFIGURATION, MONITORING, TWO_NODES, FAILOVER = (
-    ROOT / "deploy" / "handbook" / f"{name}.md" for name in ("configuration", "monitoring", "two-nodes", "failover")
-)
+CONFIGURATION, TWO_NODES = (ROOT / "deploy" / "handbook" / f"{name}.md" for name in ("configuration", "two-nodes"))
 PAGES = sorted(
     # Not the whole checkout: the pages have their readers make a virtual environment in it.
     [*ROOT.glob("*.md"), *(page for folder in ("deploy", "food", "tests") for page in (ROOT / folder).rglob("*.md"))]
@@ -352,7 +351,7 @@ def messages() -> frozenset[str]:
         name = inner.id if isinstance(inner, ast.Name) else inner.attr if isinstance(inner, ast.Attribute) else ""
         return constants.get(name, "\0")
 
-    found = set()
+    found = {re.sub(r"\{\w+\}", "\0", code.value.template) for code in Code}
     for tree in trees:
         nodes = list(ast.walk(tree))
         docstrings = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
@@ -389,8 +388,8 @@ def quotes(text: str) -> list[str]:
 
 @pytest.mark.parametrize(
     "page, minimum",
-    [(TROUBLESHOOTING, 120), (MONITORING, 30), (TWO_NODES, 8), (FAILOVER, 15)],
-    ids=["troubleshooting", "monitoring", "two nodes", "failover"],
+    [(TROUBLESHOOTING, 120), (TWO_NODES, 8)],  # conditions.md is generated from the code
+    ids=["troubleshooting", "two nodes"],
 )
 def test_quoted_messages_are_in_the_code(page: Path, minimum: int) -> None:
     found = quotes(page.read_text())

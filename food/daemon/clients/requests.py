@@ -16,6 +16,7 @@ import socket as sockets
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from food.core.membership import parse
@@ -31,11 +32,13 @@ from food.daemon.clients.request_memory import RequestMemory
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.transport import ClientSocket, Transport
 from food.daemon.net.unread import Reader
-from food.daemon.status import report
+from food.daemon.status import node_status
 from food.daemon.storage.store import Store, Timed
 from food.shared.claims import MAGIC
 from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, BadFrame, joined, pack, unpack_request
 from food.shared.curve import client_keys
+from food.shared.roles import Role
+from food.shared.schema import to_wire
 from food.shared.token_ends import TokenEnds
 from food.shared.unpack import new
 
@@ -83,7 +86,7 @@ class ClientRequests:
         self._answered = {"w": Timed(), "r": Timed()}  # by kind, without what was refused
         self._received_s = self._answering_s = 0.0
         self._seekers: deque[tuple[int, ClientRequest]] = deque(maxlen=SEEKERS_MAX)  # and when they asked
-        self.expiries: object = None  # of the etcd port's certificates, as the gateway tells them
+        self.expiries: Mapping[str, tuple[int, int]] = {}  # of the etcd port's certificates, as the gateway tells them
         self.failures = 0  # of food on this node, as the guardian counts them
         self._turns_status: Result | None = None
         self._applied_bytes: int | None = None  # of the log's `appended_bytes`, in this turn
@@ -218,7 +221,7 @@ class ClientRequests:
     def _report_status(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         if type(body) is int and body > SEEKING:
             return self._grant_memory(request, body, now_ms)
-        if body == SEEKING and self._replica.role != "primary":
+        if body == SEEKING and self._replica.role != Role.PRIMARY:
             self._seekers.append((now_ms, request))
         self._turns_status = self._turns_status or self._status(now_ms)  # clients that wait ask ten times a second
         return self.answer(request, self._turns_status)
@@ -238,21 +241,23 @@ class ClientRequests:
         """Call it every tick, and when the role has changed."""
         while self._seekers and now_ms - self._seekers[0][0] > SEEKING_MS:
             self._seekers.popleft()
-        if self._seekers and self._replica.role == "primary":
+        if self._seekers and self._replica.role == Role.PRIMARY:
             status = self._status(now_ms)
             while self._seekers:
                 self.answer(self._seekers.popleft()[1], status)
 
     def _status(self, now_ms: int) -> Result:
-        found = report(self._replica, self._transport, now_ms)
-        timed = {"saves": self._store.saves, "writes": self._answered["w"], "reads": self._answered["r"]}
-        found |= {name: [each.number, each.seconds] for name, each in timed.items()}
-        found |= {"users_on": self._replica.durable.state.access.table.enabled, "batches": True}
-        if self._replica.durable.log.members is None:
-            found["had_store"] = bool(self._replica.environment.way_back)
-        if self.expiries:
-            found["expiries"] = self.expiries
-        return Result(0, found | {"failures": self.failures, "denied": self.denials.total})
+        saves, writes, reads = self._store.saves, self._answered["w"], self._answered["r"]
+        status = replace(
+            node_status(self._replica, self._transport, now_ms),
+            saves=(saves.number, saves.seconds),
+            writes=(writes.number, writes.seconds),
+            reads=(reads.number, reads.seconds),
+            expiries=self.expiries,
+            failures=self.failures,
+            denied=self.denials.total,
+        )
+        return Result(0, to_wire(status))
 
     def _give_keys(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         """Only local clients get the keys, which make them the same user at other nodes as they are here."""

@@ -234,7 +234,7 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
             _int,
             _text,
             _incarnation,
-            later=(_int, _bool, _text, _int, _optional_int, _int, _bool, _troubles),
+            later=(_int, _bool, _text, _int, _optional_int, _int, _bool, _troubles, _text, _texts),
         ),
     ),
     (3, Seal, _decoder(Seal, _epoch)),

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from food.client.status import Trouble
+from food.conditions.catalog import Condition
 from food.foodctl.doctor.cib import Cib, Resource
 from food.foodctl.doctor.commands import Commands
 
@@ -29,7 +29,7 @@ class Food(NamedTuple):
     primary: str = ""
     certificates: Sequence[Certificates] = ()
     open_port: str = ""  # etcd_port, if it serves every local user
-    troubles: Sequence[tuple[str, Trouble]] = ()  # each with its node
+    troubles: Sequence[tuple[str, Condition]] = ()  # each with its node
     # Node and name of the fail counts that attrd has and the CIB lacks. None if it could not be asked.
     hidden_failures: Sequence[tuple[str, str]] | None = ()
 

@@ -115,7 +115,7 @@ def ask_daemons(resource: Resource, timeout_s: float) -> Food:
         versions={one.node: one.version or "an older one" for one in status.nodes.values() if one.node},
         members=sorted({one.node for one in best.members if one.voting or one.away}) if best else (),
         primary=(status.primary.node or "") if status.primary else "",
-        troubles=[(node, one) for node, troubles in status.troubles.items() for one in troubles],
+        troubles=[(node, one) for node, troubles in status.conditions.items() for one in troubles],
     )
 
 

@@ -16,6 +16,7 @@ from food.gateway.backend.identity import FRESH_S, Identity
 from food.gateway.proto.errors import EtcdError
 from food.gateway.services.call_times import CallTimes
 from food.shared import queries
+from food.shared.roles import Role
 
 WRONG_KEYS = (
     "made for another key",
@@ -61,6 +62,7 @@ class Metrics:
         yield from counters(self._identity.status)
         yield from failover_obstacles(self._identity.status)
         yield troubles(self._identity.status)
+        yield conditions(self._identity.status)
 
 
 def admission(refusals: Mapping[str, int], expiries: Mapping[str, tuple[int, int]]) -> Iterator[Metric]:
@@ -100,6 +102,15 @@ def troubles(status: NodeStatus) -> Metric:
     return found
 
 
+def conditions(status: NodeStatus) -> Metric:
+    """Return the same conditions as `troubles` by code, for rules that must survive a rewording."""
+    found = GaugeMetricFamily("food_condition", "Health conditions of `node`", labels=["node", "code", "severity"])
+    current = ((node, one.code, one.severity) for node, each in status.conditions.items() for one in each)
+    for node, code, severity in dict.fromkeys(current):
+        found.add_metric([node, str(code), severity.name.lower()], 1)
+    return found
+
+
 def counters(status: NodeStatus) -> Iterator[Metric]:
     """Without those that this node does not know."""
     for name, text, timed in (
@@ -125,7 +136,7 @@ def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[s
     last, usage = promotions[-1] if promotions else None, status.usage
     found: dict[str, tuple[str, float | None]] = {
         "up": ("Whether this node's daemon answers", status.node is not None),
-        "primary": ("Whether this node is the primary", status.role == "primary"),
+        "primary": ("Whether this node is the primary", status.role == Role.PRIMARY),
         "primary_known": ("Whether this node reaches a majority, and a primary", status.reaches_primary),
         "epoch": ("The number of the epoch, which rises with each promotion", status.epoch),
         "revision": ("The newest revision here", status.revision),

@@ -8,6 +8,7 @@ behind is to remove the note of store_place.py, and because an older food replac
 import contextlib
 import os
 
+from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
 from food.guardian.startup.last_good import WRITTEN, read, write
 from food.guardian.startup.store_place import STORE_FILES
@@ -25,7 +26,7 @@ class HadStore:
         self._writer = ChildTask()
         self._written, self._write_at = False, 0.0
         self.known = False  # whether this node had such a store; never taken back
-        self.trouble = ""  # for food-state
+        self.trouble: Condition | None = None  # for food-state
 
     def recall(self, data_dir: str) -> None:
         """At the start, before the place of the store is noted and a store is made. May wait for the disk."""
@@ -64,8 +65,7 @@ class HadStore:
     def _take(self, answer: str) -> None:
         if self.known:
             self._written = answer == WRITTEN
-            risk = "make it writable, or food may found an empty cluster if all stores vanish"
-            self.trouble = "" if self._written else f"{self._path} cannot be written ({answer}): {risk}"
+            self.trouble = None if self._written else Code.BOOTSTRAP_RECORD_UNWRITABLE(file=self._path, error=answer)
 
 
 def _has_store(data_dir: str) -> bool:

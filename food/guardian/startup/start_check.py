@@ -10,6 +10,7 @@ import json
 import time
 from collections.abc import Mapping
 
+from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
 from food.guardian.parameters import IN_CONFIG, Value
 from food.guardian.startup.last_good import LastGood, in_use, shortened
@@ -34,43 +35,42 @@ class StartCheck:
         if now >= self._at and not self._task.under_way:
             self._at, self._is_outdated = now + EVERY_S, False
             with contextlib.suppress(OSError):
-                self._task.start(lambda: json.dumps(self._complaints(given, running, keys) + _of_backups(running)))
+                self._task.start(lambda: _pack(self._complaints(given, running, keys) + _of_backups(running)))
 
     def soon(self) -> None:
         """The parameters have changed."""
         self._at, self._is_outdated = 0.0, True
 
-    def ended(self, pid: int) -> list[str] | None:
+    def ended(self, pid: int) -> list[Condition] | None:
         """What a start would refuse or do differently now, if this was the check's process."""
         answer = self._task.ended(pid)
-        return json.loads(answer) if answer and not self._is_outdated else None
+        return [Condition.parse(*pair) for pair in json.loads(answer)] if answer and not self._is_outdated else None
 
     def _complaints(
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None
-    ) -> list[str]:
+    ) -> list[Condition]:
         try:
             choice = self._last_good.start(given)
         except ValueError as error:
-            return [no_start(shortened(error))]
+            return [Code.START_WOULD_FAIL(detail=shortened(error))]
         if running["external"]:
             try:
                 unit_options(str(running["id"]))
             except ValueError as error:
                 choice.refused.append(shortened(error))
+        conditions = [Code.SETTING_REPLACED(detail=text) for text in choice.refused]
         found = keys_packet(choice.secret, str(running["id"]))
         if found and keys and found["source"] == keys["source"] and found["name"] != keys["name"]:
-            text = f"{keys['source']} has changed: a node that starts now could not talk to the others"
-            choice.refused.append(f"{text}; see Changing the secret in the handbook")
+            conditions.append(Code.SECRET_CHANGED(file=keys["source"]))
         # With a misspelt data_dir, for example, all nodes would begin with an empty store after a power loss.
         changes = [in_use(name, choice.parameters) for name in IN_CONFIG if choice.parameters[name] != running[name]]
-        changed = f"the configuration file has changed: the next start uses {', '.join(changes)}"
-        return [*choice.refused, changed] if changes else choice.refused
+        return [*conditions, Code.CONFIGURATION_CHANGED(settings=", ".join(changes))] if changes else conditions
 
 
-def _of_backups(running: Mapping[str, Value]) -> list[str]:
+def _of_backups(running: Mapping[str, Value]) -> list[Condition]:
     note = read_backup_note(BACKUP_NOTE.format(running["id"]))
-    return [note[0]] if note and time.time() >= note[1] else []
+    return [Code.BACKUP_FAILED(detail=note[0])] if note and time.time() >= note[1] else []
 
 
-def no_start(why: str) -> str:
-    return f"{why}; food would not start again"
+def _pack(conditions: list[Condition]) -> str:
+    return json.dumps([(str(condition.code), condition.text) for condition in conditions])

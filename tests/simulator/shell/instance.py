@@ -3,6 +3,7 @@
 import json
 from unittest.mock import patch
 
+from food.conditions.catalog import Code
 from food.daemon.agent_requests import AgentRequests
 from food.daemon.guardian_orders import GuardianOrders
 from food.guardian import tool_runner
@@ -68,7 +69,8 @@ class Instance(Guardian):
         self.files = Files()
         self.gateway = self.had_store = self.last_good = self.start_check = self.pauses = NOTHING
         self.arguments = self.parameters = None
-        self.gateway_command = self.provide_for_own_death = self.adoption = self.complaints = NOTHING
+        self.gateway_command = self.provide_for_own_death = self.adoption = NOTHING
+        self.complaints = list
         self.daemon = Daemon(self)
         self.link = self.new_link()
 
@@ -136,7 +138,8 @@ class Daemon:
             if "look" in packet:
                 self._orders.on_look(packet["look"], now_ms)
             if "unreported" in packet:
-                replica.environment = replica.environment._replace(unreported=packet["unreported"])
+                unreported = Code.PACEMAKER_TOOL_FAILS(detail=packet["unreported"]) if packet["unreported"] else None
+                replica.environment = replica.environment._replace(unreported=unreported)
         self._guardian.reconciler.watchdog.beat(self._guardian.world.now)
         self._orders.order_changes(now_ms, acting=self.requests.busy)
         self.requests.answer_finished(now_ms)

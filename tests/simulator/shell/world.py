@@ -12,9 +12,10 @@ import re
 from collections import Counter
 from random import Random
 
+from support.statuses import report
+
 from food.client.status import Status
 from food.core.messages import Append, Range
-from food.daemon.status import report
 from food.foodctl.health import CRITICAL, OK, PACEMAKERS_TURN, judge
 from simulator.shell import tools
 from simulator.shell.instance import NOTHING
@@ -202,12 +203,7 @@ class World:
         stage.answers.clear()
         if primary := self._primary():
             stage.propose(primary, b"small")
-        for instance in self.instances.values():
-            if instance.node.up:
-                rest = instance.daemon.state
-                for _, text in instance.node.running.environment.troubles:
-                    rest = rest.replace(text, "", 1)
-                assert ROUTINE.fullmatch(rest), f"{instance.daemon.state!r} tells more than its troubles"
+        self.check_food_states()
         if self.now - self._told_at > TOLD_WITHIN_S / 2:
             health = self._check()
             # To point at Pacemaker names the cause only while that is busy with another action.
@@ -215,6 +211,14 @@ class World:
             if health.level == CRITICAL and not NO_CAUSE.fullmatch(text):
                 self._told_at = self.now
             assert self.now - self._told_at <= TOLD_WITHIN_S, f"no writes, and the check says: {health.line()}"
+
+    def check_food_states(self):
+        for instance in self.instances.values():
+            if instance.node.up:
+                rest = instance.daemon.state
+                for trouble in instance.node.running.environment.troubles:
+                    rest = rest.replace(trouble.text, "", 1)
+                assert ROUTINE.fullmatch(rest), f"{instance.daemon.state!r} tells more than its troubles"
 
     def on_stopped(self, name):
         assert self.harmed or tools.SCORE not in self.cib[name].attributes, f"the stop left a score on {name}"

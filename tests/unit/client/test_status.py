@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from food.client.status import MemberStatus, Status, parse
+from food.client.status import Importing, MemberStatus, NodeStatus, Status, parse
+from food.conditions.catalog import Code
+from food.shared.codec import pack, unpack
+from food.shared.schema import to_wire
 
 ROW = {"node": "n1", "store": "s1", "voting": True, "answers": True, "role": "primary", "epoch": 3, "last": 9, "lag": 0}
 ANSWER = {
@@ -61,3 +65,32 @@ def test_without_a_primary_the_most_advanced_node_knows_best() -> None:
     leader = Status("a:1", status.answers).best_informed
     assert leader and leader.node == "n1"
     assert Status(None, {"a:1": None}).best_informed is None
+
+
+def test_a_status_is_parsed_as_it_was_built() -> None:
+    member = MemberStatus("n1", "s1", answers=True, state="any words", state_code=Code.IN_SYNC)
+    built = NodeStatus(node="n1", promise=(3, "s1"), members=(member,), quota_bytes=7, importing=Importing(1, 2, False))
+    parsed = parse(unpack(pack(to_wire(built)), 1 << 16))
+    assert replace(parsed, members=(replace(parsed.members[0], received={}),)) == built
+    assert parsed.members[0].in_sync
+
+
+def test_fields_that_were_optional_in_released_versions_keep_their_shape() -> None:
+    document = to_wire(NodeStatus())
+    assert (document["primary"], document["failover"]) == (None, None)
+    assert not document.keys() & {"import", "expiries", "had_store"}
+
+
+def test_codes_are_derived_from_the_texts_of_a_released_daemon() -> None:
+    secret = "/etc/key has changed: a node that starts now could not talk to the others; see the handbook"
+    rows = [
+        {**ROW, "state": "primary", "troubles": [["guardian", secret], ["import", "import unfinished"]]},
+        {**ROW, "node": "old", "store": "s2", "state": "in sync", "renamed_to": "new"},
+        {**ROW, "node": "new", "store": "s2", "voting": False, "state": "in sync; new is listed as old: do this"},
+        {**ROW, "node": "n3", "store": "s3", "state": "catching up"},
+    ]
+    found = parse({**ANSWER, "members": rows, "self": {"why": "in sync", "keys": "PLAINTEXT, anyone can read"}})
+    assert (found.why_code, found.plaintext) == (Code.IN_SYNC, True)
+    assert [one.code for one in found.conditions["n1"]] == [Code.SECRET_CHANGED, Code.IMPORT_UNFINISHED]
+    stores = {member.node: (member.in_sync, member.advice) for member in found.stores}
+    assert stores == {"n1": (True, ""), "new": (True, "new is listed as old: do this"), "n3": (False, "")}

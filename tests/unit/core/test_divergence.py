@@ -121,7 +121,7 @@ def two() -> Stage:
 
 def test_a_backup_that_differs_from_the_primary_stops_voting(two: Stage) -> None:
     stage = two
-    assert replica(stage, "n2").divergence.reason.startswith("the state differs from n1's at entry 2: here ")
+    assert replica(stage, "n2").divergence.reason.text.startswith("the state differs from n1's at entry 2: here ")
     assert "not voting; move the data directory away, then foodctl member replace n2" in log_of(stage)
     assert replica(stage, "n2").desired_score == (None, replica(stage, "n2").divergence.reason, False)
     stage.propose("n1", b"b")
@@ -136,7 +136,7 @@ def test_a_backup_that_differs_from_the_primary_stops_voting(two: Stage) -> None
 def test_it_neither_seals_nor_is_promoted_nor_answers_stale_reads(two: Stage) -> None:
     stage = two
     replica(stage, "n2").promote(stage.now, stage.now + 5_000)
-    assert replica(stage, "n2").failure == replica(stage, "n2").divergence.reason
+    assert replica(stage, "n2").failure == replica(stage, "n2").divergence.reason.text
     stage.turn("n2")
     replica(stage, "n2").read_stale("stale", "get", [b"k"])
     stage.turn("n2")
@@ -174,7 +174,7 @@ def test_a_candidate_whose_state_diverged_gives_up() -> None:
     replica(stage, "n2").step(N1, own, stage.now)
     replica(stage, "n2").step(N1, own, stage.now + PATIENCE_MS)
     assert replica(stage, "n2").role == "backup"
-    assert replica(stage, "n2").failure == replica(stage, "n2").divergence.reason
+    assert replica(stage, "n2").failure == replica(stage, "n2").divergence.reason.text
 
 
 def test_it_is_healed_by_an_empty_store_and_member_replace(two: Stage) -> None:

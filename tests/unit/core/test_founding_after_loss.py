@@ -28,7 +28,7 @@ def test_nothing_is_founded_even_if_pacemaker_promotes(size: int, had: list[str]
     stage = emptied(size, *had)
     for name in stage.names:
         if name in had:
-            command = f"`foodctl member bootstrap {' '.join(stage.names)} --yes`"
+            command = f"`foodctl member bootstrap {' '.join(stage.names)}`"
             assert all(part in why(stage, name) for part in ("THE COMMANDS", command, "`foodctl restore FILE`"))
         else:
             assert why(stage, name) == f"empty, and {had[0]} had a store: not founding; see its food-state"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from simulator.stage import Stage, founded, paired
 
+from food.conditions.catalog import Code
 from food.core import durable
 from food.core.durable import Durable
 from food.core.environment import Environment
@@ -174,7 +175,7 @@ def test_a_node_that_returns_first_waits_for_the_other() -> None:
     stage.show_end("n2", "n1")
     stage.run(1_500, "n2")
     desired = replica(stage, "n2").desired_score
-    assert (desired.score, desired.why) == (None, "isolated: no answer from n1, which may have written alone")
+    assert (desired.score, desired.reason) == (None, Code.PEER_NOT_SEEN(node="n1"))
     stage.promote("n2", "n2", ms=4_000)
     stage.run(5_000, "n2")
     assert stage.role("n2") == "backup"
@@ -380,7 +381,7 @@ def test_the_primary_keeps_its_score_while_a_change_waits_for_the_other_member(o
     stage.drop()
     stage.run(3_000, "n1")
     assert replica(stage, "n1").durable.members_pending
-    assert replica(stage, "n1").desired_score == (1000, "writes wait: n2 is silent, not known to be down", False)
+    assert replica(stage, "n1").desired_score == (1000, Code.PEER_SILENT(node="n2").stopping_writes(), False)
 
 
 def test_a_primary_that_restarts_says_that_a_removal_waits() -> None:
@@ -489,7 +490,7 @@ def test_a_list_of_one_leads_once_the_other_has_answered() -> None:
     stage.start("n2")
     stage.start("n1")
     stage.run(500)
-    assert replica(stage, "n1").pair.waits_for(stage.now) == ""
+    assert replica(stage, "n1").pair.waits_for(stage.now) is None
 
 
 def test_a_list_of_one_does_not_lead_beside_a_newer_list() -> None:
@@ -504,7 +505,7 @@ def test_a_list_of_one_does_not_lead_beside_a_newer_list() -> None:
     disk.starts, disk.remembers = stage.node("n1").disk.starts, dict(stage.node("n1").disk.remembers)
     stage.node("n1").disk = disk
     stage.watch.flipped.add("n1.1")
-    assert "newer member list" in replica_waits(stage)
+    assert replica_waits(stage).code is Code.PEER_IS_NEWER
 
 
 def replica_waits(stage: Stage) -> str:
@@ -558,7 +559,7 @@ def test_a_list_of_one_looks_at_each_of_many_silent_nodes_in_time() -> None:
         if node := pair.node_to_look_at(now):
             pair.on_look(Look(node, None, False, False, False, True), now)
         if now >= began + 1_000:
-            assert pair.waits_for(now - ABSENT_MS) == ""
+            assert pair.waits_for(now - ABSENT_MS) is None
 
 
 def test_a_returned_node_does_not_delay_the_looks_that_a_promotion_waits_for() -> None:
@@ -823,9 +824,9 @@ def test_a_store_that_was_given_up_has_nothing_newer() -> None:
     stage.restart("n2")
     own = replica(stage, "n2")
     found = own.durable.log.members
-    assert found and "n1 may hold newer writes" in own.pair.waits_for(stage.now)
+    assert found and own.pair.waits_for(stage.now) == Code.PEER_MAY_BE_NEWER(node="n1")
     own.peers.on_stranger("n1", found.replaces[0], stage.now)
-    assert own.pair.waits_for(stage.now) == ""
+    assert own.pair.waits_for(stage.now) is None
 
 
 # --- What ends with a leadership ---

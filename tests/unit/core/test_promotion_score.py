@@ -7,13 +7,14 @@ from typing import Any
 import pytest
 from simulator.stage import Stage, founded
 
+from food.conditions.catalog import Code
 from food.core.environment import Environment
 from food.core.messages import NO_EPOCH, START, Answer, Epoch, Member, MemberList, Position
+from food.core.pair import Fencing
 from food.core.peers import Peer
 from food.core.promotion_score import (
     HOLD_MS,
     HOLD_MS_MAX,
-    ISOLATED,
     SETTLE_MS,
     DesiredScore,
     Hysteresis,
@@ -41,18 +42,18 @@ def peers(*found: Peer) -> dict[str, Peer]:
 
 IN_SYNC = Situation(
     role="backup",
-    lost_role="",
+    lost_role=None,
     leads=False,
     isolated=False,
     indispensable=False,
     reaches_majority=True,
     silent="",
-    fencing="",
+    fencing=Fencing.POSSIBLE,
     take_over_possible=False,
     survives=False,
-    waits_for="",
+    waits_for=None,
     handing_over=False,
-    diverged="",
+    diverged=None,
     in_sync=True,
     foreign=None,
     member=N1,
@@ -63,11 +64,19 @@ IN_SYNC = Situation(
 )
 PRIMARY = IN_SYNC._replace(role="primary", leads=True, peers={})
 BLANK = IN_SYNC._replace(members=None, peers=peers(peer(N2, last=START), peer(N3, last=START)))
-NOT_ADOPTED = IN_SYNC.environment._replace(ineligible_reason="not adopted")
-LEARNER = "learner: this store is not in member list 2; foodctl member replace n1"
+NOT_ADOPTED = IN_SYNC.environment._replace(adopted=False)
+ALONE_OF_TWO = IN_SYNC._replace(members=TWO, peers={}, reaches_majority=False)
+NO_PRIMARY = peers(peer(N2), peer(N3))
+WITH_PRIMARY = peers(peer(N2, role="primary"), peer(N3))
+STALLED_PRIMARY = peers(peer(N2, role="primary", troubles=(("writes", "text"),)), peer(N3))
+LEARNER = IN_SYNC._replace(member=Member("n1", "new"))
+EMPTY_N2, EMPTY_N3 = (peer(Member(node, f"{node}.2"), last=START, score=None) for node in ("n2", "n3"))
+ISOLATED = Code.NO_MAJORITY().stopping_writes()
+LAST_STORE = Code.LAST_STORE(nodes="n2", here="n1")
+ANY = Code.UNSPECIFIED(detail="any reason")
 
 CASES: dict[str, tuple[Situation, DesiredScore | None]] = {
-    "a primary": (PRIMARY, DesiredScore(1000, "primary")),
+    "a primary": (PRIMARY, DesiredScore(1000, Code.PRIMARY())),
     "cut off, and others may lead": (
         PRIMARY._replace(isolated=True),
         DesiredScore(None, ISOLATED, if_replaceable=True),
@@ -76,49 +85,85 @@ CASES: dict[str, tuple[Situation, DesiredScore | None]] = {
         PRIMARY._replace(isolated=True, indispensable=True),
         DesiredScore(1000, ISOLATED),
     ),
-    "it lost the role": (IN_SYNC._replace(lost_role="superseded"), DesiredScore(None, "superseded")),
+    "it lost the role": (IN_SYNC._replace(lost_role=ANY), DesiredScore(None, ANY)),
     "a candidate": (IN_SYNC._replace(role="candidate"), None),
-    "in sync": (IN_SYNC, DesiredScore(100, "in sync")),
-    "behind": (IN_SYNC._replace(in_sync=False), DesiredScore(10, "catching up")),
+    "in sync": (IN_SYNC, DesiredScore(100, Code.IN_SYNC())),
+    "behind": (IN_SYNC._replace(in_sync=False), DesiredScore(10, Code.CATCHING_UP())),
     "just demoted": (IN_SYNC._replace(handing_over=True), None),
     "just demoted, and cut off": (
         IN_SYNC._replace(handing_over=True, peers={}, reaches_majority=False),
-        DesiredScore(None, "isolated: no answer from n2, n3"),
+        DesiredScore(None, Code.ISOLATED(nodes="n2, n3")),
     ),
     "one of two, and the other one's end cannot be proven": (
-        IN_SYNC._replace(members=TWO, peers={}, reaches_majority=False, silent="n2", fencing="disabled"),
-        DesiredScore(None, "writes wait: n2 is silent, not known to be down; fencing is disabled: start n2"),
+        ALONE_OF_TWO._replace(silent="n2", fencing=Fencing.DISABLED),
+        DesiredScore(None, Code.PEER_SILENT_FENCING_DISABLED(node="n2")),
     ),
     "one of two, and fencing the other one has failed": (
-        IN_SYNC._replace(
-            members=TWO, peers={}, reaches_majority=False, silent="n2", fencing="failed", take_over_possible=True
-        ),
-        DesiredScore(
-            100,
-            "in sync; writes wait: n2 is silent, not known to be down; its fencing failed: make sure it is off, then "
-            "pcs stonith confirm n2",
-        ),
+        ALONE_OF_TWO._replace(silent="n2", fencing=Fencing.FAILED, take_over_possible=True),
+        DesiredScore(100, Code.PEER_SILENT_FENCING_FAILED(node="n2").preceded_by(Code.IN_SYNC())),
     ),
-    "not adopted": (IN_SYNC._replace(environment=NOT_ADOPTED), DesiredScore(None, "not adopted; in sync")),
-    "its state diverged": (IN_SYNC._replace(diverged="differs"), DesiredScore(None, "differs")),
-    "a learner": (IN_SYNC._replace(member=Member("n1", "new")), DesiredScore(None, LEARNER)),
+    "one of two, and the peer has not answered since the start": (
+        ALONE_OF_TWO,
+        DesiredScore(None, Code.PEER_NOT_SEEN(node="n2")),
+    ),
+    "one of two, and the peer answers with an empty store": (
+        ALONE_OF_TWO._replace(peers=peers(EMPTY_N2)),
+        DesiredScore(None, LAST_STORE),
+    ),
+    "one of two that was away, and the peer answers with an empty store": (
+        ALONE_OF_TWO._replace(members=MemberList(3, "cluster", (N2,), away=("n1",)), peers=peers(EMPTY_N2)),
+        DesiredScore(None, LAST_STORE),
+    ),
+    "one of two, and the peer answers with a store that has data, so survive would be refused": (
+        ALONE_OF_TWO._replace(peers=peers(peer(Member("n2", "new")))),
+        DesiredScore(None, Code.STORE_MISSING(nodes="n2")),
+    ),
+    "one disk of three was replaced, and starting the silent node loses nothing": (
+        IN_SYNC._replace(peers=peers(EMPTY_N2), reaches_majority=False),
+        DesiredScore(None, Code.ISOLATED(nodes="n3")),
+    ),
+    "a primary whose two backups answer with empty stores": (
+        PRIMARY._replace(isolated=True, peers=peers(EMPTY_N2, EMPTY_N3)),
+        DesiredScore(None, Code.LAST_STORE(nodes="n2, n3", here="n1").stopping_writes(), if_replaceable=True),
+    ),
+    "not adopted": (
+        IN_SYNC._replace(environment=NOT_ADOPTED),
+        DesiredScore(None, Code.NOT_ADOPTED().followed_by(Code.IN_SYNC())),
+    ),
+    "its state diverged": (IN_SYNC._replace(diverged=ANY), DesiredScore(None, ANY)),
+    "a learner": (
+        LEARNER._replace(peers=WITH_PRIMARY),
+        DesiredScore(None, Code.LEARNER(number=2, command="foodctl member replace n1")),
+    ),
+    "a learner without a primary gets no command": (
+        LEARNER._replace(peers=NO_PRIMARY),
+        DesiredScore(None, Code.LEARNER(number=2, with_remedy=False)),
+    ),
+    "a learner whose primary cannot commit gets no command": (
+        LEARNER._replace(peers=STALLED_PRIMARY),
+        DesiredScore(None, Code.LEARNER(number=2, with_remedy=False)),
+    ),
     "a peer that may lead has a newer list": (
         IN_SYNC._replace(peers=peers(peer(N2, list_number=3), peer(N3))),
-        DesiredScore(None, "catching up: n2 knows a newer member list"),
+        DesiredScore(None, Code.MEMBER_LIST_OUTDATED(node="n2")),
     ),
     "a peer without a score has a newer list": (
         IN_SYNC._replace(peers=peers(peer(N2, list_number=3, score=None), peer(N3))),
-        DesiredScore(100, "in sync"),
+        DesiredScore(100, Code.IN_SYNC()),
     ),
-    "of another cluster": (IN_SYNC._replace(foreign="another cluster"), DesiredScore(None, "another cluster")),
-    "all are there for the first start": (BLANK, DesiredScore(10, "ready for the first start")),
+    "of another cluster": (IN_SYNC._replace(foreign=ANY), DesiredScore(None, ANY)),
+    "all are there for the first start": (BLANK, DesiredScore(10, Code.BOOTSTRAP_READY())),
     "empty beside a log": (
         BLANK._replace(peers=peers(peer(N2))),
-        DesiredScore(None, "empty: waiting for the log from n2"),
+        DesiredScore(None, Code.EMPTY_AWAITING_LOG(node="n2")),
+    ),
+    "empty beside a log whose node cannot be promoted": (
+        BLANK._replace(peers=peers(peer(N2, score=None))),
+        DesiredScore(None, Code.EMPTY_AWAITING_PRIMARY(node="n2")),
     ),
     "a named founder is missing": (
         BLANK._replace(founding_nodes=("n1", "n2"), peers={}),
-        DesiredScore(None, "first start needs n1, n2: waiting for n2"),
+        DesiredScore(None, Code.BOOTSTRAP_NEEDS_NAMED(nodes="n1, n2", missing="n2")),
     ),
 }
 
@@ -162,7 +207,7 @@ def test_an_isolated_node_has_no_score() -> None:
     stage = founded(3)
     stage.run(1_000)
     stage.run(2_000, "n3")
-    assert score_of(stage, "n3") == DesiredScore(None, "isolated: no answer from n1, n2")
+    assert score_of(stage, "n3") == DesiredScore(None, Code.ISOLATED(nodes="n1, n2"))
 
 
 def test_a_learner_has_no_score() -> None:
@@ -170,9 +215,7 @@ def test_a_learner_has_no_score() -> None:
     stage.run(1_000)
     assert stage.change("n1", "n1.1", "n2.1") is None
     stage.run(500)
-    assert score_of(stage, "n3") == DesiredScore(
-        None, "learner: this store is not in member list 2; foodctl member add n3"
-    )
+    assert score_of(stage, "n3") == DesiredScore(None, Code.LEARNER(number=2, command="foodctl member add n3"))
 
 
 def test_a_backup_that_lacks_the_newest_list_has_no_score() -> None:
@@ -245,9 +288,7 @@ def test_a_cut_off_primary_gives_its_score_up_only_while_another_shows_one() -> 
 def test_before_the_founding_every_node_is_awaited_by_name() -> None:
     stage = Stage(3)
     stage.run(300, "n1", "n2")
-    assert score_of(stage, "n1") == DesiredScore(
-        None, "first start needs every node: waiting for n3; to start with fewer: foodctl member bootstrap"
-    )
+    assert score_of(stage, "n1") == DesiredScore(None, Code.BOOTSTRAP_NEEDS_ALL(missing="n3"))
     stage.run(300)
     assert score_of(stage, "n1").score == 10
 
@@ -261,7 +302,7 @@ def test_before_the_founding_all_need_the_same_node_list() -> None:
 
 # --- Hysteresis ---
 
-NONE, TEN, HUNDRED = DesiredScore(None, "none"), DesiredScore(10, "ten"), DesiredScore(100, "hundred")
+NONE, TEN, HUNDRED = DesiredScore(None, ANY), DesiredScore(10, ANY), DesiredScore(100, ANY)
 
 
 def test_the_first_score_of_a_process_comes_at_once() -> None:
@@ -330,5 +371,5 @@ def test_the_time_to_come_back_doubles_with_each_loss() -> None:
 def test_the_reason_is_always_the_newest() -> None:
     hysteresis = Hysteresis()
     hysteresis.update(TEN, 0, at_once=False)
-    hysteresis.update(DesiredScore(10, "another reason"), 1, at_once=False)
+    hysteresis.update(DesiredScore(10, Code.UNSPECIFIED(detail="another reason")), 1, at_once=False)
     assert hysteresis.current.why == "another reason"

@@ -124,8 +124,8 @@ def test_a_proof_that_was_not_used_restarts_nobody():
     assert stage.role("n1") == "primary" and pair(stage, "n1").other() and not pair(stage, "n1").doubt
     assert len([line for line in stage.log if "FALSE PROOF" in line]) == 1
     told = "n1 was reported as fenced while its food ran: check the fence device, and never suspend a node"
-    assert pair(stage, "n2").warning(stage.now) == told
-    assert pair(stage, "n2").warning(stage.now + WARN_MS) == pair(stage, "n1").warning(stage.now) == ""
+    assert pair(stage, "n2").warning(stage.now).text == told
+    assert pair(stage, "n2").warning(stage.now + WARN_MS) == pair(stage, "n1").warning(stage.now) is None
 
 
 def test_after_an_early_report_the_state_names_the_remedy():
@@ -151,14 +151,14 @@ def test_who_was_left_behind_is_not_taken_in_before_it_has_restarted():
                 stage.wire[0].message = stage.wire[0].message._replace(verdict=0)
             stage.deliver(stage.wire[0])
     assert pair(stage, "n1").is_alone_without("n2")
-    assert "restart the cluster on n2" in pair(stage, "n1").warning(stage.now + WARN_MS)
+    assert "restart the cluster on n2" in pair(stage, "n1").warning(stage.now + WARN_MS).text
     assert pair(stage, "n1").last_words_go_to() == []
     stage.run(500)
     assert not stage.node("n2").up
     stage.power_on("n2", "n1")
     assert stage.node("n1").running.durable.voters == ("n1.1", "n2.1")
     assert pair(stage, "n1").last_words_go_to() == ["n2"]
-    assert "restart" not in pair(stage, "n1").warning(stage.now)
+    assert "restart" not in pair(stage, "n1").warning(stage.now).text
 
 
 def test_who_was_left_behind_ends_with_the_reason():
@@ -177,7 +177,7 @@ def test_last_words_after_a_fencing_show_that_it_was_false():
     stage.drop()
     stage.node("n2").stop()
     stage.flow()
-    assert pair(stage, "n1").warning(stage.now).startswith("n2 was reported as fenced while its food ran")
+    assert pair(stage, "n1").warning(stage.now).text.startswith("n2 was reported as fenced while its food ran")
 
 
 def test_a_resumed_primary_gives_way_to_the_other_one_when_that_returns():
@@ -205,9 +205,9 @@ def test_after_a_pause_only_a_later_answer_pairs(name, other):
     stage = paired()
     pair(stage, name).on_pause(4.0)
     stage.run(2_000, name)
-    said = f"writes wait: this node was paused for 4.0 s, and {other} may have written alone: start {other}"
+    said = f"writes wait: this node was paused for 4.0 s, and {other} may have written alone; start {other}"
     assert why(stage, name) == said
-    assert pair(stage, name).obstacle() == f"{name} is not paired with {other} yet: this node was paused for 4.0 s"
+    assert pair(stage, name).obstacle().text == f"{name} is not paired with {other} yet: this node was paused for 4.0 s"
     stage.run(500)
     assert pair(stage, name).other() and not pair(stage, name).doubt
 
@@ -215,7 +215,7 @@ def test_after_a_pause_only_a_later_answer_pairs(name, other):
 def test_a_pause_means_nothing_to_three_members():
     stage = founded(3)
     pair(stage, "n1").on_pause(4.0)
-    assert not pair(stage, "n1").doubt and stage.node("n1").running.obstacle(stage.now) == ""
+    assert not pair(stage, "n1").doubt and stage.node("n1").running.obstacle(stage.now) is None
 
 
 def test_a_store_that_answers_is_not_replaced():
@@ -262,7 +262,7 @@ def test_a_member_tells_the_other_one_why_it_could_not_take_over(seen, words):
 def test_a_process_that_was_never_shown_is_an_obstacle():
     stage = founded(2)
     pair(stage, "n1").on_look(stage.look("n2"), stage.now)
-    assert pair(stage, "n1").obstacle().startswith("Pacemaker does not show food on n2")
+    assert pair(stage, "n1").obstacle().text.startswith("Pacemaker does not show food on n2")
     assert pair(stage, "n1").fencing == ""
 
 

@@ -8,12 +8,13 @@ from simulator.disk import Disk
 from simulator.node import Frame
 from simulator.stage import Stage, founded
 
+from food.conditions.catalog import Code
 from food.core import donor as donor_module
 from food.core import turn_budget
 from food.core.divergence import START_MS
 from food.core.messages import Ack, Answer, Append, Ask, Epoch, Fetch, Heartbeat, Member, Range, Refused, Seal, Sealed
 from food.core.peers import ROUNDS_KEPT_MAX
-from food.core.promotion_score import ISOLATED, DesiredScore
+from food.core.promotion_score import DesiredScore
 from food.core.replica import HAND_OVER_MS, Replica
 
 
@@ -88,7 +89,8 @@ def test_demote_answers_the_rest_outcome_unknown() -> None:
 
 
 @pytest.mark.parametrize(
-    ("size", "score", "why"), [(2, 1000, "writes wait: n2 is silent, not known to be down"), (3, None, ISOLATED)]
+    ("size", "score", "why"),
+    [(2, 1000, "writes wait: n2 is silent, not known to be down"), (3, None, Code.NO_MAJORITY().text)],
 )
 def test_a_primary_that_is_cut_off_gives_its_score_up_where_others_could_lead(
     size: int, score: int | None, why: str
@@ -108,7 +110,7 @@ def test_a_cut_off_primary_gives_its_score_up_if_the_list_of_two_is_not_committe
         stage.tick("n1")
         stage.drop()
     wish = stage.node("n1").running.desired_score
-    assert (wish.score, wish.why, wish.if_replaceable) == (None, ISOLATED, True)
+    assert (wish.score, wish.why, wish.if_replaceable) == (None, Code.NO_MAJORITY().text, True)
     stage.run(1_000, "n2", "n3")
     stage.demote("n1")
     stage.promote("n2", "n2", "n3")
@@ -308,16 +310,16 @@ def test_a_store_of_another_cluster_among_ours_is_not_promoted_and_has_no_score(
     assert stage.role("n1") == "backup" and own.deposed
     own.demote(stage.now, 0)
     stage.tick("n1")
-    assert own.desired_score == DesiredScore(None, "this store is of another cluster than that of n2")
+    assert own.desired_score == DesiredScore(None, Code.FOREIGN_STORE(nodes="n2"))
 
 
 def test_no_score_is_shown_while_the_manager_must_not_promote() -> None:
     stage = founded(3)
     stage.run(1_000)
-    stage.node("n2").change_environment(ineligible_reason="not adopted")
+    stage.node("n2").change_environment(adopted=False)
     stage.tick("n2")
-    assert replica(stage, "n2").desired_score == DesiredScore(None, "not adopted; in sync")
-    stage.node("n2").change_environment(ineligible_reason="")
+    assert replica(stage, "n2").desired_score == DesiredScore(None, Code.NOT_ADOPTED().followed_by(Code.IN_SYNC()))
+    stage.node("n2").change_environment(adopted=True)
     stage.tick("n2")
     assert replica(stage, "n2").desired_score.score == 100, "at once, because it was no measurement that may flap"
 
@@ -456,7 +458,8 @@ def test_a_copy_of_a_running_nodes_store_takes_no_part_and_is_given_up() -> None
     replica(stage, "n4").promote(stage.now, stage.now + 5_000)
     stage.run(500, "n1", "n3", "n4")
     why = "this is the store of n2: bring it back there, or move it away if n2 has it, too"
-    assert replica(stage, "n4").failure == replica(stage, "n4").desired_score.why == why
+    assert replica(stage, "n4").failure == why
+    assert replica(stage, "n4").desired_score.reason == Code.PROMOTION_LOST(epoch=1, cause=why)
     assert not replica(stage, "n4")._may_vote_for(Member("n1", "n1.1"))
     assert replica(stage, "n1").peers.known["n2.1"].member.node == "n2"
     assert replica(stage, "n1").peers.latest_starts["n2.1"] == 1
@@ -689,7 +692,7 @@ def test_any_node_answers_a_watch_unless_its_state_diverged() -> None:
     stage = founded(3, log_version=2)
     backup = replica(stage, "n3")
     backup.watch("w", [b"", None], stage.now)
-    backup.divergence.reason = "it diverged"
+    backup.divergence.reason = Code.UNSPECIFIED(detail="it diverged")
     backup.watch("refused", [b"", None], stage.now)
     stage.turn("n3")
     statuses = [stage.result(name).status for name in ("w", "refused")]  # type: ignore[union-attr]

@@ -3,6 +3,7 @@
 import pytest
 from simulator.stage import founded
 
+from food.conditions.catalog import Code
 from food.core.messages import Append, Range
 from food.core.standstill import FORGET_MS, STAND_BACK_MS, STILL_MS
 
@@ -31,26 +32,26 @@ def stuck(size, *names):
 
 def test_one_of_two_says_why_and_keeps_its_role_until_the_entry_arrives():
     stage, n1 = stuck(2)
-    assert (n1.standstill.why, n1.desired_score.score) == (UNREACHED.format("n2"), 1000)
+    assert (n1.standstill.why.text, n1.desired_score.score) == (UNREACHED.format("n2"), 1000)
     stage.run(500)
     assert stage.answer_to(b"large") == 0 and not n1.standstill.why
 
 
 def test_silent_members_are_named_as_such():
     _, n1 = stuck(3, "n1")
-    assert (n1.standstill.why, n1.standstill.explains) == ("writes wait: no answer from n2, n3", False)
+    assert (n1.standstill.why.text, n1.standstill.explains) == ("writes wait: no answer from n2, n3", False)
 
 
 def test_members_that_get_further_move_no_role(monkeypatch):
     stage, n1 = stuck(3)
     monkeypatch.setattr(n1.donor, "sent_keys", lambda store: stage.now)
     without_entries(stage, 2_000)
-    assert (n1.standstill.why, n1.desired_score.score) == ("writes wait: n2, n3 must catch up first", 1000)
+    assert (n1.standstill.why.text, n1.desired_score.score) == ("writes wait: n2, n3 must catch up first", 1000)
 
 
 def test_one_of_three_offers_its_role_and_lets_another_go_first():
     stage, n1 = stuck(3)
-    assert n1.desired_score == (None, UNREACHED.format("n2, n3"), True)
+    assert n1.desired_score == (None, Code.ENTRIES_NOT_DELIVERED(nodes="n2, n3"), True)
     stage.demote("n1")
     without_entries(stage, STAND_BACK_MS - 500)
     assert n1.desired_score.score is None and stage.node("n2").running.desired_score.score
@@ -64,13 +65,13 @@ def test_it_offers_nothing_to_a_member_that_needs_it_for_a_majority():
     stage.propose("n1", b"large")
     without_entries(stage, 2 * STILL_MS)
     n1 = stage.node("n1").running
-    assert (n1.standstill.why, n1.desired_score.score) == (UNREACHED.format("n3"), 1000)
+    assert (n1.standstill.why.text, n1.desired_score.score) == (UNREACHED.format("n3"), 1000)
 
 
 def test_it_offers_nothing_to_members_that_pacemaker_would_not_promote():
     stage, n1 = stuck(3)
     for name in "n2", "n3":
-        stage.node(name).change_environment(barred="a constraint bans it")
+        stage.node(name).change_environment(barred=Code.BLOCKED_NEVER_LEADS(node=name))
     without_entries(stage, 2_000)
     assert n1.desired_score.score == 1000
 

@@ -12,6 +12,7 @@ import msgpack
 import pytest
 from support.blank import blank
 
+from food.conditions.catalog import Code
 from food.core import turn
 from food.core.durable import Durable
 from food.core.environment import Environment
@@ -298,7 +299,8 @@ def test_one_of_two_is_no_successor_between_its_failure_and_its_restart(deposed:
     assert bool(deposed.orders("fail")) == (told_by == "report")
     deposed.request("demote")
     deposed.turn(2)
-    assert ("about to restart it" in deposed.replica.obstacle(deposed.now_ms)) == (told_by != "nobody")
+    obstacle = deposed.replica.obstacle(deposed.now_ms)
+    assert (obstacle == Code.BLOCKED_RESTART_PENDING(node="n1")) == (told_by != "nobody")
     deposed.wait_ms(RESTART_MS)
     assert not deposed.replica.obstacle(deposed.now_ms)
 

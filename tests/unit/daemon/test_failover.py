@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 from simulator.stage import Stage, founded, paired
 
+from food.conditions.catalog import Code
+from food.core.environment import Environment
 from food.core.membership import IN_SYNC_ENTRIES
 from food.daemon.failover import obstacles
 
@@ -17,7 +19,7 @@ def blocked(stage: Stage, name: str = "n1") -> dict[str, str]:
     """The nodes whose loss would stop writes."""
     found = obstacles(stage.node(name).running, stage.node(name).now)
     assert found
-    return {node: why for node, why in found.items() if why}
+    return {node: why.text for node, why in found.items() if why}
 
 
 def change(stage: Stage, name: str, **environment: Any) -> None:
@@ -31,7 +33,7 @@ def change(stage: Stage, name: str, **environment: Any) -> None:
 def test_a_healthy_cluster_survives_the_loss_of_any_node(size: int) -> None:
     stage = paired() if size == 2 else founded(size)
     stage.run(2_000)
-    assert obstacles(stage.node("n1").running, stage.node("n1").now) == dict.fromkeys(stage.names, "")
+    assert obstacles(stage.node("n1").running, stage.node("n1").now) == dict.fromkeys(stage.names)
 
 
 def test_only_the_primary_of_several_members_tells() -> None:
@@ -63,7 +65,7 @@ def test_a_new_disk_does_not_count_until_it_is_a_member() -> None:
     stage.node("n3").wipe()
     stage.start("n3")
     stage.run(2_000)
-    why = f"{NO_MAJORITY}: n3 has a new store, which votes once you run foodctl member replace n3"
+    why = f"{NO_MAJORITY}: n3 has a new store, which does not vote: foodctl member replace n3"
     assert blocked(stage) == {"n1": why, "n2": why}
 
 
@@ -87,10 +89,10 @@ def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.parametrize(
     ("cause", "why"),
     [
-        ({"ineligible_reason": "not adopted by Pacemaker"}, "{0} is not adopted by Pacemaker"),
+        ({"adopted": False}, "{0} is not adopted by Pacemaker"),
         ({"no_space": "no space: 3 MiB are left"}, "{0} has no space, and would take only deletes: make room there"),
-        ({"barred": "it is banned"}, "it is banned"),
-        ({"unreported": "its orders fail"}, "its orders fail"),
+        ({"barred": Code.UNSPECIFIED(detail="it is banned")}, "it is banned"),
+        ({"unreported": Code.PACEMAKER_TOOL_FAILS(detail="its orders fail")}, "its orders fail"),
     ],
 )
 def test_one_backup_that_could_lead_is_enough(cause: dict[str, str], why: str) -> None:
@@ -99,7 +101,7 @@ def test_one_backup_that_could_lead_is_enough(cause: dict[str, str], why: str) -
     assert blocked(stage) == {}
     change(stage, "n3", **cause)
     assert blocked(stage) == {"n1": "; ".join(dict.fromkeys([why.format("n2"), why.format("n3")]))}
-    change(stage, "n3", **dict.fromkeys(cause, ""))
+    change(stage, "n3", **{name: Environment._field_defaults[name] for name in cause})
     assert blocked(stage) == {}
 
 

@@ -7,11 +7,13 @@ import pytest
 from simulator.shell.instance import NOTHING
 from simulator.shell.world import Sockets
 from simulator.stage import founded
+from support.statuses import report
 
 from food.client.status import Status
-from food.daemon.food_state import Part, line, troubles
+from food.conditions.catalog import Code
+from food.conditions.entry import Severity
+from food.daemon.food_state import line, troubles
 from food.daemon.guardian_orders import ATTRIBUTE_LATE_MS, GuardianOrders
-from food.daemon.status import report
 from food.foodctl.health import OK, WARNING, judge
 from food.foodctl.status_text import describe
 
@@ -34,17 +36,18 @@ class Node:
 
 
 def in_environment(name):
-    return lambda node: node.stage.node("n3").change_environment(**{name: TEXT})
+    return lambda node: node.stage.node("n3").change_environment(**{name: TROUBLE})
 
 
+TROUBLE = Code.UNSPECIFIED(detail=TEXT)
 SOURCES = {
-    "guardian": lambda node: node.orders.complaints.append(TEXT),
-    "agent": lambda node: setattr(node.orders, "trouble", TEXT),
-    "inodes": lambda node: setattr(node.orders, "inodes", TEXT),
-    "links": lambda node: setattr(node.orders, "links", TEXT),
-    "false proof": lambda node: setattr(node.replica.pair, "warning", lambda now_ms: TEXT),
+    "guardian": lambda node: node.orders.complaints.append(TROUBLE),
+    "agent": lambda node: setattr(node.orders, "misconfigured", TROUBLE),
+    "inodes": lambda node: setattr(node.orders, "inodes", TROUBLE),
+    "links": lambda node: node.orders.links.append(TROUBLE),
+    "false proof": lambda node: setattr(node.replica.pair, "warning", lambda now_ms: TROUBLE),
     "tools": in_environment("unreported"),
-    "score": in_environment("ineligible_reason"),
+    "score": lambda node: setattr(node.replica, "_foreign", lambda now_ms: TROUBLE),
 }
 
 
@@ -66,17 +69,17 @@ def test_a_backups_trouble_is_known_to_who_asks_only_the_primary(source):
     assert [one.text for one in status().troubles["n3"] if TEXT in one.text]
 
 
-def test_only_routine_words_are_no_trouble():
-    parts = [Part("role", "primary, epoch 3"), Part("members", "3 of 3 in sync", ", "), Part("guardian", "")]
-    assert (line(parts), troubles(parts)) == ("primary, epoch 3, 3 of 3 in sync", ())
-    for text in "2 of 3 in sync", "in sync; n1 is silent", "catching up: n1 knows more", TEXT:
-        assert troubles([*parts, Part("any", text)]) == (("any", text),)
+def test_every_condition_that_is_not_ok_is_a_trouble():
+    routine = [Code.ROLE(role="primary", epoch=3), Code.ALL_IN_SYNC(in_sync=3, members=3)]
+    assert (line(routine), troubles(routine)) == ("primary, epoch 3, 3 of 3 in sync", ())
+    problem = Code.MEMBERS_NOT_IN_SYNC(in_sync=2, members=3)
+    assert problem.severity is Severity.WARNING and troubles([*routine, problem]) == (problem,)
 
 
 def test_a_state_that_keeps_changing_is_written_all_the_same():
     backup = Node(founded(3), "n3")
     backup.run(4_000)
     for number in range(ATTRIBUTE_LATE_MS // 500 + 1):
-        backup.orders.trouble = f"{TEXT} {number % 2}"
+        backup.orders.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=f"{TEXT} {number % 2}")
         backup.run(500)
     assert TEXT in backup.written[-1] and len(backup.written) == 2

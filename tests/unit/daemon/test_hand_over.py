@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from simulator.stage import Stage, founded, paired
 
+from food.conditions.catalog import Code
 from food.core.membership import ANSWERING_MS
 from food.core.peers import ASK_MS
 from food.daemon.hand_over import FIRST_ANSWER_MS, PAIRING_ROUNDS, HandOver
@@ -60,6 +61,6 @@ def test_a_node_that_does_not_answer_is_waited_for_only_if_it_may_just_have_star
 
 def test_an_obstacle_that_stays_costs_only_the_time_of_a_pairing() -> None:
     stage = paired()
-    stage.node("n2").change_environment(barred="a constraint bans n2")
+    stage.node("n2").change_environment(barred=Code.BLOCKED_NEVER_LEADS(node="n2"))
     stage.run(1_000)
     assert 0 < demote_waits_ms(stage) <= PAIRING_ROUNDS * ASK_MS + STEP_MS

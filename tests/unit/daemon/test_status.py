@@ -9,7 +9,9 @@ from typing import Any
 
 import msgpack
 import pytest
+from support.statuses import report
 
+from food.conditions.catalog import Code
 from food.core import snapshot
 from food.core.durable import Durable, Recovered
 from food.core.environment import Environment
@@ -36,8 +38,8 @@ from food.core.promotion_score import DesiredScore
 from food.core.replica import Replica
 from food.core.snapshot import Source
 from food.core.state.machine import State
+from food.daemon.food_state import summary
 from food.daemon.net.transport import Transport
-from food.daemon.status import report, summary
 from food.shared.keys import derive
 
 PORT = 19_950
@@ -88,7 +90,10 @@ def lead(replica: Replica, now_ms: int) -> Epoch:
 def test_a_backup_says_why_it_has_which_score(replica: Replica) -> None:
     assert summary(replica, 0) == "backup, epoch 1, starting"
     replica.tick(0)
-    assert summary(replica, 0) == "backup, epoch 1, isolated: no answer from n2, n3"
+    assert (
+        summary(replica, 0)
+        == "backup, epoch 1, isolated: no answer from n2, n3; start food there, or check the network"
+    )
     answer(replica, N2, 300)
     replica.tick(300)
     assert summary(replica, 300) == "backup, epoch 1, in sync"
@@ -302,7 +307,7 @@ def test_a_node_that_is_away_for_good_is_named_until_it_is_removed(
 
 def test_a_primary_whose_writes_wait_says_for_whom(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = lead_alone(monkeypatch)
-    why = "writes wait: n2 is silent, not known to be down"
+    why = Code.PEER_SILENT(node="n2").stopping_writes()
     monkeypatch.setattr(replica._score, "current", DesiredScore(1000, why))
     assert summary(replica, 2_000) == f"primary, epoch 2, {why}"
 

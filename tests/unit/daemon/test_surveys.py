@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 from simulator.stage import Stage, founded, paired
 
-from food.daemon.surveys import LONG_MS, NOBODY_PROMOTED, SURVEY_CALM_MS, SURVEY_MS, Survey, Surveys
+from food.daemon.surveys import LONG_MS, SURVEY_CALM_MS, SURVEY_MS, Survey, Surveys
 
 IDLE = Survey(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban="")
 BANNED = IDLE._replace(ban="cli-ban-food-clone-on-n2")
+NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
 BAN_TEXT = "cli-ban-food-clone-on-n2 bans n2, see pcs constraint; to lift it: pcs resource clear food-clone"
 UNMANAGED_TEXT = "food-clone is unmanaged or in maintenance, see pcs status"
 A_WHILE_MS = 8_000
@@ -20,7 +21,7 @@ class Watched:
     def __init__(self, stage: Stage):
         self.stage, self.node = stage, stage.node("n2")
         self.surveys = Surveys(self.node.running, self.node.now)
-        self.said: set[str] = set()
+        self.said: set[str | None] = set()
 
     def run(self, ms: int, *answers: Survey | None) -> int:
         """The answers are given in turn. Returns how many surveys were ordered."""
@@ -30,7 +31,7 @@ class Watched:
             if self.surveys.due(self.node.now):
                 self.surveys.take(answers[count % len(answers)], self.node.now)
                 count += 1
-            self.said.add(self.surveys.unpromoted)
+            self.said.add(self.surveys.unpromoted and self.surveys.unpromoted.text)
         return count
 
 
@@ -53,16 +54,16 @@ def without_primary() -> Watched:
 def test_a_ready_node_says_why_nobody_is_promoted_until_somebody_is(survey: Survey, why: str) -> None:
     watched = without_primary()
     watched.run(A_WHILE_MS, survey)
-    assert watched.surveys.unpromoted == f"{NOBODY_PROMOTED}: {why}"
+    assert watched.surveys.unpromoted.text == f"{NOBODY_PROMOTED}: {why}"
     watched.stage.promote("n3")
     watched.run(500, survey)
-    assert watched.surveys.unpromoted == ""
+    assert watched.surveys.unpromoted is None
 
 
 def test_nobody_is_told_to_lift_a_ban_that_is_meant() -> None:
     watched = without_primary()
     watched.run(A_WHILE_MS, IDLE._replace(ban="food-never-leads"))
-    assert (watched.said, watched.surveys.barred) == ({""}, "n2 never leads")
+    assert (watched.said, watched.surveys.barred.text) == ({None}, "n2 never leads")
 
 
 @pytest.mark.parametrize(
@@ -78,7 +79,7 @@ def test_nobody_is_told_to_lift_a_ban_that_is_meant() -> None:
 def test_nothing_is_said_while_pacemaker_may_still_act(answers: list[Survey | None]) -> None:
     watched = without_primary()
     assert watched.run(3 * A_WHILE_MS, *answers) > 3
-    assert watched.said == {""}
+    assert watched.said == {None}
 
 
 def test_an_ordinary_failover_costs_no_survey() -> None:
@@ -91,17 +92,17 @@ def test_an_ordinary_failover_costs_no_survey() -> None:
 def test_a_node_without_a_majority_is_not_ready() -> None:
     watched = without_primary()
     watched.stage.node("n3").crash()
-    assert watched.run(2 * A_WHILE_MS, BANNED) == 0 and watched.said == {""}
+    assert watched.run(2 * A_WHILE_MS, BANNED) == 0 and watched.said == {None}
 
 
 def test_one_of_two_is_ready_only_once_the_others_end_is_proven() -> None:
     watched = Watched(paired())
     watched.stage.node("n1").crash()
     watched.run(3 * SURVEY_CALM_MS, BANNED)
-    assert watched.node.running.desired_score.score and watched.said == {""}
+    assert watched.node.running.desired_score.score and watched.said == {None}
     watched.stage.show_end("n2", "n1")
     watched.run(A_WHILE_MS, BANNED)
-    assert watched.surveys.unpromoted == f"{NOBODY_PROMOTED}: {BAN_TEXT}"
+    assert watched.surveys.unpromoted.text == f"{NOBODY_PROMOTED}: {BAN_TEXT}"
 
 
 def test_the_text_does_not_flap_and_the_surveys_become_rare() -> None:
@@ -121,9 +122,9 @@ def test_a_backup_knows_beforehand_that_it_would_not_be_promoted(
 ) -> None:
     watched = Watched(founded(3))
     assert watched.run(SURVEY_CALM_MS, survey._replace(promoted=True)) == 1
-    assert watched.surveys.barred == why and watched.said == {""}
+    assert watched.surveys.barred.text == why and watched.said == {None}
     watched.run(SURVEY_MS, later)
-    assert watched.surveys.barred == ""
+    assert watched.surveys.barred is None
 
 
 def test_a_node_that_never_leads_asks_rarely_from_the_start() -> None:

@@ -20,7 +20,7 @@ from support.marks import only_long
 from support.misconfigurations import CASES, PASSWORD, VERSION, facts_of, recorded
 from support.paths import ROOT
 
-from food.client.status import Trouble
+from food.conditions.catalog import Code, Condition
 from food.foodctl.command_line import main
 from food.foodctl.doctor import command, reading, scheduler, tools
 from food.foodctl.doctor.cib import seconds
@@ -244,19 +244,19 @@ def test_every_node_copies_the_keys_in_the_same_direction(place: str, copy: str)
 @pytest.mark.parametrize(("given", "path"), [("", "/etc/key"), ("/etc/key", "/./etc/key"), ("/./etc/key", "/etc/key")])
 def test_a_changed_secret_is_read_again_and_not_copied(given: str, path: str) -> None:
     text = f"/etc/key {SECRET_CHANGED}"
-    assert SECRET_CHANGED in (ROOT / "food" / "guardian" / "startup" / "start_check.py").read_text()
+    assert text in Code.SECRET_CHANGED(file="/etc/key").text
     facts = with_attribute(TWO, "food-keys", text, n1="keys 1 from /etc/key", n2="keys 2 from /etc/key")
     facts.foods[0].resource.parameters["key_file"] = given
-    facts = with_food(facts, troubles=[("n1", Trouble("guardian", text))])
+    facts = with_food(facts, troubles=[("n1", Condition(Code.SECRET_CHANGED, text))])
     assert names(facts) == "danger keys-differ, warning trouble"
     assert commands(facts) == 2 * [f"pcs resource update food key_file={path}"]
 
 
 def test_each_trouble_of_each_node_is_a_finding() -> None:
     troubles = [
-        ("n2", Trouble("of a newer food", "one")),
-        ("n2", Trouble("space", "two")),
-        ("n1", Trouble("writes", "three")),
+        ("n2", Condition.parse("unknown", "one", "of a newer food")),
+        ("n2", Condition(Code.NO_SPACE, "two")),
+        ("n1", Condition.parse("", "three", "writes")),
     ]
     found = judge(with_food(case(TWO), troubles=troubles))
     assert [(one.level, one.text) for one in found] == [

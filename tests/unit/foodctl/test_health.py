@@ -114,7 +114,9 @@ def test_an_obstacle_is_a_warning_that_says_why(failover: dict[str, str], senten
     assert describe(status).endswith("\n".join(f"Failover: {sentence}." for sentence in sentences))
     found = summary(status)
     assert found["healthy"] is False and found["failover"]["ready"] is False
-    assert found["failover"]["obstacles"] == [{"lost": node, "why": why} for node, why in failover.items() if why]
+    assert found["failover"]["obstacles"] == [
+        {"lost": node, "why": why, "code": "unspecified"} for node, why in failover.items() if why
+    ]
 
 
 def test_without_an_obstacle_all_is_well() -> None:

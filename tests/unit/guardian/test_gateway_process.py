@@ -9,6 +9,7 @@ import signal
 import pytest
 from support.waiting import eventually
 
+from food.conditions.catalog import Code
 from food.guardian.gateway_process import TROUBLE_S_MAX, GatewayProcess
 from food.guardian.keepers.base import Outbox
 from food.guardian.processes import Owner
@@ -27,7 +28,7 @@ def test_a_machine_without_room_for_the_gateway_does_not_end_the_guardian(monkey
     for now in (1.0, 1.1):
         gateway.keep(["gateway"], now)
     assert len(tries) == 1, "not at once again"
-    assert gateway.trouble == "the etcd gateway is down: Resource temporarily unavailable"
+    assert gateway.trouble == Code.GATEWAY_DOWN(cause="Resource temporarily unavailable")
     gateway.keep(["gateway"], 2.0)
     assert len(tries) == 2
 
@@ -40,7 +41,7 @@ def test_what_a_running_gateway_complains_of_is_shown_as_long_as_it_repeats_that
     try:
         eventually("it complains", lambda: gateway.keep(command, 2.0) or gateway.trouble)
         gateway.keep(command, 60.0)
-        assert gateway.trouble == "the etcd gateway: no key"
+        assert gateway.trouble == Code.GATEWAY_DEGRADED(detail="no key")
         assert logged[1:] == ["the etcd gateway says: trouble: no key"], "not each time"
         gateway.overslept(TROUBLE_S_MAX)
         gateway.keep(command, 3.0 + TROUBLE_S_MAX)

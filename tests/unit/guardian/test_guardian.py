@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from food.conditions.catalog import Code
 from food.guardian import locks
 from food.guardian.guardian import Guardian
 from food.shared.keys import INSECURE
@@ -55,7 +56,7 @@ def test_food_state_names_a_node_list_with_which_food_would_not_start_again(tmp_
     guardian = new(tmp_path)
     guardian.reconciler.nodes.refusal = "this node, n1, is not in Corosync's node list (n7)"
     assert guardian.complaints() == [
-        "this node, n1, is not in Corosync's node list (n7); food would not start again",
+        Code.START_WOULD_FAIL(detail=guardian.reconciler.nodes.refusal),
     ]
 
 

@@ -22,6 +22,7 @@ from food.daemon.net.unread import Unread
 from food.daemon.storage.store import Timed
 from food.shared.codec import pack, unpack
 from food.shared.keys import derive
+from food.shared.status import NodeStatus
 
 KEYS = derive(bytes(64), "food", "/key")
 
@@ -134,7 +135,7 @@ def test_a_malformed_request_is_answered_and_counted(node: Node, request_: Any, 
 def test_answered_writes_and_reads_are_counted_with_their_time(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     clock, asked = [100.0], list[ClientRequest]()
     monkeypatch.setattr(client_requests, "time", SimpleNamespace(monotonic=lambda: clock[0]))
-    monkeypatch.setattr(client_requests, "report", lambda *_: {})
+    monkeypatch.setattr(client_requests, "node_status", lambda *_: NodeStatus())
     monkeypatch.setattr(node.replica, "propose", lambda request, *_: asked.append(request))
     monkeypatch.setattr(node.replica, "read", lambda request, *_: asked.append(request))
     for kind, body in (("w", b""), ("w", b""), ("w", b""), ("r", ["get", b"k"])):
@@ -152,7 +153,7 @@ def test_answered_writes_and_reads_are_counted_with_their_time(node: Node, monke
 
 
 def test_a_new_primary_tells_those_who_have_just_looked_for_one(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client_requests, "report", lambda replica, *_: {"role": replica.role})
+    monkeypatch.setattr(client_requests, "node_status", lambda replica, *_: NodeStatus(role=replica.role))
     for number, body, now_ms in ((1, 1, 0), (2, None, 100), (3, 1, 100)):
         node.requests.handle(node.clients, [b"route", pack([number, "i", body])], now_ms)
     node.requests.end_turn()

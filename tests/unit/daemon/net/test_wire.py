@@ -206,9 +206,10 @@ def _decode_or_refuse(sent: bytes) -> None:
 
 def test_an_answer_has_its_later_fields_only_for_who_can_read_them():
     """The first release drops a message with more fields than it knows."""
-    for name, sent in (("2-abc", 14), ("2-abc+", 22)):
+    for name, sent in (("2-abc", 14), ("2-abc+", 24)):
         answer = Answer(name, 1, NO_EPOCH, START, 0, 1, (), "backup", None, True, 0, 1, "1-x+", None, 2, True, "why")
         answer = answer._replace(quota=9, ceiling=0, wanted=3, independent=True, troubles=(("inodes", "few"),))
+        answer = answer._replace(obstacle_code="blocked_silent", trouble_codes=("few_inodes",))
         frame = encode("", Member("n1", "a"), answer)
         assert len(msgpack.unpackb(frame)) == 5 + sent
         assert decode(frame).message == Answer(*answer[:sent])

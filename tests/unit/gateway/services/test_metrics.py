@@ -13,6 +13,7 @@ import pytest
 from prometheus_client import CollectorRegistry, Histogram
 from simulator.stage import paired
 from support.state_daemons import StateDaemons
+from support.statuses import report
 
 from food.client.status import parse
 from food.core.durable import Durable, Recovered
@@ -23,7 +24,6 @@ from food.core.replica import Replica
 from food.core.state.machine import State
 from food.daemon.net import authenticator
 from food.daemon.net.transport import Transport
-from food.daemon.status import report
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError, refuse
 from food.gateway.services import call_times

@@ -92,7 +92,7 @@ def test_a_note_that_cannot_be_written_is_reported_kept_elsewhere_and_written_la
     memory = machine.start()
     assert not memory.trouble
     found(memory)
-    assert memory.trouble.startswith(f"{machine.note} cannot be written (Not a directory): make it writable")
+    assert memory.trouble.text.startswith(f"{machine.note} cannot be written (Not a directory): make it writable")
     memory.keep(WRITE_AGAIN_S - 1)
     assert not memory._writer.under_way
     assert machine.start().known, "until the next boot"

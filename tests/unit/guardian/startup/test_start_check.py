@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from support.fake_tools import write_secret
 
+from food.conditions.catalog import Code, Condition
 from food.guardian.startup.last_good import LastGood
 from food.guardian.startup.preflight import keys_packet
 from food.guardian.startup.start_check import StartCheck
@@ -15,10 +16,8 @@ from food.guardian.startup.start_check import StartCheck
 # Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 
-CHANGED = "the configuration file has changed: the next start uses "
 
-
-def complaints(directory: Path, before: str, after: str) -> list[str] | None:
+def complaints(directory: Path, before: str, after: str) -> list[Condition] | None:
     """Starts with one text in the configuration file, and checks the next start with another one."""
     data_dir, config = directory / "data", directory / "food.toml"
     data_dir.mkdir()
@@ -44,7 +43,7 @@ def test_a_typo_with_which_food_would_begin_anew_is_named(tmp_path: Path) -> Non
     """After a power loss, all nodes would start with an empty store, and found a new cluster."""
     secret = f'key_file = "{write_secret(tmp_path / "secret")}"\n'
     typo = f'{secret}data_dir = "/srv/fod"\nport = 10002\n'
-    assert complaints(tmp_path, secret, typo) == [f"{CHANGED}port=10002, data_dir=/srv/fod"]
+    assert complaints(tmp_path, secret, typo) == [Code.CONFIGURATION_CHANGED(settings="port=10002, data_dir=/srv/fod")]
 
 
 def test_a_changed_secret_is_named(tmp_path: Path) -> None:
@@ -59,4 +58,4 @@ def test_a_changed_secret_is_named(tmp_path: Path) -> None:
         check.soon()
         check.begin_if_due(given, choice.parameters, keys, 1.0)
         found = check.ended(os.wait()[0])
-        assert found is not None and len(found) == complaints
+        assert [one.code for one in found] == complaints * [Code.SECRET_CHANGED]

@@ -150,7 +150,7 @@ def test_a_node_that_has_its_store_starts_with_such_options_and_tells_of_them(gi
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "food.db").touch()
     guardian = Guardian(external, foreground=True)
-    other, told = guardian.start_check._complaints(external, guardian.parameters, None)
+    other, told = map(str, guardian.start_check._complaints(external, guardian.parameters, None))
     assert "watchdog_ms" in other and "would not start" not in told
     with pytest.raises(BadParameter) as caught:
         validate(given(external="true"))

@@ -1,0 +1,56 @@
+"""Derives codes from the texts of released daemons, which send none.
+
+This is the only place where a client, the gateway or foodctl matches message texts. The texts here are those of food
+0.3.0 and older, so they must not follow a rewording of the catalog.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from food.conditions.catalog import Code
+from food.conditions.entry import Kind
+from food.shared.status import MemberStatus, NodeStatus
+
+_STATES = {"primary": Code.PRIMARY, "in sync": Code.IN_SYNC, "catching up": Code.CATCHING_UP}
+_SECRET_CHANGED = "has changed: a node that starts now could not talk to the others"
+_CODES_BY_KIND: dict[str, Code] = {
+    Kind.DIFFERS: Code.PEERS_DIVERGED,
+    Kind.QUOTA: Code.QUOTA_REACHED,
+    Kind.IMPORT: Code.IMPORT_UNFINISHED,
+    Kind.RESTORE: Code.RESTORE_UNFINISHED,
+    Kind.BACKUP: Code.BACKUP_FAILED,
+    Kind.MEMORY: Code.LOW_MEMORY,
+    Kind.SPACE: Code.NO_SPACE,
+    Kind.INODES: Code.FEW_INODES,
+}
+
+
+def add_status_codes(status: NodeStatus) -> NodeStatus:
+    """Return the status with the codes and flags that a released daemon leaves out.
+
+    A current daemon also relays the conditions of released peers without codes.
+    """
+    status = replace(status, members=tuple(_add_member_codes(member, status) for member in status.members))
+    if status.why_code is Code.UNSPECIFIED:
+        status = replace(status, why_code=_STATES.get(status.why or "", Code.UNSPECIFIED))
+    if status.plaintext is None and status.keys:
+        status = replace(status, plaintext=status.keys.startswith("PLAINTEXT"))
+    return status
+
+
+def _add_member_codes(member: MemberStatus, status: NodeStatus) -> MemberStatus:
+    if member.troubles:
+        codes = tuple(_trouble_code(one.code, one.kind, one.text) for one in member.conditions)
+        member = replace(member, trouble_codes=codes)
+    if "state_code" in member.received:
+        return member
+    former = next((row for row in status.members if (row.renamed_to, row.store) == (member.node, member.store)), None)
+    advice = member.state.removeprefix(f"{former.state}; ") if former else ""
+    return replace(member, state_code=_STATES.get(member.state, Code.UNSPECIFIED), advice=advice)
+
+
+def _trouble_code(code: Code, kind: Kind, text: str) -> Code:
+    if code is not Code.UNSPECIFIED:
+        return code
+    return Code.SECRET_CHANGED if _SECRET_CHANGED in text else _CODES_BY_KIND.get(kind, code)

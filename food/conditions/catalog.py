@@ -1,0 +1,366 @@
+"""The catalog of conditions: each one's code, kind, severity, message and remedy.
+
+A condition's code is its name in lower case. Codes are stable, because they appear on the wire, in JSON and in metrics.
+Messages may be reworded, except for the phrases that released programs and operators' scripts match;
+tests/unit/conditions/test_catalog.py pins those. After a change, run deploy/manual to update the reference page.
+
+Conditions in food-state and failover blockers hold no numbers that change all the time: each change is a write to the
+CIB, and a new value of a metric label.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+
+from food.conditions.entry import Entry, Kind, Severity
+
+OK, WARNING, CRITICAL = Severity
+
+_SILENT = "writes wait: {node} is silent, not known to be down"
+_CONFIRM = "make sure it is off, then pcs stonith confirm {node}"
+_TWO_NODES = "[Two nodes: when writes wait](two-nodes.md#when-writes-wait)."
+_DIVERGED = "See [states that differ](recovery.md#states-that-differ)."
+_NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
+_DETAIL = "{detail}"  # the reporting process supplies the text, which names the value and the remedy
+
+
+class Code(Enum):
+    """A type of condition. Call a member with its template's values to get a `Condition`."""
+
+    _value_: Entry
+
+    def __call__(self, *, with_remedy: bool = True, **values: object) -> Condition:
+        """Return this condition with its text filled in. Pass `with_remedy=False` if the remedy cannot work now."""
+        entry = self._value_
+        return Condition(self, (entry.template if with_remedy else entry.message).format(**values), entry.kind)
+
+    def __str__(self) -> str:
+        return self._name_.lower()
+
+    @classmethod
+    def parse(cls, code: object) -> Code:
+        """Return the member for a code that another process sent, or UNSPECIFIED if this version does not know it."""
+        return cls.__members__.get(str(code).upper(), cls.UNSPECIFIED)
+
+    # fmt: off
+
+    # --- Normal operation ---
+
+    ROLE = Entry(Kind.ROLE, OK, "{role}, epoch {epoch}",
+        doc="The node's role: `primary`, `backup`, or `candidate` during a promotion. Each promotion starts an epoch.")
+    PRIMARY = Entry(Kind.ROLE, OK, "primary", doc="The node serves clients.")
+    IN_SYNC = Entry(Kind.ROLE, OK, "in sync", doc="A backup node that can take over at once.")
+    CATCHING_UP = Entry(Kind.ROLE, OK, "catching up",
+        doc="A backup node that is fetching the writes it lacks. See [catching up](size.md#catching-up).")
+    ALL_IN_SYNC = Entry(Kind.MEMBERS, OK, "{in_sync} of {members} in sync", doc="Every member follows the primary.")
+
+    # --- The primary acknowledges no writes ---
+
+    NO_MAJORITY = Entry(Kind.ROLE, WARNING, "isolated: no majority answers over food's links",
+        doc="Check that food runs on the other nodes, and check the network and the firewall.")
+    COMMITS_UNANSWERED = Entry(Kind.WRITES, CRITICAL, "writes wait: no answer from {nodes}",
+        doc="Nothing was committed for 5 s. Start food on these nodes, or repair the network.")
+    COMMITS_AWAIT_CATCH_UP = Entry(Kind.WRITES, CRITICAL, "writes wait: {nodes} must catch up first",
+        doc="The majority needs these nodes. Writes resume once they have caught up.")
+    ENTRIES_NOT_DELIVERED = Entry(Kind.WRITES, CRITICAL, "writes wait: entries do not reach {nodes}",
+        "check the network's MTU, and the disk there",
+        doc="Nothing was committed for 5 s, although the nodes answer. Usually large packets are lost: compare the MTUs"
+            " along the path. With three or more members, the role moves to one that can do without this node.")
+
+    # --- Two members ---
+
+    ALONE = Entry(Kind.MEMBERS, WARNING, "ALONE ({peers}): on one disk only",
+        doc="The primary of [two nodes](two-nodes.md) continues without its peer. Repair the peer and start it.")
+    AWAITING_TAKEOVER = Entry(Kind.ROLE, WARNING, "in sync; {node} is silent",
+        doc="The primary does not answer. This node takes over once Pacemaker has fenced it or stopped food there.")
+    PEER_SILENT = Entry(Kind.ROLE, WARNING, _SILENT, doc=f"Pacemaker must fence the peer first. {_TWO_NODES}")
+    PEER_SILENT_FENCING_DISABLED = Entry(Kind.ROLE, WARNING, f"{_SILENT}; fencing is disabled", "start {node}",
+        doc="Start the peer, and enable fencing.")
+    PEER_SILENT_FENCING_FAILED = Entry(Kind.ROLE, WARNING, f"{_SILENT}; its fencing failed", _CONFIRM,
+        doc="Confirm the fencing only when the peer is really off. Otherwise acknowledged writes can be lost.")
+    PEER_SILENT_FENCING_UNPROVEN = Entry(Kind.ROLE, WARNING, f"{_SILENT}; its fencing proves nothing", _CONFIRM,
+        doc=f"The peer never left Corosync, or answered after it was reported as fenced. {_TWO_NODES}")
+    PEER_SILENT_PACEMAKER_STOPPED = Entry(Kind.ROLE, WARNING,
+        f"{_SILENT}; Pacemaker does not run there, and will not fence it", "pcs stonith fence {node}",
+        doc="The cluster was stopped on the peer while food kept running.")
+    PAIRING_LOST = Entry(Kind.ROLE, WARNING, "writes wait: {cause}, and {node} may have written alone", "start {node}",
+        doc=f"This node was paused or reported as fenced, and its peer has not answered since. {_TWO_NODES}")
+    PEER_NOT_SEEN = Entry(Kind.ROLE, WARNING, "isolated: no answer from {node}, which may have written alone",
+        "start food on {node}, or check the network",
+        doc="food started here while its peer was silent. If you cannot start the peer, see"
+            " [two nodes](two-nodes.md#if-the-other-node-cannot-be-started).")
+    PEER_MAY_BE_NEWER = Entry(Kind.ROLE, WARNING,
+        "{node} may hold newer writes: it does not answer, and is not known to be down", "start {node}",
+        doc="This node was ALONE before it restarted. If you cannot start the peer, see"
+            " [two nodes](two-nodes.md#if-the-other-node-cannot-be-started).")
+    PEER_IS_NEWER = Entry(Kind.ROLE, WARNING, "{node} knows a newer member list",
+        doc="This node was ALONE, but the other node has continued since. It catches up once that node is promoted.")
+    REJOINING = Entry(Kind.ROLE, WARNING, "catching up: a member again once it holds everything",
+        doc="The peer continued alone. This node rejoins by itself.")
+    SURVIVING = Entry(Kind.ROLE, WARNING, "goes on without the others, by command",
+        doc="An operator ran `foodctl member survive`. Pacemaker promotes this node next.")
+    SPLIT_BRAIN = Entry(Kind.ROLE, WARNING, "split brain: this node and {node} have both written alone",
+        "move one data directory away", doc="See [after a split brain](two-nodes.md#after-a-split-brain).")
+    FALSE_FENCING_REPORT = Entry(Kind.FENCING, WARNING, "{node} was reported as fenced while its food ran",
+        "{restart}check the fence device, and never suspend a node",
+        doc="The fence device cannot be trusted. See [a false fencing report](two-nodes.md#a-false-fencing-report).")
+    FALSE_STOP_REPORT = Entry(Kind.FENCING, WARNING, "{node} was reported as stopped while its food ran",
+        "{restart}see the log there", doc="Pacemaker showed food as stopped on a node where it still answered.")
+
+    # --- A node that cannot be promoted ---
+
+    STARTING = Entry(Kind.ROLE, WARNING, "starting", doc="The daemon has just started.")
+    DEMOTED = Entry(Kind.ROLE, WARNING, "just demoted", doc="The node is handing the primary role over. This is brief.")
+    ISOLATED = Entry(Kind.ROLE, WARNING, "isolated: no answer from {nodes}", "start food there, or check the network",
+        doc="The node reaches no majority of the members. food does not run on a node in `standby`.")
+    STORE_MISSING = Entry(Kind.ROLE, WARNING,
+        "isolated: the former store of {nodes} is missing, and may hold newer writes",
+        "put the old data directory back there",
+        doc="The node answers, but with a new store, which has no vote. See"
+            " [a replaced disk](recovery.md#a-lost-damaged-or-copied-disk).")
+    LAST_STORE = Entry(Kind.ROLE, WARNING,
+        "isolated: the former store of {nodes} is missing, and may hold newer writes",
+        "put the old data directory back there; only if it is lost for good, run foodctl member survive on {here},"
+        " which loses any writes that {here} lacks",
+        doc="All other members answer with empty stores, so this node has the only data. See"
+            " [a replaced disk](recovery.md#a-lost-damaged-or-copied-disk).")
+    REMOVAL_PENDING = Entry(Kind.ROLE, WARNING, "isolated: member list {number} waits for the member that it removes",
+        doc="A `foodctl member remove` was interrupted. Start the node that was being removed.")
+    MEMBER_LIST_OUTDATED = Entry(Kind.ROLE, WARNING, "catching up: {node} knows a newer member list",
+        doc="The node can be promoted again once it has received that list.")
+    LEARNER = Entry(Kind.ROLE, WARNING, "learner: this store is not in member list {number}", "{command}",
+        doc="The node receives all data but does not vote ([members](members.md)). The command needs a primary, so it"
+            " is shown only while there is one.")
+    YIELDING = Entry(Kind.ROLE, WARNING, "its entries reached no majority: another node goes first",
+        doc="The node gave up the primary role because its commits stalled. This ends after 10 s.")
+    PROMOTION_LOST = Entry(Kind.ROLE, WARNING, "failed in epoch {epoch}: {cause}",
+        doc="The promotion failed, or another node has taken over. Pacemaker moves the role.")
+    NOT_ADOPTED = Entry(Kind.ROLE, WARNING, "not adopted by Pacemaker",
+        doc="With `external=true`: let Pacemaker start the resource on this node.")
+    FOREIGN_STORE = Entry(Kind.ROLE, WARNING, "this store is of another cluster than that of {nodes}",
+        doc="Move its data directory away. The node then starts again as a learner.")
+    MISPLACED_STORE = Entry(Kind.ROLE, WARNING, "this is the store of {node}",
+        "bring it back there, or move it away if {node} has it, too",
+        doc="Disks or node names were swapped, or a data directory was copied. Return the store: it may be the only one"
+            " with the newest writes. Move it away only if `foodctl member list` does not name it (its id is in"
+            " `food-store`), or if the other node has the same store.")
+    DIVERGED = Entry(Kind.ROLE, WARNING, "the state differs from {primary}'s {difference}: not voting",
+        "move the data directory away, then foodctl member replace {node}", doc=_DIVERGED)
+    PEERS_DIVERGED = Entry(Kind.DIFFERS, WARNING, "the state of {nodes} differs", doc=_DIVERGED)
+
+    # --- A node that could be promoted, but is not ---
+
+    UNPROMOTED_NO_QUORUM = Entry(Kind.ROLE, WARNING, f"{_NOBODY_PROMOTED}: it has no quorum, see pcs quorum status",
+        doc="Start the other nodes, or repair Corosync's network.")
+    UNPROMOTED_BLOCKED = Entry(Kind.ROLE, WARNING, f"{_NOBODY_PROMOTED}: {{cause}}",
+        doc="A ban or maintenance mode prevents the promotion. `pcs resource clear food-clone` removes the constraints"
+            " that a move left behind.")
+    UNPROMOTED = Entry(Kind.ROLE, WARNING, f"{_NOBODY_PROMOTED}: see pcs constraint, and the target-role of {{clone}}",
+        doc="food found no cause. `foodctl doctor` examines the constraints.")
+
+    # --- Bootstrap ---
+
+    BOOTSTRAP_READY = Entry(Kind.ROLE, WARNING, "ready for the first start",
+        doc="All nodes answer and are empty. This may still show for a moment after the first promotion.")
+    BOOTSTRAP_NEEDS_ALL = Entry(Kind.ROLE, WARNING, "first start needs every node: waiting for {missing}",
+        "to start with fewer: foodctl member bootstrap",
+        doc="There is no data yet. See [first start](members.md#first-start).")
+    BOOTSTRAP_NEEDS_NAMED = Entry(Kind.ROLE, WARNING, "first start needs {nodes}: waiting for {missing}",
+        doc="Start food on the nodes that `foodctl member bootstrap` named.")
+    BOOTSTRAP_NODES_DIFFER = Entry(Kind.ROLE, WARNING, "first start: {node} has another node list ({nodes})",
+        doc="Make corosync.conf the same on all nodes.")
+    EMPTY_AWAITING_LOG = Entry(Kind.ROLE, WARNING, "empty: waiting for the log from {node}",
+        doc="This node is empty, and the others have data. Wait until it is a learner.")
+    EMPTY_AWAITING_PRIMARY = Entry(Kind.ROLE, WARNING, "empty: {node} has data, but cannot be primary",
+        "see its food-state", doc="This node is empty, and only a primary can send it the data.")
+    EMPTY_AWAITING_PEERS = Entry(Kind.ROLE, WARNING,
+        "empty, but had a store: waiting for {missing}, which may have the data",
+        doc="Start these nodes. This node then copies the data by itself.")
+    EMPTY_PEER_HAD_STORE = Entry(Kind.ROLE, WARNING, "empty, and {node} had a store: not founding",
+        "see its food-state", doc="This node is new, and the other node has lost its store.")
+    ALL_STORES_LOST = Entry(Kind.ROLE, WARNING, "no node has data, but {node} had a store: not founding",
+        "to bring the data back from /OLD: {recovery}. Only if it is lost for good, begin empty:"
+        " `foodctl member bootstrap {nodes}`. To restore a backup: begin empty, then `foodctl restore FILE`",
+        doc="See [when all stores are gone](recovery.md#when-all-stores-are-gone).")
+
+    # --- Members ---
+
+    MEMBERS_NOT_IN_SYNC = Entry(Kind.MEMBERS, WARNING, "{in_sync} of {members} in sync",
+        doc="Some members do not answer or are catching up. If this persists, look at their `food-state`.")
+    MEMBER_AWAY = Entry(Kind.MEMBERS, WARNING, "{node} {state}",
+        doc="The primary continued without this node (`fenced`, `stopped`, `replaced` or `away`). The node rejoins by"
+            " itself after `catching up`.")
+    AWAY_MEMBER_DEPARTED = Entry(Kind.MEMBERS, WARNING, "{node} left Corosync", "foodctl member remove {node}",
+        doc="The node cannot rejoin, because it is not in Corosync's node list.")
+    MEMBER_DEPARTED = Entry(Kind.MEMBERS, WARNING, "{node} left Corosync, still counts", "foodctl member remove {node}",
+        doc="The node counts towards the majority until you remove it.")
+    MEMBER_RENAMED = Entry(Kind.MEMBERS, WARNING, "{node} is listed as {former}",
+        "{first}foodctl member remove {former}, then foodctl member add {node}",
+        doc="The node was [renamed](members.md#rename-hosts).")
+
+    # --- Capacity, restores and backups ---
+
+    QUOTA_REACHED = Entry(Kind.QUOTA, WARNING, "at its quota",
+        doc="The [store is full](size.md#when-the-store-is-full), or was full and is still above 90 %. Delete keys, or"
+            " raise `quota_mib`.")
+    NO_SPACE = Entry(Kind.SPACE, WARNING, "no space",
+        doc="Free space on the file system of `data_dir` on that node. See"
+            " [when a disk fills](size.md#when-a-disk-fills).")
+    FEW_INODES = Entry(Kind.INODES, WARNING, "hardly any inodes are left for {directory}",
+        "delete files there, or food may not start again", doc="`df -i` counts the inodes.")
+    LOW_MEMORY = Entry(Kind.MEMORY, WARNING, "short of memory, so it keeps little history and log",
+        "delete keys, or give it more memory", doc="See [sizing](size.md).")
+    IMPORT_UNFINISHED = Entry(Kind.IMPORT, CRITICAL, "import unfinished",
+        doc="No key is served. Wait for `foodctl restore`. If it has exited,"
+            " [finish the import or give it up](etcd.md#during-the-import).")
+    RESTORE_UNFINISHED = Entry(Kind.RESTORE, WARNING, "restore unfinished", "wait for foodctl restore, or run it again",
+        doc="See [restoring a backup](backup.md#restore-after-all-disks-are-lost).")
+    BACKUP_FAILED = Entry(Kind.BACKUP, WARNING, _DETAIL,
+        doc="A [scheduled backup](backup.md#on-a-schedule) failed or is overdue. The text begins"
+            " with `scheduled backup`.")
+
+    # --- Configuration and the node's environment ---
+
+    RESOURCE_MISCONFIGURED = Entry(Kind.RESOURCE, WARNING, _DETAIL,
+        doc="The Pacemaker resource is wrong, for example `not a promotable clone`. Run the command shown.")
+    LINK_UNUSED = Entry(Kind.LINKS, WARNING, "{detail}, and restart food here",
+        doc="The daemon cannot listen on a link that was added to Corosync.")
+    PACEMAKER_TOOL_FAILS = Entry(Kind.PACEMAKER, WARNING, _DETAIL,
+        doc="One of Pacemaker's commands keeps failing or hangs, for example because /run is full. Pacemaker lacks this"
+            " node's score or attributes, which blocks a failover. food retries, waiting up to two minutes each time.")
+    SETTING_REPLACED = Entry(Kind.GUARDIAN, WARNING, _DETAIL,
+        doc="A parameter or its file is invalid, and the text says what food uses instead. Correct it"
+            " ([wrong values](configuration.md#wrong-values)).")
+    START_WOULD_FAIL = Entry(Kind.GUARDIAN, WARNING, "{detail}; food would not start again",
+        doc="A parameter or a file is invalid, and there is no fallback. Correct it before food restarts.")
+    CONFIGURATION_CHANGED = Entry(Kind.GUARDIAN, WARNING,
+        "the configuration file has changed: the next start uses {settings}",
+        doc="If you did not intend that, correct the file before food restarts.")
+    SECRET_CHANGED = Entry(Kind.GUARDIAN, WARNING,
+        "{file} has changed: a node that starts now could not talk to the others",
+        "see Changing the secret in the handbook", doc="See [changing the secret](security.md#changing-the-secret).")
+    BOOTSTRAP_RECORD_UNWRITABLE = Entry(Kind.GUARDIAN, WARNING, "{file} cannot be written ({error})",
+        "make it writable, or food may found an empty cluster if all stores vanish",
+        doc="Make /etc/food writable. Until then, food remembers that this node had a store only until the next boot.")
+    GATEWAY_DOWN = Entry(Kind.GUARDIAN, WARNING, "the etcd gateway is down: {cause}",
+        doc="The guardian keeps restarting the gateway. food's own clients are not affected.")
+    GATEWAY_DEGRADED = Entry(Kind.GUARDIAN, WARNING, "the etcd gateway: {detail}",
+        doc="The gateway runs, but has a fault, such as a certificate file that it cannot load.")
+    UNSPECIFIED = Entry(Kind.GUARDIAN, WARNING, _DETAIL,
+        doc="The condition comes from another version of food, which sent no code or an unknown one. Read its text.")
+
+    # --- Another node, as a status shows it ---
+
+    PEER_NEVER_ANSWERED = Entry(Kind.PEER, WARNING, "never answered this process",
+        doc="The node has not answered since the reporting daemon started.")
+    PEER_UNREACHABLE = Entry(Kind.PEER, WARNING, "no answer for {seconds} s",
+        doc="Start food there, or check the network and the firewall.")
+    PEER_RECEIVING_SNAPSHOT = Entry(Kind.PEER, WARNING, "{state}: snapshot, {progress}",
+        doc="The node is too far behind for the log, and copies the whole store.")
+    PEER_DIVERGED = Entry(Kind.PEER, WARNING, "the state differs at entry {entry}: {there}, here {here}", doc=_DIVERGED)
+    PEER_AWAY = Entry(Kind.PEER, WARNING, "away, {state}: a member again once it has caught up",
+        doc="The primary continued without this node.")
+    PEER_DEPARTED = Entry(Kind.PEER, WARNING, "away, left Corosync", "foodctl member remove {node}",
+        doc="The node cannot rejoin, because it is not in Corosync's node list.")
+    PEER_LEARNER = Entry(Kind.PEER, WARNING, "learner, {state}", "{command}",
+        doc="The node receives all data but does not vote ([members](members.md)).")
+
+    # --- Failover blockers ---
+
+    BLOCKED_NO_MAJORITY = Entry(Kind.FAILOVER, WARNING, "no majority would be left: {causes}",
+        doc="Too few of the other members can acknowledge a write. The rest of the text names them.")
+    BLOCKED_ALONE = Entry(Kind.FAILOVER, WARNING, "only {node} has the newest writes, until {peers} is a member again",
+        doc="One of two nodes is ALONE. Bring its peer back.")
+    BLOCKED_SILENT = Entry(Kind.FAILOVER, WARNING, "{node} does not answer", doc="Start food there, or open its ports.")
+    BLOCKED_CATCHING_UP = Entry(Kind.FAILOVER, WARNING, "{node} is still catching up", doc="Wait.")
+    BLOCKED_DEPARTED = Entry(Kind.FAILOVER, WARNING,
+        "{node} left Corosync, and counts until you run foodctl member remove {node}", doc="Run that command.")
+    BLOCKED_NEW_STORE = Entry(Kind.FAILOVER, WARNING, "{node} has a new store, which does not vote", "{command}",
+        doc="Run that command. It is shown only while the primary has a majority.")
+    BLOCKED_DIVERGED = Entry(Kind.FAILOVER, WARNING, "{node} does not vote, because its state differs",
+        "see its food-state", doc=_DIVERGED)
+    BLOCKED_NO_SCORE = Entry(Kind.FAILOVER, WARNING, "{node} has no promotion score", "see its food-state",
+        doc="No backup node may be promoted.")
+    BLOCKED_NO_SPACE = Entry(Kind.FAILOVER, WARNING, "{node} has no space, and would take only deletes",
+        "make room there", doc="Free disk space on that backup node.")
+    BLOCKED_NOT_ADOPTED = Entry(Kind.FAILOVER, WARNING, "{node} is not adopted by Pacemaker",
+        doc="With `external=true`: let Pacemaker start the resource there.")
+    BLOCKED_NEVER_LEADS = Entry(Kind.FAILOVER, WARNING, "{node} never leads",
+        doc="That is the [small third machine](third-machine.md). The text also says what the other server lacks.")
+    BLOCKED_BANNED = Entry(Kind.FAILOVER, WARNING, "{constraint} bans {node}, see pcs constraint; to lift it",
+        "{command}", doc="A constraint, often left by a move, keeps the role from the backup node. Run the command.")
+    BLOCKED_UNMANAGED = Entry(Kind.FAILOVER, WARNING, "{clone} is unmanaged or in maintenance, see pcs status",
+        doc="Pacemaker would promote nobody. End the maintenance.")
+    BLOCKED_MAINTENANCE = Entry(Kind.FAILOVER, WARNING,
+        "the cluster is in maintenance mode, so Pacemaker would fence and promote nobody", doc="End the maintenance.")
+    BLOCKED_FENCING_DISABLED = Entry(Kind.FAILOVER, WARNING, "fencing is disabled",
+        "pcs property set stonith-enabled=true", doc="Two nodes need fencing.")
+    BLOCKED_NOT_PAIRED = Entry(Kind.FAILOVER, WARNING, "{node} is not paired with {peer} yet{cause}",
+        doc="This is normal for a second after a start. If it persists, the peer runs a version without two-node mode.")
+    BLOCKED_RESTART_PENDING = Entry(Kind.FAILOVER, WARNING,
+        "food has failed on {node}, and Pacemaker is about to restart it",
+        doc="Wait. After a restart, one of two nodes must hear from its peer before it can continue alone.")
+    BLOCKED_PEER_NOT_SHOWN = Entry(Kind.FAILOVER, WARNING,
+        "Pacemaker does not show food on {peer}, so {node} could not prove its end", "see the log there",
+        doc="The peer lacks the attribute `food-store`. This is normal for a few seconds after a start.")
+    BLOCKED_PEER_CHECK_FAILS = Entry(Kind.FAILOVER, WARNING, "{node} gets no answer from Pacemaker about {peer}",
+        "see the log on {node}", doc="Pacemaker's commands fail on the first node. Its log names the command.")
+    BLOCKED_PACEMAKER_STOPPED = Entry(Kind.FAILOVER, WARNING,
+        "Pacemaker does not run on {peer}, so nobody would fence it", "pcs cluster start {peer}",
+        doc="Start the cluster there.")
+    BLOCKED_RENAMED = Entry(Kind.FAILOVER, WARNING, "{node} cannot go on alone while it is listed as {former}",
+        doc="One of two nodes was renamed. Run the commands that `foodctl status` names.")
+
+    # fmt: on
+
+
+class Condition:
+    """One occurrence of a condition: its code, and its text with the values filled in. Treat it as immutable.
+
+    It is written out by hand because importing `dataclasses` or `typing` would slow the guardian's start.
+    """
+
+    __slots__ = ("code", "kind", "text")
+
+    def __init__(self, code: Code, text: str, kind: Kind | None = None) -> None:
+        self.code = code
+        self.text = text
+        self.kind = kind or code.value.kind
+
+    @classmethod
+    def parse(cls, code: object, text: str, kind: str = "") -> Condition:
+        """Rebuild a condition that another process sent. An unknown kind falls back to the catalog's."""
+        return cls(Code.parse(code), text, Kind.__members__.get(kind.upper()))
+
+    @property
+    def severity(self) -> Severity:
+        """Return the catalog's severity, or CRITICAL while the condition stops the primary's writes."""
+        return CRITICAL if self.kind is Kind.WRITES else self.code.value.severity
+
+    def stopping_writes(self) -> Condition:
+        """Return this condition as the reason why the primary acknowledges no writes."""
+        return Condition(self.code, self.text, Kind.WRITES)
+
+    def followed_by(self, *details: object, separator: str = "; ") -> Condition:
+        """Return this condition with the texts of `details` appended. Empty details are skipped."""
+        return Condition(self.code, separator.join([self.text, *(str(one) for one in details if one)]), self.kind)
+
+    def preceded_by(self, context: Condition) -> Condition:
+        """Return this condition with the text of a less important one in front."""
+        return Condition(self.code, f"{context}; {self}", self.kind)
+
+    def __str__(self) -> str:
+        return self.text
+
+    def __repr__(self) -> str:
+        return f"Condition({self.code}, {self.text!r})"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Condition) and (self.code, self.kind, self.text) == (
+            other.code,
+            other.kind,
+            other.text,
+        )
+
+    def __hash__(self) -> int:
+        return hash((self.code, self.text))

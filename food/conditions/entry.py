@@ -1,0 +1,62 @@
+"""The shape of a catalog entry: kind, severity, message and remedy."""
+
+from __future__ import annotations
+
+from enum import IntEnum, StrEnum
+
+
+class Severity(IntEnum):
+    """How serious a condition is. The values are the exit codes of a Nagios plugin."""
+
+    OK = 0
+    WARNING = 1
+    CRITICAL = 2
+
+
+class Kind(StrEnum):
+    """The area that a condition belongs to. The values are those of the metric label `kind`, and must not change."""
+
+    ROLE = "role"
+    WRITES = "writes"  # the primary acknowledges no writes
+    MEMBERS = "members"
+    DIFFERS = "differs"
+    QUOTA = "quota"
+    IMPORT = "import"
+    RESTORE = "restore"
+    BACKUP = "backup"
+    MEMORY = "memory"
+    SPACE = "space"
+    INODES = "inodes"
+    LINKS = "links"
+    FENCING = "fencing"
+    RESOURCE = "resource"
+    PACEMAKER = "pacemaker"
+    GUARDIAN = "guardian"  # parameters, files and the gateway
+    # These two never appear in food-state or in the label `kind`:
+    PEER = "peer"  # the state of another node, in a status
+    FAILOVER = "failover"  # a reason why the loss of a node would stop writes
+
+
+class Entry:
+    """The definition of one condition.
+
+    `message` and `remedy` are `str.format` templates. `doc` is Markdown for the manual, with links relative to
+    deploy/handbook.
+    """
+
+    __slots__ = ("doc", "kind", "message", "remedy", "severity")
+
+    def __init__(self, kind: Kind, severity: Severity, message: str, remedy: str = "", *, doc: str) -> None:
+        self.kind = kind
+        self.severity = severity
+        self.message = message
+        self.remedy = remedy
+        self.doc = doc
+
+    @property
+    def template(self) -> str:
+        """Return the message followed by the remedy, joined so that no clause has two colons."""
+        if not self.remedy:
+            return self.message
+        has_colon = ": " in self.message.rpartition("; ")[2] or self.message.endswith("{detail}")
+        return f"{self.message}{'; ' if has_colon else ': '}{self.remedy}"

@@ -1,0 +1,31 @@
+"""Logs each health condition when it begins and when it ends, at the severity that the catalog gives it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from food.conditions.catalog import Condition
+from food.conditions.entry import Severity
+
+LOG_LEVELS = {Severity.WARNING: "warning", Severity.CRITICAL: "error"}
+# Every start and every failover passes through conditions that end by themselves. Those are not worth a warning.
+LASTING_MS = 1_500
+
+
+class ConditionLog:
+    def __init__(self, log: Callable[[str, str], None]) -> None:
+        self._log = log
+        self._since_ms: dict[Condition, int] = {}
+        self._logged: set[Condition] = set()
+
+    def update(self, conditions: Sequence[Condition], now_ms: int) -> None:
+        """Log the differences between `conditions` and those of the last call."""
+        for ended in [condition for condition in self._since_ms if condition not in conditions]:
+            del self._since_ms[ended]
+            if ended in self._logged:
+                self._logged.remove(ended)
+                self._log("notice", f"condition cleared: {ended.code}")
+        for condition in conditions:
+            if now_ms - self._since_ms.setdefault(condition, now_ms) >= LASTING_MS and condition not in self._logged:
+                self._logged.add(condition)
+                self._log(LOG_LEVELS[condition.severity], f"condition raised: {condition.code}: {condition.text}")

@@ -1,0 +1,72 @@
+"""The catalog of conditions: every entry is used and renders, and the texts that others match stay as released."""
+
+import re
+import string
+
+import pytest
+from support.paths import ROOT
+
+from food.conditions.catalog import Code, Condition
+from food.conditions.entry import Kind, Severity
+
+pytestmark = pytest.mark.quick
+
+
+def render(code, **values):
+    names = {name for _, name, _, _ in string.Formatter().parse(code.value.template) if name}
+    return code(**(dict.fromkeys(names, "X") | values)).text
+
+
+def test_every_condition_is_reported_somewhere():
+    sources = "".join(path.read_text() for path in (ROOT / "food").rglob("*.py") if path.parent.name != "conditions")
+    assert {code.name for code in Code} - {*re.findall(r"\bCode\.([A-Z_]+)\b", sources)} == set()
+
+
+@pytest.mark.parametrize(
+    ("code", "text"),
+    [
+        (Code.PRIMARY, "primary"),
+        (Code.IN_SYNC, "in sync"),
+        (Code.CATCHING_UP, "catching up"),
+    ],
+)
+def test_released_clients_get_the_states_that_they_compare(code, text):
+    assert code().text == text
+
+
+@pytest.mark.parametrize(
+    ("phrase", "codes"),
+    [
+        ("X, epoch X", [Code.ROLE]),
+        ("X of X in sync", [Code.ALL_IN_SYNC, Code.MEMBERS_NOT_IN_SYNC]),
+        ("ALONE", [Code.ALONE]),
+        ("writes wait", [code for code in Code if code.name.startswith(("PEER_SILENT", "COMMITS_", "PAIRING_"))]),
+        ("writes wait", [Code.ENTRIES_NOT_DELIVERED]),
+        ("isolated", [Code.NO_MAJORITY, Code.ISOLATED, Code.PEER_NOT_SEEN, Code.STORE_MISSING, Code.LAST_STORE]),
+        ("learner", [Code.LEARNER, Code.PEER_LEARNER]),
+        ("split brain", [Code.SPLIT_BRAIN]),
+        ("has changed: a node that starts now could not talk to the others", [Code.SECRET_CHANGED]),  # 0.3.0's doctor
+    ],
+)
+def test_phrases_that_scripts_match_are_kept(phrase, codes):
+    assert codes and [code for code in codes if phrase not in render(code)] == []
+
+
+def test_no_remedy_skips_the_confirmation_of_a_command():
+    assert [code for code in Code if re.search(r"--yes|--force", code.value.template)] == []
+
+
+def test_a_remedy_can_be_withheld():
+    assert Code.MEMBER_DEPARTED(node="n3").text == "n3 left Corosync, still counts: foodctl member remove n3"
+    assert Code.MEMBER_DEPARTED(node="n3", with_remedy=False).text == "n3 left Corosync, still counts"
+
+
+@pytest.mark.parametrize("code", ["", "of_a_newer_version", None, 7])
+def test_a_condition_without_a_known_code_is_judged_by_its_kind(code):
+    assert Condition.parse(code, "text", "writes") == Condition(Code.UNSPECIFIED, "text", Kind.WRITES)
+    assert Condition.parse(code, "text", "writes").severity is Severity.CRITICAL
+    assert Condition.parse(code, "text", "a new kind").severity is Severity.WARNING
+
+
+def test_every_code_survives_the_wire():
+    assert [Code.parse(str(code)) for code in Code] == list(Code)
