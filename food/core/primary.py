@@ -9,10 +9,12 @@ A Primary exists from the barrier's append until its leadership ends, and never 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import msgpack
 
+from food.core import restore_guard
 from food.core.admission import Admission
 from food.core.durable import Durable
 from food.core.log import pack_members, pack_version
@@ -121,6 +123,8 @@ class Primary:
             return durable.outbox.answer(request, PLAINTEXT)
         if op == imports.BEGIN and (refusal := self._import_refusal(op, args)):
             return self._refuse_by_sizes(request, command, caller, refusal)
+        if substitute := restore_guard.substitute(durable.state, caller, op, args):
+            return self._append_substitute(request, command, caller, substitute)
         if refusal := self._admission.refusal(command, op, args):
             return self._refuse_by_sizes(request, command, caller, refusal)
         index = self._append(COMMAND, caller + command if durable.state.log_version >= ON_DEMAND else command)
@@ -129,6 +133,8 @@ class Primary:
             self._grants[args[0]] = index
         elif op == imports.BEGIN:
             self._import_begins = index
+        elif op == "revoke" and restore_guard.orphans_grant_lease(durable.state, args[0]):
+            self._append(COMMAND, revocation(restore_guard.RESTORE_GRANT_LEASE))
         return None
 
     def _import_refusal(self, op: str, args: list[Any]) -> Result | None:
@@ -140,12 +146,16 @@ class Primary:
     def _refuse_by_sizes(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
         """Such a refusal tells how large keys are. Who may not write them is denied as always: by the log."""
         state = self._durable.state
-        session, seq, done, op, args = decode_committed(command)
+        op, args = decode_committed(command)[3:]
         if op == "grant" or not state.access.in_use or not state.refusal(caller, access.of_command(op, args, b"")):
             return self._durable.outbox.answer(request, refusal)
         harmless = [imports.END, ""] if op in IMPORT_OPS else ["txn", *access.harmless(op, args)]
-        self.pending[self._append(COMMAND, caller + msgpack.packb([session, seq, done, *harmless]))] = request
-        return None
+        return self._append_substitute(request, command, caller, harmless)
+
+    def _append_substitute(self, request: object, command: bytes, caller: bytes, substitute: Sequence[Any]) -> None:
+        """Append another operation under the command's session and sequence number, and answer with its result."""
+        session, seq, done, _, _ = decode_committed(command)
+        self.pending[self._append(COMMAND, caller + msgpack.packb([session, seq, done, *substitute]))] = request
 
     def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         """A linearizable read. It is answered after a round of heartbeats that begins after its arrival."""

@@ -87,6 +87,7 @@ CORE_ORDER = (
     "membership",
     "quota",
     "admission",
+    "restore_guard",
     "pace",
     "donor",
     "peers",
