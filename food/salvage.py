@@ -61,7 +61,8 @@ def _salvage(data_dir: Path, path: str) -> list[str]:
     ):
         store = Salvage(data_dir, rows)
         keys = Pieces(store.revision, len(rows) - store.leased_keys, _pieces(rows, sizes))
-        about = write(keys, file, _warn, users_of(store.users))
+        users = users_of(store.users)
+        about = write(keys, file, _warn, users.with_shared_as_root(False) if store.has_restore_grant else users)
     return [
         f"{counted(about.keys, 'key')} at revision {about.revision} saved in {path}",
         f"EPOCH {store.last.epoch.number}, POSITION {store.last.index}: of several nodes' files, use the highest",

@@ -13,7 +13,8 @@ from food.client.keys import Keys, Pieces
 from food.client.leases import Lease, Locking, Queue, Term, terms
 from food.client.retry import Request
 from food.client.status import Promotion, Status, parse_history
-from food.client.users import NO_USERS, Users, users_of
+from food.client.users import NO_USERS, ROOT, SHARED, Users, users_of
+from food.shared.marks import RESTORE_GRANT_LEASE
 
 HISTORY_S = 1.0  # for each member's answer to `history`
 
@@ -117,12 +118,25 @@ class Client(Keys):
         except BadRequest:  # an older food has none
             return False
 
+    def users_ever_changed(self) -> bool:
+        """Return whether users or roles were ever changed, even if all of them have been deleted since."""
+        try:
+            return bool((self._run(Request("r", "auth", ("status",))))[1] > 1)
+        except BadRequest:  # an older food has none
+            return False
+
     def export_with_users(self, stale: bool = False, whole: bool = False) -> tuple[Pieces, Users]:
-        """As `export_pieces`, with the users and roles of the same moment. Raises Refused if they have just changed."""
+        """Begin an export as `export_pieces` does, and return it with the users and roles of the same moment.
+
+        Raises Refused if they have just changed. An unfinished restore's temporary grant is left out, unless the export
+        is `whole`: then it includes the lease that records the grant.
+        """
         users, export = self.users(stale), self.export_pieces(stale, whole)
+        may_have_grant = not whole and not users.empty and ROOT in users.users[SHARED].roles
+        has_grant = may_have_grant and RESTORE_GRANT_LEASE in self._list("leases", (), stale)
         if self.users(stale) != users:
             raise Refused("users or roles were changed while the backup began: begin again")
-        return export, users
+        return export, users.with_shared_as_root(False) if has_grant else users
 
     def users(self, stale: bool = False) -> Users:
         """All users and roles. Raises PermissionDenied without the role root."""

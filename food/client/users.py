@@ -35,6 +35,12 @@ class Users(NamedTuple):
     def empty(self) -> bool:
         return self == NO_USERS
 
+    def with_shared_as_root(self, is_root: bool) -> Users:
+        """Return a copy in which the shared key has the role root, or lacks it."""
+        shared = self.users[SHARED]
+        roles = {*shared.roles, ROOT} if is_root else {*shared.roles} - {ROOT}
+        return self._replace(users=self.users | {SHARED: shared._replace(roles=sorted(roles))})
+
     def for_loading(self) -> list[Any]:
         """What the change `load` takes, once it is packed."""
         users = [[name, user.password, 0, user.roles, user.keys] for name, user in self.users.items()]

@@ -15,6 +15,7 @@ from typing import Any, cast
 from food.core.durable import LOST_REVISIONS, LogTooNew
 from food.core.log import unpack_members, unpack_version
 from food.core.messages import COMMAND, MEMBERS, VERSION, Entry, Epoch, MemberList, Position
+from food.core.restore_guard import is_grant_outstanding
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 from food.core.state.rows import Draft, Numbers, Row
@@ -146,6 +147,7 @@ class Salvage(Store):
             raise StoreBroken(f"{self.path} holds only a part of an import: restore that etcd snapshot instead")
         self.revision = self._state.revision
         self.users = self._state.access.table.to_wire()
+        self.has_restore_grant = is_grant_outstanding(self._state)
         self.leased_keys = sum(len(lease.keys) for lease in self._state.leases.values())
 
     def _read_state(self) -> None:

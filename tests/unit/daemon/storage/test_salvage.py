@@ -24,7 +24,9 @@ from food.daemon.storage.errors import NO_MEMORY, StoreBroken
 from food.daemon.storage.lean_start import noted_start
 from food.daemon.storage.salvage import DiskRows, _DiskState
 from food.daemon.storage.store import Store
+from food.foodctl.backups.file import Reader
 from food.foodctl.backups.save import check
+from food.shared.marks import RESTORE_GRANT_LEASE, RESTORE_LEASE
 
 
 def some_command(dice: random.Random) -> list[Any]:
@@ -77,6 +79,20 @@ def test_the_file_has_what_a_daemon_would_have(tmp_path: Path, seed: int, capsys
     shown = capsys.readouterr().out
     assert "EPOCH 1, POSITION 299" in shown and "MiB  a/\n" in shown
     assert [*file.parent.iterdir()] == [file] and reopen(tmp_path).starts == 2
+
+
+@pytest.mark.parametrize(("lease", "roles"), [(RESTORE_GRANT_LEASE, []), (RESTORE_LEASE, ["root"])])
+def test_a_restores_temporary_grant_is_left_out(tmp_path: Path, lease: int, roles: list[str]) -> None:
+    with closing(Store(tmp_path, "n1")) as store:
+        own = Durable(store.recovered, "nonce", Environment(("n1", "n2"), 1_000, log_version=LOG_VERSION))
+        own.promise_epoch(ONE)
+        own.append([founding(), Entry(2, ONE, Kind.VERSION, pack_version(LOG_VERSION))])
+        for index, command in enumerate((["grant", lease, 10**12], ["auth", "add_user", ["guest", b""]]), 3):
+            own.append([Entry(index, ONE, Kind.COMMAND, msgpack.packb([0, 0, 0, *command]))])
+        store.save(own.take_ready(0).save)
+    assert salvage.main([str(tmp_path), str(tmp_path / "backup")]) == 0
+    with (tmp_path / "backup").open("rb") as file:
+        assert Reader(file, "it").users.users["shared"].roles == roles
 
 
 @pytest.mark.parametrize("trouble", ["does not exist", "another process", "did not write", "already exists"])
