@@ -5,13 +5,13 @@ from __future__ import annotations
 import argparse
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from typing import IO
 
 from food.client.keys import TIMEOUT_S
-from food.client.users import NO_USERS
 from food.foodctl.backups import restore, restore_steps
 from food.foodctl.backups.file import About, Pair, Reader
-from food.foodctl.backups.restore_plan import KEPT
+from food.foodctl.backups.restore_grant import is_root_on_node
 from food.foodctl.backups.save import check, checked, opened, save, stream
 from food.foodctl.client_pool import ClientPool
 from food.foodctl.endpoints import whom_to_ask
@@ -105,16 +105,14 @@ def _restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
             return map(wanted, read().pieces())
 
         reader = read()
-        users = NO_USERS if options.no_users else reader.users
-        how = {"missing": options.missing, "above": options.above}
-        begun = restore_steps.begin(client, reader.about, users, size, pieces, **how)
-        done = _write_keys(options, read())
-        restore_steps.finish(client, begun, users)
-    if not users.empty and not begun.with_users:
-        warn(KEPT)
+        endpoints, key_file = whom_to_ask(options.endpoints, options.id, options.key_file)
+        is_root = partial(is_root_on_node, endpoints, key_file, options.id)
+        how = restore_steps.Options(options.missing, options.no_users, options.above, is_root)
+        with restore_steps.restoring(client, reader.about, reader.users, size, pieces, how) as with_users:
+            done = _write_keys(options, endpoints, key_file, read())
     text = f"{counted(done.written, 'key')} written" + (f", {done.present:,} already existed" if done.present else "")
     fields = {"written": done.written, "present": done.present}
-    if begun.with_users:
+    if with_users:
         text, fields = f"{text}, and the users and roles", fields | {"users": True}
     if options.without:
         text, fields = f"{text}, {done.left_out:,} left out", fields | {"left_out": done.left_out}
@@ -122,8 +120,9 @@ def _restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
     return 0
 
 
-def _write_keys(options: argparse.Namespace, reader: Reader) -> restore.Restore:
-    endpoints, key_file = whom_to_ask(options.endpoints, options.id, options.key_file)
+def _write_keys(
+    options: argparse.Namespace, endpoints: list[str], key_file: str | None, reader: Reader
+) -> restore.Restore:
     with closing(ClientPool(endpoints, restore.CLIENTS + 1, key_file=key_file, node_id=options.id)) as pool:
         writing = restore.Restore(pool, reader, options.timeout or TIMEOUT_S, [*map(typed, options.without)])
         writing.run()

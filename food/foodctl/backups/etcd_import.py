@@ -30,7 +30,7 @@ from food.foodctl.progress import MIB, Progress
 from food.shared.codec import pack
 from food.shared.counts import counted
 from food.shared.hashing import hash_refusal
-from food.shared.marks import RESTORE_LEASE
+from food.shared.marks import RESTORE_LEASES
 
 PIECE_BYTES, PIECE_ITEMS = 256 * 1024, 4_000  # a piece ends with the row that reaches either
 ROW_BYTES = 40  # of a packed row, besides its key and value
@@ -156,7 +156,8 @@ def _require_fit(contents: Contents, name: str) -> None:
 def _remove_lone_mark(client: Client, contents: Contents) -> None:
     """A restore of food's own backup has not got as far as a key, or its keys were deleted. Its mark would bar this."""
     with suppress(Refused):  # an import is under way
-        if client.leases() == [RESTORE_LEASE] and not client.count() and RESTORE_LEASE not in dict(contents.leases):
+        leases = {*client.leases()}
+        if leases and leases <= {*RESTORE_LEASES} - dict(contents.leases).keys() and not client.count():
             restore_steps.give_up(client)
 
 

@@ -3,6 +3,7 @@
 - It fits, so it ends whole unless it is interrupted.
 - Keys that users protected do not lie open afterwards.
 - The clients of a cluster that is in use are not locked out.
+- A cluster that is in use gets no deleted user back, and nobody keeps more access than the file or the operator gave.
 - It begins above the revisions that clients can have seen.
 """
 
@@ -30,6 +31,7 @@ IN_USE = (
     f" out: give it users and turn them on first, {OPEN_INSTEAD}"
 )
 KEPT = "the cluster has users or roles of its own, and keeps them: those of the file were not restored"
+NOT_RECREATED = "the file's users and roles were not restored: in a cluster that has been in use, only keys are added"
 
 
 class Saved(NamedTuple):
@@ -40,13 +42,16 @@ class Saved(NamedTuple):
 
 
 def loads_users(saved: Users, present: Users, in_use: bool) -> bool:
-    """A cluster keeps users of its own. Raises Refused."""
+    """Return whether the file's users are loaded. Raises Refused.
+
+    A cluster keeps users of its own. One that is in use gets none: it may have deleted them on purpose.
+    """
     if saved.enabled and not present.enabled:
         if not present.empty:
             raise Refused(OWN_ARE_OFF)
         if in_use:
             raise Refused(IN_USE)
-    return present.empty and not saved.empty
+    return present.empty and not saved.empty and not in_use
 
 
 def fits(size: int, usage: Usage | None) -> bool:

@@ -4,7 +4,8 @@ From before its first key until after its last step, the cluster holds a mark: a
 never ends. Its time to live says which restore that is. So food-state tells of an unfinished restore, and the same
 command may go on with it although the cluster has keys.
 
-The users come before the keys, so that those are never open to everybody.
+The users come before the keys, so that those are never open to everybody. If that takes a temporary grant
+(restore_grant.py), a second lease records it, and every way to end the restore revokes the grant.
 """
 
 from __future__ import annotations
@@ -17,27 +18,52 @@ from typing import NamedTuple
 
 from food.client.client import Client
 from food.client.errors import LeaseLost, OutcomeUnknown, Refused, Unavailable
-from food.client.users import ROOT, SHARED, Users
+from food.client.users import NO_USERS, Users
+from food.foodctl.backups import restore_grant as grant
 from food.foodctl.backups import restore_plan as plan
 from food.foodctl.backups.file import About, Pair
+from food.foodctl.messages import warn
 from food.shared.codec import pack
 from food.shared.counts import counted
-from food.shared.marks import RESTORE_LEASE
+from food.shared.marks import RESTORE_GRANT_LEASE, RESTORE_LEASE, RESTORE_LEASES
 
 MARK_S_MIN, MARK_S_MAX = 10**9, 9 * 10**9  # etcd takes no longer one
 
 
-class Begun(NamedTuple):
-    with_users: bool
-    marks: list[int]  # leases to revoke at the end
+class Options(NamedTuple):
+    missing: bool
+    no_users: bool
+    above: int
+    is_root_on_node: Callable[[], bool]
+
+
+class _Marks(NamedTuple):
+    """What an unfinished restore has left in the cluster, compared with the file that is restored now."""
+
+    leases: list[int]
+    mark_s: float | None  # the time to live of RESTORE_LEASE
+    is_same_file: bool
+    may_have_granted: bool  # a restore of this file. food 0.2.0 and 0.3.0 granted without RESTORE_GRANT_LEASE
+
+
+class _Steps(NamedTuple):
+    """What a restore does besides writing keys."""
+
+    load: Users | None  # the table to load
+    with_users: bool  # the cluster ends up with the file's users
+    owns_marks: bool  # False: they belong to the restore of another file, which stays unfinished
+    inherits_grant: bool  # from an earlier run
+    has_grant: bool  # inherited or new
+    warnings: list[str]  # for the end
 
 
 def _digest(*parts: object) -> int:
     return int.from_bytes(blake2b(b"%a" % parts, digest_size=8).digest(), "big")
 
 
-def _mark_s(about: About, with_users: bool) -> int:
-    return MARK_S_MIN + _digest((*about, with_users)) % (MARK_S_MAX - MARK_S_MIN)
+def _mark_s(about: About, with_grant: bool) -> int:
+    """Return the mark's time to live. food 0.3.0 set the flag whenever the restore brought the file's users."""
+    return MARK_S_MIN + _digest((*about, with_grant)) % (MARK_S_MAX - MARK_S_MIN)
 
 
 def _former_mark(about: About) -> int:
@@ -45,56 +71,120 @@ def _former_mark(about: About) -> int:
     return (_digest(tuple(about)) >> 2) + 1
 
 
-def _meanwhile(saved: Users) -> Users:
-    """Whoever restores from another machine has the shared key, and must not be locked out before the end."""
-    shared = saved.users[SHARED]
-    return saved._replace(users=saved.users | {SHARED: shared._replace(roles=sorted({*shared.roles, ROOT}))})
-
-
 def size_of(pairs: Iterable[Pair]) -> int:
     return sum(plan.KEY_BYTES + len(key) + len(value) for key, value in pairs)
 
 
-def begin(
+@contextmanager
+def restoring(
     client: Client,
     about: About,
-    users: Users,
+    saved: Users,
     size: int,
     pieces: Callable[[], Iterable[Sequence[Pair]]],
-    *,
-    missing: bool,
-    above: int,
-) -> Begun:
-    """Raises Refused before it writes anything. `size` is that of the keys that `pieces` gives."""
-    keys, leases, present = client.count(), client.leases(), client.users()
-    mark = client.lease_info(RESTORE_LEASE) if RESTORE_LEASE in leases else None
-    marks = [_former_mark(about)] if _former_mark(about) in leases else []
-    brought_users = bool(marks) or (mark is not None and mark.ttl_s == _mark_s(about, True))
-    goes_on = brought_users or (mark is not None and mark.ttl_s == _mark_s(about, False))
-    if keys and not (missing or goes_on):
-        unfinished = ", from an unfinished restore of another file" if mark else ""
+    options: Options,
+) -> Iterator[bool]:
+    """Begin or resume a restore, and finish it after the block has written the keys.
+
+    Yields whether the cluster gets the file's users. `size` is that of the keys that `pieces` gives. A restore that
+    would break a promise of restore_plan.py raises Refused, and changes nothing.
+    """
+    keys, marks = client.count(), _read_marks(client, about)
+    if keys and not (options.missing or marks.is_same_file):
+        unfinished = ", from an unfinished restore of another file" if marks.leases else ""
         raise Refused(
             f"the cluster has {counted(keys, 'key', grouped=False)}{unfinished}: a backup is restored into an empty"
             " one. To add only the missing keys, use --missing. To undo all later writes, see Go back to a backup"
             " in the handbook"
         )
-    in_use = bool(keys) or missing  # its clients are still there if all keys were deleted by mistake
-    has_them = not users.empty and present in (users, _meanwhile(users))
+    steps = _plan_steps(client, saved, bool(keys), marks, options)
+    needed = RESTORE_LEASES if steps.has_grant else [RESTORE_LEASE]
+    size += plan.LEASE_BYTES * len({*needed} - {*marks.leases})
+    _require_space(client, size, pieces if keys else None)
+    try:
+        with _under_way("no key was written"):
+            if steps.owns_marks:
+                _load_users_and_mark(client, about, bool(keys), marks, steps)
+            revision = plan.first_revision(plan.Saved(about.revision, about.made_s), time.time(), options.above)
+            client.raise_revision(revision)
+        yield steps.with_users
+        with _under_way("all keys were written"):
+            was_revoked = steps.has_grant and grant.revoke(client)
+    except BaseException as error:
+        if steps.has_grant and not isinstance(error, _UsersRefused):
+            warn(grant.OUTSTANDING)
+        raise
+    if was_revoked and steps.inherits_grant:
+        warn(grant.REVOKED)
+    if steps.owns_marks:
+        # From here on, the shared key may be unable to run the command again.
+        with _under_way("all keys were written", " as root on a node" if steps.has_grant else ""):
+            _revoke_marks(client, {*needed, *marks.leases})
+    for warning in steps.warnings:
+        warn(warning)
+
+
+def _read_marks(client: Client, about: About) -> _Marks:
+    leases = client.leases()
+    found = {lease: info.ttl_s for lease in RESTORE_LEASES if lease in leases and (info := client.lease_info(lease))}
+    former = [_former_mark(about)] if _former_mark(about) in leases else []
+    ttl_s = found.get(RESTORE_LEASE, found.get(RESTORE_GRANT_LEASE))
+    may_have_granted = bool(former) or ttl_s == _mark_s(about, True)
+    is_same_file = may_have_granted or ttl_s == _mark_s(about, False)
+    return _Marks([*former, *found], found.get(RESTORE_LEASE), is_same_file, may_have_granted)
+
+
+def _plan_steps(client: Client, saved: Users, has_keys: bool, marks: _Marks, options: Options) -> _Steps:
+    """Decide what happens to the users and the marks. Only reads from the cluster. Raises Refused."""
+    users, present = NO_USERS if options.no_users else saved, client.users()
+    never_had_keys = not has_keys and client.revision() <= 1
+    in_use = has_keys
+    if options.missing and not has_keys:
+        # Empty is not new: keys may have been deleted by mistake, and users on purpose.
+        is_new = marks.may_have_granted or (never_had_keys and not users.enabled)
+        in_use = not is_new or (present.empty and client.users_ever_changed())
+    has_them = not users.empty and present in (users, users.with_shared_as_root(True))
     loads = not has_them and plan.loads_users(users, present, in_use)
-    # If the built-in user of a cluster in use has got the role root since the backup, its clients may need that.
-    with_users = loads or (has_them and (present == users or brought_users or not in_use))
-    _require_space(client, size + (0 if mark else plan.LEASE_BYTES), pieces if keys else None)
-    if loads:  # first, because the daemons may still refuse that
-        _load(client, users)
-    with _under_way("no key was written"):
-        if mark and not keys:
-            client.revoke(RESTORE_LEASE)
-        if not (mark and keys):
-            client.grant(_mark_s(about, with_users), number=RESTORE_LEASE)
-        saved = plan.Saved(about.revision, about.made_s)
-        client.raise_revision(plan.first_revision(saved, time.time(), above))
-    is_others = mark and keys and not goes_on  # then that restore stays unfinished
-    return Begun(with_users, marks if is_others else [*marks, RESTORE_LEASE])
+
+    owns_marks = marks.is_same_file or not (has_keys and marks.leases)
+    exceeds_file = grant.shared_is_root(present) and not present.empty and not grant.shared_is_root(saved)
+    # food 0.3.0 loaded the users before it marked the restore. But in a cluster that is in use, the operator may have
+    # granted the role since the backup, and clients may need it.
+    is_unmarked_grant = present == saved.with_shared_as_root(True) and (never_had_keys or (has_them and not in_use))
+    inherits_grant = owns_marks and (
+        (RESTORE_GRANT_LEASE in marks.leases and not present.empty)
+        or (exceeds_file and (marks.may_have_granted or is_unmarked_grant))
+    )
+    grants = loads and users.enabled and not grant.shared_is_root(users) and not options.is_root_on_node()
+    with_users = loads or (has_them and (present == users or inherits_grant))
+
+    warnings = [] if users.empty or with_users else [plan.NOT_RECREATED if present.empty else plan.KEPT]
+    is_unexplained = exceeds_file or (grant.shared_is_root(present) and marks.leases and not marks.is_same_file)
+    if present.enabled and is_unexplained and not inherits_grant:
+        warnings.append(grant.OUTSTANDING if RESTORE_GRANT_LEASE in marks.leases else grant.UNRECORDED)
+    load = users.with_shared_as_root(True) if grants else users if loads else None
+    return _Steps(load, with_users, owns_marks, inherits_grant, inherits_grant or grants, warnings)
+
+
+def _load_users_and_mark(client: Client, about: About, has_keys: bool, marks: _Marks, steps: _Steps) -> None:
+    """Record the grant, load the users, and create the mark, in this order."""
+    mark_s, is_recorded = _mark_s(about, steps.has_grant), RESTORE_GRANT_LEASE in marks.leases
+    if steps.has_grant and not is_recorded:
+        client.grant(mark_s, number=RESTORE_GRANT_LEASE)
+    elif is_recorded and not steps.has_grant:  # an earlier run did not get as far as the users
+        _revoke_marks(client, {RESTORE_GRANT_LEASE})
+    if steps.load:
+        try:
+            _load(client, steps.load)
+        except _UsersRefused:
+            if steps.has_grant and not is_recorded:
+                _revoke_marks(client, {RESTORE_GRANT_LEASE})
+            raise
+    replaces_mark = marks.mark_s not in (None, mark_s) and not has_keys
+    if replaces_mark:
+        _revoke_marks(client, {RESTORE_LEASE})
+    if replaces_mark or marks.mark_s is None:
+        client.grant(mark_s, number=RESTORE_LEASE)
 
 
 def _require_space(client: Client, size: int, pieces: Callable[[], Iterable[Sequence[Pair]]] | None) -> None:
@@ -107,36 +197,41 @@ def _require_space(client: Client, size: int, pieces: Callable[[], Iterable[Sequ
     plan.require_space(size, usage)
 
 
+class _UsersRefused(Refused):
+    """The cluster cannot take users at present, so nothing was loaded."""
+
+
 def _load(client: Client, users: Users) -> None:
     try:
-        client.change_users("load", pack(_meanwhile(users).for_loading()))
+        client.change_users("load", pack(users.for_loading()))
     except Refused as error:
         if error.reason in ("plaintext", "older_member"):
-            raise Refused(f"{error}; or leave the users out with --no-users") from None
+            raise _UsersRefused(f"{error}; or leave the users out with --no-users") from None
         raise
 
 
-def finish(client: Client, begun: Begun, users: Users) -> None:
-    with _under_way("all keys were written"):
-        if begun.with_users and ROOT not in users.users[SHARED].roles and ROOT in client.users().users[SHARED].roles:
-            client.change_users("revoke_role", SHARED, ROOT)
-        for lease in begun.marks:  # any user may revoke a lease without keys
-            with suppress(LeaseLost):
-                client.revoke(lease)
+def _revoke_marks(client: Client, leases: set[int]) -> None:
+    """Revoke the leases, RESTORE_LEASE last: it identifies the file. The shared key needs no role for this."""
+    for lease in sorted(leases, key=lambda lease: lease == RESTORE_LEASE):
+        with suppress(LeaseLost):
+            client.revoke(lease)
 
 
 @contextmanager
-def _under_way(how_far: str) -> Iterator[None]:
+def _under_way(how_far: str, where: str = "") -> Iterator[None]:
     try:
         yield
     except (Unavailable, OutcomeUnknown) as error:  # the first would mean that nothing was changed
-        raise OutcomeUnknown(f"{error}; {how_far}: run the same command again to finish") from None
+        raise OutcomeUnknown(f"{error}; {how_far}: run the same command again{where} to finish") from None
 
 
 def give_up(client: Client) -> bool:
-    """Returns whether one was unfinished. Its keys stay."""
-    with suppress(LeaseLost):
-        if client.lease_info(RESTORE_LEASE):
-            client.revoke(RESTORE_LEASE)
-            return True
-    return False
+    """End an unfinished restore and revoke its grant. Return whether there was one. Its keys and users stay."""
+    leases = {*client.leases()} & {*RESTORE_LEASES}
+    if RESTORE_GRANT_LEASE in leases:
+        if grant.revoke(client):
+            warn(grant.REVOKED)
+    elif leases and (present := client.users()).enabled and grant.shared_is_root(present):
+        warn(grant.UNRECORDED)  # without the file, nobody can tell whether the operator meant that
+    _revoke_marks(client, leases)
+    return bool(leases)
