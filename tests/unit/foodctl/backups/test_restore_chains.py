@@ -303,10 +303,10 @@ class AccessChain:
     def back_up(self, path):
         """A backup must not turn a temporary grant into a permanent one."""
         if not self.cluster.state.importing:
+            path.unlink(missing_ok=True)
             assert self.foodctl(ROOT, "backup", path) == 0
             with path.open("rb") as file:
                 assert not access_of(Reader(file, "it").users) - self.given, "the backup has more access"
-            path.unlink()
 
     def play(self, seed):
         r = Random(seed)
@@ -417,3 +417,13 @@ def test_users_that_the_cluster_refuses_leave_no_mark(access_chain):
     chain.bootstrap()
     chain.cluster.durable.environment = chain.cluster.durable.environment._replace(plaintext=True)
     assert chain.restore(SHARED, chain.files["closed", "food"]) == 6 and not chain.in_progress and not chain.keys
+
+
+@pytest.mark.parametrize("way", ["again", "--missing", "--no-users"])
+def test_a_grant_that_0_3_0_made_before_its_mark_is_revoked(access_chain, way):
+    chain, file = access_chain, access_chain.files["closed", "food"]
+    chain.bootstrap()
+    chain.cluster.write(SHARED, "auth", "load", [pack(file.users.for_loading())])
+    chain.cluster.write(ROOT, "auth", "grant_role", ["shared", "root"])
+    chain.given = access_of(file.users)
+    assert chain.leave(way, SHARED, file, None) == 0 and chain.users == file.users
