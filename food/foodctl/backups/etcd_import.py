@@ -12,7 +12,6 @@ import stat
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from tempfile import TemporaryFile
 from typing import IO, Any
 
 from food.client.client import Client
@@ -24,6 +23,7 @@ from food.foodctl.backups import restore_plan as plan
 from food.foodctl.backups import restore_steps
 from food.foodctl.backups.etcd_contents import Contents
 from food.foodctl.backups.file import named
+from food.foodctl.disk_space import guarded_temporary_file
 from food.foodctl.interface import REFUSED, client_of, say, typed
 from food.foodctl.messages import warn
 from food.foodctl.progress import MIB, Progress
@@ -61,7 +61,7 @@ def _contents(options: argparse.Namespace, file: IO[bytes], name: str) -> Iterat
         raise Unavailable(refusal)
     with ExitStack() as stack:
         if not (file.seekable() and stat.S_ISREG(os.fstat(file.fileno()).st_mode)):
-            file = _copied(file, name, stack.enter_context(TemporaryFile()))
+            file = _copied(file, name, stack.enter_context(guarded_temporary_file()))
         status = os.fstat(file.fileno())
         try:
             with Progress("checked", status.st_size, "bytes") as progress:

@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from support.standin import StandIn
@@ -21,7 +22,7 @@ from unit.patience import standing_in
 from food.client.client import Client
 from food.client.errors import Refused
 from food.core.state import exports
-from food.foodctl import progress
+from food.foodctl import disk_space, progress
 from food.foodctl.backups import save as backup
 from food.foodctl.backups.file import BadBackup
 from food.foodctl.command_line import main
@@ -177,6 +178,18 @@ def test_a_restore_reads_a_pipe(cluster: StandIn, tmp_path: Path, capsys: pytest
     with subprocess.Popen(["cat", tmp_path / "backup"], stdout=subprocess.PIPE) as cat:
         assert foodctl(cluster, "restore", "--missing", f"/dev/fd/{cat.stdout.fileno()}") == 0
     assert capsys.readouterr().out.endswith("0 keys written, 4 already existed\n")
+
+
+@pytest.mark.parametrize("kind", ["food", "etcd"])
+def test_the_copy_of_a_pipe_leaves_the_store_its_space(
+    cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    assert foodctl(cluster, "backup", "--format", kind, str(tmp_path / "backup")) == 0
+    monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_frsize=2**20, f_blocks=10_000, f_bavail=512))
+    monkeypatch.setattr(disk_space, "_local_data_directories", list)
+    with subprocess.Popen(["cat", tmp_path / "backup"], stdout=subprocess.PIPE) as cat:
+        assert foodctl(cluster, "restore", f"/dev/fd/{cat.stdout.fileno()}") == 6
+    assert "512 MiB must stay free for food's store; set TMPDIR" in capsys.readouterr().err
 
 
 def test_a_backup_gets_its_name_once_it_is_whole(cluster: StandIn, tmp_path: Path) -> None:
