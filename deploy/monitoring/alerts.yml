@@ -149,6 +149,14 @@ groups:
           summary: "A write to the disk of {{ $labels.instance }} takes more than 100 ms."
           remedy: Look for a failing disk, or for other programs that write to it.
 
+      - alert: FoodSlowCommits
+        expr: histogram_quantile(0.99, rate(food_commit_duration_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 1 % of the writes on {{ $labels.instance }} take longer than 500 ms to commit."
+          remedy: Compare the disk sync latency of all nodes. If every disk is fast, check the network and the CPU load.
+
       - alert: FoodFailsOver
         expr: changes(food_epoch[1h]) > 3
         labels: {severity: warning}

@@ -93,6 +93,10 @@ def _timed(value: Any) -> tuple[int, float] | None:
     return None
 
 
+def _buckets(value: Any) -> tuple[tuple[float, int], ...]:
+    return tuple((pair[0], pair[1]) for pair in sequence(value) if [*map(type, sequence(pair))] == [float, int])
+
+
 def _expiries(value: Any) -> Mapping[str, tuple[int, int]]:
     pairs = {name: sequence(times) for name, times in mapping(value).items() if type(name) is str}
     return {
@@ -238,6 +242,9 @@ class NodeStatus:
     saves: tuple[int, float] | None = wire("saves", _timed)  # transactions written to disk
     writes: tuple[int, float] | None = wire("writes", _timed)
     reads: tuple[int, float] | None = wire("reads", _timed)
+    # Histograms of the first two: each bucket's upper bound in seconds, and the count in that bucket alone.
+    save_buckets: tuple[tuple[float, int], ...] = wire("save_buckets", _buckets)
+    write_buckets: tuple[tuple[float, int], ...] = wire("write_buckets", _buckets)
     failures: int | None = wire("failures", optional_int)  # of food on this node since the machine booted
 
     @property

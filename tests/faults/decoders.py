@@ -56,6 +56,7 @@ from food.daemon.agent_requests import AgentRequests
 from food.daemon.clients.requests import ClientRequests
 from food.daemon.daemon import Daemon
 from food.daemon.guardian_orders import GuardianOrders
+from food.daemon.latency import Latency
 from food.daemon.net import wire
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.unread import Unread
@@ -63,7 +64,7 @@ from food.daemon.rounds import Rounds
 from food.daemon.storage import sqlite_wal
 from food.daemon.storage.database import checksum
 from food.daemon.storage.errors import StoreBroken
-from food.daemon.storage.store import Store, Timed
+from food.daemon.storage.store import Store
 from food.daemon.ticks import Ticks
 from food.etcd_snapshot import pages as bolt_pages
 from food.etcd_snapshot import reader as snapshot_reader
@@ -400,7 +401,7 @@ class _Shell:
             _dropped=self.dropped,
             _ticks=Ticks(replica, NOW_MS),
         )
-        self.requests = ClientRequests(replica, transport, SimpleNamespace(saves=Timed()), self.dropped)
+        self.requests = ClientRequests(replica, transport, SimpleNamespace(saves=Latency()), self.dropped)
         vars(self.requests).update(answer=lambda request, result: self.answers.append((request, result)))
 
 

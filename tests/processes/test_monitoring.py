@@ -53,6 +53,9 @@ HEALTHY = {
     'food_refused_connections{reason="silent"}': "1x40",
     "food_saves_total": "0+60x40",
     "food_save_seconds_total": "0+0.6x40",
+    'food_commit_duration_seconds_bucket{le="0.256"}': "0+100x40",
+    'food_commit_duration_seconds_bucket{le="1.024"}': "0+100x40",
+    'food_commit_duration_seconds_bucket{le="+Inf"}': "0+100x40",
 }
 CAUSES = {
     "FoodNobodyServes": {"food_primary_known": "0x40"},
@@ -71,6 +74,7 @@ CAUSES = {
     "FoodImportUnfinished": {"food_importing": "1x40"},
     "FoodCertificateExpires": {"food_etcd_certificate_renewal_timestamp_seconds": "60x40"},
     "FoodSlowDisk": {"food_save_seconds_total": "0+9x40"},
+    "FoodSlowCommits": {'food_commit_duration_seconds_bucket{le="0.256"}': "0+95x40"},
     "FoodFailsOver": {"food_epoch": "7+1x40"},
     "FoodRefusesClients": {'food_refused_connections{reason="key not admitted"}': "1x40"},
 }
@@ -168,6 +172,10 @@ def test_prometheus_reads_every_metric_and_the_dashboard_finds_them(tmp_path: Pa
         eventually(
             "a write is counted", lambda: re.search(r"^food_writes_total [1-9]", doors["n2"].get("/metrics")[1], re.M)
         )
+        page = doors["n2"].get("/metrics")[1]
+        for histogram, counter in (("commit", "writes"), ("disk_sync", "saves")):
+            counted = re.search(rf'^food_{histogram}_duration_seconds_bucket{{le="8.192"}} (.*)', page, re.M)[1]
+            assert f"\nfood_{counter}_total {counted}\n" in page
         given = set(re.findall(r"^(food_\w+)", doors["n1"].get("/metrics")[1], re.M))
         with prometheus(tmp_path, [f"{door.address}:{METRICS_PORT}" for door in doors.values()]):
             wanted = given.union(*(re.findall(r"\bfood_\w+", path.read_text()) for path in (RULES, DASHBOARD)))

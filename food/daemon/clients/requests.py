@@ -29,11 +29,12 @@ from food.daemon.clients.answer_size import expected_bytes
 from food.daemon.clients.denials import Denials
 from food.daemon.clients.identities import Identities
 from food.daemon.clients.request_memory import RequestMemory
+from food.daemon.latency import Latency
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.transport import ClientSocket, Transport
 from food.daemon.net.unread import Reader
 from food.daemon.status import node_status
-from food.daemon.storage.store import Store, Timed
+from food.daemon.storage.store import Store
 from food.shared.claims import MAGIC
 from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, BadFrame, joined, pack, unpack_request
 from food.shared.curve import client_keys
@@ -83,7 +84,7 @@ class ClientRequests:
         self._store = store
         self.memory = RequestMemory(replica.durable.budget.answers)
         self._dropped = dropped
-        self._answered = {"w": Timed(), "r": Timed()}  # by kind, without what was refused
+        self._answered = {"w": Latency(), "r": Latency()}  # by kind, without what was refused
         self._received_s = self._answering_s = 0.0
         self._seekers: deque[tuple[int, ClientRequest]] = deque(maxlen=SEEKERS_MAX)  # and when they asked
         self.expiries: Mapping[str, tuple[int, int]] = {}  # of the etcd port's certificates, as the gateway tells them
@@ -250,9 +251,11 @@ class ClientRequests:
         saves, writes, reads = self._store.saves, self._answered["w"], self._answered["r"]
         status = replace(
             node_status(self._replica, self._transport, now_ms),
-            saves=(saves.number, saves.seconds),
-            writes=(writes.number, writes.seconds),
-            reads=(reads.number, reads.seconds),
+            saves=saves.total,
+            save_buckets=saves.buckets,
+            writes=writes.total,
+            write_buckets=writes.buckets,
+            reads=reads.total,
             expiries=self.expiries,
             failures=self.failures,
             denied=self.denials.total,
@@ -288,8 +291,7 @@ class ClientRequests:
                 frame = pack([request.id, 0, [*value[:2], None]])  # a transaction, as it is answered when repeated
         if status == 0 and (answered := self._answered.get(request.kind)):
             self._answering_s = self._answering_s or time.monotonic()
-            answered.number += 1
-            answered.seconds += self._answering_s - request.received_s
+            answered.observe(self._answering_s - request.received_s)
         if request.batch and len(frame) < BATCH_BYTES:
             self._join(request.batch, frame)
         elif not self._send(request, frame):

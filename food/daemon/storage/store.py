@@ -13,7 +13,6 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -31,6 +30,7 @@ from food.core.state import growth
 from food.core.state.commands import LOG_VERSION, ON_DEMAND
 from food.core.state.machine import IMPORT, Changes, State
 from food.core.state.rows import Numbers
+from food.daemon.latency import Latency
 from food.daemon.net.wire import pack_runs, unpack_runs
 from food.daemon.storage import defragmenter, first_format
 from food.daemon.storage.database import FILES, Database, checksum, verify
@@ -84,14 +84,6 @@ class Space(NamedTuple):
     disk_bytes: int = 0  # that the file system has free
 
 
-@dataclass(slots=True)
-class Timed:
-    """How often this process has done something, for the operators' metrics."""
-
-    number: int = 0
-    seconds: float = 0.0  # for all of them together
-
-
 class Store:
     """One open store. `recovered` is what it held. A second process cannot open it."""
 
@@ -114,7 +106,7 @@ class Store:
         self.budget = budget  # the daemon replaces it at a reload
         self.lean = lean
         self.written_bytes = 0  # of log entries, by this process
-        self.saves = Timed()
+        self.saves = Latency()
         self.defragmenting = 0  # 0, or how many flushes must come before it may end, and one more
         self.not_defragmented = ""  # why the last time failed
         self._flushed_bytes = 0  # how much of that the state's tables contain
@@ -311,8 +303,7 @@ class Store:
         except ValueError as error:
             raise classify(self.path, error) from error
         self._db.uncheckpointed_bytes += SAVE_BYTES_MIN
-        self.saves.number += 1
-        self.saves.seconds += time.monotonic() - began
+        self.saves.observe(time.monotonic() - began)
 
     def _write(self, save: Save) -> None:
         for piece in save.staged:

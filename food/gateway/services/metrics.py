@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from itertools import accumulate
 
 from prometheus_client import CollectorRegistry, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
 from food.client.status import NodeStatus, Promotion, parse_history
 from food.gateway.backend.caller import GATEWAY, asking_as
@@ -60,6 +61,7 @@ class Metrics:
             yield GaugeMetricFamily("process_resident_memory_bytes", "Memory that this node's daemon takes", resident)
         yield from admission(self.refusals, self.expiries)
         yield from counters(self._identity.status)
+        yield from latency_histograms(self._identity.status)
         yield from failover_obstacles(self._identity.status)
         yield troubles(self._identity.status)
         yield conditions(self._identity.status)
@@ -126,6 +128,18 @@ def counters(status: NodeStatus) -> Iterator[Metric]:
     if status.failures is not None:
         text = "How often food has failed on this node since the machine's start, for Pacemaker to recover it"
         yield CounterMetricFamily("food_failures", text, status.failures)
+
+
+def latency_histograms(status: NodeStatus) -> Iterator[Metric]:
+    """Yield the histograms of disk syncs and commits, unless the daemon is too old to send them."""
+    for name, text, buckets, total in (
+        ("disk_sync", "Time to write and sync one transaction to this node's disk", status.save_buckets, status.saves),
+        ("commit", "Time from receiving a write to acknowledging it", status.write_buckets, status.writes),
+    ):
+        if buckets and total:
+            bounds, counts = zip(*buckets, strict=True)
+            cumulative = [*zip(map(str, bounds), accumulate(counts), strict=True), ("+Inf", total[0])]
+            yield HistogramMetricFamily(f"food_{name}_duration_seconds", text, cumulative, total[1])
 
 
 def gauges(status: NodeStatus, promotions: list[Promotion]) -> dict[str, tuple[str, float]]:

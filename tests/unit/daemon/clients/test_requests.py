@@ -17,9 +17,9 @@ from food.core.state.machine import Result
 from food.daemon.clients import requests as client_requests
 from food.daemon.clients.requests import ClientRequest, ClientRequests
 from food.daemon.daemon import Daemon
+from food.daemon.latency import Latency
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.unread import Unread
-from food.daemon.storage.store import Timed
 from food.shared.codec import pack, unpack
 from food.shared.keys import derive
 from food.shared.status import NodeStatus
@@ -38,7 +38,7 @@ class Node:
         environment = Environment(("n1", "n2"), 1_500)
         self.replica = Replica(Durable(blank(Member("n1", "a")), "nonce", environment), 0)
         self.dropped = DroppedFrames()
-        self.requests = ClientRequests(self.replica, cast(Any, self), SimpleNamespace(saves=Timed()), self.dropped)
+        self.requests = ClientRequests(self.replica, cast(Any, self), SimpleNamespace(saves=Latency()), self.dropped)
 
     def reply(self, socket: object, route: list[bytes], frame: bytes, reader: object) -> bool:
         assert route == [b"route"]
@@ -150,6 +150,7 @@ def test_answered_writes_and_reads_are_counted_with_their_time(node: Node, monke
     node.answers.clear()
     _, _, found = node.ask([2, "i", None])
     assert (found["writes"], found["reads"]) == ([2, 4.5 + 3.5], [1, 1.5])
+    assert [bucket for bucket in found["write_buckets"] if bucket[1]] == [[4.096, 1], [8.192, 1]]
 
 
 def test_a_new_primary_tells_those_who_have_just_looked_for_one(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
