@@ -14,6 +14,7 @@ from food.client.leases import Lease, Locking, Queue, Term, terms
 from food.client.retry import Request
 from food.client.status import Promotion, Status, parse_history
 from food.client.users import NO_USERS, ROOT, SHARED, Users, users_of
+from food.conditions.refusals import Reason
 from food.shared.marks import RESTORE_GRANT_LEASE
 
 HISTORY_S = 1.0  # for each member's answer to `history`
@@ -84,7 +85,7 @@ class Client(Keys):
         try:
             return self._revision(Request("w", f"import_{step}", args))
         except BadRequest as error:
-            if "op one of" in str(error):
+            if error.reason == Reason.UNKNOWN_OPERATION:
                 raise Refused("imports need food 0.2.0 or newer on every member: update them") from None
             raise
 
@@ -150,11 +151,11 @@ class Client(Keys):
         try:
             self._run(Request("w", "auth", (change, [*args])))
         except BadRequest as error:
-            if "op one of" in str(error):
+            if error.reason == Reason.UNKNOWN_OPERATION:
                 raise Refused("users and roles need food 0.2.0 or newer on every member: update them") from None
             raise
         except Refused as error:
-            if error.reason != "no_users":  # then there is nothing to change
+            if error.reason != Reason.NO_USERS:  # then there is nothing to change
                 raise
 
 

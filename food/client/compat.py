@@ -1,15 +1,17 @@
 """Derives codes from the texts of released daemons, which send none.
 
 This is the only place where a client, the gateway or foodctl matches message texts. The texts here are those of food
-0.3.0 and older, so they must not follow a rewording of the catalog.
+0.3.0 and older, so they must not follow a rewording of today's messages.
 """
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 from food.conditions.catalog import Code
 from food.conditions.entry import Kind
+from food.conditions.refusals import Reason
 from food.shared.status import MemberStatus, NodeStatus
 
 _STATES = {"primary": Code.PRIMARY, "in sync": Code.IN_SYNC, "catching up": Code.CATCHING_UP}
@@ -24,6 +26,23 @@ _CODES_BY_KIND: dict[str, Code] = {
     Kind.SPACE: Code.NO_SPACE,
     Kind.INODES: Code.FEW_INODES,
 }
+_REASONS = (
+    ("too_large", r"key of .*", Reason.KEY_SIZE),
+    ("too_large", r"value of .*", Reason.VALUE_SIZE),
+    ("too_large", r".*do it in parts", Reason.CHANGED_KEYS),
+    ("bad_request", r".* is written twice in one transaction", Reason.DUPLICATE_KEY),
+    ("bad_request", r"a (query|command) is .*", Reason.UNKNOWN_OPERATION),
+)
+
+
+def refusal_reason(code: str, text: str) -> str:
+    """Return the reason of a refusal that was sent without one, or "" if it has none."""
+    return next((reason.value for status, form, reason in _REASONS if status == code and re.fullmatch(form, text)), "")
+
+
+def refusal_detail(code: str, text: str) -> str:
+    """Return the detail of a refusal that was sent without one, or "" if it has none."""
+    return Reason.NEEDS_ROOT.value if code == "denied" and text.endswith(" needs the role root for this") else ""
 
 
 def add_status_codes(status: NodeStatus) -> NodeStatus:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from food.client.compat import refusal_detail, refusal_reason
 from food.shared.codec import abbreviated
 
 
@@ -18,7 +19,8 @@ class FoodError(Exception):
 
     maybe_executed = executed = False
     code = ""  # the server's, if it refused the request
-    reason = ""  # which of several causes with that code, such as "key_size"; older servers give none
+    reason = ""  # which of several causes with that code, such as "key_size"; WIRE.md lists them
+    detail = ""  # narrows down the reason
 
 
 class Unavailable(FoodError):
@@ -139,7 +141,9 @@ def error_of(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> Foo
     """The exception for a reply that ends a request. `fields` come from the server, so they may hold anything."""
     error = _error_of(code, text or f"{endpoint} answered {abbreviated(code)}, without a reason", fields, endpoint)
     error.code = code if isinstance(code, str) else ""
-    error.reason = reason if isinstance(reason := fields.get("reason"), str) else ""
+    reason, detail = fields.get("reason"), fields.get("detail")
+    error.reason = reason if isinstance(reason, str) else refusal_reason(error.code, text)
+    error.detail = detail if isinstance(detail, str) else refusal_detail(error.code, text)
     return error
 
 

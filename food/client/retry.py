@@ -37,6 +37,7 @@ from food.client.errors import (
     error_of,
 )
 from food.client.text import printable, show
+from food.conditions.refusals import Reason
 from food.shared.codec import FRAME_BYTES_MAX, BadFrame, abbreviated, pack, unpack
 from food.shared.unpack import new
 
@@ -163,7 +164,7 @@ def _check_value(op: str, key: bytes, value: object) -> FoodError | None:
         return TooLarge(
             f"value of {show(bytes(key))!r} has {len(value)} bytes, the limit is {VALUE_BYTES_MAX}: "
             "split it over several keys",
-            "value_size",
+            Reason.VALUE_SIZE,
         )
     return None
 
@@ -173,7 +174,7 @@ def check_key(op: str, what: str, key: object, least: int) -> FoodError | None:
         return _not_bytes(op, what, key)
     if not least <= len(key) <= KEY_BYTES_MAX:
         text = f"{what} {show(bytes(key))!r} has {len(key)} bytes: {least} to {KEY_BYTES_MAX} are possible"
-        return TooLarge(text, "key_size")
+        return TooLarge(text, Reason.KEY_SIZE)
     return None
 
 

@@ -1,4 +1,4 @@
-"""The conditions that food reports: member states, health conditions and failover blockers.
+"""The conditions that food reports: member states, health conditions, failover blockers and refusal reasons.
 
 catalog.py defines each condition once. The food-state attribute, `foodctl status`, `check` and `doctor`, the metrics,
 the log and the manual's reference page all render from it. Programs decide by a condition's code, kind and severity,

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from food.conditions.refusals import Reason
 from food.core import restore_guard
 from food.core.admission import Admission
 from food.core.durable import Durable
@@ -38,7 +39,7 @@ READ_MS_MAX = 2_000  # or `isolation_ms`, which an operator raises for slow memb
 NEED_KEYS = ("enable", "load", "add_key")  # changes of users
 PLAINTEXT = Result(
     "refused",
-    {"text": "without keys nobody can tell who asks: unset the parameter plaintext first", "reason": "plaintext"},
+    {"text": "without keys nobody can tell who asks: unset the parameter plaintext first", "reason": Reason.PLAINTEXT},
 )
 
 
@@ -116,7 +117,7 @@ class Primary:
             raise
         except BadCommand as error:
             refused = Result(error.code, error.fields)
-            if error.fields.get("reason") == "kept_size":
+            if error.fields.get("reason") == Reason.KEPT_SIZE:
                 return self._refuse_by_sizes(request, command, caller, refused)
             return durable.outbox.answer(request, refused)
         if op == "auth" and durable.environment.plaintext and args[0] in NEED_KEYS:

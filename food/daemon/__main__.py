@@ -17,19 +17,25 @@ from pathlib import Path
 if __name__ == "__main__" and not __package__:  # run as a file, which the parameter `daemon` may name
     sys.path[0] = str(Path(__file__).resolve().parents[2])
 
-import msgpack
-import zmq
+EXIT_INSTALLED = 5  # OCF's code for a machine that lacks something
 
-from food.core.durable import LogTooNew
-from food.core.pair import TakenForEnded
-from food.core.replica import StoreUnusable
-from food.daemon import hugepages
-from food.daemon.daemon import Daemon
-from food.daemon.guardian_pipe import GuardianGone, GuardianPipe
-from food.daemon.net.transport import CannotListen
-from food.daemon.storage.errors import NO_MEMORY, StoreBroken, StoreCorrupt
-from food.daemon.storage.lean_start import noted_start
-from food.shared.hashing import hash_refusal
+try:
+    import msgpack
+    import zmq
+
+    from food.core.durable import LogTooNew
+    from food.core.pair import TakenForEnded
+    from food.core.replica import StoreUnusable
+    from food.daemon import hugepages
+    from food.daemon.daemon import Daemon
+    from food.daemon.guardian_pipe import GuardianGone, GuardianPipe
+    from food.daemon.net.transport import CannotListen
+    from food.daemon.storage.errors import NO_MEMORY, StoreBroken, StoreCorrupt
+    from food.daemon.storage.lean_start import noted_start
+    from food.shared.hashing import hash_refusal
+except ImportError:
+    sys.excepthook(*sys.exc_info())  # the guardian reports the traceback's last line
+    sys.exit(EXIT_INSTALLED)
 
 VERSIONS_MIN = {"pyzmq": (24, 0, 1), "msgpack": (1, 0, 3)}  # Debian 12's: food was not tried with older ones
 FILES_MAX = 524_288  # systemd's own limit; connections that say nothing take one each for HANDSHAKE_MS
@@ -37,7 +43,6 @@ FILES_MAX = 524_288  # systemd's own limit; connections that say nothing take on
 # cycles, and a search through a large state would stop the loop for longer than the watchdog waits.
 GC_THRESHOLD = (3_000, 1, 1_000_000)
 PR_SET_PDEATHSIG = 1  # prctl(2)
-EXIT_INSTALLED = 5  # OCF's code for a machine that lacks something
 
 
 def main() -> int:

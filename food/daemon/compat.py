@@ -1,13 +1,27 @@
-"""Derives codes from the texts of a released guardian, which sends none.
+"""Derives codes from texts that cannot carry one. This is the only place where the daemon matches message texts.
 
-A running guardian of an older version starts the new daemon after the files were replaced. This is the only place
-where the daemon matches message texts.
+A running guardian of an older version starts the new daemon after the files were replaced, and sends no codes. The
+state machine's denials are replicated and kept in sessions, so their bytes are frozen and cannot get another field.
 """
 
 from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
+from food.conditions.refusals import Reason
 from food.shared.packets import Hello, ToDaemon
+
+_DENIAL_REMEDIES = ": foodctl role grant allows it", ": foodctl client-key --user makes another one"
+
+
+def add_denial_detail(fields: dict[str, str]) -> dict[str, str]:
+    """Return a denial's fields for the reply. The argument may belong to the replicated state, so it is not changed."""
+    return (
+        fields | {"detail": Reason.NEEDS_ROOT} if fields["text"].endswith(" needs the role root for this") else fields
+    )
+
+
+def denial_without_remedy(text: str) -> str:
+    return next((text.removesuffix(remedy) for remedy in _DENIAL_REMEDIES if text.endswith(remedy)), text)
 
 
 def guardian_conditions(packet: Hello | ToDaemon) -> list[Condition]:

@@ -28,7 +28,7 @@ MAY_IMPORT = {
     "daemon": {"daemon", "core", "conditions", "shared"},
     "guardian": {"guardian", "conditions", "shared"},
     "client": {"client", "conditions", "shared"},
-    "aio": {"aio", "client", "shared"},
+    "aio": {"aio", "client", "conditions", "shared"},
     "etcd_snapshot": {"etcd_snapshot"},
     "foodctl": {"foodctl", "etcd_snapshot", "client", "conditions", "shared"},
     "install": {"install"},

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, NamedTuple
 
+from food.conditions.refusals import Reason
 from food.core.state import callers, users
 from food.core.state.commands import KEY_BYTES_MAX, TOGETHER_MAX, BadCommand, are_gets
 from food.core.state.leases import Lease
@@ -66,14 +67,14 @@ class Rights(NamedTuple):
     refusal: Refusal | None = None  # it is no user
 
 
-def _denied(reason: str, text: str) -> Refusal:
+def _denied(reason: Reason, text: str) -> Refusal:
     return "denied", {"text": text, "reason": reason}
 
 
-NO_USER = _denied("no_user", "users are on, and this request names none: log in, or use a key")
-OLD_LOGIN = _denied("old_login", "the user has been deleted, or has got another password: log in again")
-WITHDRAWN = _denied("permission", "this key has been withdrawn: foodctl client-key --user makes another one")
-OTHERS_SESSION = _denied("permission", "this session is another client's")
+NO_USER = _denied(Reason.NO_USER, "users are on, and this request names none: log in, or use a key")
+OLD_LOGIN = _denied(Reason.OLD_LOGIN, "the user has been deleted, or has got another password: log in again")
+WITHDRAWN = _denied(Reason.PERMISSION, "this key has been withdrawn: foodctl client-key --user makes another one")
+OTHERS_SESSION = _denied(Reason.PERMISSION, "this session is another client's")
 ASK_AGAIN: Refusal = "busy", {"text": "users have just been turned on: ask again"}
 
 
@@ -118,7 +119,7 @@ class Access:
         if generation and (user is None or user.generation != generation):
             return Rights(sender, refusal=OLD_LOGIN)
         if user is None:
-            return Rights(sender, refusal=_denied("permission", f"there is no user {name!r}"))
+            return Rights(sender, refusal=_denied(Reason.PERMISSION, f"there is no user {name!r}"))
         granted = [one for role in user.roles for one in table.roles.get(role, ())]
         ranges = tuple(Ranges.of(one for one in granted if one.kind != other) for other in (WRITE, READ))
         return Rights(sender, name, users.ROOT in user.roles, ranges)
@@ -134,7 +135,7 @@ class Access:
                 if not rights.ranges[kind].cover(first, end):
                     return _lacks(rights, kind, _range_text(first, end))
             elif kind == ROOT:
-                return _denied("permission", f"the user {rights.user!r} needs the role root for this")
+                return _denied(Reason.PERMISSION, f"the user {rights.user!r} needs the role root for this")
             elif kind != USER:
                 right = READ if kind == LEASE_READ else WRITE
                 named = leases.values() if first is None else [leases[first]] if first in leases else []
@@ -152,7 +153,7 @@ class Access:
 
 def _lacks(rights: Rights, kind: int, what: str) -> Refusal:
     verb = "read" if kind == READ else "write"
-    return _denied("permission", f"the user {rights.user!r} may not {verb} {what}: foodctl role grant allows it")
+    return _denied(Reason.PERMISSION, f"the user {rights.user!r} may not {verb} {what}: foodctl role grant allows it")
 
 
 def _range_text(first: bytes, end: bytes | None) -> str:

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgpack
 
+from food.conditions.refusals import Reason
 from food.core.state.callers import split
 from food.shared.unpack import unpacked
 
@@ -63,11 +64,11 @@ _SHAPES: dict[str, list[type]] = {op: [int, int, int, str, *types] for op, types
 class BadCommand(ValueError):
     """A command that is refused, and changes nothing. `code` is the answer's status.
 
-    `reason` tells programs apart the causes that share a code. The gateway of an older food finds them in the text
-    instead, so a text that has a reason keeps the words that food/gateway/proto/errors.py lists.
+    `reason` distinguishes the causes that share a code. Released clients and gateways match some of the texts instead;
+    tests/unit/conditions/test_refusals.py pins those.
     """
 
-    def __init__(self, code: str, text: str, reason: str = ""):
+    def __init__(self, code: str, text: str, reason: Reason | None = None):
         super().__init__(text)
         self.code = code
         self.fields = {"text": text, "reason": reason} if reason else {"text": text}  # the answer's value
@@ -104,7 +105,8 @@ def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
                 return int(session), int(seq), int(done), op, args
             expected = ", ".join(kind.__name__ for kind in OPS[op]) or "no arguments"
             raise BadCommand("bad_request", f"{op} takes {expected}")
-    raise BadCommand("bad_request", f"a command is [session, seq, done, op, args…], op one of {', '.join(OPS)}")
+    text = f"a command is [session, seq, done, op, args…], op one of {', '.join(OPS)}"
+    raise BadCommand("bad_request", text, Reason.UNKNOWN_OPERATION)
 
 
 def decode_committed(command: bytes) -> tuple[int, int, int, str, list[Any]]:
@@ -120,14 +122,14 @@ def are_gets(keys: Sequence[Any]) -> bool:
 
 def check_key(key: bytes) -> None:
     if not 1 <= len(key) <= KEY_BYTES_MAX:
-        code, reason = ("too_large", "key_size") if key else ("bad_request", "")
+        code, reason = ("too_large", Reason.KEY_SIZE) if key else ("bad_request", None)
         raise BadCommand(code, f"key of {len(key)} bytes: a key has 1 to {KEY_BYTES_MAX}", reason)
 
 
 def check_value(value: bytes) -> None:
     if len(value) > VALUE_BYTES_MAX:
         text = f"value of {len(value)} bytes: a value has at most {VALUE_BYTES_MAX}; split it"
-        raise BadCommand("too_large", text, "value_size")
+        raise BadCommand("too_large", text, Reason.VALUE_SIZE)
 
 
 def needs_space(op: str, args: list[Any]) -> bool:

@@ -26,6 +26,7 @@ from typing import Any, NamedTuple, Protocol
 import msgpack
 from sortedcontainers import SortedList
 
+from food.conditions.refusals import Reason
 from food.core.state.access import Access
 from food.core.state.commands import (
     IMPORT_OPS,
@@ -57,7 +58,7 @@ UNDER_WAY = Result(
     {
         "text": "an import from an etcd snapshot is unfinished: wait for foodctl restore, run it again if it was"
         " interrupted, or run foodctl restore --give-up",
-        "reason": "importing",
+        "reason": Reason.IMPORTING,
     },
 )
 
@@ -214,12 +215,12 @@ def _begin(state: State, announced: Import) -> int:
     if former.phase:
         _require_filling(state, announced.name)
         if (announced.keys, announced.leases, announced.size) != (former.keys, former.leases, former.size):
-            raise _refusal("other_import", "this import was begun with other keys: run foodctl restore --give-up")
+            raise _refusal(Reason.OTHER_IMPORT, "this import was begun with other keys: run foodctl restore --give-up")
         announced = announced._replace(revision=max(announced.revision, former.revision))  # its rows are below that
     else:
         _require_empty(state, announced.name)
     if announced.users and state.access.table.has_own:
-        raise _refusal("has_users", "the cluster has users or roles of its own: restore with --no-users")
+        raise _refusal(Reason.HAS_USERS, "the cluster has users or roles of its own: restore with --no-users")
     if not former.phase:
         state.begin_history(state.revision)  # its changes would not fit the rows that come
         state.note_empty()
@@ -259,7 +260,7 @@ def _end(state: State, index: int, name: str) -> int:
     announced = state.imported
     if (len(state.rows), len(state.leases), state.bytes) != (announced.keys, announced.leases, announced.size):
         text = f"the import has {len(state.rows)} of {announced.keys} keys, and {len(state.leases)} of"
-        raise _refusal("incomplete", f"{text} {announced.leases} leases: run foodctl restore again")
+        raise _refusal(Reason.INCOMPLETE, f"{text} {announced.leases} leases: run foodctl restore again")
     if announced.users:
         assert not state.access.table.has_own, "users were changed during an import that brings its own"
         state.change_users(index, "load", [announced.users])
@@ -293,13 +294,15 @@ def _require_empty(state: State, name: str) -> None:
         before = "; this snapshot was imported before" if name == state.imported.name else ""
         text = f"the cluster has {len(state.rows)} keys and {len(state.leases)} leases{before}"
         remedy = "" if state.rows else "; see foodctl lease list, and revoke them"  # an interrupted restore leaves one
-        raise _refusal("not_empty", f"{text}: an etcd snapshot is restored only into a cluster without any{remedy}")
+        raise _refusal(
+            Reason.NOT_EMPTY, f"{text}: an etcd snapshot is restored only into a cluster without any{remedy}"
+        )
 
 
 def _require_unfinished(state: State, name: str) -> None:
     """An importer whose last answer was lost learns in this way that it is done."""
     if not state.imported.phase and (name, state.revision) == (state.imported.name, state.imported.revision):
-        raise _refusal("imported", "this snapshot has been imported completely, and no key has changed since")
+        raise _refusal(Reason.IMPORTED, "this snapshot has been imported completely, and no key has changed since")
 
 
 def _require_filling(state: State, name: str) -> None:
@@ -307,15 +310,15 @@ def _require_filling(state: State, name: str) -> None:
     if not state.imported.phase:
         raise _none_under_way()
     if state.imported.phase == GIVING_UP:
-        raise _refusal("giving_up", "an import is being given up: finish that with foodctl restore --give-up")
+        raise _refusal(Reason.GIVING_UP, "an import is being given up: finish that with foodctl restore --give-up")
     if name != state.imported.name:
         text = "the import of another snapshot, or with another --without, is unfinished"
-        raise _refusal("other_import", f"{text}: run that command again, or foodctl restore --give-up")
+        raise _refusal(Reason.OTHER_IMPORT, f"{text}: run that command again, or foodctl restore --give-up")
 
 
 def _none_under_way() -> BadCommand:
-    return _refusal("no_import", "no import is under way")
+    return _refusal(Reason.NO_IMPORT, "no import is under way")
 
 
-def _refusal(reason: str, text: str) -> BadCommand:
+def _refusal(reason: Reason, text: str) -> BadCommand:
     return BadCommand("refused", text, reason)

@@ -28,6 +28,7 @@ from typing import Any, NamedTuple
 import msgpack
 from sortedcontainers import SortedList
 
+from food.conditions.refusals import Reason
 from food.core.state import access, imports, key_hash, past, transaction, users
 from food.core.state.access import Access, Rights
 from food.core.state.callers import MARK, NODE
@@ -209,7 +210,7 @@ class State:
         users.check(change, args)
         if self.log_version < ON_DEMAND:  # a command that would change nothing must not bar the way back
             if self.access.table.changed(0, change, args) is self.access.table:
-                raise BadCommand("refused", "there are no users, so nothing has changed", "no_users")
+                raise BadCommand("refused", "there are no users, so nothing has changed", Reason.NO_USERS)
             raise NeedsVersion("users and roles")
 
     def apply(self, index: int, command: bytes) -> Result:
@@ -589,7 +590,7 @@ class State:
             "a query is get [key], scan [from, to, limit, keys only] with a limit above 0, rows with a revision,"
             f" count [from, to], leases, or up to {TOGETHER_MAX} of them together"
         )
-        return Result("bad_request", {"text": text})
+        return Result("bad_request", {"text": text, "reason": Reason.UNKNOWN_OPERATION})
 
     def _gets(self, keys: list[bytes]) -> queries.Gets:
         found: list[queries.Got] = []

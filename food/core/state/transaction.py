@@ -24,6 +24,7 @@ from typing import Any, NamedTuple, Protocol
 
 from sortedcontainers import SortedList
 
+from food.conditions.refusals import Reason
 from food.core.state.commands import (
     KEY_BYTES_MAX,
     PARTS_MAX,
@@ -147,7 +148,7 @@ def check(state: State, args: Sequence[Any]) -> None:
     kept = _kept_bytes(state, args[1:])
     if kept > KEPT_BYTES_MAX:
         text = f"the transaction would write {kept} bytes of values anew, the limit is {KEPT_BYTES_MAX}: split it"
-        raise BadCommand("too_large", text, "kept_size")
+        raise BadCommand("too_large", text, Reason.KEPT_SIZE)
 
 
 def check_form(args: Sequence[Any]) -> None:
@@ -256,7 +257,9 @@ def _written(ops: Sequence[Any]) -> Written:
         twice = twice or next((key for key in puts for d in more.deletions if holds(d, key)), None)
         twice = twice or next((key for key in more.puts for d in deletions if holds(d, key)), None)
         if twice is not None:
-            raise BadCommand("bad_request", f"key {twice!r:.80} is written twice in one transaction", "duplicate_key")
+            raise BadCommand(
+                "bad_request", f"key {twice!r:.80} is written twice in one transaction", Reason.DUPLICATE_KEY
+            )
         puts |= more.puts
         deletions += more.deletions
     return Written(puts, deletions)
@@ -352,7 +355,7 @@ def check_chosen(state: State, chosen: Chosen) -> None:
         raise BadCommand("refused", refusals[0])
     if changed > CHANGED_KEYS_MAX:
         text = f"the transaction would change {changed} keys, the limit is {CHANGED_KEYS_MAX}: do it in parts"
-        raise BadCommand("too_large", text, "changed_keys")
+        raise BadCommand("too_large", text, Reason.CHANGED_KEYS)
     _check_reads(state, gets, put_bytes)
 
 

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from food.conditions.refusals import Reason
 from food.core.state.callers import NAME_BYTES_MAX
 from food.core.state.commands import KEY_BYTES_MAX, BadCommand
 from food.core.state.rows import HASH_BYTES
@@ -140,9 +141,9 @@ class Table:
 
     def _enable(self, index: int) -> None:
         if ROOT not in self.users:
-            raise _refusal("no_root_user", "there is no user root: add it, and grant it the role root")
+            raise _refusal(Reason.NO_ROOT_USER, "there is no user root: add it, and grant it the role root")
         if ROOT not in self.users[ROOT].roles:
-            raise _refusal("no_root_role", "the user root lacks the role root: grant it")
+            raise _refusal(Reason.NO_ROOT_ROLE, "the user root lacks the role root: grant it")
         self.enabled = True
 
     def _disable(self, index: int) -> None:
@@ -150,7 +151,7 @@ class Table:
 
     def _add_user(self, index: int, name: str, password: bytes) -> None:
         if _name(name, "user") in self.users:
-            raise _refusal("user_exists", f"the user {name!r} exists already")
+            raise _refusal(Reason.USER_EXISTS, f"the user {name!r} exists already")
         self.users[name] = User(_password(password), index)
 
     def _delete_user(self, index: int, name: str) -> None:
@@ -165,13 +166,13 @@ class Table:
     def _add_key(self, index: int, name: str, key: bytes) -> None:
         user = self._own_user(name)
         if any(key in other.keys for other in self.users.values()):
-            raise _refusal("key_exists", "a user has this key already")
+            raise _refusal(Reason.KEY_EXISTS, "a user has this key already")
         user.keys.append(_public_key(key))
 
     def _remove_key(self, index: int, name: str, key: bytes) -> None:
         user = self._user(name)
         if key not in user.keys:
-            raise _refusal("no_such_key", f"the user {name!r} does not have this key")
+            raise _refusal(Reason.NO_SUCH_KEY, f"the user {name!r} does not have this key")
         user.keys.remove(key)
 
     def _grant_role(self, index: int, name: str, role: str) -> None:
@@ -185,12 +186,12 @@ class Table:
             self._keep_root(name)
         user = self._user(name)
         if role not in user.roles:
-            raise _refusal("role_not_granted", f"the user {name!r} does not have the role {role!r:.140}")
+            raise _refusal(Reason.ROLE_NOT_GRANTED, f"the user {name!r} does not have the role {role!r:.140}")
         user.roles.remove(role)
 
     def _add_role(self, index: int, name: str) -> None:
         if _name(name, "role") in self.roles:
-            raise _refusal("role_exists", f"the role {name!r} exists already")
+            raise _refusal(Reason.ROLE_EXISTS, f"the role {name!r} exists already")
         self.roles[name] = []
 
     def _delete_role(self, index: int, name: str) -> None:
@@ -209,7 +210,7 @@ class Table:
     def _revoke(self, index: int, name: str, key: bytes, range_end: bytes) -> None:
         others = [other for other in self._role(name) if other[:2] != (key, range_end)]
         if others == self.roles[name]:
-            raise _refusal("permission_not_granted", f"the role {name!r} has no permission for exactly this range")
+            raise _refusal(Reason.PERMISSION_NOT_GRANTED, f"the role {name!r} has no permission for exactly this range")
         self.roles[name] = others
 
     def _load(self, index: int, data: bytes) -> None:
@@ -223,22 +224,24 @@ class Table:
 
     def _user(self, name: str) -> User:
         if name not in self.users:
-            raise _refusal("no_such_user", f"there is no user {name!r:.140}")
+            raise _refusal(Reason.NO_SUCH_USER, f"there is no user {name!r:.140}")
         return self.users[name]
 
     def _own_user(self, name: str) -> User:
         if name == SHARED:
-            raise _refusal("built_in", "the user shared is built in: only its roles can be changed")
+            raise _refusal(Reason.BUILT_IN, "the user shared is built in: only its roles can be changed")
         return self._user(name)
 
     def _role(self, name: str) -> list[Permission]:
         if name not in self.roles:
-            raise _refusal("no_such_role", f"there is no role {name!r:.140}")
+            raise _refusal(Reason.NO_SUCH_ROLE, f"there is no role {name!r:.140}")
         return self.roles[name]
 
     def _keep_root(self, name: str) -> None:
         if self.enabled and name == ROOT:
-            raise _refusal("root_needed", "the user root and its role are needed while users are on: turn them off")
+            raise _refusal(
+                Reason.ROOT_NEEDED, "the user root and its role are needed while users are on: turn them off"
+            )
 
 
 def hash_of(packed: bytes | None) -> int:
@@ -259,14 +262,15 @@ def _fits(values: Any, types: list[type]) -> bool:
     return type(values) is list and [*map(type, values)] == types
 
 
-def _refusal(reason: str, text: str) -> BadCommand:
+def _refusal(reason: Reason, text: str) -> BadCommand:
     return BadCommand("refused", text, reason)
 
 
 def _name(name: str, what: str) -> str:
     if not 1 <= (size := len(name.encode())) <= NAME_BYTES_MAX:
         text = f"a {what}'s name has 1 to {NAME_BYTES_MAX} bytes, not {size}"
-        raise BadCommand("bad_request", text, "" if name else f"empty_{what}")
+        empty = Reason.EMPTY_USER if what == "user" else Reason.EMPTY_ROLE
+        raise BadCommand("bad_request", text, None if name else empty)
     return name
 
 
@@ -285,7 +289,7 @@ def _public_key(key: bytes) -> bytes:
 def _permission(key: bytes, range_end: bytes, kind: int) -> Permission:
     if not key or not (range_end in (b"", TO_END) or key < range_end) or kind not in (READ, WRITE, READ_WRITE):
         text = "a permission is to read, to write or both, for a key or for a range that is not empty"
-        raise BadCommand("bad_request", text, "bad_permission")
+        raise BadCommand("bad_request", text, Reason.BAD_PERMISSION)
     if max(len(key), len(range_end)) > KEY_BYTES_MAX + 1:
         raise BadCommand("too_large", f"the bounds of a permission have at most {KEY_BYTES_MAX + 1} bytes")
     return Permission(key, range_end, kind)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
+from food.daemon.compat import denial_without_remedy
 from food.shared.counts import counted
 
 LOG_EVERY_MS = 10_000
@@ -20,7 +21,7 @@ class Denials:
     def count(self, text: str) -> None:
         """`text` is the refusal's. It names the user and the keys, and never a value."""
         self.total += 1
-        what = text.partition(": foodctl ")[0]
+        what = denial_without_remedy(text)
         self._counts[what if what in self._counts or len(self._counts) < KINDS_MAX else "for yet other reasons"] += 1
 
     def log(self, warn: Callable[[str], None], now_ms: int) -> None:

@@ -29,6 +29,7 @@ from food.daemon.clients.answer_size import expected_bytes
 from food.daemon.clients.denials import Denials
 from food.daemon.clients.identities import Identities
 from food.daemon.clients.request_memory import RequestMemory
+from food.daemon.compat import add_denial_detail
 from food.daemon.latency import Latency
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.transport import ClientSocket, Transport
@@ -279,6 +280,7 @@ class ClientRequests:
             value = value[:3]  # clients read a list of three: number, cluster, members
         if status == "denied":
             self.denials.count(value["text"])
+            value = add_denial_detail(value)
         elif status == "not_primary":
             value = value | self._primary_hint()
         frame, reader = pack([request.id, status, value]), request.reader

@@ -17,6 +17,7 @@ from contextlib import suppress
 
 import zmq
 
+from food.conditions.refusals import ConnectionRefusal
 from food.shared.curve import (
     ACCEPTED,
     CRYPTOGRAPHIC,
@@ -38,19 +39,6 @@ PEERS, CLIENTS = b"peers", b"clients"  # ZAP domains: a request names that of th
 KINDS_MAX = 40
 LATELY_S, LATELY_MAX = 600.0, 1_000
 UNKNOWN = "an unknown address"
-
-# Why a connection was refused. Clients without a key usually disconnect as soon as they see that one is required, and
-# ZeroMQ reports that like any early disconnect: so the first reason covers both.
-NO_KEY, WANTS_KEY, HUNG_UP, OTHER_KEY, NOT_ADMITTED, NO_ZMTP, SILENT, TOO_MANY = (
-    "no key, or hung up",
-    "it has a key, and here is none",
-    "hung up",
-    "made for another key",
-    "key not admitted",
-    "no ZMTP",
-    "silent",
-    "too many connections for this node's memory",
-)
 
 Admits = Callable[[str, int], bool]  # a new connection, by its address and by how many are open
 
@@ -78,15 +66,16 @@ class Listener:
                 del self._opened[value]
                 self._hung_up.add(value)
                 _hang_up(value, self._number)
-                return TOO_MANY, f"from {address} on the {self._port}"
+                return ConnectionRefusal.TOO_MANY, f"from {address} on the {self._port}"
         elif event in (SUCCEEDED, FAILED_AUTH):  # FAILED_AUTH is our own refusal, which is counted already
             self._finished += 1
         elif event == FAILED_PROTOCOL and value == MISMATCH:
-            self._reason = NO_KEY if self._encrypted else WANTS_KEY
+            self._reason = ConnectionRefusal.NO_KEY if self._encrypted else ConnectionRefusal.WANTS_KEY
         elif event == FAILED_PROTOCOL:
-            self._reason = OTHER_KEY if value == CRYPTOGRAPHIC else NO_ZMTP
+            self._reason = ConnectionRefusal.OTHER_KEY if value == CRYPTOGRAPHIC else ConnectionRefusal.NO_ZMTP
         elif event == FAILED_OTHERWISE:
-            self._reason = SILENT if value == errno.EAGAIN else NO_KEY if self._encrypted else HUNG_UP
+            disconnected = ConnectionRefusal.NO_KEY if self._encrypted else ConnectionRefusal.HUNG_UP
+            self._reason = ConnectionRefusal.SILENT if value == errno.EAGAIN else disconnected
         elif event == DISCONNECTED:
             address, finished = self._opened.pop(value, (UNKNOWN, -1))
             reason, self._reason = self._reason, ""
@@ -94,7 +83,7 @@ class Listener:
                 self._hung_up.remove(value)
                 return None
             if not reason and finished == self._finished:
-                reason = NO_ZMTP  # no handshake at all has finished since this connection was opened
+                reason = ConnectionRefusal.NO_ZMTP  # no handshake at all has finished since this connection was opened
             if reason:
                 return reason, f"from {address} on the {self._port}"
         return None
@@ -164,7 +153,8 @@ class Authenticator:
             if not admitted:
                 whose = ", a client's" if credentials and credentials[0] == self._client_key else ""
                 self._count(
-                    NOT_ADMITTED, f"from {address.decode(errors='replace')} on the {domain.decode()}' ports{whose}"
+                    ConnectionRefusal.NOT_ADMITTED,
+                    f"from {address.decode(errors='replace')} on the {domain.decode()}' ports{whose}",
                 )
             user_id = key.hex().encode() if admitted else b""  # each request then has it: identities.py
             self.zap.send_multipart([route, empty, version, request, status, text, user_id, b""], zmq.NOBLOCK)

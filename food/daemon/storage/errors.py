@@ -43,6 +43,10 @@ class StoreBroken(Exception):
     """The disk or the machine failed, and the store may well be whole. The text says what happened and the remedy."""
 
 
+class StoreOutOfMemory(StoreBroken):
+    """The store could not allocate memory. Its files are intact."""
+
+
 class StoreCorrupt(StoreBroken):
     """The disk returned data that food did not write. This node must not vote with it."""
 
@@ -61,7 +65,7 @@ def classify(path: Path, error: Exception) -> Exception:
     if isinstance(error, StoreBroken):
         return error
     if isinstance(error, MemoryError):  # also SQLITE_NOMEM
-        return StoreBroken(f"{path}: {NO_MEMORY}")
+        return StoreOutOfMemory(f"{path}: {NO_MEMORY}")
     name = getattr(error, "sqlite_errorname", "")
     if isinstance(error, OSError) or (name and not name.startswith(DAMAGE)):
         return StoreBroken(describe(path, error))

@@ -9,7 +9,7 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from food.daemon.storage.errors import NO_MEMORY
+from food.daemon.storage.errors import StoreOutOfMemory
 
 NOTE = "daemon-starting"
 
@@ -24,7 +24,7 @@ def noted_start(run_dir: Path) -> Iterator[bool]:
     try:
         yield found
     except Exception as error:
-        if not found and not isinstance(error, MemoryError) and NO_MEMORY not in str(error):
+        if not found and not isinstance(error, MemoryError | StoreOutOfMemory):
             _remove(note)
         raise
     _remove(note)

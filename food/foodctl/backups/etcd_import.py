@@ -17,6 +17,7 @@ from typing import IO, Any
 from food.client.client import Client
 from food.client.errors import FoodError, OutcomeUnknown, Refused, Unavailable
 from food.client.users import ROOT, SHARED
+from food.conditions.refusals import Reason
 from food.etcd_snapshot import reader
 from food.etcd_snapshot.records import Row
 from food.foodctl.backups import restore_plan as plan
@@ -170,11 +171,11 @@ def _import(client: Client, contents: Contents, revision: int, with_users: bool)
     except OutcomeUnknown as error:
         raise OutcomeUnknown(f"{error}: run the same command again") from None
     except Refused as error:
-        if error.reason == "imported":
+        if error.reason == Reason.IMPORTED:
             if with_users and client.users().empty:
                 raise Refused(IMPORTED_WITHOUT_USERS) from None
             return contents.keys
-        raise Refused(f"{error}, or use --no-users") if error.reason == "plaintext" else error from None
+        raise Refused(f"{error}, or use --no-users") if error.reason == Reason.PLAINTEXT else error from None
     with _telling(UNFINISHED):
         _send(client, contents)
         client.import_step("end", contents.name)
@@ -214,7 +215,8 @@ def _telling(remedy: str) -> Iterator[None]:
     except (Unavailable, OutcomeUnknown) as error:  # the first would mean that nothing was changed
         raise OutcomeUnknown(f"{error}; {remedy}") from None
     except (FoodError, OSError, reader.BadSnapshot) as error:
-        if isinstance(error, Refused) and error.reason in ("imported", "no_import", "giving_up", "other_import"):
+        interference = Reason.IMPORTED, Reason.NO_IMPORT, Reason.GIVING_UP, Reason.OTHER_IMPORT
+        if isinstance(error, Refused) and error.reason in interference:
             raise  # another foodctl has interfered
         raise Refused(f"{error}; {remedy}") from None
 
@@ -224,7 +226,7 @@ def give_up(options: argparse.Namespace) -> int:
         try:
             left = client.import_step("give_up")
         except Refused as error:
-            if error.reason != "no_import" or not restore_steps.give_up(client):
+            if error.reason != Reason.NO_IMPORT or not restore_steps.give_up(client):
                 raise
             say(options, "the restore was given up: the keys that it has written stay", {"given_up": True})
             return 0

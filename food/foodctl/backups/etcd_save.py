@@ -16,6 +16,7 @@ from typing import IO, Any
 from food.client.client import Client
 from food.client.errors import FoodError, Refused
 from food.client.users import Users
+from food.conditions.refusals import Reason
 from food.etcd_snapshot.writer import Writer, filled
 from food.foodctl.backups.save import TRIES_MAX, exported, new_file
 from food.foodctl.disk_space import guarded_stdout
@@ -60,7 +61,7 @@ def _fetched(client: Client, options: argparse.Namespace, tries: int = TRIES_MAX
             table = () if users.empty or options.no_users else users.for_loading()
             return filled(export.revision, export.keys, export.leases, _counted(export.pieces, done), table), users
     except Refused as error:
-        if tries == 1 or options.stale or error.reason == "importing":  # an import outlasts the next tries
+        if tries == 1 or options.stale or error.reason == Reason.IMPORTING:  # an import outlasts the next tries
             raise
         warn(str(error))
     return _fetched(client, options, tries - 1)

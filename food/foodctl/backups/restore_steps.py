@@ -19,6 +19,7 @@ from typing import NamedTuple
 from food.client.client import Client
 from food.client.errors import LeaseLost, OutcomeUnknown, Refused, Unavailable
 from food.client.users import NO_USERS, Users
+from food.conditions.refusals import Reason
 from food.foodctl.backups import restore_grant as grant
 from food.foodctl.backups import restore_plan as plan
 from food.foodctl.backups.file import About, Pair
@@ -205,7 +206,7 @@ def _load(client: Client, users: Users) -> None:
     try:
         client.change_users("load", pack(users.for_loading()))
     except Refused as error:
-        if error.reason in ("plaintext", "older_member"):
+        if error.reason in (Reason.PLAINTEXT, Reason.OLDER_MEMBER):
             raise _UsersRefused(f"{error}; or leave the users out with --no-users") from None
         raise
 

@@ -13,6 +13,7 @@ from food.client.client import Client
 from food.client.errors import FoodError, Refused, Unavailable
 from food.client.keys import Pieces
 from food.client.users import NO_USERS, Users
+from food.conditions.refusals import Reason
 from food.foodctl.backups.file import About, Reader, Writer
 from food.foodctl.disk_space import explain_write_errors, guarded_stdout, guarded_temporary_file, guarded_writer
 from food.foodctl.interface import STANDARD_STREAM, standard_input
@@ -46,7 +47,7 @@ def save_to(client: Client, file: IO[bytes], warn: Warn, stale: bool = False, wi
         try:
             return _save(client, file, warn, stale, with_users)
         except Refused as error:
-            if error.reason == "importing":  # that takes longer
+            if error.reason == Reason.IMPORTING:  # that takes longer
                 raise
             warn(str(error))
             file.seek(0)

@@ -17,6 +17,7 @@ from food.client.channels import Settings
 from food.client.errors import FoodError
 from food.client.retry import Request
 from food.client.status import NodeStatus, parse
+from food.conditions.refusals import Reason
 from food.gateway.backend.caller import CALLER, GATEWAY
 from food.gateway.backend.shortcut import Shortcut
 from food.gateway.proto.errors import EtcdError, translated
@@ -77,7 +78,7 @@ class Daemons:
         try:
             return await self.ask(query, stale=stale)
         except EtcdError as error:
-            if error.reason != "unknown_operation":
+            if error.reason != Reason.UNKNOWN_OPERATION:
                 raise
         return None
 

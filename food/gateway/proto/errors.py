@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 import traceback
 
 from food.client.errors import FoodError, OutcomeUnknown, TooLarge, Unavailable
+from food.conditions.refusals import Reason
 
 # gRPC's status codes
 CANCELLED, UNKNOWN, INVALID_ARGUMENT, NOT_FOUND, RESOURCE_EXHAUSTED, FAILED_PRECONDITION = 1, 2, 3, 5, 8, 9
@@ -69,9 +69,8 @@ OLD_LOGIN = _known(UNAUTHENTICATED, "invalid auth token")
 DENIED = _known(PERMISSION_DENIED, "permission denied")
 DENIALS = {NO_USER: "InvalidArgument", OLD_LOGIN: "Unauthenticated", DENIED: "PermissionDenied"}  # with gRPC's names
 
-IMPORTING = "importing"  # the reason of a daemon that serves no keys until an import has ended
 # The reasons for which an older daemon refuses a query that it does not know. To a user it says that this needs root.
-NOT_KNOWN = "unknown_operation", "needs_root"
+NOT_KNOWN = Reason.UNKNOWN_OPERATION, Reason.NEEDS_ROOT
 
 BY_CODE = {  # the codes of food's daemons
     "no_key": KEY_NOT_FOUND,
@@ -81,51 +80,37 @@ BY_CODE = {  # the codes of food's daemons
     "future": FUTURE,
     "no_space": NO_SPACE,
 }
-BY_REASON = {
-    "value_size": TOO_LARGE,
-    "duplicate_key": DUPLICATE_KEY,
-    "no_user": NO_USER,
-    "empty_user": NO_USER,
-    "old_login": OLD_LOGIN,
-    "permission": DENIED,
-    "root_needed": BAD_MANAGEMENT,
-    "bad_permission": BAD_MANAGEMENT,
-    "empty_role": _known(INVALID_ARGUMENT, "role name is empty"),
-    "no_root_user": _known(FAILED_PRECONDITION, "root user does not exist"),
-    "no_root_role": _known(FAILED_PRECONDITION, "root user does not have root role"),
-    "user_exists": _known(FAILED_PRECONDITION, "user name already exists"),
-    "no_such_user": _known(FAILED_PRECONDITION, "user name not found"),
-    "role_exists": _known(FAILED_PRECONDITION, "role name already exists"),
-    "no_such_role": _known(FAILED_PRECONDITION, "role name not found"),
-    "role_not_granted": _known(FAILED_PRECONDITION, "role is not granted to the user"),
-    "permission_not_granted": _known(FAILED_PRECONDITION, "permission is not granted to the role"),
+BY_REASON: dict[str, Refusal] = {
+    Reason.VALUE_SIZE: TOO_LARGE,
+    Reason.DUPLICATE_KEY: DUPLICATE_KEY,
+    Reason.NO_USER: NO_USER,
+    Reason.EMPTY_USER: NO_USER,
+    Reason.OLD_LOGIN: OLD_LOGIN,
+    Reason.PERMISSION: DENIED,
+    Reason.ROOT_NEEDED: BAD_MANAGEMENT,
+    Reason.BAD_PERMISSION: BAD_MANAGEMENT,
+    Reason.EMPTY_ROLE: _known(INVALID_ARGUMENT, "role name is empty"),
+    Reason.NO_ROOT_USER: _known(FAILED_PRECONDITION, "root user does not exist"),
+    Reason.NO_ROOT_ROLE: _known(FAILED_PRECONDITION, "root user does not have root role"),
+    Reason.USER_EXISTS: _known(FAILED_PRECONDITION, "user name already exists"),
+    Reason.NO_SUCH_USER: _known(FAILED_PRECONDITION, "user name not found"),
+    Reason.ROLE_EXISTS: _known(FAILED_PRECONDITION, "role name already exists"),
+    Reason.NO_SUCH_ROLE: _known(FAILED_PRECONDITION, "role name not found"),
+    Reason.ROLE_NOT_GRANTED: _known(FAILED_PRECONDITION, "role is not granted to the user"),
+    Reason.PERMISSION_NOT_GRANTED: _known(FAILED_PRECONDITION, "permission is not granted to the role"),
 }
-# Daemons of food 0.1 give no reason, so it is found by code and text. Their gateways do the same with a newer daemon's
-# errors: these words must stay in the daemons' texts.
-REASON_BY_TEXT = (
-    ("too_large", r"key of .*", "key_size"),
-    ("too_large", r"value of .*", "value_size"),
-    ("too_large", r".*do it in parts", "changed_keys"),
-    ("bad_request", r".* is written twice in one transaction", "duplicate_key"),
-    ("bad_request", r"a (query|command) is .*", "unknown_operation"),
-)
-
-
-def reason_of(error: FoodError) -> str:
-    found = (reason for code, text, reason in REASON_BY_TEXT if error.code == code and re.fullmatch(text, str(error)))
-    return error.reason or next(found, "")
 
 
 def translated(error: FoodError | EtcdError) -> EtcdError:
     """Etcd's error for one of food's."""
     if isinstance(error, EtcdError):
         return error
-    reason = reason_of(error)
+    reason = error.reason
     if reason in BY_REASON:
-        return EtcdError(*BY_REASON[reason], "needs_root" if "needs the role root" in str(error) else "")
-    if error.code == "too_large" or reason == "key_size":
+        return EtcdError(*BY_REASON[reason], error.detail)
+    if error.code == "too_large" or reason == Reason.KEY_SIZE:
         return EtcdError(INVALID_ARGUMENT, f"food: {error}", reason)  # a limit that etcd does not have
-    if reason == IMPORTING:  # as in a failover, clients may try again
+    if reason == Reason.IMPORTING:  # as in a failover, clients may try again
         return EtcdError(UNAVAILABLE, f"food: {error}", reason)
     if error.code in BY_CODE:
         return EtcdError(*BY_CODE[error.code])

@@ -15,6 +15,7 @@ from itertools import filterfalse
 from operator import itemgetter
 from typing import Any
 
+from food.conditions.refusals import Reason
 from food.gateway.backend.batched_gets import KEYS_MAX as GETS_KEYS_MAX
 from food.gateway.backend.batched_gets import Gets
 from food.gateway.backend.caller import GATEWAY, asking_as
@@ -258,7 +259,7 @@ class Kv:
             return await self._alone("delete_range", request)
         except EtcdError as error:
             # With prev_kv, the former values of the first parts would be lost if a later part failed.
-            if request["prev_kv"] or error.reason != "changed_keys":
+            if request["prev_kv"] or error.reason != Reason.CHANGED_KEYS:
                 raise
         return await self._delete_in_parts(request)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from food.conditions.refusals import Reason
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import FUTURE, STOPPED, EtcdError, refuse
@@ -42,6 +43,6 @@ class Maintenance:
                 await asyncio.sleep(ASK_EVERY_S)
                 under_way = await self._daemons.ask_own(queries.DEFRAGMENTING)
         except EtcdError as error:
-            if error.reason != "unknown_operation":  # an older daemon's file does not shrink
+            if error.reason != Reason.UNKNOWN_OPERATION:  # an older daemon's file does not shrink
                 raise
         return {"header": self._identity.header()}

@@ -11,6 +11,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
 from food.client.status import NodeStatus, Promotion, parse_history
+from food.conditions.refusals import ConnectionRefusal
 from food.gateway.backend.caller import GATEWAY, asking_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import FRESH_S, Identity
@@ -19,10 +20,7 @@ from food.gateway.services.call_times import CallTimes
 from food.shared import queries
 from food.shared.roles import Role
 
-WRONG_KEYS = (
-    "made for another key",
-    "key not admitted",
-)  # of food/daemon/net/authenticator.py; there is an alert for them
+WRONG_KEYS = ConnectionRefusal.OTHER_KEY, ConnectionRefusal.NOT_ADMITTED  # an alert needs their series from the start
 
 
 class Metrics:

@@ -14,6 +14,7 @@ from asyncio.subprocess import Process
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
 from pathlib import Path
 
+from food.conditions.refusals import Reason
 from food.etcd_snapshot.pages import HASH_BYTES
 from food.gateway.backend.caller import CALLER
 from food.gateway.backend.daemons import Daemons
@@ -64,7 +65,7 @@ class Snapshots:
         try:
             await self._daemons.ask(queries.may("administer"), stale=True)
         except EtcdError as error:
-            if error.reason != "unknown_operation":  # an older daemon has no users
+            if error.reason != Reason.UNKNOWN_OPERATION:  # an older daemon has no users
                 raise
 
 

@@ -17,7 +17,7 @@ from food.gateway.proto.heads import Head
 from food.gateway.proto.messages import BadMessage, Message, Schema, from_json, to_json
 from food.gateway.proto.responses import JSON, STATUS, Response, error_fields, packed, refusal
 from food.gateway.services.watch.events import EventsResponse
-from food.gateway.services.watch.permissions import REFUSED
+from food.gateway.services.watch.permissions import Denial
 from food.gateway.transport import pages
 from food.gateway.transport.peer import Peer
 from food.shared.text_file import encoding_of
@@ -91,7 +91,7 @@ async def _stream(method: Method, messages: Sequence[Message], left_s: float | N
                     begun = True
                 shaped = response.json() if type(response) is EventsResponse else to_json(method.response, response)
                 reply.part(packed({"result": shaped}) + b"\n")
-                is_over = response.get("compact_revision") or response.get("cancel_reason", "").startswith(REFUSED)
+                is_over = response.get("compact_revision") or isinstance(response.get("cancel_reason"), Denial)
                 if is_over and len(messages) == 1:
                     break  # nothing more can come, and Patroni before 4.0.7 would wait for it, with old keys
                 del response, shaped  # an idle stream must not keep a large one

@@ -22,7 +22,7 @@ from food.core.state.commands import VALUE_BYTES_MAX, BadCommand, decode
 from food.core.state.machine import Session
 from food.gateway.listen.revocation import read_crl
 from food.gateway.listen.tls import context
-from food.gateway.proto.errors import DUPLICATE_KEY, INVALID_ARGUMENT, TOO_LARGE, reason_of, translated
+from food.gateway.proto.errors import DUPLICATE_KEY, INVALID_ARGUMENT, TOO_LARGE, translated
 from food.gateway.proto.messages import SCHEMAS, BadMessage
 from food.gateway.transport import json_api
 from food.shared import x509
@@ -120,7 +120,7 @@ def test_the_gateway_goes_by_the_reason_and_by_the_text_only_without_one(reason,
     code, fields, session = refusal(REFUSED[reason])
     assert fields["reason"] == reason and Session.unpack(session.pack()) == session
     reworded, older = error_of(code, "other words", fields, "n1"), error_of(code, fields["text"], {}, "n1")
-    assert reason_of(reworded) == reason_of(older) == reason
+    assert reworded.reason == older.reason == reason
     own = (INVALID_ARGUMENT, f"food: {fields['text']}")
     assert translated(older).args == {"value_size": TOO_LARGE, "duplicate_key": DUPLICATE_KEY}.get(reason, own)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from food.client.users import NO_USERS, SHARED, Users, users_of
+from food.conditions.refusals import Reason
 from food.gateway.backend.caller import CALLER, GATEWAY, asking_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
@@ -35,8 +36,8 @@ class Auth:
         try:
             revision = await self._daemons.execute(queries.change_users(change, [*args]))
         except EtcdError as error:
-            refuse(error.reason == "unknown_operation", OLDER_PRIMARY)
-            if error.reason != "no_users":  # then there is nothing to change
+            refuse(error.reason == Reason.UNKNOWN_OPERATION, OLDER_PRIMARY)
+            if error.reason != Reason.NO_USERS:  # then there is nothing to change
                 raise
             revision = 0
         return {"header": self._identity.header(revision)}

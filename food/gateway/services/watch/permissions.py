@@ -17,7 +17,10 @@ from food.gateway.services.watch.feed import Feed
 from food.shared import queries
 
 AT_ONCE = 64  # questions
-REFUSED = "rpc error: code = "  # how the reason of such a watch's end begins, as in etcd
+
+
+class Denial(str):
+    """The `cancel_reason` of a watch that its user may not have."""
 
 
 class Permissions:
@@ -63,5 +66,5 @@ class Permissions:
         except EtcdError as error:
             if error.args not in DENIALS:
                 raise EtcdError(*STOPPED) from None
-            return f"{REFUSED}{DENIALS[error.code, error.text]} desc = {error.text}"
+            return Denial(f"rpc error: code = {DENIALS[error.code, error.text]} desc = {error.text}")  # as in etcd
         return ""

@@ -13,6 +13,7 @@ import pytest
 import zmq
 from support.waiting import eventually
 
+from food.conditions.refusals import ConnectionRefusal
 from food.daemon.net import authenticator
 from food.daemon.net.transport import RECONNECT_MS, Transport, receive
 from food.shared.curve import client_keys, encrypt_connection, encrypt_listener, public_of
@@ -80,15 +81,15 @@ NODE = ClientKeys(public_of(KEYS.node), KEYS.node)
 CLIENT = client_keys(KEYS)
 FRIENDS = [(LOG, NODE), (PEERS, NODE), (CLIENTS, NODE), (CLIENTS, CLIENT)]
 WRONG = {
-    "no key": (None, authenticator.NO_KEY),
-    "a key of another cluster": (client_keys(OTHER), authenticator.OTHER_KEY),
+    "no key": (None, ConnectionRefusal.NO_KEY),
+    "a key of another cluster": (client_keys(OTHER), ConnectionRefusal.OTHER_KEY),
     "our server's key and one of its own": (
         ClientKeys(CLIENT.server, bytes(range(100, 132))),
-        authenticator.NOT_ADMITTED,
+        ConnectionRefusal.NOT_ADMITTED,
     ),
 }
 STRANGERS = [(port, *wrong) for port in PORTS for wrong in WRONG.values()]
-STRANGERS += [(port, CLIENT, authenticator.NOT_ADMITTED) for port in (LOG, PEERS)]
+STRANGERS += [(port, CLIENT, ConnectionRefusal.NOT_ADMITTED) for port in (LOG, PEERS)]
 
 
 @pytest.mark.parametrize(("port", "keys"), FRIENDS)
@@ -115,7 +116,7 @@ def test_strangers_are_refused_and_counted(run_dir: Path, port: int, keys: Clien
         (text,) = {
             text.replace(authenticator.UNKNOWN, HERE).replace("127.0.0.1", HERE) for text in node.authenticator.refused
         }
-        if kind == authenticator.NOT_ADMITTED:
+        if kind == ConnectionRefusal.NOT_ADMITTED:
             whose = ", a client's" if keys == CLIENT else ""
             assert text == f"from {HERE} on the {'clients' if port == CLIENTS else 'peers'}' ports{whose}: {kind}"
         else:
@@ -125,10 +126,10 @@ def test_strangers_are_refused_and_counted(run_dir: Path, port: int, keys: Clien
 @pytest.mark.parametrize(
     ("said", "kind"),
     [
-        (b"GET / HTTP/1.1\r\nHost: food\r\n\r\n" + bytes(64), authenticator.NO_ZMTP),
-        (b"\x01\x00\x05hello", authenticator.NO_ZMTP),  # ZMTP 1 has no encryption
-        (b"\xff" + bytes(7) + b"\x01\x7f\x01\x05", authenticator.NO_ZMTP),  # nor has ZMTP 2
-        (b"", authenticator.NO_KEY),
+        (b"GET / HTTP/1.1\r\nHost: food\r\n\r\n" + bytes(64), ConnectionRefusal.NO_ZMTP),
+        (b"\x01\x00\x05hello", ConnectionRefusal.NO_ZMTP),  # ZMTP 1 has no encryption
+        (b"\xff" + bytes(7) + b"\x01\x7f\x01\x05", ConnectionRefusal.NO_ZMTP),  # nor has ZMTP 2
+        (b"", ConnectionRefusal.NO_KEY),
     ],
 )
 @pytest.mark.parametrize("port", PORTS)
@@ -145,10 +146,10 @@ def test_other_protocols_are_refused_and_counted(run_dir: Path, port: int, said:
 def test_many_refused_addresses_take_bounded_memory(run_dir: Path) -> None:
     with opened(run_dir) as node:
         for number in range(3 * authenticator.KINDS_MAX):
-            node.authenticator._count(authenticator.NO_KEY, f"from 10.0.0.{number} on the log port")
+            node.authenticator._count(ConnectionRefusal.NO_KEY, f"from 10.0.0.{number} on the log port")
         assert len(node.authenticator.refused) == authenticator.KINDS_MAX + 1
-        assert node.authenticator.refused[f"elsewhere: {authenticator.NO_KEY}"] == 2 * authenticator.KINDS_MAX
-        assert node.authenticator.lately == {authenticator.NO_KEY: 3 * authenticator.KINDS_MAX}
+        assert node.authenticator.refused[f"elsewhere: {ConnectionRefusal.NO_KEY}"] == 2 * authenticator.KINDS_MAX
+        assert node.authenticator.lately == {ConnectionRefusal.NO_KEY: 3 * authenticator.KINDS_MAX}
 
 
 def test_local_clients_need_no_key_and_tcp_on_loopback_does(run_dir: Path) -> None:
@@ -233,8 +234,8 @@ def test_without_an_authenticator_nobody_is_admitted(run_dir: Path) -> None:
 
 def test_only_what_was_refused_lately_is_shown(run_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with opened(run_dir) as node:
-        node.authenticator._count(authenticator.SILENT, "from somewhere")
-        assert node.authenticator.lately == {authenticator.SILENT: 1}
+        node.authenticator._count(ConnectionRefusal.SILENT, "from somewhere")
+        assert node.authenticator.lately == {ConnectionRefusal.SILENT: 1}
         monkeypatch.setattr(authenticator, "LATELY_S", -1.0)
         assert not node.authenticator.lately
 
@@ -245,7 +246,7 @@ def test_beyond_the_bound_a_client_waits_unless_it_is_on_a_node(run_dir):
         with connecting(CLIENTS, CLIENT) as own:
             until(lambda: got_through(node, CLIENTS, own), node)
         with socket.create_connection((HERE, PORT + CLIENTS), source_address=(THERE, 0)) as other:
-            until(lambda: authenticator.TOO_MANY in node.authenticator.lately, node)
+            until(lambda: ConnectionRefusal.TOO_MANY in node.authenticator.lately, node)
             with contextlib.suppress(ConnectionResetError):
                 while other.recv(100):
                     pass

@@ -20,7 +20,7 @@ from food.core.memory_budget import LARGE
 from food.core.messages import Entry, Kind
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
-from food.daemon.storage.errors import NO_MEMORY, StoreBroken
+from food.daemon.storage.errors import StoreBroken, classify
 from food.daemon.storage.lean_start import noted_start
 from food.daemon.storage.salvage import DiskRows, _DiskState
 from food.daemon.storage.store import Store
@@ -128,7 +128,7 @@ def test_a_start_loads_as_much_of_the_applied_log_as_it_has_room_for(tmp_path: P
 
 @pytest.mark.parametrize(
     ("error", "lean"),
-    [(None, False), (StoreBroken("disk"), False), (MemoryError(), True), (StoreBroken(NO_MEMORY), True)],
+    [(None, False), (StoreBroken("disk"), False), (MemoryError(), True), (classify(Path("db"), MemoryError()), True)],
 )
 def test_a_start_is_lean_after_one_that_lacked_memory(tmp_path: Path, error: Exception | None, lean: bool) -> None:
     with suppress(StoreBroken, MemoryError), noted_start(tmp_path) as first:

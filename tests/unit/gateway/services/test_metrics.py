@@ -16,13 +16,13 @@ from support.state_daemons import StateDaemons
 from support.statuses import report
 
 from food.client.status import parse
+from food.conditions.refusals import ConnectionRefusal
 from food.core.durable import Durable, Recovered
 from food.core.environment import Environment
 from food.core.log import Log, pack_members
 from food.core.messages import Digest, Entry, Epoch, Kind, Member, MemberList
 from food.core.replica import Replica
 from food.core.state.machine import State
-from food.daemon.net import authenticator
 from food.daemon.net.transport import Transport
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError, refuse
@@ -35,7 +35,8 @@ PORT = 19_960
 N1, N2 = Member("n1", "a"), Member("n2", "b")
 BOTH, ALONE = MemberList(1, "cluster", (N1, N2)), MemberList(2, "cluster", (N1,), away=("n2",))
 OTHER_KEY, NOT_ADMITTED = (
-    f'food_refused_connections{{reason="{reason}"}}' for reason in (authenticator.OTHER_KEY, authenticator.NOT_ADMITTED)
+    f'food_refused_connections{{reason="{reason}"}}'
+    for reason in (ConnectionRefusal.OTHER_KEY, ConnectionRefusal.NOT_ADMITTED)
 )
 
 
@@ -113,7 +114,7 @@ def test_another_node_with_a_state_that_differs(transport: Transport) -> None:
 
 @pytest.mark.parametrize(("reason", "name"), [("OTHER_KEY", OTHER_KEY), ("NOT_ADMITTED", NOT_ADMITTED)])
 def test_a_client_with_a_wrong_key(transport: Transport, reason: str, name: str) -> None:
-    transport.authenticator._count(getattr(authenticator, reason), "from 10.0.0.7 on the clients' port")
+    transport.authenticator._count(ConnectionRefusal[reason], "from 10.0.0.7 on the clients' port")
     assert page(one_of_two(BOTH), transport)[name] == 1
 
 

@@ -1,0 +1,188 @@
+"""Refusals: programs decide by codes, and released programs still get the texts that they match."""
+
+import asyncio
+import re
+from contextlib import nullcontext
+from unittest import mock
+
+import pytest
+from support.paths import ROOT
+from support.users import ALICE, NOBODY, Guarded
+from support.waiting import PATIENCE_S
+from unit.patience import standing_in
+
+from food.client.client import Client
+from food.client.errors import FoodError, Refused, error_of
+from food.conditions.refusals import ConnectionRefusal, Reason
+from food.core.state import access, transaction
+from food.core.state.callers import Caller
+from food.core.state.commands import VALUE_BYTES_MAX, BadCommand
+from food.core.state.result import Result
+from food.daemon.clients.denials import Denials
+from food.daemon.clients.requests import ClientRequest, ClientRequests
+from food.foodctl.command_line import main
+from food.gateway.backend.caller import GATEWAY
+from food.gateway.proto.errors import DENIED, NOT_KNOWN, EtcdError, translated
+from food.gateway.proto.messages import SCHEMAS
+from food.gateway.services.watch.permissions import Permissions
+from food.gateway.transport import json_api
+from food.shared.codec import pack, unpack
+
+pytestmark = pytest.mark.quick
+
+PUT = ["put", b"k", b"", 0]
+# By name: the reason that it must have, and how to provoke it.
+REFUSALS = {
+    "long key": ("key_size", lambda node: node("put", b"k" * 1025, b"")),
+    "long value": ("value_size", lambda node: node("put", b"k", bytes(VALUE_BYTES_MAX + 1))),
+    "many keys": ("changed_keys", lambda node: node("txn", [], [PUT], [])),
+    "same key": ("duplicate_key", lambda node: node("txn", [], [PUT, PUT], [])),
+    "unknown command": ("unknown_operation", lambda node: node("newer")),
+    "unknown query": ("unknown_operation", lambda node: node.state.query("newer", [])),
+    "root's command": ("permission", lambda node: node.by(ALICE, "compact", 1)),
+    "root's query": ("permission", lambda node: node.state.refusal(ALICE, access.of_query("newer", []))),
+    "forbidden key": ("permission", lambda node: node.by(ALICE, "put", b": foodctl needs the role root for this", b"")),
+    "revoked key": ("permission", lambda node: node.by(Caller.of(b"z" * 32), "put", b"k", b"")),
+    "no user": ("no_user", lambda node: node.by(NOBODY, "put", b"k", b"")),
+    "user exists": ("user_exists", lambda node: node.auth("add_user", "alice", b"")),
+    "empty user": ("empty_user", lambda node: node.auth("add_user", "", b"")),
+    "empty role": ("empty_role", lambda node: node.auth("add_role", "")),
+    "no import": ("no_import", lambda node: node("import_end", "name")),
+    "empty key": ("", lambda node: node("put", b"", b"")),
+}
+
+
+def core_result(name):
+    try:
+        with mock.patch.object(transaction, "CHANGED_KEYS_MAX", 0):
+            return REFUSALS[name][1](Guarded())
+    except BadCommand as error:
+        return Result(error.code, error.fields)
+
+
+def reply(result):
+    """Return the status and fields that the daemon sends for a result of the core."""
+    transport = mock.MagicMock(keys=None)
+    ClientRequests(mock.MagicMock(), transport, None, None).answer(ClientRequest(None, [], 1), result)
+    return Result(*unpack(transport.reply.call_args.args[2], 1 << 20)[1:])
+
+
+def reworded(result):
+    return Result(result.status, result.value | {"text": "other words"})
+
+
+def decisions(result):
+    """Return everything that the client and the gateway derive from a reply, except texts that they only pass on."""
+    error = error_of(result.status, result.value["text"], result.value, "n1")
+    etcd = translated(error)
+    return type(error), error.reason, error.detail, etcd.code, etcd.text.replace(str(error), ""), etcd.reason
+
+
+@pytest.mark.parametrize("name", REFUSALS)
+def test_rewording_changes_no_exception_reason_or_etcd_error(name):
+    sent = reply(core_result(name))
+    assert decisions(reworded(sent)) == decisions(sent)
+    _, reason, *_, etcd_reason = decisions(sent)
+    assert reason == REFUSALS[name][0]
+    assert (etcd_reason in NOT_KNOWN) == name.startswith(("unknown", "root's"))
+
+
+def test_rewording_changes_no_exit_code_and_no_exception_of_a_call():
+    def outcomes(result):
+        cluster._execute = lambda kind, body: Result(0, 1) if kind == "w" and b"open" in body else result
+        found = [main([*options, *argv]) for argv in (["put", "k", "v"], ["get", "k"], ["role", "add", "r"])]
+        for call in (lambda: client.change_users("add_role", "r"), lambda: client.import_step("give_up")):
+            with pytest.raises(FoodError) as raised:
+                call()
+            found.append(raised.type)
+        return found
+
+    with standing_in() as cluster, Client(cluster.endpoints, timeout_s=PATIENCE_S) as client:
+        options = "--endpoints", ",".join(cluster.endpoints), "--timeout", str(PATIENCE_S)
+        for name in REFUSALS:
+            sent = reply(core_result(name))
+            assert outcomes(reworded(sent)) == outcomes(sent), name
+        assert outcomes(reworded(reply(core_result("unknown command")))) == [6, 6, 6, Refused, Refused]
+
+
+@pytest.mark.parametrize("name", REFUSALS)
+def test_a_released_daemon_is_understood_without_the_newer_fields(name):
+    sent = reply(core_result(name))
+    is_newer = sent.value.get("reason") in (
+        "key_size",
+        "value_size",
+        "changed_keys",
+        "duplicate_key",
+        "unknown_operation",
+    )
+    kept = {key: value for key, value in sent.value.items() if key == "text" or (key == "reason" and not is_newer)}
+    assert decisions(Result(sent.status, kept)) == decisions(sent)
+
+
+@pytest.mark.parametrize(
+    ("name", "status", "pattern"),
+    [
+        # The gateway of 0.1 ignores `reason`.
+        ("long key", "too_large", r"^key of "),
+        ("long value", "too_large", r"^value of "),
+        ("many keys", "too_large", r"do it in parts$"),
+        ("same key", "bad_request", r" is written twice in one transaction$"),
+        # The gateways of 0.2.0 and 0.3.0 match these if there is no reason.
+        ("unknown query", "bad_request", r"^a query is "),
+        ("unknown command", "bad_request", r"^a command is "),
+        # The clients of 0.2.0 and 0.3.0.
+        ("unknown command", "bad_request", r"op one of"),
+        # The gateway of 0.3.0.
+        ("root's query", "denied", r"needs the role root"),
+    ],
+)
+def test_released_programs_get_the_texts_that_they_match(name, status, pattern):
+    sent = reply(core_result(name))
+    assert sent.status == status and re.search(pattern, sent.value["text"])
+
+
+def test_a_replicated_denial_keeps_its_bytes_when_the_reply_gets_a_detail():
+    result = core_result("root's command")
+    assert reply(result).value["detail"] == "needs_root"
+    assert pack(result.value) == pack({"text": "the user 'alice' needs the role root for this", "reason": "permission"})
+
+
+def test_denials_are_logged_with_the_whole_key_and_without_the_remedy():
+    denials, lines = Denials(), []
+    for name in ("forbidden key", "revoked key"):
+        denials.count(core_result(name).value["text"])
+    denials.log(lines.append, 0)
+    assert lines == [
+        "denied 1 request: the user 'alice' may not write ': foodctl needs the role root for this'",
+        "denied 1 request: this key has been withdrawn",
+    ]
+
+
+@pytest.mark.parametrize("is_denied", [True, False])
+def test_a_json_watch_ends_when_it_is_denied_and_not_because_of_a_text(is_denied):
+    async def responses(_):
+        reach = mock.Mock(outlast=mock.AsyncMock(side_effect=EtcdError(*DENIED)))
+        denial = await Permissions(None, reach, None)._ask(GATEWAY, (b"k", None))
+        assert denial == "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+        yield {"canceled": True, "cancel_reason": denial if is_denied else str(denial)}
+        yield {}
+
+    method = mock.Mock(streaming=responses, scope=nullcontext, response=SCHEMAS["WatchResponse"])
+    sink = mock.Mock(ready=mock.AsyncMock(), pace=mock.AsyncMock())
+    asyncio.run(json_api._stream(method, [{}], None, sink))
+    assert sink.part.call_count == (1 if is_denied else 2)
+
+
+def test_every_reason_is_used_and_documented():
+    sources = "".join(path.read_text() for path in (ROOT / "food").rglob("*.py"))
+    assert {*re.findall(r"\bReason\.([A-Z_]+)\b", sources)} == {*Reason.__members__}
+    table = (ROOT / "food/client/WIRE.md").read_text().partition("\n## Reasons\n")[2].partition("\n## ")[0]
+    first_cells = "".join(re.findall(r"^\| (.*?) \|", table, re.MULTILINE))
+    assert sorted(re.findall(r"`(\w+)`", first_cells)) == sorted(Reason)
+
+
+def test_the_alert_selects_refusals_that_exist():
+    (selected,) = re.findall(
+        r'food_refused_connections\{reason=~"(.*?)"', (ROOT / "deploy/monitoring/alerts.yml").read_text()
+    )
+    assert selected.split("|") == [ConnectionRefusal.OTHER_KEY, ConnectionRefusal.NOT_ADMITTED]
