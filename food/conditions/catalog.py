@@ -214,7 +214,7 @@ class Code(Enum):
         doc="No key is served. Wait for `foodctl restore`. If it has exited,"
             " [finish the import or give it up](etcd.md#during-the-import).")
     RESTORE_UNFINISHED = Entry(Kind.RESTORE, WARNING, "restore unfinished", "wait for foodctl restore, or run it again",
-        doc="See [restoring a backup](backup.md#restore-after-all-disks-are-lost).")
+        doc="See [an interrupted restore](backup.md#if-a-restore-is-interrupted).")
     BACKUP_FAILED = Entry(Kind.BACKUP, WARNING, _DETAIL,
         doc="A [scheduled backup](backup.md#on-a-schedule) failed or is overdue. The text begins"
             " with `scheduled backup`.")

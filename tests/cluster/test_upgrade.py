@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.cluster, only_long]
 GATEWAY = r"food\.gateway"
 URL = "http://127.0.0.1:2379"
 PAUSE_S = 0.5
+LATEST = "adb15033"
 EARLIEST = "6071b96"  # it has no `food install`, writes no snapshots, and keeps no history over a restart
 
 
@@ -120,9 +121,30 @@ class EtcdClients:
             assert len(seen) == self.count or (may_be_compacted and "compacted" in text), text
 
 
+def assert_problem_is_reported(cluster, node, released_tree):
+    """Make the node report a failed backup, and then clear that. Both versions of foodctl must follow."""
+    note, text = "/etc/food/food.backup-note", "scheduled backup failed: the share is gone"
+    released = ["env", f"PYTHONPATH={released_tree}", "python3", "-B", "-P", "-m", "food.foodctl"]
+
+    def wait_for_check(host, foodctl, exit_code):
+        def matches():
+            done = cluster.lab.run(host, [*foodctl, "check"], check=False)
+            return (done.returncode, text in done.stdout) == (exit_code, exit_code == 1)
+
+        cluster.wait(matches, f"exit code {exit_code} from {foodctl[-1]} on {host}")
+
+    cluster.lab.run(node, ["tee", note], input=json.dumps({"trouble": text, "from": 0}))
+    for host, foodctl in itertools.product(cluster.hosts, (["foodctl"], released)):
+        wait_for_check(host, foodctl, 1)
+    cluster.lab.run(node, ["rm", note])
+    for foodctl in (["foodctl"], released):
+        wait_for_check(node, foodctl, 0)
+
+
 @pytest.mark.parametrize(
     ("release", "old_way", "new_way"),
     [
+        (LATEST, by_package, by_package),
         ("5bac40c", by_package, by_package),
         ("5bac40c", by_pip, by_pip),
         ("5bac40c", by_script, by_package),
@@ -149,6 +171,8 @@ def test_no_request_fails(readable_path, release, old_way, new_way):
             with clients.sparing(node):
                 restart(cluster, node)
             clients.ask_everywhere()
+            if release == LATEST:  # tests/processes/test_mixed_health.py has all combinations
+                assert_problem_is_reported(cluster, node, directory / "old")
 
         # Each gateway meets the new files in another way: at its first call by gRPC, at its next start, or not at all.
         primary, (first_call, untouched) = cluster.primary(), cluster.backups()

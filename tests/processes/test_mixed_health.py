@@ -1,0 +1,81 @@
+"""Health is judged correctly throughout a rolling upgrade, by the current foodctl and by the released one.
+
+Conditions travel with codes only between current versions. At every stage of the upgrade, each node in turn reports a
+problem, under a primary of either version.
+"""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+from support.daemons import Cluster
+from support.load_process import Load
+from support.marks import only_long
+from support.older_versions import install, source_tree
+from support.paths import ROOT
+from support.waiting import eventually
+
+PORT = 20_460
+PROBLEM = "scheduled backup failed: the share is gone"
+REPORTS_CONDITIONS = "adb15033"  # older releases neither report nor relay them
+HAS_CHECK = (REPORTS_CONDITIONS, "5bac40c")
+
+
+def foodctl(tree, node, *arguments):
+    argv = [sys.executable, "-P", "-m", "food.foodctl", "--endpoints", node.endpoint, "--output", "json", *arguments]
+    done = subprocess.run(argv, env=os.environ | {"PYTHONPATH": str(tree)}, capture_output=True, text=True, check=False)
+    return json.loads(done.stdout)
+
+
+def wait_for_check(tree, primary, level):
+    def matches():
+        result = foodctl(tree, primary, "check")
+        return (result["level"], result["in_sync"], PROBLEM in result["text"]) == (level, 3, level == "WARNING")
+
+    eventually(f"{level} from the foodctl in {tree}", matches)
+
+
+@pytest.mark.parametrize(
+    ("release", "stages"),
+    [
+        (REPORTS_CONDITIONS, ["n1"]),
+        *(pytest.param(one, ["n1", "n2", "n3"], marks=only_long) for one in (*HAS_CHECK, "6071b96", "979db28")),
+    ],
+)
+def test_each_nodes_problem_is_reported_while_versions_differ(release, stages, tmp_path):
+    released, cluster = source_tree(release, tmp_path), Cluster(3, PORT)
+    foodctl_trees = [ROOT, released] if release in HAS_CHECK else [ROOT]
+    reporting = {"n1", "n2", "n3", released, ROOT} if release == REPORTS_CONDITIONS else {ROOT}
+
+    def check_each_node(primary):
+        for node in (node for node in cluster if {node.name, primary.name} <= reporting):
+            node.send(complaints=[PROBLEM])
+            for tree in foodctl_trees:
+                wait_for_check(tree, primary, "WARNING" if tree in reporting else "OK")
+            (condition,) = foodctl(ROOT, primary, "status")["conditions"]
+            assert condition == {"node": node.name, "code": "backup_failed", "severity": "warning", "text": PROBLEM}
+            node.send(complaints=[])
+            wait_for_check(ROOT, primary, "OK")
+        for tree in foodctl_trees:
+            wait_for_check(tree, primary, "OK")
+
+    for node in cluster:
+        install(node, released)
+    with cluster:
+        primary = cluster["n3"]
+        cluster.promote(primary.name)
+        with Load(cluster) as load:
+            for name in stages:
+                cluster[name].kill(signal.SIGTERM)
+                install(cluster[name], ROOT)
+                cluster[name].start()
+                reporting.add(name)
+                for successor in (cluster[name], cluster["n3"]):  # n3 is the last one to be upgraded
+                    assert primary.request("demote")["rc"] == 0
+                    cluster.promote(successor.name)
+                    primary = successor
+                    check_each_node(primary)
+            load.judge()
