@@ -22,6 +22,7 @@ from agent.run_directory import TEXT_BYTES_MAX, is_daemon_running, run_path
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from typing import Any
 
 REPLY_BYTES_MAX = 65536
 LIVENESS_INTERVAL_MS = 50  # how often to check that the daemon still runs while waiting for its reply
@@ -61,43 +62,82 @@ def request(
 
     Raises DaemonNotRunning, OcfError, and DaemonKilled as soon as `is_killed()` is true.
     """
-    try:
-        import msgpack
-        import zmq
-    except ImportError as error:
-        # Not OCF_ERR_INSTALLED, because the daemon is running: Pacemaker reads that code as "not running" in a probe,
-        # and bans the node after any other action.
-        raise OcfError(
-            OCF_ERR_GENERIC,
-            f"{sys.executable} lacks {error.name}: install python3-{error.name} or your distribution's equivalent",
-        ) from None
-    deadline = time.monotonic() + timeout_s
     message = {"v": 1, "action": action, "timeout_ms": max(1, int(timeout_s * 1000)), **fields}
     warning = configuration_warning()
     if warning is not None:
         message["trouble"] = warning
     if is_manual_run():
         message["by_hand"] = True
-    # One socket per request, because a REQ socket cannot send again until it has received a reply.
-    socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.REQ)
+    try:
+        import msgpack
+        import zmq
+
+        msgpack.unpackb(msgpack.packb(0))  # a broken msgpack may still import
+        # One socket per request, because a REQ socket cannot send again until it has received a reply.
+        socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.REQ)
+    except Exception as error:  # a half-upgraded library can raise anything
+        return request_without_libraries(message, error, timeout_s, is_killed)
     try:
         socket.setsockopt(zmq.LINGER, 0)
         socket.setsockopt(zmq.RECONNECT_IVL, 10)
         socket.setsockopt(zmq.MAXMSGSIZE, REPLY_BYTES_MAX)
         socket.connect("ipc://" + run_path("control.sock"))
         socket.send(msgpack.packb(message), zmq.DONTWAIT)
-        while not socket.poll(int(min(LIVENESS_INTERVAL_MS, max(0, (deadline - time.monotonic()) * 1000)))):
-            if not is_daemon_running():
-                raise DaemonNotRunning
-            if is_killed and is_killed():
-                raise DaemonKilled
-            if time.monotonic() >= deadline:
-                raise RequestTimeout(OCF_ERR_GENERIC, f"the daemon did not answer {action} within {timeout_s:.1f} s")
-        frame = socket.recv()
+        wait_for_reply(action, socket.poll, timeout_s, is_killed)
+        return parse_reply(action, msgpack.unpackb, socket.recv())
     finally:
         socket.close()
+
+
+def request_without_libraries(
+    message: dict[str, object], cause: Exception, timeout_s: float, is_killed: "Callable[[], bool] | None"
+) -> tuple[int, str]:
+    """Send a monitor request as JSON, using only the standard library. Fail any other request.
+
+    A broken check must not make Pacemaker stop a healthy daemon, which could not even start again. The role still comes
+    from the daemon itself, so a hung one fails its monitor. The daemon reports the fault in food-state.
+    """
+    import json
+    import select
+    import socket
+
+    fault, detail = f"{sys.executable} cannot use pyzmq and msgpack", f"({type(cause).__name__}: {cause!s:.200})"
+    # Not OCF_ERR_INSTALLED, because the daemon is running: Pacemaker reads that code as "not running" in a probe, and
+    # bans the node after any other action. The detail comes last, because Pacemaker truncates the exit reason.
+    failure = OcfError(
+        OCF_ERR_GENERIC, f"{fault}: if Python was changed, switch back; otherwise reinstall them {detail}"
+    )
+    if message["action"] != "monitor":
+        raise failure
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as connection:
+        try:
+            connection.bind("")  # the kernel picks an address for the reply
+            connection.connect(run_path("monitor.sock"))
+            connection.send(json.dumps({**message, "agent_fault": f"{fault} {detail}"}).encode())
+        except OSError:  # a daemon up to 0.3.0 has no such socket, so its role is unknown
+            raise (failure if is_daemon_running() else DaemonNotRunning) from None
+        poller = select.poll()
+        poller.register(connection, select.POLLIN)
+        wait_for_reply("monitor", poller.poll, timeout_s, is_killed)
+        return parse_reply("monitor", json.loads, connection.recv(REPLY_BYTES_MAX))
+
+
+def wait_for_reply(
+    action: str, poll: "Callable[[int], object]", timeout_s: float, is_killed: "Callable[[], bool] | None"
+) -> None:
+    deadline = time.monotonic() + timeout_s
+    while not poll(int(min(LIVENESS_INTERVAL_MS, max(0, (deadline - time.monotonic()) * 1000)))):
+        if not is_daemon_running():
+            raise DaemonNotRunning
+        if is_killed and is_killed():
+            raise DaemonKilled
+        if time.monotonic() >= deadline:
+            raise RequestTimeout(OCF_ERR_GENERIC, f"the daemon did not answer {action} within {timeout_s:.1f} s")
+
+
+def parse_reply(action: str, decode: "Callable[[bytes], Any]", frame: bytes) -> tuple[int, str]:
     try:
-        reply = msgpack.unpackb(frame)
+        reply = decode(frame)
         code, reason = reply["rc"], reply.get("reason", "")
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         raise NotReady(OCF_ERR_GENERIC, f"the daemon's answer to {action} is not understood: {error!r}") from None

@@ -223,6 +223,10 @@ class Code(Enum):
 
     RESOURCE_MISCONFIGURED = Entry(Kind.RESOURCE, WARNING, _DETAIL,
         doc="The Pacemaker resource is wrong, for example `not a promotable clone`. Run the command shown.")
+    AGENT_BROKEN = Entry(Kind.RESOURCE, WARNING, "the agent cannot promote, demote or restart food here: {detail}",
+        "if Python was changed, switch back; otherwise reinstall them",
+        doc="The node's Python or its libraries changed. The daemon keeps running, but [the role cannot"
+            " move](failover.md#when-python-changes-under-a-running-daemon). After a repair, it ends by itself.")
     LINK_UNUSED = Entry(Kind.LINKS, WARNING, "{detail}, and restart food here",
         doc="The daemon cannot listen on a link that was added to Corosync.")
     PACEMAKER_TOOL_FAILS = Entry(Kind.PACEMAKER, WARNING, _DETAIL,
@@ -285,6 +289,8 @@ class Code(Enum):
         "make room there", doc="Free disk space on that backup node.")
     BLOCKED_NOT_ADOPTED = Entry(Kind.FAILOVER, WARNING, "{node} is not adopted by Pacemaker",
         doc="With `external=true`: let Pacemaker start the resource there.")
+    BLOCKED_AGENT_BROKEN = Entry(Kind.FAILOVER, WARNING, "the agent on {node} cannot use its Python libraries",
+        "see its food-state", doc="Promote and demote would fail there. See `agent_broken`.")
     BLOCKED_NEVER_LEADS = Entry(Kind.FAILOVER, WARNING, "{node} never leads",
         doc="That is the [small third machine](third-machine.md). The text also says what the other server lacks.")
     BLOCKED_BANNED = Entry(Kind.FAILOVER, WARNING, "{constraint} bans {node}, see pcs constraint; to lift it",

@@ -17,6 +17,7 @@ class Environment(NamedTuple):
     nodes: tuple[str, ...]  # Corosync's node list, sorted
     isolation_ms: int  # a node that has not reached a majority for this long is isolated
     adopted: bool = True  # a Pacemaker resource owns this daemon. If not, it must not be promoted
+    agent_fault: Condition | None = None  # why the resource agent could not promote or demote this node
     no_space: str = ""  # why commands that need room are refused
     log_version: int = 1  # the newest version of the log that this food can apply: food/core/state/commands.py
     plaintext: bool = False  # there are no keys, so nobody's connection tells who it is

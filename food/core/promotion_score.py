@@ -99,6 +99,8 @@ def promotion_score(now: Situation) -> DesiredScore | None:
         return DesiredScore(None, Code.YIELDING())
     if not now.environment.adopted:
         return DesiredScore(None, Code.NOT_ADOPTED().followed_by(backup.reason))
+    if now.environment.agent_fault:  # a promote would fail, and Pacemaker would then stop this healthy daemon
+        return DesiredScore(None, backup.reason)
     if now.handing_over and backup.score is not None:  # the new primary's score comes first: a tie keeps the old one
         return None
     return backup

@@ -151,6 +151,8 @@ class Replica:
         environment, node = self.environment, self.durable.member.node
         if not environment.adopted:
             return Code.BLOCKED_NOT_ADOPTED(node=node)
+        if environment.agent_fault:
+            return Code.BLOCKED_AGENT_BROKEN(node=node)
         if why := environment.unreported or self.pair.obstacle() or environment.barred:
             return why
         if environment.no_space and not self.primary:  # a primary is no worse off for the loss of a backup

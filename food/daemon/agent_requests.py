@@ -107,7 +107,14 @@ class AgentRequests:
             return
         if "trouble" in request.fields:
             self._note_trouble(request.fields["trouble"])
+        if action in ("monitor", "promote", "demote") and not request.fields.get("by_hand"):
+            self._record_agent_fault(request.fields.get("agent_fault"))
         handler(request, now_ms)
+
+    def _record_agent_fault(self, detail: object) -> None:
+        """Record whether the agent that Pacemaker runs can use its libraries. A manual run may have another Python."""
+        fault = Code.AGENT_BROKEN(detail=detail) if isinstance(detail, str) else None
+        self.replica.environment = self.replica.environment._replace(agent_fault=fault)
 
     def _note_trouble(self, trouble: object) -> None:
         """Only the agent knows how the resource is set up: whether it is a promotable clone, for example."""

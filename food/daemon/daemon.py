@@ -168,7 +168,7 @@ class Daemon:
         """Runs until SIGTERM."""
         transport, replica, agent_requests, ticks = self._transport, self.replica, self._agent_requests, self._ticks
         signal.signal(signal.SIGTERM, self._stop)
-        urgent = {transport.agent, self._pipe.fileno()}
+        urgent = {transport.agent, transport.monitor.descriptor, self._pipe.fileno()}
         while not self._stopping:
             ready = transport.wait(self._sleep_s())
             now_ms = self._clock.read()
@@ -243,6 +243,13 @@ class Daemon:
         if transport.agent in ready:
             for frames in transport.receive(transport.agent):
                 self._handle_agent_request(frames, now_ms)
+        if transport.monitor.descriptor in ready:
+            try:
+                frame, reply = transport.monitor.receive()
+            except BadFrame as error:
+                self._dropped.count(f"on monitor.sock: {error}")
+            else:
+                self._agent_requests.handle(frame, reply, now_ms)
 
     def _receive_from_clients(self, socket: zmq.Socket[bytes], now_ms: int) -> None:
         requests = 0

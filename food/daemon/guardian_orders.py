@@ -176,6 +176,7 @@ class GuardianOrders:
             *food_state.core_conditions(replica, now_ms),
             replica.pair.warning(now_ms),
             self.misconfigured,
+            replica.environment.agent_fault,
             *self.links,
             self.inodes,
             Code.LOW_MEMORY() if self.lean else None,

@@ -175,7 +175,7 @@ class Guardian:
             raise Refused(EXIT_GENERIC, text) from None
         finally:
             self.tools.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
-        for name in ("moving", "control.sock", "client.sock", "gateway.sock"):
+        for name in ("moving", "control.sock", "monitor.sock", "client.sock", "gateway.sock"):
             self.files.remove(name)
         if self.reconciler.withdrawn(time.monotonic()) and not self.adoption.left_behind:
             self.files.remove("attributes")

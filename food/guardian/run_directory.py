@@ -27,7 +27,7 @@ FAILURES_DIGITS_MAX = 9
 SAFE = os.O_NOFOLLOW | os.O_NONBLOCK  # somebody may have put a named pipe there; opening it must not wait
 WRITE = os.O_WRONLY | os.O_CREAT | SAFE
 READ = os.O_RDONLY | SAFE
-LAST_DAEMONS = ("reason", "demoted", "moving", "control.sock", "client.sock", "gateway.sock")
+LAST_DAEMONS = ("reason", "demoted", "moving", "control.sock", "monitor.sock", "client.sock", "gateway.sock")
 
 
 class RunDirectory:

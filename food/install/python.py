@@ -79,6 +79,8 @@ def _how_to_install(python: str, modules: list[str]) -> str:
     ]
     if python != SYSTEM_PYTHON:
         lines.append(f"  or: {python} -m pip install {' '.join(NEEDED[name] for name in modules)}")
+    real = os.path.realpath(python)
+    lines.append(f"If they are installed, they belong to another Python than {real}: name that one with --python")
     return "\n".join(lines)
 
 

@@ -12,7 +12,7 @@ import pytest
 from support.paths import AGENT, ROOT
 
 from food import __version__
-from food.install import files
+from food.install import agent_front, files
 from food.install.agent_bundle import bundle
 from food.install.command import main
 
@@ -65,7 +65,7 @@ def test_a_staging_root_gets_all_files_and_a_second_installation_leaves_nothing_
     assert all(path.stat().st_mode & 0o026 == 0o004 for path in (library / "food").rglob("*"))
     assert [*library.glob("food/guardian/__pycache__/guardian.*.pyc")]
     agent = tmp_path / files.AGENT[1:]
-    assert f"exec {sys.executable} -Es " in agent.read_text() and agent.stat().st_mode & 0o777 == 0o755
+    assert f"\npython={sys.executable}\n" in agent.read_text() and agent.stat().st_mode & 0o777 == 0o755
     for program in (tmp_path / "usr/local/bin/food", tmp_path / "usr/local/bin/foodctl"):
         assert program.read_text().startswith(f"#!{sys.executable} -Es\n") and program.stat().st_mode & 0o777 == 0o755
     assert f'version="{files.version()}"' in subprocess.check_output([agent, "meta-data"], text=True)
@@ -81,7 +81,7 @@ def test_a_package_gets_a_distributions_paths(tmp_path):
     assert not (tmp_path / "usr/local").exists() and not [*tmp_path.rglob("*.pyc")]
     assert '__version__ = "7+8"' in (tmp_path / "usr/lib/site/food/__init__.py").read_text()
     agent = (tmp_path / files.AGENT[1:]).read_text()
-    assert "exec /usr/bin/python3.99 -Es " in agent and '"/usr/bin/food"' in agent and '"7+8"' in agent
+    assert "\npython=/usr/bin/python3.99\n" in agent and '"/usr/bin/food"' in agent and '"7+8"' in agent
     assert (tmp_path / "usr/lib/sysusers.d/food.conf").exists()
 
 
@@ -123,9 +123,38 @@ def installed_agent(tmp_path, python=sys.executable):
     return tmp_path / files.AGENT[1:]
 
 
+# Runs `-Es FILE ACTION` or `-Ic LOADER ARGUMENTS` as a Python that is too old would.
+OLD_PYTHON = f"""#!{sys.executable}
+import runpy, sys
+sys.version_info = (3, 9, 18)
+_, flags, *sys.argv = sys.argv
+exec(sys.argv[0]) if flags == "-Ic" else runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+
+
+@pytest.mark.parametrize(
+    ("python", "start_reason"),
+    [(None, "install food here"), (OLD_PYTHON, "needs Python 3.11")],
+    ids=["removed", "too old"],
+)
+def test_another_python_monitors_and_stops_if_the_installed_one_cannot(tmp_path, monkeypatch, python, start_reason):
+    (tmp_path / "python3.12").symlink_to(sys.executable)
+    monkeypatch.setattr(agent_front, "SPARE_PYTHONS", (f"{tmp_path}/python3.[2-9][0-9]", f"{tmp_path}/python3.1[1-9]"))
+    if python:
+        (tmp_path / "python3").write_text(python)
+        (tmp_path / "python3").chmod(0o755)
+    agent = installed_agent(tmp_path, str(tmp_path / "python3"))
+    environment = {"OCF_RESOURCE_INSTANCE": "food", "FOOD_COMMAND": "/nowhere/food"}
+    environment |= dict.fromkeys(("FOOD_RUN_DIR", "FOOD_LOG_DIRECTORY"), str(tmp_path))
+    for action, code in (("monitor", 7), ("stop", 0), ("start", 5)):
+        done = subprocess.run([agent, action], env=environment, capture_output=True, text=True, check=False)
+        assert done.returncode == code, done.stderr
+    assert start_reason in done.stderr
+
+
 def test_the_installed_agent_gives_its_metadata_without_python(tmp_path):
     """A cleanup that comes while Pacemaker waits for it ends the controller, so that has to be short."""
-    agent = installed_agent(tmp_path, "/nowhere/python3")
+    agent = installed_agent(tmp_path, "/bin/false")
     assert subprocess.check_output([agent, "meta-data"]) == subprocess.check_output(
         [sys.executable, AGENT, "meta-data"]
     )

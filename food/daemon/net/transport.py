@@ -5,6 +5,7 @@
     clients        ROUTER  tcp base port + 2, also on further addresses
     local_clients  ROUTER  ipc client.sock: clients on this machine
     agent          ROUTER  ipc control.sock: the resource agent
+    monitor                monitor.sock, without ZeroMQ: monitor_socket.py
     gateway                gateway.sock, without ZeroMQ: gateway_socket.py
 
 All tcp sockets use CURVE unless there are no keys, and authenticator.py decides who may connect. The ipc sockets are
@@ -36,6 +37,7 @@ from zmq.utils import garbage
 from food.core.memory_budget import LARGE, MemoryBudget
 from food.daemon.net import gateway_socket
 from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator
+from food.daemon.net.monitor_socket import MonitorSocket
 from food.daemon.net.unread import MARK_BYTES, MESSAGE_BYTES, Reader, Unread
 from food.daemon.net.wire import PEER_FRAME_BYTES_MAX
 from food.shared.codec import FRAME_BYTES_MAX
@@ -143,6 +145,10 @@ class Transport:
         self.gateway = gateway_socket.GatewaySocket(self._epoll)
         with suppress(OSError):  # the gateway is only slower without it
             self.gateway.listen(run_dir / "gateway.sock")
+        self.monitor = MonitorSocket()
+        with suppress(OSError):  # without it, an agent that lacks its libraries fails its monitor
+            self.monitor.bind(run_dir / "monitor.sock")
+        self.watch(self.monitor.descriptor)
         try:
             self._open_tcp(keys)
             self._bind_ipc(self.local_clients, run_dir / "client.sock", 0o660)
@@ -497,6 +503,7 @@ class Transport:
         """Gives the last messages to other nodes a moment to leave."""
         self._epoll.close()
         self.gateway.close()
+        self.monitor.close()
         for connection in self._dealers.values():
             connection[0].close(LAST_MESSAGES_MS)
         self._context.destroy(linger=0)

@@ -46,6 +46,7 @@ SOURCES = {
     "inodes": lambda node: setattr(node.orders, "inodes", TROUBLE),
     "links": lambda node: node.orders.links.append(TROUBLE),
     "false proof": lambda node: setattr(node.replica.pair, "warning", lambda now_ms: TROUBLE),
+    "agent's libraries": in_environment("agent_fault"),
     "tools": in_environment("unreported"),
     "score": lambda node: setattr(node.replica, "_foreign", lambda now_ms: TROUBLE),
 }

@@ -188,9 +188,11 @@ def test_a_port_may_become_free_after_a_moment(run_dir: Path, monkeypatch: pytes
 
 def test_local_sockets_are_closed_to_others(run_dir: Path) -> None:
     opened = Transport(HERE, PORT, run_dir, keys=KEYS)
-    modes = {name: stat.S_IMODE(os.stat(run_dir / name).st_mode) for name in ("client.sock", "control.sock")}
+    modes = {
+        name: stat.S_IMODE(os.stat(run_dir / name).st_mode) for name in ("client.sock", "control.sock", "monitor.sock")
+    }
     opened.close()
-    assert modes == {"client.sock": 0o660, "control.sock": 0o600}
+    assert modes == {"client.sock": 0o660, "control.sock": 0o600, "monitor.sock": 0o600}
 
 
 def _has_ipv6() -> bool:
