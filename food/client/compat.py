@@ -69,6 +69,11 @@ def _add_member_codes(member: MemberStatus, status: NodeStatus) -> MemberStatus:
     return replace(member, state_code=_STATES.get(member.state, Code.UNSPECIFIED), advice=advice)
 
 
+def reports_changed_secret(food_state: str) -> bool:
+    """Return whether a food-state tells of a changed secret. Released daemons do not set the attribute food-secret."""
+    return _SECRET_CHANGED in food_state
+
+
 def _trouble_code(code: Code, kind: Kind, text: str) -> Code:
     if code is not Code.UNSPECIFIED:
         return code

@@ -100,7 +100,8 @@ class Code(Enum):
     SURVIVING = Entry(Kind.ROLE, WARNING, "goes on without the others, by command",
         doc="An operator ran `foodctl member survive`. Pacemaker promotes this node next.")
     SPLIT_BRAIN = Entry(Kind.ROLE, WARNING, "split brain: this node and {node} have both written alone",
-        "move one data directory away", doc="See [after a split brain](two-nodes.md#after-a-split-brain).")
+        "move one data directory away, which loses the writes that only it holds",
+        doc="See [after a split brain](two-nodes.md#after-a-split-brain).")
     FALSE_FENCING_REPORT = Entry(Kind.FENCING, WARNING, "{node} was reported as fenced while its food ran",
         "{restart}check the fence device, and never suspend a node",
         doc="The fence device cannot be trusted. See [a false fencing report](two-nodes.md#a-false-fencing-report).")
@@ -316,6 +317,49 @@ class Code(Enum):
         doc="Start the cluster there.")
     BLOCKED_RENAMED = Entry(Kind.FAILOVER, WARNING, "{node} cannot go on alone while it is listed as {former}",
         doc="One of two nodes was renamed. Run the commands that `foodctl status` names.")
+
+    # --- Why Pacemaker does not run or promote food. foodctl finds these when root runs it on a node. ---
+
+    PACEMAKER_DOWN = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker does not run on this node", "{command}",
+        doc="Start the cluster here, or run `foodctl` on another node.")
+    PACEMAKER_STARTING = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker has not elected a DC yet",
+        doc="This takes up to 20 s after the cluster starts. Until then, Pacemaker starts nothing.")
+    NO_QUORUM = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker has no quorum without {nodes}",
+        "start the cluster there, or repair Corosync's network",
+        doc="Pacemaker stops food without quorum. If the nodes are lost for good, see"
+            " [recovery](recovery.md#a-majority-of-the-disks-is-lost-for-good).")
+    NO_QUORUM_OF_TWO = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker has no quorum until it has seen {node}",
+        "start the cluster there, or repair Corosync's network. Only if that is impossible: first make sure that {node}"
+        " is off and stays off, or acknowledged writes can be lost, then {command}",
+        doc="One of two nodes has booted alone. See [two nodes](two-nodes.md#if-the-other-node-cannot-be-started).")
+    NODE_UNFENCED = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker waits until {node} is fenced",
+        "repair its fence device. Otherwise first make sure that {node} is off, or acknowledged writes can be lost,"
+        " then {command}", doc="Pacemaker promotes no node while another one is `UNCLEAN`.")
+    NODE_OFFLINE = Entry(Kind.CLUSTER, WARNING, "{node} is offline", "start the cluster there",
+        doc="The node is off, cut off, or does not run Pacemaker.")
+    NODE_STANDBY = Entry(Kind.CLUSTER, WARNING, "{node} is in standby", "{command}",
+        doc="food does not run on a node in standby.")
+    NODE_MAINTENANCE = Entry(Kind.CLUSTER, WARNING, "{node} is in maintenance mode", "{command}",
+        doc="Pacemaker does not start, promote or demote food there. Run the command when the work is done.")
+    CLUSTER_MAINTENANCE = Entry(Kind.CLUSTER, WARNING, "the cluster is in maintenance mode", "{command}",
+        doc="Pacemaker does not start, promote or demote food. Run the command when the work is done.")
+    CLONE_UNMANAGED = Entry(Kind.CLUSTER, WARNING, "Pacemaker does not manage {clone} ({setting})", "{command}",
+        doc="Pacemaker does not start, promote or demote food. Run the command when the work is done.")
+    CLONE_DISABLED = Entry(Kind.CLUSTER, CRITICAL, "{clone} is disabled ({setting})", "{command}",
+        doc="An operator has told Pacemaker to stop food, or to promote no node.")
+    NOT_INSTALLED = Entry(Kind.CLUSTER, WARNING, "Pacemaker found food not installed on {node}{reason}",
+        "once it is installed there, {command}",
+        doc="Usually the node joined the cluster before food was installed. Pacemaker does not try again by itself.")
+    INSTANCE_FAILED = Entry(Kind.CLUSTER, WARNING, "food has failed on {node}, and is not started again{reason}",
+        "fix the cause, then {command}", doc="`crm_mon -1f` shows the failure. It counts until the cleanup.")
+    INSTANCE_STOPPED = Entry(Kind.CLUSTER, WARNING, "Pacemaker has not started food on {node}",
+        "if that persists, check the constraints and crm_mon -A1f",
+        doc="foodctl found no cause. `foodctl doctor` examines the constraints.")
+    KEYS_DIFFER = Entry(Kind.CLUSTER, CRITICAL, "the nodes have different encryption keys",
+        "foodctl doctor shows how to fix that", doc="See [changing the secret](security.md#changing-the-secret).")
+    PRIMARY_UNREACHABLE = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker shows the primary on {node}, which does not answer",
+        "check the network and the firewall, and see the log there",
+        doc="The daemon hangs, or its ports are blocked. It may still serve clients that reach it.")
 
     # fmt: on
 

@@ -96,7 +96,8 @@ def _missing_of_two(current: MemberList, present: Collection[str]) -> Result | N
     node = silent[0]
     text = (
         f"{node} is silent, not known to be down, and may still be alive: make sure it is off, then pcs stonith confirm"
-        f" {node}; if its disk is lost for good and there is no fencing, foodctl member survive"
+        f" {node}; if its disk is lost for good and there is no fencing, foodctl member survive, which loses any"
+        " writes that this node lacks"
     )
     return Result("refused", {"text": text, "silent": node})
 

@@ -215,6 +215,8 @@ class GuardianOrders:
             texts: dict[str, str | None] = {"state": text, "store": store, "keys": self.keys}
             if one_of_two:
                 texts["ended"] = None
+            # Nodes with different keys cannot exchange conditions, so the doctor reads this one from Pacemaker.
+            texts["secret"] = "changed" if any(one.code is Code.SECRET_CHANGED for one in self._conditions) else None
             attributes = {f"{self._name}-{name}": value for name, value in texts.items()}
             self._pipe.order(attributes=attributes, will=will)
 

@@ -114,7 +114,7 @@ EXIT_CODES = """\
 exit codes:
   0   success
   1   get: no such key; status: there is no primary; lock --wait: someone else holds the lock;
-      doctor: a finding endangers data or failover
+      doctor: there is an outage, or a finding endangers data or failover
   2   wrong usage
   3   no primary answered in time; nothing was changed. doctor: the configuration cannot be read
   4   outcome unknown: the write took effect once, still may, or never will
@@ -317,7 +317,8 @@ def parser() -> argparse.ArgumentParser:
         "doctor",
         _do_doctor,
         "Checks the cluster's configuration, and prints one line for each finding, with the command that fixes it. "
-        "Exits with 1 if a finding endangers data or failover. Run it as root on a node; it changes nothing.",
+        "Exits with 1 during an outage, or if a finding endangers data or failover. Run it as root on a node; it "
+        "changes nothing.",
     )
     switchover = command(
         "switchover",
@@ -411,7 +412,13 @@ def _common(to: argparse.ArgumentParser, suppress: dict[str, Any]) -> None:
 
 def _verbs(group: argparse.ArgumentParser, group_name: str) -> Callable[..., argparse.ArgumentParser]:
     """Returns a function that adds a subcommand."""
-    verbs = group.add_subparsers(required=True, metavar="WHAT")
+    verbs = group.add_subparsers(metavar="WHAT")
+
+    def list_verbs(options: argparse.Namespace) -> int:
+        group.print_help(sys.stderr)
+        return USAGE
+
+    group.set_defaults(run=list_verbs)
 
     def verb(name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
         made = verbs.add_parser(name, help=text, description=text, epilog=_example(f"{group_name} {name}"))

@@ -8,12 +8,14 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import nullcontext
 from itertools import chain, islice
 from shlex import quote
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import zmq
 
+from food.client.channels import STATUS_WAIT_S
 from food.client.client import Client
 from food.client.endpoints import own_socket
 from food.client.errors import FoodError, OlderNode, TooLarge
@@ -28,7 +30,7 @@ from food.foodctl.backups.file import named
 from food.foodctl.bench import Figures, bench
 from food.foodctl.collect import collect
 from food.foodctl.disk_space import explain_write_errors, require_space
-from food.foodctl.endpoints import is_deleted, whom_to_ask
+from food.foodctl.endpoints import PACEMAKER_CIB, is_deleted, whom_to_ask
 from food.foodctl.health import CRITICAL, UNKNOWN, WORDS, Health, judge, probe, summary
 from food.foodctl.interface import (
     NOT_THERE,
@@ -43,13 +45,16 @@ from food.foodctl.interface import (
     typed,
     write_out,
 )
-from food.foodctl.members import WAIT_S, Done, View, change, found_cluster, meaning, survive
+from food.foodctl.members import ASK_THE_DOCTOR, WAIT_S, Done, View, change, found_cluster, meaning, survive
 from food.foodctl.messages import warn
 from food.foodctl.status_text import describe, describe_history, describe_members, in_order, table
 from food.foodctl.users import key_id
 from food.shared.counts import counted
 from food.shared.curve import public_of
 from food.shared.keys import INSECURE, KEY_BYTES, ClientKeys
+
+if TYPE_CHECKING:
+    from food.foodctl.doctor.diagnosis import Diagnosis
 
 CHECK_S = 5.0  # a monitoring system usually waits for 10 s
 WATCH_S = 1.0
@@ -208,6 +213,9 @@ def do_status(options: argparse.Namespace) -> int:
                 return 0
         status = client.status(everybody=True)
     _show_status(options, status)
+    diagnosis = _diagnosis(options) if options.output == "text" else None
+    if diagnosis and (causes := diagnosis.causes(status, serves=bool(status.leader))):
+        print("", *(escaped(f"Cause: {cause}") for cause in causes), sep="\n")
     if status.nodes:
         return 0 if status.leader else NOT_THERE
     if options.output == "text":
@@ -251,12 +259,31 @@ def do_history(options: argparse.Namespace) -> int:
 
 def do_check(options: argparse.Namespace) -> int:
     options.timeout = options.timeout or CHECK_S
-    health = probe(lambda: client_of(options))
-    is_named = options.endpoints or os.environ.get("FOOD_ENDPOINTS")
-    if health.level == UNKNOWN and not is_named and is_deleted(options.id):
+    diagnosis, causes = _diagnosis(options), []
+    with diagnosis.overlapping(options.timeout + STATUS_WAIT_S) if diagnosis else nullcontext():
+        health = probe(lambda: client_of(options))
+    if health.level == UNKNOWN and not _names_endpoints(options) and is_deleted(options.id):
         health = Health(CRITICAL, "the clone was deleted from Pacemaker: create it again with the same name")
-    say(options, health.line(), {"level": WORDS[health.level], "text": health.text, **health.figures})
+    elif diagnosis and (causes := diagnosis.causes(health.status, serves=health.serves)):
+        health = health._replace(text="; ".join([health.text, *map(str, causes)]))
+    elif health.level == CRITICAL and health.status and not health.status.nodes:
+        health = health._replace(text=f"{health.text}; {ASK_THE_DOCTOR}")
+    fields = {"level": WORDS[health.level], "text": health.text, **health.figures}
+    say(options, health.line(), fields | ({"causes": [str(cause.code) for cause in causes]} if causes else {}))
     return health.level
+
+
+def _names_endpoints(options: argparse.Namespace) -> bool:
+    return bool(options.endpoints or os.environ.get("FOOD_ENDPOINTS"))
+
+
+def _diagnosis(options: argparse.Namespace) -> Diagnosis | None:
+    """Return None unless this is root on one of the cluster's nodes. Named endpoints may be another cluster's."""
+    if _names_endpoints(options) or os.geteuid() != 0 or not os.path.exists(PACEMAKER_CIB):
+        return None
+    from food.foodctl.doctor.diagnosis import Diagnosis  # a dozen modules, which other commands need not load
+
+    return Diagnosis(options.id)
 
 
 def do_client_key(options: argparse.Namespace) -> int:

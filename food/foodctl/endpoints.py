@@ -29,7 +29,9 @@ PORT_DEFAULT = "9999"
 NO_OTHERS = "food is down on this machine, and the other nodes cannot be asked"
 
 
-def whom_to_ask(named: str | None, resource: str | None, key_file: str | None) -> tuple[list[str], str | None]:
+def whom_to_ask(
+    named: str | None, resource: str | None, key_file: str | None, *, quiet: bool = False
+) -> tuple[list[str], str | None]:
     """The endpoints and the key file. Raises Unavailable, ValueError."""
     try:
         endpoints = split_endpoints(named) if named else default_endpoints(resource)
@@ -43,7 +45,8 @@ def whom_to_ask(named: str | None, resource: str | None, key_file: str | None) -
     endpoints, its_key_file = find(resource)
     if not endpoints:
         raise down
-    warn("food is down on this machine; asking the other nodes")
+    if not quiet:
+        warn("food is down on this machine; asking the other nodes")
     return endpoints, key_file or its_key_file
 
 

@@ -29,6 +29,8 @@ class Health(NamedTuple):
     level: int
     text: str
     figures: Mapping[str, float] = MappingProxyType({})
+    status: Status | None = None  # what `probe` judged
+    serves: bool = False  # whether a primary answered `probe` and acknowledges writes
 
     def line(self) -> str:
         """One line as monitoring systems want it: the text, and after a | the figures."""
@@ -38,9 +40,9 @@ class Health(NamedTuple):
         return f"{text} | {figures}" if figures else text
 
 
-def probe(connect: Callable[[], Client]) -> Health:
+def probe(connect: Callable[[], Client], *, everybody: bool = False) -> Health:
     """Reads a key, because only that shows that a majority stands behind the primary. Waits for a failover to end."""
-    unserved = ""
+    unserved, is_importing = "", False
     try:
         with connect() as client:
             began = time.monotonic()
@@ -53,15 +55,18 @@ def probe(connect: Callable[[], Client]) -> Health:
             except Refused as error:
                 if error.reason != "importing":
                     raise
-                unserved = str(error)
+                unserved, is_importing = str(error), True
             read_s = round(time.monotonic() - began, 4)
-            health = judge(client.status())
+            status = client.status(everybody=True) if everybody else client.status()
+            is_answered = is_importing or not unserved
+            serves = is_answered and status.primary is not None and not status.primary.writes_wait
+            health = judge(status)._replace(status=status, serves=serves)
     except (FoodError, OSError, ValueError) as error:
         return Health(UNKNOWN, str(error))
     if not unserved:
         return health._replace(figures={**health.figures, "read_s": read_s})
     if health.level < CRITICAL:
-        return Health(CRITICAL, f"{health.text}; but {unserved}", health.figures)
+        return health._replace(level=CRITICAL, text=f"{health.text}; but {unserved}")
     return health
 
 

@@ -15,6 +15,7 @@ from food.client.client import Client, Members
 from food.client.errors import Behind, ListChanged, OutcomeUnknown, Refused, Silent, Unavailable
 from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
+from food.conditions.catalog import Code
 from food.shared.addresses import is_numeric_address
 
 WAIT_S = 300.0  # for a new disk to catch up, unless --timeout says otherwise
@@ -26,6 +27,8 @@ LOOK_S = 1.0  # between two looks at the status
 SURE_S = 2.0
 IN_SYNC_ENTRIES = 1_000  # a new disk that lacks no more entries than this may replace the old one
 ANY_STORE = "any"  # a node that is away is removed whatever store it has; this process may never have heard of one
+SURVIVE = "foodctl member survive, which loses any writes that this node lacks"
+ASK_THE_DOCTOR = "for the cause, such as a lost quorum, run foodctl doctor as root on a node"
 
 Warn = Callable[[str], None]  # shows progress
 
@@ -140,10 +143,10 @@ def _not_committed(view: View) -> str:
     if len(view.silent) > 1 or len(view.voting.keys() - view.silent) > 1:  # the remedies are for one of two nodes
         return f"{text}: no answer from {silent}"
     if view.silent[0] in view.voting:  # the new list has no majority without it, and fencing does not change that
-        return f"{text}: no answer from {silent}; start it; if its disk is lost for good, foodctl member survive"
+        return f"{text}: no answer from {silent}; start it; only if its disk is lost for good, {SURVIVE}"
     return (
-        f"{text}: no answer from {silent}; make sure it is off, then pcs stonith confirm {silent};"
-        " if its disk is lost for good and there is no fencing, foodctl member survive"
+        f"{text}: no answer from {silent}; start it, or make sure it is off, then pcs stonith confirm {silent};"
+        f" only if its disk is lost for good and there is no fencing, {SURVIVE}"
     )
 
 
@@ -151,16 +154,34 @@ def _no_primary(status: Status) -> str:
     """Why there is no primary, which alone can change the members, and what brings one back."""
     node = status.best_informed
     if node is None:
-        return f"no node answers: {', '.join(status.answers)}; food must run there: see crm_mon -A1"
+        return f"no node answers: {', '.join(status.answers)}; {ASK_THE_DOCTOR}"
     text, name = "nobody is primary, and only a primary can change the members", printable(node.node or "?")
+    for other, conditions in status.conditions.items():  # a node with a new disk relays what the others say
+        if missing := next((one for one in conditions if one.code in (Code.LAST_STORE, Code.STORE_MISSING)), None):
+            return f"{text}; {printable(other)}: {printable(missing.text)}"
     voters = [member for member in node.stores if member.voting]
-    silent = [printable(member.node) for member in voters if not member.answers]
-    if len(voters) <= 2 or 2 * len(silent) < len(voters):  # one of two may go on alone, and says what it needs for that
+    lost = [member.node for member in voters if not member.answers]
+    if len(voters) <= 2 or 2 * len(lost) < len(voters):  # one of two may go on alone, and says what it needs for that
         return f"{text}; {name}: {printable(node.why or '?')}; see crm_mon -A1"
-    return (
-        f"{text}: a majority of the {len(voters)} members must answer, and {', '.join(silent)} do not."
-        " Start food on those that still exist; if their disks are lost for good, foodctl member survive"
+    emptied = View.of(node).learners
+    remedies = [
+        f"put the old data directory back on {one}" if one in emptied else f"start food on {one}" for one in lost
+    ]
+    # `member survive` is refused while another node with data runs.
+    last_resort = (
+        SURVIVE if len(_nodes_with_data(status)) <= 1 else "follow Recovery in the handbook, which can lose writes"
     )
+    return (
+        f"{text}: a majority of the {len(voters)} members must answer, and {printable(', '.join(lost))} do not:"
+        f" {printable(', or '.join(remedies))}. Only if their disks are lost for good, {last_resort}"
+    )
+
+
+def _nodes_with_data(status: Status) -> list[str]:
+    """Return the running nodes that hold data, including those that only answer one of the queried nodes."""
+    queried = (node.node or "?" for node in status.nodes.values() if node.member_list)
+    peers = (one.node for node in status.nodes.values() for one in node.stores if one.answers and one.last)
+    return sorted(map(printable, {*queried, *peers}))
 
 
 def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn: Warn) -> Members | Done:
@@ -246,19 +267,26 @@ def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: floa
 def survive(client: Client, sure: bool, wait_s: float, warn: Warn) -> View:
     """The only node that has data goes on without the others, as a new cluster. Raises FoodError."""
     waiting = Waiting(wait_s, warn)
-    with_data = {endpoint: node for endpoint, node in client.status().nodes.items() if node.member_list}
-    names = ", ".join(sorted(printable(node.node or "?") for node in with_data.values()))
-    if len(with_data) != 1:
-        several = f"several nodes have data: {names}; stop food on all but the one that you want to keep"
-        raise Refused(several if names else "no node that has data answers")
+    status = client.status()
+    with_data = [endpoint for endpoint, node in status.nodes.items() if node.member_list]
+    holders = _nodes_with_data(status)
+    names = ", ".join(holders)
+    if len(holders) > 1:
+        raise Refused(f"several nodes have data: {names}; stop food on all but the one that you want to keep")
+    if not with_data:
+        hint = f"run this on {names}, which has data" if names else ASK_THE_DOCTOR
+        raise Refused(f"no node that has data answers; {hint}")
     if not sure:
         raise Refused(f"writes that {names} lacks will be lost: add --yes if the other disks are gone for good")
-    (endpoint,) = with_data
+    endpoint = with_data[0]
     warn(f"{names} gives up {', '.join(map(printable, client.survive(endpoint)))}, and waits to be promoted")
     while True:
         if primary := client.status().primary:
             return View.of(primary)
-        remedy = "pcs quorum unblock with two nodes, otherwise pcs quorum expected-votes 1"
+        remedy = (
+            "first make sure that the other nodes are off, then pcs quorum unblock with two nodes, otherwise"
+            " pcs quorum expected-votes 1"
+        )
         waiting.wait(f"nobody is primary yet: see crm_mon -A1; without quorum: {remedy}", True)
 
 

@@ -16,7 +16,7 @@ from food.foodctl.members import View, meaning
 from food.shared.roles import Role
 
 NAME_CHARS_MAX = 60
-STATE_CHARS_MAX = 200  # a member's state may name a remedy
+STATE_CHARS_MAX = 400  # a member's state may name a remedy, and what that can lose
 NO_SPACE_CHARS_MAX = 300
 OBSTACLE_CHARS_MAX = 1_000  # the reasons of several nodes, each with its remedy
 REFUSALS_SHOWN_MAX = 40
@@ -163,7 +163,7 @@ def unfinished_import(node: NodeStatus | None) -> str:
         return f"an import is being given up, {left} left, and none is served: run foodctl restore --give-up"
     return (
         f"an import is UNFINISHED at {keys:,} of {announced:,} keys, and none is served: if foodctl restore has ended,"
-        " run it again, or foodctl restore --give-up"
+        " run it again, or foodctl restore --give-up, which deletes the imported keys"
     )
 
 

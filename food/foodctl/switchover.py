@@ -13,19 +13,22 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from subprocess import PIPE, STDOUT
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element, SubElement
 
-from food import __version__
 from food.client.client import Client
 from food.client.errors import OutcomeUnknown, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus
-from food.foodctl.doctor import tools
+from food.conditions.catalog import Condition
+from food.foodctl.doctor import causes, tools
 from food.foodctl.doctor.cib import Cib, Resource, score
-from food.foodctl.doctor.facts import Facts, Food, resources_of_food
+from food.foodctl.doctor.commands import in_turn
+from food.foodctl.doctor.facts import Facts, resources_of_food
+from food.foodctl.doctor.locations import locations
 from food.foodctl.doctor.placement import IN_SYNC, PRIMARY
-from food.foodctl.doctor.reading import parse_keys, read_cib
+from food.foodctl.doctor.reading import from_status, read_cib, read_cluster
 from food.foodctl.doctor.scheduler import Scheduler
 from food.foodctl.interface import SWITCHOVER_S, client_of, say
 
@@ -50,15 +53,18 @@ def do_switchover(options: argparse.Namespace) -> int:
     resource = _resource(cib, options.id)
     options.id, options.timeout = resource.id, None
     with client_of(options) as client:
-        primary = client.status(everybody=True).primary
+        status = client.status(everybody=True)
+        primary, food = status.primary, from_status(resource, status)
         if primary is None or primary.node is None:
-            raise Unavailable("there is no primary to move: foodctl status says why")
+            found = causes.of_outage(read_cluster(), food)
+            raise Unavailable(f"there is no primary to move: {_joined(found) or 'foodctl status says why'}")
         source = primary.node
         if (options.node or "").lower() == source.lower():
             say(options, f"{source} is the primary already", {"primary": source, "former": source})
             return 0
-        cib = _without_leftover(cib, resource)
-        target = _target(cib, resource, primary, options.node)
+        _delete_leftover(cib, resource)
+        food = food._replace(members=[one.node for one in primary.stores if one.voting])
+        target = _target(replace(read_cluster(), foods=[food]), resource, primary, options.node)
         until = time.monotonic() + wait_s
         with _held(_preference(resource, target, wait_s)):
             while not _has_moved(client, resource, source, target):
@@ -93,7 +99,7 @@ def _has_moved(client: Client, resource: Resource, source: str, target: str) -> 
 # --- Which node ---
 
 
-def _target(cib: Cib, resource: Resource, primary: NodeStatus, named: str | None) -> str:
+def _target(facts: Facts, resource: Resource, primary: NodeStatus, named: str | None) -> str:
     """Raises Refused."""
     others = [one for one in primary.stores if (one.voting or one.away) and one.node != primary.node]
     chosen = [one for one in others if named is None or one.node.lower() == named.lower()]
@@ -103,29 +109,40 @@ def _target(cib: Cib, resource: Resource, primary: NodeStatus, named: str | None
         raise Refused(f"{named} is not a member: {choice}" if named else choice)
     reasons = []
     for member in sorted(chosen, key=lambda one: (one.lag or 0, one.node)):
-        if not (why := _why_unready(member) or _why_unpromoted(cib, resource, primary, member.node)):
+        if not (why := _why_unready(member) or _why_unpromoted(facts, resource, primary, member.node)):
             return member.node
-        reasons.append(why)
-    raise Refused("; ".join(reasons))
+        reasons.append(_joined(causes.of_node(facts, resource, member.node)) or why)
+    raise Refused(_joined(causes.against_any_move(facts, resource, primary.node or "")) or "; ".join(reasons))
+
+
+def _joined(conditions: list[Condition]) -> str:
+    return "; ".join(map(str, conditions))
 
 
 def _why_unready(member: MemberStatus) -> str:
     if not member.answers:
-        return f"{member.node} does not answer: start food there"
+        return f"{member.node} does not answer, although Pacemaker runs food there: check the network, and its log"
     if not (member.voting and member.in_sync):
         return f"{member.node} is not in sync ({member.state}): wait until foodctl status shows that"
     return f"{member.node} has no promotion score: see its food-state" if member.score is None else ""
 
 
-def _why_unpromoted(cib: Cib, resource: Resource, primary: NodeStatus, node: str) -> str:
-    food = Food(resource, {}, members=[one.node for one in primary.stores if one.voting])
-    facts = Facts(cib, parse_keys(tools.run("corosync-cmapctl", "nodelist.")), [food], time.time(), __version__)
+def _why_unpromoted(facts: Facts, resource: Resource, primary: NodeStatus, node: str) -> str:
     with tempfile.TemporaryDirectory(prefix="foodctl-switchover-") as directory:
         scheduler = Scheduler(facts, directory)
         moves, stays = scheduler.move(resource, _preference(resource, node, SWITCHOVER_S), primary.node or "", node)
-    if not moves:
-        return f"Pacemaker would not promote {node}: see pcs constraint, and pcs status for maintenance or a standby"
-    return "" if stays else f"Pacemaker would take the role from {node} again at once: see pcs constraint"
+        if moves and stays:
+            return ""
+        facts = replace(facts, locations=Scheduler(facts, directory).locations())
+    text = (
+        f"Pacemaker would take the role from {node} again at once" if moves else f"Pacemaker would not promote {node}"
+    )
+    # Constraints that count against this node, or for another one.
+    found = (one for one in locations(facts, resource, *facts.nodes) if one.score)
+    if names := sorted({one.id for one in found if (one.score < 0) == (one.node == node)}):
+        remove = in_turn(*(facts.commands.delete("rsc_location", name) for name in names))
+        return f"{text} because of the constraint {', '.join(names)}; unless you need it, {remove}"
+    return f"{text}: foodctl doctor examines the constraints, the clone's limits and the node's health"
 
 
 # --- The constraint ---
@@ -153,16 +170,15 @@ def _reference(name: str) -> str:
     return ElementTree.tostring(Element("rsc_location", id=name), "unicode")
 
 
-def _without_leftover(cib: Cib, resource: Resource) -> Cib:
+def _delete_leftover(cib: Cib, resource: Resource) -> None:
     """Deletes a constraint that has ended. Raises Refused for one that has not."""
     name = _name(resource)
     found = cib.root.find(f"configuration/constraints//date_expression[@id='{name}-end']")
     if found is None:
-        return cib
+        return
     if found.get("end", "") > _date(0):
         raise Refused(f"another switchover is under way, until {found.get('end')} at the latest: wait for it")
     tools.run("cibadmin", "--delete", "--scope", "constraints", "--xml-text", _reference(name))
-    return read_cib()
 
 
 @contextmanager

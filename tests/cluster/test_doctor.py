@@ -102,6 +102,39 @@ def test_the_fencer_is_asked_about_a_device_without_a_host_list(by_recipes: Clus
         by_recipes.operator(*update, "pcmk_host_list=n1 n2", "pcmk_host_check=static-list", "pcmk_host_map=")
 
 
+# --- Outages ---
+
+
+@only_long
+def test_only_one_node_returns_after_a_power_failure(by_recipes: Cluster) -> None:
+    cluster, lab = by_recipes, by_recipes.lab
+
+    def check() -> str:
+        return lab.run("n1", ["foodctl", "check"], check=False).stdout
+
+    lab.kill(*cluster.hosts)
+    lab.start("n1")
+    cluster.wait(lambda: "no quorum until it has seen n2" in check(), "the missing quorum", PATIENT_S)
+    assert doctor.findings(cluster)[0][:2] == ("danger", "no-quorum")
+    cluster.operator("pcs", "quorum", "unblock", "--force")
+    cluster.wait(lambda: "n2, which may have written alone" in check(), "food's own reason", PATIENT_S)
+    outage = doctor.findings(cluster, "--timeout=3")[0]
+    assert outage[:2] == ("danger", "outage") and "n2 is offline" in outage.text
+    lab.start("n2")
+    lab.wait_online(PATIENT_S)
+    assert_mended(cluster)
+
+
+@only_long
+def test_a_failover_is_no_outage(by_recipes: Cluster) -> None:
+    victim, survivor = victim_and_survivor(by_recipes, "primary")
+    by_recipes.operator("kill", "-KILL", str(by_recipes.daemon(victim)), node=victim)
+    assert [one for one in doctor.findings(by_recipes, "--timeout=90", node=survivor) if one.level == "danger"] == []
+    by_recipes.settle()
+    by_recipes.operator("pcs", "resource", "cleanup", RESOURCE)
+    assert_mended(by_recipes)
+
+
 # --- What is installed ---
 
 

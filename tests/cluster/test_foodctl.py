@@ -21,6 +21,7 @@ def test_status_works_on_a_node_whose_food_is_down(settled: Cluster) -> None:
         assert f"{settled.primary()} is primary" in shown
         done = settled.lab.run(node, ["foodctl", "check"], check=False)
         assert done.returncode == 1 and f"2 of 3 in sync; {node}: no answer" in done.stdout, done
+        assert f"{node} is in standby: pcs node unstandby {node}" in done.stdout
     finally:
         settled.operator("crm_standby", "-N", node, "-D")
     settled.settle()

@@ -19,6 +19,13 @@ def refusal(cluster, *words):
     return done.stderr
 
 
+def follow_advice(cluster, cause):
+    """Assert that a switchover is refused for this cause, and run the command that follows it."""
+    said = refusal(cluster)
+    assert cause in said
+    cluster.operator("sh", "-ec", said.partition(cause)[2])
+
+
 def locate(cluster, node, score):
     xml = f'<rsc_location id="own" rsc="{CLONE}" role="Promoted" node="{node}" score="{score}"/>'
     cluster.operator("cibadmin", "--modify", "--allow-create", "--scope", "constraints", "--xml-text", xml)
@@ -65,8 +72,17 @@ def test_of_two_nodes_only_one_that_is_in_sync_gets_the_role(two_nodes):
     first, [other] = two_nodes.primary(), two_nodes.backups()
     two_nodes.operator("crm_standby", "--node", other, "--update", "on")
     two_nodes.wait_alone(first)
-    assert f"{other} does not answer" in refusal(two_nodes)
-    two_nodes.operator("crm_standby", "--node", other, "--delete")
+    follow_advice(two_nodes, f"{other} is in standby: ")
+    two_nodes.settle()
+    for command, cause in (
+        ("pcs property set maintenance-mode=true", "the cluster is in maintenance mode: "),
+        (f"pcs node maintenance {first}", f"{first} is in maintenance mode: "),
+        (f"pcs node maintenance {other}", f"{other} is in maintenance mode: "),
+        (f"pcs resource unmanage {CLONE}", "(is-managed=false): "),
+        (f"pcs resource ban {CLONE} {other} --promoted", "unless you need it, "),
+    ):
+        two_nodes.operator("sh", "-ec", command)
+        follow_advice(two_nodes, cause)
     two_nodes.settle()
     assert two_nodes.operator("foodctl", "switchover", other) == f"{other} is the primary, in place of {first}\n"
     two_nodes.settle()

@@ -66,6 +66,10 @@ class Resource:
         """What constraints should name."""
         return self.family[-1]
 
+    @property
+    def is_disabled(self) -> bool:
+        return self.option("target-role").lower() in ("stopped", "unpromoted", "slave")
+
     def option(self, name: str) -> str:
         return self.meta.get(name, ("", ""))[0]
 

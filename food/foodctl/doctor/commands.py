@@ -74,6 +74,13 @@ class Commands(NamedTuple):
             return f"{plain} --lifetime reboot"
         return self._either(("node", f"un{mode}", node), plain)
 
+    def confirm_fencing(self, node: str) -> str:
+        return self._either(("stonith", "confirm", node), shlex.join(["stonith_admin", "--confirm", node]))
+
+    def unblock_quorum(self, absent: str) -> str:
+        cancel = "corosync-cmapctl -s quorum.cancel_wait_for_all u8 1"
+        return self._either(("quorum", "unblock"), self.confirm_fencing(absent), cancel)
+
     # Resources
 
     def _monitor(self, resource: str, role: str, interval_s: int) -> str:

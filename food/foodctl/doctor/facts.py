@@ -32,6 +32,10 @@ class Food(NamedTuple):
     troubles: Sequence[tuple[str, Condition]] = ()  # each with its node
     # Node and name of the fail counts that attrd has and the CIB lacks. None if it could not be asked.
     hidden_failures: Sequence[tuple[str, str]] | None = ()
+    silent: Sequence[str] = ()  # the members that do not answer
+    unserved: str = ""  # why it does not serve; empty if it does
+    unreachable: bool = False  # this node lacks the address or the key to query the daemons
+    had_data: bool = False  # some node is known to hold its data, or to have held it
 
 
 class Location(NamedTuple):

@@ -29,7 +29,8 @@ def examine(facts: Facts, food: Food, others: Sequence[Finding]) -> Iterator[Fin
         name, learner = food.resource.id, min(food.versions.keys() - {food.primary or food.members[0]})
         text = f"{food.members[0]} is the only member of {name}, so there is no failover to {learner}"
         add = shlex.join(["foodctl", "--id", name, "member", "add", learner])
-        yield Finding(DANGER, "one-member", text, "Give it a vote", add)
+        remedy = ("Give it a vote", add) if food.primary else ("Give it a vote once there is a primary", "")
+        yield Finding(DANGER, "one-member", text, *remedy)
     if facts.locations is None:
         text = "crm_resource gives no answer, so the location constraints were not checked"
         show = crm_resource(food.resource.top, "--constraints")

@@ -7,15 +7,16 @@ import shlex
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
+from food.client.compat import reports_changed_secret
 from food.foodctl.doctor.cib import Resource, is_true
 from food.foodctl.doctor.commands import in_turn
 from food.foodctl.doctor.facts import Certificates, Facts, Food
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+from food.foodctl.doctor.instances import Instance, instance
 from food.shared import x509
 from food.shared.keys import CLUSTER_SECRET
 
 PLAINTEXT = "PLAINTEXT"
-SECRET_CHANGED = "has changed: a node that starts now could not talk to the others"  # as food-state says it
 
 
 def examine(facts: Facts, food: Food) -> Iterator[Finding]:
@@ -70,6 +71,10 @@ def _keys_in_use(facts: Facts, resource: Resource) -> tuple[dict[str, str], dict
     return names, files
 
 
+def keys_differ(facts: Facts, resource: Resource) -> bool:
+    return len({*_keys_in_use(facts, resource)[0].values()}) > 1
+
+
 def _keys(facts: Facts, resource: Resource) -> Iterator[Finding]:
     names, files = _keys_in_use(facts, resource)
     if PLAINTEXT in names.values():
@@ -78,18 +83,21 @@ def _keys(facts: Facts, resource: Resource) -> Iterator[Finding]:
         yield Finding(
             WARNING, "plaintext", text, "Turn them on, and give clients on other machines a key file", command
         )
-    if len({*names.values()}) > 1:
+    if keys_differ(facts, resource):
         text = f"the nodes have different keys for {resource.id} ({_by_value(names)}), so they cannot replicate"
         yield Finding(DANGER, "keys-differ", text, *_same_keys(facts, resource, names, files))
 
 
 def _same_keys(facts: Facts, resource: Resource, names: dict[str, str], files: dict[str, str]) -> tuple[str, str]:
     """Rests on the CIB alone, so that every node advises the same."""
-    states = {node: facts.cib.attributes(node).get(f"{resource.id}-state", "") for node in names}
-    if any(SECRET_CHANGED in state for state in states.values()):  # so the files may be equal already
+    if any(_has_outdated_secret(facts, resource, node) for node in names):  # so the files may be equal already
         return read_secret_again(facts, resource)
+
+    def is_promoted(node: str) -> bool:
+        return instance(facts.cib, resource, node) is Instance.PROMOTED
+
     counts = Counter(names.values())
-    right = max(files, key=lambda node: (counts[names[node]], states[node].startswith("primary")))
+    right = max(files, key=lambda node: (counts[names[node]], is_promoted(node)))
     wrong = [node for node in names if names[node] != names[right]]
 
     def place(node: str) -> str:
@@ -97,6 +105,12 @@ def _same_keys(facts: Facts, resource: Resource, names: dict[str, str], files: d
 
     copies = (shlex.join(["scp", "-3p", place(right), place(node)]) for node in wrong)
     return f"Take those of {right}", in_turn(*copies, *(_restart(facts, resource, node) for node in wrong))
+
+
+def _has_outdated_secret(facts: Facts, resource: Resource, node: str) -> bool:
+    """Return whether the node's secret file has changed since its daemon read it."""
+    attributes = facts.cib.attributes(node)
+    return f"{resource.id}-secret" in attributes or reports_changed_secret(attributes.get(f"{resource.id}-state", ""))
 
 
 def read_secret_again(facts: Facts, resource: Resource) -> tuple[str, str]:

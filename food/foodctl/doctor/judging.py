@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from food.foodctl.doctor import failover, fencing, installation, management, placement, quorum, troubles
+from food.foodctl.doctor import failover, fencing, installation, management, outage, placement, quorum, troubles
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import LEVELS, Finding
 from food.foodctl.doctor.locations import is_pair
@@ -15,6 +15,7 @@ def judge(facts: Facts) -> list[Finding]:
     found = list(general)
     for food in facts.foods:
         own = [*management.examine(facts, food), *placement.examine(facts, food)]
+        found = [*outage.examine(facts, food), *found]
         found += [*own, *failover.examine(facts, food, general + own), *installation.examine(facts, food)]
         found += troubles.examine(facts, food)
     return sorted(dict.fromkeys(found), key=lambda finding: LEVELS.index(finding.level))

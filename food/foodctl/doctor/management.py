@@ -5,8 +5,9 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 
-from food.foodctl.doctor import failover, fencing
-from food.foodctl.doctor.cib import INFINITY, Resource, is_false, is_true, score, seconds
+from food.conditions.catalog import Code
+from food.foodctl.doctor import causes, failover, fencing
+from food.foodctl.doctor.cib import Resource, is_false, is_true, score, seconds
 from food.foodctl.doctor.commands import in_turn, pcs
 from food.foodctl.doctor.facts import Facts, Food
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
@@ -54,8 +55,8 @@ def _options(facts: Facts, resource: Resource) -> Iterator[Finding]:
         if is_set(resource.option(name)):
             text = f"Pacemaker does not manage {resource.id} ({name}={resource.option(name)}), so there is no failover"
             yield Finding(DANGER, "maintenance", text, "When the work is done", unset(resource, name, default))
-    if (role := resource.option("target-role")).lower() in ("stopped", "unpromoted", "slave"):
-        text = f"{resource.id} has target-role={role}, so no node becomes the primary"
+    if resource.is_disabled:
+        text = f"{resource.id} has target-role={resource.option('target-role')}, so no node becomes the primary"
         yield Finding(DANGER, "disabled", text, "Enable it", unset(resource, "target-role", "Promoted"))
     if 0 < (threshold := score(resource.option("migration-threshold"))) < THRESHOLD_MIN:
         text = (
@@ -81,7 +82,7 @@ def _monitors(facts: Facts, resource: Resource) -> Iterator[Finding]:
 
 def _nodes(facts: Facts, food: Food) -> Iterator[Finding]:
     resource = food.resource
-    level, limit = failover.level(facts, resource), score(resource.option("migration-threshold")) or INFINITY
+    level = failover.level(facts, resource)
     for node in hosts(facts, resource):
         attributes = facts.cib.attributes(node)
         if is_true(attributes.get("maintenance")):
@@ -96,11 +97,13 @@ def _nodes(facts: Facts, food: Food) -> Iterator[Finding]:
                 text = f"{node} is in standby, and no node is primary: nothing can be written"
                 remedy = "End the standby"
             yield Finding(level, "standby", text, remedy, facts.commands.end_mode(node, "standby"))
-        counts = (value for name, value in attributes.items() if name.startswith(f"fail-count-{resource.id}#"))
-        if sum(map(score, counts)) >= limit:
+        if failure := causes.failure(facts, resource, node):
             text = f"{resource.id} has failed on {node}, and Pacemaker does not start it there again"
-            command = facts.commands.cleanup(resource.id, node)
-            yield Finding(level, "failed", text, "Fix the cause, which `crm_mon -1f` shows, and then", command)
+            remedy = "Fix the cause, which `crm_mon -1f` shows, and then"
+            if failure.code is Code.NOT_INSTALLED:
+                text = f"Pacemaker found {resource.id} not installed on {node}, and does not try again"
+                remedy = "Install what `crm_mon -1f` shows as missing, unless you have already, and then"
+            yield Finding(level, "failed", text, remedy, facts.commands.cleanup(resource.id, node))
 
 
 def _external(facts: Facts, resource: Resource) -> Finding:

@@ -12,49 +12,80 @@ from xml.etree import ElementTree
 
 from food import __version__
 from food.client.client import Client
-from food.client.errors import FoodError, Unavailable
-from food.foodctl.doctor import fencing, scheduler
+from food.client.errors import Unavailable
+from food.client.status import Status
+from food.foodctl.doctor import fencing, outage, scheduler
 from food.foodctl.doctor.cib import Cib, Resource, score
 from food.foodctl.doctor.facts import Certificates, Facts, Food, resources_of_food
 from food.foodctl.doctor.tools import is_installed, run
 from food.foodctl.endpoints import whom_to_ask
+from food.foodctl.health import probe
 from food.foodctl.parameters import in_effect, on_command_line
 from food.shared import x509
 from food.shared.pem import CERTIFICATE, read_pem
 
 DAEMONS_S = 3.0
+FAILOVER_S = 20.0  # food that does not serve for longer has an outage
+POLL_S = 0.5
+BOOTSTRAP_RECORD = "/etc/food/{}.founded"  # exists on a node that has held data: food/guardian/startup/had_store.py
 NO_SUCH = (1, 78, 105)  # how attrd_updater ends for an attribute that no node has; Pacemaker 2.1.5 with 78
 
 
 def read(resource: str | None, timeout_s: float | None = None) -> Facts:
-    """About all of food's resources, or the one named. Raises Unavailable, and ValueError for an unknown name."""
+    """About all of food's resources, or the one named. Raises Unavailable, and ValueError for an unknown name.
+
+    If one does not serve, wait for a failover to end, so that a brief one is not reported as an outage.
+    """
     if os.geteuid() != 0:
         raise Unavailable("only root can read the cluster's configuration: run `sudo foodctl doctor` on a node")
-    has_pcs = is_installed("pcs")
-    try:
-        cib = read_cib()
-        corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist."))
-    except (Unavailable, ElementTree.ParseError) as error:
-        raise Unavailable(
-            f"the cluster's configuration cannot be read ({error}). Run this on a node where Pacemaker runs, or start "
-            f"it here: {'pcs cluster start' if has_pcs else 'systemctl start pacemaker'}"
-        ) from None
-    known = resources_of_food(cib)
+    deadline = time.monotonic() + (timeout_s or FAILOVER_S)
+    facts = _read_with_daemons(resource, timeout_s or DAEMONS_S)
+    while any(outage.may_be_failing_over(facts, food) for food in facts.foods) and time.monotonic() < deadline:
+        time.sleep(POLL_S)
+        facts = _read_with_daemons(resource, timeout_s or DAEMONS_S)
+    foods = [food._replace(hidden_failures=hidden_failures(facts.cib, food.resource)) for food in facts.foods]
+    facts = scheduler.ask(dataclasses.replace(facts, foods=foods))
+    votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
+    return dataclasses.replace(facts, device_votes=votes, fencer=dict(ask_fencer(facts)))
+
+
+def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:
+    facts = _read_cluster_or_explain()
+    known = resources_of_food(facts.cib)
     chosen = [one for one in known if resource is None or resource in one.family]
     if resource is not None and not chosen:
         raise ValueError(
             f"{resource} is not a food resource; the cluster has {', '.join(one.id for one in known) or 'none'}"
         )
-    foods = [
-        ask_daemons(one, timeout_s or DAEMONS_S)._replace(hidden_failures=hidden_failures(cib, one)) for one in chosen
-    ]
-    facts = scheduler.ask(Facts(cib, corosync, foods, time.time(), __version__, has_pcs=has_pcs))
-    votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
-    return dataclasses.replace(facts, device_votes=votes, fencer=dict(ask_fencer(facts)))
+    foods = [ask_daemons(one, timeout_s) for one in chosen]
+    if any(food.unserved for food in foods):  # those queries took seconds, in which Pacemaker may have acted
+        facts = _read_cluster_or_explain()
+    return dataclasses.replace(facts, foods=foods)
 
 
-def read_cib() -> Cib:
-    return Cib(ElementTree.fromstring(run("cibadmin", "--query")))
+def _read_cluster_or_explain() -> Facts:
+    try:
+        return read_cluster()
+    except (Unavailable, ElementTree.ParseError) as error:
+        raise Unavailable(
+            f"the cluster's configuration cannot be read ({error}). Run this on a node where Pacemaker runs, or start "
+            f"it here: {start_command()}"
+        ) from None
+
+
+def start_command() -> str:
+    return "pcs cluster start" if is_installed("pcs") else "systemctl start pacemaker"
+
+
+def read_cluster(tool_s: float | None = None) -> Facts:
+    """Read the CIB and Corosync's keys, allowing each of the two tools `tool_s`. The result has no `foods` yet."""
+    cib = read_cib(tool_s)
+    corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist.", timeout_s=tool_s))
+    return Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
+
+
+def read_cib(timeout_s: float | None = None) -> Cib:
+    return Cib(ElementTree.fromstring(run("cibadmin", "--query", timeout_s=timeout_s)))
 
 
 def hidden_failures(cib: Cib, resource: Resource) -> list[tuple[str, str]] | None:
@@ -103,19 +134,35 @@ def ask_fencer(facts: Facts) -> Iterator[tuple[str, frozenset[str]]]:
 
 
 def ask_daemons(resource: Resource, timeout_s: float) -> Food:
-    food = Food(resource, {}, certificates=list(read_certificates(resource)), open_port=open_port(resource))
-    try:
-        endpoints, key_file = whom_to_ask(None, resource.id, None)
-        with Client(endpoints, timeout_s=timeout_s, node_id=resource.id, key_file=key_file) as client:
-            status = client.status(everybody=True)
-    except (FoodError, OSError, ValueError):
-        return food
-    best = status.best_informed
+    def connect() -> Client:
+        endpoints, key_file = whom_to_ask(None, resource.id, None, quiet=True)
+        return Client(endpoints, timeout_s=timeout_s, node_id=resource.id, key_file=key_file)
+
+    health = probe(connect, everybody=True)
+    food = from_status(resource, health.status)
     return food._replace(
+        certificates=list(read_certificates(resource)),
+        open_port=open_port(resource),
+        unserved="" if health.serves else health.text,
+        had_data=food.had_data or os.path.exists(BOOTSTRAP_RECORD.format(resource.id)),
+    )
+
+
+def from_status(resource: Resource, status: Status | None) -> Food:
+    """Summarize the daemons' replies. `status` is None if they could not be queried."""
+    if status is None:
+        return Food(resource, {}, unreachable=True)
+    members = [one for one in status.best_informed.stores if one.voting or one.away] if status.best_informed else []
+    answering = {one.node for node in status.nodes.values() for one in node.stores if one.answers}
+    return Food(
+        resource,
         versions={one.node: one.version or "an older one" for one in status.nodes.values() if one.node},
-        members=sorted({one.node for one in best.members if one.voting or one.away}) if best else (),
+        members=sorted({one.node for one in members}),
         primary=(status.primary.node or "") if status.primary else "",
         troubles=[(node, one) for node, troubles in status.conditions.items() for one in troubles],
+        silent=sorted({one.node for one in members} - answering),
+        unreachable=bool(status.failed) and not status.nodes,
+        had_data=any(node.member_list or node.had_store for node in status.nodes.values()),
     )
 
 

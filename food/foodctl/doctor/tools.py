@@ -12,6 +12,14 @@ TOOL_S = 20.0
 SBIN = "/usr/sbin:/sbin"  # which cron does not search
 
 
+class ToolFailed(Unavailable):
+    """A tool exited with a status that its caller does not accept."""
+
+    def __init__(self, text: str, status: int) -> None:
+        super().__init__(text)
+        self.status = status
+
+
 def _path() -> str:
     return f"{os.environ.get('PATH', os.defpath)}:{SBIN}"
 
@@ -24,16 +32,18 @@ def environment() -> dict[str, str]:
     return {**os.environ, "PATH": _path(), "LC_ALL": "C"}
 
 
-def run(*argv: str, accepted: tuple[int, ...] = (0,), **variables: str) -> str:
+def run(*argv: str, accepted: tuple[int, ...] = (0,), timeout_s: float | None = None, **variables: str) -> str:
     """Raises Unavailable. Its text never has the tool's output, which may have passwords."""
-    env = environment() | variables
+    env, limit_s = environment() | variables, timeout_s or TOOL_S
     try:
-        done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=TOOL_S, env=env, check=False)
+        done = subprocess.run(
+            argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=limit_s, env=env, check=False
+        )
     except subprocess.TimeoutExpired:
-        raise Unavailable(f"{argv[0]}: no answer within {TOOL_S:g} s") from None
+        raise Unavailable(f"{argv[0]}: no answer within {limit_s:g} s") from None
     except OSError as error:
         raise Unavailable(f"{argv[0]}: {error.strerror}") from None
     if done.returncode not in accepted:
         said = done.stderr.decode(errors="replace").strip().partition("\n")[0].removeprefix(f"{argv[0]}: ")
-        raise Unavailable(f"{argv[0]}: {said or f'exit code {done.returncode}'}")
+        raise ToolFailed(f"{argv[0]}: {said or f'exit code {done.returncode}'}", done.returncode)
     return done.stdout.decode(errors="replace")

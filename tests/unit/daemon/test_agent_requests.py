@@ -449,13 +449,20 @@ def test_a_malformed_request_is_refused_with_a_reason(node: Node, name: str) -> 
 def test_attributes_are_written_once_the_role_is_stable(primary: Node) -> None:
     assert primary.orders("attributes") == []
     primary.wait_ms(ATTRIBUTE_QUIET_MS + 100)
-    state = {"food-state": "primary, epoch 1, 1 of 1 in sync", "food-store": "a, start 1"}
+    state = {"food-state": "primary, epoch 1, 1 of 1 in sync", "food-store": "a, start 1", "food-secret": None}
     assert primary.orders("attributes") == [state | {"food-keys": ""}]
     primary.wait_ms(5_000)
     assert len(primary.orders("attributes")) == 1
     primary.guardian_orders.keys = "keys 01020304 from /key"
     primary.wait_ms(100)
     assert primary.orders("attributes")[1:] == [state | {"food-keys": "keys 01020304 from /key"}]
+
+
+def test_a_changed_secret_has_an_attribute_while_it_lasts(primary: Node) -> None:
+    for complaints, value in (([Code.SECRET_CHANGED(file="/key")], "changed"), ([], None)):
+        primary.guardian_orders.complaints = complaints
+        primary.wait_ms(ATTRIBUTE_QUIET_MS + 200)
+        assert primary.orders("attributes")[-1]["food-secret"] == value
 
 
 def test_the_guardian_is_told_every_role(primary: Node) -> None:
@@ -576,7 +583,7 @@ def test_an_adopt_is_answered_when_the_guardian_has_it_and_the_score_comes_at_on
     assert reply == [{"v": 1, "rc": 0, "reason": ""}]
     assert outside.scores() == [10] and outside.request("monitor")[0]["rc"] == 0
     outside.wait_ms(ATTRIBUTE_QUIET_MS + 100)
-    assert list(outside.orders("attributes")[0]) == ["other-state", "other-store", "other-keys"]
+    assert list(outside.orders("attributes")[0]) == ["other-state", "other-store", "other-keys", "other-secret"]
 
 
 def test_a_node_that_is_adopted_again_orders_score_and_attributes_again(outside: Node) -> None:

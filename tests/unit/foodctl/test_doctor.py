@@ -26,7 +26,6 @@ from food.foodctl.doctor import command, reading, scheduler, tools
 from food.foodctl.doctor.cib import seconds
 from food.foodctl.doctor.facts import Certificates, Facts, Food, Forecast
 from food.foodctl.doctor.finding import Finding
-from food.foodctl.doctor.installation import SECRET_CHANGED
 from food.foodctl.doctor.judging import judge as with_remark
 from food.shared import x509
 
@@ -242,10 +241,11 @@ def test_every_node_copies_the_keys_in_the_same_direction(place: str, copy: str)
 
 
 @pytest.mark.parametrize(("given", "path"), [("", "/etc/key"), ("/etc/key", "/./etc/key"), ("/./etc/key", "/etc/key")])
-def test_a_changed_secret_is_read_again_and_not_copied(given: str, path: str) -> None:
-    text = f"/etc/key {SECRET_CHANGED}"
-    assert text in Code.SECRET_CHANGED(file="/etc/key").text
+@pytest.mark.parametrize("released", [False, True])
+def test_a_changed_secret_is_read_again_and_not_copied(given: str, path: str, released: bool) -> None:
+    text = "/etc/key has changed: a node that starts now could not talk to the others" if released else "reworded"
     facts = with_attribute(TWO, "food-keys", text, n1="keys 1 from /etc/key", n2="keys 2 from /etc/key")
+    facts.cib.transient["n1"] |= {} if released else {"food-secret": "changed"}
     facts.foods[0].resource.parameters["key_file"] = given
     facts = with_food(facts, troubles=[("n1", Condition(Code.SECRET_CHANGED, text))])
     assert names(facts) == "danger keys-differ, warning trouble"

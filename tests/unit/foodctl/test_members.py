@@ -21,6 +21,7 @@ from food.client.errors import (
     Unavailable,
 )
 from food.client.status import Status, parse
+from food.conditions.catalog import Code
 from food.foodctl import commands, members
 from food.foodctl.command_line import main
 from food.foodctl.members import (
@@ -37,6 +38,7 @@ from food.foodctl.members import (
 )
 
 A, B = "a:1", "b:1"
+SURVIVE = "foodctl member survive, which loses any writes that this node lacks"
 
 
 def row(node: str, store: str, voting: bool = True, answers: bool = True, **more: Any) -> dict[str, Any]:
@@ -192,7 +194,7 @@ def test_the_remedies_for_two_nodes_are_not_offered_if_several_are_silent() -> N
 
 def test_fencing_is_not_offered_if_the_new_list_needs_the_silent_node() -> None:
     added = view(row("n1", "s1"), row("n2", "s2", answers=False))._replace(pending=True)
-    remedy = "start it; if its disk is lost for good, foodctl member survive"
+    remedy = f"start it; only if its disk is lost for good, {SURVIVE}"
     assert next_step("add", "n2", added) == Wait(f"member list 4 is not committed yet: no answer from n2; {remedy}")
 
 
@@ -213,18 +215,29 @@ def without_primary(*rows: dict[str, Any]) -> Status:
 
 
 NO_PRIMARY = "nobody is primary, and only a primary can change the members"
+LAST_STORE = Code.LAST_STORE(nodes="n2, n3", here="n1").text
 
 
 @pytest.mark.parametrize(
     ("status", "why"),
     [
-        (Status(None, {A: None}), "no node answers: a:1; food must run there: see crm_mon -A1"),
+        (Status(None, {A: None}), f"no node answers: a:1; {members.ASK_THE_DOCTOR}"),
         (without_primary(row("n1", "s1"), row("n2", "s2"), GONE), f"{NO_PRIMARY}; n2: its reason; see crm_mon -A1"),
         (without_primary(row("n2", "s2"), GONE), f"{NO_PRIMARY}; n2: its reason; see crm_mon -A1"),
         (
             without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE),
-            f"{NO_PRIMARY}: a majority of the 3 members must answer, and n1, n3 do not."
-            " Start food on those that still exist; if their disks are lost for good, foodctl member survive",
+            f"{NO_PRIMARY}: a majority of the 3 members must answer, and n1, n3 do not:"
+            f" start food on n1, or start food on n3. Only if their disks are lost for good, {SURVIVE}",
+        ),
+        (  # a released daemon, which sends no code
+            without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE, {**LEARNER, "last": 7}),
+            f"{NO_PRIMARY}: a majority of the 3 members must answer, and n1, n3 do not:"
+            " start food on n1, or put the old data directory back on n3."
+            " Only if their disks are lost for good, follow Recovery in the handbook, which can lose writes",
+        ),
+        (
+            without_primary(row("n1", "s1", troubles=[["role", LAST_STORE]], trouble_codes=["last_store"])),
+            f"{NO_PRIMARY}; n1: {LAST_STORE}",
         ),
     ],
 )
@@ -326,7 +339,23 @@ def test_the_only_node_left_gives_the_others_up(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(members, "LOOK_S", 0)
     assert survive(client, True, 5, told.append).number == 9
     assert told[0] == "n2 gives up n1, and waits to be promoted"
-    assert "pcs quorum unblock" in told[1]
+    assert "first make sure that the other nodes are off, then pcs quorum unblock" in told[1]
+
+
+def test_survive_asks_for_no_confirmation_that_the_daemon_would_refuse() -> None:
+    peer = {"members": [row("n2", "s2", last=7)]}
+    with pytest.raises(Refused, match="several nodes have data: n1, n2"):
+        survive(Scripted([Status(None, {A: with_data("n1") | peer})], []), False, 5, print)
+    with pytest.raises(Refused, match="run this on n2, which has data"):
+        survive(Scripted([Status(None, {A: {"node": "n1"} | peer})], []), False, 5, print)
+
+
+@pytest.mark.parametrize("group", ["member", "lease", "user", "role", "auth"])
+def test_a_command_group_typed_alone_lists_its_commands(group: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main([group]) == 2
+    out, err = capsys.readouterr()
+    assert not out and f"Example: foodctl {group} " in err
+    assert f"\n    {'status' if group == 'auth' else 'list'} " in err
 
 
 def test_nobody_is_given_up_by_mistake() -> None:

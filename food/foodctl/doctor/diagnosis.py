@@ -1,0 +1,62 @@
+"""Asks this node's Pacemaker why food or a member is down, for `check` and `status`. It needs root."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from xml.etree import ElementTree
+
+from food.client.errors import Unavailable
+from food.client.status import Status
+from food.conditions.catalog import Code, Condition
+from food.foodctl.doctor import causes
+from food.foodctl.doctor.facts import Facts, resources_of_food
+from food.foodctl.doctor.reading import from_status, read_cluster, start_command
+from food.foodctl.doctor.tools import ToolFailed
+
+TOOL_S = 1.0  # for each of two tools
+CRM_EX_DISCONNECT = 102
+
+
+class Diagnosis:
+    """Reads Pacemaker at most once, and only if something is down."""
+
+    def __init__(self, resource: str | None) -> None:
+        self._resource = resource
+        self._facts: Facts | None = None
+        self._has_read = self._is_pacemaker_down = False
+
+    @contextmanager
+    def overlapping(self, limit_s: float) -> Iterator[None]:
+        """Read Pacemaker in the background if the block nears its time limit, so that `causes` adds nothing to it."""
+        timer = threading.Timer(max(limit_s - 2 * TOOL_S, 0), self._read)
+        timer.start()
+        try:
+            yield
+        finally:
+            timer.cancel()
+            timer.join()
+
+    def causes(self, status: Status | None, *, serves: bool) -> list[Condition]:
+        """Return the causes that Pacemaker shows, or none if it cannot be read in time."""
+        members = status.primary.stores if status and status.primary else ()
+        if serves and all(one.answers for one in members if one.voting or one.away):
+            return []
+        self._read()
+        if (facts := self._facts) is None:
+            return [Code.PACEMAKER_DOWN(command=start_command())] if self._is_pacemaker_down else []
+        chosen = [one for one in resources_of_food(facts.cib) if self._resource in (None, *one.family)]
+        if len(chosen) != 1:
+            return [found] if (found := causes.no_quorum(facts)) else []
+        return (causes.of_silent_members if serves else causes.of_outage)(facts, from_status(chosen[0], status))
+
+    def _read(self) -> None:
+        if self._has_read:
+            return
+        self._has_read = True
+        with suppress(Unavailable, ElementTree.ParseError):
+            try:
+                self._facts = read_cluster(TOOL_S)
+            except ToolFailed as error:
+                self._is_pacemaker_down = error.status == CRM_EX_DISCONNECT

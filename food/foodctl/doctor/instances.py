@@ -1,0 +1,88 @@
+"""Reads the CIB's status section: which nodes are online, and what Pacemaker last did with a resource on each."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from xml.etree.ElementTree import Element
+
+from food.foodctl.doctor.cib import INFINITY, Cib, Resource, is_false, is_true, score
+
+OCF_SUCCESS, OCF_ERR_INSTALLED, OCF_RUNNING_PROMOTED = "0", "5", "8"
+OCF_HARD_ERRORS = ("2", "3", "4", OCF_ERR_INSTALLED, "6")  # they keep a resource off the node until a cleanup
+
+
+class Instance(Enum):
+    """The state of a resource on one node. One whose last operation failed counts as stopped."""
+
+    STOPPED = auto()
+    UNPROMOTED = auto()
+    PROMOTED = auto()
+
+
+def has_dc(cib: Cib) -> bool:
+    return cib.root.get("dc-uuid", "0") != "0"
+
+
+def lacks_quorum(cib: Cib) -> bool:
+    """Return whether this partition is known to have no quorum. Without a DC, the attribute is out of date."""
+    return has_dc(cib) and is_false(cib.root.get("have-quorum"))
+
+
+def is_online(cib: Cib, node: str) -> bool:
+    state = _node_state(cib, node)
+    return _is_set(state.get("in_ccm")) and _is_set(state.get("crmd"))
+
+
+def awaits_fencing(cib: Cib, node: str) -> bool:
+    """Return whether the node left without a shutdown, or was never seen, and has not been fenced since."""
+    if is_online(cib, node) or is_false(cib.option("stonith-enabled")):
+        return False
+    state = _node_state(cib, node)
+    if expected := state.get("expected"):
+        return expected == "member"
+    return not _is_set(state.get("in_ccm")) and not is_false(cib.option("startup-fencing"))
+
+
+def instance(cib: Cib, resource: Resource, node: str) -> Instance:
+    operations = _operations(cib, resource, node)
+    if not operations or not is_online(cib, node):
+        return Instance.STOPPED
+    action, result = operations[-1].get("operation"), operations[-1].get("rc-code")
+    if result == OCF_RUNNING_PROMOTED or (action, result) == ("promote", OCF_SUCCESS):
+        return Instance.PROMOTED
+    return Instance.UNPROMOTED if result == OCF_SUCCESS and action != "stop" else Instance.STOPPED
+
+
+def hard_failure(cib: Cib, resource: Resource, node: str) -> Element | None:
+    """Return the operation whose result keeps the resource off the node. A probe's leaves no fail count."""
+    if instance(cib, resource, node) is not Instance.STOPPED:  # the failure has expired
+        return None
+    return next((one for one in _operations(cib, resource, node) if one.get("rc-code") in OCF_HARD_ERRORS), None)
+
+
+def reached_fail_limit(cib: Cib, resource: Resource, node: str) -> bool:
+    counts = (value for name, value in cib.attributes(node).items() if name.startswith(f"fail-count-{resource.id}#"))
+    return sum(map(score, counts)) >= (score(resource.option("migration-threshold")) or INFINITY)
+
+
+def exit_reason(cib: Cib, resource: Resource, node: str) -> str:
+    """Return the agent's explanation of its latest failure on the node, or ""."""
+    return next(filter(None, (one.get("exit-reason") for one in reversed(_operations(cib, resource, node)))), "")
+
+
+def _node_state(cib: Cib, node: str) -> Element:
+    states = (one for one in cib.root.iterfind("status/node_state") if one.get("uname") == node)
+    return next(states, Element("node_state"))
+
+
+def _is_set(value: str | None) -> bool:
+    """Read `in_ccm` or `crmd`: a word, or from Pacemaker 2.1.7 on a timestamp that is 0 for "no"."""
+    return value == "online" or is_true(value) or score(value) > 0
+
+
+def _operations(cib: Cib, resource: Resource, node: str) -> list[Element]:
+    """Return the finished operations, oldest first. Pending ones have the call ID -1."""
+    histories = _node_state(cib, node).iterfind("lrm/lrm_resources/lrm_resource")
+    own = (one for one in histories if one.get("id", "").partition(":")[0] == resource.id)
+    finished = (one for history in own for one in history if one.get("call-id", "").isdecimal())
+    return sorted(finished, key=lambda one: int(one.get("call-id", "")))

@@ -1,0 +1,183 @@
+"""During an outage the doctor never says "safe", and `check` and the doctor name the cause."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import json
+import os
+import queue
+from types import SimpleNamespace
+from xml.etree.ElementTree import Element, SubElement
+
+import pytest
+from support.misconfigurations import CASES, VERSION, recorded
+
+from food.client.errors import Unavailable
+from food.client.status import Status
+from food.conditions.catalog import Code
+from food.foodctl import commands
+from food.foodctl.command_line import main
+from food.foodctl.doctor import causes, diagnosis, reading, scheduler
+from food.foodctl.doctor.cib import Cib
+from food.foodctl.doctor.facts import Facts, Food, resources_of_food
+from food.foodctl.doctor.judging import judge
+from food.foodctl.doctor.tools import ToolFailed
+from food.foodctl.health import CRITICAL, Health
+
+TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
+ONLINE = {"in_ccm": "true", "crmd": "online", "expected": "member"}
+# A node's entry in the status section, and its operations with their results.
+NODES = {
+    "promoted": (ONLINE, [("start", 0), ("promote", 0), ("monitor", 8)]),
+    "unpromoted": (ONLINE | {"in_ccm": "1798549360", "crmd": "1798549361"}, [("promote", 0), ("demote", 0)]),
+    "stopped": (ONLINE, [("start", 0), ("stop", 0)]),
+    "not installed": (ONLINE, [("monitor", 5)]),
+    "misconfigured": (ONLINE, [("start", 6), ("stop", 0)]),
+    "off": ({"in_ccm": "0", "crmd": "0", "expected": "down"}, []),
+    "unclean": ({"in_ccm": "false", "crmd": "offline", "expected": "member"}, [("promote", 0)]),
+    "unseen": ({}, []),
+}
+
+
+def cluster(*nodes: str, name: str = TWO, quorum: bool = True, scores: bool = False, **fields) -> Facts:
+    """Return the facts for nodes in these states. By default food has held data, and no daemon answers."""
+    root = recorded(name)
+    root.attrib |= {"dc-uuid": "1", "have-quorum": str(int(quorum))}
+    root.findall("configuration/nodes")[0].clear()
+    corosync = {"nodelist.local_node_pos": "0", "quorum.two_node": str(int(CASES[name].nodes == 2))}
+    for place, state in enumerate(nodes):
+        node, (attributes, operations) = f"n{place + 1}", NODES[state]
+        corosync[f"nodelist.node.{place}.name"] = node
+        configured = SubElement(root.findall("configuration/nodes")[0], "node", uname=node)
+        if scores:
+            SubElement(SubElement(configured, "instance_attributes"), "nvpair", name="master-food", value="-INFINITY")
+        if name == "standby" and node == "n2":
+            SubElement(SubElement(configured, "instance_attributes"), "nvpair", name="standby", value="on")
+        entry = SubElement(root.findall("status")[0], "node_state", attributes, uname=node)
+        history = SubElement(SubElement(SubElement(entry, "lrm"), "lrm_resources"), "lrm_resource", id="food")
+        for call, (action, result) in enumerate(operations, 9):
+            history.insert(
+                0, Element("lrm_rsc_op", {"operation": action, "rc-code": f"{result}", "call-id": f"{call}"})
+            )
+    cib = Cib(root)
+    food = Food(resources_of_food(cib)[0], {}, unserved="no node answers", had_data=True)._replace(**fields)
+    return Facts(cib, corosync, [food], 0.0, VERSION)
+
+
+def dangers(facts: Facts) -> list[str]:
+    return [finding.name for finding in judge(facts) if finding.level == "danger"]
+
+
+@pytest.mark.parametrize("quorum", [True, False])
+def test_no_state_of_the_nodes_makes_an_outage_safe(quorum: bool) -> None:
+    for nodes in itertools.product(NODES, repeat=2):
+        for known in ({}, {"had_data": False, "scores": True}):  # the second is a reinstalled node
+            facts = cluster(*nodes, quorum=quorum, **known)
+            assert dangers(facts)[0] == ("outage" if quorum else "no-quorum"), nodes
+            for cause in causes.of_outage(facts, facts.foods[0]):
+                assert cause.text in judge(facts)[0].text
+            assert not [one for one in judge(dataclasses.replace(facts, has_pcs=False)) if "pcs " in one.line()]
+
+
+@pytest.mark.parametrize(
+    ("facts", "codes", "advice"),
+    [
+        (cluster("stopped", "unseen", quorum=False), "no_quorum_of_two", "can be lost, then pcs quorum unblock"),
+        (cluster("stopped", "off", "off", name=THREE, quorum=False), "no_quorum", "repair Corosync's network"),
+        (cluster("unpromoted", "off"), "node_offline", "start the cluster there"),
+        (cluster("unpromoted", "unclean"), "node_offline node_unfenced", "then pcs stonith confirm n2"),
+        (cluster("unpromoted", "unseen"), "node_offline node_unfenced", "then pcs stonith confirm n2"),
+        (cluster("unpromoted", "stopped", name="standby"), "node_standby", "pcs node unstandby n2"),
+        (cluster("unpromoted", "not installed"), "not_installed", "pcs resource cleanup food node=n2"),
+        (cluster("unpromoted", "misconfigured"), "instance_failed", "pcs resource cleanup food node=n2"),
+        (cluster("unpromoted", "stopped"), "instance_stopped", "crm_mon -A1f"),
+        (cluster("unpromoted", "promoted"), "primary_unreachable", "see the log there"),
+        (cluster("unpromoted", "unpromoted", name="maintenance mode"), "cluster_maintenance", "mode=false"),
+        (cluster("stopped", "stopped", name="disabled"), "clone_disabled", "food-clone target-role="),
+    ],
+)
+def test_each_cause_is_named_with_its_remedy(facts: Facts, codes: str, advice: str) -> None:
+    found = causes.of_outage(facts, facts.foods[0])
+    assert [str(one.code) for one in found] == codes.split() and found[-1].text.endswith(advice)
+
+
+def test_the_quorum_is_unblocked_only_after_the_other_node_is_known_to_be_off() -> None:
+    text = judge(cluster("stopped", "unseen", quorum=False))[0].text
+    assert text.index("start the cluster") < text.index("make sure that n2 is off") < text.index("pcs quorum unblock")
+
+
+@pytest.mark.parametrize("quorum", [True, False])
+def test_there_is_no_outage_before_the_first_start_or_of_a_disabled_clone(quorum: bool) -> None:
+    assert dangers(cluster("stopped", "off", quorum=quorum, had_data=False)) == []
+    assert dangers(cluster("stopped", "off", quorum=quorum, name="disabled")) == ["disabled"]
+
+
+@pytest.mark.parametrize(("nodes", "right"), [(("promoted", "unpromoted"), "n1"), (("unpromoted", "promoted"), "n2")])
+def test_of_two_different_keys_those_of_pacemakers_primary_are_kept(nodes: tuple[str, str], right: str) -> None:
+    facts = cluster(*nodes)
+    for node in ("n1", "n2"):
+        facts.cib.transient[node] = {"food-keys": f"keys {node} from /etc/key", "food-state": "reworded"}
+    assert (dangers(facts), judge(facts)[0].remedy) == (["keys-differ"], f"Take those of {right}")
+    assert [one.code for one in causes.of_outage(facts, facts.foods[0])] == [Code.KEYS_DIFFER]
+
+
+def test_pacemaker_is_believed_if_the_daemons_cannot_be_queried() -> None:
+    assert dangers(cluster("stopped", "promoted", unreachable=True)) == []
+    assert dangers(cluster("stopped", "unpromoted", unreachable=True)) == ["outage"]
+
+
+def test_a_node_that_joined_before_food_was_installed_needs_a_cleanup() -> None:
+    facts = cluster("promoted", "not installed", unserved="", versions={"n1": VERSION}, silent=["n2"])
+    assert (judge(facts)[0].name, judge(facts)[0].command) == ("failed", "pcs resource cleanup food node=n2")
+    assert [one.code for one in causes.of_silent_members(facts, facts.foods[0])] == [Code.NOT_INSTALLED]
+
+
+@pytest.mark.parametrize(("failover_s", "found"), [(5, []), (reading.FAILOVER_S + 5, ["outage"])])
+def test_the_doctor_waits_for_a_failover(failover_s: float, found: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    facts, slept = cluster("unpromoted", "unpromoted"), list[float]()
+    down, up = facts.foods[0], facts.foods[0]._replace(unserved="")
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(reading, "time", SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append))
+    monkeypatch.setattr(reading, "read_cluster", lambda: facts)
+    monkeypatch.setattr(reading, "ask_daemons", lambda *_: down if sum(slept) < failover_s else up)
+    monkeypatch.setattr(reading, "hidden_failures", lambda *_: [])
+    monkeypatch.setattr(scheduler, "ask", lambda facts: facts)
+    assert dangers(reading.read(None)) == found
+
+
+@pytest.mark.parametrize(
+    ("uid", "words", "pacemaker", "named"),
+    [
+        (0, [], cluster("stopped", "unseen", quorum=False), ["no_quorum_of_two"]),
+        (0, [], ToolFailed("cibadmin: Could not connect", 102), ["pacemaker_down"]),
+        (0, [], Unavailable("cibadmin: no answer within 1 s"), None),
+        (0, ["--endpoints", "a:1"], AssertionError("these may be another cluster's"), None),
+        (1000, [], AssertionError("only root can read Pacemaker"), None),
+    ],
+)
+def test_check_asks_pacemaker_only_where_it_can(uid, words, pacemaker, named, monkeypatch, capsys) -> None:
+    def read_cluster(tool_s: float) -> Facts:
+        if isinstance(pacemaker, Exception):
+            raise pacemaker
+        return pacemaker
+
+    monkeypatch.delenv("FOOD_ENDPOINTS", raising=False)
+    monkeypatch.setattr(os, "geteuid", lambda: uid)
+    monkeypatch.setattr(commands, "PACEMAKER_CIB", __file__)
+    monkeypatch.setattr(commands, "probe", lambda _: Health(CRITICAL, "silence", status=Status(None, {"a:1": None})))
+    monkeypatch.setattr(diagnosis, "read_cluster", read_cluster)
+    assert main(["check", "--output", "json", *words]) == CRITICAL
+    answer = json.loads(capsys.readouterr().out)
+    assert answer.get("causes") == named and ("foodctl doctor" in answer["text"]) == (not named)
+
+
+def test_check_reads_pacemaker_while_it_still_waits_for_food(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise an outage would take it beyond its time limit."""
+    limits: queue.Queue[float] = queue.Queue()
+    facts = cluster("unpromoted", "off")
+    monkeypatch.setattr(diagnosis, "read_cluster", lambda tool_s: limits.put(tool_s) or facts)
+    asking = diagnosis.Diagnosis(None)
+    with asking.overlapping(2 * diagnosis.TOOL_S):
+        assert limits.get(timeout=60) == diagnosis.TOOL_S
+    assert [one.code for one in asking.causes(None, serves=False)] == [Code.NODE_OFFLINE] and limits.empty()
