@@ -132,7 +132,7 @@ def wait_for_reply(
         if is_killed and is_killed():
             raise DaemonKilled
         if time.monotonic() >= deadline:
-            raise RequestTimeout(OCF_ERR_GENERIC, f"the daemon did not answer {action} within {timeout_s:.1f} s")
+            raise RequestTimeout(OCF_ERR_GENERIC, f"the daemon did not reply to {action} within {timeout_s:.1f} s")
 
 
 def parse_reply(action: str, decode: "Callable[[bytes], Any]", frame: bytes) -> tuple[int, str]:
@@ -140,9 +140,9 @@ def parse_reply(action: str, decode: "Callable[[bytes], Any]", frame: bytes) -> 
         reply = decode(frame)
         code, reason = reply["rc"], reply.get("reason", "")
     except (ValueError, TypeError, KeyError, AttributeError) as error:
-        raise NotReady(OCF_ERR_GENERIC, f"the daemon's answer to {action} is not understood: {error!r}") from None
+        raise NotReady(OCF_ERR_GENERIC, f"the daemon's reply to {action} is not understood: {error!r}") from None
     if type(code) is not int or type(reason) is not str:
-        text = f"the daemon's answer to {action} is not understood: {reply!r}"
+        text = f"the daemon's reply to {action} is not understood: {reply!r}"
         raise NotReady(OCF_ERR_GENERIC, text[:TEXT_BYTES_MAX])
     return code, reason
 
@@ -171,7 +171,7 @@ def change_role(action: str) -> None:
         raise DaemonNotRunning
     code, reason = request(action, timer.remaining_s(), is_daemon_killed if action == "demote" else None)
     if code != OCF_SUCCESS:
-        raise OcfError(code if code in MONITOR_CODES else OCF_ERR_GENERIC, reason or f"the daemon answers {code}")
+        raise OcfError(code if code in MONITOR_CODES else OCF_ERR_GENERIC, reason or f"the daemon returned code {code}")
 
 
 def send_notification() -> None:

@@ -41,7 +41,7 @@ def inferred_reason() -> str:
     if is_guardian_running():
         return "its guardian has given no reason yet: see food's log"
     if has_run_file("attributes"):  # a clean stop removes it
-        return "its guardian has ended too and left no reason: killed?"
+        return "its guardian has exited too and left no reason: killed?"
     if is_external_configured():
-        return f"{systemd_unit()} has ended: see its journal"
+        return f"{systemd_unit()} has exited: see its journal"
     return "it was stopped, but not by the cluster: by hand (pcs resource debug-stop), or by a signal to its guardian"

@@ -85,14 +85,14 @@ def run_food(*arguments: str, timeout_s: float) -> tuple[int, str]:
     """Run `food` until it exits, or kill it at the timeout. Return its exit status and standard error."""
     status, stderr = wait_for_exit(*spawn_food(*arguments), timeout_s)
     if status is None:
-        return OCF_ERR_GENERIC, stderr or f"{FOOD_COMMAND} did not end within {timeout_s:.1f} s"
+        return OCF_ERR_GENERIC, stderr or f"{FOOD_COMMAND} did not exit within {timeout_s:.1f} s"
     return status, stderr
 
 
 def error_from_exit(status: int, stderr: str) -> OcfError:
     """Convert the exit status and standard error of a failed `food` into the action's error."""
     is_ocf_code = status in (OCF_ERR_ARGS, OCF_ERR_PERM, OCF_ERR_INSTALLED, OCF_ERR_CONFIGURED)
-    outcome = f"ended with status {status}" if status >= 0 else f"was killed by signal {-status}"
+    outcome = f"exited with status {status}" if status >= 0 else f"was killed by signal {-status}"
     reason = stderr.splitlines()[-1] if stderr else f"{FOOD_COMMAND} {outcome}"
     return OcfError(status if is_ocf_code else OCF_ERR_GENERIC, reason)
 

@@ -41,7 +41,7 @@ def terminate_processes(kill_at: float) -> None:
         if timer.remaining_s() <= 0:
             holders = (("guardian", guardian), ("daemon", daemon))
             alive = " and ".join(f"the {name} (process {pid or 'unknown'})" for name, pid in holders if pid is not None)
-            raise OcfError(OCF_ERR_GENERIC, f"not even SIGKILL ends {alive}")
+            raise OcfError(OCF_ERR_GENERIC, f"still running after SIGKILL: {alive}")
         if time.monotonic() >= kill_at or guardian is None:
             signal_holder(GUARDIAN_LOCK, guardian, SIGKILL)
             signal_holder(DAEMON_LOCK, daemon, SIGKILL)
@@ -63,7 +63,7 @@ def release_external(deadline: float) -> bool:
     except (DaemonNotRunning, OcfError) as error:
         code, reason = OCF_ERR_GENERIC, str(error)
     if code != OCF_SUCCESS:
-        print(f"food: not released, ending it: {reason}", file=sys.stderr)
+        print(f"food: release failed, terminating the daemon: {reason}", file=sys.stderr)
     return code == OCF_SUCCESS
 
 

@@ -92,7 +92,7 @@ def launch_guardian(arguments: list[str]) -> None:
     problem = wait_until_ready(check_guardian, confirm_ready)
     if problem:
         reason = (problem == NOT_UP and recorded_reason()) or problem
-        raise OcfError(OCF_ERR_GENERIC, f"start did not end in time: {reason}")
+        raise OcfError(OCF_ERR_GENERIC, f"start timed out: {reason}")
 
 
 def wait_until_ready(check_guardian: "Callable[[bool], bool]", query_daemon: "Callable[[float], None]") -> str:
@@ -133,7 +133,7 @@ def confirm_ready(timeout_s: float) -> None:
             return
         code, reason = request("demote", timer.remaining_s())
     if code not in UNPROMOTED_CODES:
-        raise NotReady(OCF_ERR_GENERIC, reason or f"the daemon answers {code}")
+        raise NotReady(OCF_ERR_GENERIC, reason or f"the daemon returned code {code}")
 
 
 def is_already_ready() -> bool:
@@ -155,7 +155,9 @@ def adopt_instance() -> None:
     if is_guardian_running():
         raise OcfError(OCF_ERR_GENERIC, f"{unit} did not come up in time: {reason}")
     detail = f" (last reason: {reason})" if reason != NOT_UP else ""
-    raise OcfError(OCF_ERR_GENERIC, f"external is true, and no food runs here: systemctl enable --now {unit}{detail}")
+    raise OcfError(
+        OCF_ERR_GENERIC, f"external is true, and food is not running here: systemctl enable --now {unit}{detail}"
+    )
 
 
 class ExternalGuardian:
@@ -173,8 +175,8 @@ class ExternalGuardian:
         if "external" not in fields:
             raise OcfError(
                 OCF_ERR_ARGS,
-                f"external is true, and process {fields[0]} runs a food that {systemd_unit()} did not start: end it"
-                f" with kill {fields[0]}, then systemctl enable --now {systemd_unit()}",
+                f"external is true, and process {fields[0]} runs an instance that {systemd_unit()} did not start:"
+                f" stop it with kill {fields[0]}, then systemctl enable --now {systemd_unit()}",
             )
         # When an adopted daemon dies, its guardian waits for a stop. If none came, terminate the guardian so that
         # systemd starts a new one. "clearing" marks a guardian that is cleaning up before it starts its daemon.
@@ -196,5 +198,5 @@ def request_adoption(timeout_s: float) -> None:
         raise NotReady(OCF_ERR_GENERIC, f"{run_path('adopting')} cannot be written: {error.strerror}") from None
     code, reason = request("adopt", min(timeout_s, timer.remaining_s()), settings=reloadable_settings())
     if code != OCF_SUCCESS:
-        raise NotReady(OCF_ERR_GENERIC, reason or f"the daemon answers {code}")
+        raise NotReady(OCF_ERR_GENERIC, reason or f"the daemon returned code {code}")
     confirm_ready(timeout_s)

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.cluster, only_long]
 PARTS = {  # what crm_mon says then; food may run again before a monitor misses it
     "daemon": ("killed by signal 9",),
     # A monitor comes before, while or after the successor clears up.
-    "guardian": ("its guardian has ended too", "no reason yet", "has ended: see its journal"),
+    "guardian": ("its guardian has exited too", "no reason yet", "has exited: see its journal"),
 }
 
 

@@ -189,7 +189,7 @@ def test_monitor_of_a_daemon_that_does_not_answer_ends_in_time(node: AgentNode) 
     node.count_waits()
     assert node("monitor", OCF_RESKEY_CRM_meta_timeout="2000") == 1
     assert node.waited_s < 1.6, "the agent leaves a quarter for its own start and end"
-    assert "did not answer monitor within 1.5 s" in node.reason
+    assert "did not reply to monitor within 1.5 s" in node.reason
 
 
 def test_the_time_before_the_agents_first_line_counts(node: AgentNode) -> None:

@@ -93,7 +93,7 @@ def test_a_monitor_that_cannot_establish_the_role_fails(node):
     node.up()
     switch_python(node)
     node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
-    assert node("monitor", **MONITOR, OCF_RESKEY_CRM_meta_timeout="1000") == 1 and "did not answer" in node.reason
+    assert node("monitor", **MONITOR, OCF_RESKEY_CRM_meta_timeout="1000") == 1 and "did not reply" in node.reason
     node.kill(locks.DAEMON_LOCK, signal.SIGCONT)
     (node.run_dir / "monitor.sock").unlink()  # as with a daemon up to 0.3.0
     assert node("monitor", **MONITOR) == 1 and "cannot use pyzmq and msgpack" in node.reason
