@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from food.conditions.catalog import Code
 from food.core import watches
 from food.core.messages import Ack, Heartbeat
 from simulator.defects import DEFECTS
@@ -243,7 +244,7 @@ def cut_off_node_ends_its_watches() -> None:
     stage.tick("n3", ms=300)
     assert stage.answers[-1][1].status == "no_quorum"
     assert events(stage, "n3", 5) == "no_quorum"
-    stage.node("n2").running.divergence.reason = "it diverged"
+    stage.node("n2").running.divergence.reason = Code.UNSPECIFIED(detail="it diverged")
     assert events(stage, "n2", 5) == "no_quorum"
 
 

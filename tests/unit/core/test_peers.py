@@ -8,6 +8,7 @@ import pytest
 from simulator.stage import Stage, founded
 from support.blank import blank
 
+from food.conditions.catalog import Code
 from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import NO_EPOCH, START, Answer, Ask, Member
@@ -26,7 +27,7 @@ def test_the_smaller_group_belongs_to_another_cluster() -> None:
     peers.on_stranger("n9", "other", 1_000)
     assert peers.outnumbered(1_000, 1_500) is None, "a node that nobody listed"
     peers.on_stranger("n3", "other", 1_000)
-    assert peers.outnumbered(1_000, 1_500) == "this store is of another cluster than that of n3"
+    assert peers.outnumbered(1_000, 1_500) == Code.FOREIGN_STORE(nodes="n3")
     peers.on_answer(OTHER, answer(peers))
     assert peers.outnumbered(1_000, 1_500) is None, "two of ours beside one of theirs"
     peers.on_stranger("n4", "other", 1_000)

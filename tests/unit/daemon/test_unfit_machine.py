@@ -19,7 +19,7 @@ from support.stores import applied, reopen, save_and_reopen
 
 from food.core.state import leases, rows
 from food.core.state import machine as state_machine
-from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, is_damage
+from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreOutOfMemory, classify, is_damage
 from food.daemon.storage.store import Store, last_set_aside, quarantine
 from food.foodctl.backups import file as backup_file
 from food.foodctl.command_line import main
@@ -107,7 +107,7 @@ def sqlite_error(name: str, kind: type[sqlite3.Error] = sqlite3.OperationalError
 )
 def test_errors_that_say_nothing_about_the_content(error: Exception, words: str) -> None:
     found = classify(Path("food.db"), error)
-    assert type(found) is StoreBroken and words in str(found)
+    assert type(found) in (StoreBroken, StoreOutOfMemory) and words in str(found)
 
 
 def test_a_page_that_sqlite_could_not_load_is_no_finding() -> None:
@@ -138,7 +138,7 @@ for limit in range(400_000, 0, -2_000):
 """
     done = subprocess.run([sys.executable, "-c", program, healthy], cwd=ROOT, capture_output=True, text=True)
     lines = done.stdout.splitlines()
-    assert {line.split()[0] for line in lines} == {"opened", "StoreBroken"}, done.stdout + done.stderr
+    assert {line.split()[0] for line in lines} == {"opened", "StoreOutOfMemory"}, done.stdout + done.stderr
     assert all(line == "opened" or "free memory" in line for line in lines), done.stdout
     assert len(reopen(healthy).state.rows) == KEYS
 
