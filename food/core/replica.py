@@ -28,6 +28,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from food.conditions.catalog import Code, Condition
+from food.conditions.refusals import Reason
 from food.core import quorum
 from food.core.backup import Backup
 from food.core.candidate import Candidate
@@ -271,7 +272,7 @@ class Replica:
         nodes = [*(one.node for one in members.members if known.get(one.store, 1) < ON_DEMAND), *members.away]
         remedy = "".join(f"; if {node} is lost for good, run foodctl member remove {node}" for node in members.away)
         return Result(
-            "refused", {"text": f"{why}: update or start {', '.join(nodes)}{remedy}", "reason": "older_member"}
+            "refused", {"text": f"{why}: update or start {', '.join(nodes)}{remedy}", "reason": Reason.OLDER_MEMBER}
         )
 
     def read(self, request: object, op: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:

@@ -33,8 +33,8 @@ try:
     from food.daemon.storage.errors import NO_MEMORY, StoreBroken, StoreCorrupt
     from food.daemon.storage.lean_start import noted_start
     from food.shared.hashing import hash_refusal
-except ImportError:
-    sys.excepthook(*sys.exc_info())  # the guardian reports the traceback's last line
+except ImportError as error:
+    print(f"ImportError: {error}", file=sys.stderr)  # the guardian reports this line as the exit reason
     sys.exit(EXIT_INSTALLED)
 
 VERSIONS_MIN = {"pyzmq": (24, 0, 1), "msgpack": (1, 0, 3)}  # Debian 12's: food was not tried with older ones

@@ -188,9 +188,7 @@ class Guardian:
     def exit_status(self) -> int:
         if self.stop_asked:
             return EXIT_OK
-        # A module that cannot be imported is as good as missing.
-        lacks_module = self.daemon.last_error.startswith(("ImportError:", "ModuleNotFoundError:"))
-        return EXIT_INSTALLED if lacks_module or self.daemon.exit_status == EXIT_INSTALLED else EXIT_GENERIC
+        return EXIT_INSTALLED if self.daemon.exit_status == EXIT_INSTALLED else EXIT_GENERIC
 
     def launch(self) -> None:
         """Starts the daemon."""
