@@ -31,7 +31,7 @@ def test_the_smaller_group_belongs_to_another_cluster() -> None:
     peers.on_answer(OTHER, answer(peers))
     assert peers.outnumbered(1_000, 1_500) is None, "two of ours beside one of theirs"
     peers.on_stranger("n4", "other", 1_000)
-    assert peers.outnumbered(2_500, 1_500) == "this store is of another cluster than that of n3, n4"
+    assert peers.outnumbered(2_500, 1_500) == Code.FOREIGN_STORE(nodes="n3, n4")
     assert peers.outnumbered(2_501, 1_500) is None, "they have gone"
 
 
