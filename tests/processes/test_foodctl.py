@@ -270,7 +270,8 @@ def test_check_says_in_one_line_how_it_is(cluster: Cluster, capsys: pytest.Captu
     code, line = check(capsys, *asked)
     assert (code, line.count("\n")) == (2, 1) and line.startswith("FOOD CRITICAL - "), "nobody can serve"
     one.kill()
-    assert check(capsys, *asked) == (2, f"FOOD CRITICAL - no node answers: {', '.join(cluster.endpoints)}\n")
+    hint = "for the cause, such as a lost quorum, run foodctl doctor as root on a node"
+    assert check(capsys, *asked) == (2, f"FOOD CRITICAL - no node answers: {', '.join(cluster.endpoints)}; {hint}\n")
 
 
 def test_check_does_not_know_without_a_key(
@@ -307,6 +308,7 @@ def test_the_json_of_status_says_who_is_primary_and_whether_all_is_well(
         "in_sync": True,
         "lag": 0,
         "state": "in sync",
+        "code": "in_sync",
     }
     assert whole["answers"][whole["leader"]]["node"] == "n1", "older scripts read this"
     cluster["n1"].kill()
