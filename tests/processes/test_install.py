@@ -27,7 +27,7 @@ def test_install_twice_and_remove(tmp_path: Path) -> None:
         setpriv --reuid=food --regid=food --clear-groups ls /usr/local/lib/food/food/daemon >/dev/null
         getent passwd food | grep -q ':/var/lib/food:/usr/sbin/nologin$'
         [ "$(stat -c '%a %U' /var/lib/food)" = '755 root' ]
-        grep -q '^exec /usr/bin/python3 -Es ' /usr/lib/ocf/resource.d/food/food
+        grep -qx 'python=/usr/bin/python3' /usr/lib/ocf/resource.d/food/food
         [ "$(head -1 /usr/local/bin/food)" = '#!/usr/bin/python3 -Es' ]
         /usr/local/bin/food --version
         /usr/local/bin/food --id a --plaintext insecure-no-keys --check
@@ -101,7 +101,7 @@ def test_another_python(tmp_path: Path) -> None:
         printf '#!/bin/sh\\nexec /usr/bin/python3 "$@"\\n' >/usr/local/bin/mypython
         chmod 755 /usr/local/bin/mypython
         {INSTALL} --python /usr/local/bin/mypython
-        cat /usr/local/bin/food /usr/lib/ocf/resource.d/food/food | grep -Ec '^(#!|exec )/usr/local/bin/mypython -Es'
+        cat /usr/local/bin/food /usr/lib/ocf/resource.d/food/food | grep -Ec '^(#!|python=)/usr/local/bin/mypython'
         ! {INSTALL} --python /nowhere/python && ! {INSTALL} --pyton x && echo complete
         """,
     )
