@@ -148,8 +148,7 @@ def _isolated_score(now: Situation, members: MemberList) -> DesiredScore:
         return DesiredScore(None, _waiting_for_proof(now))
     if missing := _missing_stores(now):
         return DesiredScore(None, missing)
-    answering = {peer.member.node for peer in now.peers.values()}
-    silent = [member.node for member in _silent_members(now, members) if member.node not in answering]
+    silent = _nodes_to_start(now, members)
     if not silent:  # the store that is missing is one that this list removes
         return DesiredScore(None, Code.REMOVAL_PENDING(number=members.number))
     if len(members.members) == 2:
@@ -162,15 +161,42 @@ def _silent_members(now: Situation, members: MemberList) -> list[Member]:
     return [member for member in members.members if member.store not in {now.member.store, *now.peers}]
 
 
+def _replaced_members(now: Situation, members: MemberList) -> list[Member]:
+    """Return the silent members whose nodes answer with other stores.
+
+    A member whose name has left Corosync counts if a node with a new name does so, and no such node is silent.
+    """
+    answering = {now.member.node, *(peer.member.node for peer in now.peers.values())}
+    with_new_store = {peer.member.node for peer in now.peers.values() if peer.member.store not in members.stores}
+    new_names = _new_names(now, members)
+    was_renamed = bool(new_names & with_new_store) and new_names <= answering
+    return [
+        member
+        for member in _silent_members(now, members)
+        if member.node in answering or (was_renamed and member.node not in now.environment.nodes)
+    ]
+
+
+def _nodes_to_start(now: Situation, members: MemberList) -> list[str]:
+    """Return the silent nodes that may hold a member's store. A renamed node is known only by its new name."""
+    replaced = _replaced_members(now, members)
+    silent = [member.node for member in _silent_members(now, members) if member not in replaced]
+    present = [node for node in silent if node in now.environment.nodes]
+    renamed = _new_names(now, members) - {now.member.node, *(peer.member.node for peer in now.peers.values())}
+    return [*present, *sorted(renamed)] if renamed and present != silent else silent
+
+
+def _new_names(now: Situation, members: MemberList) -> set[str]:
+    return {*now.environment.nodes} - {member.node for member in members.members}
+
+
 def _missing_stores(now: Situation) -> Condition | None:
     """Return the condition for a majority that is impossible because nodes have come back with other stores.
 
     `foodctl member survive` is named only when it would be accepted, and when no silent node could still help.
     """
     assert now.members is not None
-    answering = {now.member.node, *(peer.member.node for peer in now.peers.values())}
-    silent = _silent_members(now, now.members)
-    replaced = [member for member in silent if member.node in answering]
+    silent, replaced = _silent_members(now, now.members), _replaced_members(now, now.members)
     if quorum.holds(now.members.stores, {*now.members.stores} - {member.store for member in replaced}):
         return None
     nodes = ", ".join(member.node for member in replaced)

@@ -76,7 +76,7 @@ def _role_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
         yield (Code.ALL_IN_SYNC if in_sync == members else Code.MEMBERS_NOT_IN_SYNC)(in_sync=in_sync, members=members)
         yield from away
     yield from (Code.MEMBER_DEPARTED(node=node) for node in departed_members(replica))
-    yield from (renamed_condition(replica, former, node) for former, node in renamed_members(replica).items())
+    yield from (renamed_condition(replica, former, node, now_ms) for former, node in renamed_members(replica).items())
 
 
 def why_writes_wait(replica: Replica) -> Condition | None:
@@ -118,9 +118,20 @@ def renamed_members(replica: Replica) -> dict[str, str]:
     return {m.node: present[m.store] for m in _unlisted(replica) if present.get(m.store) in replica.durable.nodes}
 
 
-def renamed_condition(replica: Replica, former: str, node: str, *, with_remedy: bool = True) -> Condition:
-    first = "move the role away, " if replica.primary and node == replica.durable.member.node else ""
-    return Code.MEMBER_RENAMED(node=node, former=former, first=first, with_remedy=with_remedy)
+def renamed_condition(replica: Replica, former: str, node: str, now_ms: int, *, with_remedy: bool = True) -> Condition:
+    """Return the condition for a renamed member, with its remedy only if each step would be accepted now.
+
+    The member is removed for a moment, so all others must answer. A primary also needs a successor.
+    """
+    durable = replica.durable
+    answering = replica.peers.recent(now_ms, replica.environment.isolation_ms)
+    peers = [answering[store] for store in durable.voters if store in answering]
+    leaders = [durable.member.node] if replica.primary else [peer.member.node for peer in peers if peer.accepts_writes]
+    successors = [peer for peer in peers if peer.answer.matched and peer.answer.score]
+    has_successor = bool(successors) if replica.primary else durable.listed
+    can_work = {*durable.voters} <= {durable.store, *answering} and (node not in leaders or has_successor)
+    first = "move the role away, " if node in leaders else ""
+    return Code.MEMBER_RENAMED(node=node, former=former, first=first, with_remedy=with_remedy and can_work)
 
 
 def _unlisted(replica: Replica) -> list[Member]:

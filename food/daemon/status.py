@@ -137,7 +137,7 @@ def _member(replica: Replica, transport: Transport, member: Member, now_ms: int)
     former = next((old for old, new in renamed.items() if new == node), None)
     can_change = _can_change_members(replica, now_ms)
     if former and not voting:  # the store has a second row, under the name by which it votes
-        rename = renamed_condition(replica, former, node, with_remedy=can_change)
+        rename = renamed_condition(replica, former, node, now_ms, with_remedy=can_change)
         state, advice = rename.preceded_by(state), rename.text
     elif voting and node in departed_members(replica):
         state = Code.MEMBER_DEPARTED(node=node, with_remedy=can_change).preceded_by(state)

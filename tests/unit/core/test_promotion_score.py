@@ -71,6 +71,7 @@ WITH_PRIMARY = peers(peer(N2, role="primary"), peer(N3))
 STALLED_PRIMARY = peers(peer(N2, role="primary", troubles=(("writes", "text"),)), peer(N3))
 LEARNER = IN_SYNC._replace(member=Member("n1", "new"))
 EMPTY_N2, EMPTY_N3 = (peer(Member(node, f"{node}.2"), last=START, score=None) for node in ("n2", "n3"))
+EMPTY_RENAMED = peer(Member("new", "new.1"), last=START, score=None)
 ISOLATED = Code.NO_MAJORITY().stopping_writes()
 LAST_STORE = Code.LAST_STORE(nodes="n2", here="n1")
 ANY = Code.UNSPECIFIED(detail="any reason")
@@ -121,6 +122,20 @@ CASES: dict[str, tuple[Situation, DesiredScore | None]] = {
     "one disk of three was replaced, and starting the silent node loses nothing": (
         IN_SYNC._replace(peers=peers(EMPTY_N2), reaches_majority=False),
         DesiredScore(None, Code.ISOLATED(nodes="n3")),
+    ),
+    "one of two, and the peer was renamed and is off": (
+        ALONE_OF_TWO._replace(environment=Environment(("n1", "new"), 1_000)),
+        DesiredScore(None, Code.PEER_NOT_SEEN(node="new")),
+    ),
+    "one of two, and the peer was renamed and answers with an empty store": (
+        ALONE_OF_TWO._replace(environment=Environment(("n1", "new"), 1_000), peers=peers(EMPTY_RENAMED)),
+        DesiredScore(None, LAST_STORE),
+    ),
+    "two of three were renamed, and the one that is off may hold either store": (
+        IN_SYNC._replace(
+            environment=Environment(("n1", "new", "off"), 1_000), peers=peers(EMPTY_RENAMED), reaches_majority=False
+        ),
+        DesiredScore(None, Code.ISOLATED(nodes="off")),
     ),
     "a primary whose two backups answer with empty stores": (
         PRIMARY._replace(isolated=True, peers=peers(EMPTY_N2, EMPTY_N3)),
