@@ -17,7 +17,7 @@ from food.conditions.entry import Entry, Kind, Severity
 OK, WARNING, CRITICAL = Severity
 
 _SILENT = "writes wait: {node} is silent, not known to be down"
-_CONFIRM = "make sure it is off, then pcs stonith confirm {node}"
+_CONFIRM = "make sure it is off, then pcs stonith confirm {node}, which can lose writes if it still runs"
 _TWO_NODES = "[Two nodes: when writes wait](two-nodes.md#when-writes-wait)."
 _DIVERGED = "See [states that differ](recovery.md#states-that-differ)."
 _NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
@@ -328,6 +328,9 @@ class Code(Enum):
         "start the cluster there, or repair Corosync's network",
         doc="Pacemaker stops food without quorum. If the nodes are lost for good, see"
             " [recovery](recovery.md#a-majority-of-the-disks-is-lost-for-good).")
+    QUORUM_CAN_BE_FORCED = Entry(Kind.CLUSTER, CRITICAL, "Only if that is impossible",
+        "first make sure that {nodes} are off and stay off, or they are fenced and writes can be lost, then {command}",
+        doc="This follows `no_quorum`. It only lets Pacemaker start food, which still needs a majority of its members.")
     NO_QUORUM_OF_TWO = Entry(Kind.CLUSTER, CRITICAL, "Pacemaker has no quorum until it has seen {node}",
         "start the cluster there, or repair Corosync's network. Only if that is impossible: first make sure that {node}"
         " is off and stays off, or acknowledged writes can be lost, then {command}",
@@ -337,6 +340,11 @@ class Code(Enum):
         " then {command}", doc="Pacemaker promotes no node while another one is `UNCLEAN`.")
     NODE_OFFLINE = Entry(Kind.CLUSTER, WARNING, "{node} is offline", "start the cluster there",
         doc="The node is off, cut off, or does not run Pacemaker.")
+    LAST_RUNNING_STORE = Entry(Kind.CLUSTER, CRITICAL, "only {here} runs with data",
+        "start the missing nodes; only if the data of {nodes} is lost for good, run {command} on {here}, which loses"
+        " any writes that {here} lacks",
+        doc="All other nodes are offline or empty. Starting them loses nothing. See"
+            " [recovery](recovery.md#a-majority-of-the-disks-is-lost-for-good).")
     NODE_STANDBY = Entry(Kind.CLUSTER, WARNING, "{node} is in standby", "{command}",
         doc="food does not run on a node in standby.")
     NODE_MAINTENANCE = Entry(Kind.CLUSTER, WARNING, "{node} is in maintenance mode", "{command}",

@@ -169,7 +169,7 @@ def _no_primary(status: Status) -> str:
     ]
     # `member survive` is refused while another node with data runs.
     last_resort = (
-        SURVIVE if len(_nodes_with_data(status)) <= 1 else "follow Recovery in the handbook, which can lose writes"
+        SURVIVE if len(nodes_with_data(status)) <= 1 else "follow Recovery in the handbook, which can lose writes"
     )
     return (
         f"{text}: a majority of the {len(voters)} members must answer, and {printable(', '.join(lost))} do not:"
@@ -177,7 +177,7 @@ def _no_primary(status: Status) -> str:
     )
 
 
-def _nodes_with_data(status: Status) -> list[str]:
+def nodes_with_data(status: Status) -> list[str]:
     """Return the running nodes that hold data, including those that only answer one of the queried nodes."""
     queried = (node.node or "?" for node in status.nodes.values() if node.member_list)
     peers = (one.node for node in status.nodes.values() for one in node.stores if one.answers and one.last)
@@ -269,7 +269,7 @@ def survive(client: Client, sure: bool, wait_s: float, warn: Warn) -> View:
     waiting = Waiting(wait_s, warn)
     status = client.status()
     with_data = [endpoint for endpoint, node in status.nodes.items() if node.member_list]
-    holders = _nodes_with_data(status)
+    holders = nodes_with_data(status)
     names = ", ".join(holders)
     if len(holders) > 1:
         raise Refused(f"several nodes have data: {names}; stop food on all but the one that you want to keep")

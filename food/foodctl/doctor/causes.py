@@ -5,6 +5,7 @@ The doctor, `check`, `status`, `member` and `switchover` all use these condition
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 
 from food.client.text import printable
@@ -16,6 +17,7 @@ from food.foodctl.doctor.instances import Instance
 from food.foodctl.doctor.locations import hosts
 
 REASON_CHARS_MAX = 300
+WAITING_FOR_PEERS = (Code.ISOLATED, Code.PEER_NOT_SEEN, Code.PEER_MAY_BE_NEWER, Code.PAIRING_LOST)
 
 
 def of_outage(facts: Facts, food: Food) -> list[Condition]:
@@ -26,14 +28,30 @@ def of_outage(facts: Facts, food: Food) -> list[Condition]:
     if found := no_quorum(facts) or disabled(facts, resource):
         return [found]
     causes = [*unmanaged(facts, resource)]
-    for node in food.members or hosts(facts, resource):
+    is_renamed = not {*food.members} <= {*facts.nodes}  # then any node may hold that member's store
+    for node in food.members if food.members and not is_renamed else hosts(facts, resource):
         causes += of_node(facts, resource, node)
     if installation.keys_differ(facts, resource):
         causes.append(Code.KEYS_DIFFER())
     elif not food.unreachable:
         silent = (node for node in promoted_nodes(facts, resource) if node not in food.versions)
         causes += (Code.PRIMARY_UNREACHABLE(node=node) for node in silent)
-    return causes + unfenced(facts)
+    causes += unfenced(facts)
+    return causes + _last_running_store(facts, food, causes)
+
+
+def _last_running_store(facts: Facts, food: Food, others: list[Condition]) -> list[Condition]:
+    """Offer `member survive` if one node has data, waits for offline nodes, and nothing else is in the way."""
+    if len(food.with_data) != 1 or {one.code for one in others} != {Code.NODE_OFFLINE}:
+        return []
+    (here,) = food.with_data
+    online = {node for node in facts.nodes if instances.is_online(facts.cib, node)}
+    waits = any(node == here and one.code in WAITING_FOR_PEERS for node, one in food.troubles)
+    if not waits or not online <= food.versions.keys():
+        return []
+    command = shlex.join(["foodctl", "--id", food.resource.id, "member", "survive"])
+    nodes = ", ".join(node for node in facts.nodes if node != here)
+    return [Code.LAST_RUNNING_STORE(here=here, nodes=nodes, command=command)]
 
 
 def of_silent_members(facts: Facts, food: Food) -> list[Condition]:
@@ -59,7 +77,11 @@ def no_quorum(facts: Facts) -> Condition | None:
     if len(offline) == 1 and facts.corosync.get("quorum.two_node") == "1" and not facts.has_quorum_device:
         return Code.NO_QUORUM_OF_TWO(node=offline[0], command=facts.commands.unblock_quorum(offline[0]))
     absent = offline + ["the quorum device"] * (facts.has_quorum_device and not facts.device_votes)
-    return Code.NO_QUORUM(nodes=", ".join(absent) or "the other nodes")
+    found = Code.NO_QUORUM(nodes=", ".join(absent) or "the other nodes")
+    if facts.has_quorum_device or not 1 < len(offline) < len(facts.nodes):
+        return found
+    command = facts.commands.expect_votes(len(facts.nodes) - len(offline))
+    return found.followed_by(Code.QUORUM_CAN_BE_FORCED(nodes=", ".join(offline), command=command), separator=". ")
 
 
 def disabled(facts: Facts, resource: Resource) -> Condition | None:

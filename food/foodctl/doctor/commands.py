@@ -81,6 +81,9 @@ class Commands(NamedTuple):
         cancel = "corosync-cmapctl -s quorum.cancel_wait_for_all u8 1"
         return self._either(("quorum", "unblock"), self.confirm_fencing(absent), cancel)
 
+    def expect_votes(self, votes: int) -> str:
+        return self._either(("quorum", "expected-votes", str(votes)), f"corosync-quorumtool -e {votes}")
+
     # Resources
 
     def _monitor(self, resource: str, role: str, interval_s: int) -> str:

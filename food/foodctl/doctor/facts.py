@@ -36,6 +36,7 @@ class Food(NamedTuple):
     unserved: str = ""  # why it does not serve; empty if it does
     unreachable: bool = False  # this node lacks the address or the key to query the daemons
     had_data: bool = False  # some node is known to hold its data, or to have held it
+    with_data: Sequence[str] = ()  # the nodes that answer with a store that is not empty
 
 
 class Location(NamedTuple):

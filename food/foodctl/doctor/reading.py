@@ -20,6 +20,7 @@ from food.foodctl.doctor.facts import Certificates, Facts, Food, resources_of_fo
 from food.foodctl.doctor.tools import is_installed, run
 from food.foodctl.endpoints import whom_to_ask
 from food.foodctl.health import probe
+from food.foodctl.members import nodes_with_data
 from food.foodctl.parameters import in_effect, on_command_line
 from food.shared import x509
 from food.shared.pem import CERTIFICATE, read_pem
@@ -163,6 +164,7 @@ def from_status(resource: Resource, status: Status | None) -> Food:
         silent=sorted({one.node for one in members} - answering),
         unreachable=bool(status.failed) and not status.nodes,
         had_data=any(node.member_list or node.had_store for node in status.nodes.values()),
+        with_data=nodes_with_data(status),
     )
 
 

@@ -135,7 +135,7 @@ def test_after_an_early_report_the_state_names_the_remedy():
     stage.run(500)
     stage.node("n2").crash()
     stage.run(2_000, "n1")
-    assert why(stage, "n1").endswith("its fencing proves nothing: make sure it is off, then pcs stonith confirm n2")
+    assert "proves nothing: make sure it is off, then pcs stonith confirm n2, which can lose" in why(stage, "n1")
     reported(stage, "n1", "n2", 7, 8)
     stage.run(100, "n1")
     assert pair(stage, "n1").is_alone_without("n2")

@@ -84,7 +84,7 @@ def test_no_state_of_the_nodes_makes_an_outage_safe(quorum: bool) -> None:
     ("facts", "codes", "advice"),
     [
         (cluster("stopped", "unseen", quorum=False), "no_quorum_of_two", "can be lost, then pcs quorum unblock"),
-        (cluster("stopped", "off", "off", name=THREE, quorum=False), "no_quorum", "repair Corosync's network"),
+        (cluster("stopped", "off", "off", name=THREE, quorum=False), "no_quorum", "pcs quorum expected-votes 1"),
         (cluster("unpromoted", "off"), "node_offline", "start the cluster there"),
         (cluster("unpromoted", "unclean"), "node_offline node_unfenced", "then pcs stonith confirm n2"),
         (cluster("unpromoted", "unseen"), "node_offline node_unfenced", "then pcs stonith confirm n2"),
@@ -100,6 +100,30 @@ def test_no_state_of_the_nodes_makes_an_outage_safe(quorum: bool) -> None:
 def test_each_cause_is_named_with_its_remedy(facts: Facts, codes: str, advice: str) -> None:
     found = causes.of_outage(facts, facts.foods[0])
     assert [str(one.code) for one in found] == codes.split() and found[-1].text.endswith(advice)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "changes", "is_offered"),
+    [
+        (("unpromoted", "off", "off"), {}, True),
+        (("unpromoted", "off", "off"), {"members": ["former1", "former2", "former3"]}, True),
+        (("unpromoted", "unpromoted", "off"), {"versions": {"n1": VERSION, "n2": VERSION}}, True),  # n2 is empty
+        (
+            ("unpromoted", "unpromoted", "off"),
+            {"versions": {"n1": VERSION, "n2": VERSION}, "with_data": ["n1", "n2"]},
+            False,
+        ),
+        (("unpromoted", "unpromoted", "off"), {}, False),  # n2 runs, and may only be cut off
+        (("unpromoted", "stopped", "off"), {}, False),
+        (("unpromoted", "unclean", "off"), {}, False),
+        (("unpromoted", "off", "off"), {"troubles": [("n1", Code.STARTING())]}, False),
+    ],
+)
+def test_survive_is_offered_last_and_only_to_the_last_store(nodes, changes, is_offered: bool) -> None:
+    waiting = {"versions": {"n1": VERSION}, "with_data": ["n1"], "troubles": [("n1", Code.ISOLATED(nodes="n2, n3"))]}
+    facts = cluster(*nodes, name=THREE, **waiting | changes)
+    texts = [one.text for one in causes.of_outage(facts, facts.foods[0])]
+    assert ["member survive on n1" in text for text in texts] == [False] * (len(texts) - 1) + [is_offered]
 
 
 def test_the_quorum_is_unblocked_only_after_the_other_node_is_known_to_be_off() -> None:
