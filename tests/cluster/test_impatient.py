@@ -1,23 +1,35 @@
-"""Everyday commands at random moments. FOOD_SEED=N repeats a run; tests/cluster/impatient has more options."""
+"""Everyday commands at random moments, and outages.
+
+FOOD_SEED=N repeats a run; tests/cluster/impatient has more options.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
-from cluster.impatience import plan
+from cluster.impatience import advice, outage_plan, plan
+from cluster.impatience.oracle import Violated
 from cluster.impatience.rounds import operator
 from support.long import SEED, size
 from support.marks import only_long, only_release
 
+SHORT_RUN = 0, 1, 2, 4, 6  # one lost quorum, and four rounds of everyday commands
+SAFE_ADVICE = "start n2; only if its disk is lost for good, run foodctl member survive on n1, which loses its writes"
+
 
 @pytest.mark.cluster
 @pytest.mark.parametrize(
-    ("nodes", "rounds"), [pytest.param(2, size(0, 4, 40), marks=only_long), pytest.param(3, 20, marks=only_release)]
+    ("nodes", "rounds"),
+    [
+        pytest.param(2, size(SHORT_RUN, SHORT_RUN, range(40)), marks=only_long, id="2"),
+        pytest.param(3, range(20), marks=only_release, id="3"),
+    ],
 )
-def test_an_impatient_operator_makes_nothing_worse(tmp_path: Path, nodes: int, rounds: int) -> None:
+def test_an_impatient_operator_makes_nothing_worse(tmp_path: Path, nodes: int, rounds: Iterable[int]) -> None:
     with operator(f"impatient-{nodes}", nodes, tmp_path) as impatient:
-        outcomes = impatient.run(SEED, range(rounds))
+        outcomes = impatient.run(SEED, rounds)
     violated = [outcome for outcome in outcomes if outcome.violated and not outcome.pacemakers_own]
     assert not violated, f"timelines: {tmp_path}"
 
@@ -30,3 +42,33 @@ def test_a_round_is_known_from_seed_and_number_and_every_kind_occurs() -> None:
         assert any(one.has(word) for one in rounds), word
     assert {one.lost for one in rounds} == {"", "primary", "backup"}
     assert {one.fault and one.fault.part for one in rounds} == {None, "daemon", "guardian"}
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_outages_cover_every_kind_and_fate(nodes: int) -> None:
+    outages = [outage_plan.plan_outage(7, number, nodes) for number in filter(outage_plan.is_outage, range(800))]
+    assert outages[0] == outage_plan.plan_outage(7, 1, nodes)
+    assert len({(one.kind, one.fate) for one in outages if one.absent or one.replaced}) >= 11
+    assert {len(one.replaced) for one in outages} == {len(one.renamed) for one in outages} == {*range(nodes + 1)}
+    for one in outages:
+        assert {*one.absent, *one.replaced, *one.renamed} <= {*one.stale, *one.halted}
+        assert len(one.absent) < nodes
+        left = {*range(nodes)} - {*one.absent, *one.replaced}
+        assert one.fate is not outage_plan.Fate.LOST or left - {*one.stale}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "fault"),
+    [
+        ("survive", "survive --yes", "skips its confirmation"),
+        ("only if its disk is lost for good", "then", "without its precondition"),
+        (", which loses its writes", "", "without its loss"),
+        ("start n2; ", "", "before any remedy that loses nothing"),
+        ("member survive", "member revive", "does not know the command"),
+    ],
+)
+def test_oracle_rejects_careless_advice(old: str, new: str, fault: str) -> None:
+    advice.check_risky_commands(SAFE_ADVICE)
+    assert advice.remedies(SAFE_ADVICE)[1] == (advice.Action.SURVIVE, "foodctl member survive", "n1")
+    with pytest.raises(Violated, match=fault):
+        advice.check_risky_commands(SAFE_ADVICE.replace(old, new))

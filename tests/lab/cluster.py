@@ -276,6 +276,17 @@ class Lab:
                 layout.write(self.path(node, layout.COROSYNC_CONF), conf)
         self.run(powered[0], ["corosync-cfgtool", "-R"])
 
+    def rename(self, names: Mapping[str, str]) -> None:
+        """Set each node's host name and its name in Corosync. All nodes must be off.
+
+        The lab keeps addressing them as n1, n2 and so on, so the methods that read crm_mon miss a renamed node.
+        """
+        if powered := self._powered():
+            raise LabError(f"{', '.join(powered)} must be off to be renamed")
+        for node, name in names.items():
+            layout.write(self.path(node, "/etc/hostname"), name + "\n")
+            layout.write(self.path(node, layout.COROSYNC_CONF), seed.corosync_conf(self.settings, [*names], names))
+
     def status(self) -> dict[str, Any]:
         """What is on: {"nodes": {"n1": {"on", "pid", "boots", "cuts"}}, "client": pid, "warden": pid}."""
         return self._request("status")

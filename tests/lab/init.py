@@ -66,10 +66,10 @@ def private_dev() -> None:
 
 def prepare(spec: dict[str, Any]) -> None:
     """Mounts the node's private directories. /run is empty at every boot, as on a real machine."""
-    socket.sethostname(spec["hostname"])
     for overlay in spec["overlays"]:
         options = f"lowerdir={':'.join(overlay['lower'])},upperdir={overlay['upper']},workdir={overlay['work']}"
         mount("-t", "overlay", "-o", options, "overlay", overlay["target"])
+    socket.sethostname(Path("/etc/hostname").read_text().strip())
     for source, target in spec["binds"]:
         os.makedirs(target, exist_ok=True)
         mount("--bind", source, target)

@@ -146,7 +146,6 @@ class Host:
                 }
             )
         spec = {
-            "hostname": self.name,
             "overlays": overlays,
             "binds": [[str(self.disk / name), target] for name, target in layout.PERSISTENT.items()],
             "fence_socket": str(self._lab / "fence.sock") if self._is_node else "",

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from xml.sax.saxutils import quoteattr
 
@@ -22,7 +22,7 @@ FENCE_DEVICE = "fencing"
 GUESTS = {"fence_lab": "usr/sbin/fence_lab", "Stateful": "usr/lib/ocf/resource.d/lab/Stateful"}
 
 
-def corosync_conf(settings: Settings, nodes: Sequence[str]) -> str:
+def corosync_conf(settings: Settings, nodes: Sequence[str], names: Mapping[str, str] | None = None) -> str:
     """token_coefficient is 0: otherwise Corosync adds 650 ms to the token for each node above two.
 
     sched_rr is off: the nodes share the processors, and Corosyncs that spin in real time can take all of them.
@@ -43,7 +43,7 @@ def corosync_conf(settings: Settings, nodes: Sequence[str]) -> str:
         lines += [
             "  node {",
             *(f"    ring{link}_addr: {layout.address_of(node, link)}" for link in range(settings.links)),
-            f"    name: {node}",
+            f"    name: {names[node] if names else node}",
             f"    nodeid: {layout.number_of(node)}",
             "  }",
         ]

@@ -1,7 +1,15 @@
 """An impatient operator: everyday commands at random moments, also just after a daemon or guardian was killed.
 
-plan.py      what a round consists of, from the seed and its number alone
-rounds.py    types it on a real cluster
-oracle.py    what must hold meanwhile and afterwards
-timeline.py  the logs of a round, in one order
+plan.py         what a round consists of, from the seed and its number alone
+rounds.py       types it on a real cluster
+oracle.py       what must hold meanwhile and afterwards
+timeline.py     the logs of a round, in one order
+
+Every other round stages an outage instead:
+
+outage_plan.py  chooses the outage
+outages.py      stages it, and follows food's advice
+machines.py     the nodes' power, disks and names
+diagnosis.py    checks that food names the true cause
+advice.py       finds the remedies in food's messages
 """

@@ -12,7 +12,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cluster.impatience import plan
+from cluster.impatience.machines import configure_fencing
 from cluster.impatience.oracle import Oracle, Violated, nothing_is_lost
+from cluster.impatience.outage_plan import Outage, is_outage, plan_outage
+from cluster.impatience.outages import OutageRound
 from cluster.impatience.timeline import Timeline
 from cluster.operations import CLONE, RESOURCE, Cluster, Load
 from lab import Lab, LabError
@@ -25,6 +28,7 @@ RATE = 5  # requests of each client in a second
 STATEFUL = "ocf:pacemaker:Stateful"
 KILL = "flock -n -s {0} true || {{ read pid rest <{0}; kill -KILL $pid; }}"
 KILL_STATEFUL = f"rm -f /run/Stateful-{RESOURCE}.state; crm_resource --fail -r {RESOURCE} -N $(uname -n)"
+COMMANDS = "everyday commands"  # the kind of a round without an outage
 TIMED_OUT = re.compile("(?i)timed out|timer expired|waiting timeout|timeout occurred")
 UNDO_ALL = (
     "cibadmin --delete-all --force --xpath \"//rsc_location | //nvpair[@name='standby' or @name='is-managed'"
@@ -34,6 +38,7 @@ UNDO_ALL = (
 
 class Outcome(NamedTuple):
     number: int
+    kind: str
     violated: Violated | None
     pacemakers_own: bool  # its controller crashed in this round
 
@@ -57,24 +62,40 @@ class ImpatientOperator:
         self._create = f"if {exists}; then pcs resource enable {CLONE} {RESOURCE}; else {create}; fi"
 
     def run(self, seed: int, numbers: Iterable[int]) -> list[Outcome]:
-        """Raises Violated if a write is missing at the end. One load spans all rounds, since a round may lose what an
-        earlier one wrote."""
+        """Play the rounds. Raise Violated if an outage round fails, or a write is missing at the end.
+
+        One load spans all rounds, since a round may lose what an earlier one wrote.
+        """
+        configure_fencing(self.lab)
         self._recover()
         with contextlib.nullcontext() if self.stateful else self.cluster.load(writers=2, readers=1, rate=RATE) as load:
-            outcomes = [self._round(seed, number, load) for number in numbers]
+            outcomes = []
+            for number in numbers:
+                outcomes.append(outcome := self._round(seed, number, load))
+                if outcome.violated and outcome.kind != COMMANDS:
+                    self.tell("the run ends here: a failed outage may leave disks and names in any state")
+                    raise outcome.violated
+                self._recover()
         if load:
             self.tell(f"none of {nothing_is_lost(load)} acknowledged writes is lost")
         return outcomes
 
     def _round(self, seed: int, number: int, load: Load | None) -> Outcome:
-        played, began, violated = plan.plan(seed, number), time.monotonic(), None
+        began, violated, followed = time.monotonic(), None, ""
+        played = (
+            plan_outage(seed, number, len(self.lab.nodes)) if load and is_outage(number) else plan.plan(seed, number)
+        )
         self.tell(f"round {number}: {played}")
         oracle = Oracle(self.cluster, load, Timeline(self.lab))
         try:
             try:
-                self._play(played, oracle)
+                if isinstance(played, Outage):
+                    followed = self._play_outage(played, oracle)
+                else:
+                    self._play(played, oracle)
             except LabError as error:
-                oracle.nobody_is_fenced()  # most often it was a command on such a node
+                if not isinstance(played, Outage):
+                    oracle.nobody_is_fenced()  # most often it was a command on such a node
                 raise Violated("lab", str(error)) from None
         except Violated as error:
             violated = error
@@ -83,9 +104,16 @@ class ImpatientOperator:
             (self.cluster.directory / f"{seed}-{number}.log").write_text(f"{played}\n{oracle.timeline}")
         own = bool(violated) and oracle.controller_crashed()
         verdict = f"VIOLATED {violated}" + " (Pacemaker's controller crashed)" * own if violated else "holds"
-        self.tell(f"    {verdict} ({time.monotonic() - began:.0f} s)")
-        self._recover()
-        return Outcome(number, violated, own)
+        self.tell(f"    {verdict} ({time.monotonic() - began:.0f} s) {followed}".rstrip())
+        return Outcome(number, played.kind if isinstance(played, Outage) else COMMANDS, violated, own)
+
+    def _play_outage(self, outage: Outage, oracle: Oracle) -> str:
+        """Play the round, and return the causes that food named and the remedies that were applied."""
+        assert oracle.load is not None
+        played = OutageRound(self.cluster, oracle.load, oracle.timeline, outage)
+        played.play()
+        oracle.writes_go_on()
+        return " -> ".join(played.followed)
 
     def _play(self, played: plan.Round, oracle: Oracle) -> None:
         names = {"P": self.cluster.primary(), "B": self.cluster.backups()[0]}
