@@ -15,7 +15,7 @@ from food.client.retry import Request
 from food.client.status import Promotion, Status, parse_history
 from food.client.users import NO_USERS, ROOT, SHARED, Users, users_of
 from food.conditions.refusals import Reason
-from food.shared.marks import RESTORE_GRANT_LEASE
+from food.shared.restore_leases import RESTORE_GRANT_LEASE
 
 HISTORY_S = 1.0  # for each member's answer to `history`
 

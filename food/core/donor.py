@@ -244,4 +244,7 @@ class Donor:
         return self._used(source) * source.keys > source.sent_keys
 
     def _used(self, source: Source) -> float:
-        return max(self._durable.memory_for_reader_used, source.kept_bytes / self._durable.budget.views)
+        """Return the used share of the memory that is kept for this reader. At 1, what it needs gets dropped."""
+        normal, with_reader = self._durable.log_limits_bytes
+        log_share = (self._durable.log.size - normal) / (with_reader - normal)
+        return max(log_share, source.kept_bytes / self._durable.budget.views)

@@ -107,7 +107,7 @@ class Durable:
         self.state.recent.resize(budget.history)
         # Durable before any other node hears of this incarnation. If a peer remembers one that is not noted here, the
         # disk was copied or rolled back. Counting starts is not enough: an older copy could catch up by restarting.
-        self._note(f"{self.store} {self.starts}", self.starts, self.incarnation)
+        self.record(f"{self.store} {self.starts}", self.starts, self.incarnation)
         self.require_version(recovered.state.log_version)
         for entry in recovered.log.between(recovered.log.base.index, recovered.log.last.index):
             if entry.kind == VERSION:
@@ -152,7 +152,7 @@ class Durable:
         node may have been renamed, and its former name left Corosync's list only now."""
         if self._noted_node != self.member.node and not self.copy_of:
             self._noted_node = self.member.node
-            self._note(f"{self.store} node", self.starts, self.member.node)
+            self.record(f"{self.store} node", self.starts, self.member.node)
 
     @property
     def members_pending(self) -> bool:
@@ -196,14 +196,8 @@ class Durable:
         return found
 
     @property
-    def memory_for_reader_used(self) -> float:
-        """Share of the memory for entries that a reader is about to fetch. At 1 the oldest of them are removed."""
-        kept, for_reader = self._kept_bytes
-        return (self.log.size - kept) / (for_reader - kept)
-
-    @property
-    def _kept_bytes(self) -> tuple[int, int]:
-        """How much the applied entries may take: always, and while somebody is receiving a snapshot."""
+    def log_limits_bytes(self) -> tuple[int, int]:
+        """Return the memory that applied entries may take: normally, and while a peer is receiving a snapshot."""
         return min(KEEP_BYTES, self.budget.kept_log), min(KEEP_FOR_READER_BYTES, self.budget.reader_log)
 
     def peers(self) -> list[str]:
@@ -399,30 +393,11 @@ class Durable:
         self.state.number_sessions_for(members.cluster)
         self.state.recent.resize(self.budget.history)
 
-    # --- Starts of every store ---
+    # --- Records ---
 
-    def remember(self, store: str, starts: int, incarnation: str) -> None:
-        """Remembers how often a peer's store was started, so that an older copy of it is recognised.
-
-        Lower counts come in late messages. If two processes claim one count, the first one known counts.
-        """
-        if starts > self.remembers.get(store, (0, ""))[0]:
-            self._note(store, starts, incarnation)
-
-    def was_incarnation(self, starts: int, incarnation: str) -> bool:
-        """Whether that start of this store was this process, or an earlier one on this disk."""
-        return self.remembers.get(f"{self.store} {starts}") == (starts, incarnation)
-
-    def remember_quota(self, node: str, quota: int) -> None:
-        """Remembers the quota that another node's memory allows; 0 if it sets no limit here."""
-        if quota != self.quota_of(node):
-            self._note(f"{node} quota", quota, "")
-
-    def quota_of(self, node: str) -> int:
-        return self.remembers.get(f"{node} quota", (0, ""))[0]
-
-    def _note(self, key: str, starts: int, incarnation: str) -> None:
-        self.remembers[key] = self._save.remembers[key] = (starts, incarnation)
+    def record(self, key: str, number: int, text: str) -> None:
+        """Persist an entry of `remembers`. peers.py records the starts of stores there, and quota.py other quotas."""
+        self.remembers[key] = self._save.remembers[key] = (number, text)
 
     # --- Effects ---
 
@@ -473,7 +448,7 @@ class Durable:
 
     def _compact(self, entries_max: int) -> None:
         """Removes entries that nobody is likely to fetch, but few at a time, so that no turn takes long."""
-        log, (kept, for_reader) = self.log, self._kept_bytes
+        log, (kept, for_reader) = self.log, self.log_limits_bytes
         upto = max(self._flushed_index - KEEP_ENTRIES, log.fits_after(kept, entries_max))
         if self.keep_after is not None:
             upto = min(upto, max(self.keep_after, log.fits_after(for_reader, entries_max)))

@@ -83,7 +83,7 @@ class Peers:
         if (asked_ms := self._asked_ms.get(answer.round)) is not None:
             self._note_answer(sender, answer, asked_ms)
         # Also in an answer to an older question, because a candidate counts that.
-        if answer.remembers is None or self._durable.was_incarnation(*answer.remembers):
+        if answer.remembers is None or self._was_incarnation(*answer.remembers):
             return None
         return (
             f"this store was rolled back or copied: {sender.node} saw a start {answer.remembers[0]} that this disk "
@@ -98,7 +98,19 @@ class Peers:
             if former.asked_ms < asked_ms:  # else this answer is the late one, and the other store is the present one
                 self.replaced[store], self._replaced_round[store] = former, self.round
             self.not_voting.discard(store)
-        self._durable.remember(sender.store, answer.starts, answer.own_incarnation)
+        self._remember_start(sender.store, answer.starts, answer.own_incarnation)
+
+    def _remember_start(self, store: str, starts: int, incarnation: str) -> None:
+        """Persist how often a peer's store was started, so that an older copy of it is recognized.
+
+        Late messages carry lower counts. If two processes claim the same count, the first one wins.
+        """
+        if starts > self._durable.remembers.get(store, (0, ""))[0]:
+            self._durable.record(store, starts, incarnation)
+
+    def _was_incarnation(self, starts: int, incarnation: str) -> bool:
+        """Return whether that start of this store was this process, or an earlier one on this disk."""
+        return self._durable.remembers.get(f"{self._durable.store} {starts}") == (starts, incarnation)
 
     def on_ask(self, sender: Member, ask: Ask) -> None:
         self._note_start(sender, ask.incarnation)

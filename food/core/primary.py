@@ -27,6 +27,7 @@ from food.core.state.callers import ROOT
 from food.core.state.commands import IMPORT_OPS, ON_DEMAND, BadCommand, NeedsVersion, decode_committed, revocation
 from food.core.state.leases import LeaseClock
 from food.core.state.machine import Result
+from food.shared.restore_leases import RESTORE_GRANT_LEASE
 from food.shared.unpack import new
 
 HEARTBEAT_MS = 100
@@ -135,7 +136,7 @@ class Primary:
         elif op == imports.BEGIN:
             self._import_begins = index
         elif op == "revoke" and restore_guard.orphans_grant_lease(durable.state, args[0]):
-            self._append(COMMAND, revocation(restore_guard.RESTORE_GRANT_LEASE))
+            self._append(COMMAND, revocation(RESTORE_GRANT_LEASE))
         return None
 
     def _import_refusal(self, op: str, args: list[Any]) -> Result | None:

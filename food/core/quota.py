@@ -80,7 +80,13 @@ class Quota:
         durable = self._durable
         self._told[sender.node] = Told(sender.store, answer, now_ms)
         # On the disk, because this node may start again while that one is absent.
-        durable.remember_quota(sender.node, answer.quota if answer.quota < durable.budget.default_quota else 0)
+        quota = answer.quota if answer.quota < durable.budget.default_quota else 0
+        if quota != self._quota_of(sender.node):
+            durable.record(f"{sender.node} quota", quota, "")
+
+    def _quota_of(self, node: str) -> int:
+        """Return the recorded quota that another node's memory allows, or 0 if that node sets no limit here."""
+        return self._durable.remembers.get(f"{node} quota", (0, ""))[0]
 
     def follow(self, answer: Answer) -> None:
         """Takes an answer of the primary that this backup follows."""
@@ -102,7 +108,7 @@ class Quota:
         budget, here = durable.budget, durable.member.node
         least, ceilings = Limit(budget.default_quota, here), {here: durable.environment.ceiling}
         for node in self._members():
-            if 0 < (quota := durable.quota_of(node)) < least.bytes:
+            if 0 < (quota := self._quota_of(node)) < least.bytes:
                 least = Limit(quota, node)
             if (told := self._told.get(node)) and now_ms - told.at_ms <= ANSWERING_MS:
                 ceilings[node] = told.answer.ceiling
@@ -124,7 +130,7 @@ class Quota:
     def too_small(self, change: Change) -> Result | None:
         """Refuses a new member that has too little memory for the store, unless no more than the others have."""
         node, size = change.member.node, growth.size(self._durable.state)
-        quota = self._durable.quota_of(node)
+        quota = self._quota_of(node)
         if change.op != "add" or change.force or not 0 < quota < min(size, self._least.bytes):
             return None
         text = (

@@ -16,9 +16,7 @@ from typing import Any
 from food.core.state import callers, growth, imports
 from food.core.state.machine import State
 from food.core.state.users import ROOT, SHARED
-
-# food/shared/marks.py has the same numbers for the other processes.
-RESTORE_LEASE, RESTORE_GRANT_LEASE = RESTORE_LEASES = int.from_bytes(b"restore"), int.from_bytes(b"restore+")
+from food.shared.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE, RESTORE_LEASES
 
 GRANT_OUTSTANDING = (
     "this lease marks an unfinished restore, which has given the shared key the role root: finish the restore, or run"

@@ -13,7 +13,7 @@ from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Kind, Severity
 from food.core.messages import Member
 from food.core.replica import Replica
-from food.shared.marks import RESTORE_LEASES
+from food.shared.restore_leases import RESTORE_LEASES
 
 TROUBLES_MAX, TEXT_CHARS_MAX = 16, 1_000  # they travel with every answer to another node
 AFTER_COMMA = (Code.QUOTA_REACHED, Code.IMPORT_UNFINISHED, Code.NO_SPACE)  # short enough to continue a clause

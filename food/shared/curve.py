@@ -43,15 +43,6 @@ def client_keys(keys: DaemonKeys) -> ClientKeys:
     return ClientKeys(public_of(keys.node), keys.client)
 
 
-def encrypt_listener(socket: zmq.Socket[bytes], keys: DaemonKeys, domain: bytes) -> None:
-    """Call it before `bind`. The authenticator (a ZAP handler) decides who may connect; `domain` tells it the port."""
-    socket.setsockopt(zmq.CURVE_SERVER, 1)
-    socket.setsockopt(zmq.CURVE_SECRETKEY, keys.node)
-    socket.setsockopt(zmq.ZAP_DOMAIN, domain)
-    # Without this option ZeroMQ admits everybody while no authenticator runs.
-    socket.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)
-
-
 def encrypt_connection(socket: zmq.Socket[bytes], keys: ClientKeys) -> None:
     """Call it before `connect`."""
     socket.setsockopt(zmq.CURVE_SERVERKEY, keys.server)

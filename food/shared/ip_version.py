@@ -8,13 +8,6 @@ FAMILIES = {"ipv4": (4,), "ipv6": (6,), "ipv4-6": (4, 6), "ipv6-4": (6, 4)}  # i
 MAPPED = bytes(10) + b"\xff\xff"  # how an IPv4 address begins that is written as an IPv6 one
 
 
-def version_in_force(ip_version: str, transport: str) -> str:
-    """Both as corosync.conf has them; empty if it does not."""
-    if ip_version in FAMILIES:
-        return ip_version
-    return "ipv4" if transport == "udp" else "ipv6-4"
-
-
 def family_of(address: str) -> int:
     """4 or 6; 0 for anything else."""
     found = parse_address(address)

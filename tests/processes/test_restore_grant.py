@@ -20,7 +20,7 @@ from food import Client
 from food.client.users import NO_USERS, Permission, User, Users
 from food.foodctl.backups.file import About, Writer
 from food.shared import passwords
-from food.shared.marks import RESTORE_LEASES
+from food.shared.restore_leases import RESTORE_LEASES
 
 PORT = 22_730
 COMMITS = {"0.2.0": "5bac40c", "0.3.0": "adb15033"}

@@ -208,15 +208,15 @@ def deposed_and_silent_about_it(original: Any, self: Replica) -> bool:
     return False
 
 
-@defect(Durable, "remember")
-def starts_of_others_forgotten(original: Any, self: Durable, *args: Any) -> None:
+@defect(Peers, "_remember_start")
+def starts_of_others_forgotten(original: Any, self: Peers, *args: Any) -> None:
     return None
 
 
-@defect(Durable, "was_incarnation")
-def only_starts_compared(original: Any, self: Durable, starts: int, incarnation: str) -> bool:
+@defect(Peers, "_was_incarnation")
+def only_starts_compared(original: Any, self: Peers, starts: int, incarnation: str) -> bool:
     """Only the number of starts is compared. An older copy catches up if it is restarted often enough."""
-    return starts <= self.starts
+    return starts <= self._durable.starts
 
 
 # --- Promotion ---

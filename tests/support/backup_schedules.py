@@ -39,7 +39,7 @@ from food.client.errors import FoodError
 from food.foodctl.backups import etcd_save, series  # noqa: F401  # loaded once, instead of in every forked command
 from food.foodctl.backups.save import check
 from food.foodctl.command_line import main as foodctl
-from food.shared.marks import read_backup_note
+from food.shared.backup_note import read_backup_note
 
 MIB = 1024 * 1024
 STORE_DISK, SHARE, LINK, SCRATCH = Path("/mnt/var"), Path("/mnt/a share"), Path("/mnt/link"), Path("/mnt/scratch")

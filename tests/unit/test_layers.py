@@ -24,7 +24,15 @@ MODULES_MAX = 32  # in one folder
 MAY_IMPORT = {
     "conditions": {"conditions"},
     "shared": {"shared", "conditions"},
-    "core": {"core", "conditions", "shared.counts", "shared.queries", "shared.roles", "shared.unpack"},
+    "core": {
+        "core",
+        "conditions",
+        "shared.counts",
+        "shared.queries",
+        "shared.restore_leases",
+        "shared.roles",
+        "shared.unpack",
+    },
     "daemon": {"daemon", "core", "conditions", "shared"},
     "guardian": {"guardian", "conditions", "shared"},
     "client": {"client", "conditions", "shared"},

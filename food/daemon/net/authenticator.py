@@ -198,3 +198,12 @@ def _address(descriptor: int) -> str:
         return UNKNOWN
     finally:
         borrowed.detach()
+
+
+def encrypt_listener(socket: zmq.Socket[bytes], keys: DaemonKeys, domain: bytes) -> None:
+    """Call it before `bind`. The authenticator (a ZAP handler) decides who may connect; `domain` tells it the port."""
+    socket.setsockopt(zmq.CURVE_SERVER, 1)
+    socket.setsockopt(zmq.CURVE_SECRETKEY, keys.node)
+    socket.setsockopt(zmq.ZAP_DOMAIN, domain)
+    # Without this option ZeroMQ admits everybody while no authenticator runs.
+    socket.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)

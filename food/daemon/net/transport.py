@@ -36,12 +36,12 @@ from zmq.utils import garbage
 
 from food.core.memory_budget import LARGE, MemoryBudget
 from food.daemon.net import gateway_socket
-from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator
+from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator, encrypt_listener
 from food.daemon.net.monitor_socket import MonitorSocket
 from food.daemon.net.unread import MARK_BYTES, MESSAGE_BYTES, Reader, Unread
 from food.daemon.net.wire import PEER_FRAME_BYTES_MAX
 from food.shared.codec import FRAME_BYTES_MAX
-from food.shared.curve import FAILED_AUTH, FAILED_PROTOCOL, Events, encrypt_connection, encrypt_listener, public_of
+from food.shared.curve import FAILED_AUTH, FAILED_PROTOCOL, Events, encrypt_connection, public_of
 from food.shared.keepalive import notice_dead_connections
 from food.shared.keys import ClientKeys, DaemonKeys
 

@@ -1,6 +1,6 @@
 """Report the outcome of scheduled backups to the guardian, and so to `foodctl check`, a metric and an alert.
 
-Each guardian reads only the backup note that has its clone's name (food/shared/marks.py). If a run cannot be attributed
+Each guardian reads only the backup note that has its clone's name. If a run cannot be attributed
 to a clone of this node, its failure is therefore reported to all of them.
 """
 
@@ -16,7 +16,7 @@ from food.client.endpoints import PLACE_NOTE, RUN_DIR, USUAL_NAME, dev_run_dir, 
 from food.foodctl.endpoints import PACEMAKER_CIB
 from food.foodctl.messages import warn
 from food.foodctl.parameters import read_clones
-from food.shared.marks import BACKUP_NOTE, read_backup_note, write_backup_note
+from food.shared.backup_note import BACKUP_NOTE, read_backup_note, write_backup_note
 from food.shared.text_file import Unreadable
 from food.shared.x509 import day
 

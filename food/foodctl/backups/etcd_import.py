@@ -31,7 +31,7 @@ from food.foodctl.progress import MIB, Progress
 from food.shared.codec import pack
 from food.shared.counts import counted
 from food.shared.hashing import hash_refusal
-from food.shared.marks import RESTORE_LEASES
+from food.shared.restore_leases import RESTORE_LEASES
 
 PIECE_BYTES, PIECE_ITEMS = 256 * 1024, 4_000  # a piece ends with the row that reaches either
 ROW_BYTES = 40  # of a packed row, besides its key and value

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from food.guardian.keepers.base import Answer, Job, Keeper, Outbox, Retry
 from food.guardian.pacemaker import EXIT_OK, Argv, Instance
 from food.shared.addresses import is_loopback, is_numeric_address
-from food.shared.ip_version import FAMILIES, chosen, family_of, version_in_force
+from food.shared.ip_version import FAMILIES, chosen, family_of
 
 READ_AGAIN_S = 5.0
 RESOLVE_AGAIN_S = 60.0  # host names, which may have got new addresses
@@ -221,3 +221,10 @@ def refusal(own: str, addresses: dict[str, str]) -> str:
                 " unset"
             )
     return ""
+
+
+def version_in_force(ip_version: str, transport: str) -> str:
+    """Return the `ip_version` that Corosync uses. The arguments are empty if corosync.conf does not set them."""
+    if ip_version in FAMILIES:
+        return ip_version
+    return "ipv4" if transport == "udp" else "ipv6-4"

@@ -16,7 +16,7 @@ from food.guardian.parameters import IN_CONFIG, Value
 from food.guardian.startup.last_good import LastGood, in_use, shortened
 from food.guardian.startup.preflight import keys_packet
 from food.guardian.startup.validation import unit_options
-from food.shared.marks import BACKUP_NOTE, read_backup_note
+from food.shared.backup_note import BACKUP_NOTE, read_backup_note
 
 EVERY_S = 10.0
 

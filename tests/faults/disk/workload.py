@@ -22,6 +22,7 @@ from food.core.durable import Durable, Recovered
 from food.core.environment import Environment
 from food.core.log import pack_members
 from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
+from food.core.peers import Peers
 from food.core.ready import Save
 from food.core.snapshot import Assembly, Source
 from food.core.state.machine import State
@@ -191,7 +192,7 @@ class Workload:
         for _ in range(self._rng.randint(1, 3)):
             self._rng.choice((self._promise, self._lead, self._lead, self._follow, self._commit, self._snapshot))()
         if self._rng.random() < 0.2:
-            self._durable.remember("b", self._rng.randrange(1, 9), "an incarnation")
+            Peers(self._durable)._remember_start("b", self._rng.randrange(1, 9), "an incarnation")
         self._now_ms += self._rng.choice((1, 700, 1_500))
         ready = self._durable.take_ready(self._now_ms)
         if ready.save:

@@ -12,6 +12,7 @@ from food.core.durable import Durable, Recovered
 from food.core.environment import Environment
 from food.core.log import ENTRY_BYTES, Log, pack_members
 from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
+from food.core.peers import Peers
 from food.core.ready import STAGE_PIECES, Save
 from food.core.snapshot import Piece, Snapshot
 from food.core.state.machine import State
@@ -314,10 +315,10 @@ def test_many_entries_are_removed_in_steps_even_if_nothing_is_written(
 
 
 def test_start_counts_only_rise(durable: Durable) -> None:
-    durable.remember("b", 3, "third")
+    Peers(durable)._remember_start("b", 3, "third")
     assert saved(durable).remembers == {"b": (3, "third")}
-    durable.remember("b", 2, "second")
-    durable.remember("b", 3, "a copy")
+    Peers(durable)._remember_start("b", 2, "second")
+    Peers(durable)._remember_start("b", 3, "a copy")
     assert durable.take_ready(0).save is None
     assert durable.remembers["b"] == (3, "third")
 

@@ -5,9 +5,8 @@ from support.commands import command
 from support.primary_standin import SolePrimary
 from support.users import ALICE, NOBODY, SHARED, WITH_ALICE
 
-from food.core import restore_guard
 from food.core.state.callers import NODE, ROOT, Caller
-from food.shared.marks import RESTORE_GRANT_LEASE, RESTORE_LEASE, RESTORE_LEASES
+from food.shared.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE, RESTORE_LEASES
 
 TTL_MS = 10**12
 ALICE_AT_GATEWAY = Caller.of(NODE, "alice")
@@ -27,10 +26,6 @@ class Cluster(SolePrimary):
     def mark(self, *leases):
         for lease in leases:
             assert self.status(ROOT, "grant", lease, TTL_MS) == 0
-
-
-def test_the_numbers_are_foodctls():
-    assert (restore_guard.RESTORE_LEASE, restore_guard.RESTORE_GRANT_LEASE) == RESTORE_LEASES
 
 
 @pytest.mark.parametrize("lease", RESTORE_LEASES)

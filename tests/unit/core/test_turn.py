@@ -226,6 +226,6 @@ def test_the_next_piece_of_a_snapshot_may_be_asked_for_before_the_save() -> None
     replica, shell = alone()
     shell.take()
     replica.durable.outbox.ready.fetch.append(("n2", FetchChunk(replica.durable.promise, replica.durable.log.last, 1)))
-    replica.durable.remember("b", 1, "incarnation")
+    replica.durable.record("b", 1, "incarnation")
     finish_turn(replica, shell, 1)
     assert shell.take() == ["send FetchChunk", "save"]

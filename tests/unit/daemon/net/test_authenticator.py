@@ -15,8 +15,9 @@ from support.waiting import eventually
 
 from food.conditions.refusals import ConnectionRefusal
 from food.daemon.net import authenticator
+from food.daemon.net.authenticator import encrypt_listener
 from food.daemon.net.transport import RECONNECT_MS, Transport, receive
-from food.shared.curve import client_keys, encrypt_connection, encrypt_listener, public_of
+from food.shared.curve import client_keys, encrypt_connection, public_of
 from food.shared.keys import ClientKeys, DaemonKeys, derive
 
 PORT = 19_930

@@ -26,7 +26,7 @@ from food.daemon.storage.salvage import DiskRows, _DiskState
 from food.daemon.storage.store import Store
 from food.foodctl.backups.file import Reader
 from food.foodctl.backups.save import check
-from food.shared.marks import RESTORE_GRANT_LEASE, RESTORE_LEASE
+from food.shared.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE
 
 
 def some_command(dice: random.Random) -> list[Any]:

@@ -28,7 +28,7 @@ from food.core.state.machine import State
 from food.foodctl.backups.file import Reader
 from food.foodctl.command_line import main
 from food.shared.codec import pack
-from food.shared.marks import RESTORE_LEASE
+from food.shared.restore_leases import RESTORE_LEASE
 
 CHAINS, RESTORES = size(4, 40, 200), 6
 MARKS_BYTES = 2 * growth.LEASE_BYTES

@@ -22,7 +22,8 @@ from food.foodctl.backups import alarm, directory, unit_settings
 from food.foodctl.backups.file import Writer
 from food.foodctl.command_line import main
 from food.install.files import LOCAL
-from food.shared.marks import RESTORE_LEASE, read_backup_note
+from food.shared.backup_note import read_backup_note
+from food.shared.restore_leases import RESTORE_LEASE
 
 
 class Series:

@@ -1,12 +1,8 @@
-"""What foodctl leaves for the nodes, so that food-state can tell of it."""
+"""The file in which a scheduled backup tells its node's guardian that it has failed, or when it will be overdue."""
 
 import json
 import os
 
-# A restore is unfinished while either lease exists: food/foodctl/backups/restore_steps.py.
-RESTORE_LEASE = int.from_bytes(b"restore")
-RESTORE_GRANT_LEASE = int.from_bytes(b"restore+")  # the restore has given the shared key the role root
-RESTORE_LEASES = RESTORE_LEASE, RESTORE_GRANT_LEASE
 BACKUP_NOTE = "/etc/food/{}.backup-note"  # by the clone's name, on a node that makes backups on a schedule
 BACKUP = "scheduled backup"  # how each text in it begins
 NOTE_BYTES = 2048
