@@ -13,6 +13,7 @@ from food.client.status import MemberStatus, NodeStatus, Status
 from food.client.text import printable
 from food.conditions.catalog import Code
 from food.conditions.entry import Severity
+from food.conditions.refusals import Reason
 from food.foodctl.status_text import failover_obstacles, further_troubles, lack_of_space, members_of, unfinished_import
 from food.shared.x509 import DAY_S, day
 
@@ -53,7 +54,7 @@ def probe(connect: Callable[[], Client], *, everybody: bool = False) -> Health:
             except PermissionDenied:
                 pass  # a majority has confirmed that answer, too
             except Refused as error:
-                if error.reason != "importing":
+                if error.reason != Reason.IMPORTING:
                     raise
                 unserved, is_importing = str(error), True
             read_s = round(time.monotonic() - began, 4)
