@@ -69,8 +69,8 @@ FAULTS = (
         name="check_passes_without_a_read",
         promise="`foodctl check` is CRITICAL while food does not serve (monitoring.md).",
         path="food/foodctl/health.py",
-        right='Health(CRITICAL, f"{health.text}; but {unserved}"',
-        wrong='Health(health.level, f"{health.text}; but {unserved}"',
+        right='level=CRITICAL, text=f"{health.text}; but {unserved}"',
+        wrong='text=f"{health.text}; but {unserved}"',
     ),
     Fault(
         name="restore_overwrites_a_key",
