@@ -17,12 +17,12 @@ from food.client.errors import FoodError
 from food.client.keys import Pieces
 from food.client.text import show
 from food.client.users import users_of
-from food.core.durable import LogTooNew
+from food.core.replica_state import LogTooNew
 from food.core.state.growth import KEY_BYTES
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.salvage import DiskRows, Salvage, ScratchFailed
 from food.foodctl.backups.save import new_file, write
-from food.shared.counts import counted
+from food.shared.plurals import counted
 
 PREFIX = re.compile(rb"/?[^/]*/(?:[^/]*/)?")  # up to two levels: /registry/events/
 PREFIXES_SHOWN = 10

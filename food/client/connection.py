@@ -14,11 +14,11 @@ import zmq
 from food.client.discovery import address
 from food.client.keyring import Keyring
 from food.client.retry import REPLY_BYTES_MAX
-from food.shared import claims
+from food.shared import credentials
 from food.shared.addresses import is_numeric_address
 from food.shared.curve import CRYPTOGRAPHIC, FAILED, FAILED_AUTH, FAILED_PROTOCOL, MISMATCH, Events, encrypt_connection
+from food.shared.encryption_keys import ClientKeys
 from food.shared.keepalive import notice_dead_connections
-from food.shared.keys import ClientKeys
 
 HANDSHAKE_MS, DEAD_MS = 8_000, 5_000  # the same as the servers' (food/daemon/net/transport.py)
 KEY_HINT = "foodctl client-key, run on a node, prints one for --key-file or FOOD_KEY_FILE"
@@ -67,9 +67,9 @@ class Connection:
         place = address(endpoint)
         self.keys = keyring.keys(context) if place.startswith("tcp://") else None
         self._proof = self.keys.proof if self.keys else b""
-        self._claim = claims.ROOT if self._proof else None  # makes this client the same user at every node
+        self._claim = credentials.ROOT if self._proof else None  # makes this client the same user at every node
         if keyring.from_file and not place.startswith("tcp://"):
-            self._claim = claims.of_key(keyring.from_file.secret)
+            self._claim = credentials.of_key(keyring.from_file.secret)
         self.socket = context.socket(zmq.DEALER)
         self._unresolved = looked_up(endpoint)  # as long as ZeroMQ may have found no address for it
         events = FAILED | RETRIED | ADDRESS_FOUND if self._unresolved else FAILED
@@ -88,7 +88,7 @@ class Connection:
     def send(self, frame: bytes, claim: bytes | None = None) -> None:
         """Raises zmq.Again. Only a message's first part can find no room."""
         if claim := claim or self._claim:
-            self.socket.send(claims.frame(claim, self._proof), MORE)
+            self.socket.send(credentials.frame(claim, self._proof), MORE)
         self.socket.send(frame, NOBLOCK)
 
     def _try_other_family(self) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from zmq.utils import z85
 
 from food.shared.curve import public_of
-from food.shared.keys import KEY_BYTES, ClientKeys, KeyUnusable
+from food.shared.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable
 from food.shared.text_file import Unreadable, decoded, read_bytes
 
 FILE_BYTES_MAX = 64 * 1024

@@ -16,9 +16,9 @@ from food.client.discovery import address
 from food.client.endpoints import listens
 from food.client.errors import Unavailable
 from food.client.key_file import read_client_file
-from food.shared.claims import PROOF_BYTES
 from food.shared.codec import BadFrame, pack, unpack
-from food.shared.keys import KEY_BYTES, ClientKeys, KeyUnusable
+from food.shared.credentials import PROOF_BYTES
+from food.shared.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable
 
 LOCAL_WAIT_MS, LOCAL_WAIT_MS_MAX = 500, 4_000  # for the answer of this machine's daemon; doubles until one comes
 RENEW_EVERY_S = 1.0

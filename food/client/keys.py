@@ -49,7 +49,7 @@ from food.client.listing import (
 from food.client.retry import WATCH_S, Request
 from food.client.text import show
 from food.client.transaction import Delete, Get, Operation, Put, Txn, txn_answer, txn_args
-from food.shared.counts import counted
+from food.shared.plurals import counted
 
 TIMEOUT_S = 10.0
 STOOD_STILL_S = 1.0  # if a request takes so much longer than its limit, this process stood still

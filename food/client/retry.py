@@ -84,7 +84,7 @@ class Request(NamedTuple):
     op: str
     args: tuple[Any, ...]
     endpoint: str | None = None  # set: only this node is asked, whichever is primary
-    claim: bytes | None = None  # for whom a gateway asks: food/shared/claims.py
+    claim: bytes | None = None  # for whom a gateway asks: food/shared/credentials.py
     until_known: bool = False  # of a write: once it may have been executed, no timeout ends it
     small: bool = False  # the gateway has checked it, and both it and its answer fit into PACKET_BYTES_MAX
 

@@ -20,9 +20,9 @@ from typing import Any
 
 import msgpack
 
-from food.core.durable import Durable
 from food.core.messages import COMMAND
 from food.core.quota import Quota, in_mib
+from food.core.replica_state import ReplicaState
 from food.core.state import growth
 from food.core.state.commands import decode_committed, needs_space
 from food.core.state.machine import Result
@@ -37,8 +37,8 @@ UNDECIDED = Result("busy", {"text": "the store is nearly full, and writes under 
 class Admission:
     """Serves one epoch's primary, once its barrier is applied."""
 
-    def __init__(self, durable: Durable, quota: Quota):
-        self._durable = durable
+    def __init__(self, local: ReplicaState, quota: Quota):
+        self._local = local
         self._quota = quota
         self._most = UNKNOWN
         self._full_at = UNKNOWN  # the size from which the reserve counts: a store may be far above its quota
@@ -51,7 +51,7 @@ class Admission:
 
     def refusal(self, command: bytes, op: str, args: list[Any]) -> Result | None:
         """None if there is room for this checked command. It must then be appended."""
-        if (no_space := self._durable.environment.no_space) and needs_space(op, args):
+        if (no_space := self._local.environment.no_space) and needs_space(op, args):
             self._recount()
             return None if self._is_repeated(command) else Result("no_space", {"text": no_space})
         most = self._most + growth.at_most(op, args)
@@ -63,7 +63,7 @@ class Admission:
     def import_refusal(self, args: list[Any]) -> Result | None:
         """None if all that an import announces has room now. Its rows are admitted one command at a time, too."""
         wanted, limit = growth.of_import(args), self._quota.limit
-        if no_space := self._durable.environment.no_space:
+        if no_space := self._local.environment.no_space:
             return Result("no_space", {"text": no_space})
         if wanted <= limit.bytes:
             return None
@@ -72,7 +72,7 @@ class Admission:
         return Result("no_space", {"text": f"{text}: {remedy}, or leave keys out with --without"})
 
     def _check_closely(self, command: bytes, op: str, args: list[Any]) -> Result | None:
-        state, limit = self._durable.state, self._quota.limit.bytes
+        state, limit = self._local.state, self._quota.limit.bytes
         self._recount()
         self._full_at = max(limit, min(self._full_at, self._most))
         wanted, offset_by = growth.of_command(state, op, args)
@@ -83,7 +83,7 @@ class Admission:
             self._most += wanted
             if offset_by:
                 self._spent.update(offset_by)
-                self._spenders.append((self._durable.log.last.index + 1, {*offset_by}))
+                self._spenders.append((self._local.log.last.index + 1, {*offset_by}))
             return None
         if self._is_repeated(command):
             return None
@@ -92,7 +92,7 @@ class Admission:
     def _reserve_for(self, op: str, args: list[Any], wanted: int) -> int:
         if wanted > SMALL_BYTES:
             return 0
-        state, reserve = self._durable.state, self._quota.reserve
+        state, reserve = self._local.state, self._quota.reserve
         for key, value, number in growth.puts(op, args):
             lease = state.leases.get(number or 0)
             if growth.of_put(state, key, len(value)) > 0 and not (lease and len(lease.keys) < FEW_KEYS):
@@ -106,16 +106,16 @@ class Admission:
 
         Half of the entries that were looked at must be applied before the next time, so each is looked at about twice.
         """
-        durable, state = self._durable, self._durable.state
-        while self._spenders and self._spenders[0][0] <= durable.commit:
+        local, state = self._local, self._local.state
+        while self._spenders and self._spenders[0][0] <= local.commit:
             self._spent -= self._spenders.popleft()[1]
-        if durable.commit < self._recount_at:
+        if local.commit < self._recount_at:
             return
-        self._recount_at = durable.commit + 1 + (durable.log.last.index - durable.commit) // 2
+        self._recount_at = local.commit + 1 + (local.log.last.index - local.commit) // 2
         self._sent, self._examined = {}, 0
         longest: dict[bytes, int] = {}
         self._most = growth.size(state)
-        for _, (_, _, _, op, args) in self._commands_after(durable.commit):
+        for _, (_, _, _, op, args) in self._commands_after(local.commit):
             self._most += growth.LEASE_BYTES * growth.new_leases(state, op, args)
             for key, value, _ in growth.puts(op, args):
                 longest[key] = max(longest.get(key, 0), len(value))
@@ -123,23 +123,23 @@ class Admission:
 
     def _is_repeated(self, command: bytes) -> bool:
         """Whether an earlier attempt may have been executed, or still may be. Then this one changes nothing more."""
-        durable = self._durable
+        local = self._local
         number, seq, *_ = parts = decode_committed(command)
         if not number:
             return False
-        session = durable.state.sessions.get(number)
+        session = local.state.sessions.get(number)
         if session is None or seq <= session.seq:  # a session that is gone may have executed it
             return True
-        for index, other in self._commands_after(max(durable.commit, self._examined)):
+        for index, other in self._commands_after(max(local.commit, self._examined)):
             self._sent[_attempt(*other)] = index
-        self._examined = durable.log.last.index
-        return self._sent.get(_attempt(*parts), 0) > durable.commit
+        self._examined = local.log.last.index
+        return self._sent.get(_attempt(*parts), 0) > local.commit
 
     def _commands_after(self, index: int) -> Iterator[tuple[int, tuple[int, int, int, str, list[Any]]]]:
-        durable = self._durable
-        for entry in durable.log.between(index, durable.log.last.index):
+        local = self._local
+        for entry in local.log.between(index, local.log.last.index):
             if entry.index % BEAT_EVERY_ENTRIES == 0:
-                durable.feed_watchdog()
+                local.feed_watchdog()
             if entry.kind == COMMAND:
                 yield entry.index, decode_committed(entry.data)
 

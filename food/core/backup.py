@@ -6,26 +6,26 @@ carries `matched`, never how much the log merely holds (PROTOCOL.md, L2).
 
 from __future__ import annotations
 
-from food.core.durable import Durable
 from food.core.fetcher import Fetcher
 from food.core.messages import Ack, Append, Chunk, Epoch, Heartbeat, Member, Position, Range
+from food.core.replica_state import ReplicaState
 from food.core.snapshot import Progress
 
 
 class Backup:
     """Follows the primary of one epoch, from its first message on."""
 
-    def __init__(self, durable: Durable, primary: Member, epoch: Epoch, now_ms: int):
-        self._durable = durable
+    def __init__(self, local: ReplicaState, primary: Member, epoch: Epoch, now_ms: int):
+        self._local = local
         self.primary = primary
         self.epoch = epoch
         # A new epoch starts from the commit index: later entries look right, and may still be replaced.
-        self.matched = max(durable.commit, durable.commit_target)
+        self.matched = max(local.commit, local.commit_target)
         self.received_ms = now_ms  # when the primary's last message came
-        self.primary_last = durable.log.last  # where the primary's log ends, as far as we know
+        self.primary_last = local.log.last  # where the primary's log ends, as far as we know
         self._round = 0
         self._ack_due = False
-        self._fetcher = Fetcher(durable, epoch, primary, now_ms)
+        self._fetcher = Fetcher(local, epoch, primary, now_ms)
 
     @property
     def behind(self) -> int:
@@ -43,7 +43,7 @@ class Backup:
         if message.entries:
             newest = message.entries[-1]
             self.primary_last = max(self.primary_last, Position(newest.epoch, newest.index))
-        matched = self._durable.merge(message.prev, message.entries, self.matched)
+        matched = self._local.merge(message.prev, message.entries, self.matched)
         if matched is not None:
             self._match(matched, message.commit)
         if matched is None or (isinstance(message, Range) and self.behind):
@@ -54,7 +54,7 @@ class Backup:
         self._round = max(self._round, message.round)
         self._ack_due = True
         self.primary_last = message.last
-        if self._durable.log.has(message.last):
+        if self._local.log.has(message.last):
             self._match(message.last.index, message.commit)
         elif message.last.index > self.matched:  # published entries were lost
             self._fetcher.request(self.matched, now_ms)
@@ -69,12 +69,12 @@ class Backup:
         self.matched = max(self.matched, index)
         self._ack_due = True
         # Commit up to `matched` only: later entries may be replaced.
-        if (commit := min(commit, self.matched)) > self._durable.commit:
-            self._durable.advance(commit)
-        assert self._durable.commit <= self.matched <= self._durable.log.last.index
+        if (commit := min(commit, self.matched)) > self._local.commit:
+            self._local.advance(commit)
+        assert self._local.commit <= self.matched <= self._local.log.last.index
 
     def acknowledge(self) -> None:
         """One Ack a turn. It leaves after the save of everything that it acknowledges."""
         if self._ack_due:
             self._ack_due = False
-            self._durable.outbox.send(self.primary.node, Ack(self.epoch, self.matched, self._round))
+            self._local.outbox.send(self.primary.node, Ack(self.epoch, self.matched, self._round))

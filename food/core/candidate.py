@@ -9,7 +9,6 @@ Ends with `won` or `failed`. It appends nothing: the barrier is the new primary'
 
 from __future__ import annotations
 
-from food.core.durable import Durable
 from food.core.fetcher import Fetcher
 from food.core.founding import HAD_STORE
 from food.core.messages import (
@@ -27,6 +26,7 @@ from food.core.messages import (
     Sealed,
 )
 from food.core.pair import Fencing, Pair
+from food.core.replica_state import ReplicaState
 
 RESEND_MS = 100
 DONOR_PATIENCE_MS = 700  # without progress: then another donor is tried
@@ -40,19 +40,19 @@ NO_PROOF = {
 class Candidate:
     """One promote order, until its deadline. Needs several epochs if others outbid it."""
 
-    def __init__(self, durable: Durable, pair: Pair, round_: int, now_ms: int, deadline_ms: int):
-        self._durable = durable
+    def __init__(self, local: ReplicaState, pair: Pair, round_: int, now_ms: int, deadline_ms: int):
+        self._local = local
         self._pair = pair
         self.began_ms = now_ms
         self._round = round_  # answers to older questions do not count
         self.deadline_ms = deadline_ms
-        self._isolation_ms = durable.environment.isolation_ms
+        self._isolation_ms = local.environment.isolation_ms
         self._majority_ms = now_ms  # when a majority last answered, or could not be expected to
         self._sent_ms = now_ms
         self._answers: dict[str, Answer] = {}  # by store, as are the next two
         self._sealed: dict[str, Sealed] = {}
-        self._members: dict[str, Member] = {durable.store: durable.member}
-        self._highest = durable.promise.number  # number of any epoch that we know of
+        self._members: dict[str, Member] = {local.store: local.member}
+        self._highest = local.promise.number  # number of any epoch that we know of
         self._fetcher: Fetcher | None = None
         self._matched = 0  # up to here our log equals the donor's
         self._silent: set[str] = set()  # donors that stopped answering
@@ -67,28 +67,28 @@ class Candidate:
     # --- 1. Ask. This promises nothing, so an isolated candidate cannot outbid a healthy primary. ---
 
     def begin(self, now_ms: int) -> None:
-        members = self._durable.log.members
-        if members and not self._durable.listed and not self._pair.survivors_list:
+        members = self._local.log.members
+        if members and not self._local.listed and not self._pair.survivors_list:
             self.failed = _unlisted(members)  # before it asks: its seals would only disturb the others
             return
-        self._debug(f"polling the other nodes, log ends at {_describe(self._durable.log.last)}")
+        self._debug(f"polling the other nodes, log ends at {_describe(self._local.log.last)}")
         self._pair.look_soon(now_ms)
         self._ask(now_ms)
         self._seal_if_answered(now_ms)  # a cluster of one has nobody to wait for
 
     def _ask(self, now_ms: int) -> None:
         self._sent_ms = now_ms
-        for node in self._durable.peers():
-            self._durable.outbox.send(node, Ask(self._durable.incarnation, self._round))
+        for node in self._local.peers():
+            self._local.outbox.send(node, Ask(self._local.incarnation, self._round))
 
     def on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
-        if self.epoch is None and answer.incarnation == self._durable.incarnation and answer.round >= self._round:
+        if self.epoch is None and answer.incarnation == self._local.incarnation and answer.round >= self._round:
             if sender.store not in self._answers:
                 self._debug(f"{sender.node} answered, promised epoch {answer.promise.number}")
             self._members[sender.store] = sender
             self._answers[sender.store] = answer
             self._highest = max(self._highest, answer.promise.number, answer.last.epoch.number)
-            if self._durable.log.members is None and answer.last != START:
+            if self._local.log.members is None and answer.last != START:
                 self.failed = f"this store is empty, and {sender.node} has a log: it must catch up first"
             else:
                 self._seal_if_answered(now_ms)
@@ -98,22 +98,22 @@ class Candidate:
         the other one's end is proven."""
         if self._pair.survivors_list:
             return True
-        if self._durable.log.members is None:
-            return {self._members[store].node for store in stores} >= set(self._durable.founding.nodes)
-        if self._durable.is_quorum(stores):
+        if self._local.log.members is None:
+            return {self._members[store].node for store in stores} >= set(self._local.founding.nodes)
+        if self._local.is_quorum(stores):
             return not self._pair.waits_for(self.began_ms)
         return self._pair.list_without_other(now_ms) is not None
 
     # --- 2. Seal: each member promises, durably, to refuse older epochs, and says how far its log goes. ---
 
     def _seal_if_answered(self, now_ms: int) -> None:
-        durable = self._durable
-        if not self._may_proceed({durable.store, *self._answers}, now_ms):
+        local = self._local
+        if not self._may_proceed({local.store, *self._answers}, now_ms):
             return
-        number = max(self._highest, durable.promise.number, durable.log.last.epoch.number) + 1
-        self.epoch = Epoch(number, durable.store)
+        number = max(self._highest, local.promise.number, local.log.last.epoch.number) + 1
+        self.epoch = Epoch(number, local.store)
         self._majority_ms = now_ms
-        durable.promise_epoch(self.epoch)  # the Seals leave after the save, when this promise is durable
+        local.promise_epoch(self.epoch)  # the Seals leave after the save, when this promise is durable
         self._debug(f"requesting promises for epoch {number}")
         self._sealed = {}
         self._send_seals(now_ms)
@@ -122,15 +122,15 @@ class Candidate:
         self._sent_ms = now_ms
         assert self.epoch is not None
         sealed_nodes = {self._members[store].node for store in self._sealed}
-        for node in self._durable.peers():
+        for node in self._local.peers():
             if node not in sealed_nodes:
-                self._durable.outbox.send(node, Seal(self.epoch))
+                self._local.outbox.send(node, Seal(self.epoch))
 
     def on_saved(self, now_ms: int) -> None:
         """This member's own promise is durable, and counts."""
         if self.epoch:
-            durable = self._durable
-            self._sealed[durable.store] = Sealed(self.epoch, durable.log.last, 0, durable.founding.offer)
+            local = self._local
+            self._sealed[local.store] = Sealed(self.epoch, local.log.last, 0, local.founding.offer)
             self._count(now_ms)
 
     def on_sealed(self, sender: Member, sealed: Sealed, now_ms: int) -> None:
@@ -148,7 +148,7 @@ class Candidate:
             self._highest = max(self._highest, refused.promise.number)
             self.epoch = None
             self._answers, self._fetcher, self._majority_ms = {}, None, now_ms
-            if refused.promise.candidate < self._durable.store:
+            if refused.promise.candidate < self._local.store:
                 self._ask(now_ms)
             else:
                 self._sent_ms = now_ms  # one of the two waits: else they could refuse each other for ever
@@ -156,23 +156,23 @@ class Candidate:
     # --- 3. Adopt the best log, then count again in the member list of that log. ---
 
     def _count(self, now_ms: int) -> None:
-        durable = self._durable
-        if durable.store not in self._sealed:
+        local = self._local
+        if local.store not in self._sealed:
             return  # our own promise is not durable yet
         # A seal counts only once our log is as good as that member's: a donor's seal never counts together with our own
         # shorter log. If the donor dies before its log is here, a majority without it is needed.
         counted = {
-            store for store, sealed in self._sealed.items() if store == durable.store or sealed.last <= durable.log.last
+            store for store, sealed in self._sealed.items() if store == local.store or sealed.last <= local.log.last
         }
-        members = durable.log.members
+        members = local.log.members
         if self._pair.survivors_list:
             self.first_list, self.won = self._pair.survivors_list, True
         elif members is None:
             self._found_cluster()
-        elif not durable.is_quorum(counted):
+        elif not local.is_quorum(counted):
             self.first_list = self._pair.list_without_other(now_ms)
             self.won = self.first_list is not None
-        elif not durable.listed:
+        elif not local.listed:
             self.failed = _unlisted(members)
         else:
             self.won = not self._pair.waits_for(self.began_ms)
@@ -184,22 +184,22 @@ class Candidate:
 
         A disk that is lost meanwhile does no harm: the list names the stores that sealed.
         """
-        durable = self._durable
+        local = self._local
         sealed = {self._members[store]: answer for store, answer in self._sealed.items()}
         if any(answer.last != START for answer in sealed.values()):
             return
         if former := next((m.node for m, answer in sorted(sealed.items()) if answer.nodes == HAD_STORE), None):
             self.failed = f"{former} had a store: not founding an empty cluster; see its food-state"
             return
-        nodes = durable.founding.nodes
+        nodes = local.founding.nodes
         different = next((m.node for m, answer in sorted(sealed.items()) if answer.nodes != nodes), None)
         if different:
             self.failed = f"{different} has another node list than {', '.join(nodes)}: not founding"
             return
         if sorted(member.node for member in sealed) != list(nodes):
             return
-        assert not durable.founding.refused, "a node that had a store founds a cluster only by command"
-        self.first_list = MemberList(1, f"{durable.store}-{durable.incarnation}", tuple(sorted(sealed)))
+        assert not local.founding.refused, "a node that had a store founds a cluster only by command"
+        self.first_list = MemberList(1, f"{local.store}-{local.incarnation}", tuple(sorted(sealed)))
         self.won = True
 
     def _fetch_better(self, counted: set[str], now_ms: int) -> None:
@@ -216,9 +216,9 @@ class Candidate:
         if self._fetcher is None or self._fetcher.source.store not in better:
             donor = self._best_donor(better)
             assert self.epoch is not None
-            self._fetcher = Fetcher(self._durable, self.epoch, donor, now_ms)
-            self._matched = self._durable.commit  # the best log holds what was committed; of the rest we know nothing
-            self._durable.outbox.log(
+            self._fetcher = Fetcher(self._local, self.epoch, donor, now_ms)
+            self._matched = self._local.commit  # the best log holds what was committed; of the rest we know nothing
+            self._local.outbox.log(
                 "notice", f"promotion: fetching the better log of {donor.node} after entry {self._matched}"
             )
         self._fetcher.request(self._matched, now_ms)
@@ -234,7 +234,7 @@ class Candidate:
         if self._fetcher is None or self._fetcher.source != sender or message.prev.index != self._matched:
             return
         self._fetcher.on_range(now_ms)
-        matched = self._durable.merge(message.prev, message.entries, self._matched)
+        matched = self._local.merge(message.prev, message.entries, self._matched)
         if matched is not None:
             self._matched = max(self._matched, matched)
         self._count(now_ms)
@@ -276,19 +276,19 @@ class Candidate:
         return self._unanswered()
 
     def _unanswered(self) -> str:
-        durable = self._durable
+        local = self._local
         if waits := self._pair.waits_for(self.began_ms):
             return waits.text
-        answered = {durable.store, *(self._sealed if self.epoch else self._answers)}
+        answered = {local.store, *(self._sealed if self.epoch else self._answers)}
         names = {self._members[store].node for store in answered if store in self._members}
-        wanted = {m.node for m in durable.log.members.members} if durable.log.members else set(durable.founding.nodes)
+        wanted = {m.node for m in local.log.members.members} if local.log.members else set(local.founding.nodes)
         silent = ", ".join(sorted(wanted - names))
         step = "sealing" if self.epoch else "asking"
         no_proof = NO_PROOF.get(self._pair.fencing, "")
         return f"no answer from {silent} ({step}){no_proof}" if silent else f"waiting for a majority ({step})"
 
     def _debug(self, text: str) -> None:
-        self._durable.outbox.log("debug", f"promotion: {text}")
+        self._local.outbox.log("debug", f"promotion: {text}")
 
 
 def _describe(position: Position) -> str:

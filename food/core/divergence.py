@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from food.conditions.catalog import Code, Condition
 from food.core import quorum
-from food.core.durable import Durable
 from food.core.messages import Digest, Member
+from food.core.replica_state import ReplicaState
 
 HASHES_SENT = 8  # the newest ones: a receiver that is a little behind has passed some of them as well
 RECENT_MS = 1_500  # an older digest does not count
@@ -43,8 +43,8 @@ class Difference(NamedTuple):
 
 
 class Divergence:
-    def __init__(self, durable: Durable, now_ms: int):
-        self._durable = durable
+    def __init__(self, local: ReplicaState, now_ms: int):
+        self._local = local
         self._began_ms = now_ms
         self.reason: Condition | None = None  # why this member does not vote: its state diverged
         self.differing: dict[str, Difference] = {}  # by node: every other member whose state differs from ours
@@ -57,8 +57,8 @@ class Divergence:
 
     def _own_hashes(self) -> dict[int, int]:
         """In the order of indexes. Before the first entry there is nothing to compare."""
-        state = self._durable.state
-        return {**self._durable.state_hashes, state.applied: state.hash} if state.applied else {}
+        state = self._local.state
+        return {**self._local.state_hashes, state.applied: state.hash} if state.applied else {}
 
     def on_digest(self, sender: Member, digest: Digest, primary: Member | None, now_ms: int) -> str | None:
         """`primary` is the one that this member follows. Returns why this store must not be used any more, or None."""
@@ -70,7 +70,7 @@ class Divergence:
         for index in sorted(own.keys() & passed_by_others, reverse=True):
             here = own[index]
             there = {peer.sender: peer.hashes[index] for peer in self._digests.values() if index in peer.hashes}
-            if self._majority_has(here, {**there, self._durable.member: here}):
+            if self._majority_has(here, {**there, self._local.member: here}):
                 self._agrees()
                 return None
             for other in sorted({*there.values()}):
@@ -85,7 +85,7 @@ class Divergence:
         return None
 
     def _majority_has(self, value: int, hashes: dict[Member, int]) -> bool:
-        return quorum.holds(self._durable.voters, {member.store for member, found in hashes.items() if found == value})
+        return quorum.holds(self._local.voters, {member.store for member, found in hashes.items() if found == value})
 
     def _note_difference(self, peer: PeerDigest, own: dict[int, int]) -> None:
         """Remembers which members differ, and logs it once for each."""
@@ -98,13 +98,13 @@ class Divergence:
             self.differing.pop(node, None)
         else:
             if node not in self.differing:
-                self._durable.outbox.log("error", f"the state of {node} differs {difference}")
+                self._local.outbox.log("error", f"the state of {node} differs {difference}")
             self.differing[node] = difference
 
     def _agrees(self) -> None:
         self._differs_ms = None
         if self.reason:
-            self._durable.outbox.log("notice", "the state no longer differs: this member votes again")
+            self._local.outbox.log("notice", "the state no longer differs: this member votes again")
             self.reason = None
 
     def _outvoted(self, difference: Difference, there: dict[Member, int], now_ms: int) -> str | None:
@@ -117,5 +117,5 @@ class Divergence:
         if self._differs_ms is None:
             self._differs_ms = now_ms
         elif now_ms - self._differs_ms >= PATIENCE_MS and not self.reason:
-            self.reason = Code.DIVERGED(primary=primary.node, difference=difference, node=self._durable.member.node)
-            self._durable.outbox.log("error", self.reason.text)
+            self.reason = Code.DIVERGED(primary=primary.node, difference=difference, node=self._local.member.node)
+            self._local.outbox.log("error", self.reason.text)

@@ -11,9 +11,9 @@ food/core/replica.py has checked who may ask. Four rules keep a fetch from starv
 
 from __future__ import annotations
 
-from food.core.durable import Durable
 from food.core.messages import Fetch, FetchChunk, Member, Range
 from food.core.pace import BURST_BYTES, Link, Pace
+from food.core.replica_state import ReplicaState
 from food.core.snapshot import ITEM_BYTES, Progress, Source
 
 RANGE_BYTES_MAX = 256 * 1024
@@ -29,8 +29,8 @@ NOBODY = ("", -READER_PATIENCE_MS)
 
 
 class Donor:
-    def __init__(self, durable: Durable):
-        self._durable = durable
+    def __init__(self, local: ReplicaState):
+        self._local = local
         self._source: Source | None = None  # the snapshot that is being read out
         self._reader = ""  # the store that it is for
         self._opened_ms = self._read_ms = 0
@@ -38,7 +38,7 @@ class Donor:
         self._next = NOBODY  # the store that was turned away first, and when it asked
         self._positions: dict[str, tuple[int, int]] = {}  # by reader: where its log ends, and when it last asked
         self._waiting: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
-        self.pace = Pace(durable)
+        self.pace = Pace(local)
         self._links: dict[str, Link] = {}  # by store
         self._holding = False  # writes may have to wait for the reader
         self._installing: int | None = None  # the snapshot's index, from its last piece until the reader has that
@@ -50,7 +50,7 @@ class Donor:
     # --- Requests ---
 
     def on_fetch(self, sender: Member, fetch: Fetch, now_ms: int) -> None:
-        durable, log = self._durable, self._durable.log
+        local, log = self._local, self._local.log
         if sender.store == self._reader:
             self._on_readers_fetch(fetch, now_ms)
         if sender.store in self._positions:
@@ -63,15 +63,15 @@ class Donor:
             link = self._links[sender.store]
             entries = log.after(fetch.after, RANGE_BYTES_MAX)
             if 0 < len(entries) < LARGE_RANGE_ENTRIES and any(len(e.data) > LARGE_ENTRY_BYTES for e in entries):
-                bytes_max = min(durable.budget.turn, link.piece_bytes(now_ms, gentle=False))
+                bytes_max = min(local.budget.turn, link.piece_bytes(now_ms, gentle=False))
                 entries = log.after(fetch.after, bytes_max)[:LARGE_RANGE_ENTRIES]
             size = sum(len(entry.data) + ITEM_BYTES for entry in entries)
             self.pace.spend(size)
             link.sent(fetch, size, now_ms)
             if sender.store == self._reader:
                 self._sent_bytes = size
-            durable.outbox.log("debug", f"catch-up: sending entries after {fetch.after} to {sender.node}: {size} bytes")
-            durable.outbox.send(sender.node, Range(fetch.epoch, log.position(fetch.after), entries, durable.commit))
+            local.outbox.log("debug", f"catch-up: sending entries after {fetch.after} to {sender.node}: {size} bytes")
+            local.outbox.send(sender.node, Range(fetch.epoch, log.position(fetch.after), entries, local.commit))
 
     def on_fetch_chunk(self, sender: Member, fetch: FetchChunk, now_ms: int) -> None:
         if self._needs_snapshot(0):
@@ -85,7 +85,7 @@ class Donor:
             self._end_installing()
         if self._allowed_bytes is not None:
             _, asked_ms = self._positions[store]
-            self._holding = matched < self._durable.log.last.index and now_ms - asked_ms <= CAUGHT_UP_MS
+            self._holding = matched < self._local.log.last.index and now_ms - asked_ms <= CAUGHT_UP_MS
 
     def _needs_snapshot(self, after: int) -> bool:
         """Whether the log after that index was compacted away, or would mislead a new store.
@@ -93,8 +93,8 @@ class Donor:
         If an operator gave the former cluster up, the log still begins with that cluster's name. A new store that has
         received only the beginning would take itself for one of that cluster.
         """
-        members = self._durable.committed_members
-        return after < self._durable.log.base.index or (after == 0 and members is not None and bool(members.replaces))
+        members = self._local.committed_members
+        return after < self._local.log.base.index or (after == 0 and members is not None and bool(members.replaces))
 
     def take_waiting(self) -> list[tuple[Member, Fetch | FetchChunk]]:
         """Requests that had to wait. The caller checks again who may ask: that may have changed meanwhile."""
@@ -115,7 +115,7 @@ class Donor:
             self._close()
             self._source = source = self._open()
             self._opened_ms, chunk = now_ms, source.chunk(fetch.epoch, 0)
-            self._durable.outbox.log("debug", f"catch-up: sending a snapshot at {source.at.index} to {sender.node}")
+            self._local.outbox.log("debug", f"catch-up: sending a snapshot at {source.at.index} to {sender.node}")
         assert chunk is not None, "piece 0 is there from the start"
         self._read_ms, self._holding, self._allowed_bytes = now_ms, True, None
         self._installing = chunk.at.index if chunk.final else None
@@ -123,7 +123,7 @@ class Donor:
         self.pace.spend(source.cost)
         link.sent(fetch, source.cost, now_ms)
         self._keep_log_for(sender.store, chunk.at.index, now_ms)
-        self._durable.outbox.send(sender.node, chunk)
+        self._local.outbox.send(sender.node, chunk)
 
     def sent_keys(self, store: str) -> Progress | None:
         """How much was sent of a snapshot to that store, if it is receiving one."""
@@ -156,10 +156,10 @@ class Donor:
         return True
 
     def _open(self) -> Source:
-        durable = self._durable
-        members = durable.log.members_at(durable.commit)
+        local = self._local
+        members = local.log.members_at(local.commit)
         assert members is not None, "what was committed was founded"
-        return Source(durable.log.position(durable.commit), members, durable.state.open_view())
+        return Source(local.log.position(local.commit), members, local.state.open_view())
 
     def _close(self) -> None:
         if self._source:
@@ -170,7 +170,7 @@ class Donor:
 
     def _keep_log_for(self, store: str, index: int, now_ms: int) -> None:
         self._positions[store] = (index, now_ms)
-        self._durable.keep_after = min(after for after, _ in self._positions.values())
+        self._local.keep_after = min(after for after, _ in self._positions.values())
 
     def _note_advance(self, asked: object, now_ms: int) -> bool:
         """Whether the reader has got further, and does not merely ask again."""
@@ -180,7 +180,7 @@ class Donor:
         return advanced
 
     def _on_readers_fetch(self, fetch: Fetch, now_ms: int) -> None:
-        appended = self._durable.log.appended_bytes
+        appended = self._local.log.appended_bytes
         advanced = self._note_advance(fetch.after, now_ms)
         if fetch.after == self._installing:  # a reminder while it loads the snapshot, which may take long
             self._advanced, self._read_ms = (fetch.after, now_ms), now_ms
@@ -190,7 +190,7 @@ class Donor:
             self._allowed_bytes = max(self._allowed_bytes, appended - BURST_BYTES) + self._sent_bytes // 2
 
     def _end_installing(self) -> None:
-        self._installing, self._allowed_bytes = None, self._durable.log.appended_bytes
+        self._installing, self._allowed_bytes = None, self._local.log.appended_bytes
 
     def holds_back(self, command: bytes) -> bool:
         """Whether a write must wait for the reader of a snapshot, which would otherwise begin again for ever.
@@ -204,7 +204,7 @@ class Donor:
         if self._now_ms - asked_ms > HOLD_PATIENCE_MS or self._now_ms - self._advanced[1] > SOURCE_IDLE_MS:
             return False
         if self._allowed_bytes is not None:
-            return self._durable.log.appended_bytes > self._allowed_bytes
+            return self._local.log.appended_bytes > self._allowed_bytes
         return source is not None and self._used(source) > 0.25 + 0.5 * (source.sent_keys + 1) / (source.keys + 1)
 
     def tick(self, now_ms: int) -> None:
@@ -218,14 +218,14 @@ class Donor:
             del self._positions[store]
             if store == self._reader:
                 self._holding = False
-            self._durable.keep_after = min((after for after, _ in self._positions.values()), default=None)
+            self._local.keep_after = min((after for after, _ in self._positions.values()), default=None)
 
     # --- Byte budget ---
 
     def _may_send(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> bool:
         """Whether to answer now. A request beyond the budget waits."""
         self._waiting.pop(sender.store, None)
-        if self._links.setdefault(sender.store, Link(self._durable, now_ms)).is_on_its_way(fetch, now_ms):
+        if self._links.setdefault(sender.store, Link(self._local, now_ms)).is_on_its_way(fetch, now_ms):
             return False
         if self._is_urgent(sender, fetch) or self.pace.allows(now_ms):
             return True
@@ -245,6 +245,6 @@ class Donor:
 
     def _used(self, source: Source) -> float:
         """Return the used share of the memory that is kept for this reader. At 1, what it needs gets dropped."""
-        normal, with_reader = self._durable.log_limits_bytes
-        log_share = (self._durable.log.size - normal) / (with_reader - normal)
-        return max(log_share, source.kept_bytes / self._durable.budget.views)
+        normal, with_reader = self._local.log_limits_bytes
+        log_share = (self._local.log.size - normal) / (with_reader - normal)
+        return max(log_share, source.kept_bytes / self._local.budget.views)

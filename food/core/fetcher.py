@@ -5,11 +5,11 @@ A backup fetches from the primary, and a candidate from the member with the best
 
 from __future__ import annotations
 
-from food.core.durable import Durable
 from food.core.messages import Chunk, Epoch, Fetch, FetchChunk, Member, Position
+from food.core.replica_state import ReplicaState
 from food.core.snapshot import Assembly, Progress
 from food.core.state import growth
-from food.shared.counts import counted
+from food.shared.plurals import counted
 
 FETCH_RETRY_MS = 300
 OVERLAP_BYTES = 32 * 1024  # while a piece of this size is saved, the donor puts the next one together
@@ -18,8 +18,8 @@ OVERLAP_BYTES = 32 * 1024  # while a piece of this size is saved, the donor puts
 class Fetcher:
     """Has one request outstanding: for entries, or for the next piece of a snapshot."""
 
-    def __init__(self, durable: Durable, epoch: Epoch, source: Member, now_ms: int):
-        self._durable = durable
+    def __init__(self, local: ReplicaState, epoch: Epoch, source: Member, now_ms: int):
+        self._local = local
         self._epoch = epoch
         self.source = source
         self._requested_ms: int | None = None  # None while no answer is awaited
@@ -35,15 +35,15 @@ class Fetcher:
 
     def request(self, after: int, now_ms: int) -> None:
         """Asks for the entries after that index, or for the snapshot's next piece, unless an answer is awaited."""
-        if self._assembly and self._assembly.at.index <= self._durable.commit:
+        if self._assembly and self._assembly.at.index <= self._local.commit:
             self._assembly = None  # entries have overtaken it
         if self._requested_ms is None or now_ms - self._requested_ms >= FETCH_RETRY_MS:
             self._requested_ms = now_ms
             assembly = self._assembly
             request = FetchChunk(self._epoch, assembly.at, assembly.next) if assembly else Fetch(self._epoch, after)
-            self._durable.outbox.send(self.source.node, request)
+            self._local.outbox.send(self.source.node, request)
             if not assembly:
-                self._durable.outbox.log("debug", f"catch-up: requesting entries after {after} from {self.source.node}")
+                self._local.outbox.log("debug", f"catch-up: requesting entries after {after} from {self.source.node}")
 
     def on_range(self, now_ms: int) -> None:
         """Entries have arrived; the caller merges them."""
@@ -51,30 +51,30 @@ class Fetcher:
 
     def on_chunk(self, chunk: Chunk, now_ms: int) -> Position | None:
         """Takes a piece of a snapshot. Returns the snapshot's position once all of it is here and installed."""
-        durable = self._durable
-        if chunk.at.index <= durable.commit or durable.installing:
+        local = self._local
+        if chunk.at.index <= local.commit or local.installing:
             return None  # too late, or too early: then it is requested again
         try:
             if chunk.number == 0:  # also when the source no longer had the snapshot and began another
                 self._assembly, self._began_ms = Assembly(chunk.at, chunk.data), now_ms
-                durable.require_version(self._assembly.snapshot.numbers.log_version)
-                durable.stage(self._assembly.begin())
-                durable.outbox.log(
+                local.require_version(self._assembly.snapshot.numbers.log_version)
+                local.stage(self._assembly.begin())
+                local.outbox.log(
                     "notice", f"catch-up: receiving a snapshot at {chunk.at.index} from {self.source.node}"
                 )
             elif self._assembly and (self._assembly.at, self._assembly.next) == (chunk.at, chunk.number):
-                durable.stage(self._assembly.add(chunk))
+                local.stage(self._assembly.add(chunk))
                 if chunk.final:
                     keys = counted(self._assembly.snapshot.keys, "key", grouped=False)
-                    durable.install(self._assembly.snapshot, self._assembly.finish())
+                    local.install(self._assembly.snapshot, self._assembly.finish())
                     self.on_range(now_ms)
-                    durable.outbox.log("notice", f"catch-up: installed a snapshot at {chunk.at.index} with {keys}")
+                    local.outbox.log("notice", f"catch-up: installed a snapshot at {chunk.at.index} with {keys}")
                     return chunk.at
                 self._stage_if_too_large(self._assembly)
             else:
                 return None  # a piece of another snapshot, or a piece that came twice
         except ValueError as error:
-            durable.outbox.log("warning", f"snapshot from {self.source.node} refused, asking again: {error}")
+            local.outbox.log("warning", f"snapshot from {self.source.node} refused, asking again: {error}")
             self._assembly = None
             return None
         self._requested_ms, self.progress_ms = None, now_ms
@@ -86,17 +86,17 @@ class Fetcher:
 
     def _request_before_save(self, request: FetchChunk, now_ms: int) -> None:
         """It must not overtake a repeated request for the last piece: that would make the donor begin again."""
-        ready, self._requested_ms = self._durable.outbox.ready, now_ms
+        ready, self._requested_ms = self._local.outbox.ready, now_ms
         ready.send = [(node, message) for node, message in ready.send if not isinstance(message, FetchChunk)]
         ready.fetch.append((self.source.node, request))
 
     def _stage_if_too_large(self, assembly: Assembly) -> None:
         """Once the snapshot no longer fits beside the state, its rows are only checked and staged."""
-        durable = self._durable
-        if not durable.staged_only and growth.size(durable.state) + assembly.size > durable.budget.default_quota:
-            durable.staged_only = True
-            durable.outbox.log(
+        local = self._local
+        if not local.staged_only and growth.size(local.state) + assembly.size > local.budget.default_quota:
+            local.staged_only = True
+            local.outbox.log(
                 "notice", "catch-up: the snapshot does not fit beside the old keys: it will be read from the disk"
             )
-        if durable.staged_only:
+        if local.staged_only:
             assembly.forget_rows()

@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Any, NamedTuple
 
 from food.core import quorum
-from food.core.durable import Durable
 from food.core.messages import START, Member, MemberList
+from food.core.replica_state import ReplicaState
 from food.core.state.machine import Result
 
 ANSWERING_MS = 1_500  # a node counts as answering if it answered a question this recent
@@ -37,17 +37,17 @@ def parse(body: list[Any]) -> Change | None:
 
 
 def next_list(
-    change: Change, durable: Durable, answering: Collection[Member], behind: Callable[[str], int]
+    change: Change, local: ReplicaState, answering: Collection[Member], behind: Callable[[str], int]
 ) -> MemberList | Result:
     """The list that `change` asks for, or what to answer instead.
 
     `answering` are the other nodes that answer; `behind` tells how many entries a store lacks.
     """
-    current = durable.log.members
+    current = local.log.members
     assert current is not None, "a primary's log was founded"
-    if durable.log.members_index > durable.commit:
+    if local.log.members_index > local.commit:
         return Result("busy", {"text": "the previous change of members is not committed yet: try again"})
-    present = {durable.store, *(member.store for member in answering)}
+    present = {local.store, *(member.store for member in answering)}
     if change.op == "remove" and change.member.node in current.away and change.number == current.number:
         new = current.successor(current.members, change.member.node)  # it does not become a member again by itself
         return _missing_of_two(current, present) or new
@@ -57,9 +57,9 @@ def next_list(
         text = f"the member list is now number {current.number}, not {change.number}: read it again"
         return Result("list_changed", {"text": text})
     if change.op == "add":
-        members = _with_added(change.member, current, durable, answering)
+        members = _with_added(change.member, current, local, answering)
     else:
-        members = _without_removed(change.member, current, durable)
+        members = _without_removed(change.member, current, local)
     if isinstance(members, Result):
         return members
     new = current.successor(members, change.member.node)
@@ -67,7 +67,7 @@ def next_list(
 
 
 def _with_added(
-    added: Member, current: MemberList, durable: Durable, answering: Collection[Member]
+    added: Member, current: MemberList, local: ReplicaState, answering: Collection[Member]
 ) -> tuple[Member, ...] | Result:
     node, store = added
     if any(member.node == node for member in current.members):
@@ -75,15 +75,15 @@ def _with_added(
     if store in current.stores:  # the node was renamed
         former = current.node_of(store)
         return _refuse(f"the store of {node} counts as that of {former}: foodctl member remove {former}")
-    if node not in durable.nodes:
+    if node not in local.nodes:
         return _refuse(f"{node} is not in Corosync's node list: add it there first")
     if added not in answering:
         return _refuse(f"{node} does not answer with store {store}: food must run there and reach the primary")
     return tuple(sorted((*current.members, added)))
 
 
-def _without_removed(removed: Member, current: MemberList, durable: Durable) -> tuple[Member, ...] | Result:
-    if removed.store == durable.store:  # its node may have another name by now
+def _without_removed(removed: Member, current: MemberList, local: ReplicaState) -> tuple[Member, ...] | Result:
+    if removed.store == local.store:  # its node may have another name by now
         return _refuse(f"{removed.node} is the primary: move the role first (pcs resource move … --promoted)")
     return tuple(member for member in current.members if member != removed)
 
@@ -136,22 +136,22 @@ def admission_command(members: MemberList, node: str) -> str:
     return f"foodctl member {verb} {node}"
 
 
-def name_founders(names: Iterable[str], durable: Durable) -> Result:
+def name_founders(names: Iterable[str], local: ReplicaState) -> Result:
     """An operator names the nodes that are to found the cluster, on each of them. Holds until this process ends.
 
     This is safe because it only says whom the founding must ask. It still needs every named node to be empty, and to
     have been given the same names. It is also the consent without which a node that had a store founds nothing.
     """
-    node, nodes = durable.member.node, durable.nodes
+    node, nodes = local.member.node, local.nodes
     named = tuple(sorted(set(names)))
     unknown = sorted(set(named) - set(nodes))
-    if durable.log.last != START or durable.log.members:
+    if local.log.last != START or local.log.members:
         return _refuse(f"{node} has a log: its cluster is founded already")
     if unknown:
         return _refuse(f"Corosync's node list of {node} lacks {', '.join(unknown):.200}")
     if node not in named:
         return _refuse(f"{node} is not among those that are to found the cluster")
-    durable.founding.named = None if named == nodes else named
-    durable.founding.by_command = True
-    durable.outbox.log("notice", f"first start: by command, {', '.join(named)} found the cluster")
+    local.founding.named = None if named == nodes else named
+    local.founding.by_command = True
+    local.outbox.log("notice", f"first start: by command, {', '.join(named)} found the cluster")
     return Result(0, list(named))

@@ -8,7 +8,7 @@
 
 from __future__ import annotations
 
-from food.core.durable import Durable
+from food.core.replica_state import ReplicaState
 
 KIB = 1024
 BYTES_PER_MS = 8 * KIB  # the floor, to all readers together; every item counts ITEM_BYTES besides its own bytes
@@ -28,32 +28,32 @@ CLIENTS_MS = 2_000  # after their last request, clients count as present
 class Pace:
     """A budget in bytes for all readers."""
 
-    def __init__(self, durable: Durable):
-        self._durable = durable
+    def __init__(self, local: ReplicaState):
+        self._local = local
         self._budget_bytes = BURST_BYTES  # below 0 after a piece that was larger than what was left
         self._refilled_ms: int | None = None
-        self._appended_bytes = durable.log.appended_bytes  # at the last refill
+        self._appended_bytes = local.log.appended_bytes  # at the last refill
         self.speedup: float = SPEEDUP_MAX
         self._turn = (0, 0)  # when the last one was, and how many entries it left uncommitted
-        self._judged = (0, durable.commit)  # when, and the commit index then
+        self._judged = (0, local.commit)  # when, and the commit index then
         self._waited_ms = 0  # since then, by all entries together
         self._spent = False  # since then
         self._usual_ms = 0.0  # the mean wait while nobody is fed
-        self._work = (-CLIENTS_MS, durable.state.work)  # when `State.work` last changed, and to what
+        self._work = (-CLIENTS_MS, local.state.work)  # when `State.work` last changed, and to what
 
     def note_turn(self, now_ms: int) -> None:
         """Little's law gives the writes' mean wait without a time for each."""
         turn_ms, uncommitted = self._turn
         self._waited_ms += uncommitted * min(now_ms - turn_ms, JUDGE_MS)
-        self._turn = now_ms, self._durable.log.last.index - self._durable.commit
+        self._turn = now_ms, self._local.log.last.index - self._local.commit
 
     def tick(self, now_ms: int) -> None:
-        durable, (judged_ms, commit) = self._durable, self._judged
-        if durable.state.work != self._work[1]:
-            self._work = now_ms, durable.state.work
+        local, (judged_ms, commit) = self._local, self._judged
+        if local.state.work != self._work[1]:
+            self._work = now_ms, local.state.work
         if now_ms - judged_ms < JUDGE_MS:
             return
-        writes = durable.commit - commit
+        writes = local.commit - commit
         mean_ms = self._waited_ms / max(1, writes)
         if not self._spent:
             self._usual_ms += (mean_ms - self._usual_ms) / 8 if writes else 0
@@ -62,7 +62,7 @@ class Pace:
             self.speedup = max(1, self.speedup / 2)
         else:
             self.speedup = min(SPEEDUP_MAX, self.speedup * 1.5)
-        self._judged, self._waited_ms, self._spent = (now_ms, durable.commit), 0, False
+        self._judged, self._waited_ms, self._spent = (now_ms, local.commit), 0, False
 
     def has_clients(self, now_ms: int) -> bool:
         return now_ms - self._work[0] < CLIENTS_MS
@@ -70,7 +70,7 @@ class Pace:
     def allows(self, now_ms: int) -> bool:
         """What was appended meanwhile is added to the budget, or a reader would never catch up with a fast writer."""
         passed_ms = now_ms - (now_ms if self._refilled_ms is None else self._refilled_ms)
-        appended_bytes = self._durable.log.appended_bytes
+        appended_bytes = self._local.log.appended_bytes
         more = int(passed_ms * BYTES_PER_MS * self.speedup) + appended_bytes - self._appended_bytes
         self._budget_bytes = min(BURST_BYTES, self._budget_bytes + more)
         self._refilled_ms, self._appended_bytes = now_ms, appended_bytes
@@ -85,13 +85,13 @@ class Pace:
 class Link:
     """The way to one reader, which asks for one piece at a time, and asks again if that takes long."""
 
-    def __init__(self, durable: Durable, now_ms: int):
-        self._durable = durable
+    def __init__(self, local: ReplicaState, now_ms: int):
+        self._local = local
         self.asked_ms = self.sent_ms = now_ms
         self._window_bytes = WINDOW_BYTES_MIN
         self._asked: object = None  # for the piece that may be on its way
         self._sent_bytes = 0
-        self._log = durable.log.last.index, durable.log.appended_bytes  # at that time
+        self._log = local.log.last.index, local.log.appended_bytes  # at that time
 
     def is_on_its_way(self, asked: object, now_ms: int) -> bool:
         """Takes a request. On a slow link, a second copy of its piece would only delay the next one."""
@@ -106,7 +106,7 @@ class Link:
 
     def piece_bytes(self, now_ms: int, gentle: bool) -> int:
         """At least twice what was written since the last piece, so that the reader gains on the writers."""
-        log, (index, appended_bytes) = self._durable.log, self._log
+        log, (index, appended_bytes) = self._local.log, self._log
         size = self._window_bytes
         if gentle:
             writes, waited_ms = max(0, log.last.index - index), now_ms - self.sent_ms
@@ -114,6 +114,6 @@ class Link:
         return max(size, 2 * (log.appended_bytes - appended_bytes))
 
     def sent(self, asked: object, size: int, now_ms: int) -> None:
-        log = self._durable.log
+        log = self._local.log
         self._asked, self._sent_bytes, self.sent_ms = asked, size, now_ms
         self._log = log.last.index, log.appended_bytes

@@ -22,10 +22,10 @@ from __future__ import annotations
 from enum import StrEnum
 
 from food.conditions.catalog import Code, Condition
-from food.core.durable import Durable
 from food.core.messages import START, Answer, Ask, Ended, Member, MemberList, Verdict, start_number
 from food.core.peers import Peer, Peers
 from food.core.proof import End, Look, Moment, Process, Proofs
+from food.core.replica_state import ReplicaState
 
 SILENT_MS = 600  # the other member counts as silent after this time, which is two questions without an answer
 # How often to look at what Pacemaker shows of the other node:
@@ -56,10 +56,10 @@ class TakenForEnded(Exception):
 
 
 class Pair:
-    def __init__(self, durable: Durable, peers: Peers):
-        self._durable = durable
+    def __init__(self, local: ReplicaState, peers: Peers):
+        self._local = local
         self._peers = peers
-        self._list_at_start = durable.log.members.number if durable.log.members else 0
+        self._list_at_start = local.log.members.number if local.log.members else 0
         self._paired: tuple[int, Process] | None = None  # the number of the list of two, and the other one's process
         self._doubted_round = 0  # only the answer to a later question pairs
         self._proofs = Proofs()
@@ -84,20 +84,20 @@ class Pair:
 
     def tick(self) -> None:
         """Notes a pairing when an answer proves it. A later answer, of a node that has fallen behind, may not."""
-        members, peer = self._durable.committed_members, self._other_member()
+        members, peer = self._local.committed_members, self._other_member()
         if members is None or peer is None or peer.answer.list_number != members.number:
             return
-        if peer.answer.round > self._doubted_round and peer.answer.commit >= self._durable.log.index_of(members):
+        if peer.answer.round > self._doubted_round and peer.answer.commit >= self._local.log.index_of(members):
             self._paired, self.doubt = (members.number, _process(peer)), ""
 
     def other(self) -> Peer | None:
         """The other member, if this process is paired with it. Without that, this one never goes on alone."""
-        members, peer = self._durable.committed_members, self._other_member()
+        members, peer = self._local.committed_members, self._other_member()
         return peer if members and peer and self._paired == (members.number, _process(peer)) else None
 
     def _other_member(self) -> Peer | None:
         """The other one of two members, unless a later process of it has asked since it last answered."""
-        own, members, peers = self._durable.member, self._durable.committed_members, self._peers
+        own, members, peers = self._local.member, self._local.committed_members, self._peers
         if members is None or len(members.members) != 2 or own not in members.members:
             return None
         (member,) = (member for member in members.members if member != own)
@@ -127,7 +127,7 @@ class Pair:
 
     def _returning(self, now_ms: int) -> Peer | None:
         """A node that was away and answers again, but is not shown yet. Only who has led takes nodes back in."""
-        members = self._durable.log.members
+        members = self._local.log.members
         if members is None or self._list_at_start:
             return None
         peers = (peer for peer in self._peers.known.values() if peer.member.node in members.away)
@@ -166,7 +166,7 @@ class Pair:
     def _note_false_proof(self, node: str, process: Process, how: str, now_ms: int) -> None:
         if (self._false_proof or ())[:3] != (node, process, how):
             self._false_proof = node, process, how, now_ms
-            self._durable.outbox.log("error", f"FALSE PROOF: {node} was reported as {how}, and its food still answers")
+            self._local.outbox.log("error", f"FALSE PROOF: {node} was reported as {how}, and its food still answers")
 
     def on_ask(self, sender: Member, now_ms: int) -> None:
         """Food runs on the sender's node."""
@@ -216,7 +216,7 @@ class Pair:
     def _doubt(self, why: str) -> None:
         if self.other():
             self.doubt = why
-            self._durable.outbox.log(
+            self._local.outbox.log(
                 "warning", f"{why}: it does not go on alone before the other member has answered again"
             )
         self._paired, self._doubted_round = None, self._peers.round
@@ -236,7 +236,7 @@ class Pair:
 
     def last_words_go_to(self) -> list[str]:
         """Who may be told that this process ends. One that it left behind could go on without what was written."""
-        return [node for node in self._durable.peers() if not self._is_left_behind(node)]
+        return [node for node in self._local.peers() if not self._is_left_behind(node)]
 
     def _is_left_behind(self, node: str) -> bool:
         """Whether the process that answered last from there is one that this one went on without."""
@@ -244,19 +244,19 @@ class Pair:
         return any(_process(peer) == self._left_behind.get(node) for peer in peers)
 
     def is_alone_without(self, node: str) -> bool:
-        members = self._durable.log.members
-        return members is not None and members.members == (self._durable.member,) and node in members.away
+        members = self._local.log.members
+        return members is not None and members.members == (self._local.member,) and node in members.away
 
     def may_follow(self, sender: Member) -> bool:
         """Not a node that this one went on without, unless it has a newer list: both may have written alone."""
-        members = self._durable.log.members
+        members = self._local.log.members
         if members is None or not self.is_alone_without(sender.node):
             return True
         return self._peers.known[sender.store].answer.list_number > members.number
 
     def forked(self) -> Condition | None:
         """Says so if each of the two has gone on without the other. Only an operator can choose between the stores."""
-        members = self._durable.log.members
+        members = self._local.log.members
         for peer in self._peers.known.values():
             node, answer = peer.member.node, peer.answer
             if members and answer.alone and answer.list_number == members.number and self.is_alone_without(node):
@@ -275,7 +275,7 @@ class Pair:
 
     def obstacle(self) -> Condition | None:
         """Return why this one of two members could not continue if its peer's node were lost now."""
-        members, own = self._durable.committed_members, self._durable.member
+        members, own = self._local.committed_members, self._local.member
         if members is None or len(members.members) != 2 or own not in members.members:
             return None
         peer = self.other()
@@ -305,11 +305,11 @@ class Pair:
 
     def list_without_other(self, now_ms: int) -> MemberList | None:
         """The member list with which this member goes on alone now, or None."""
-        gone, members = self._gone(now_ms), self._durable.log.members
-        if gone is None or members is None or self._durable.members_pending:
+        gone, members = self._gone(now_ms), self._local.log.members
+        if gone is None or members is None or self._local.members_pending:
             return None
         away = tuple(sorted({*members.away, gone.node}))
-        return members._replace(number=members.number + 1, members=(self._durable.member,), away=away)
+        return members._replace(number=members.number + 1, members=(self._local.member,), away=away)
 
     def leave_behind(self) -> None:
         """Call this before acting on the proof of the other one's end."""
@@ -319,42 +319,40 @@ class Pair:
     def excuse_other(self, now_ms: int) -> bool:
         """Lets an operator's change that is under way go on without the other member, if that one has ended.
 
-        See `Durable.needed_besides`. Returns whether this is new.
+        See `ReplicaState.needed_besides`. Returns whether this is new.
         """
-        gone, members = self._gone(now_ms), self._durable.committed_members
-        if gone is None or members is None or not self._durable.members_pending:
+        gone, members = self._gone(now_ms), self._local.committed_members
+        if gone is None or members is None or not self._local.members_pending:
             return False
         self.leave_behind()
-        excused, self._durable.excused = self._durable.excused, (members.number, gone.store)
-        return self._durable.excused != excused
+        excused, self._local.excused = self._local.excused, (members.number, gone.store)
+        return self._local.excused != excused
 
     def survive(self, members: MemberList) -> tuple[str, ...]:
         """The next promotion uses a list with this member only, in a cluster with a new name. Returns who is away."""
-        durable = self._durable
+        local = self._local
         # With the list's number, because this very process may have named the former cluster, too.
-        name = f"{durable.store}-{durable.incarnation}-{members.number + 1}"
-        committed = durable.committed_members or members  # it still names a member whose removal is under way
+        name = f"{local.store}-{local.incarnation}-{members.number + 1}"
+        committed = local.committed_members or members  # it still names a member whose removal is under way
         given_up = {member.node for member in (*members.members, *committed.members)} | {*members.away}
         self.survivors_list = MemberList(
             members.number + 1,
             name,
-            (durable.member,),
-            tuple(sorted(given_up - {durable.member.node})),
+            (local.member,),
+            tuple(sorted(given_up - {local.member.node})),
             (members.cluster, *members.replaces),
         )
         return self.survivors_list.away
 
     def on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
         """Raises TakenForEnded."""
-        if answer.incarnation == self._durable.incarnation:
+        if answer.incarnation == self._local.incarnation:
             self._refute(sender, answer, now_ms)
             self._hear_verdict(sender, answer)
         # A member that has data is not lost: an operator's command to go on without it does not hold any more.
         if self.survivors_list and answer.last != START:
             self.survivors_list = None
-            self._durable.outbox.log(
-                "warning", "the command to go on without the others is void: another node has data"
-            )
+            self._local.outbox.log("warning", "the command to go on without the others is void: another node has data")
 
     def waits_for(self, since_ms: int) -> Condition | None:
         """Return why a member whose list of one is older than its process must not lead yet, or None if it may.
@@ -362,12 +360,12 @@ class Pair:
         Another node may have gone on with a newer list, while this disk was away or before it was restored. So every
         other node has to answer, or a look after `since_ms` has to show that it runs no food.
         """
-        durable, members = self._durable, self._durable.log.members
+        local, members = self._local, self._local.log.members
         if members is None or len(members.members) != 1 or members.number != self._list_at_start:
             return None
         answers = {peer.member.node: peer.answer for peer in self._peers.known.values()}
-        for node in durable.nodes:
-            if node == durable.member.node or node in self._peers.given_up:
+        for node in local.nodes:
+            if node == local.member.node or node in self._peers.given_up:
                 continue
             if node in answers:
                 if answers[node].list_number > members.number:
@@ -378,7 +376,7 @@ class Pair:
 
     def absent_since(self, now_ms: int) -> int:
         """`since_ms` for what is no promotion. A slow look counts until the next one at that node can have ended."""
-        return now_ms - ABSENT_MS - 2 * len(self._durable.nodes) * self._look_took_ms
+        return now_ms - ABSENT_MS - 2 * len(self._local.nodes) * self._look_took_ms
 
     def awaits_look(self, since_ms: int) -> bool:
         """Whether `waits_for` lacks a look that has begun since then."""
@@ -428,11 +426,11 @@ class Pair:
 
     def _unanswered(self) -> list[str]:
         """The nodes that have not answered a process which started with a list of one (`waits_for`)."""
-        members, own = self._durable.log.members, self._durable.member
+        members, own = self._local.log.members, self._local.member
         if members is None or members.members != (own,) or members.number != self._list_at_start:
             return []
         answered = {peer.member.node for peer in self._peers.known.values()}
-        return [node for node in self._durable.nodes if node not in {own.node, *answered, *self._peers.given_up}]
+        return [node for node in self._local.nodes if node not in {own.node, *answered, *self._peers.given_up}]
 
     def _somebody_waits(self, now_ms: int) -> bool:
         # A member whose list of one is not committed yet is paired, and waits for the other nodes all the same.
@@ -446,7 +444,7 @@ class Pair:
         long = self._looks_since_ms is not None and now_ms - self._looks_since_ms >= LONG_SILENT_MS
         if not self._unanswered():
             return LOOK_CALM_MS if long else LOOK_MS  # an operator may confirm the fencing at any time
-        in_turn = max(1, len(self._durable.nodes) - 1)  # a list of one looks at every silent node
+        in_turn = max(1, len(self._local.nodes) - 1)  # a list of one looks at every silent node
         return min(LOOK_LATER_MS, ABSENT_MS // 2 // in_turn) if long else LOOK_MS // in_turn
 
 

@@ -11,8 +11,8 @@ from typing import NamedTuple
 from food.conditions.catalog import Code, Condition
 from food.conditions.entry import Kind
 from food.core import quorum
-from food.core.durable import Durable
 from food.core.messages import Answer, Ask, Member, start_number
+from food.core.replica_state import ReplicaState
 from food.shared.roles import Role
 
 ASK_MS = 250
@@ -34,8 +34,8 @@ class Peer(NamedTuple):
 
 
 class Peers:
-    def __init__(self, durable: Durable):
-        self._durable = durable
+    def __init__(self, local: ReplicaState):
+        self._local = local
         self.round = 0
         self._asked_ms: dict[int, int] = {}  # by round
         self.known: dict[str, Peer] = {}  # by store: who has answered this process
@@ -52,11 +52,11 @@ class Peers:
         self.round += 1
         self._asked_ms[self.round] = now_ms
         self._asked_ms.pop(self.round - ROUNDS_KEPT_MAX, None)
-        copy = self._durable.copy_of  # our cluster's nodes would take this process for the true store's next one
-        for node in self._durable.peers():
+        copy = self._local.copy_of  # our cluster's nodes would take this process for the true store's next one
+        for node in self._local.peers():
             if copy and node not in self._foreign_ms:
                 continue
-            self._durable.outbox.send(node, Ask(self._durable.incarnation, self.round))
+            self._local.outbox.send(node, Ask(self._local.incarnation, self.round))
         return self.round
 
     def tick(self, now_ms: int) -> None:
@@ -67,17 +67,17 @@ class Peers:
     @property
     def _enough_answered(self) -> bool:
         """Whether this process may vote, or take part in the founding."""
-        if self._durable.log.members is None:
-            return len(self.known) >= len(self._durable.founding.nodes) - 1
-        return quorum.holds(self._durable.voters, {self._durable.store, *self.known})
+        if self._local.log.members is None:
+            return len(self.known) >= len(self._local.founding.nodes) - 1
+        return quorum.holds(self._local.voters, {self._local.store, *self.known})
 
     def on_answer(self, sender: Member, answer: Answer) -> str | None:
         """Returns why this store must not be used any more, or None."""
-        if answer.incarnation != self._durable.incarnation:
+        if answer.incarnation != self._local.incarnation:
             return None
         if answer.round > self._replaced_round.get(sender.store, answer.round):  # it runs after all: PROTOCOL.md, T8
             del self.replaced[sender.store], self._replaced_round[sender.store]
-            self._durable.outbox.log(
+            self._local.outbox.log(
                 "error", f"FALSE PROOF: {sender.node} answers with a store that seemed to be replaced"
             )
         if (asked_ms := self._asked_ms.get(answer.round)) is not None:
@@ -87,7 +87,7 @@ class Peers:
             return None
         return (
             f"this store was rolled back or copied: {sender.node} saw a start {answer.remembers[0]} that this disk "
-            f"does not know; this process is start {self._durable.starts}"
+            f"does not know; this process is start {self._local.starts}"
         )
 
     def _note_answer(self, sender: Member, answer: Answer, asked_ms: int) -> None:
@@ -105,12 +105,12 @@ class Peers:
 
         Late messages carry lower counts. If two processes claim the same count, the first one wins.
         """
-        if starts > self._durable.remembers.get(store, (0, ""))[0]:
-            self._durable.record(store, starts, incarnation)
+        if starts > self._local.remembers.get(store, (0, ""))[0]:
+            self._local.record(store, starts, incarnation)
 
     def _was_incarnation(self, starts: int, incarnation: str) -> bool:
         """Return whether that start of this store was this process, or an earlier one on this disk."""
-        return self._durable.remembers.get(f"{self._durable.store} {starts}") == (starts, incarnation)
+        return self._local.remembers.get(f"{self._local.store} {starts}") == (starts, incarnation)
 
     def on_ask(self, sender: Member, ask: Ask) -> None:
         self._note_start(sender, ask.incarnation)
@@ -131,10 +131,10 @@ class Peers:
 
     def on_stranger(self, node: str, cluster: str, now_ms: int) -> None:
         """A node has sent a message of another cluster than ours."""
-        members = self._durable.log.members
+        members = self._local.log.members
         if members and cluster in members.replaces:
             self.given_up.add(node)  # it has nothing that counts here, and must not outnumber this store
-        elif node in self._durable.nodes:
+        elif node in self._local.nodes:
             self._foreign_ms[node] = now_ms
 
     def outnumbered(self, now_ms: int, max_ms: int) -> Condition | None:
@@ -146,7 +146,7 @@ class Peers:
         if not self._foreign_ms:
             return None
         foreign = sorted(node for node, at_ms in self._foreign_ms.items() if now_ms - at_ms <= max_ms)
-        ours = {peer.member.node for peer in self.recent(now_ms, max_ms).values()} | {self._durable.member.node}
+        ours = {peer.member.node for peer in self.recent(now_ms, max_ms).values()} | {self._local.member.node}
         if not foreign or len(foreign) < len(ours - {*foreign}):
             return None
         return Code.FOREIGN_STORE(nodes=", ".join(foreign))

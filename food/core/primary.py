@@ -17,11 +17,11 @@ import msgpack
 from food.conditions.refusals import Reason
 from food.core import restore_guard
 from food.core.admission import Admission
-from food.core.durable import Durable
 from food.core.log import pack_members, pack_version
 from food.core.membership import IN_SYNC_ENTRIES
 from food.core.messages import COMMAND, Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
 from food.core.quota import Quota
+from food.core.replica_state import ReplicaState
 from food.core.state import access, imports
 from food.core.state.callers import ROOT
 from food.core.state.commands import IMPORT_OPS, ON_DEMAND, BadCommand, NeedsVersion, decode_committed, revocation
@@ -33,7 +33,7 @@ from food.shared.unpack import new
 HEARTBEAT_MS = 100
 APPEND_BYTES_MAX = 512 * 1024
 PENDING_MAX = 20_000
-# Of memory for the log. Committed entries take half of it at most (food/core/durable.py). Without a majority the others
+# Of memory for the log. Committed entries take half of it at most (replica_state.py). Without a majority the others
 # would grow without end.
 LOG_BYTES_MAX = 1024 * 1024 * 1024
 READ_MS_MAX = 2_000  # or `isolation_ms`, which an operator raises for slow members
@@ -55,12 +55,12 @@ class Read(NamedTuple):
 class Primary:
     """Leads one epoch, which a majority sealed for this very process."""
 
-    def __init__(self, durable: Durable, epoch: Epoch, now_ms: int, quota: Quota | None = None):
-        assert durable.promise == epoch and epoch.candidate == durable.store
-        self._durable = durable
+    def __init__(self, local: ReplicaState, epoch: Epoch, now_ms: int, quota: Quota | None = None):
+        assert local.promise == epoch and epoch.candidate == local.store
+        self._local = local
         self.epoch = epoch
         self.draining = False  # demoted: no new writes, those in flight may still commit
-        self._published = durable.log.last
+        self._published = local.log.last
         self._saved = 0  # up to here the log is on our own disk: 0 until a save of this epoch
         # By store, from its Acks: up to where its log matches, its newest round, and when it was last heard.
         self._matched: dict[str, int] = {}
@@ -73,13 +73,13 @@ class Primary:
         self._reads_sent: deque[tuple[int, list[Read]]] = deque()  # (round, its reads)
         self._reads_waiting = 0  # in both
         self.pending: dict[int, object] = {}  # the request that waits for an entry to be committed, by its index
-        self._admission = Admission(durable, quota or Quota(durable))
-        self.leases = LeaseClock(durable.state.leases)
+        self._admission = Admission(local, quota or Quota(local))
+        self.leases = LeaseClock(local.state.leases)
         self._grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
         self._import_begins = 0  # index of the newest command that may begin one
-        self.log_version = durable.state.log_version  # once everything in the log is applied
+        self.log_version = local.state.log_version  # once everything in the log is applied
         self.taken_in = (0, 0)  # index of the list with which it took a member back in, and when
-        self.barrier = durable.log.last.index + 1  # index of this epoch's first entry, of whichever kind
+        self.barrier = local.log.last.index + 1  # index of this epoch's first entry, of whichever kind
 
     def begin(self, first_list: MemberList | None, promotion: bytes = b"") -> None:
         """Appends the epoch's first entries. `promotion` describes for operators how this primary came to lead."""
@@ -91,7 +91,7 @@ class Primary:
     @property
     def serving(self) -> bool:
         """Whether the barrier is committed. Only then does the log surely hold every acknowledged write."""
-        return self._durable.commit >= self.barrier
+        return self._local.commit >= self.barrier
 
     # --- Clients ---
 
@@ -103,39 +103,35 @@ class Primary:
         """
         if not self.serving or self.draining:
             return self._refuse(request, "not_primary", "the primary is changing: ask again")
-        durable = self._durable
-        if (
-            len(self.pending) >= PENDING_MAX
-            or (size := durable.log.size) >= LOG_BYTES_MAX
-            or size >= durable.budget.log
-        ):
+        local = self._local
+        if len(self.pending) >= PENDING_MAX or (size := local.log.size) >= LOG_BYTES_MAX or size >= local.budget.log:
             return self._refuse(request, "busy", f"{len(self.pending)} writes are already waiting: try again")
         try:
-            op, args = durable.state.check(command)
+            op, args = local.state.check(command)
         except NeedsVersion:
             if refusal := self._import_refusal(*decode_committed(command)[3:]):
-                return durable.outbox.answer(request, refusal)
+                return local.outbox.answer(request, refusal)
             raise
         except BadCommand as error:
             refused = Result(error.code, error.fields)
             if error.fields.get("reason") == Reason.KEPT_SIZE:
                 return self._refuse_by_sizes(request, command, caller, refused)
-            return durable.outbox.answer(request, refused)
-        if op == "auth" and durable.environment.plaintext and args[0] in NEED_KEYS:
-            return durable.outbox.answer(request, PLAINTEXT)
+            return local.outbox.answer(request, refused)
+        if op == "auth" and local.environment.plaintext and args[0] in NEED_KEYS:
+            return local.outbox.answer(request, PLAINTEXT)
         if op == imports.BEGIN and (refusal := self._import_refusal(op, args)):
             return self._refuse_by_sizes(request, command, caller, refusal)
-        if substitute := restore_guard.substitute(durable.state, caller, op, args):
+        if substitute := restore_guard.substitute(local.state, caller, op, args):
             return self._append_substitute(request, command, caller, substitute)
         if refusal := self._admission.refusal(command, op, args):
             return self._refuse_by_sizes(request, command, caller, refusal)
-        index = self._append(COMMAND, caller + command if durable.state.log_version >= ON_DEMAND else command)
+        index = self._append(COMMAND, caller + command if local.state.log_version >= ON_DEMAND else command)
         self.pending[index] = request
         if op == "grant":
             self._grants[args[0]] = index
         elif op == imports.BEGIN:
             self._import_begins = index
-        elif op == "revoke" and restore_guard.orphans_grant_lease(durable.state, args[0]):
+        elif op == "revoke" and restore_guard.orphans_grant_lease(local.state, args[0]):
             self._append(COMMAND, revocation(RESTORE_GRANT_LEASE))
         return None
 
@@ -143,14 +139,14 @@ class Primary:
         """Why an import could not be finished here, if this command begins one."""
         if op != imports.BEGIN:
             return None
-        return PLAINTEXT if args[-1] and self._durable.environment.plaintext else self._admission.import_refusal(args)
+        return PLAINTEXT if args[-1] and self._local.environment.plaintext else self._admission.import_refusal(args)
 
     def _refuse_by_sizes(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
         """Such a refusal tells how large keys are. Who may not write them is denied as always: by the log."""
-        state = self._durable.state
+        state = self._local.state
         op, args = decode_committed(command)[3:]
         if op == "grant" or not state.access.in_use or not state.refusal(caller, access.of_command(op, args, b"")):
-            return self._durable.outbox.answer(request, refusal)
+            return self._local.outbox.answer(request, refusal)
         harmless = [imports.END, ""] if op in IMPORT_OPS else ["txn", *access.harmless(op, args)]
         return self._append_substitute(request, command, caller, harmless)
 
@@ -167,8 +163,8 @@ class Primary:
             return self._refuse(request, "busy", f"{PENDING_MAX} reads are already waiting: try again")
         match op, args:
             case "renew", [int(number)]:
-                if refusal := self._durable.refusal(caller, op, args):  # it must not be allowed only by its answer
-                    return self._durable.outbox.answer(request, refusal)
+                if refusal := self._local.refusal(caller, op, args):  # it must not be allowed only by its answer
+                    return self._local.outbox.answer(request, refusal)
                 self.leases.on_renewal(number, now_ms)
         self._reads_waiting += 1
         self._reads_next.append(Read(request, op, args, now_ms, caller))
@@ -176,15 +172,15 @@ class Primary:
 
     def change_members(self, members: MemberList, request: object = None) -> str | None:
         """Appends the next member list, which rules at once, or returns why not. Answered once it is committed."""
-        durable, current = self._durable, self._durable.log.members
+        local, current = self._local, self._local.log.members
         assert current is not None
-        if not self.serving or durable.log.members_index > durable.commit:
+        if not self.serving or local.log.members_index > local.commit:
             return "the previous member list or this epoch's barrier is not committed yet: try again"
         changed = {*current.members} ^ {*members.members} or {*current.away} - {*members.away}
         twice = len(set(members.stores)) < len(members.stores)
         if len(changed) != 1 or twice or members.number != current.number + 1 or members.cluster != current.cluster:
             return "a member list differs from the former by one store, and its number is one more"
-        if durable.store not in members.stores:
+        if local.store not in members.stores:
             return "the primary cannot remove itself: move the role first"
         index = self._append(Kind.MEMBERS, pack_members(members))
         if request is not None:
@@ -196,7 +192,7 @@ class Primary:
 
         Right only if the other one of two has ended, or never counted.
         """
-        assert members.stores == (self._durable.store,) and members.away
+        assert members.stores == (self._local.store,) and members.away
         self._append(Kind.MEMBERS, pack_members(members))
 
     def raise_log_version(self, version: int) -> None:
@@ -206,9 +202,9 @@ class Primary:
         self.log_version = version
 
     def revoke_ended_leases(self, now_ms: int) -> None:
-        if self._durable.state.importing or self._import_begins > self._durable.commit:
+        if self._local.state.importing or self._import_begins > self._local.commit:
             return  # nobody could renew them. Their time begins with the first look after the import
-        self._grants = {number: index for number, index in self._grants.items() if index > self._durable.commit}
+        self._grants = {number: index for number, index in self._grants.items() if index > self._local.commit}
         for number in self.leases.tick(now_ms, self._grants):
             self._append(Kind.COMMAND, revocation(number))
 
@@ -223,13 +219,13 @@ class Primary:
         self._reads_sent.clear()
 
     def _refuse(self, request: object, code: str, text: str) -> None:
-        self._durable.outbox.answer(request, Result(code, {"text": text}))
+        self._local.outbox.answer(request, Result(code, {"text": text}))
 
     # --- Publishing ---
 
     def _append(self, kind: int, data: bytes) -> int:
-        index = self._durable.log.last.index + 1
-        self._durable.append([new(Entry, (index, self.epoch, kind, data))])
+        index = self._local.log.last.index + 1
+        self._local.append([new(Entry, (index, self.epoch, kind, data))])
         return index
 
     def publish(self, now_ms: int) -> None:
@@ -241,8 +237,8 @@ class Primary:
             self._reads_next, self._heartbeat_ms = [], now_ms - HEARTBEAT_MS
         if now_ms - self._heartbeat_ms >= HEARTBEAT_MS:
             self._heartbeat_ms = now_ms
-            heartbeat = Heartbeat(self.epoch, self._published, self._durable.commit, self._round)
-            self._durable.outbox.ready.publish.append(heartbeat)
+            heartbeat = Heartbeat(self.epoch, self._published, self._local.commit, self._round)
+            self._local.outbox.ready.publish.append(heartbeat)
         while self._reads_sent and self._is_overdue(self._reads_sent[0][1][0], now_ms):
             for read in self._pop_reads():
                 text = "no majority of the members answers: the data may be out of date"
@@ -250,13 +246,13 @@ class Primary:
         self._serve_reads(now_ms)  # a primary that is the only member waits for no echo
 
     def _is_overdue(self, read: Read, now_ms: int) -> bool:
-        return now_ms - read.since_ms > max(READ_MS_MAX, self._durable.environment.isolation_ms)
+        return now_ms - read.since_ms > max(READ_MS_MAX, self._local.environment.isolation_ms)
 
     def _publish_entries(self) -> None:
-        log, ready = self._durable.log, self._durable.outbox.ready
+        log, ready = self._local.log, self._local.outbox.ready
         while self._published.index < log.last.index:
             entries = log.after(self._published.index, APPEND_BYTES_MAX)
-            append = Append(self.epoch, self._published, entries, self._durable.commit)
+            append = Append(self.epoch, self._published, entries, self._local.commit)
             # A member list must be saved before it is published, because it rules here from its append on.
             after_save = ready.publish_saved or any(entry.kind == Kind.MEMBERS for entry in entries)
             (ready.publish_saved if after_save else ready.publish).append(append)
@@ -266,35 +262,35 @@ class Primary:
 
     def on_saved(self, now_ms: int) -> None:
         """Everything appended so far is on our own disk."""
-        self._saved = self._durable.log.last.index
+        self._saved = self._local.log.last.index
         self.maybe_commit()
         self._serve_reads(now_ms)
 
     def on_ack(self, sender: Member, ack: Ack, now_ms: int) -> None:
         store = sender.store
-        if ack.matched > self._durable.log.last.index:
+        if ack.matched > self._local.log.last.index:
             text = f"{sender.node} acknowledges {ack.matched}, which was never appended: ignored"
-            return self._durable.outbox.log("error", text)
+            return self._local.outbox.log("error", text)
         self._matched[store] = max(self._matched.get(store, 0), ack.matched)
         self._echoed[store] = max(self._echoed.get(store, 0), ack.round)
         self._heard_ms[store] = now_ms
-        if self._durable.commit < self._durable.log.last.index:
+        if self._local.commit < self._local.log.last.index:
             self.maybe_commit()
         return self._serve_reads(now_ms)
 
     def maybe_commit(self) -> None:
         """Commits what a majority holds, and answers it."""
-        durable = self._durable
-        held = durable.reached({**self._matched, durable.store: self._saved})
-        if held <= durable.commit or durable.log.entry(held).epoch != self.epoch:
+        local = self._local
+        held = local.reached({**self._matched, local.store: self._saved})
+        if held <= local.commit or local.log.entry(held).epoch != self.epoch:
             return
         self.commit_and_answer(held)
 
     def commit_and_answer(self, commit: int) -> None:
-        for index, result in self._durable.advance(commit):
+        for index, result in self._local.advance(commit):
             request = self.pending.pop(index, None)
             if request is not None:
-                self._durable.outbox.ready.answers.append((request, result))
+                self._local.outbox.ready.answers.append((request, result))
 
     def _serve_reads(self, now_ms: int) -> None:
         """Answers the reads of each round that a majority, still promised to this epoch, has echoed.
@@ -303,31 +299,31 @@ class Primary:
         """
         if not self._reads_sent:
             return
-        durable = self._durable
-        confirmed = durable.reached({**self._echoed, durable.store: self._round})
-        while self._reads_sent and self._reads_sent[0][0] <= confirmed and durable.promise == self.epoch:
+        local = self._local
+        confirmed = local.reached({**self._echoed, local.store: self._round})
+        while self._reads_sent and self._reads_sent[0][0] <= confirmed and local.promise == self.epoch:
             round_, reads = self._reads_sent[0][0], self._pop_reads()
             for number, read in enumerate(reads):
-                if durable.readers_must_wait:  # the others wait for the next turn
+                if local.readers_must_wait:  # the others wait for the next turn
                     self._reads_sent.appendleft((round_, reads[number:]))
                     self._reads_waiting += len(reads) - number
                     return
-                durable.outbox.answer(read.request, self._query(read, now_ms))
+                local.outbox.answer(read.request, self._query(read, now_ms))
 
     def _query(self, read: Read, now_ms: int) -> Result:
-        if refusal := self._durable.refusal(read.caller, read.op, read.args):
+        if refusal := self._local.refusal(read.caller, read.op, read.args):
             return refusal
         match read.op, read.args:
             case "renew", [int(number)]:
                 return Result(0, self.leases.renewed(number, read.since_ms, now_ms))
             case "lease", [int(number)]:
                 found = self.leases.describe(number, read.since_ms, now_ms)
-                self._durable.state.work += len(found[2]) if found else 0
+                self._local.state.work += len(found[2]) if found else 0
                 return Result(0, found)
             case "leases", ["by end"]:
-                self._durable.state.work += len(self._durable.state.leases)
+                self._local.state.work += len(self._local.state.leases)
                 return Result(0, self.leases.by_end(now_ms))
-        return self._durable.query(read.op, read.args)
+        return self._local.query(read.op, read.args)
 
     def _pop_reads(self) -> list[Read]:
         reads = self._reads_sent.popleft()[1]
@@ -338,19 +334,19 @@ class Primary:
 
     def contact_ms(self, now_ms: int) -> int:
         """When a majority was last heard, this node included."""
-        durable = self._durable
-        stores = (*durable.voters, *durable.needed_besides)
+        local = self._local
+        stores = (*local.voters, *local.needed_besides)
         heard = {store: self.heard_ms(store) for store in stores}
-        return durable.reached({**heard, durable.store: now_ms})
+        return local.reached({**heard, local.store: now_ms})
 
     def in_sync(self, since_ms: int) -> list[str]:
         """Voters that were heard after `since_ms` and lack only the newest entries. Includes this node."""
-        enough = self._durable.log.last.index - IN_SYNC_ENTRIES
+        enough = self._local.log.last.index - IN_SYNC_ENTRIES
         heard, matched = self._heard_ms, self._matched
         return [
             store
-            for store in self._durable.voters
-            if store == self._durable.store
+            for store in self._local.voters
+            if store == self._local.store
             or (heard.get(store, since_ms) > since_ms and matched.get(store, -1) >= enough)
         ]
 
@@ -367,7 +363,7 @@ class Primary:
 
     def behind(self, store: str) -> int:
         """How many entries `store`, a voter or a learner, may lack."""
-        last, matched = self._durable.log.last.index, self._matched.get(store, 0)
-        if store == self._durable.store:
+        last, matched = self._local.log.last.index, self._matched.get(store, 0)
+        if store == self._local.store:
             return 0
         return last - matched if matched else last + IN_SYNC_ENTRIES  # it has acknowledged nothing: perhaps it cannot

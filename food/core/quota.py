@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from food.core.durable import Durable
 from food.core.membership import ANSWERING_MS, Change
 from food.core.memory_budget import MIB
 from food.core.messages import Answer, Member
+from food.core.replica_state import ReplicaState
 from food.core.state import growth
 from food.core.state.machine import Result
 
@@ -50,8 +50,8 @@ def in_mib(size: int) -> str:
 
 
 class Quota:
-    def __init__(self, durable: Durable):
-        self._durable = durable
+    def __init__(self, local: ReplicaState):
+        self._local = local
         self._told: dict[str, Told] = {}  # by node
         self._wanted = 0
         self.reached = False  # the store is full, or was and still is nearly
@@ -60,16 +60,16 @@ class Quota:
     @property
     def wanted(self) -> int:
         """The growth of the write that was refused last, while there is no room for it. Backups hear of it."""
-        fits = growth.size(self._durable.state) + self._wanted <= self.limit.bytes
+        fits = growth.size(self._local.state) + self._wanted <= self.limit.bytes
         return 0 if fits or self._wanted > self.limit.bytes else self._wanted  # no deletion would make room for that
 
     @property
     def full(self) -> bool:
         """Large writes are refused before the size has reached the quota."""
-        return bool(self.wanted) or growth.size(self._durable.state) >= self.limit.bytes
+        return bool(self.wanted) or growth.size(self._local.state) >= self.limit.bytes
 
     def describe(self) -> str:
-        size, limit = in_mib(growth.size(self._durable.state)), self.limit
+        size, limit = in_mib(growth.size(self._local.state)), self.limit
         return f"the store holds {size}, and its quota is {in_mib(limit.bytes)}, {limit.reason}: {limit.remedy}"
 
     def refuse(self, wanted: int) -> Result:
@@ -77,16 +77,16 @@ class Quota:
         return Result("no_space", {"text": f"no space for {wanted} more bytes: {self.describe()}"})
 
     def on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
-        durable = self._durable
+        local = self._local
         self._told[sender.node] = Told(sender.store, answer, now_ms)
         # On the disk, because this node may start again while that one is absent.
-        quota = answer.quota if answer.quota < durable.budget.default_quota else 0
+        quota = answer.quota if answer.quota < local.budget.default_quota else 0
         if quota != self._quota_of(sender.node):
-            durable.record(f"{sender.node} quota", quota, "")
+            local.record(f"{sender.node} quota", quota, "")
 
     def _quota_of(self, node: str) -> int:
         """Return the recorded quota that another node's memory allows, or 0 if that node sets no limit here."""
-        return self._durable.remembers.get(f"{node} quota", (0, ""))[0]
+        return self._local.remembers.get(f"{node} quota", (0, ""))[0]
 
     def follow(self, answer: Answer) -> None:
         """Takes an answer of the primary that this backup follows."""
@@ -97,16 +97,16 @@ class Quota:
         self._wanted = self.wanted
         if self.full:
             if not self.reached:
-                self._durable.outbox.log("warning", f"full, writes that need room are refused: {self.describe()}")
+                self._local.outbox.log("warning", f"full, writes that need room are refused: {self.describe()}")
             self.reached = True
-        elif self.reached and growth.size(self._durable.state) * 100 < self.limit.bytes * RELIEVED_PERCENT:
-            self._durable.outbox.log("notice", "the store is well below its quota again")
+        elif self.reached and growth.size(self._local.state) * 100 < self.limit.bytes * RELIEVED_PERCENT:
+            self._local.outbox.log("notice", "the store is well below its quota again")
             self.reached = False
 
     def _settle(self, now_ms: int) -> None:
-        durable = self._durable
-        budget, here = durable.budget, durable.member.node
-        least, ceilings = Limit(budget.default_quota, here), {here: durable.environment.ceiling}
+        local = self._local
+        budget, here = local.budget, local.member.node
+        least, ceilings = Limit(budget.default_quota, here), {here: local.environment.ceiling}
         for node in self._members():
             if 0 < (quota := self._quota_of(node)) < least.bytes:
                 least = Limit(quota, node)
@@ -121,7 +121,7 @@ class Quota:
 
     def _members(self) -> list[str]:
         """The nodes of the voters, by their present names, and those that are away."""
-        members = self._durable.log.members
+        members = self._local.log.members
         if members is None:
             return []
         names = {told.store: node for node, told in self._told.items()}
@@ -129,7 +129,7 @@ class Quota:
 
     def too_small(self, change: Change) -> Result | None:
         """Refuses a new member that has too little memory for the store, unless no more than the others have."""
-        node, size = change.member.node, growth.size(self._durable.state)
+        node, size = change.member.node, growth.size(self._local.state)
         quota = self._quota_of(node)
         if change.op != "add" or change.force or not 0 < quota < min(size, self._least.bytes):
             return None

@@ -34,7 +34,6 @@ from food.core.backup import Backup
 from food.core.candidate import Candidate
 from food.core.divergence import START_MS, Divergence
 from food.core.donor import Donor
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.former_primary import LONG_MS, FormerPrimary
 from food.core.membership import ANSWERING_MS, Change, name_founders, next_list
@@ -67,6 +66,7 @@ from food.core.promotion_score import SCORE_PRIMARY, DesiredScore, Hysteresis, S
 from food.core.promotions import pack_promotion
 from food.core.quota import Quota
 from food.core.ready import Ready
+from food.core.replica_state import ReplicaState
 from food.core.standstill import Standstill
 from food.core.state.callers import ROOT
 from food.core.state.commands import ON_DEMAND, NeedsVersion
@@ -89,16 +89,16 @@ class StoreUnusable(Exception):
 class Replica:
     """`step`, `tick` and the orders take messages and time in; `ready` returns the effects."""
 
-    def __init__(self, durable: Durable, now_ms: int):
-        self.durable = durable
-        self.peers = Peers(durable)
-        self.pair = Pair(durable, self.peers)
-        self.divergence = Divergence(durable, now_ms)
-        self.quota = Quota(durable)
-        self.donor = Donor(durable)
-        self.standstill = Standstill(durable, self.peers, self.donor)
-        self.watches = Watches(durable)
-        self.former = FormerPrimary(durable.member, self.peers, self.pair)
+    def __init__(self, local: ReplicaState, now_ms: int):
+        self.local = local
+        self.peers = Peers(local)
+        self.pair = Pair(local, self.peers)
+        self.divergence = Divergence(local, now_ms)
+        self.quota = Quota(local)
+        self.donor = Donor(local)
+        self.standstill = Standstill(local, self.peers, self.donor)
+        self.watches = Watches(local)
+        self.former = FormerPrimary(local.member, self.peers, self.pair)
         # One of the three, or none before a primary's first message. A candidate that still asks remains a Backup, too.
         self.backup: Backup | None = None
         self.candidate: Candidate | None = None
@@ -118,12 +118,12 @@ class Replica:
 
     @property
     def environment(self) -> Environment:
-        return self.durable.environment
+        return self.local.environment
 
     @environment.setter
     def environment(self, environment: Environment) -> None:
         """The shell's only way to tell the core of a change around it."""
-        self.durable.environment = environment
+        self.local.environment = environment
 
     @property
     def role(self) -> Role:
@@ -141,7 +141,7 @@ class Replica:
         """Return why this node is deposed, or None if it is not."""
         if not self.deposed:
             return None
-        return Code.PROMOTION_LOST(epoch=self.durable.promise.number, cause=self.failure or "superseded")
+        return Code.PROMOTION_LOST(epoch=self.local.promise.number, cause=self.failure or "superseded")
 
     @property
     def desired_score(self) -> DesiredScore:
@@ -149,7 +149,7 @@ class Replica:
 
     def obstacle(self, now_ms: int) -> Condition | None:
         """Return why this node could not continue if another member's node were lost now."""
-        environment, node = self.environment, self.durable.member.node
+        environment, node = self.environment, self.local.member.node
         if not environment.adopted:
             return Code.BLOCKED_NOT_ADOPTED(node=node)
         if environment.agent_fault:
@@ -184,7 +184,7 @@ class Replica:
 
     def _become_candidate(self, now_ms: int) -> None:
         round_ = self.peers.ask(now_ms)
-        self.candidate = Candidate(self.durable, self.pair, round_, now_ms, self._promote_deadline_ms)
+        self.candidate = Candidate(self.local, self.pair, round_, now_ms, self._promote_deadline_ms)
         self.candidate.begin(now_ms)
         self._check_candidate(self.candidate, now_ms)
 
@@ -199,10 +199,10 @@ class Replica:
 
     def _lead(self, candidate: Candidate, now_ms: int) -> None:
         """A majority sealed the epoch and the best log is here. The Primary appends its barrier."""
-        assert candidate.epoch is not None and candidate.epoch == self.durable.promise
+        assert candidate.epoch is not None and candidate.epoch == self.local.promise
         self.candidate = None
         promotion = pack_promotion(self.former.describe(candidate.epoch.number, candidate.began_ms, now_ms))
-        self.primary = Primary(self.durable, candidate.epoch, now_ms, self.quota)
+        self.primary = Primary(self.local, candidate.epoch, now_ms, self.quota)
         if candidate.first_list:
             if candidate.first_list.away:
                 self._log_alone(candidate.first_list)
@@ -210,19 +210,19 @@ class Replica:
         self.primary.begin(candidate.first_list, promotion)
         self._raise_log_version(self.primary)
         self.pair.on_lead()
-        self.durable.outbox.log("notice", f"epoch {candidate.epoch.number}: sealed, barrier at {self.primary.barrier}")
+        self.local.outbox.log("notice", f"epoch {candidate.epoch.number}: sealed, barrier at {self.primary.barrier}")
 
     def _raise_log_version(self, primary: Primary, demanded: bool = False) -> None:
         """Allows newer operations as soon as every member knows them. Nobody must be away, who might not."""
-        durable, members = self.durable, self.durable.log.members
+        local, members = self.local, self.local.log.members
         if primary.log_version >= self.environment.log_version or members is None or members.away:
             return
-        others = [self.peers.log_versions.get(store, 1) for store in durable.voters if store != durable.store]
+        others = [self.peers.log_versions.get(store, 1) for store in local.voters if store != local.store]
         newest = min([self.environment.log_version, *others])
         newest -= newest == ON_DEMAND and not demanded
         if newest > primary.log_version:
             primary.raise_log_version(newest)
-            durable.outbox.log("notice", f"the log's version is now {newest}: every member runs a food that knows it")
+            local.outbox.log("notice", f"the log's version is now {newest}: every member runs a food that knows it")
 
     # --- Orders of Pacemaker: demote ---
 
@@ -244,7 +244,7 @@ class Replica:
         if self.primary or self.candidate:
             self.failure = why
             if why:
-                self.durable.outbox.log("warning", f"no longer {self.role}: {why}")
+                self.local.outbox.log("warning", f"no longer {self.role}: {why}")
         self.primary, self.candidate, self._drain_until_ms = None, None, None
 
     def _isolated(self, primary: Primary, now_ms: int) -> bool:
@@ -256,19 +256,19 @@ class Replica:
         if not self.primary:
             return self._refuse_request(request)
         if self.donor.holds_back(command):
-            return self.durable.outbox.answer(request, Result("busy", {"text": "a node is catching up: try again"}))
+            return self.local.outbox.answer(request, Result("busy", {"text": "a node is catching up: try again"}))
         try:
             return self.primary.propose(request, command, caller)
         except NeedsVersion as needed:
-            return self.durable.outbox.answer(request, self._demand_version(self.primary, str(needed)))
+            return self.local.outbox.answer(request, self._demand_version(self.primary, str(needed)))
 
     def _demand_version(self, primary: Primary, why: str) -> Result:
         self._raise_log_version(primary, demanded=True)
         if primary.log_version >= ON_DEMAND:
             return Result("busy", {"text": "the log's version is being raised: try again"})
-        members, known = self.durable.log.members, self.peers.log_versions
+        members, known = self.local.log.members, self.peers.log_versions
         assert members is not None
-        known = known | {self.durable.store: self.environment.log_version}
+        known = known | {self.local.store: self.environment.log_version}
         nodes = [*(one.node for one in members.members if known.get(one.store, 1) < ON_DEMAND), *members.away]
         remedy = "".join(f"; if {node} is lost for good, run foodctl member remove {node}" for node in members.away)
         return Result(
@@ -284,20 +284,20 @@ class Replica:
     def read_stale(self, request: object, op: object, args: list[Any], caller: bytes = ROOT) -> None:
         if self.divergence.reason:
             found = Result("no_quorum", {"text": self.divergence.reason.text})
-        elif self.durable.log.members is None:
-            found = Result("no_quorum", {"text": f"{self.durable.member.node} has no data yet: ask another node"})
-        elif self.durable.readers_must_wait:
+        elif self.local.log.members is None:
+            found = Result("no_quorum", {"text": f"{self.local.member.node} has no data yet: ask another node"})
+        elif self.local.readers_must_wait:
             found = Result("busy", {"text": "too many clients list keys at this node: try again, or another one"})
         else:
-            found = self.durable.refusal(caller, op, args) or self.durable.query(op, args)
-        self.durable.outbox.answer(request, found)
+            found = self.local.refusal(caller, op, args) or self.local.query(op, args)
+        self.local.outbox.answer(request, found)
 
     def watch(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         """Answered by any node, once something has changed or after a while: food/core/watches.py."""
         if self.divergence.reason:
-            return self.durable.outbox.answer(request, Result("no_quorum", {"text": self.divergence.reason.text}))
+            return self.local.outbox.answer(request, Result("no_quorum", {"text": self.divergence.reason.text}))
         if now_ms - self._followed_ms > self.environment.isolation_ms:
-            return self.durable.outbox.answer(request, NOT_FOLLOWING)
+            return self.local.outbox.answer(request, NOT_FOLLOWING)
         return self.watches.add(request, args, now_ms, caller)
 
     @property
@@ -311,56 +311,54 @@ class Replica:
         if not primary or not primary.serving or primary.draining:
             return self._refuse_request(request)
         answering = [peer.member for peer in self.peers.recent(now_ms, ANSWERING_MS).values()]
-        members = next_list(change, self.durable, answering, primary.behind)
+        members = next_list(change, self.local, answering, primary.behind)
         if isinstance(members, Result):
-            return self.durable.outbox.answer(request, members)
+            return self.local.outbox.answer(request, members)
         if too_small := self.quota.too_small(change):
-            return self.durable.outbox.answer(request, too_small)
+            return self.local.outbox.answer(request, too_small)
         refused = primary.change_members(members, request)
         assert refused is None, refused
         verb = "added" if change.op == "add" else "removed"
-        return self.durable.outbox.log(
-            "notice", f"member list {members.number}: {change.member.node} {verb} by command"
-        )
+        return self.local.outbox.log("notice", f"member list {members.number}: {change.member.node} {verb} by command")
 
     def found_cluster(self, request: object, names: list[str]) -> None:
         """An operator names the nodes that are to found the cluster."""
-        self.durable.outbox.answer(request, name_founders(names, self.durable))
+        self.local.outbox.answer(request, name_founders(names, self.local))
 
     def survive(self, request: object, now_ms: int) -> None:
         """An operator gives up the other members, whose disks are lost for good. The next promotion leads without them.
 
         The cluster gets a new identity, so a store that was given up and comes back counts as another cluster's.
         """
-        durable, members = self.durable, self.durable.log.members
+        local, members = self.local, self.local.log.members
         answering = self.peers.recent(now_ms, ANSWERING_MS).values()
         with_data = sorted(peer.member.node for peer in answering if peer.answer.last != START)
         if members is None:
-            answer = Result("refused", {"text": f"{durable.member.node} has no data that could survive"})
-        elif node := durable.copy_of:  # it asks nobody, so it does not know whether the others are lost
+            answer = Result("refused", {"text": f"{local.member.node} has no data that could survive"})
+        elif node := local.copy_of:  # it asks nobody, so it does not know whether the others are lost
             text = f"this is the store of {node}: if that node is lost for good, remove it from Corosync's list first"
             answer = Result("refused", {"text": text})
         elif with_data:
             answer = Result("refused", {"text": f"not lost, but running with data: {', '.join(with_data)}"})
-        elif durable.is_quorum({durable.store}) and not self.pair.waits_for(self.pair.absent_since(now_ms)):
-            answer = Result("refused", {"text": f"{durable.member.node} needs no other member to go on"})
+        elif local.is_quorum({local.store}) and not self.pair.waits_for(self.pair.absent_since(now_ms)):
+            answer = Result("refused", {"text": f"{local.member.node} needs no other member to go on"})
         else:
             given_up = self.pair.survive(members)
-            durable.outbox.log("warning", f"by command, the next promotion goes on without {', '.join(given_up)}")
+            local.outbox.log("warning", f"by command, the next promotion goes on without {', '.join(given_up)}")
             if self.primary:  # it leads, and waits for a member that never comes back
                 self._seal_again(self.primary, now_ms)
             answer = Result(0, list(given_up))
-        durable.outbox.answer(request, answer)
+        local.outbox.answer(request, answer)
 
     def _refuse_request(self, request: object) -> None:
-        text = f"{self.durable.member.node} is not the primary"
-        self.durable.outbox.answer(request, Result("not_primary", {"text": text}))
+        text = f"{self.local.member.node} is not the primary"
+        self.local.outbox.answer(request, Result("not_primary", {"text": text}))
 
     # --- Messages ---
 
     def step(self, sender: Member, message: Message, now_ms: int) -> None:
         """Takes one message of another node."""
-        if sender.store == self.durable.store:
+        if sender.store == self.local.store:
             self._on_same_store(sender, message, now_ms)
             return
         match message:  # first those that clients wait for: each case that does not fit takes time
@@ -387,7 +385,7 @@ class Replica:
                     self.candidate.on_sealed(sender, message, now_ms)
             case Refused():
                 self._on_refused(sender, message, now_ms)
-            case Chunk(final=True) if self.durable.staged_only:
+            case Chunk(final=True) if self.local.staged_only:
                 self._last_piece = sender, message  # after it there is no state until the save is done
             case Range() | Chunk():
                 self._on_fetched(sender, message, now_ms)
@@ -398,57 +396,57 @@ class Replica:
 
     def _on_same_store(self, sender: Member, message: Message, now_ms: int) -> None:
         """One of the two is a copy, or both are. Raises StoreUnusable if this one has to give way."""
-        if sender.node == self.durable.member.node or now_ms - self._began_ms < START_MS:
+        if sender.node == self.local.member.node or now_ms - self._began_ms < START_MS:
             return
-        is_copy = sender.node == self.durable.copy_of
+        is_copy = sender.node == self.local.copy_of
         follows = self.primary is None and isinstance(message, Append | Heartbeat)  # the other one has newer writes
-        both_empty = self.durable.log.last == START and sender.node < self.durable.member.node
+        both_empty = self.local.log.last == START and sender.node < self.local.member.node
         if is_copy or follows or both_empty:
             raise StoreUnusable(f"this store is a copy of that of {sender.node}, which runs")
 
     def _on_ask(self, sender: Member, ask: Ask, now_ms: int) -> None:
-        durable = self.durable
-        if durable.copy_of:
+        local = self.local
+        if local.copy_of:
             return  # the others would take this process for the next one of the true store
         self.peers.on_ask(sender, ask)
         self.pair.on_ask(sender, now_ms)
         # A peer learns of this incarnation only after it has said what it remembers of our store. If this store is a
         # copy, the peer's memory of the true one is the only evidence, and our answer would overwrite it.
         introduce = sender.store in self.peers.known
-        reached = {durable.store, *self.peers.recent(now_ms, self.environment.isolation_ms)}
+        reached = {local.store, *self.peers.recent(now_ms, self.environment.isolation_ms)}
         obstacle, troubles = self.obstacle(now_ms), self.environment.troubles
-        durable.outbox.send(
+        local.outbox.send(
             sender.node,
             Answer(
                 incarnation=ask.incarnation,
                 round=ask.round,
-                promise=durable.promise,
-                last=durable.log.last,
-                commit=durable.commit,
-                list_number=durable.log.members.number if durable.log.members else 0,
-                nodes=durable.founding.offer,
+                promise=local.promise,
+                last=local.log.last,
+                commit=local.commit,
+                list_number=local.log.members.number if local.log.members else 0,
+                nodes=local.founding.offer,
                 role=self.role,
                 score=self.desired_score.score,
                 matched=self.primary is not None or (self.backup is not None and not self.backup.behind),
                 role_age_ms=now_ms - self.role_since_ms,
-                starts=durable.starts if introduce else 0,
-                own_incarnation=durable.incarnation if introduce else "",
-                remembers=durable.remembers.get(sender.store),
+                starts=local.starts if introduce else 0,
+                own_incarnation=local.incarnation if introduce else "",
+                remembers=local.remembers.get(sender.store),
                 verdict=int(self.pair.verdict_on(sender, ask)),
                 alone=self.pair.is_alone_without(sender.node),
                 obstacle=obstacle.text if obstacle else "",
-                quota=durable.budget.default_quota,
+                quota=local.budget.default_quota,
                 ceiling=self.environment.ceiling,
                 wanted=self.quota.wanted,
-                independent=durable.is_quorum(reached - {sender.store}),
+                independent=local.is_quorum(reached - {sender.store}),
                 troubles=tuple((trouble.kind, trouble.text) for trouble in troubles),
                 obstacle_code=str(obstacle.code) if obstacle else "",
                 trouble_codes=tuple(str(trouble.code) for trouble in troubles),
             ),
         )
-        durable.outbox.send(sender.node, self.divergence.digest())
-        if durable.state.log_version < self.environment.log_version:
-            durable.outbox.send(sender.node, Supports(self.environment.log_version))
+        local.outbox.send(sender.node, self.divergence.digest())
+        if local.state.log_version < self.environment.log_version:
+            local.outbox.send(sender.node, Supports(self.environment.log_version))
 
     def _on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
         if unusable := self.peers.on_answer(sender, answer):
@@ -478,41 +476,41 @@ class Replica:
         The same applies to a store missing from its own member list: peers may hold a newer one. An empty store knows
         no list.
         """
-        durable, known = self.durable, self.peers.known
-        if durable.copy_of or sender.store not in known:
+        local, known = self.local, self.peers.known
+        if local.copy_of or sender.store not in known:
             return False  # `sender` may be the only one who remembers a later start
-        if not durable.log.members:
+        if not local.log.members:
             return True
-        if quorum.holds(durable.voters, {durable.store, *known}):
+        if quorum.holds(local.voters, {local.store, *known}):
             return True
         # While this node was away everybody else in its list may have been replaced: a majority of the nodes will do.
         nodes = {peer.member.node for peer in known.values()}
-        return quorum.holds(durable.nodes, {durable.member.node, *nodes})
+        return quorum.holds(local.nodes, {local.member.node, *nodes})
 
     def _on_seal(self, sender: Member, epoch: Epoch) -> None:
         """Promise to refuse older epochs. Step down first; the answer leaves after the promise is durable."""
-        durable = self.durable
+        local = self.local
         if epoch.candidate != sender.store or not self._may_vote_for(sender) or self.divergence.reason:
             return None
-        if epoch != durable.promise:
-            if epoch.number <= durable.promise.number:
+        if epoch != local.promise:
+            if epoch.number <= local.promise.number:
                 return self._refuse(sender)
             self._promise(sender, epoch)
-            durable.outbox.log("notice", f"epoch {epoch.number}: promised to {sender.node}")
-        number = durable.log.members.number if durable.log.members else 0
-        return durable.outbox.send(sender.node, Sealed(epoch, durable.log.last, number, durable.founding.offer))
+            local.outbox.log("notice", f"epoch {epoch.number}: promised to {sender.node}")
+        number = local.log.members.number if local.log.members else 0
+        return local.outbox.send(sender.node, Sealed(epoch, local.log.last, number, local.founding.offer))
 
     def _promise(self, sender: Member, epoch: Epoch) -> None:
         self._step_down(f"superseded by {sender.node} in epoch {epoch.number}")
         self.backup = None
-        self.durable.promise_epoch(epoch)
+        self.local.promise_epoch(epoch)
 
     def _refuse(self, sender: Member) -> None:
         """Tells the sender of an older epoch which one is promised."""
         if sender.store not in self._refused:
             self._refused.add(sender.store)
             led = self.backup is not None or self.primary is not None
-            self.durable.outbox.send(sender.node, Refused(self.durable.promise, led))
+            self.local.outbox.send(sender.node, Refused(self.local.promise, led))
 
     def _on_refused(self, sender: Member, refused: Refused, now_ms: int) -> None:
         if self.candidate:
@@ -525,16 +523,14 @@ class Replica:
         elif primary.serving and not primary.draining and self._nobody_stands(now_ms):
             # The sender promised a candidate that failed, and would refuse this epoch for ever (PROTOCOL.md, P7).
             number = primary.epoch.number
-            self.durable.outbox.log(
-                "notice", f"epoch {number}: renewing, {sender.node} promised a candidate that failed"
-            )
+            self.local.outbox.log("notice", f"epoch {number}: renewing, {sender.node} promised a candidate that failed")
             self._seal_again(primary, now_ms)
 
     def _nobody_stands(self, now_ms: int) -> bool:
         """Whether a majority answers this primary, and no candidate is among those that answer."""
         answering = self.peers.recent(now_ms, ANSWERING_MS)
         candidates = [peer for peer in answering.values() if peer.answer.role == Role.CANDIDATE]
-        return not candidates and self.durable.is_quorum({self.durable.store, *answering})
+        return not candidates and self.local.is_quorum({self.local.store, *answering})
 
     def _seal_again(self, primary: Primary, now_ms: int) -> None:
         """A primary becomes a candidate for a newer epoch, without an order."""
@@ -556,30 +552,30 @@ class Replica:
 
     def _backup_of(self, sender: Member, epoch: Epoch, now_ms: int) -> Backup | None:
         """The Backup of this epoch, made if it is new. None if the sender was refused or ignored."""
-        durable = self.durable
+        local = self.local
         if epoch.candidate != sender.store or not self._may_vote_for(sender):
             return None
-        if epoch != durable.promise:
-            if epoch.number <= durable.promise.number:
+        if epoch != local.promise:
+            if epoch.number <= local.promise.number:
                 self._refuse(sender)
                 return None
             self._promise(sender, epoch)  # a majority has sealed it, or nobody could publish in it
         if self.backup is None:
             if not self.pair.may_follow(sender):
                 return None
-            self.backup = Backup(durable, sender, epoch, now_ms)
-            durable.outbox.log("notice", f"epoch {epoch.number}: following {sender.node} from {self.backup.matched}")
+            self.backup = Backup(local, sender, epoch, now_ms)
+            local.outbox.log("notice", f"epoch {epoch.number}: following {sender.node} from {self.backup.matched}")
         assert self.backup.epoch == epoch
         return self.backup
 
     def _on_fetched(self, sender: Member, message: Range | Chunk, now_ms: int) -> None:
-        if message.epoch != self.durable.promise:
+        if message.epoch != self.local.promise:
             return  # a late answer, of an older epoch
         if self.backup and self.backup.primary == sender:
             if isinstance(message, Range):
                 self.backup.on_append(message, now_ms)
                 progress = f"log matches up to entry {self.backup.matched}, {self.backup.behind} behind"
-                self.durable.outbox.log("debug", f"catch-up: received entries from {sender.node}, {progress}")
+                self.local.outbox.log("debug", f"catch-up: received entries from {sender.node}, {progress}")
             else:
                 self.backup.on_chunk(message, now_ms)
         elif self.candidate:
@@ -594,7 +590,7 @@ class Replica:
         A primary that restarted sends nothing in its former epoch. What it published may never have reached its disk,
         and its shorter log would cut what a backup has matched.
         """
-        if message.epoch != self.durable.promise:
+        if message.epoch != self.local.promise:
             return self._refuse(sender)
         if sender.store != message.epoch.candidate and not (self.primary and self.primary.epoch == message.epoch):
             return None
@@ -606,14 +602,14 @@ class Replica:
 
     def tick(self, now_ms: int) -> None:
         """Time passes. After a pause of this process, step with the waiting messages first."""
-        self.durable.note_node()
+        self.local.note_node()
         self.peers.tick(now_ms)
         self.pair.tick()
         self.quota.tick(now_ms)
         if self.pair.excuse_other(now_ms) and self.primary:
             self.primary.maybe_commit()
         self.donor.tick(now_ms)
-        self.durable.tick(now_ms)
+        self.local.tick(now_ms)
         for sender, fetch in self.donor.take_waiting():
             self._on_fetch(sender, fetch, now_ms)
         if self.candidate:
@@ -627,7 +623,7 @@ class Replica:
 
     def _note_who_serves(self, now_ms: int) -> None:
         if self.primary and self.primary.serving:
-            self.former.note(self.durable.member, self.primary.contact_ms(now_ms))
+            self.former.note(self.local.member, self.primary.contact_ms(now_ms))
         elif self.backup:
             self.former.note(self.backup.primary, self.backup.received_ms)
 
@@ -645,36 +641,36 @@ class Replica:
     # --- Two members: this one goes on alone, and takes the other one back in ---
 
     def _tick_pair(self, primary: Primary, now_ms: int) -> None:
-        durable = self.durable
+        local = self.local
         if alone := self.pair.list_without_other(now_ms):
             self._log_alone(alone)
             self.pair.leave_behind()
             primary.go_on_with(alone)
         elif returning := self._returning(primary, now_ms):
-            members = durable.log.members
+            members = local.log.members
             assert members is not None
             new = members.successor(sorted((*members.members, returning)), returning.node)
             refused = primary.change_members(new)
             assert refused is None, refused
-            primary.taken_in = durable.log.members_index, now_ms
-            durable.outbox.log("notice", f"member list {new.number}: {returning.node} is a member again")
+            primary.taken_in = local.log.members_index, now_ms
+            local.outbox.log("notice", f"member list {new.number}: {returning.node} is a member again")
         elif back := self._list_before_return(primary, now_ms):
-            durable.outbox.log(
+            local.outbox.log(
                 "warning", f"member list {back.number}: {', '.join(back.away)} does not follow, going on ALONE"
             )
             primary.go_on_with(back)
 
     def _log_alone(self, members: MemberList) -> None:
         text = f"member list {members.number}: going on ALONE without {', '.join(members.away)}: on one disk only"
-        self.durable.outbox.log("warning", text)
+        self.local.outbox.log("warning", text)
 
     def _returning(self, primary: Primary, now_ms: int) -> Member | None:
         """A member of a node that was away, once it has acknowledged the list that leaves it out, and has caught up."""
-        durable, members = self.durable, self.durable.log.members
-        if not members or not members.away or durable.members_pending or not primary.serving:
+        local, members = self.local, self.local.log.members
+        if not members or not members.away or local.members_pending or not primary.serving:
             return None
         peers = self.peers.recent(now_ms, ANSWERING_MS).values()
-        index = durable.log.members_index
+        index = local.log.members_index
         away = (p.member for p in peers if p.member.node in members.away and p.member.store not in members.stores)
         return next((m for m in away if primary.has_caught_up(m, index) and self.pair.may_return(m, now_ms)), None)
 
@@ -683,8 +679,8 @@ class Replica:
 
         That list is not committed, so the member never counted: this one needs nobody's word to go on without it.
         """
-        log, (index, since_ms) = self.durable.log, primary.taken_in
-        if index != log.members_index or not self.durable.members_pending:
+        log, (index, since_ms) = self.local.log, primary.taken_in
+        if index != log.members_index or not self.local.members_pending:
             return None
         if now_ms - since_ms < self.environment.isolation_ms:
             return None
@@ -699,7 +695,7 @@ class Replica:
         role = self.role
         if role == self._role:
             return False
-        self.durable.outbox.log("notice", f"role: {self._role} -> {role} in epoch {self.durable.promise.number}")
+        self.local.outbox.log("notice", f"role: {self._role} -> {role} in epoch {self.local.promise.number}")
         self._role, self.role_since_ms = role, now_ms
         return True
 
@@ -715,11 +711,11 @@ class Replica:
         self._score.update(score, now_ms, at_once)
 
     def _situation(self, now_ms: int) -> Situation:
-        durable, primary = self.durable, self.primary
-        environment = durable.environment
+        local, primary = self.local, self.primary
+        environment = local.environment
         leads = primary is not None and not primary.draining
         # An uncommitted list may rule here only, and others may lead with the former one: see `needed_besides`.
-        needs_all = not durable.members_pending and quorum.majority(durable.voters) == len(durable.voters)
+        needs_all = not local.members_pending and quorum.majority(local.voters) == len(local.voters)
         isolated = primary is not None and leads and self._isolated(primary, now_ms)
         peers = {} if leads and not isolated else self.peers.recent(now_ms, environment.isolation_ms)
         return Situation(
@@ -727,8 +723,8 @@ class Replica:
             lost_role=self.lost_role,
             leads=leads,
             isolated=isolated,
-            indispensable=needs_all or durable.store in durable.needed_besides,
-            reaches_majority=durable.is_quorum({durable.store, *peers}),
+            indispensable=needs_all or local.store in local.needed_besides,
+            reaches_majority=local.is_quorum({local.store, *peers}),
             silent=silent.member.node if (silent := self.pair.silent(now_ms)) else "",
             fencing=self.pair.fencing,
             take_over_possible=self.pair.take_over_possible(),
@@ -738,10 +734,10 @@ class Replica:
             diverged=self.divergence.reason,
             in_sync=self._in_sync(peers, now_ms),
             foreign=self._foreign(now_ms),
-            member=durable.member,
-            members=durable.log.members,
-            founding_nodes=durable.founding.nodes,
-            refuses_founding=durable.founding.refused,
+            member=local.member,
+            members=local.log.members,
+            founding_nodes=local.founding.nodes,
+            refuses_founding=local.founding.refused,
             peers=peers,
             environment=environment,
             doubt=self.pair.doubt,
@@ -751,7 +747,7 @@ class Replica:
 
     def _foreign(self, now_ms: int) -> Condition | None:
         """Why this store must not lead here, if it belongs to another node or cluster, or has forked."""
-        node, another_cluster = self.durable.copy_of, self.peers.outnumbered(now_ms, self.environment.isolation_ms)
+        node, another_cluster = self.local.copy_of, self.peers.outnumbered(now_ms, self.environment.isolation_ms)
         if node and not another_cluster:
             return Code.MISPLACED_STORE(node=node)
         return another_cluster or self.pair.forked()
@@ -765,16 +761,16 @@ class Replica:
         if self.backup and now_ms - self.backup.received_ms <= self.environment.isolation_ms:
             caught_up_ms = now_ms if not self.backup.behind else self._caught_up_ms
             return now_ms - caught_up_ms <= IN_SYNC_MS
-        return all(peer.answer.last <= self.durable.log.last for peer in peers.values())
+        return all(peer.answer.last <= self.local.log.last for peer in peers.values())
 
     # --- Effects ---
 
     def ready(self, now_ms: int) -> Ready:
         """What is to be done now, after the steps of a turn. Call `saved` once a Save is durable, then this again."""
-        assert not self.durable.unloaded, "a snapshot was installed, and its state was not loaded"
-        if self.durable.commit_target > self.durable.commit:  # the last turn had to stop
-            advance = self.primary.commit_and_answer if self.primary else self.durable.advance
-            advance(self.durable.commit_target)
+        assert not self.local.unloaded, "a snapshot was installed, and its state was not loaded"
+        if self.local.commit_target > self.local.commit:  # the last turn had to stop
+            advance = self.primary.commit_and_answer if self.primary else self.local.advance
+            advance(self.local.commit_target)
         if self._note_role(now_ms):  # a Save has changed it since the tick
             self._update_score(now_ms, role_changed=True)
         self.watches.answer_due(now_ms, self._followed_ms)
@@ -784,11 +780,11 @@ class Replica:
         if self.backup and not self.divergence.reason:
             self.backup.acknowledge()
         self._refused.clear()
-        self.durable.bound_views()
+        self.local.bound_views()
         if self._last_piece:
             last_piece, self._last_piece = self._last_piece, None
             self._on_fetched(*last_piece, now_ms)
-        return self.durable.take_ready(now_ms)
+        return self.local.take_ready(now_ms)
 
     def saved(self, now_ms: int) -> None:
         """The last Ready's Save is durable."""

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
 from food.core.donor import Donor
-from food.core.durable import Durable
 from food.core.peers import Peers
 from food.core.primary import Primary
+from food.core.replica_state import ReplicaState
 
 STILL_MS = 5_000  # without a commit, while an entry waits for one
 HEARD_AFTER_MS = 2_000  # a member that was heard only before that may have died at the beginning
@@ -20,8 +20,8 @@ STAND_BACK_MS = 10_000  # after the demote. Its log is the longest, so it would 
 
 
 class Standstill:
-    def __init__(self, durable: Durable, peers: Peers, donor: Donor):
-        self._durable, self._peers, self._donor = durable, peers, donor
+    def __init__(self, local: ReplicaState, peers: Peers, donor: Donor):
+        self._local, self._peers, self._donor = local, peers, donor
         self.why: Condition | None = None  # None while commits go on
         self.explains = False  # `why` says more than that members are silent
         self.offers = False  # its role, because another member would have a majority without this one
@@ -32,8 +32,8 @@ class Standstill:
         self._gave_way_ms: int | None = None
 
     def tick(self, primary: Primary | None, now_ms: int) -> None:
-        durable = self._durable
-        at = (primary.epoch, durable.commit) if primary and durable.commit < durable.log.last.index else None
+        local = self._local
+        at = (primary.epoch, local.commit) if primary and local.commit < local.log.last.index else None
         if at != self._at:
             self._at, self._since_ms = at, now_ms
         self.why, self.explains, self.offers = None, False, False
@@ -41,9 +41,9 @@ class Standstill:
             self._judge(primary, now_ms)
 
     def _judge(self, primary: Primary, now_ms: int) -> None:
-        durable, donor = self._durable, self._donor
-        stores = {*durable.voters, *durable.needed_besides} - {durable.store}
-        lacking = [store for store in sorted(stores) if primary.matched(store) <= durable.commit]
+        local, donor = self._local, self._donor
+        stores = {*local.voters, *local.needed_besides} - {local.store}
+        lacking = [store for store in sorted(stores) if primary.matched(store) <= local.commit]
         held = [(primary.matched(store), donor.sent_keys(store)) for store in lacking]
         if held != self._progress[0] or now_ms == self._since_ms:
             self._progress = held, now_ms
@@ -68,7 +68,7 @@ class Standstill:
         return max(primary.heard_ms(store), peer.asked_ms if peer else 0, self._donor.fetched_ms(store) or 0)
 
     def _name(self, store: str) -> str:
-        peer, members = self._peers.known.get(store), self._durable.log.members
+        peer, members = self._peers.known.get(store), self._local.log.members
         return peer.member.node if peer else members.node_of(store) if members else store
 
     def _has_successor(self, now_ms: int) -> bool:
@@ -78,7 +78,7 @@ class Standstill:
 
     def on_demote(self, now_ms: int) -> None:
         """Also if it was only isolated: where large packets are lost, connections break now and then."""
-        if self._at and now_ms - self._since_ms >= min(STILL_MS, self._durable.environment.isolation_ms):
+        if self._at and now_ms - self._since_ms >= min(STILL_MS, self._local.environment.isolation_ms):
             self._gave_way_ms, self._offer_ms = now_ms, min(2 * self._offer_ms, OFFER_MS_MAX)
 
     def stands_back(self, now_ms: int) -> bool:

@@ -58,10 +58,10 @@ def finish_turn(replica: Replica, shell: Shell, now_ms: int) -> None:
         if ready.save is None:
             break
         shell.save(ready.save)
-        if replica.durable.unloaded:
+        if replica.local.unloaded:
             # A donor keeps the log after its snapshot only for a reader that goes on asking.
             fetches = [(node, message) for node, message in ready.send if isinstance(message, Fetch)]
-            replica.durable.load(partial(shell.load_state, fetches))
+            replica.local.load(partial(shell.load_state, fetches))
         replica.saved(now_ms)
         assert len(readies) <= SAVES_MAX, "a turn does not come to rest"
     for ready in readies:

@@ -19,7 +19,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any
 
-from food.core.durable import Durable
+from food.core.replica_state import ReplicaState
 from food.core.state.callers import GATEWAY, ROOT
 from food.core.state.change_block import Change
 from food.core.state.imports import UNDER_WAY
@@ -78,8 +78,8 @@ class ChangesByKey:
 
 
 class Watches:
-    def __init__(self, durable: Durable):
-        self._durable = durable
+    def __init__(self, local: ReplicaState):
+        self._local = local
         self._new: list[Watch] = []  # not everything that these have missed has been searched yet
         self._waiting: dict[Span, dict[Watch, None]] = {}  # these have missed nothing up to the revision `_seen`
         self._seen = 0
@@ -92,15 +92,15 @@ class Watches:
         """`args` are [cluster, from, to, after], and True if events shall have the rows before them; or [from, to],
         which is answered at once with the revision to begin with."""
         match args:
-            case [bytes(), _] if self._durable.state.importing:  # one that has begun waits, and is told "compacted"
+            case [bytes(), _] if self._local.state.importing:  # one that has begun waits, and is told "compacted"
                 result = UNDER_WAY
             case [bytes(), end] if end is None or type(end) is bytes:
-                result = self._for(caller, (args[0], end), self._watched(self._durable.state.revision, []))
+                result = self._for(caller, (args[0], end), self._watched(self._local.state.revision, []))
             case [str(cluster), bytes(first), end, after, *more] if (
                 (end is None or type(end) is bytes) and is_whole(after) and [*map(type, more)] in ([], [bool])
             ):
-                if refusal := self._durable.refusal(caller, "may", ["read", first, end]):
-                    self._durable.outbox.answer(request, refusal)
+                if refusal := self._local.refusal(caller, "may", ["read", first, end]):
+                    self._local.outbox.answer(request, refusal)
                     return
                 if cluster == self._cluster and self._open < WATCHES_MAX:
                     watch = Watch(request, (first, end), after, more == [True], now_ms, caller)
@@ -117,7 +117,7 @@ class Watches:
             case _:
                 text = "a watch is [from, to], and then [cluster, from, to, after, before] as the last answer says"
                 result = Result("bad_request", {"text": text})
-        self._durable.outbox.answer(request, result)
+        self._local.outbox.answer(request, result)
 
     @property
     def cut_short(self) -> bool:
@@ -129,10 +129,10 @@ class Watches:
 
         `followed_ms`: when this node last had all that a primary had.
         """
-        state = self._durable.state
+        state = self._local.state
         if not self._in_order:
             return
-        self._left_bytes = self._durable.budget.turn
+        self._left_bytes = self._local.budget.turn
         # After a snapshot, a very large change or a jump, a watch that waits may have to be told "compacted".
         jumped_to = state.recent.jumps[-1].end if state.recent.jumps else 0
         if self._waiting and self._seen < max(state.recent.since, jumped_to):
@@ -144,7 +144,7 @@ class Watches:
             self._scan_changes()
         self._seen = state.revision
         self._scan_history()
-        if now_ms - followed_ms > self._durable.environment.isolation_ms:
+        if now_ms - followed_ms > self._local.environment.isolation_ms:
             for watch in [watch for watch in self._in_order if not watch.answered]:
                 self._answer(watch, NOT_FOLLOWING)
         while self._in_order and (self._in_order[0].answered or now_ms - self._in_order[0].since_ms >= WAIT_MS):
@@ -154,7 +154,7 @@ class Watches:
 
     def _scan_changes(self) -> None:
         """Costs as much as there is to tell, and little for each range that is watched."""
-        changes = ChangesByKey(self._durable.state.recent.after(self._seen))
+        changes = ChangesByKey(self._local.state.recent.after(self._seen))
         for key in changes.keys:
             if (one := (key, key + b"\0")) in self._waiting:
                 self._notify(one, changes.of(one))
@@ -171,10 +171,10 @@ class Watches:
                 self._new.append(watch)
             elif watch.after <= self._seen:
                 if watch.before not in results:
-                    results[watch.before] = self._result(found, self._durable.state.revision, watch.before)
+                    results[watch.before] = self._result(found, self._local.state.revision, watch.before)
                 self._answer(watch, results[watch.before])
             elif later := _after(found, watch.after):  # the client was ahead of this node
-                self._answer(watch, self._result(later, self._durable.state.revision, watch.before))
+                self._answer(watch, self._result(later, self._local.state.revision, watch.before))
 
     def _result(self, found: Sequence[Change], revision: int, with_before: bool) -> Result:
         """All that concerns a watch up to `revision`, or as much as fits: whole revisions only.
@@ -190,7 +190,7 @@ class Watches:
                 break
             event = change.row.to_wire(change.key) if change.row else [change.key, None, changed_at]
             if with_before:
-                before = change.before if changed_at > self._durable.state.compacted else None
+                before = change.before if changed_at > self._local.state.compacted else None
                 event = [event, before.to_wire(change.key) if before else None]
                 size += EVENT_BYTES + len(change.key) + before.size if before else 0
             events.append(event)
@@ -227,8 +227,8 @@ class Watches:
 
     def _compacted(self, after: int) -> Result | None:
         """The answer, if this node cannot tell all that has changed for somebody who knows this revision."""
-        recent = self._durable.state.recent
-        if after < self._durable.state.imported.since:  # a key may have gone back to an older revision
+        recent = self._local.state.recent
+        if after < self._local.state.imported.since:  # a key may have gone back to an older revision
             text = f"the keys were imported after revision {after}: read them again"
             return Result("compacted", {"text": text, "revision": recent.since, "everywhere": 1})
         if jump := recent.passed_over(after):
@@ -243,20 +243,20 @@ class Watches:
     def _changes_for(self, watch: Watch, most: int) -> ChangesByKey:
         """The next revisions, until they fill this watch's answer or have at least `most` changes."""
         changes, size = list[Change](), 0
-        for change in self._durable.state.recent.after(watch.after):
+        for change in self._local.state.recent.after(watch.after):
             is_enough = len(changes) >= most or size > EVENTS_BYTES_MAX
             if is_enough and change.revision > changes[-1].revision:
                 return ChangesByKey(changes)
             changes.append(change)
             if holds(watch.keys, change.key):
                 size += _size(change)
-        return ChangesByKey(changes, self._durable.state.revision)
+        return ChangesByKey(changes, self._local.state.revision)
 
     def _go_on(self, watch: Watch, found: list[Change], revision: int) -> None:
         """`found` is what concerns the watch up to `revision`."""
         if found:
             self._answer(watch, self._result(found, revision, watch.before))
-        elif revision < self._durable.state.revision:
+        elif revision < self._local.state.revision:
             watch.after = revision
             self._new.append(watch)
         else:
@@ -269,7 +269,7 @@ class Watches:
     def _answer(self, watch: Watch, result: Result) -> None:
         watch.answered = True
         self._open -= 1
-        self._durable.outbox.answer(watch.request, self._for(watch.caller, watch.keys, result))
+        self._local.outbox.answer(watch.request, self._for(watch.caller, watch.keys, result))
         self._stop_waiting(watch)
 
     def _stop_waiting(self, watch: Watch) -> None:
@@ -284,17 +284,17 @@ class Watches:
 
         A gateway follows all keys for all its clients, and must judge them anew when the users' hash changes.
         """
-        access = self._durable.state.access
+        access = self._local.state.access
         if not access.in_use:
             return result
         if caller == GATEWAY and result.status == 0:
             return Result(0, [*result.value, access.hash])
-        return self._durable.refusal(caller, "may", ["read", *keys]) or result
+        return self._local.refusal(caller, "may", ["read", *keys]) or result
 
     def _expire(self, watch: Watch) -> None:
         if watch.answered:
             return
-        if watch.after > self._durable.state.revision:
+        if watch.after > self._local.state.revision:
             self._answer(watch, Result("no_quorum", {"text": "this node has not caught up: ask another one"}))
         else:  # if it is still new, what it has missed was looked at up to `after`
             revision = self._seen if watch in self._waiting.get(watch.keys, {}) else watch.after
@@ -306,7 +306,7 @@ class Watches:
 
     @property
     def _cluster(self) -> str:
-        members = self._durable.log.members
+        members = self._local.log.members
         return members.cluster if members else ""
 
 

@@ -23,16 +23,16 @@ try:
     import msgpack
     import zmq
 
-    from food.core.durable import LogTooNew
     from food.core.pair import TakenForEnded
     from food.core.replica import StoreUnusable
+    from food.core.replica_state import LogTooNew
     from food.daemon import hugepages
     from food.daemon.daemon import Daemon
     from food.daemon.guardian_pipe import GuardianGone, GuardianPipe
     from food.daemon.net.transport import CannotListen
     from food.daemon.storage.errors import NO_MEMORY, StoreBroken, StoreCorrupt
     from food.daemon.storage.lean_start import noted_start
-    from food.shared.hashing import hash_refusal
+    from food.shared.blake2b_check import hash_refusal
 except ImportError as error:
     print(f"ImportError: {error}", file=sys.stderr)  # the guardian reports this line as the exit reason
     sys.exit(EXIT_INSTALLED)

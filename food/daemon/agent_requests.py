@@ -223,7 +223,7 @@ class AgentRequests:
         if replica.role == Role.PRIMARY or renewing:
             if self.degraded and replica.primary:
                 in_sync = replica.primary.in_sync(now_ms - replica.environment.isolation_ms)
-                if len(in_sync) < len(replica.durable.voters):
+                if len(in_sync) < len(replica.local.voters):
                     return OCF_DEGRADED_PROMOTED, summary(replica, now_ms)
             return OCF_RUNNING_PROMOTED, ""
         healthy = replica.desired_score.score == SCORE_IN_SYNC or replica.role == Role.CANDIDATE

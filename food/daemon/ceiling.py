@@ -5,7 +5,7 @@ The quota counts keys. Real memory may be more: what many small keys have left b
 
 from __future__ import annotations
 
-from food.core.durable import Durable
+from food.core.replica_state import ReplicaState
 from food.core.state import growth
 
 STEPS = 8  # of the margin
@@ -25,9 +25,9 @@ class Ceiling:
         self._left = 0  # when the size was set
         self._state = 0  # the id of the state that had it: a reference would keep that in memory after a snapshot
 
-    def check(self, durable: Durable, left: int, now_ms: int = 0) -> None:
+    def check(self, local: ReplicaState, left: int, now_ms: int = 0) -> None:
         """`left`: by how many bytes the process can still grow."""
-        margin, state = durable.budget.spare // 2, durable.state
+        margin, state = local.budget.spare // 2, local.state
         step = margin // STEPS
         if left > margin + step:
             self.size = None

@@ -18,13 +18,13 @@ import zmq
 from food import __version__
 from food.conditions.catalog import Code
 from food.core import turn
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.memory_budget import LEAN_BYTES, MemoryBudget
 from food.core.messages import Ack, Ended, Message
 from food.core.quota import in_mib
 from food.core.ready import Save, Severity
 from food.core.replica import Replica
+from food.core.replica_state import ReplicaState
 from food.core.state import growth
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import Result, State
@@ -46,10 +46,10 @@ from food.daemon.storage.store import Store, quarantine
 from food.daemon.ticks import LIMIT_MS_MIN, Ticks
 from food.shared import memory
 from food.shared.codec import BadFrame
-from food.shared.counts import counted
-from food.shared.keys import DaemonKeys
+from food.shared.encryption_keys import DaemonKeys
+from food.shared.guardian_packets import Hello, Keys
 from food.shared.logger import Logger
-from food.shared.packets import Hello, Keys
+from food.shared.plurals import counted
 
 BEAT_EVERY = 16  # requests or answers of clients; each may take a millisecond
 REMIND_MS = 3_000  # well within a donor's SOURCE_IDLE_MS
@@ -95,13 +95,13 @@ class Daemon:
             tuple(sorted(self._addresses)), self._settings["isolation_ms"], log_version=LOG_VERSION
         )
         environment = environment._replace(way_back=self._former.way_back)
-        durable = Durable(recovered, secrets.token_hex(8) + LENIENT, environment, self._store.budget)
-        self._members = durable.log.members  # the list that `_addresses` was made for
-        self.replica = Replica(durable, now_ms)
+        local = ReplicaState(recovered, secrets.token_hex(8) + LENIENT, environment, self._store.budget)
+        self._members = local.log.members  # the list that `_addresses` was made for
+        self.replica = Replica(local, now_ms)
         self._ticks = Ticks(self.replica, now_ms)
-        self._rounds = Rounds(durable)
-        durable.feed_watchdog = self._feed_watchdog  # not while it replays the log: that is part of the start
-        self._transport.authenticator.is_users_key = lambda key: key in durable.state.access.by_key
+        self._rounds = Rounds(local)
+        local.feed_watchdog = self._feed_watchdog  # not while it replays the log: that is part of the start
+        self._transport.authenticator.is_users_key = lambda key: key in local.state.access.by_key
         external = bool(self._settings.get("external"))
         log = self._logger.log
         self._orders = GuardianOrders(self.replica, pipe, self._settings["id"], log, now_ms, external=external)
@@ -111,10 +111,10 @@ class Daemon:
         self._client_requests.failures = hello.get("failures", 0)
         for error in self._apply_settings():  # as after a reload: the others' addresses work
             self._logger.error(error)
-        keys, last = len(durable.state.rows), durable.log.last.index
+        keys, last = len(local.state.rows), local.log.last.index
         self._logger.notice(
-            f"up: food {__version__}, store {durable.store}, start {durable.starts}, epoch {durable.promise.number},"
-            f" log to {last}, committed to {durable.commit}, {counted(keys, 'key', grouped=False)}, on {address}"
+            f"up: food {__version__}, store {local.store}, start {local.starts}, epoch {local.promise.number},"
+            f" log to {last}, committed to {local.commit}, {counted(keys, 'key', grouped=False)}, on {address}"
         )
         self._report_keys()
 
@@ -130,13 +130,13 @@ class Daemon:
         return MemoryBudget.of(self._limits.memory, self._settings.get("quota_mib"), self._settings.get("history_mib"))
 
     def _share_memory(self) -> MemoryBudget:
-        durable = self.replica.durable
-        budget = self._budget().beside(growth.size(durable.state))
+        local = self.replica.local
+        budget = self._budget().beside(growth.size(local.state))
         if self._orders.lean:
             budget = budget.when_short()
         if self._store.defragmenting:
             budget = budget.keeping(budget.history, min(budget.kept_log, LEAN_BYTES))
-        durable.budget = self._store.budget = budget
+        local.budget = self._store.budget = budget
         self._warn_if_history_limited(budget.history // MIB)
         return budget
 
@@ -185,7 +185,7 @@ class Daemon:
                 if stalled := transport.disconnect_stalled():
                     self._logger.warning(f"disconnected {stalled} local clients that do not read their answers")
             self._finish_turn(now_ms)
-            if replica.durable.log.members is not self._members:
+            if replica.local.log.members is not self._members:
                 self._update_addresses()
             if ticking or self._orders.role != replica.role:
                 self._former.report(replica, self._pipe, self._logger.error)
@@ -206,7 +206,7 @@ class Daemon:
         self.say_last_words()
 
     def _sleep_s(self) -> float:
-        if self.replica.durable.turn.cut_short or self.replica.watches.cut_short:
+        if self.replica.local.turn.cut_short or self.replica.watches.cut_short:
             return 0
         if self._rounds.held:
             return min(self._ticks.sleep_s, max(0, self._rounds.due_ms - self._clock.now_ms) / 1000)
@@ -221,7 +221,7 @@ class Daemon:
     def say_last_words(self) -> None:
         """The last message: one of two members may now go on alone."""
         for node in self.replica.pair.last_words_go_to():
-            self.send(node, Ended(self.replica.durable.incarnation))
+            self.send(node, Ended(self.replica.local.incarnation))
 
     def _receive(self, ready: set[Any], now_ms: int) -> None:
         transport = self._transport
@@ -271,7 +271,7 @@ class Daemon:
         """Closes the daemon because its store must not vote any more. Returns the reason for the exit."""
         self.close()
         try:
-            self._quarantine(why, empty=self.replica.durable.log.members is None)
+            self._quarantine(why, empty=self.replica.local.log.members is None)
         except StoreBroken as error:
             return str(error)
         return why
@@ -284,7 +284,7 @@ class Daemon:
         except BadFrame as error:
             self._dropped.count(f"from a peer: {error}")
             return
-        members = self.replica.durable.log.members
+        members = self.replica.local.log.members
         if members and envelope.cluster and envelope.cluster != members.cluster:
             self._dropped.count(f"from {envelope.sender.node!r:.40}, which belongs to another cluster")
             self.replica.peers.on_stranger(envelope.sender.node, envelope.cluster, now_ms)
@@ -369,9 +369,9 @@ class Daemon:
 
     def _update_addresses(self) -> None:
         """Forgets nodes that are neither in Corosync's list nor members. A member that left Corosync still votes."""
-        self._members = members = self.replica.durable.log.members
+        self._members = members = self.replica.local.log.members
         voting = {member.node for member in members.members} if members else set[str]()
-        known = voting | {*self.replica.durable.nodes}
+        known = voting | {*self.replica.local.nodes}
         self._addresses = {node: address for node, address in self._addresses.items() if node in known}
         self._connect_to_peers()
 
@@ -412,20 +412,20 @@ class Daemon:
         if ticking and self._store.sweep_due:
             self._share_memory()
             self.replica.environment = self.replica.environment._replace(sweep_due=True)
-            self.replica.durable.flush_soon()
+            self.replica.local.flush_soon()
 
     def _check_memory(self, now_ms: int) -> None:
-        durable, left = self.replica.durable, self._limits.left(memory.use())
-        self._ceiling.check(durable, left, now_ms)
+        local, left = self.replica.local, self._limits.left(memory.use())
+        self._ceiling.check(local, left, now_ms)
         self._client_requests.memory.memory_left = left
         self._orders.lean = now_ms < self._ceiling.lean_until_ms
-        before, ceiling = durable.environment.ceiling, self._ceiling.size
+        before, ceiling = local.environment.ceiling, self._ceiling.size
         if ceiling is not None and before is None:
-            text = f"{max(0, left) // MIB} of {durable.budget.memory // MIB} MiB are left"
+            text = f"{max(0, left) // MIB} of {local.budget.memory // MIB} MiB are left"
             self._logger.warning(f"short of memory: {text}; the store may not grow beyond {in_mib(ceiling)}")
         elif ceiling is None and before is not None:
             self._logger.notice("there is enough memory again")
-        self.replica.environment = durable.environment._replace(ceiling=ceiling)
+        self.replica.environment = local.environment._replace(ceiling=ceiling)
 
     # --- Shell: what the core wants done ---
 
@@ -475,7 +475,7 @@ class Daemon:
         self._logger.log(severity, text)
 
     def _encode(self, message: Message) -> bytes:
-        members = self.replica.durable.log.members
+        members = self.replica.local.log.members
         return encode(members.cluster if members else "", self._member, message)
 
 

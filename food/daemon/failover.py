@@ -21,11 +21,11 @@ def obstacles(replica: Replica, now_ms: int) -> dict[str, Condition | None] | No
 
     None if this node is not the primary, or if the cluster is meant to have only one member.
     """
-    primary, members = replica.primary, replica.durable.log.members
+    primary, members = replica.primary, replica.local.log.members
     if primary is None or not primary.serving or members is None or len(members.members) + len(members.away) < 2:
         return None
     if len(members.members) == 1:
-        node, away = replica.durable.member.node, ", ".join(members.away)
+        node, away = replica.local.member.node, ", ".join(members.away)
         return {node: Code.BLOCKED_ALONE(node=node, peers=away)}
     outlook = Outlook(replica, primary, members, now_ms)
     stuck = replica.standstill.why if replica.standstill.explains else None
@@ -40,12 +40,12 @@ class Outlook:
         self._primary = primary
         self._members = members
         self._now_ms = now_ms
-        self._own = replica.durable.store
+        self._own = replica.local.store
 
     def name(self, member: Member) -> str:
         """What its node is called now. The member list keeps the former name of a node that was renamed."""
         if member.store == self._own:
-            return self._replica.durable.member.node
+            return self._replica.local.member.node
         peer = self._replica.peers.known.get(member.store)
         return peer.member.node if peer else member.node
 
@@ -85,7 +85,7 @@ class Outlook:
 
     def _why_silent(self, node: str) -> Condition:
         replica = self._replica
-        if node not in replica.durable.nodes:
+        if node not in replica.local.nodes:
             return Code.BLOCKED_DEPARTED(node=node)
         others = (peer for store, peer in replica.peers.known.items() if store not in self._members.stores)
         if any(peer.member.node == node for peer in others):

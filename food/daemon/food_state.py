@@ -39,7 +39,7 @@ def summary(replica: Replica, now_ms: int) -> str:
 
 def core_conditions(replica: Replica, now_ms: int) -> list[Condition]:
     """Return the conditions that follow from the core's state, beginning with the role."""
-    divergence, state, leads = replica.divergence, replica.durable.state, replica.primary is not None
+    divergence, state, leads = replica.divergence, replica.local.state, replica.primary is not None
     found = [*_role_conditions(replica, now_ms)]
     if divergence.differing and not divergence.reason:  # otherwise the role's condition already says so
         found.append(Code.PEERS_DIVERGED(nodes=", ".join(sorted(divergence.differing))))
@@ -58,7 +58,7 @@ def _role_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
     if lost_role := replica.lost_role:
         yield lost_role
         return
-    yield Code.ROLE(role=replica.role, epoch=replica.durable.promise.number)
+    yield Code.ROLE(role=replica.role, epoch=replica.local.promise.number)
     if replica.primary is None:
         reason = replica.desired_score.reason  # a demoted node keeps a primary's score and reason for a moment
         yield Code.DEMOTED() if reason.code is Code.PRIMARY or reason.kind is Kind.WRITES else reason
@@ -68,7 +68,7 @@ def _role_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
     if why := why_writes_wait(replica):
         yield why
         return
-    away, members = [*_away_conditions(replica, now_ms)], len(replica.durable.voters)
+    away, members = [*_away_conditions(replica, now_ms)], len(replica.local.voters)
     if away and members == 1:
         yield Code.ALONE(peers=", ".join(map(str, away)))
     else:
@@ -90,14 +90,14 @@ def why_writes_wait(replica: Replica) -> Condition | None:
 
 def away_nodes(replica: Replica) -> tuple[str, ...]:
     """Return the nodes that the member list was changed without. Each rejoins by itself when it returns."""
-    members = replica.durable.log.members
+    members = replica.local.log.members
     return members.away if members else ()
 
 
 def _away_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
     for node in away_nodes(replica):
         peer = next((peer for peer in replica.peers.known.values() if peer.member.node == node), None)
-        if node not in replica.durable.nodes:
+        if node not in replica.local.nodes:
             yield Code.AWAY_MEMBER_DEPARTED(node=node)
         elif peer and now_ms - peer.asked_ms <= replica.environment.isolation_ms:
             yield Code.MEMBER_AWAY(node=node, state=Code.CATCHING_UP())
@@ -114,8 +114,8 @@ def departed_members(replica: Replica) -> list[str]:
 def renamed_members(replica: Replica) -> dict[str, str]:
     """Map the listed name of each renamed member to its node's present name. Its store still votes."""
     present = {store: peer.member.node for store, peer in replica.peers.known.items()}
-    present[replica.durable.store] = replica.durable.member.node
-    return {m.node: present[m.store] for m in _unlisted(replica) if present.get(m.store) in replica.durable.nodes}
+    present[replica.local.store] = replica.local.member.node
+    return {m.node: present[m.store] for m in _unlisted(replica) if present.get(m.store) in replica.local.nodes}
 
 
 def renamed_condition(replica: Replica, former: str, node: str, now_ms: int, *, with_remedy: bool = True) -> Condition:
@@ -123,18 +123,18 @@ def renamed_condition(replica: Replica, former: str, node: str, now_ms: int, *, 
 
     The member is removed for a moment, so all others must answer. A primary also needs a successor.
     """
-    durable = replica.durable
+    local = replica.local
     answering = replica.peers.recent(now_ms, replica.environment.isolation_ms)
-    peers = [answering[store] for store in durable.voters if store in answering]
-    leaders = [durable.member.node] if replica.primary else [peer.member.node for peer in peers if peer.accepts_writes]
+    peers = [answering[store] for store in local.voters if store in answering]
+    leaders = [local.member.node] if replica.primary else [peer.member.node for peer in peers if peer.accepts_writes]
     successors = [peer for peer in peers if peer.answer.matched and peer.answer.score]
-    has_successor = bool(successors) if replica.primary else durable.listed
-    can_work = {*durable.voters} <= {durable.store, *answering} and (node not in leaders or has_successor)
+    has_successor = bool(successors) if replica.primary else local.listed
+    can_work = {*local.voters} <= {local.store, *answering} and (node not in leaders or has_successor)
     first = "move the role away, " if node in leaders else ""
     return Code.MEMBER_RENAMED(node=node, former=former, first=first, with_remedy=with_remedy and can_work)
 
 
 def _unlisted(replica: Replica) -> list[Member]:
     """Return the members whose names are not in Corosync's node list."""
-    members = replica.durable.log.members
-    return [member for member in members.members if member.node not in replica.durable.nodes] if members else []
+    members = replica.local.log.members
+    return [member for member in members.members if member.node not in replica.local.nodes] if members else []

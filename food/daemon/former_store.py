@@ -27,7 +27,7 @@ class FormerStore:
 
     def report(self, replica: Replica, pipe: GuardianPipe, log: Callable[[str], None]) -> None:
         """Has the guardian note a store as soon as it holds a log, and logs the commands once."""
-        if not self._noted and (self.way_back or replica.durable.log.members):
+        if not self._noted and (self.way_back or replica.local.log.members):
             self._noted = True
             pipe.send(had_store=True)
         if self.way_back and not self._logged and replica.desired_score.reason.code is Code.ALL_STORES_LOST:

@@ -20,7 +20,7 @@ from food.daemon.condition_log import ConditionLog
 from food.daemon.guardian_pipe import GuardianPipe
 from food.daemon.status import store_text
 from food.daemon.surveys import Survey, Surveys
-from food.shared import packets
+from food.shared import guardian_packets
 from food.shared.roles import Role
 
 ATTRIBUTE_QUIET_MS = 1_500  # an attribute that changes during a transition makes Pacemaker compute a new one
@@ -102,7 +102,7 @@ class GuardianOrders:
             if node := self._replica.pair.node_to_look_at(now_ms):
                 self._pipe.order(look=node, began=self._replica.pair.moment(now_ms))
 
-    def on_look(self, found: packets.Look | None, now_ms: int) -> None:
+    def on_look(self, found: guardian_packets.Look | None, now_ms: int) -> None:
         """The guardian's answer to an order to look at another node. None: one of Pacemaker's tools failed."""
         pair = self._replica.pair
         if found is None:
@@ -130,7 +130,7 @@ class GuardianOrders:
         )
         pair.on_look(look, now_ms)
 
-    def on_survey(self, found: packets.Survey | None, now_ms: int) -> None:
+    def on_survey(self, found: guardian_packets.Survey | None, now_ms: int) -> None:
         """The guardian's answer to an order for a survey. None: Pacemaker's tool failed."""
         self._surveys.take(Survey(**found) if found else None, now_ms)
 
@@ -144,19 +144,19 @@ class GuardianOrders:
 
     def _restart_ahead(self) -> Condition | None:
         """The next process of one of two members cannot go on alone before it has met the other one (T1)."""
-        durable = self._replica.durable
-        if self._now_ms >= self._restart_until_ms or len(durable.voters) != 2 or self._external:
+        local = self._replica.local
+        if self._now_ms >= self._restart_until_ms or len(local.voters) != 2 or self._external:
             return None
-        return Code.BLOCKED_RESTART_PENDING(node=durable.member.node)
+        return Code.BLOCKED_RESTART_PENDING(node=local.member.node)
 
     def _report_members(self) -> None:
         """The guardian must know who could go on if this daemon stood still (food/guardian/keepers/stall.py)."""
-        durable = self._replica.durable
-        members = durable.log.members
+        local = self._replica.local
+        members = local.log.members
         if members is None or members is self._members:
             return
         self._members = members
-        others = [member.node for member in members.members if member.store != durable.store]
+        others = [member.node for member in members.members if member.store != local.store]
         one_of_two = len(members.members) == 2 and len(others) == 1
         needed = 1 if one_of_two else quorum.majority(members.stores)
         self._pipe.send(voters=others, needed=needed, away=list(members.away))
@@ -197,21 +197,21 @@ class GuardianOrders:
         elif quiet and not outdated:
             self._outdated_ms = None
         late = self._outdated_ms is not None and now_ms - self._outdated_ms >= ATTRIBUTE_LATE_MS
-        durable = self._replica.durable
+        local = self._replica.local
         # A list of two still counts while the list that follows it is not committed.
-        one_of_two = len(durable.voters) == 2 or durable.needed_besides
-        will = {f"{self._name}-store": store_text(durable, "ended")} if one_of_two else {}
+        one_of_two = len(local.voters) == 2 or local.needed_besides
+        will = {f"{self._name}-store": store_text(local, "ended")} if one_of_two else {}
         if will and self._replica.role == Role.BACKUP:
             # Pacemaker may stop and start this instance before the primary has looked, so this one outlives the stop.
             # A primary does without it: the other one is promoted first, and each attribute would delay that.
-            will[f"{self._name}-ended"] = store_text(durable)
+            will[f"{self._name}-ended"] = store_text(local)
         if will != self._will:  # at once: the other one of two may wait for the proof that this process has ended
             self._will = will
             self._pipe.order(attributes={}, will=will)
         if outdated and (quiet or late) and not acting:
             self._attributes, self._outdated_ms = (text, self.keys), None
             # `store` shows an operator a store that was copied or rolled back; `keys`, two nodes with different keys.
-            store = store_text(durable, "external" if self._external else "")
+            store = store_text(local, "external" if self._external else "")
             texts: dict[str, str | None] = {"state": text, "store": store, "keys": self.keys}
             if one_of_two:
                 texts["ended"] = None

@@ -1,7 +1,7 @@
 """The daemon's end of the pipe to its guardian.
 
 The daemon sends heartbeats and orders, such as a new promotion score; the guardian carries the orders out and confirms
-each. food/shared/packets.py has their fields. Nothing here knows Pacemaker's tools.
+each. food/shared/guardian_packets.py has their fields. Nothing here knows Pacemaker's tools.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import json
 import socket
 from typing import Any, Unpack
 
-from food.shared.packets import Hello, Order, ToDaemon, ToGuardian
+from food.shared.guardian_packets import Hello, Order, ToDaemon, ToGuardian
 
 PACKET_BYTES_MAX = 64 * 1024
 HEARTBEAT_MS = 50

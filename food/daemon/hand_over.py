@@ -26,7 +26,7 @@ class HandOver:
 
     def waits_for(self, now_ms: int) -> str:
         """The node that could soon follow this primary, but not yet; "" if there is no reason to wait."""
-        replica, members = self._replica, self._replica.durable.log.members
+        replica, members = self._replica, self._replica.local.log.members
         if not replica.primary or replica.primary.draining or members is None or len(members.members) > 2:
             return ""
         answering = replica.peers.recent(now_ms, ANSWERING_MS)
@@ -37,7 +37,7 @@ class HandOver:
         if peer is None:
             return ""
         answer = peer.answer
-        if answer.list_number != members.number or answer.commit < replica.durable.log.members_index:
+        if answer.list_number != members.number or answer.commit < replica.local.log.members_index:
             return peer.member.node
         if self._member_round is None:
             self._member_round = answer.round

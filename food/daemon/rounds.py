@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from food.core import quorum
-from food.core.durable import Durable
 from food.core.messages import Ack, Heartbeat, Member, Message
+from food.core.replica_state import ReplicaState
 
 HELD_MS = 10
 
 
 class Rounds:
-    def __init__(self, durable: Durable):
-        self._durable = durable
+    def __init__(self, local: ReplicaState):
+        self._local = local
         self.held: Heartbeat | None = None  # to be published at `due_ms`
         self.due_ms = 0
         self._published: Heartbeat | None = None  # if that was the last message to all
@@ -33,7 +33,7 @@ class Rounds:
         if last and not self._missing and now_ms < self.due_ms and message[:3] == last[:3]:  # only its round is new
             self.held = message
             return self._quickest
-        voters = self._durable.voters
+        voters = self._local.voters
         self.held, self.due_ms = None, now_ms + HELD_MS
         self._published = message if len(voters) > 2 else None
         self._quickest, self._missing = [], quorum.majority(voters) - 1
@@ -43,6 +43,6 @@ class Rounds:
         last = self._published
         if not self._missing or not last or ack != (last.epoch, last.last.index, last.round):
             return
-        if sender.store in self._durable.voters and sender.node not in self._quickest:
+        if sender.store in self._local.voters and sender.node not in self._quickest:
             self._quickest.append(sender.node)
             self._missing -= 1

@@ -9,11 +9,11 @@ from dataclasses import replace
 
 from food import __version__
 from food.conditions.catalog import Code, Condition
-from food.core.durable import Durable
 from food.core.membership import admission_command
 from food.core.messages import Member
 from food.core.peers import Peer
 from food.core.replica import Replica
+from food.core.replica_state import ReplicaState
 from food.core.snapshot import Progress
 from food.core.state import growth
 from food.core.state.imports import GIVING_UP
@@ -22,20 +22,20 @@ from food.daemon.failover import obstacles
 from food.daemon.food_state import away_nodes, departed_members, renamed_condition, renamed_members, why_writes_wait
 from food.daemon.net.transport import Transport
 from food.shared import memory
-from food.shared.keys import DaemonKeys
+from food.shared.encryption_keys import DaemonKeys
 from food.shared.roles import Role
 from food.shared.status import HashMismatch, Importing, MemberStatus, NodeStatus, PrimaryAddress, Trouble
 
 ESTIMATE_AFTER_MS = 1_000  # of a snapshot; before that its speed says little
 
 
-def store_text(durable: Durable, condition: str = "") -> str:
+def store_text(local: ReplicaState, condition: str = "") -> str:
     """Names this process in Pacemaker. One of two members reads it of the other one: `read_process` in
     food/guardian/keepers/look.py.
 
     `condition` is "external" for a process that was started outside Pacemaker, which a stop does not end, or "ended".
     """
-    return f"{durable.store}, start {durable.starts}" + (f", {condition}" if condition else "")
+    return f"{local.store}, start {local.starts}" + (f", {condition}" if condition else "")
 
 
 def keys_text(keys: DaemonKeys | None) -> str:
@@ -45,21 +45,21 @@ def keys_text(keys: DaemonKeys | None) -> str:
 
 def node_status(replica: Replica, transport: Transport, now_ms: int) -> NodeStatus:
     """Return the status of this node, the primary and every member. The caller adds the request counters."""
-    durable, environment, limit = replica.durable, replica.environment, replica.quota.limit
-    members, state = durable.log.members, durable.state
+    local, environment, limit = replica.local, replica.environment, replica.quota.limit
+    members, state = local.log.members, local.state
     blockers = obstacles(replica, now_ms) or {}
     promoting = f"being promoted: {replica.candidate.missing()}" if replica.candidate else ""
     reason = replica.desired_score.reason.followed_by(promoting, environment.unpromoted)
     return NodeStatus(
-        node=durable.member.node,
+        node=local.member.node,
         role=replica.role,
-        promise=durable.promise,
+        promise=local.promise,
         cluster=members.cluster if members else None,
         primary=_primary(replica, transport),
         version=__version__,
         batches=True,
-        last=durable.log.last.index,
-        commit=durable.commit,
+        last=local.log.last.index,
+        commit=local.commit,
         applied=state.applied,
         revision=state.revision,
         key_count=len(state.rows),
@@ -67,11 +67,11 @@ def node_status(replica: Replica, transport: Transport, now_ms: int) -> NodeStat
         state_hash=f"{state.hash:016x}",
         users_on=state.access.table.enabled,
         importing=_importing(state),
-        store=durable.store,
-        starts=durable.starts,
+        store=local.store,
+        starts=local.starts,
         votes=not replica.divergence.reason,
         member_list=members.number if members else 0,
-        member_list_pending=durable.members_pending,
+        member_list_pending=local.members_pending,
         had_store=None if members else bool(environment.way_back),
         members=tuple(_member(replica, transport, member, now_ms) for member in _nodes(replica)),
         score=replica.desired_score.score,
@@ -87,7 +87,7 @@ def node_status(replica: Replica, transport: Transport, now_ms: int) -> NodeStat
         full=replica.quota.full,
         no_space=environment.no_space or None,
         resident_bytes=memory.use().resident,
-        memory_limit_bytes=durable.budget.memory,
+        memory_limit_bytes=local.budget.memory,
         keys=keys_text(transport.keys),
         plaintext=transport.keys is None,
         refused=dict(transport.authenticator.lately),
@@ -102,7 +102,7 @@ def _importing(state: State) -> Importing | None:
 
 def _primary(replica: Replica, transport: Transport) -> PrimaryAddress | None:
     if replica.role == Role.PRIMARY:
-        return PrimaryAddress(replica.durable.member.node, transport.endpoint)
+        return PrimaryAddress(replica.local.member.node, transport.endpoint)
     if replica.backup:
         node = replica.backup.primary.node
         return PrimaryAddress(node, transport.client_endpoint(node))
@@ -111,21 +111,21 @@ def _primary(replica: Replica, transport: Transport) -> PrimaryAddress | None:
 
 def _nodes(replica: Replica) -> list[Member]:
     """The voters and learners, then the other nodes of Corosync's list, and those that are away (no store)."""
-    durable = replica.durable
-    known = list(durable.log.members.members) if durable.log.members else [durable.member]
-    others = (peer.member for peer in replica.peers.known.values() if peer.member.node in durable.nodes)
+    local = replica.local
+    known = list(local.log.members.members) if local.log.members else [local.member]
+    others = (peer.member for peer in replica.peers.known.values() if peer.member.node in local.nodes)
     known += [member for member in others if member not in known]
-    if durable.member not in known:
-        known.append(durable.member)
+    if local.member not in known:
+        known.append(local.member)
     names = {member.node for member in known}
-    others_of_list = dict.fromkeys((*durable.nodes, *away_nodes(replica)))
+    others_of_list = dict.fromkeys((*local.nodes, *away_nodes(replica)))
     return sorted(known) + [Member(node, "") for node in others_of_list if node not in names]
 
 
 def _member(replica: Replica, transport: Transport, member: Member, now_ms: int) -> MemberStatus:
-    durable, node = replica.durable, member.node
-    members, peer = durable.log.members, replica.peers.known.get(member.store)
-    if member.store == durable.store:
+    local, node = replica.local, member.node
+    members, peer = local.log.members, replica.peers.known.get(member.store)
+    if member.store == local.store:
         row, state = _this_node(replica, transport.endpoint, now_ms)
     elif peer:
         row, state = _other_node(replica, peer, now_ms)
@@ -141,7 +141,7 @@ def _member(replica: Replica, transport: Transport, member: Member, now_ms: int)
         state, advice = rename.preceded_by(state), rename.text
     elif voting and node in departed_members(replica):
         state = Code.MEMBER_DEPARTED(node=node, with_remedy=can_change).preceded_by(state)
-    elif away and node not in durable.nodes:
+    elif away and node not in local.nodes:
         state = Code.PEER_DEPARTED(node=node, with_remedy=can_change)
     elif away:
         state = Code.PEER_AWAY(state=state)
@@ -170,13 +170,13 @@ def _can_change_members(replica: Replica, now_ms: int) -> bool:
 
 
 def _this_node(replica: Replica, endpoint: str, now_ms: int) -> tuple[MemberStatus, Condition]:
-    durable, backup, troubles = replica.durable, replica.backup, replica.environment.troubles
+    local, backup, troubles = replica.local, replica.backup, replica.environment.troubles
     row = MemberStatus(
         answers=True,
         endpoint=endpoint,
         role=replica.role,
-        epoch=durable.promise.number,
-        last=durable.log.last.index,
+        epoch=local.promise.number,
+        last=local.log.last.index,
         lag=backup.behind if backup else 0,
         score=replica.desired_score.score,
         since_s=(now_ms - replica.role_since_ms) // 1000,
@@ -195,7 +195,7 @@ def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus
     in_sync = answer.matched and recent and not sent_keys
     if (fetched_ms := replica.donor.fetched_ms(peer.member.store)) is not None:
         age_ms = min(age_ms, now_ms - fetched_ms)  # on a slow link, our questions wait behind the pieces
-    lag = max(0, replica.durable.log.last.index - answer.last.index)
+    lag = max(0, replica.local.log.last.index - answer.last.index)
     if replica.primary:  # since that answer, thousands of writes may have been acknowledged
         lag = min(lag, replica.primary.behind(peer.member.store))
     state = _with_snapshot(Code.IN_SYNC() if in_sync else Code.CATCHING_UP(), sent_keys, now_ms)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from food.conditions.catalog import Code, Condition
 from food.core.membership import ANSWERING_MS
 from food.core.replica import Replica
-from food.shared.bans import is_meant
+from food.shared.deliberate_bans import is_meant
 from food.shared.roles import Role
 
 SURVEY_CALM_MS = 10_000  # from the end of a survey to the next one, so that a slow tool does not run all the time
@@ -62,7 +62,7 @@ class Surveys:
 
     def take(self, survey: Survey | None, now_ms: int) -> None:
         """None: Pacemaker's tool failed, so what it said before may no longer be true."""
-        node = self._replica.durable.member.node
+        node = self._replica.local.member.node
         self._asked_ms = now_ms
         self.barred = _why_barred(survey, node) if survey else None
         if survey:  # a failure must not begin the quick surveys anew: they may be what overloads the machine

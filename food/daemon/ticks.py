@@ -86,7 +86,7 @@ class Ticks:
         if now_ms - self._stirred_ms < CALM_AFTER_MS or limit_ms < LIMIT_MS_MIN or replica.candidate:
             return False
         if primary := replica.primary:
-            others = {*replica.durable.voters}.difference(primary.in_sync(now_ms - HEARD_MS))
+            others = {*replica.local.voters}.difference(primary.in_sync(now_ms - HEARD_MS))
             return primary.serving and not primary.draining and (not others or self._are_gone(others))
         backup = replica.backup
         if backup is not None and now_ms - backup.received_ms < HEARD_MS:

@@ -49,9 +49,9 @@ from food.foodctl.members import ASK_THE_DOCTOR, WAIT_S, Done, View, change, fou
 from food.foodctl.messages import warn
 from food.foodctl.status_text import describe, describe_history, describe_members, in_order, table
 from food.foodctl.users import key_id
-from food.shared.counts import counted
 from food.shared.curve import public_of
-from food.shared.keys import INSECURE, KEY_BYTES, ClientKeys
+from food.shared.encryption_keys import INSECURE, KEY_BYTES, ClientKeys
+from food.shared.plurals import counted
 
 if TYPE_CHECKING:
     from food.foodctl.doctor.diagnosis import Diagnosis

@@ -25,7 +25,7 @@ from food.foodctl.backups.file import named
 from food.foodctl.interface import COMPARE, client_of, interrupted_later, say, typed
 from food.foodctl.messages import warn
 from food.foodctl.quoting import words
-from food.shared.counts import counted
+from food.shared.plurals import counted
 
 LOOK_S = 0.2  # at a lock while its command runs
 GRACE_S = 5.0  # for a command to end after SIGTERM

@@ -19,8 +19,8 @@ from food.foodctl.messages import warn
 from food.foodctl.parameters import in_effect, is_external, read_clones
 from food.shared.addresses import is_numeric_address
 from food.shared.curve import client_keys
+from food.shared.encryption_keys import INSECURE, derive, read_secret
 from food.shared.ip_version import chosen
-from food.shared.keys import INSECURE, derive, read_secret
 from food.shared.text_file import CONFIG_BYTES_MAX, Unreadable, read_text
 
 COROSYNC_CONF = "/etc/corosync/corosync.conf"

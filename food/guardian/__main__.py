@@ -21,7 +21,7 @@ from food.guardian.startup.preflight import (
 )
 from food.guardian.startup.store_place import NotMounted
 from food.guardian.startup.validation import validate
-from food.shared.keys import KeyMissing, KeyUnusable
+from food.shared.encryption_keys import KeyMissing, KeyUnusable
 from food.shared.logger import plain
 
 SWITCHES = {"foreground", "check", "clear", "version", "help"}

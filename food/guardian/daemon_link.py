@@ -1,4 +1,4 @@
-"""What guardian and daemon say to each other. food/shared/packets.py has the fields, daemon_process.py the pipe."""
+"""What guardian and daemon say to each other. guardian_packets.py has the fields, daemon_process.py the pipe."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from food.shared.logger import plain
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.packets import Addresses, Hello, Keys, Settings, ToDaemon, ToGuardian
+    from food.shared.guardian_packets import Addresses, Hello, Keys, Settings, ToDaemon, ToGuardian
 
 TEXT_CHARS_MAX = 200  # of a tool's error, which the daemon passes on to the other nodes
 

@@ -56,7 +56,7 @@ from food.guardian.startup.store_place import note_place, path_of_note
 from food.guardian.startup.validation import check_start, gateway_options
 from food.guardian.successor import Successor, wait_for_end
 from food.guardian.tool_runner import ToolRunner
-from food.shared.keys import INSECURE
+from food.shared.encryption_keys import INSECURE
 from food.shared.logger import Logger
 
 OVERSLEPT_S = 0.2

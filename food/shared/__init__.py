@@ -1,1 +1,1 @@
-"""Code that two or more of food's processes use. It imports no other package of food."""
+"""Code that two or more of food's processes use. Of food's other packages, it imports only `conditions`."""

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import zmq
 from zmq.utils import z85
 
-from food.shared.keys import ClientKeys, DaemonKeys
+from food.shared.encryption_keys import ClientKeys, DaemonKeys
 
 EVENTS_A_TURN = 200  # read at most so many at once, so that the caller's loop goes on
 MISMATCH = int(zmq.PROTOCOL_ERROR_ZMTP_MECHANISM_MISMATCH)

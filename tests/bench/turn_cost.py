@@ -21,11 +21,11 @@ ROOT = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT)]
 
 from food.core import turn as driver
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import Message
 from food.core.ready import Save
 from food.core.replica import Replica
+from food.core.replica_state import ReplicaState
 from food.core.state.callers import NODE, ROOT, Caller
 from food.core.state.commands import LOG_VERSION, SESSIONS_BY_CLUSTER
 from food.core.state.machine import Result
@@ -48,7 +48,7 @@ class Node:
         directory.mkdir()
         self.store = Store(directory, name)
         environment = Environment(NODES, 10_000, log_version=LOG_VERSION)
-        self.replica = Replica(Durable(self.store.recovered, name, environment), 0)
+        self.replica = Replica(ReplicaState(self.store.recovered, name, environment), 0)
         self.published: list[bytes] = []
         self.sent: list[tuple[str, bytes]] = []
         self.answered = 0
@@ -73,8 +73,8 @@ class Node:
         self.spent_s += time.process_time() - began
 
     def _frame(self, message: Message) -> bytes:
-        members = self.replica.durable.log.members
-        return encode(members.cluster if members else "", self.replica.durable.member, message)
+        members = self.replica.local.log.members
+        return encode(members.cluster if members else "", self.replica.local.member, message)
 
     def publish(self, message: Message) -> None:
         self.published.append(self._frame(message))
@@ -103,14 +103,14 @@ class Trio:
         for _ in range(100):
             self.deliver()
         self.primary.replica.promote(self.now_ms, self.now_ms + 10_000)
-        while self.primary.replica.durable.state.log_version < SESSIONS_BY_CLUSTER:
+        while self.primary.replica.local.state.log_version < SESSIONS_BY_CLUSTER:
             self.deliver()
 
     def turn_users_on(self) -> None:
         """From now on a user writes, whose role has ten ranges."""
         replica = self.primary.replica
         replica._raise_log_version(replica.primary, demanded=True)
-        while replica.durable.state.log_version < LOG_VERSION:
+        while replica.local.state.log_version < LOG_VERSION:
             self.deliver()
         changes = [["add_user", [name, b""]] for name in ("root", "app")] + [["add_role", ["app"]]]
         changes += [["grant", ["app", b"%d" % digit, b"%d:" % digit, 2]] for digit in range(10)]

@@ -18,7 +18,7 @@ from food.client.retry import VALUE_BYTES_MAX
 from food.core.messages import Ask, Member, incarnation
 from food.daemon.net import wire
 from food.shared.curve import encrypt_connection, public_of
-from food.shared.keys import ClientKeys, derive, read_secret
+from food.shared.encryption_keys import ClientKeys, derive, read_secret
 
 GIVES_UP_S = 1.0
 FLOOD_S = 10.0

@@ -37,7 +37,7 @@ from lab.demo import FENCE_DEVICE, broken_fencing
 from support.long import SEED, size
 from support.marks import only_long, only_release
 
-from food.core.durable import KEEP_BYTES
+from food.core.replica_state import KEEP_BYTES
 from food.core.state.commands import VALUE_BYTES_MAX
 
 pytestmark = pytest.mark.cluster

@@ -41,13 +41,13 @@ from food.client.endpoints import split_endpoints
 from food.client.errors import Refused
 from food.client.retry import Request, Requester
 from food.client.status import Status, parse
-from food.core.durable import Durable, LogTooNew
 from food.core.environment import Environment
 from food.core.fetcher import Fetcher
 from food.core.log import pack_members, unpack_members
 from food.core.messages import Answer, Chunk, Entry, Epoch, Kind, Member, MemberList, Message, Position
 from food.core.promotions import Promotion, pack_promotion, with_barrier
 from food.core.replica import Replica, StoreUnusable
+from food.core.replica_state import LogTooNew, ReplicaState
 from food.core.snapshot import Source
 from food.core.state.commands import LOG_VERSION, BadCommand, decode
 from food.core.state.machine import IMPORT, Session, State
@@ -87,8 +87,8 @@ from food.guardian.guardian import Guardian
 from food.guardian.keepers.attributes import ATTRIBUTES_MAX
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
-from food.shared import codec, keys
-from food.shared.keys import INSECURE
+from food.shared import codec, encryption_keys
+from food.shared.encryption_keys import INSECURE
 from food.shared.logger import LINE_LIMIT_BYTES, PRIORITIES, Logger
 from food.shared.unpack import unpackb
 
@@ -288,14 +288,14 @@ def session(data: bytes) -> bool:
 # --- Messages from peers, as the core handles them ---
 
 
-def _durable() -> Durable:
-    durable = Durable(blank(ALL[0]), "incarnation", Environment(tuple(one.node for one in ALL), 1_500))
-    durable.promise_epoch(Epoch(1, "b"))
+def _local() -> ReplicaState:
+    local = ReplicaState(blank(ALL[0]), "incarnation", Environment(tuple(one.node for one in ALL), 1_500))
+    local.promise_epoch(Epoch(1, "b"))
     founding = Entry(1, Epoch(1, "b"), Kind.MEMBERS, pack_members(LIST))
-    durable.append([founding, Entry(2, Epoch(1, "b"), Kind.COMMAND, pack([0, 0, 0, "put", b"k", b"v"]))])
-    durable.advance(1)
-    durable.take_ready(NOW_MS)
-    return durable
+    local.append([founding, Entry(2, Epoch(1, "b"), Kind.COMMAND, pack([0, 0, 0, "put", b"k", b"v"]))])
+    local.advance(1)
+    local.take_ready(NOW_MS)
+    return local
 
 
 def _pieces() -> list[bytes]:
@@ -310,8 +310,8 @@ def _pieces() -> list[bytes]:
 @decoder(more=_pieces)
 def snapshot(data: bytes) -> bool:
     """A header, then pieces. A snapshot that was accepted can be saved, and its sessions work."""
-    durable = _durable()
-    fetcher = Fetcher(durable, EPOCH, ALL[1], NOW_MS)
+    local = _local()
+    fetcher = Fetcher(local, EPOCH, ALL[1], NOW_MS)
     chunks = parts(data)
     for number, piece in enumerate(chunks):
         chunk = Chunk(EPOCH, Position(EPOCH, 9), number, number == len(chunks) - 1, piece)
@@ -320,17 +320,17 @@ def snapshot(data: bytes) -> bool:
                 break
         except LogTooNew as error:
             return refused(error)
-    ready = durable.take_ready(NOW_MS)
+    ready = local.take_ready(NOW_MS)
     for _, event in ready.log_lines:
         refused(event)
-    if durable.commit != 9:
+    if local.commit != 9:
         return False
     assert ready.save and ready.save.snapshot
     numbers = [n for piece in ready.save.staged for row in [*piece.rows, *piece.records] for n in row]
     assert all(-SQLITE_MAX <= number < SQLITE_MAX for number in numbers if type(number) is int), "it cannot be saved"
-    for index, (one, known) in enumerate(list(durable.state.sessions.items()), 10):
-        codec.pack([1, *durable.state.apply(index, pack([one, known.seq + 1, 0, "put", b"k", b"v"]))])
-    durable.state.take_changes()
+    for index, (one, known) in enumerate(list(local.state.sessions.items()), 10):
+        codec.pack([1, *local.state.apply(index, pack([one, known.seq + 1, 0, "put", b"k", b"v"]))])
+    local.state.take_changes()
     return True
 
 
@@ -360,15 +360,15 @@ class _Shell:
     """Stands in for a daemon without sockets, disk and guardian, and keeps its answers."""
 
     def __init__(self) -> None:
-        durable = _durable()
-        replica = Replica(durable, NOW_MS)
+        local = _local()
+        replica = Replica(local, NOW_MS)
         replica.peers.ask(NOW_MS)
         for one in ALL[1:]:
             said = Answer(
-                durable.incarnation,
+                local.incarnation,
                 1,
-                durable.promise,
-                durable.log.last,
+                local.promise,
+                local.log.last,
                 1,
                 1,
                 (),
@@ -380,8 +380,8 @@ class _Shell:
                 one.store,
                 None,
             )
-            replica.peers.on_answer(one, said._replace(nodes=durable.nodes))
-        durable.take_ready(NOW_MS)
+            replica.peers.on_answer(one, said._replace(nodes=local.nodes))
+        local.take_ready(NOW_MS)
         self.answers: list[tuple[Any, Any]] = []
         self.daemon = Daemon.__new__(Daemon)
         self.dropped = DroppedFrames()
@@ -397,7 +397,7 @@ class _Shell:
         vars(self.daemon).update(
             replica=replica,
             _member=ALL[0],
-            _rounds=Rounds(durable),
+            _rounds=Rounds(local),
             _dropped=self.dropped,
             _ticks=Ticks(replica, NOW_MS),
         )
@@ -429,7 +429,7 @@ def clients(data: bytes) -> bool:
     shell = _Shell()
     shell.requests.handle(shell.socket, [b"route", data], NOW_MS)
     shell.daemon.replica.watches.answer_due(NOW_MS + WAIT_MS, NOW_MS + WAIT_MS)
-    answers = shell.answers + shell.daemon.replica.durable.outbox.ready.answers
+    answers = shell.answers + shell.daemon.replica.local.outbox.ready.answers
     assert len(answers) == 1, f"{len(answers)} answers"
     request, result = answers[0]
     assert request[:2] == (shell.socket, [b"route"])
@@ -472,7 +472,7 @@ def control(data: bytes) -> bool:
     """The agent's request. It gets one answer, at the latest when its time is over."""
     lines: list[str] = []
     pipe: Any = _NoPipe()
-    replica = Replica(_durable(), NOW_MS)
+    replica = Replica(_local(), NOW_MS)
     external = len(data) % 2 == 0
 
     def log(level: str, line: str) -> None:
@@ -626,7 +626,7 @@ def config(data: bytes) -> bool:
     return True
 
 
-CLIENT_KEYS = keys.ClientKeys(bytes(range(32)), bytes(range(32, 64)))
+CLIENT_KEYS = encryption_keys.ClientKeys(bytes(range(32)), bytes(range(32, 64)))
 
 
 @decoder(key_file.client_file(CLIENT_KEYS, "of food").encode())
@@ -636,7 +636,7 @@ def client_key(data: bytes) -> bool:
         os.write(descriptor, data)
         os.fchmod(descriptor, 0o600)
         found = key_file.read_client_file(f"/proc/self/fd/{descriptor}")
-    except keys.KeyUnusable as error:
+    except encryption_keys.KeyUnusable as error:
         return refused(error)
     finally:
         os.close(descriptor)
@@ -731,14 +731,14 @@ class _Disk:
         self._kept = tempfile.TemporaryDirectory(prefix="food-fuzz-", dir=IN_MEMORY)
         self.directory = Path(self._kept.name)
         with closing(Store(self.directory, "n1")) as store:
-            durable = Durable(store.recovered, "incarnation", Environment(tuple(one.node for one in ALL), 1_500))
-            durable.promise_epoch(Epoch(1, "b"))
-            durable.append([Entry(1, Epoch(1, "b"), Kind.MEMBERS, pack_members(LIST))])
+            local = ReplicaState(store.recovered, "incarnation", Environment(tuple(one.node for one in ALL), 1_500))
+            local.promise_epoch(Epoch(1, "b"))
+            local.append([Entry(1, Epoch(1, "b"), Kind.MEMBERS, pack_members(LIST))])
             bodies: list[list[Any]] = [["open"], ["put", b"k", b"v"], ["put", b"l", b"w"]]
             for index, body in enumerate(bodies, 2):
-                durable.append([Entry(index, Epoch(1, "b"), Kind.COMMAND, pack([0, 0, 0, *body]))])
-            durable.advance(3)
-            ready = durable.take_ready(NOW_MS)
+                local.append([Entry(index, Epoch(1, "b"), Kind.COMMAND, pack([0, 0, 0, *body]))])
+            local.advance(3)
+            ready = local.take_ready(NOW_MS)
             assert ready.save
             store.save(ready.save)
         self.rows: list[tuple[str, str, Any, bytes]] = []

@@ -149,8 +149,8 @@ POINTS = [
     *_sides(
         "guardian",
         ("run-directory", "food.guardian.guardian:own_directory", "start"),
-        ("key", "food.shared.keys:read_secret", "start"),
-        ("reload-key", "food.shared.keys:read_secret", "reload"),
+        ("key", "food.shared.encryption_keys:read_secret", "start"),
+        ("reload-key", "food.shared.encryption_keys:read_secret", "reload"),
         ("lock", "food.guardian.locks:take", "start", "guardian.lock"),
         ("sign", "food.guardian.locks:sign", "start"),
         ("daemon-lock", "food.guardian.locks:take", "start", "daemon.lock"),
@@ -402,11 +402,11 @@ def load_agent() -> Any:
 
 def _small_limits() -> None:
     """With these, one second of writes causes flushes, checkpoints, compaction, and snapshots of many pieces."""
-    from food.core import donor, durable, snapshot
+    from food.core import donor, replica_state, snapshot
     from food.daemon.storage import database, segments
 
-    durable.FLUSH_ENTRIES, durable.FLUSH_MS = 20, 50
-    durable.KEEP_BYTES = 300_000
+    replica_state.FLUSH_ENTRIES, replica_state.FLUSH_MS = 20, 50
+    replica_state.KEEP_BYTES = 300_000
     snapshot.CHUNK_BYTES_MAX = 20_000
     donor.SOURCE_IDLE_MS = 300  # else the log is kept for a reader that was killed
     database.CHECKPOINT_BYTES = 256 * 1024

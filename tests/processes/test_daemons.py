@@ -30,7 +30,7 @@ from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 
 from food.client.errors import CompareFailed, FoodError
 from food.client.listing import Item, Row
-from food.core.durable import Recovered
+from food.core.replica_state import Recovered
 from food.daemon.storage.store import Store
 from food.shared.codec import pack, unpack
 

@@ -28,7 +28,7 @@ from food.client.endpoints import listens
 from food.client.errors import Unavailable
 from food.foodctl import commands, endpoints
 from food.foodctl.command_line import main, parser
-from food.shared.keys import derive
+from food.shared.encryption_keys import derive
 
 MANUAL = runpy.run_path(str(ROOT / "deploy" / "manual"))
 PORT = 19_960

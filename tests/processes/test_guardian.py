@@ -24,7 +24,7 @@ from support.waiting import HOUR_S, PATIENCE_S, ended, eventually
 
 from food.guardian import locks
 from food.guardian.gateway_process import BEATS_S_MAX
-from food.shared.keys import INSECURE, derive
+from food.shared.encryption_keys import INSECURE, derive
 
 DAEMON = SUPPORT / "fake_daemon.py"
 

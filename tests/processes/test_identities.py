@@ -14,10 +14,10 @@ from food.client.channels import Channels, Settings
 from food.client.errors import PermissionDenied, Refused, Unavailable
 from food.client.key_file import client_file
 from food.client.retry import Request
-from food.shared import claims
+from food.shared import credentials
 from food.shared.codec import pack, unpack
 from food.shared.curve import client_keys, encrypt_connection, public_of
-from food.shared.keys import ClientKeys
+from food.shared.encryption_keys import ClientKeys
 
 PORT = 21_700
 ALICE = b"a" * 32
@@ -86,10 +86,10 @@ def cluster():
 @pytest.mark.parametrize("node", ["n1", "n2"])
 def test_root_on_any_node_gets_in_and_may_speak_for_others(cluster, node):
     with closing(Caller([socket_of(cluster[node])])) as root:
-        assert root.may(b"secret") is True and root.may(b"secret", claims.GATEWAY) is True
-        assert [root.may(key, claims.of_user("alice")) for key in (b"app/k", b"secret")] == [True, "permission"]
-        assert root.may(b"app/k", claims.of_user("alice", 1)) == "old_login"
-        assert root.may(b"app/k", claims.NOBODY) == "no_user"
+        assert root.may(b"secret") is True and root.may(b"secret", credentials.GATEWAY) is True
+        assert [root.may(key, credentials.of_user("alice")) for key in (b"app/k", b"secret")] == [True, "permission"]
+        assert root.may(b"app/k", credentials.of_user("alice", 1)) == "old_login"
+        assert root.may(b"app/k", credentials.NOBODY) == "no_user"
 
 
 @pytest.mark.parametrize("way", ["tcp", "the primary's socket", "a backup's socket"])
@@ -106,7 +106,13 @@ def test_a_key_is_the_same_user_by_every_way(cluster, way):
 def test_a_claim_without_the_proof_gains_nothing(cluster):
     shared = Caller(cluster.endpoints, cluster.key_file)
     with closing(shared), closing(Caller(cluster.endpoints, key_file(cluster, ALICE))) as alice:
-        for claim in (claims.ROOT, claims.GATEWAY, claims.of_user("root"), claims.of_key(cluster.keys.node), b"\xc1"):
+        for claim in (
+            credentials.ROOT,
+            credentials.GATEWAY,
+            credentials.of_user("root"),
+            credentials.of_key(cluster.keys.node),
+            b"\xc1",
+        ):
             assert (shared.may(b"app/k", claim), alice.may(b"secret", claim)) == ("no_user", "permission")
 
 
@@ -128,7 +134,7 @@ def test_the_group_at_the_socket_is_the_user_shared(cluster):
     (cluster["n1"].run_dir / "client.sock").chmod(0o666)
     get = pack([1, "r", ["get", b"secret"]])
     assert "the user 'shared' may not read 'secret'" in ask(get)["text"]
-    assert ask(claims.frame(claims.ROOT), get)["reason"] == "no_user"
+    assert ask(credentials.frame(credentials.ROOT), get)["reason"] == "no_user"
     assert ask(pack([1, "k", None])).keys() == {"server", "secret"}
 
 
@@ -143,7 +149,7 @@ def test_a_withdrawn_key_stops_working_on_an_open_connection(cluster):
             assert bob.may(b"app/k") == "permission"
             root("w", "auth", "disable", [])
             level(cluster)
-            assert bob.may(b"app/k") == bob.may(b"app/k", claims.NOBODY) == "permission"
+            assert bob.may(b"app/k") == bob.may(b"app/k", credentials.NOBODY) == "permission"
             root("w", "auth", "enable", [])
     late = Caller(cluster.endpoints, key_file(cluster, secret))
 

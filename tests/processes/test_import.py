@@ -21,8 +21,8 @@ from support.waiting import PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.client.errors import Refused, Unavailable
-from food.core.durable import Durable
 from food.core.environment import Environment
+from food.core.replica_state import ReplicaState
 from food.core.state.commands import LOG_VERSION
 from food.foodctl.backups import etcd_import
 from food.foodctl.command_line import main
@@ -43,9 +43,9 @@ def on_disks(cluster):
     found = []
     for node in cluster:
         node.kill()
-        durable = Durable(recovered(node), "", Environment((), 0, log_version=LOG_VERSION))
-        durable.advance(durable.log.last.index)
-        found.append(shown(durable.state))
+        local = ReplicaState(recovered(node), "", Environment((), 0, log_version=LOG_VERSION))
+        local.advance(local.log.last.index)
+        found.append(shown(local.state))
     assert all(one == found[0] for one in found)
     return found[0]
 

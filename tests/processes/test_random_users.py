@@ -26,7 +26,7 @@ from food.core.state.commands import OPS
 from food.gateway.api import NEEDS
 from food.shared import passwords
 from food.shared.curve import client_keys, public_of
-from food.shared.keys import ClientKeys
+from food.shared.encryption_keys import ClientKeys
 
 PORT = 21_730
 REQUESTS = size(800, 10_000, 100_000)

@@ -22,7 +22,7 @@ from food.client.errors import Unavailable
 from food.client.key_file import client_file
 from food.client.listing import Row
 from food.shared.curve import client_keys
-from food.shared.keys import ClientKeys, derive
+from food.shared.encryption_keys import ClientKeys, derive
 
 PORT = 19_960
 KEY, VALUE = b"a key that nobody may read", b"a value that nobody may read"

@@ -20,7 +20,7 @@ from food.gateway.backend import daemons
 from food.gateway.backend.batched_gets import VALUE_BYTES_MAX
 from food.gateway.backend.caller import CALLER, Caller
 from food.gateway.backend.shortcut import Shortcut
-from food.shared import claims
+from food.shared import credentials
 from food.shared.codec import PACKET_BYTES_MAX
 
 
@@ -41,7 +41,7 @@ class Watched(Shortcut):
     def _receive_packet(self, connection):
         return connection.recv(PACKET_BYTES_MAX) if self.loses else super()._receive_packet(connection)
 
-    def ask(self, kind, op, *args, claim=claims.ROOT):
+    def ask(self, kind, op, *args, claim=credentials.ROOT):
         return self.run(Request(kind, op, args, None, claim, small=True), PATIENCE_S)
 
 
@@ -91,9 +91,9 @@ async def test_reads_go_on_whichever_backup_stalls(cluster, way):
 async def test_a_claim_counts_as_at_the_other_sockets(cluster, way):
     for change, *args in WITH_ALICE:
         await way.run(Request("w", "auth", (change, args)), PATIENCE_S)
-    alice = claims.of_user("alice")
+    alice = credentials.of_user("alice")
     assert await way.ask("w", "put", b"app/k", b"v", claim=alice)
-    for claim in (alice, claims.NOBODY):
+    for claim in (alice, credentials.NOBODY):
         for request in (("w", "put", b"k", b"v"), ("r", "gets", b"k")):
             with pytest.raises(PermissionDenied):
                 await way.ask(*request, claim=claim)
@@ -129,7 +129,7 @@ async def test_without_the_socket_as_under_an_older_daemon_all_goes_by_zeromq(cl
 @pytest.mark.parametrize("socket_is_there", [True, False], ids=["gateway.sock", "zeromq"])
 def test_both_ways_answer_as_the_model_of_etcd(socket_is_there, monkeypatch):
     async def play(endpoint):
-        CALLER.set(Caller(claims.ROOT))
+        CALLER.set(Caller(credentials.ROOT))
         real = daemons.Daemons([endpoint])
         async with aclosing(real._channels) as way:
             await compare(real, SEED, size(300, 3_000, 30_000), express=True)

@@ -19,8 +19,8 @@ from food.client.retry import VALUE_BYTES_MAX
 
 PORT = 19_340
 DELAY_S = 0.05
-SHORT_LOG = """import food.core.durable as durable, runpy
-durable.KEEP_ENTRIES, durable.FLUSH_MS = {}, 50
+SHORT_LOG = """import food.core.replica_state as replica_state, runpy
+replica_state.KEEP_ENTRIES, replica_state.FLUSH_MS = {}, 50
 runpy.run_module("food.daemon", run_name="__main__")"""
 ROUTES = {
     (f"127.0.2.{node}", port): ((f"127.0.1.{node}", port), node == 3) for node in (1, 2, 3) for port in (PORT, PORT + 1)

@@ -21,8 +21,8 @@ from food.shared import passwords
 
 PORT = 21_710
 FORGETFUL = """
-import food.core.durable, food.daemon.__main__
-food.core.durable.KEEP_ENTRIES, food.core.durable.FLUSH_MS = 1, 100
+import food.core.replica_state, food.daemon.__main__
+food.core.replica_state.KEEP_ENTRIES, food.core.replica_state.FLUSH_MS = 1, 100
 food.daemon.__main__.main()
 """
 

@@ -22,7 +22,7 @@ from food.guardian.guardian import Guardian
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
 from food.shared.codec import pack, unpack
-from food.shared.keys import INSECURE
+from food.shared.encryption_keys import INSECURE
 
 TURN_MS = 50
 QUIET_MS = 5_000  # longer than any wait of food's before it tells Pacemaker something

@@ -203,7 +203,7 @@ class Applications:
         """A question arrives at a node."""
         replica = node.running
         asked.since_ms, asked.clock_ms = self.world.now, now_ms
-        asked.index = replica.durable.commit
+        asked.index = replica.local.commit
         caller = Caller.of(NODE, asked.who.user) if asked.who.user else ROOT
         if asked.kind in ("begin", "watch"):
             replica.watch(asked, asked.args, now_ms, caller)

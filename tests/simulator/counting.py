@@ -123,7 +123,7 @@ class Counters(Work):
         for client in self.incrementers:
             believed[client.key] += client.counted
         for node in self.world.nodes:
-            there = {key: int(row.value) for key, row in node.running.durable.state.rows.items()}
+            there = {key: int(row.value) for key, row in node.running.local.state.rows.items()}
             if there != +believed:
                 wrong = sorted(key for key in {*there, *believed} if there.get(key, 0) != believed[key])
                 told = ", ".join(f"{key!r} is {there.get(key, 0)}, counted {believed[key]}" for key in wrong[:5])
@@ -174,7 +174,7 @@ class Long(Simulation):
         work.compare()
 
     def _all_level(self) -> bool:
-        return self._level() and all(node.running.durable.commit == len(self.watch.ledger) for node in self.nodes)
+        return self._level() and all(node.running.local.commit == len(self.watch.ledger) for node in self.nodes)
 
 
 class Counting(Long):

@@ -15,7 +15,6 @@ from food.core import promotion_score, quorum, replica
 from food.core.backup import Backup
 from food.core.candidate import Candidate
 from food.core.divergence import Divergence
-from food.core.durable import Durable, Recovered
 from food.core.log import Log, pack_members
 from food.core.membership import Change
 from food.core.messages import (
@@ -44,6 +43,7 @@ from food.core.promotion_score import SCORE_IN_SYNC, DesiredScore
 from food.core.proof import End, Look, Past, Process, Proofs
 from food.core.ready import Ready, Save
 from food.core.replica import Replica, StoreUnusable
+from food.core.replica_state import Recovered, ReplicaState
 from food.core.snapshot import Piece
 from food.core.state import machine as state_machine
 from food.core.state import transaction
@@ -109,20 +109,20 @@ def half_is_enough_for_even_lists(original: Any, stores: Collection[str]) -> int
 
 @defect(Replica, "_on_seal")
 def same_number_promised_twice(original: Any, self: Replica, sender: Member, epoch: Epoch) -> None:
-    promise = self.durable.promise
+    promise = self.local.promise
     if epoch.number == promise.number and epoch > promise:
-        self.durable.promise = Epoch(promise.number - 1, "")
+        self.local.promise = Epoch(promise.number - 1, "")
     original(self, sender, epoch)
 
 
-@defect(Durable, "promise_epoch")
-def promise_not_saved(original: Any, self: Durable, epoch: Epoch) -> None:
+@defect(ReplicaState, "promise_epoch")
+def promise_not_saved(original: Any, self: ReplicaState, epoch: Epoch) -> None:
     original(self, epoch)
     self._save.promise = None
 
 
 @defect(Replica, "__init__")
-def restart_keeps_leading(original: Any, self: Replica, own: Durable, now_ms: int) -> None:
+def restart_keeps_leading(original: Any, self: Replica, own: ReplicaState, now_ms: int) -> None:
     original(self, own, now_ms)
     if own.promise.candidate == own.store and own.log.members:
         self.primary = Primary(own, own.promise, now_ms)
@@ -154,7 +154,7 @@ def introduced_before_it_was_checked(original: Any, self: Replica, sender: Membe
 
 @defect(Replica, "_may_vote_for")
 def unlisted_store_votes_at_once(original: Any, self: Replica, sender: Member) -> bool:
-    return not self.durable.listed or bool(original(self, sender))
+    return not self.local.listed or bool(original(self, sender))
 
 
 @defect(quorum, "holds")
@@ -165,9 +165,9 @@ def pairs_that_merely_add_up(original: Any, stores: Collection[str], present: Co
 
 @defect(Replica, "_backup_of")
 def older_epochs_followed(original: Any, self: Replica, sender: Member, epoch: Epoch, now_ms: int) -> Any:
-    if epoch.number >= self.durable.promise.number or self.primary or self.candidate:
+    if epoch.number >= self.local.promise.number or self.primary or self.candidate:
         return original(self, sender, epoch, now_ms)
-    self.backup = self.backup or Backup(self.durable, sender, epoch, now_ms)
+    self.backup = self.backup or Backup(self.local, sender, epoch, now_ms)
     return self.backup
 
 
@@ -182,7 +182,7 @@ def acks_of_other_epochs_counted(original: Any, self: Replica, sender: Member, m
 def answers_of_other_epochs_taken(
     original: Any, self: Replica, sender: Member, message: Range | Chunk, now_ms: int
 ) -> None:
-    original(self, sender, message._replace(epoch=self.durable.promise), now_ms)
+    original(self, sender, message._replace(epoch=self.local.promise), now_ms)
 
 
 @defect(Candidate, "_seal_if_answered")
@@ -216,7 +216,7 @@ def starts_of_others_forgotten(original: Any, self: Peers, *args: Any) -> None:
 @defect(Peers, "_was_incarnation")
 def only_starts_compared(original: Any, self: Peers, starts: int, incarnation: str) -> bool:
     """Only the number of starts is compared. An older copy catches up if it is restarted often enough."""
-    return starts <= self._durable.starts
+    return starts <= self._local.starts
 
 
 # --- Promotion ---
@@ -254,7 +254,7 @@ def longest_log_adopted(original: Any, self: Candidate, sender: Member, sealed: 
 
 @defect(Candidate, "_count")
 def unlisted_candidate_leads(original: Any, self: Candidate, now_ms: int) -> None:
-    own, members = self._durable, self._durable.log.members
+    own, members = self._local, self._local.log.members
     if members and own.store not in members.stores and own.store in self._sealed:
         counted = {s for s, sealed in self._sealed.items() if s == own.store or sealed.last <= own.log.last}
         self.won = quorum.holds(members.stores, counted)
@@ -268,14 +268,14 @@ def founded_with_a_node_missing() -> list[Any]:
 
     def enough(original: Any, self: Candidate, stores: set[str], now_ms: int) -> bool:
         here = {self._members[store].node for store in stores}
-        if self._durable.log.members is None and quorum.holds(self._durable.nodes, here):
-            self._durable.founding.named = tuple(sorted(here))
+        if self._local.log.members is None and quorum.holds(self._local.nodes, here):
+            self._local.founding.named = tuple(sorted(here))
         return bool(original(self, stores, now_ms))
 
     def found(original: Any, self: Candidate, *args: Any) -> None:
         here = {self._members[store].node for store in self._sealed}
-        if quorum.holds(self._durable.nodes, here):
-            nodes = self._durable.founding.named = tuple(sorted(here))
+        if quorum.holds(self._local.nodes, here):
+            nodes = self._local.founding.named = tuple(sorted(here))
             self._sealed = {store: sealed._replace(nodes=nodes) for store, sealed in self._sealed.items()}
         original(self, *args)
 
@@ -285,7 +285,7 @@ def founded_with_a_node_missing() -> list[Any]:
 @defect_of_several
 def founded_although_a_log_is_there() -> list[Any]:
     def blank(original: Any, self: Candidate, sender: Member, message: Any, now_ms: int) -> None:
-        if self._durable.log.members is None:
+        if self._local.log.members is None:
             message = message._replace(last=START)
         original(self, sender, message, now_ms)
 
@@ -294,20 +294,20 @@ def founded_although_a_log_is_there() -> list[Any]:
 
 @defect(Candidate, "_found_cluster")
 def a_promise_ends_blankness(original: Any, self: Candidate, *args: Any) -> None:
-    if self._durable.promise.number == 1:
+    if self._local.promise.number == 1:
         original(self, *args)
 
 
 @defect(Candidate, "_count")
 def donor_not_awaited(original: Any, self: Candidate, now_ms: int) -> None:
     for store, sealed in self._sealed.items():
-        self._sealed[store] = sealed._replace(last=min(sealed.last, self._durable.log.last))
+        self._sealed[store] = sealed._replace(last=min(sealed.last, self._local.log.last))
     original(self, now_ms)
 
 
 @defect(Primary, "maybe_commit")
 def old_epochs_entries_counted(original: Any, self: Primary) -> None:
-    own = self._durable
+    own = self._local
     agreed = quorum.reached(own.voters, {**self._matched, own.store: self._saved})
     if agreed > own.commit:
         for index, result in own.advance(agreed):
@@ -318,10 +318,10 @@ def old_epochs_entries_counted(original: Any, self: Primary) -> None:
 @defect(Candidate, "_count")
 def adopted_list_not_counted(original: Any, self: Candidate, now_ms: int) -> None:
     """Seals are counted in the list that ruled when the promotion began."""
-    members = self._durable.log.members
+    members = self._local.log.members
     first: MemberList | None = vars(self).setdefault("list at first", members)
-    if members and first and self._durable.store in self._sealed and self._durable.store in members.stores:
-        counted = {s for s, sealed in self._sealed.items() if sealed.last <= self._durable.log.last}
+    if members and first and self._local.store in self._sealed and self._local.store in members.stores:
+        counted = {s for s, sealed in self._sealed.items() if sealed.last <= self._local.log.last}
         if quorum.holds(first.stores, counted):
             self.won = True
             return
@@ -343,7 +343,7 @@ def read_before_the_barrier(original: Any, self: Primary, *args: Any) -> None:
 
 
 @defect(Backup, "__init__")
-def matched_not_reset(original: Any, self: Backup, own: Durable, *args: Any) -> None:
+def matched_not_reset(original: Any, self: Backup, own: ReplicaState, *args: Any) -> None:
     original(self, own, *args)
     self.matched = own.log.last.index
 
@@ -352,13 +352,13 @@ def matched_not_reset(original: Any, self: Backup, own: Durable, *args: Any) -> 
 def commit_up_to_what_is_held(original: Any, self: Backup, index: int, commit: int) -> None:
     self.matched = max(self.matched, index)
     self._ack_due = True
-    if (commit := min(commit, self._durable.log.last.index)) > self._durable.commit:
-        self._durable.advance(commit)
+    if (commit := min(commit, self._local.log.last.index)) > self._local.commit:
+        self._local.advance(commit)
 
 
-@defect(Durable, "merge")
+@defect(ReplicaState, "merge")
 def every_append_cuts_the_tail(
-    original: Any, self: Durable, prev: Position, entries: Sequence[Entry], matched: int
+    original: Any, self: ReplicaState, prev: Position, entries: Sequence[Entry], matched: int
 ) -> int | None:
     reached: int | None = original(self, prev, entries, matched)
     if reached is not None and self.log.last.index > reached >= self.commit:
@@ -367,8 +367,8 @@ def every_append_cuts_the_tail(
     return reached
 
 
-@defect(Durable, "merge")
-def what_stands_before_is_not_compared(original: Any, self: Durable, prev: Position, *args: Any) -> Any:
+@defect(ReplicaState, "merge")
+def what_stands_before_is_not_compared(original: Any, self: ReplicaState, prev: Position, *args: Any) -> Any:
     if self.log.base.index <= prev.index <= self.log.last.index:
         prev = self.log.position(prev.index)
     return original(self, prev, *args)
@@ -378,7 +378,7 @@ def what_stands_before_is_not_compared(original: Any, self: Durable, prev: Posit
 def what_is_held_is_acknowledged(original: Any, self: Backup) -> None:
     if self._ack_due:
         self._ack_due = False
-        self._durable.outbox.send(self.primary.node, Ack(self.epoch, self._durable.log.last.index, self._round))
+        self._local.outbox.send(self.primary.node, Ack(self.epoch, self._local.log.last.index, self._round))
 
 
 @defect(Save, "truncate")
@@ -391,20 +391,20 @@ def late_answer_cuts_what_is_matched() -> list[Any]:
     """Two checks prevent this: a primary that restarted sends no entries, and what is matched is never cut."""
 
     def serve(original: Any, self: Replica, sender: Member, message: Fetch | FetchChunk, now_ms: int) -> None:
-        if isinstance(message, Fetch) and message.epoch == self.durable.promise:
+        if isinstance(message, Fetch) and message.epoch == self.local.promise:
             self.donor.on_fetch(sender, message, now_ms)
         else:
             original(self, sender, message, now_ms)
 
-    def merge(original: Any, self: Durable, prev: Position, entries: Sequence[Entry], matched: int) -> Any:
+    def merge(original: Any, self: ReplicaState, prev: Position, entries: Sequence[Entry], matched: int) -> Any:
         return original(self, prev, entries, 0)
 
-    return [replaced(Replica, "_on_fetch", serve), replaced(Durable, "merge", merge)]
+    return [replaced(Replica, "_on_fetch", serve), replaced(ReplicaState, "merge", merge)]
 
 
 @defect(Backup, "on_heartbeat")
 def gap_at_the_tail_not_noticed(original: Any, self: Backup, message: Heartbeat, now_ms: int) -> None:
-    if self._durable.log.has(message.last):
+    if self._local.log.has(message.last):
         original(self, message, now_ms)
     else:
         self.received_ms, self._round, self._ack_due = now_ms, max(self._round, message.round), True
@@ -435,18 +435,18 @@ def acknowledged_before_the_save(original: Any, own: Replica, shell: Shell, now_
     original(own, shell, now_ms)
 
 
-@defect(Durable, "__init__")
-def replayed_past_the_commit(original: Any, self: Durable, recovered: Recovered, *args: Any) -> None:
+@defect(ReplicaState, "__init__")
+def replayed_past_the_commit(original: Any, self: ReplicaState, recovered: Recovered, *args: Any) -> None:
     original(self, recovered._replace(commit=recovered.log.last.index), *args)
 
 
-@defect(Durable, "stage")
-def sessions_outside_the_snapshot(original: Any, self: Durable, piece: Piece) -> None:
+@defect(ReplicaState, "stage")
+def sessions_outside_the_snapshot(original: Any, self: ReplicaState, piece: Piece) -> None:
     original(self, piece._replace(records=[]))
 
 
-@defect(Durable, "stage")
-def pieces_of_snapshots_mixed(original: Any, self: Durable, piece: Piece) -> None:
+@defect(ReplicaState, "stage")
+def pieces_of_snapshots_mixed(original: Any, self: ReplicaState, piece: Piece) -> None:
     if piece.number == 0 and self._staged:
         self._staged = (piece.at, 0)  # the staged pieces of another snapshot stay
     else:
@@ -459,14 +459,14 @@ def results_outside_the_snapshot(original: Any, self: State, *args: Any) -> None
     self.sessions = {number: Session(s.seq, s.used) for number, s in self.sessions.items()}
 
 
-@defect(Durable, "install")
-def revision_outside_the_snapshot(original: Any, self: Durable, snapshot: Any, state: State) -> None:
+@defect(ReplicaState, "install")
+def revision_outside_the_snapshot(original: Any, self: ReplicaState, snapshot: Any, state: State) -> None:
     state.revision = self.state.revision
     original(self, snapshot, state)
 
 
-@defect(Durable, "install")
-def list_outside_the_snapshot(original: Any, self: Durable, snapshot: Any, state: State) -> None:
+@defect(ReplicaState, "install")
+def list_outside_the_snapshot(original: Any, self: ReplicaState, snapshot: Any, state: State) -> None:
     original(self, snapshot._replace(members=self.log.members or snapshot.members), state)
 
 
@@ -509,18 +509,18 @@ def went_on_after_a_failed_save(original: Any, own: Replica, shell: Any, now_ms:
 def corosync_says_who_votes() -> list[Any]:
     """A member that left Corosync's node list does not count."""
 
-    def voters(original: Any, self: Durable) -> tuple[str, ...]:
+    def voters(original: Any, self: ReplicaState) -> tuple[str, ...]:
         members = self.log.members
         return tuple(m.store for m in members.members if m.node in self.nodes) if members else ()
 
     def count(original: Any, self: Candidate, now_ms: int) -> None:
         def holds(original: Any, stores: Collection[str], present: Collection[str]) -> bool:
-            return bool(original(self._durable.voters, present))
+            return bool(original(self._local.voters, present))
 
         with replaced(quorum, "holds", holds):
             original(self, now_ms)
 
-    return [replaced(Durable, "voters", voters), replaced(Candidate, "_count", count)]
+    return [replaced(ReplicaState, "voters", voters), replaced(Candidate, "_count", count)]
 
 
 @defect(Log, "truncate")
@@ -533,7 +533,7 @@ def list_outlives_its_truncation(original: Any, self: Log, index: int) -> None:
 @defect_of_several
 def list_published_before_its_save() -> list[Any]:
     def publish(original: Any, self: Primary) -> None:
-        ready = self._durable.outbox.ready
+        ready = self._local.outbox.ready
         original(self)
         ready.publish += ready.publish_saved
         ready.publish_saved = []
@@ -550,7 +550,7 @@ def two_stores_changed_at_once() -> list[Any]:
         return tuple(sorted((*kept, added)))
 
     def change(original: Any, self: Primary, members: MemberList, request: object = None) -> str | None:
-        if not self.serving or self._durable.log.members_index > self._durable.commit:
+        if not self.serving or self._local.log.members_index > self._local.commit:
             return "not yet"
         self.pending[self._append(Kind.MEMBERS, pack_members(members))] = request
         return None
@@ -561,7 +561,7 @@ def two_stores_changed_at_once() -> list[Any]:
 @defect(Replica, "step")
 def a_node_votes_whatever_its_disk(original: Any, self: Replica, sender: Member, message: Any, now_ms: int) -> None:
     """A member is a node: its new disk counts as the lost one."""
-    members = self.durable.log.members
+    members = self.local.log.members
     if members and isinstance(message, Sealed | Ack | Answer):
         sender = next((member for member in members.members if member.node == sender.node), sender)
     original(self, sender, message, now_ms)
@@ -569,7 +569,7 @@ def a_node_votes_whatever_its_disk(original: Any, self: Replica, sender: Member,
 
 @defect(Primary, "change_members")
 def two_lists_at_once(original: Any, self: Primary, *args: Any) -> str | None:
-    with patch.object(type(self._durable.log), "members_index", 0):
+    with patch.object(type(self._local.log), "members_index", 0):
         refused: str | None = original(self, *args)
     return refused
 
@@ -587,7 +587,7 @@ def list_that_cannot_commit(original: Any, *args: Any) -> None:
 
 
 @defect(replica, "next_list")
-def old_look_at_the_list(original: Any, change: Change, own: Durable, *args: Any) -> Any:
+def old_look_at_the_list(original: Any, change: Change, own: ReplicaState, *args: Any) -> Any:
     assert own.log.members
     return original(change._replace(number=own.log.members.number), own, *args)
 
@@ -598,13 +598,13 @@ def list_answered_at_its_append(
 ) -> str | None:
     refused: str | None = original(self, members, request)
     if request is not None and refused is None:
-        self._durable.outbox.ready.answers.append((self.pending.pop(self._durable.log.last.index), Result(0, members)))
+        self._local.outbox.ready.answers.append((self.pending.pop(self._local.log.last.index), Result(0, members)))
     return refused
 
 
 @defect(Candidate, "_found_cluster")
 def founders_not_compared(original: Any, self: Candidate) -> None:
-    nodes = self._durable.founding.nodes
+    nodes = self._local.founding.nodes
     self._sealed = {store: sealed._replace(nodes=nodes) for store, sealed in self._sealed.items()}
     original(self)
 
@@ -627,7 +627,7 @@ def read_without_a_round(
     original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, *_: Any
 ) -> None:
     if self.serving:
-        self._durable.outbox.ready.answers.append((request, self._durable.state.query(op, args)))
+        self._local.outbox.ready.answers.append((request, self._local.state.query(op, args)))
 
 
 @defect(Primary, "propose")
@@ -640,7 +640,7 @@ def demoted_and_still_writing(original: Any, self: Primary, *args: Any) -> None:
 def reads_answered_at_the_end(original: Any, self: Primary) -> None:
     for reads in [reads for _, reads in self._reads_sent] + [self._reads_next]:
         for read in reads:
-            self._durable.outbox.ready.answers.append((read.request, self._durable.state.query(read.op, read.args)))
+            self._local.outbox.ready.answers.append((read.request, self._local.state.query(read.op, read.args)))
     self._reads_sent.clear()
     self._reads_next = []
     original(self)
@@ -697,8 +697,8 @@ def duplicates_applied_again(original: Any, self: State, index: int, command: by
 # --- States compared ---
 
 
-@defect(Durable, "advance")
-def a_key_forgotten_on_one_node(original: Any, self: Durable, commit: int) -> Any:
+@defect(ReplicaState, "advance")
+def a_key_forgotten_on_one_node(original: Any, self: ReplicaState, commit: int) -> Any:
     """Now and then n1 applies a put and loses the key. Its state hash is that of the keys it has."""
     before = self.commit
     results = original(self, commit)
@@ -815,7 +815,7 @@ def renewed_without_a_round(
 ) -> None:
     if op == "renew" and self.serving:
         self.leases.on_renewal(args[0], now_ms)
-        self._durable.outbox.answer(request, self._query(Read(request, op, args, now_ms, caller), now_ms))
+        self._local.outbox.answer(request, self._query(Read(request, op, args, now_ms, caller), now_ms))
     else:
         original(self, request, op, args, now_ms, caller)
 
@@ -837,7 +837,7 @@ def a_watch_misses_the_first_change(original: Any, self: RecentChanges, revision
 def changes_are_told_twice(original: Any, self: Watches, keys: Any, found: Any) -> None:
     """A node that was behind its client tells it what it knows already."""
     for watch in [*self._waiting[keys]]:
-        self._answer(watch, self._result(found, self._durable.state.revision, watch.before))
+        self._answer(watch, self._result(found, self._local.state.revision, watch.before))
 
 
 @defect(Watches, "_result")
@@ -918,7 +918,7 @@ def writes_are_not_judged(original: Any, self: State, rights: Any, *args: Any) -
 
 @defect(Replica, "_raise_log_version")
 def raised_before_all_know_it(original: Any, self: Replica, primary: Primary, **_: Any) -> None:
-    if primary.log_version < self.environment.log_version and self.durable.log.members:
+    if primary.log_version < self.environment.log_version and self.local.log.members:
         primary.raise_log_version(self.environment.log_version)
 
 
@@ -948,8 +948,8 @@ def alone_without_proof(original: Any, self: Pair, peer: Peer) -> str:
 @defect(Pair, "other")
 def alone_without_a_pair(original: Any, self: Pair) -> Peer | None:
     """The node that answered this process last counts as paired with it."""
-    members = self._durable.committed_members
-    if not members or len(members.members) != 2 or self._durable.member not in members.members:
+    members = self._local.committed_members
+    if not members or len(members.members) != 2 or self._local.member not in members.members:
         return None
     return next((peer for peer in self._peers.known.values() if peer.member in members.members), None)
 
@@ -957,7 +957,7 @@ def alone_without_a_pair(original: Any, self: Pair) -> Peer | None:
 @defect(Pair, "tick")
 def paired_under_different_lists(original: Any, self: Pair) -> None:
     """Which list the other one has does not matter."""
-    members = self._durable.committed_members
+    members = self._local.committed_members
     with changed_answers(self, list_number=members.number if members else 0):
         original(self)
 
@@ -973,7 +973,7 @@ def changed_answers(pair: Pair, **fields: Any) -> Iterator[None]:
 
 
 @defect(Replica, "__init__")
-def paired_under_an_uncommitted_list(original: Any, self: Replica, own: Durable, now_ms: int) -> None:
+def paired_under_an_uncommitted_list(original: Any, self: Replica, own: ReplicaState, now_ms: int) -> None:
     """The other one may take that list back, and write alone."""
     original(self, own, now_ms)
     view: Any = TakesListsForCommitted(own)
@@ -982,21 +982,21 @@ def paired_under_an_uncommitted_list(original: Any, self: Replica, own: Durable,
 
 class HastyPair(Pair):
     def tick(self) -> None:
-        with changed_answers(self, commit=self._durable.log.last.index):
+        with changed_answers(self, commit=self._local.log.last.index):
             super().tick()
 
 
 class TakesListsForCommitted:
-    """A view of a Durable in which a list of two that follows a list of one is committed at once."""
+    """A view of a ReplicaState in which a list of two that follows a list of one is committed at once."""
 
-    def __init__(self, durable: Durable) -> None:
-        self._durable = durable
+    def __init__(self, local: ReplicaState) -> None:
+        self._local = local
 
     def __getattr__(self, name: str) -> Any:
-        committed, newest = self._durable.committed_members, self._durable.log.members
+        committed, newest = self._local.committed_members, self._local.log.members
         if committed and newest and (len(committed.members), len(newest.members)) == (1, 2):
-            return {"committed_members": newest, "members_pending": False}.get(name, getattr(self._durable, name))
-        return getattr(self._durable, name)
+            return {"committed_members": newest, "members_pending": False}.get(name, getattr(self._local, name))
+        return getattr(self._local, name)
 
 
 @defect(Peers, "_note_start")
@@ -1013,7 +1013,7 @@ def a_late_question_counts_as_the_latest(original: Any, self: Peers, sender: Mem
 
 @defect(Peers, "on_answer")
 def answers_to_a_former_process_count(original: Any, self: Peers, sender: Member, answer: Answer) -> Any:
-    return original(self, sender, answer._replace(incarnation=self._durable.incarnation, round=self.round))
+    return original(self, sender, answer._replace(incarnation=self._local.incarnation, round=self.round))
 
 
 def take_for_fenced(pair, peer):
@@ -1053,8 +1053,8 @@ def the_end_of_another_node_counts(original: Any, self: Pair, look: Look | None,
     original(self, look._replace(node=peer.member.node) if look and peer else look, now_ms)
 
 
-@defect(Durable, "take_ready")
-def alone_in_memory_only(original: Any, self: Durable, now_ms: int) -> Ready:
+@defect(ReplicaState, "take_ready")
+def alone_in_memory_only(original: Any, self: ReplicaState, now_ms: int) -> Ready:
     """The list of one is taken for saved, but does not reach the disk."""
     ready: Ready = original(self, now_ms)
     if ready.save and self.members_pending and len(self.voters) == 1 and self.log.members and self.log.members.away:
@@ -1065,7 +1065,7 @@ def alone_in_memory_only(original: Any, self: Durable, now_ms: int) -> Ready:
 @defect(Primary, "go_on_with")
 def alone_without_a_new_list(original: Any, self: Primary, alone: MemberList) -> None:
     """The primary counts its own disk for both."""
-    for store in self._durable.voters:
+    for store in self._local.voters:
         self._matched[store] = self._saved
     self.maybe_commit()
 
@@ -1077,7 +1077,7 @@ def alone_in_the_former_primarys_epoch(original: Any, self: Replica, now_ms: int
     if alone is None:
         original(self, now_ms)
         return
-    self.backup, self.primary = None, Primary(self.durable, self.durable.promise, now_ms)
+    self.backup, self.primary = None, Primary(self.local, self.local.promise, now_ms)
     self.primary.begin(alone)
 
 
@@ -1086,22 +1086,22 @@ def a_list_of_one_leads_at_once(original: Any, self: Pair, since_ms: int) -> str
     return ""
 
 
-@defect(Durable, "needed_besides")
-def the_former_two_are_not_asked(original: Any, self: Durable) -> tuple[str, ...]:
+@defect(ReplicaState, "needed_besides")
+def the_former_two_are_not_asked(original: Any, self: ReplicaState) -> tuple[str, ...]:
     return ()
 
 
 @defect(Replica, "_list_before_return")
 def taken_back_at_any_time(original: Any, self: Replica, primary: Primary, now_ms: int) -> MemberList | None:
     """Also after the list with which the member returned was committed."""
-    log, (index, since_ms) = self.durable.log, primary.taken_in
+    log, (index, since_ms) = self.local.log, primary.taken_in
     assert log.members is not None
     if index != log.members_index or now_ms - since_ms < 200 or now_ms - primary.contact_ms(now_ms) < 200:
         return None
     return log.members._replace(
         number=log.members.number + 1,
-        members=(self.durable.member,),
-        away=tuple(member.node for member in log.members.members if member != self.durable.member),
+        members=(self.local.member,),
+        away=tuple(member.node for member in log.members.members if member != self.local.member),
     )
 
 
@@ -1145,7 +1145,7 @@ def an_unused_proof_is_not_told(original, self, sender, ask):
 
 @defect(Pair, "last_words_go_to")
 def last_words_to_who_was_left_behind(original, self):
-    return self._durable.peers()
+    return self._local.peers()
 
 
 @defect(Pair, "on_pause")

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from food.core.durable import Recovered
 from food.core.log import Log, unpack_members
 from food.core.memory_budget import LARGE
 from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.ready import Save
+from food.core.replica_state import Recovered
 from food.core.snapshot import Piece
 from food.core.state.machine import State
 from food.core.state.recent_changes import Saved, Unsaved

@@ -58,4 +58,4 @@ def both_have_written_alone() -> None:
             replica = stage.node(name).running
             assert replica.role == "backup" and "split brain" in str(replica.failure)
             assert replica.desired_score.score is None
-            assert replica.durable.state.rows[b"k"].value == name.encode()
+            assert replica.local.state.rows[b"k"].value == name.encode()

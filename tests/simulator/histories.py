@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from food.core import durable
+from food.core import replica_state
 from food.core.memory_budget import LARGE
 from food.core.state import recent_changes
 from simulator.limits import Limits
@@ -18,7 +18,7 @@ SMALL_BYTES = 24_000
 SURE_CHANGES = 40  # that a small history holds in any case
 DAMAGED = 0.2  # share of the starts in such worlds
 # Several blocks have an index, and the tables often wait for the history.
-SMALL: Limits = {(durable, "HISTORY_SAVE_BYTES"): 1_000, (recent_changes, "BLOCKS_MIN"): 32}
+SMALL: Limits = {(replica_state, "HISTORY_SAVE_BYTES"): 1_000, (recent_changes, "BLOCKS_MIN"): 32}
 
 
 class Histories:

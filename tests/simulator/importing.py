@@ -205,7 +205,7 @@ class World:
         stage.run(3_000)
         for node in stage.nodes:
             must(
-                [row.to_wire(key) for key, row in sorted(node.running.durable.state.rows.items())] == sorted(last.rows),
+                [row.to_wire(key) for key, row in sorted(node.running.local.state.rows.items())] == sorted(last.rows),
                 ENDS_WHOLE,
             )
 

@@ -143,15 +143,15 @@ class Invariants:
     # --- Hooks ---
 
     def on_start(self, node: Node) -> None:
-        durable = node.running.durable
+        local = node.running.local
         must(node.running.primary is None, rules.BACKUP_AT_START)
-        must(durable.commit == node.disk.commit, rules.NOT_PAST_COMMIT, durable.commit)
-        said = self._sealed_by.get(durable.store)
-        must(said is None or durable.promise >= said or durable.store in self.gone, rules.PROMISE_KEPT)
+        must(local.commit == node.disk.commit, rules.NOT_PAST_COMMIT, local.commit)
+        said = self._sealed_by.get(local.store)
+        must(said is None or local.promise >= said or local.store in self.gone, rules.PROMISE_KEPT)
         self._checked[node.name] = 0
         self._known_from[node.name] = self._world.histories.known_from(node)
         self._progress(node)
-        self._promise[node.name] = durable.promise
+        self._promise[node.name] = local.promise
 
     def on_gone(self, node: Node) -> None:
         """Its disk is lost, damaged, or older than it was."""
@@ -164,23 +164,23 @@ class Invariants:
 
     def on_stepped(self, node: Node) -> None:
         """The turn's messages were handled. Nothing is saved or sent yet."""
-        durable = node.running.durable
-        must(durable.promise >= self._promise[node.name], rules.PROMISE_RISES)
-        self._promise[node.name] = durable.promise
+        local = node.running.local
+        must(local.promise >= self._promise[node.name], rules.PROMISE_RISES)
+        self._promise[node.name] = local.promise
 
     def on_turned(self, node: Node) -> None:
         """The turn is over: memory and disk must agree, and each role's invariants hold."""
-        replica, durable, disk = node.running, node.running.durable, node.disk
-        must(disk.promise == durable.promise, rules.PROMISE_DURABLE)
-        must(disk.last == durable.log.last, rules.DISK_IS_MEMORY)
+        replica, local, disk = node.running, node.running.local, node.disk
+        must(disk.promise == local.promise, rules.PROMISE_DURABLE)
+        must(disk.last == local.log.last, rules.DISK_IS_MEMORY)
         self._progress(node)
         self._counted_ahead(node)
-        must(durable.state.applied <= durable.commit <= durable.log.last.index, rules.APPLIED_COMMIT)
+        must(local.state.applied <= local.commit <= local.log.last.index, rules.APPLIED_COMMIT)
         if backup := replica.backup:
-            must(durable.commit <= backup.matched, rules.COMMIT_MATCHED, durable.commit)
+            must(local.commit <= backup.matched, rules.COMMIT_MATCHED, local.commit)
         must(bool(self.flipped) or not replica.divergence.differing, rules.STATES_AGREE)
         if primary := replica.primary:
-            must(primary.epoch == durable.promise, rules.LEADS_PROMISED)
+            must(primary.epoch == local.promise, rules.LEADS_PROMISED)
             must(replica.candidate is None and replica.backup is None, rules.ONE_ROLE)
 
     def on_publish(self, node: Node, message: Message) -> None:
@@ -295,7 +295,7 @@ class Invariants:
             self._goes_alone(node, member, at, old, entry.index)
             return
         barrier = self._leaders[entry.epoch].barrier
-        must(node.running.durable.commit >= max(at, barrier), rules.LIST_ALONE, entry.index)
+        must(node.running.local.commit >= max(at, barrier), rules.LIST_ALONE, entry.index)
         returns = member in new.members and member.node in old.away
         for lie in self._world.cluster.lies:  # a member that has restarted knows of no lie, and takes the victim in
             lie.acted_on &= lie.victim.disk.member not in new.members
@@ -342,7 +342,7 @@ class Invariants:
         other = self._world.node(member.node)
         if not other.up or other.disk.member != member:
             return False
-        return (node.disk.member.store, members.number, other.running.durable.incarnation) in self._answered
+        return (node.disk.member.store, members.number, other.running.local.incarnation) in self._answered
 
     def _ruling(self, position: Position) -> tuple[int, MemberList | None]:
         """The list that rules where `position` is the last entry, and its index."""
@@ -376,17 +376,17 @@ class Invariants:
 
     def _led(self, node: Node, primary: Primary) -> None:
         """One process leads an epoch, after a majority sealed it, and its log holds everything that was committed."""
-        epoch, incarnation = primary.epoch, node.running.durable.starts
+        epoch, incarnation = primary.epoch, node.running.local.starts
         known = self._leaders.get(epoch)
         if known:
             must((known.node, known.incarnation) == (node.name, incarnation), rules.ONE_LEADER)
             return
-        if node.running.durable.voters == (node.disk.member.store,):
+        if node.running.local.voters == (node.disk.member.store,):
             self._end_if_left_behind(node, primary.barrier)
         must(epoch.candidate == node.disk.member.store, rules.LEADS_OWN_EPOCH)
         must(all(other.number != epoch.number for other in self._leaders), rules.ONE_NUMBER)
         self._sealed(node, primary)
-        log = node.running.durable.log
+        log = node.running.local.log
         held = {entry.index: entry.epoch for entry in log.after(log.base.index, 1 << 40)}
         for index in range(max(1, log.base.index), len(self.ledger) + 1):
             if (
@@ -408,25 +408,23 @@ class Invariants:
 
     def _progress(self, node: Node) -> None:
         """Compares what a node committed with what the others did, and its state with the model's."""
-        durable = node.running.durable
+        local = node.running.local
         checked = self._checked[node.name]
-        if durable.commit == checked:
+        if local.commit == checked:
             return
-        must(durable.commit > checked, rules.COMMIT_RISES, durable.commit)
-        for entry in self._entries(
-            durable.log, max(checked, min(len(self.ledger), durable.log.base.index)), durable.commit
-        ):
+        must(local.commit > checked, rules.COMMIT_RISES, local.commit)
+        for entry in self._entries(local.log, max(checked, min(len(self.ledger), local.log.base.index)), local.commit):
             index = entry.index
             if index <= len(self.ledger):
                 must(entry == self.ledger[index - 1], rules.ONE_COMMITTED, index)
             else:
                 must(index == len(self.ledger) + 1, rules.COMMIT_DENSE, index)
                 self._commit(node, entry)
-        self._checked[node.name] = durable.commit
-        must(durable.state.applied <= durable.commit, rules.APPLIED_COMMIT, durable.commit)
+        self._checked[node.name] = local.commit
+        must(local.state.applied <= local.commit, rules.APPLIED_COMMIT, local.commit)
         if node.disk.member.store not in self.flipped:
-            same = print_of(durable.state) == self.model.prints[durable.state.applied]
-            must(same, rules.STATE_IS_FOLD, durable.state.applied)
+            same = print_of(local.state) == self.model.prints[local.state.applied]
+            must(same, rules.STATE_IS_FOLD, local.state.applied)
 
     def _entries(self, log: Log, after: int, to: int) -> list[Entry]:
         """The entries from `after` + 1 to `to`, even if the log has just compacted some of them away."""
@@ -439,12 +437,12 @@ class Invariants:
 
     def _commit(self, node: Node, entry: Entry) -> None:
         primary = node.running.primary
-        epoch = primary.epoch if primary else node.running.durable.promise
+        epoch = primary.epoch if primary else node.running.local.promise
         if primary:
             self._counted(node, primary, entry)
         for other in self._world.nodes:
             if other.replica and other.replica.primary and other.replica.primary.epoch > epoch:
-                log = other.replica.durable.log
+                log = other.replica.local.log
                 must(
                     entry.index <= log.last.index
                     and (entry.index <= log.base.index or log.entry(entry.index) == entry),
@@ -473,7 +471,7 @@ class Invariants:
 
     def _sealed(self, node: Node, primary: Primary) -> None:
         """A majority of the adopted log's list promised the epoch; for a founding, every founding node."""
-        epoch, members = primary.epoch, node.running.durable.log.members
+        epoch, members = primary.epoch, node.running.local.log.members
         assert members is not None, "an epoch is led from its barrier on, which may be the founding list"
         promised = [s for s in members.stores if s in self.gone or self._sealed_by.get(s, START.epoch) >= epoch]
         needed = len(members.stores) if primary.barrier == 1 else majority(members.stores)
@@ -481,25 +479,25 @@ class Invariants:
 
     def _counted_ahead(self, node: Node) -> None:
         """Checks entries that a primary has counted but not applied: by the time it does, another list may rule."""
-        durable = node.running.durable
+        local = node.running.local
         if primary := node.running.primary:
-            for index in range(len(self.ledger) + 1, durable.commit_target + 1):
-                self._counted(node, primary, durable.log.entry(index))
+            for index in range(len(self.ledger) + 1, local.commit_target + 1):
+                self._counted(node, primary, local.log.entry(index))
 
     def _counted(self, node: Node, primary: Primary, entry: Entry) -> None:
         """A primary commits an entry: a majority of disks holds it, and one of its own epoch is committed with it."""
-        durable, position = node.running.durable, Position(entry.epoch, entry.index)
+        local, position = node.running.local, Position(entry.epoch, entry.index)
         if position in self._known_counted:
             return
         self._known_counted.add(position)
-        must(durable.log.position(durable.commit_target).epoch == primary.epoch, rules.OWN_EPOCH_COUNTED, entry.index)
+        must(local.log.position(local.commit_target).epoch == primary.epoch, rules.OWN_EPOCH_COUNTED, entry.index)
         held = {
             other.disk.member.store
             for other in self._world.nodes
             if other.disk.position(entry.index) == position or other.disk.base.index > entry.index
         }
         # This turn may have appended a list after the entry was counted: the former one counts as well.
-        lists = [self._ruling(last)[1] for last in {durable.log.last, node.disk.last}]
+        lists = [self._ruling(last)[1] for last in {local.log.last, node.disk.last}]
         must(
             any(members and self._majority_holds(members, held) for members in lists),
             rules.HELD_BY_MAJORITY,
@@ -509,7 +507,7 @@ class Invariants:
 
     def _both_hold(self, node: Node, held: set[str], entry: Entry) -> None:
         """Behind a list of two, and before its successor is committed, both disks hold what is committed."""
-        log = node.running.durable.log
+        log = node.running.local.log
         at, new = self._ruling(log.last)
         if at <= len(self.ledger) or new is None:
             return
@@ -519,7 +517,7 @@ class Invariants:
         for member in old.members:
             other = self._world.node(member.node)
             ended = not other.up or other.disk.member != member or member.store in self.gone
-            excused = node.running.durable.excused == (old.number, member.store)
+            excused = node.running.local.excused == (old.number, member.store)
             rightly_excused = excused and not self._may_be_paired(member, node, old)
             must(member.store in held or ended or rightly_excused, rules.BOTH_OLD, entry.index)
 
@@ -607,7 +605,7 @@ class Invariants:
             return
         epoch, until_ms = self._kept_until[number]
         if epoch != entry.epoch:  # it does not know what the former primary has promised
-            until_ms = self._served_from[entry.epoch][1] + node.running.durable.state.leases[number].ttl_ms
+            until_ms = self._served_from[entry.epoch][1] + node.running.local.state.leases[number].ttl_ms
         must(node.now >= until_ms, rules.LEASE_KEPT, entry.index)
         self._ended_in.add((entry.epoch, number))
         self.ended += 1
@@ -654,4 +652,4 @@ class Invariants:
         must(answered in committed, rules.LIST_TOLD)
         must((change.member in answered.members) == (change.op == "add"), rules.TOLD_IS_DONE)
         if answered == unpack_members(newest.data):
-            must(answered == node.running.durable.log.members_at(len(self.ledger)), rules.LIST_RULES)
+            must(answered == node.running.local.log.members_at(len(self.ledger)), rules.LIST_RULES)

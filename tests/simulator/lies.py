@@ -50,7 +50,7 @@ class Lie:
             self._refuted.discard(key)
 
     def on_answer(self, receiver: Node, sender: Member, answer: Answer) -> None:
-        own = receiver.running.durable
+        own = receiver.running.local
         if answer.incarnation != own.incarnation:
             return
         if self.is_about(receiver):

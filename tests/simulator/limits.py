@@ -7,18 +7,18 @@ from contextlib import AbstractContextManager, contextmanager
 from types import ModuleType
 from typing import NamedTuple
 
-from food.core import donor, durable, pace, primary, snapshot, turn_budget, watches
+from food.core import donor, pace, primary, replica_state, snapshot, turn_budget, watches
 from food.core.state import machine as state
 
 SMALL = {
-    (durable, "FLUSH_ENTRIES"): 6,
-    (durable, "FLUSH_MS"): 200,
+    (replica_state, "FLUSH_ENTRIES"): 6,
+    (replica_state, "FLUSH_MS"): 200,
     (turn_budget, "WORK_MAX"): 6,
-    (durable, "KEEP_ENTRIES"): 8,
-    (durable, "KEEP_BYTES"): 2_000,
-    (durable, "KEEP_FOR_READER_BYTES"): 60_000,
-    (durable, "COMPACT_ENTRIES_MAX"): 14,
-    (durable, "HASH_EVERY_ENTRIES"): 4,
+    (replica_state, "KEEP_ENTRIES"): 8,
+    (replica_state, "KEEP_BYTES"): 2_000,
+    (replica_state, "KEEP_FOR_READER_BYTES"): 60_000,
+    (replica_state, "COMPACT_ENTRIES_MAX"): 14,
+    (replica_state, "HASH_EVERY_ENTRIES"): 4,
     (snapshot, "CHUNK_BYTES_MAX"): 250,
     (donor, "RANGE_BYTES_MAX"): 40,
     (pace, "BYTES_PER_MS"): 200,
@@ -31,11 +31,11 @@ SMALL = {
     (watches, "SCAN_BACK_MAX"): 4,
 }
 ROOMY = {
-    (durable, "FLUSH_ENTRIES"): 30,
-    (durable, "FLUSH_MS"): 500,
-    (durable, "KEEP_ENTRIES"): 100,
-    (durable, "COMPACT_ENTRIES_MAX"): 170,
-    (durable, "HASH_EVERY_ENTRIES"): 25,
+    (replica_state, "FLUSH_ENTRIES"): 30,
+    (replica_state, "FLUSH_MS"): 500,
+    (replica_state, "KEEP_ENTRIES"): 100,
+    (replica_state, "COMPACT_ENTRIES_MAX"): 170,
+    (replica_state, "HASH_EVERY_ENTRIES"): 25,
     (snapshot, "CHUNK_BYTES_MAX"): 1_500,
     (donor, "RANGE_BYTES_MAX"): 2_000,
     (primary, "APPEND_BYTES_MAX"): 1_000,
@@ -46,9 +46,9 @@ ROOMY = {
 
 # For long runs with many clients.
 LARGE = ROOMY | {
-    (durable, "FLUSH_ENTRIES"): 500,
-    (durable, "KEEP_ENTRIES"): 2_000,
-    (durable, "COMPACT_ENTRIES_MAX"): 1_500,
+    (replica_state, "FLUSH_ENTRIES"): 500,
+    (replica_state, "KEEP_ENTRIES"): 2_000,
+    (replica_state, "COMPACT_ENTRIES_MAX"): 1_500,
     (donor, "RANGE_BYTES_MAX"): 20_000,
     (state, "SESSIONS_MAX"): 1_000,
     (state, "SESSION_RESULTS_MAX"): 256,

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from food.core.durable import Durable, LogTooNew
 from food.core.environment import Environment
 from food.core.membership import Change
 from food.core.memory_budget import LARGE
@@ -13,6 +12,7 @@ from food.core.messages import Answer, Ended, Member, Message
 from food.core.pair import TakenForEnded
 from food.core.ready import Save
 from food.core.replica import Replica, StoreUnusable
+from food.core.replica_state import LogTooNew, ReplicaState
 from food.core.state.machine import Result, State
 from food.core.turn import finish_turn
 from food.daemon.net.wire import LENIENT
@@ -108,8 +108,8 @@ class Node:
         budget = self.budget._replace(history=self.world.histories.bytes_max)
         recovered = self.disk.recover(budget.history)
         environment = Environment(tuple(self.world.corosync), ISOLATION_MS, log_version=self.log_version)
-        durable = Durable(recovered, f"{self.name}/{self.incarnation}{LENIENT}", environment, budget)
-        self.replica = Replica(durable, self.now)
+        local = ReplicaState(recovered, f"{self.name}/{self.incarnation}{LENIENT}", environment, budget)
+        self.replica = Replica(local, self.now)
         self.world.watch.on_start(self)
         self.world.cluster.on_start(self)
         self._tick_due_ms = self.world.now
@@ -120,7 +120,7 @@ class Node:
         """The process ends in order, and says so."""
         if self.replica and not self.frozen:
             for name in self.replica.pair.last_words_go_to():
-                self.world.carry(self, name, Ended(self.replica.durable.incarnation))
+                self.world.carry(self, name, Ended(self.replica.local.incarnation))
         self.crash()
 
     def crash(self) -> None:

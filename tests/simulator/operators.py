@@ -46,7 +46,7 @@ class Operators:
     def change(self) -> None:
         """Adds or removes any member, or removes a node that is away, according to the list of any node."""
         world, rng = self.world, self.world.rng
-        views = [node.running.durable.log.members for node in world.nodes if node.replica]
+        views = [node.running.local.log.members for node in world.nodes if node.replica]
         lists = [members for members in views if members]
         if not lists:
             return
@@ -106,7 +106,7 @@ class Operators:
         primaries = [node for node in world.nodes if node.up and node.running.role == "primary"]
         if not primaries:
             return False
-        current = primaries[0].running.durable.log.members
+        current = primaries[0].running.local.log.members
         assert current is not None
         change = self._mending(current)
         if change:

@@ -50,8 +50,8 @@ class Quotas:
     def _give(self, node: Node, quota: int, set_quota: int | None = None) -> None:
         node.budget = node.budget._replace(default_quota=quota, set_quota=set_quota)
         if node.replica:
-            durable = node.replica.durable
-            durable.budget = node.budget._replace(history=durable.budget.history)
+            local = node.replica.local
+            local.budget = node.budget._replace(history=local.budget.history)
 
     def _raise(self) -> None:
         if self._world.chaos:
@@ -60,21 +60,21 @@ class Quotas:
             self._world.after(RAISE_MS, self._raise)
 
     def _propose(self, node: Node, request: object, command: bytes, *caller: bytes) -> None:
-        replica, durable = node.running, node.running.durable
-        answered, last = len(durable.outbox.ready.answers), durable.log.last
+        replica, local = node.running, node.running.local
+        answered, last = len(local.outbox.ready.answers), local.log.last
         replica.propose(request, command, *caller)
         if replica.primary:
             self._highest[replica.primary.epoch] = node.budget.quota
-        if [result.status for _, result in durable.outbox.ready.answers[answered:]] != ["no_space"]:
+        if [result.status for _, result in local.outbox.ready.answers[answered:]] != ["no_space"]:
             return
-        if not durable.environment.no_space:
+        if not local.environment.no_space:
             self._world.count("store full")
         session, seq, _, *write = msgpack.unpackb(command)
-        waiting = durable.log.between(durable.commit, last.index)
+        waiting = local.log.between(local.commit, last.index)
         sent = [msgpack.unpackb(unwrapped(entry.data)[1]) for entry in waiting if entry.kind == Kind.COMMAND]
         under_way = any(other[:2] == [session, seq] and other[3:] == write for other in sent)
-        new = not session or (not under_way and durable.state.sessions[session].seq < seq)
-        must(new and durable.log.last == last, REFUSED_IS_NOT_DONE)
+        new = not session or (not under_way and local.state.sessions[session].seq < seq)
+        must(new and local.log.last == last, REFUSED_IS_NOT_DONE)
 
     def finish(self) -> None:
         """Checks what was committed so far. Then an operator sets a large quota, so that every client is served."""

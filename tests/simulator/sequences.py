@@ -69,7 +69,7 @@ class Sequences:
     def _command_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
         """The backup does not hear that it is removed, or that a learner is added. Then one of the two dies."""
         world, rng = self._world, self._rng
-        members = primary.running.durable.log.members
+        members = primary.running.local.log.members
         assert members is not None
         changes = [Change(members.number, "remove", backup.disk.member, False)]
         changes += [
@@ -243,4 +243,4 @@ class Sequences:
 
 
 def _voters(node: Node) -> int:
-    return len(node.running.durable.voters) if node.up else 0
+    return len(node.running.local.voters) if node.up else 0

@@ -234,7 +234,7 @@ class Stage:
     def change(self, name: str, *stores: str) -> str | None:
         """Has that primary append a list of these stores, without the checks of an operator's command."""
         node = self.node(name)
-        current = node.running.durable.log.members
+        current = node.running.local.log.members
         assert current and node.running.primary
         members = tuple(Member(store.partition(".")[0], store) for store in stores)
         refused = node.running.primary.change_members(MemberList(current.number + 1, current.cluster, members))
@@ -243,7 +243,7 @@ class Stage:
 
     def command(self, name: str, op: str, store: str, number: int | None = None, force: bool = False) -> str:
         """An operator's change of members arrives. Returns its name, for `result`."""
-        members = self.node(name).running.durable.log.members
+        members = self.node(name).running.local.log.members
         if number is None:
             number = members.number if members else 0
         self._commands += 1
@@ -264,7 +264,7 @@ class Stage:
     def flip(self, name: str, key: bytes = b"k", value: bytes = b"flipped") -> None:
         """Changes a key's value in that node's memory, with the hashes that depend on it."""
         node = self.node(name)
-        state = node.running.durable.state
+        state = node.running.local.state
         self.watch.flipped.add(node.disk.member.store)
         old = state.rows[key]
         state.rows[key] = new = Row.of(key, value, old.revision)
@@ -329,12 +329,12 @@ class Stage:
 
     def epochs(self, name: str) -> list[int]:
         """The epoch's number of each entry in that node's log."""
-        log = self.node(name).running.durable.log
+        log = self.node(name).running.local.log
         return [entry.epoch.number for entry in log.after(log.base.index, 1 << 40)]
 
     def values(self, name: str) -> list[Any]:
         """The log as scripts write it: for each entry the value that it puts, or "barrier" or "list"."""
-        log = self.node(name).running.durable.log
+        log = self.node(name).running.local.log
         shown: list[Any] = []
         for entry in log.after(log.base.index, 1 << 40):
             shown.append(msgpack.unpackb(entry.data)[-1] if entry.kind == 0 else ("-", "barrier", "list")[entry.kind])
@@ -348,7 +348,7 @@ def founded(size: int, log_version: int = 1) -> Stage:
     stage.promote("n1")
     stage.run(500)
     assert stage.role("n1") == "primary"
-    assert all(node.running.durable.commit == min(2, log_version) for node in stage.nodes)
+    assert all(node.running.local.commit == min(2, log_version) for node in stage.nodes)
     return stage
 
 

@@ -25,7 +25,7 @@ def status(stage: Stage, request: str) -> Any:
 def events(stage: Stage, name: str, after: int, first: bytes = b"", end: bytes | None = None) -> Any:
     """What that node answers at once to a watch: None if it waits, or the status, or the revision and the events."""
     replica, request = stage.node(name).running, f"watch {len(stage.log)} {len(stage.answers)}"
-    members = replica.durable.log.members
+    members = replica.local.log.members
     assert members
     replica.watch(request, [members.cluster, first, end, after], stage.node(name).now)
     stage.turn(name)
@@ -42,9 +42,9 @@ def lease_ends_everywhere() -> None:
     stage.send("n1", "grant", 7, TTL_MS)
     stage.send("n1", "txn", [], [["put", b"lock", b"me", 7]], [])
     stage.run(TTL_MS - 100)
-    assert stage.node("n3").running.durable.state.rows
+    assert stage.node("n3").running.local.state.rows
     stage.run(400)
-    assert not any(node.running.durable.state.rows for node in stage.nodes)
+    assert not any(node.running.local.state.rows for node in stage.nodes)
     assert events(stage, "n2", 2) == (3, [[b"lock", None, 3]])
 
 
@@ -67,9 +67,9 @@ def new_primary_gives_full_time() -> None:
     stage.demote("n1")
     stage.promote("n2")
     stage.run(1_700)
-    assert 7 in stage.node("n2").running.durable.state.leases
+    assert 7 in stage.node("n2").running.local.state.leases
     stage.run(500)
-    assert not stage.node("n3").running.durable.state.leases
+    assert not stage.node("n3").running.local.state.leases
 
 
 def replaced_primary_renews_nothing() -> None:
@@ -95,7 +95,7 @@ def ended_lease_takes_no_renewal() -> None:
     late = stage.read("n1", "renew", 7)
     stage.pass_on("n1", "n2", Heartbeat)
     stage.pass_on("n2", "n1", Ack)
-    assert 7 in stage.node("n1").running.durable.state.leases and stage.result(late) == (0, 0)
+    assert 7 in stage.node("n1").running.local.state.leases and stage.result(late) == (0, 0)
 
 
 def snapshot_carries_leases() -> None:
@@ -110,7 +110,7 @@ def snapshot_carries_leases() -> None:
             stage.run(50, "n1", "n2")
         stage.start("n3")
         stage.run(2_000)
-    leases = stage.node("n3").running.durable.state.leases
+    leases = stage.node("n3").running.local.state.leases
     assert {number: lease.keys for number, lease in leases.items()} == {7: {b"lock"}}
 
 
@@ -146,7 +146,7 @@ def waiting_watch_is_told_once() -> None:
     """W1: also if it waited while other keys changed."""
     stage = written()
     replica = stage.node("n3").running
-    members = replica.durable.log.members
+    members = replica.local.log.members
     assert members
     replica.watch("waits", [members.cluster, b"a", b"d", 5], stage.now)
     stage.propose("n1", b"x", key=b"other")
@@ -172,7 +172,7 @@ def node_behind_its_client() -> None:
     """W1: it neither tells what the client knows already, nor sends it back there."""
     stage = written()
     replica = stage.node("n3").running
-    members = replica.durable.log.members
+    members = replica.local.log.members
     assert members
     replica.watch("ahead", [members.cluster, b"", None, 7], stage.now)
     replica.watch("far ahead", [members.cluster, b"", None, 9], stage.now)
@@ -198,8 +198,8 @@ def history_outlives_a_restart() -> None:
 def full_history_says_what_it_lacks() -> None:
     """W2: the oldest changes go."""
     stage = founded(3, log_version=2)
-    durable = stage.node("n3").running.durable
-    durable.budget = durable.budget._replace(history=600)
+    local = stage.node("n3").running.local
+    local.budget = local.budget._replace(history=600)
     stage.run(100)
     for key in (b"a", b"b", b"c"):
         stage.send("n1", "put", key, b"1")
@@ -258,10 +258,10 @@ def version_waits_for_the_last_member() -> None:
     stage.update("n1", 2)
     stage.promote("n1")
     stage.run(500)
-    assert stage.node("n1").running.durable.state.log_version == 1
+    assert stage.node("n1").running.local.state.log_version == 1
     stage.update("n3", 2)
     stage.run(500)
-    assert {node.running.durable.state.log_version for node in stage.nodes} == {2}
+    assert {node.running.local.state.log_version for node in stage.nodes} == {2}
 
 
 def rows_stay_as_they_were_written() -> None:
@@ -275,13 +275,13 @@ def rows_stay_as_they_were_written() -> None:
     stage.run(1_500)
     stage.restart("n3")
     stage.run(1_500)
-    assert len({node.running.durable.state.hash for node in stage.nodes}) == 1
+    assert len({node.running.local.state.hash for node in stage.nodes}) == 1
 
 
 def first_write_is_behind_an_empty_store() -> None:
     """V2: whoever reads an empty store, and then watches, misses nothing."""
     stage = founded(3, log_version=2)
-    assert stage.node("n2").running.durable.state.revision == 1
+    assert stage.node("n2").running.local.state.revision == 1
     stage.propose("n1", b"first")
     stage.run(200)
     assert events(stage, "n2", 1) == (2, [[b"k", b"first", 2]])

@@ -71,7 +71,7 @@ def commit_over_an_old_tail() -> None:
         stage.pass_on("n2", "n1", Heartbeat)
         stage.pass_on("n1", "n2", Fetch)
         stage.pass_on("n2", "n1", Range)
-        assert stage.node("n1").running.durable.commit == 2
+        assert stage.node("n1").running.local.commit == 2
         stage.run(500)
     assert stage.values("n1") == ["list", b"a", "barrier", b"new 4"]
 
@@ -162,7 +162,7 @@ def majority_of_a_list_that_is_gone() -> None:
     # n3, n4 and n5 are a majority of the list that n4 knows, but not of the one that it adopts from n3.
     stage.promote("n4", "n3", "n4", "n5")
     stage.run(500, "n3", "n4", "n5")
-    members = stage.node("n4").running.durable.log.members
+    members = stage.node("n4").running.local.log.members
     assert members and members.number == 2
     assert stage.role("n4") == "candidate"
 
@@ -228,7 +228,7 @@ def figure_8() -> None:
         stage.pass_on("n1", "n2", Range)
         assert stage.values("n2") == ["list", b"x"]
         assert stage.pass_on("n2", "n1", Ack).matched == 2
-    counted = stage.node("n1").running.durable.commit
+    counted = stage.node("n1").running.local.commit
     stage.node("n1").crash()
     stage.drop()
     stage.start("n3")
@@ -264,9 +264,9 @@ def replay_ends_at_the_saved_commit() -> None:
     stage.drop()
     saved = stage.node("n1").disk.commit
     stage.restart("n1")
-    durable = stage.node("n1").running.durable
-    assert durable.log.last.index == 3
-    assert durable.commit == durable.state.applied == saved <= 2
+    local = stage.node("n1").running.local
+    assert local.log.last.index == 3
+    assert local.commit == local.state.applied == saved <= 2
 
 
 def acknowledged_only_when_saved() -> None:
@@ -506,11 +506,11 @@ def what_stands_behind_a_snapshot() -> None:
             stage.pass_on("n3", "n1", Ack)
         assert stage.answer_to(b"24") == 0
         stage.drop()
-        assert stage.node("n3").running.durable.commit == 1
+        assert stage.node("n3").running.local.commit == 1
         stage.node("n1").crash()
         stage.start("n1")
-        durable = stage.node("n1").running.durable
-        assert durable.log.base.index > 1 and durable.commit < durable.log.last.index == 26
+        local = stage.node("n1").running.local
+        assert local.log.base.index > 1 and local.commit < local.log.last.index == 26
         stage.node("n1").running.promote(stage.now, stage.now + 5_000)
         stage.turn("n1")
         stage.flow_until("n1", "n2", Append, "n1", "n2")
@@ -520,8 +520,8 @@ def what_stands_behind_a_snapshot() -> None:
         stage.drop(kind=Append)
         stage.flow_until("n1", "n3", Chunk, "n1", "n3")
         stage.run(1_000, "n1", "n3")
-    assert stage.node("n3").running.durable.log.base.index > 1
-    assert stage.node("n3").running.durable.log.last.index >= 27
+    assert stage.node("n3").running.local.log.base.index > 1
+    assert stage.node("n3").running.local.log.last.index >= 27
 
 
 def candidate_that_was_removed() -> None:
@@ -549,7 +549,7 @@ def list_that_was_cut() -> None:
     stage.promote("n1")
     assert stage.change("n1", "n1.1", "n3.1") is None
     stage.run(500)
-    members = stage.node("n3").running.durable.log.members
+    members = stage.node("n3").running.local.log.members
     assert members and (members.number, members.stores) == (2, ("n1.1", "n3.1"))
 
 
@@ -647,7 +647,7 @@ def learner_is_no_candidate() -> None:
     stage.node("n3").wipe()
     stage.node("n3").start()
     stage.run(3_000)
-    assert stage.node("n3").running.durable.log.last.index == 1
+    assert stage.node("n3").running.local.log.last.index == 1
     assert stage.node("n3").running.desired_score.score is None
 
 
@@ -690,7 +690,7 @@ def session_that_nobody_opened() -> None:
     stage.run(500)
     answer = stage.result("request")
     assert answer and answer.status == "session"
-    assert not stage.node("n1").running.durable.state.rows
+    assert not stage.node("n1").running.local.state.rows
 
 
 def write_in_flight_when_a_leadership_ends() -> None:
@@ -794,7 +794,7 @@ def test_pieces_of_two_snapshots_never_mix() -> None:
         for number in range(40):
             stage.propose("n1", b"%d" % number, key=b"key %d" % (number % 20))
             stage.run(50, "n1", "n2")
-        assert stage.node("n1").running.durable.log.base.index > 1
+        assert stage.node("n1").running.local.log.base.index > 1
         stage.drop()
         stage.tick("n1", ms=200)
         stage.pass_on("n1", "n3", Heartbeat)
@@ -806,5 +806,5 @@ def test_pieces_of_two_snapshots_never_mix() -> None:
         stage.restart("n1")
         stage.promote("n2", "n1", "n2")
         stage.run(2_000)
-    assert stage.node("n3").running.durable.state.rows == stage.node("n2").running.durable.state.rows
-    assert stage.node("n3").running.durable.state.rows[b"key 3"].value == b"later"
+    assert stage.node("n3").running.local.state.rows == stage.node("n2").running.local.state.rows
+    assert stage.node("n3").running.local.state.rows[b"key 3"].value == b"later"

@@ -189,11 +189,11 @@ def the_list_of_the_return_is_taken_back() -> None:
     for _ in range(14):
         stage.tick()
         while stage.wire:
-            if len(stage.node("n1").running.durable.voters) == 2:
+            if len(stage.node("n1").running.local.voters) == 2:
                 stage.drop("n2", "n1", Ack)
             for wired in stage.wire[:1]:
                 stage.deliver(wired)
-    assert stage.node("n2").running.durable.voters == ("n1.1", "n2.1")
+    assert stage.node("n2").running.local.voters == ("n1.1", "n2.1")
     stage.propose("n1", b"alone")
     stage.run(1_500, "n1")
     assert stage.answer_to(b"alone") == 0
@@ -370,7 +370,7 @@ def a_fencing_during_a_look() -> None:
     stage.late(late)
     pair.on_look(fenced(stage, "n2"), stage.now)
     stage.run(500, "n1")
-    assert stage.node("n1").running.durable.voters == ("n1.1",)
+    assert stage.node("n1").running.local.voters == ("n1.1",)
 
 
 def restarted_alone() -> Stage:
@@ -440,7 +440,7 @@ def test_after_the_own_word_of_its_end_no_silence_is_awaited(word: str) -> None:
         told = {"former": process} if word == "former" else {"process": process, "ended": True}
         stage.node("n1").running.pair.on_look(stage.look("n2")._replace(**told), stage.now)
     stage.tick("n1")
-    assert stage.node("n1").running.durable.voters == ("n1.1",)
+    assert stage.node("n1").running.local.voters == ("n1.1",)
 
 
 SCRIPTS: tuple[tuple[Callable[[], None], str], ...] = (

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from food.core import durable, watches
+from food.core import replica_state, watches
 from food.core.state.machine import Result
 from simulator.applications import Applications, Asked, Versions, Watcher
 from simulator.clients import Client, Clients, Habits
@@ -32,8 +32,8 @@ WATCHING = Profile(
 )
 # Backups that were away get a snapshot, and watches that are behind get several answers.
 DENSE = LARGE | {
-    (durable, "KEEP_ENTRIES"): 300,
-    (durable, "COMPACT_ENTRIES_MAX"): 400,
+    (replica_state, "KEEP_ENTRIES"): 300,
+    (replica_state, "COMPACT_ENTRIES_MAX"): 400,
     (watches, "EVENTS_BYTES_MAX"): 5_000,
     (watches, "SCAN_BACK_MAX"): 1_000,
 }

@@ -140,7 +140,7 @@ class Simulation:
         else:
             delays = network.delays(source.name, target)
         if self._framed:
-            members = source.running.durable.log.members
+            members = source.running.local.log.members
             frame = encode(members.cluster if members else "", source.disk.member, message)
             message = decode(frame).message
         for delay in delays:
@@ -361,7 +361,7 @@ class Simulation:
                 self.down[node.name] = None
             else:
                 network.isolate(node.name, self.names, kind != "out", kind != "in")
-        if not any(node.up and node.running.durable.log.members for node in self.nodes):
+        if not any(node.up and node.running.local.log.members for node in self.nodes):
             self.operators.found_all()  # also if a founding list was lost before it was saved anywhere
 
     def _return(self) -> None:
@@ -377,21 +377,21 @@ class Simulation:
     def _level(self) -> bool:
         """Whether every node has applied almost everything that was committed, and there is a primary."""
         behind = len(self.watch.ledger) - 20
-        return all(node.up and node.running.durable.commit >= behind for node in self.nodes) and any(
+        return all(node.up and node.running.local.commit >= behind for node in self.nodes) and any(
             node.up and node.running.role == "primary" for node in self.nodes
         )
 
     def _why(self) -> str:
         return "; ".join(
-            f"{node.name} {node.running.role} commit {node.running.durable.commit} {node.running.desired_score}"
+            f"{node.name} {node.running.role} commit {node.running.local.commit} {node.running.desired_score}"
             for node in self.nodes
             if node.up
         )
 
 
 def _is_alone(node: Node) -> bool:
-    members = node.running.durable.committed_members
-    return members is not None and members.members == (node.running.durable.member,)
+    members = node.running.local.committed_members
+    return members is not None and members.members == (node.running.local.member,)
 
 
 def run(seed: int, trace: bool = False, steer: Profile | None = None) -> Outcome:

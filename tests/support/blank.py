@@ -1,6 +1,6 @@
-from food.core.durable import Recovered
 from food.core.log import Log
 from food.core.messages import NO_EPOCH
+from food.core.replica_state import Recovered
 from food.core.state.machine import State
 
 

@@ -35,7 +35,7 @@ from food.client.errors import FoodError
 from food.client.key_file import client_file
 from food.guardian import locks
 from food.shared.curve import client_keys
-from food.shared.keys import KeyUnusable, derive
+from food.shared.encryption_keys import KeyUnusable, derive
 
 PORT = 18_700
 NODES = ("n1", "n2", "n3")

@@ -27,13 +27,13 @@ from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
 
 from food.client.client import Client
 from food.client.key_file import client_file
-from food.core.durable import Recovered
+from food.core.replica_state import Recovered
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.store import Store
 from food.guardian.keepers.look import read_process
 from food.shared.codec import pack, unpack
 from food.shared.curve import client_keys, encrypt_connection
-from food.shared.keys import ClientKeys, derive
+from food.shared.encryption_keys import ClientKeys, derive
 
 SLICE_MS = 100  # between two looks whether a daemon that was asked still lives
 

@@ -9,7 +9,7 @@ from support.etcd_model import TO_END, Row
 from support.virtual_time import now
 
 from food.core import watches as core_watches
-from food.core.durable import LOST_REVISIONS
+from food.core.replica_state import LOST_REVISIONS
 from food.gateway.proto.errors import STOPPED, EtcdError
 from food.gateway.proto.messages import SCHEMAS, decode, encode
 
@@ -87,7 +87,7 @@ class Watch:
     def on_compacted(self):
         after = self.next - 1
         for member in self.cluster.members.values():
-            if member.is_well and member.well_since < self.asked_at and member.durable.state.recent.since <= after:
+            if member.is_well and member.well_since < self.asked_at and member.local.state.recent.since <= after:
                 skipped = any(start < after < end - 1 for start, end in self.cluster.jumps)
                 require(skipped or self._has_huge_revision(), "compacted, but a member has it all", member.name, after)
 

@@ -8,16 +8,16 @@ from support.blank import blank
 from support.commands import command
 from support.standin import StandIn
 
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import Epoch, Member, MemberList
 from food.core.primary import Primary
+from food.core.replica_state import ReplicaState
 from food.core.state import access, callers
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import Result
-from food.shared.claims import PROOF_BYTES
 from food.shared.codec import pack, unpack
-from food.shared.keys import KEY_BYTES
+from food.shared.credentials import PROOF_BYTES
+from food.shared.encryption_keys import KEY_BYTES
 
 
 class SolePrimary:
@@ -25,9 +25,9 @@ class SolePrimary:
 
     def __init__(self) -> None:
         member, epoch = Member("n1", "a"), Epoch(1, "a")
-        self.durable = Durable(blank(member), "incarnation", Environment(("n1",), 1_000, log_version=LOG_VERSION))
-        self.durable.promise_epoch(epoch)
-        self._primary = Primary(self.durable, epoch, 0)
+        self.local = ReplicaState(blank(member), "incarnation", Environment(("n1",), 1_000, log_version=LOG_VERSION))
+        self.local.promise_epoch(epoch)
+        self._primary = Primary(self.local, epoch, 0)
         self._primary.begin(MemberList(1, "c", (member,)))
         self._primary.raise_log_version(LOG_VERSION)
         self._commit()
@@ -41,7 +41,7 @@ class SolePrimary:
         results: list[Result] = []
         while True:
             self._primary.publish(0)
-            ready = self.durable.take_ready(0)
+            ready = self.local.take_ready(0)
             results += [result for _, result in ready.answers]
             if not ready.save:
                 return results
@@ -56,7 +56,7 @@ class PrimaryStandIn(StandIn):
     def bootstrap(self) -> None:
         """Replace the cluster with a new one."""
         self._sole = SolePrimary()
-        self.durable, self.state = self._sole.durable, self._sole.durable.state
+        self.local, self.state = self._sole.local, self._sole.local.state
 
     def write(self, caller: bytes, op: str, *args: Any) -> Result:
         return self._sole.propose(caller, command(op, *args))

@@ -6,17 +6,17 @@ import os
 import sys
 
 import food.core.backup
-import food.core.durable
 import food.core.pace
 import food.core.replica
+import food.core.replica_state
 import food.core.snapshot
 import food.core.state.exports
 import food.daemon.storage.database
 from food.daemon.__main__ import main
 
-food.core.durable.FLUSH_ENTRIES = 20
-food.core.durable.FLUSH_MS = 50
-food.core.durable.KEEP_ENTRIES = 40
+food.core.replica_state.FLUSH_ENTRIES = 20
+food.core.replica_state.FLUSH_MS = 50
+food.core.replica_state.KEEP_ENTRIES = 40
 food.core.snapshot.CHUNK_BYTES_MAX = 2_000
 food.daemon.storage.database.CHECKPOINT_BYTES = 256 * 1024
 if pace := os.environ.get("PACE_BYTES_PER_MS"):

@@ -35,11 +35,11 @@ class StateDaemons:
         self.state.raise_log_version(1, LOG_VERSION)
         self.leases = LeaseClock(self.state.leases)
         members, environment = SimpleNamespace(cluster=CLUSTER), SimpleNamespace(isolation_ms=1_000)
-        durable = SimpleNamespace(log=SimpleNamespace(members=members), state=self.state, environment=environment)
-        durable.outbox = SimpleNamespace(answer=self._answer)
-        durable.refusal = lambda *_: None  # nobody makes users here
-        durable.budget = LARGE
-        self._watches = Watches(cast(Any, durable))
+        local = SimpleNamespace(log=SimpleNamespace(members=members), state=self.state, environment=environment)
+        local.outbox = SimpleNamespace(answer=self._answer)
+        local.refusal = lambda *_: None  # nobody makes users here
+        local.budget = LARGE
+        self._watches = Watches(cast(Any, local))
 
     def as_daemons(self) -> Daemons:
         return cast(Daemons, self)

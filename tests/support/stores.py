@@ -12,10 +12,10 @@ import pytest
 from support.commands import put
 from support.paths import ROOT
 
-from food.core.durable import Recovered
 from food.core.log import Log, pack_members
 from food.core.messages import Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.ready import Save
+from food.core.replica_state import Recovered
 from food.core.snapshot import Piece, Snapshot
 from food.core.state.machine import State
 from food.daemon.storage.errors import StoreCorrupt

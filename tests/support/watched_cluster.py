@@ -1,8 +1,8 @@
 """Three members and their gateways in one process, for tests of watches.
 
-Real are each member's Store with its history files, Durable, State and Watches, the gateway's watches, and the client's
-retry rules. The replication is not: there is one log of committed entries, which each member applies a little later.
-The model of etcd gets every write too, and forgets nothing.
+Real are each member's Store with its history files, ReplicaState, State and Watches, the gateway's watches, and the
+client's retry rules. The replication is not: there is one log of committed entries, which each member applies a little
+later. The model of etcd gets every write too, and forgets nothing.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from food.client.errors import Unavailable, error_of
 from food.client.retry import Requester
 from food.client.status import parse
 from food.core import messages
-from food.core.durable import LOST_REVISIONS, Durable
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
 from food.core.memory_budget import LARGE
 from food.core.messages import Entry, Epoch, Kind, MemberList
+from food.core.replica_state import LOST_REVISIONS, ReplicaState
 from food.core.snapshot import Assembly, Source
 from food.core.state.commands import LOG_VERSION
 from food.core.watches import NOT_FOLLOWING
@@ -50,7 +50,7 @@ class Cluster:
     def __init__(self, directory, r):
         self.r, self.model = r, Etcd()
         self.log = []
-        self.leader = Durable(blank(messages.Member("n0", "s0")), "0", ENVIRONMENT)  # it is asked by no gateway
+        self.leader = ReplicaState(blank(messages.Member("n0", "s0")), "0", ENVIRONMENT)  # it is asked by no gateway
         self.jumps = []  # (start, end): the revisions between are of another history
         self.forgotten = 0  # some member has lost or compacted the changes up to here
         self.members = {}
@@ -108,23 +108,23 @@ class Member:
         if self.store:
             return
         self.store = Store(self.directory, self.name, budget=self.budget)
-        self.durable = Durable(self.store.recovered, "0", ENVIRONMENT, self.budget)
-        if self.durable.promise != EPOCH:
-            self.durable.promise_epoch(EPOCH)
-        self.watches = CoreWatches(self.durable)
+        self.local = ReplicaState(self.store.recovered, "0", ENVIRONMENT, self.budget)
+        if self.local.promise != EPOCH:
+            self.local.promise_epoch(EPOCH)
+        self.watches = CoreWatches(self.local)
         self.recover(by_snapshot)
         self._ticks = asyncio.create_task(self._tick())
 
     def recover(self, by_snapshot=False):
         self.trouble, self.well_since = "", now()
         leader = self.cluster.leader
-        if by_snapshot and leader.commit > self.durable.commit:
+        if by_snapshot and leader.commit > self.local.commit:
             source = Source(leader.log.last, leader.log.members, leader.state.open_view())
             assembly = Assembly(source.at, source.chunk(EPOCH, 0).data)
-            self.durable.stage(assembly.begin())
+            self.local.stage(assembly.begin())
             while not source.ended:
-                self.durable.stage(assembly.add(source.chunk(EPOCH, assembly.next)))
-            self.durable.install(assembly.snapshot, assembly.finish())
+                self.local.stage(assembly.add(source.chunk(EPOCH, assembly.next)))
+            self.local.install(assembly.snapshot, assembly.finish())
         self.turn(leader.commit)
 
     def stop(self):
@@ -144,16 +144,16 @@ class Member:
             self.turn()
 
     def turn(self, commit=0):
-        durable = self.durable
+        local = self.local
         if not self.store or self.trouble == "frozen":
             return
-        if commit > durable.commit and not self.trouble:
-            durable.append(self.cluster.log[durable.log.last.index : commit])
-            durable.advance(commit)
-        durable.tick(now_ms())
+        if commit > local.commit and not self.trouble:
+            local.append(self.cluster.log[local.log.last.index : commit])
+            local.advance(commit)
+        local.tick(now_ms())
         self.watches.answer_due(now_ms(), -FRAME_BYTES_MAX if self.trouble else now_ms())
-        self.cluster.forgotten = max(self.cluster.forgotten, durable.state.recent.since, durable.state.compacted)
-        ready = durable.take_ready(now_ms())
+        self.cluster.forgotten = max(self.cluster.forgotten, local.state.recent.since, local.state.compacted)
+        ready = local.take_ready(now_ms())
         if ready.save:
             self.store.save(ready.save)
             self.store.history.remove_some()
@@ -164,7 +164,7 @@ class Member:
         if not self.store or self.trouble == "frozen":
             return
         if kind == "s":
-            reply(self.durable.query(body[0], body[1:]))
+            reply(self.local.query(body[0], body[1:]))
         elif self.trouble:
             reply(NOT_FOLLOWING)
         else:
@@ -218,7 +218,7 @@ class Channels:
             status, value = self._cluster.write(request.op, *request.args)
         else:
             primary.turn(len(self._cluster.log))
-            status, value = primary.durable.query(request.op, [*request.args])
+            status, value = primary.local.query(request.op, [*request.args])
         await asyncio.sleep(self._delay_s())
         if status:
             raise error_of(status, value["text"], value, primary.name)
@@ -235,8 +235,8 @@ class NodeDaemons(Daemons):
     async def status(self):
         if not self._member.is_well:
             return parse(None)
-        durable = self._member.durable
-        return parse({"cluster": durable.log.members.cluster, "revision": durable.state.revision})
+        local = self._member.local
+        return parse({"cluster": local.log.members.cluster, "revision": local.state.revision})
 
     async def statuses(self):
         return []

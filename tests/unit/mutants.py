@@ -39,8 +39,8 @@ SHOW_EVERY_S = 5.0
 
 # By name, as the table prints it: why nobody could notice.
 EQUIVALENT = {
-    "candidate.Candidate.on_refused: refused.promise.candidate < self._durable.store"
-    " -> refused.promise.candidate <= self._durable.store": "no member holds a promise to this store that is newer than"
+    "candidate.Candidate.on_refused: refused.promise.candidate < self._local.store"
+    " -> refused.promise.candidate <= self._local.store": "no member holds a promise to this store that is newer than"
     " this store's own: its numbers are durable here before anybody hears of them",
     "log.Log.append: epoch is last_epoch or epoch >= last_epoch -> epoch >= last_epoch": "the first half only saves the"
     " time of comparing two equal epochs",

@@ -27,7 +27,7 @@ MAY_IMPORT = {
     "core": {
         "core",
         "conditions",
-        "shared.counts",
+        "shared.plurals",
         "shared.queries",
         "shared.restore_leases",
         "shared.roles",
@@ -89,7 +89,7 @@ CORE_ORDER = (
     "ready",
     "founding",
     "turn_budget",
-    "durable",
+    "replica_state",
     "divergence",
     "watches",
     "membership",

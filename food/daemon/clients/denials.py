@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from food.daemon.compat import denial_without_remedy
-from food.shared.counts import counted
+from food.shared.plurals import counted
 
 LOG_EVERY_MS = 10_000
 KINDS_MAX = 20

@@ -12,10 +12,10 @@ import zmq
 
 from food.core.state import callers
 from food.core.state.callers import Caller
-from food.shared import claims
+from food.shared import credentials
 from food.shared.codec import BadFrame, unpack
 from food.shared.curve import public_of
-from food.shared.keys import KEY_BYTES, SALT, DaemonKeys, hkdf
+from food.shared.encryption_keys import KEY_BYTES, SALT, DaemonKeys, hkdf
 from food.shared.unpack import is_whole
 
 KNOWN_MAX = 10_000
@@ -28,7 +28,7 @@ class Identities:
 
     def __init__(self, keys: DaemonKeys | None):
         self.keys = keys
-        self.proof = hkdf(keys.node, SALT, b"food 1 proof", claims.PROOF_BYTES) if keys else b""
+        self.proof = hkdf(keys.node, SALT, b"food 1 proof", credentials.PROOF_BYTES) if keys else b""
         self._own = {public_of(keys.node): callers.NODE, public_of(keys.client): callers.SHARED} if keys else {}
         self._known: dict[tuple[bool, str, bytes], Caller] = {}
 
@@ -56,7 +56,7 @@ class Identities:
     def _work_out(self, local: bool, peer: str, claim: bytes) -> Caller:
         trusted = local and _is_trusted(peer)
         if claim:
-            proof, value = claim[len(claims.MAGIC) :][: claims.PROOF_BYTES], _value(claim)
+            proof, value = claim[len(credentials.MAGIC) :][: credentials.PROOF_BYTES], _value(claim)
             if type(value) is bytes and len(value) == KEY_BYTES and local:
                 return self._of_key(public_of(value))
             if trusted or compare_digest(proof, self.proof or b"none"):
@@ -82,7 +82,7 @@ def _is_trusted(address: str) -> bool:
 
 def _value(claim: bytes) -> object:
     try:
-        return unpack(claim[len(claims.MAGIC) + claims.PROOF_BYTES :], CLAIM_BYTES_MAX, 2)
+        return unpack(claim[len(credentials.MAGIC) + credentials.PROOF_BYTES :], CLAIM_BYTES_MAX, 2)
     except BadFrame:
         return False
 

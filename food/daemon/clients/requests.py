@@ -36,12 +36,12 @@ from food.daemon.net.transport import ClientSocket, Transport
 from food.daemon.net.unread import Reader
 from food.daemon.status import node_status
 from food.daemon.storage.store import Store
-from food.shared.claims import MAGIC
 from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, BadFrame, joined, pack, unpack_request
+from food.shared.credentials import MAGIC
 from food.shared.curve import client_keys
 from food.shared.roles import Role
 from food.shared.schema import to_wire
-from food.shared.token_ends import TokenEnds
+from food.shared.token_expiry import TokenEnds
 from food.shared.unpack import new
 
 WRONG_FORM = (
@@ -83,7 +83,7 @@ class ClientRequests:
         self.denials = Denials()
         self._token_ends = TokenEnds()
         self._store = store
-        self.memory = RequestMemory(replica.durable.budget.answers)
+        self.memory = RequestMemory(replica.local.budget.answers)
         self._dropped = dropped
         self._answered = {"w": Latency(), "r": Latency()}  # by kind, without what was refused
         self._received_s = self._answering_s = 0.0
@@ -117,7 +117,7 @@ class ClientRequests:
         reader = self._unread.reader(socket, route[0])
         claim = route.pop() if len(route) > 1 and route[-1].startswith(MAGIC) else b""
         caller = callers.UNKNOWN  # finding out takes a twentieth of a write's time
-        if self._replica.durable.state.log_version >= ON_DEMAND:
+        if self._replica.local.state.log_version >= ON_DEMAND:
             origin = None if type(socket) is sockets.socket else reader.origin
             local = origin is None or socket is self._transport.local_clients
             caller = self._current_identities().caller(local, origin, claim)
@@ -153,7 +153,7 @@ class ClientRequests:
             if handler is None:
                 raise BadFrame(WRONG_FORM)
             if kind == "w":
-                size = expected_bytes(self._replica.durable.state, body) if type(body) is bytes else 0
+                size = expected_bytes(self._replica.local.state, body) if type(body) is bytes else 0
             if size <= SMALL_BYTES or not (kind == "w" or kind in REPEATABLE):
                 return handler(request, body, now_ms)
             assert request.reader
@@ -196,7 +196,7 @@ class ClientRequests:
 
     def _defragment(self, caller: bytes, begins: bool) -> Result:
         """The answer says whether it is still under way."""
-        if refusal := self._replica.durable.refusal(caller, "may", ["administer"]):
+        if refusal := self._replica.local.refusal(caller, "may", ["administer"]):
             return refusal
         if begins:
             self._store.begin_defragmenting()
@@ -207,7 +207,7 @@ class ClientRequests:
         self._replica.watch(request, _nonempty_list(body), now_ms, request.caller)
 
     def _change_members(self, request: ClientRequest, body: Any, now_ms: int) -> None:
-        if refusal := self._replica.durable.refusal(request.caller, "may", ["administer"]):
+        if refusal := self._replica.local.refusal(request.caller, "may", ["administer"]):
             self.answer(request, refusal)
             return
         match body:
@@ -232,7 +232,7 @@ class ClientRequests:
         """For a command of this size. An older daemon answers with its status, which clients take for a yes."""
         if not self._replica.primary:
             return self._replica.read(request, "", [], now_ms)  # which names the primary
-        log, applied = self._replica.durable.log, self._replica.durable.commit
+        log, applied = self._replica.local.log, self._replica.local.commit
         if self._applied_bytes is None:  # once in a turn: hundreds may ask while thousands of entries wait
             waiting = log.between(applied, log.last.index)
             self._applied_bytes = log.appended_bytes - sum(len(entry.data) for entry in waiting)
@@ -327,7 +327,7 @@ class ClientRequests:
         """Tells the client where to go instead."""
         backup = self._replica.backup
         endpoint = backup and self._transport.client_endpoint(backup.primary.node)
-        return {"node": self._replica.durable.member.node} | ({"primary": endpoint} if endpoint else {})
+        return {"node": self._replica.local.member.node} | ({"primary": endpoint} if endpoint else {})
 
 
 def _is_request(value: Any) -> bool:

@@ -32,7 +32,7 @@ from food.shared.curve import (
     Events,
     public_of,
 )
-from food.shared.keys import DaemonKeys
+from food.shared.encryption_keys import DaemonKeys
 
 ZAP_ENDPOINT = "inproc://zeromq.zap.01"  # fixed by RFC 27
 PEERS, CLIENTS = b"peers", b"clients"  # ZAP domains: a request names that of the port

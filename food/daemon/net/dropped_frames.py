@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
-from food.shared.counts import counted
+from food.shared.plurals import counted
 
 LOG_EVERY_MS = 60_000
 KINDS_MAX = 20

@@ -42,8 +42,8 @@ from food.daemon.net.unread import MARK_BYTES, MESSAGE_BYTES, Reader, Unread
 from food.daemon.net.wire import PEER_FRAME_BYTES_MAX
 from food.shared.codec import FRAME_BYTES_MAX
 from food.shared.curve import FAILED_AUTH, FAILED_PROTOCOL, Events, encrypt_connection, public_of
+from food.shared.encryption_keys import ClientKeys, DaemonKeys
 from food.shared.keepalive import notice_dead_connections
-from food.shared.keys import ClientKeys, DaemonKeys
 
 # What is received from one socket in a turn. A turn must end long before the guardian's watchdog loses patience.
 BATCH_MAX = 1_000

@@ -12,9 +12,9 @@ from collections.abc import Iterator, MutableMapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
-from food.core.durable import LOST_REVISIONS, LogTooNew
 from food.core.log import unpack_members, unpack_version
 from food.core.messages import COMMAND, MEMBERS, VERSION, Entry, Epoch, MemberList, Position
+from food.core.replica_state import LOST_REVISIONS, LogTooNew
 from food.core.restore_guard import is_grant_outstanding
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
@@ -189,7 +189,7 @@ class Salvage(Store):
         return last
 
     def _apply(self, entry: Entry) -> None:
-        """As `Durable.advance` does."""
+        """As `ReplicaState.advance` does."""
         state, (index, _, kind, data) = self._state, entry
         if kind == MEMBERS:
             self._on_members(unpack_members(data), applies=index > state.applied)

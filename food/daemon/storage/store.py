@@ -19,12 +19,12 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from food.core.durable import Recovered
 from food.core.log import Log, pack_members, unpack_members, unpack_version
 from food.core.memory_budget import LARGE, MemoryBudget
 from food.core.messages import MEMBERS, NO_EPOCH, START, VERSION, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.promotions import Promotion
 from food.core.ready import Save
+from food.core.replica_state import Recovered
 from food.core.snapshot import Snapshot
 from food.core.state import growth
 from food.core.state.commands import LOG_VERSION, ON_DEMAND
@@ -38,7 +38,7 @@ from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, desc
 from food.daemon.storage.history_files import HistoryFiles
 from food.daemon.storage.segments import Segments
 from food.daemon.storage.staging import SEGMENTS, SESSIONS, Staging
-from food.shared.hashing import hash_refusal
+from food.shared.blake2b_check import hash_refusal
 
 FORMAT = 3
 # Format 1 has no commit index in the log's rows; 1 and 2 have a table with a row for each key instead of segments.

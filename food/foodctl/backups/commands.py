@@ -17,7 +17,7 @@ from food.foodctl.client_pool import ClientPool
 from food.foodctl.endpoints import whom_to_ask
 from food.foodctl.interface import STANDARD_STREAM, client_of, say, typed
 from food.foodctl.messages import warn
-from food.shared.counts import counted
+from food.shared.plurals import counted
 
 
 def do_backup(options: argparse.Namespace) -> int:

@@ -16,8 +16,8 @@ from food.etcd_snapshot import auth, reader
 from food.etcd_snapshot.records import Row
 from food.foodctl.backups.restore_plan import KEY_BYTES, LEASE_BYTES
 from food.shared import passwords
-from food.shared.claims import NAME_BYTES_MAX
 from food.shared.codec import BadFrame, pack, unpack
+from food.shared.credentials import NAME_BYTES_MAX
 
 # The daemons' limits. tests/unit/foodctl/backups/test_etcd_import.py compares.
 LEASES_MAX, LEASE_KEYS_MAX = 16_000, 10_000

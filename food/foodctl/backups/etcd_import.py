@@ -28,9 +28,9 @@ from food.foodctl.disk_space import guarded_temporary_file
 from food.foodctl.interface import REFUSED, client_of, say, typed
 from food.foodctl.messages import warn
 from food.foodctl.progress import MIB, Progress
+from food.shared.blake2b_check import hash_refusal
 from food.shared.codec import pack
-from food.shared.counts import counted
-from food.shared.hashing import hash_refusal
+from food.shared.plurals import counted
 from food.shared.restore_leases import RESTORE_LEASES
 
 PIECE_BYTES, PIECE_ITEMS = 256 * 1024, 4_000  # a piece ends with the row that reaches either

@@ -23,7 +23,7 @@ from food.foodctl.disk_space import guarded_stdout
 from food.foodctl.interface import STANDARD_STREAM, client_of, say
 from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
-from food.shared.counts import counted
+from food.shared.plurals import counted
 
 OPEN = "the file has no users or roles: a cluster that is restored from it is open to every client that reaches it"
 CLOSED = (

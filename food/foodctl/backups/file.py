@@ -27,8 +27,8 @@ from food.client.errors import FoodError
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX, Request, check
 from food.client.users import NO_USERS, Users, users_of
 from food.shared.codec import pack, unpack
-from food.shared.counts import counted
 from food.shared.file_kinds import other_kind
+from food.shared.plurals import counted
 from food.shared.text_file import encoding_of, size_text
 
 KIND, KIND_WITH_USERS = "food backup 1", "food backup 2"

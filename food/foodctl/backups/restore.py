@@ -18,7 +18,7 @@ from food.foodctl.backups.restore_pace import KEY_BYTES, Pace
 from food.foodctl.client_pool import ClientPool, PooledClient
 from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
-from food.shared.counts import counted
+from food.shared.plurals import counted
 
 CLIENTS = 8  # transactions in one round
 BATCH_KEYS, BATCH_BYTES = TXN_PARTS_MAX, 384 * 1024  # of a transaction. The last key may add the largest value

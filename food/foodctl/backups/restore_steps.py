@@ -25,7 +25,7 @@ from food.foodctl.backups import restore_plan as plan
 from food.foodctl.backups.file import About, Pair
 from food.foodctl.messages import warn
 from food.shared.codec import pack
-from food.shared.counts import counted
+from food.shared.plurals import counted
 from food.shared.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE, RESTORE_LEASES
 
 MARK_S_MIN, MARK_S_MAX = 10**9, 9 * 10**9  # etcd takes no longer one

@@ -18,7 +18,7 @@ from food.foodctl.backups.file import About, Reader, Writer
 from food.foodctl.disk_space import explain_write_errors, guarded_stdout, guarded_temporary_file, guarded_writer
 from food.foodctl.interface import STANDARD_STREAM, standard_input
 from food.foodctl.progress import Progress
-from food.shared.hashing import hash_refusal
+from food.shared.blake2b_check import hash_refusal
 
 TRIES_MAX = 3  # a backup begins again if the primary changes
 # While the output takes nothing, the export is kept open so often and so many times: ten minutes. A node has only four.

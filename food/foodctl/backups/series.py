@@ -32,7 +32,7 @@ from food.foodctl.backups.unit_settings import find_ignored_setting
 from food.foodctl.disk_space import describe_os_error
 from food.foodctl.interface import client_of, say
 from food.foodctl.messages import warn
-from food.shared.counts import counted
+from food.shared.plurals import counted
 from food.shared.restore_leases import RESTORE_LEASE
 
 SHRUNK_TO = 2  # a part of the keys

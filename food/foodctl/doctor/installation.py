@@ -14,7 +14,7 @@ from food.foodctl.doctor.facts import Certificates, Facts, Food
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.instances import Instance, instance
 from food.shared import x509
-from food.shared.keys import CLUSTER_SECRET
+from food.shared.encryption_keys import CLUSTER_SECRET
 
 PLAINTEXT = "PLAINTEXT"
 

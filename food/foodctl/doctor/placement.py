@@ -12,7 +12,7 @@ from food.foodctl.doctor.cib import INFINITY, PROMOTED, Resource, score
 from food.foodctl.doctor.facts import Facts, Food, Location
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.locations import LEFT_BY_A_MOVE, hosts, locations, may_run
-from food.shared.bans import is_meant
+from food.shared.deliberate_bans import is_meant
 
 # food's promotion scores, to which Pacemaker adds those of the constraints.
 PRIMARY, IN_SYNC, BEHIND = 1000, 100, 10

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import NamedTuple
 
-from food.shared import claims
+from food.shared import credentials
 
 
 class Caller(NamedTuple):
@@ -19,7 +19,7 @@ class Caller(NamedTuple):
     expired: bytes = b""  # the claim of a genuine token that is past its end
 
 
-NOBODY, GATEWAY = Caller(claims.NOBODY), Caller(claims.GATEWAY)
+NOBODY, GATEWAY = Caller(credentials.NOBODY), Caller(credentials.GATEWAY)
 CALLER = ContextVar("caller", default=NOBODY)
 
 

@@ -13,7 +13,7 @@ import time
 from food.aio.channels import ROUND_S, Channels
 from food.client.channels import Settings
 from food.client.retry import Request, Requester, read_reply
-from food.shared import claims
+from food.shared import credentials
 from food.shared.codec import PACKET_BYTES_MAX
 
 BUSY_S = 0.1  # for so long after two were under way, all go in batches: writes that share a save are faster
@@ -50,7 +50,7 @@ class Shortcut(Channels):
             return False
         if not (connection := self._connection or self._connect(now)):
             return False
-        claim = claims.frame(request.claim)
+        claim = credentials.frame(request.claim)
         try:
             connection.send(b"%c%b%b" % (len(claim), claim, requester.frame()))
         except OSError:  # it is full, or its end is about to be read

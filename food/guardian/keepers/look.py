@@ -13,7 +13,7 @@ from food.guardian.pacemaker import Instance
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.packets import Look, Moment, Process
+    from food.shared.guardian_packets import Look, Moment, Process
 
 TOKEN_S = 1.0  # until Corosync has named its own; a third of its default
 

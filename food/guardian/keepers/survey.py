@@ -12,7 +12,7 @@ from food.guardian.pacemaker import EXIT_OK, INFINITY, Argv, Instance
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from food.shared.packets import Survey
+    from food.shared.guardian_packets import Survey
 
 PROMOTED = ("Promoted", "Master")  # Pacemaker 2.1 can be built with the former names of the roles
 

@@ -22,7 +22,7 @@ from collections.abc import Callable, Mapping, Sequence
 from food.guardian.child_task import ChildTask
 from food.guardian.parameters import BY_NAME, IN_CONFIG, RELOADABLE, BadParameter, Parameter, Value, settle
 from food.guardian.startup.preflight import Secret, read_config_file, read_secret
-from food.shared.keys import INSECURE
+from food.shared.encryption_keys import INSECURE
 
 KEPT = tuple(name for name in RELOADABLE if name != "plaintext")
 KEPT_OF_CONFIG = tuple(name for name in IN_CONFIG if name != "plaintext")

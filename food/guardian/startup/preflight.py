@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 
 from food.guardian import locks, parameters
 from food.guardian.processes import Owner
-from food.shared import keys
+from food.shared import encryption_keys
 from food.shared.logger import LOG_DIRECTORY, log_file, sockets
 from food.shared.text_file import CONFIG_BYTES_MAX, Unreadable, read_text
 
@@ -21,7 +21,7 @@ EXIT_PERMISSION = 4
 EXIT_INSTALLED = 5
 
 NEEDED_MODULES = ("zmq", "msgpack", "sortedcontainers")
-PLAINTEXT_HINT = f"plaintext={keys.INSECURE} if anyone may read and write"
+PLAINTEXT_HINT = f"plaintext={encryption_keys.INSECURE} if anyone may read and write"
 PACKAGE_HINT = "python3-zmq, python3-msgpack and python3-sortedcontainers on Debian"
 
 FILES_OF_FOOD = ("food.db", "set-aside-", "guardian.lock")  # so begins a name in each directory that food has used
@@ -93,11 +93,15 @@ def read_config_file(path: str | None) -> dict[str, object]:
 def read_secret(settled: Mapping[str, parameters.Value]) -> Secret | None:
     """None only if plaintext is asked for. Raises KeyMissing and KeyUnusable."""
     path = settled["key_file"]
-    return None if settled["plaintext"] == keys.INSECURE else keys.read_secret(str(path) if path else None)
+    return (
+        None
+        if settled["plaintext"] == encryption_keys.INSECURE
+        else encryption_keys.read_secret(str(path) if path else None)
+    )
 
 
 def keys_packet(secret: Secret | None, resource: str) -> dict[str, str] | None:
-    return keys.derive(secret[0], resource, secret[1]).packet() if secret else None
+    return encryption_keys.derive(secret[0], resource, secret[1]).packet() if secret else None
 
 
 # Directories and log

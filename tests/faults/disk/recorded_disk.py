@@ -52,7 +52,7 @@ class Change(NamedTuple):
 
 class File:
     def __init__(self, content: bytes = b"") -> None:
-        self.durable, self.visible = bytearray(content), bytearray(content)
+        self.local, self.visible = bytearray(content), bytearray(content)
         self.pending: list[Change] = []
         self._forgotten: set[int] = set()  # pages that are in the kernel's memory only, since a sync failed
 
@@ -76,7 +76,7 @@ class File:
 
     def sync(self) -> None:
         for change in self.pending:
-            change.apply(self.durable)
+            change.apply(self.local)
         self.pending.clear()
 
     def fail_sync(self) -> None:
@@ -88,7 +88,7 @@ class File:
         self.pending = [change for change in self.pending if change.data is None]
 
     def after_power_loss(self, survivors: str, rng: Random) -> bytes:
-        content = bytearray(self.durable)
+        content = bytearray(self.local)
         part_bytes = {"some sectors": SECTOR_BYTES, "some pages": PAGE_BYTES}.get(survivors)
         likely = rng.choice((0.1, 0.5, 0.9))
         for change in self.pending if survivors != "none" else ():
@@ -121,9 +121,9 @@ class RecordedDisk:
 
     def __init__(self, root: Path, tree: Tree) -> None:
         self._root = str(root)
-        self._durable = {path: File(content) for path, content in tree.items()}
-        self._durable |= {f"{parent}/": File() for path in tree for parent in Path(path).parents[:-1]}
-        self._visible = dict(self._durable)
+        self._local = {path: File(content) for path, content in tree.items()}
+        self._local |= {f"{parent}/": File() for path in tree for parent in Path(path).parents[:-1]}
+        self._visible = dict(self._local)
         self._pending: list[NameChange] = []
         self._open: dict[int, File | str] = {}  # by descriptor: a file, or a directory's path
 
@@ -184,12 +184,12 @@ class RecordedDisk:
             found.sync()
             return
         for change in [one for one in self._pending if found in one.directories]:
-            change.apply(self._durable)
+            change.apply(self._local)
             self._pending.remove(change)
 
     def after_power_loss(self, survivors: str, rng: Random) -> Tree:
         """One of the disks that may be left now. `survivors`: what is kept of the changes that were not synced."""
-        names = dict(self._durable)
+        names = dict(self._local)
         likely = {"none": 0.0, "all": 1.0}.get(survivors, rng.choice((0.1, 0.5, 0.9)))
         for change in self._pending:
             if rng.random() < likely:

@@ -1,4 +1,4 @@
-"""A random workload on a store: the real core decides what is saved (food/core/durable.py), as in a daemon.
+"""A random workload on a store: the real core decides what is saved (food/core/replica_state.py), as in a daemon.
 
 Runs in a process of its own, with the shim preloaded. What a start must find is told by tests/simulator/disk.py, which
 implements the store's promises a second time, over plain lists.
@@ -17,13 +17,13 @@ import msgpack
 from faults.disk.shim import Shim
 from simulator.disk import Disk
 
-from food.core import durable, snapshot
-from food.core.durable import Durable, Recovered
+from food.core import replica_state, snapshot
 from food.core.environment import Environment
 from food.core.log import pack_members
 from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.peers import Peers
 from food.core.ready import Save
+from food.core.replica_state import Recovered, ReplicaState
 from food.core.snapshot import Assembly, Source
 from food.core.state.machine import State
 from food.core.state.rows import Draft, Numbers, Row
@@ -112,9 +112,9 @@ class Run(NamedTuple):
 def small_limits(rng: Random) -> Iterator[None]:
     """With these, a few steps compact the log, checkpoint, stage a snapshot in several pieces, and sweep."""
     with (
-        patch.object(durable, "FLUSH_ENTRIES", rng.choice((3, 10))),
-        patch.object(durable, "KEEP_ENTRIES", rng.choice((3, 10))),
-        patch.object(durable, "COMPACT_ENTRIES_MAX", 7),
+        patch.object(replica_state, "FLUSH_ENTRIES", rng.choice((3, 10))),
+        patch.object(replica_state, "KEEP_ENTRIES", rng.choice((3, 10))),
+        patch.object(replica_state, "COMPACT_ENTRIES_MAX", 7),
         patch.object(snapshot, "CHUNK_BYTES_MAX", 2_000),
         patch.object(database, "CHECKPOINT_BYTES", rng.choice((20_000, 60_000))),
         patch.object(database, "WAL_KEPT_BYTES_MAX", 40_000),
@@ -133,7 +133,7 @@ class Workload:
         self.saved = [begin]
         self._now_ms = 0
         self._store: Store | None = None
-        self._durable: Durable
+        self._local: ReplicaState
         self._receiving: Iterator[None] | None = None
 
     def run(self) -> None:
@@ -166,7 +166,7 @@ class Workload:
         self._disk.member = found.member
         self.saved[-1] = contents_of(self._disk)
         self._save_returned()
-        self._durable = Durable(found, f"incarnation {found.starts}", Environment(("n1", "n2", "n3"), 1_000))
+        self._local = ReplicaState(found, f"incarnation {found.starts}", Environment(("n1", "n2", "n3"), 1_000))
 
     def _close(self) -> None:
         assert self._store
@@ -192,14 +192,14 @@ class Workload:
         for _ in range(self._rng.randint(1, 3)):
             self._rng.choice((self._promise, self._lead, self._lead, self._follow, self._commit, self._snapshot))()
         if self._rng.random() < 0.2:
-            Peers(self._durable)._remember_start("b", self._rng.randrange(1, 9), "an incarnation")
+            Peers(self._local)._remember_start("b", self._rng.randrange(1, 9), "an incarnation")
         self._now_ms += self._rng.choice((1, 700, 1_500))
-        ready = self._durable.take_ready(self._now_ms)
+        ready = self._local.take_ready(self._now_ms)
         if ready.save:
             self._save(ready.save)
         self._store.checkpoint_if_due()
         self._store.measure_space()
-        self._durable.environment = self._durable.environment._replace(sweep_due=self._store.sweep_due)
+        self._local.environment = self._local.environment._replace(sweep_due=self._store.sweep_due)
 
     def _save(self, save: Save) -> None:
         assert self._store
@@ -211,73 +211,73 @@ class Workload:
     # --- What a member of the cluster does with its log ---
 
     def _promise(self) -> None:
-        self._durable.promise_epoch(Epoch(self._durable.promise.number + 1, self._rng.choice("abc")))
+        self._local.promise_epoch(Epoch(self._local.promise.number + 1, self._rng.choice("abc")))
 
     def _lead(self) -> None:
-        durable = self._durable
-        if durable.promise == NO_EPOCH:
+        local = self._local
+        if local.promise == NO_EPOCH:
             self._promise()
-        first = durable.log.last.index + 1
+        first = local.log.last.index + 1
         if first == 1:
-            members = MemberList(1, "cluster", (durable.member, Member("n2", "b"), Member("n3", "c")))
-            durable.append([Entry(1, durable.promise, Kind.MEMBERS, pack_members(members))])
+            members = MemberList(1, "cluster", (local.member, Member("n2", "b"), Member("n3", "c")))
+            local.append([Entry(1, local.promise, Kind.MEMBERS, pack_members(members))])
             return
-        durable.append(self._commands(first, durable.promise))
+        local.append(self._commands(first, local.promise))
 
     def _follow(self) -> None:
         """A new primary's entries replace some that are not committed."""
-        durable = self._durable
-        if durable.log.last.index <= max(1, durable.commit):
+        local = self._local
+        if local.log.last.index <= max(1, local.commit):
             return
-        prev = durable.log.position(self._rng.randint(max(1, durable.commit), durable.log.last.index - 1))
+        prev = local.log.position(self._rng.randint(max(1, local.commit), local.log.last.index - 1))
         self._promise()
-        assert durable.merge(prev, self._commands(prev.index + 1, durable.promise), durable.commit) is not None
+        assert local.merge(prev, self._commands(prev.index + 1, local.promise), local.commit) is not None
 
     def _commit(self) -> None:
-        self._durable.advance(self._rng.randint(self._durable.commit, self._durable.log.last.index))
+        self._local.advance(self._rng.randint(self._local.commit, self._local.log.last.index))
 
     def _snapshot(self) -> None:
         """The next pieces of a snapshot. Some snapshots never become complete."""
         for _ in range(self._rng.randint(1, 4)):
-            if self._durable.installing:
+            if self._local.installing:
                 return
             if self._receiving is None or next(self._receiving, True):
                 self._receiving = self._pieces()
 
     def _pieces(self) -> Iterator[None]:
         """Stages one piece for each `next`, and installs the snapshot after the last."""
-        durable = self._durable
-        if not durable.log.members:
+        local = self._local
+        if not local.log.members:
             return
         donor, at = self._donor()
-        source = Source(at, durable.log.members, donor.open_view())
+        source = Source(at, local.log.members, donor.open_view())
         header = source.chunk(at.epoch, 0)
         assert header
         assembly = Assembly(at, header.data)
-        durable.stage(assembly.begin())
+        local.stage(assembly.begin())
         yield
-        while not source.ended and durable.commit < at.index:
+        while not source.ended and local.commit < at.index:
             chunk = source.chunk(at.epoch, assembly.next)
             assert chunk
-            durable.stage(assembly.add(chunk))
+            local.stage(assembly.add(chunk))
             yield
-        if durable.commit < at.index:  # else the log has caught up meanwhile
-            durable.install(assembly.snapshot, assembly.finish())
+        if local.commit < at.index:  # else the log has caught up meanwhile
+            local.install(assembly.snapshot, assembly.finish())
 
     def _donor(self) -> tuple[State, Position]:
         """A state ahead of ours, at a position in our log or beyond its end. The log keeps what is behind that."""
-        durable, state = self._durable, State()
+        local, state = self._local, State()
         draft = Draft()
-        for key, row in durable.state.rows.items():
+        for key, row in local.state.rows.items():
             draft.add(key, *row.stored)
-        draft.records = durable.state.pack_records()
-        state.restore(durable.state.applied, durable.state.numbers, draft)
-        if durable.commit < durable.log.last.index and self._rng.random() < 0.5:
-            at = durable.log.position(self._rng.randint(durable.commit + 1, durable.log.last.index))
-            entries = [durable.log.entry(index) for index in range(durable.commit + 1, at.index + 1)]
+        draft.records = local.state.pack_records()
+        state.restore(local.state.applied, local.state.numbers, draft)
+        if local.commit < local.log.last.index and self._rng.random() < 0.5:
+            at = local.log.position(self._rng.randint(local.commit + 1, local.log.last.index))
+            entries = [local.log.entry(index) for index in range(local.commit + 1, at.index + 1)]
         else:
-            entries = self._commands(durable.log.last.index + 1, durable.promise, self._rng.randint(1, 25))
-            at = Position(durable.promise, entries[-1].index)
+            entries = self._commands(local.log.last.index + 1, local.promise, self._rng.randint(1, 25))
+            at = Position(local.promise, entries[-1].index)
         for entry in entries:
             if entry.kind == Kind.COMMAND:
                 state.apply(entry.index, entry.data)
@@ -291,11 +291,11 @@ class Workload:
 
     def _command(self) -> bytes:
         rng = self._rng
-        known = list(self._durable.state.sessions)
+        known = list(self._local.state.sessions)
         session, seq = 0, 0
         if known and rng.random() < 0.5:
             session = rng.choice(known)
-            seq = self._durable.state.sessions[session].seq + 1
+            seq = self._local.state.sessions[session].seq + 1
         key = b"key %d" % rng.randrange(30)
         value = rng.randbytes(rng.choice((0, 10, 100, 100, 1_000, 9_000)))
         op: list[Any] = rng.choice((["put", key, value], ["put", key, value], ["del", key], ["open"]))

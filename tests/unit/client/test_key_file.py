@@ -12,7 +12,7 @@ from zmq.utils import z85
 from food import Client
 from food.client.key_file import client_file, read_client_file
 from food.shared.curve import client_keys, public_of
-from food.shared.keys import ClientKeys, KeyUnusable, derive
+from food.shared.encryption_keys import ClientKeys, KeyUnusable, derive
 
 SECRET = bytes(range(64))
 

@@ -7,12 +7,12 @@ from support.blank import blank
 from support.commands import command
 
 from food.core.admission import FEW_KEYS, SMALL_BYTES, Admission
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.log import pack_version
 from food.core.memory_budget import LARGE
 from food.core.messages import Entry, Epoch, Kind, Member
 from food.core.quota import Quota
+from food.core.replica_state import ReplicaState
 from food.core.state import growth
 from food.core.state.commands import LOG_VERSION
 from food.core.state.growth import KEY_BYTES, LEASE_BYTES
@@ -25,35 +25,35 @@ class Store:
     """A primary's log and state. Entries are applied only when the test says so."""
 
     def __init__(self):
-        self.durable = Durable(blank(Member("n1", "a")), "x", Environment(("n1",), 1_000, log_version=LOG_VERSION))
-        self.quota = Quota(self.durable)
+        self.local = ReplicaState(blank(Member("n1", "a")), "x", Environment(("n1",), 1_000, log_version=LOG_VERSION))
+        self.quota = Quota(self.local)
         self.set_quota(QUOTA)
         self.append(Kind.VERSION, pack_version(LOG_VERSION))
         self.commit()
-        self.admission = Admission(self.durable, self.quota)
+        self.admission = Admission(self.local, self.quota)
 
     @property
     def size(self):
-        return growth.size(self.durable.state)
+        return growth.size(self.local.state)
 
     def set_quota(self, size):
-        self.durable.budget = LARGE._replace(set_quota=size)
+        self.local.budget = LARGE._replace(set_quota=size)
         self.quota.tick(0)
 
     def append(self, kind, data):
-        self.durable.append([Entry(self.durable.log.last.index + 1, Epoch(1, "a"), kind, data)])
+        self.local.append([Entry(self.local.log.last.index + 1, Epoch(1, "a"), kind, data)])
 
     def propose(self, *args, **session):
         """The refusal's code, or 0."""
         packed = command(*args, **session)
-        if refusal := self.admission.refusal(packed, *self.durable.state.check(packed)):
+        if refusal := self.admission.refusal(packed, *self.local.state.check(packed)):
             return refusal.status
         self.append(Kind.COMMAND, packed)
         return 0
 
     def commit(self, index=None):
-        results = self.durable.advance(index or self.durable.log.last.index)
-        self.durable.take_ready(0)
+        results = self.local.advance(index or self.local.log.last.index)
+        self.local.take_ready(0)
         return [result for _, result in results]
 
     def write(self, *args, **session):
@@ -137,13 +137,13 @@ def test_writes_under_way_count_and_are_waited_for(store):
 def test_overwrites_under_way_take_no_room(store):
     store.write("put", b"a", bytes(50_000))
     assert [store.propose("put", b"a", bytes(50_000)) for _ in range(100)] == [0] * 100
-    store.commit(store.durable.commit + 10)
+    store.commit(store.local.commit + 10)
     assert store.propose("put", b"b", bytes(20_000)) == 0
 
 
 def test_a_deleted_key_that_is_about_to_come_back_leaves_no_room(full):
     assert (full.propose("del", b"a"), full.propose("put", b"a", bytes(10_000))) == (0, 0)
-    full.commit(full.durable.commit + 1)
+    full.commit(full.local.commit + 1)
     assert full.propose("put", b"c", bytes(10_000)) == "busy"
 
 
@@ -167,13 +167,13 @@ def test_a_write_that_may_have_been_executed_is_never_refused(store, lacking):
     if lacking == "quota":
         store.set_quota(1_000)
     else:
-        store.durable.environment = store.durable.environment._replace(no_space="no space")
+        store.local.environment = store.local.environment._replace(no_space="no space")
     assert store.propose(*first, session=session, seq=1) == store.propose(*second, session=session, seq=2) == 0
     assert store.propose(*third, session=session, seq=3) == store.propose(*third) == "no_space"
     assert store.propose(*third, session=1, seq=1) == 0  # its session is gone, and knew what became of it
     assert store.propose("raise", 0) == 0
     assert [result.status for result in store.commit()] == [0, 0, 0, "session", 0]
-    assert [*store.durable.state.rows] == [b"a", b"b"]
+    assert [*store.local.state.rows] == [b"a", b"b"]
     assert store.write("del", b"a", session=session, seq=3) == 0, "the refused write has not used its seq"
 
 
@@ -214,7 +214,7 @@ def test_the_reserve_counts_from_the_size_at_which_the_quota_was_lowered(store):
 @pytest.mark.parametrize("seed", range(10))
 def test_no_order_of_writes_and_commits_takes_the_store_beyond_its_quota(store, seed):
     """All growth is too large for the reserve."""
-    rng, durable, largest, answers = Random(seed), store.durable, 0, set()
+    rng, local, largest, answers = Random(seed), store.local, 0, set()
     for _ in range(600):
         (one, other), size = rng.sample([b"%d" % n for n in range(12)], 2), rng.choice((5_000, 10_000, 20_000))
         choices = [
@@ -226,10 +226,10 @@ def test_no_order_of_writes_and_commits_takes_the_store_beyond_its_quota(store, 
             ("txn", [["version", "=", 0, one]], [put(one, size)], [put(other, size)]),
         ]
         args = rng.choice(choices)
-        if not 0 < growth.of_command(durable.state, args[0], args[1:]).size <= SMALL_BYTES:
+        if not 0 < growth.of_command(local.state, args[0], args[1:]).size <= SMALL_BYTES:
             answers.add(store.propose(*args))
-        while durable.commit < durable.log.last.index and rng.random() < 0.4:
-            store.commit(durable.commit + 1)
+        while local.commit < local.log.last.index and rng.random() < 0.4:
+            store.commit(local.commit + 1)
             largest = max(largest, store.size)
     assert 0.9 * QUOTA < largest <= QUOTA and answers == {0, "busy", "no_space"}
 

@@ -8,7 +8,6 @@ from support.commands import put, put_entry
 
 from food.core import snapshot as snapshot_module
 from food.core.backup import Backup
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.fetcher import FETCH_RETRY_MS
 from food.core.log import pack_members
@@ -29,6 +28,7 @@ from food.core.messages import (
     Position,
     Range,
 )
+from food.core.replica_state import ReplicaState
 from food.core.snapshot import Source
 from food.core.state.machine import State
 
@@ -39,9 +39,9 @@ FOUNDING = Entry(1, ONE, Kind.MEMBERS, pack_members(LIST))
 
 
 @pytest.fixture
-def durable() -> Durable:
+def local() -> ReplicaState:
     """Committed up to 1. Holds 2 and 3 of epoch 1, which the new primary may replace."""
-    own = Durable(blank(ME), "incarnation", Environment(("n1", "n2"), 1_000))
+    own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2"), 1_000))
     own.append([FOUNDING, put_entry(2), put_entry(3)])
     own.advance(1)
     own.promise_epoch(TWO)
@@ -50,17 +50,17 @@ def durable() -> Durable:
 
 
 @pytest.fixture
-def backup(durable: Durable) -> Backup:
-    return Backup(durable, PRIMARY, TWO, 0)
+def backup(local: ReplicaState) -> Backup:
+    return Backup(local, PRIMARY, TWO, 0)
 
 
-def sent(durable: Durable) -> list[Message]:
-    return [message for _, message in durable.take_ready(0).send]
+def sent(local: ReplicaState) -> list[Message]:
+    return [message for _, message in local.take_ready(0).send]
 
 
-def acked(durable: Durable, backup: Backup) -> Ack:
+def acked(local: ReplicaState, backup: Backup) -> Ack:
     backup.acknowledge()
-    found = [message for message in sent(durable) if isinstance(message, Ack)]
+    found = [message for message in sent(local) if isinstance(message, Ack)]
     assert len(found) == 1
     return found[0]
 
@@ -69,83 +69,83 @@ def test_a_new_epoch_resets_matched_to_the_commit_index(backup: Backup) -> None:
     assert backup.matched == 1
 
 
-def test_an_append_behind_an_equal_position_is_matched(durable: Durable, backup: Backup) -> None:
+def test_an_append_behind_an_equal_position_is_matched(local: ReplicaState, backup: Backup) -> None:
     backup.on_append(Append(TWO, Position(ONE, 3), (put_entry(4, TWO),), 3), 0)
-    assert acked(durable, backup) == Ack(TWO, 4, 0)
-    assert durable.commit == 3
+    assert acked(local, backup) == Ack(TWO, 4, 0)
+    assert local.commit == 3
 
 
-def test_commit_goes_up_to_matched_only(durable: Durable, backup: Backup) -> None:
+def test_commit_goes_up_to_matched_only(local: ReplicaState, backup: Backup) -> None:
     backup.on_append(Append(TWO, Position(ONE, 1), (put_entry(2),), 9), 0)
-    assert (backup.matched, durable.commit) == (2, 2)
-    assert durable.log.last.index == 3
+    assert (backup.matched, local.commit) == (2, 2)
+    assert local.log.last.index == 3
 
 
-def test_a_gap_is_fetched_from_above_what_is_matched(durable: Durable, backup: Backup) -> None:
+def test_a_gap_is_fetched_from_above_what_is_matched(local: ReplicaState, backup: Backup) -> None:
     backup.on_append(Append(TWO, Position(TWO, 7), (put_entry(8, TWO),), 7), 0)
-    assert sent(durable) == [Fetch(TWO, 1)]
+    assert sent(local) == [Fetch(TWO, 1)]
     assert backup.behind == 7
 
 
-def test_one_bounded_range_is_outstanding(durable: Durable, backup: Backup) -> None:
+def test_one_bounded_range_is_outstanding(local: ReplicaState, backup: Backup) -> None:
     for now_ms in (0, 10, FETCH_RETRY_MS - 1):
         backup.on_append(Append(TWO, Position(TWO, 7), (put_entry(8, TWO),), 7), now_ms)
-    assert sent(durable) == [Fetch(TWO, 1)]
+    assert sent(local) == [Fetch(TWO, 1)]
     backup.on_append(Append(TWO, Position(TWO, 7), (put_entry(8, TWO),), 7), FETCH_RETRY_MS)
-    assert sent(durable) == [Fetch(TWO, 1)]
+    assert sent(local) == [Fetch(TWO, 1)]
 
 
-def test_the_next_range_is_asked_for_at_once(durable: Durable, backup: Backup) -> None:
+def test_the_next_range_is_asked_for_at_once(local: ReplicaState, backup: Backup) -> None:
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 5), 0, 0), 0)
     backup.on_append(Range(TWO, Position(ONE, 1), (put_entry(2),), 1), 1)
-    assert [message for message in sent(durable) if isinstance(message, Fetch)] == [Fetch(TWO, 1), Fetch(TWO, 2)]
+    assert [message for message in sent(local) if isinstance(message, Fetch)] == [Fetch(TWO, 1), Fetch(TWO, 2)]
 
 
-def test_a_heartbeat_shows_a_gap_at_the_tail(durable: Durable, backup: Backup) -> None:
+def test_a_heartbeat_shows_a_gap_at_the_tail(local: ReplicaState, backup: Backup) -> None:
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 4), 1, 0), 0)
     backup.acknowledge()
-    assert sent(durable) == [Fetch(TWO, 1), Ack(TWO, 1, 0)]
+    assert sent(local) == [Fetch(TWO, 1), Ack(TWO, 1, 0)]
 
 
-def test_a_heartbeat_over_an_old_tail_matches_nothing(durable: Durable, backup: Backup) -> None:
+def test_a_heartbeat_over_an_old_tail_matches_nothing(local: ReplicaState, backup: Backup) -> None:
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 3), 3, 0), 0)
-    assert acked(durable, backup).matched == 1
-    assert durable.commit == 1
+    assert acked(local, backup).matched == 1
+    assert local.commit == 1
 
 
-def test_stale_heartbeat_from_another_log_requests_nothing(durable: Durable, backup: Backup) -> None:
+def test_stale_heartbeat_from_another_log_requests_nothing(local: ReplicaState, backup: Backup) -> None:
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 1), 1, 0), 0)
-    assert sent(durable) == []
+    assert sent(local) == []
 
 
-def test_a_heartbeat_that_ends_where_we_do_matches_everything(durable: Durable, backup: Backup) -> None:
+def test_a_heartbeat_that_ends_where_we_do_matches_everything(local: ReplicaState, backup: Backup) -> None:
     backup.on_heartbeat(Heartbeat(TWO, Position(ONE, 3), 2, 0), 0)
-    assert acked(durable, backup).matched == 3
-    assert durable.commit == 2
+    assert acked(local, backup).matched == 3
+    assert local.commit == 2
     assert backup.behind == 0
 
 
-def test_rounds_are_echoed_and_never_go_back(durable: Durable, backup: Backup) -> None:
+def test_rounds_are_echoed_and_never_go_back(local: ReplicaState, backup: Backup) -> None:
     backup.on_heartbeat(Heartbeat(TWO, Position(ONE, 3), 1, 5), 0)
-    assert acked(durable, backup).round == 5
+    assert acked(local, backup).round == 5
     backup.on_heartbeat(Heartbeat(TWO, Position(ONE, 3), 1, 4), 1)
-    assert acked(durable, backup).round == 5
+    assert acked(local, backup).round == 5
 
 
-def test_one_ack_a_turn(durable: Durable, backup: Backup) -> None:
+def test_one_ack_a_turn(local: ReplicaState, backup: Backup) -> None:
     for index in (4, 5, 6):
         epoch = ONE if index == 4 else TWO
         backup.on_append(Append(TWO, Position(epoch, index - 1), (put_entry(index, TWO),), 1), 0)
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 6), 1, 1), 0)
-    assert acked(durable, backup) == Ack(TWO, 6, 1)
+    assert acked(local, backup) == Ack(TWO, 6, 1)
     backup.acknowledge()
-    assert sent(durable) == []
+    assert sent(local) == []
 
 
-def test_an_old_heartbeat_does_not_lower_what_is_matched_or_committed(durable: Durable, backup: Backup) -> None:
+def test_an_old_heartbeat_does_not_lower_what_is_matched_or_committed(local: ReplicaState, backup: Backup) -> None:
     backup.on_append(Append(TWO, Position(ONE, 3), (put_entry(4, TWO),), 4), 0)
     backup.on_heartbeat(Heartbeat(TWO, Position(ONE, 3), 2, 0), 0)
-    assert (backup.matched, durable.commit) == (4, 4)
+    assert (backup.matched, local.commit) == (4, 4)
 
 
 # --- Snapshots ---
@@ -169,100 +169,100 @@ def pieces(monkeypatch: pytest.MonkeyPatch) -> list[Chunk]:
 
 
 def test_pieces_are_asked_for_one_by_one_and_installed_whole(
-    durable: Durable, backup: Backup, pieces: list[Chunk]
+    local: ReplicaState, backup: Backup, pieces: list[Chunk]
 ) -> None:
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 9), 9, 0), 0)
-    sent(durable)
+    sent(local)
     assert backup.received_keys is None
     for chunk in pieces[:-1]:
         backup.on_chunk(chunk, 1)
-        assert sent(durable) == [FetchChunk(TWO, chunk.at, chunk.number + 1)]
-        assert durable.commit == 1
+        assert sent(local) == [FetchChunk(TWO, chunk.at, chunk.number + 1)]
+        assert local.commit == 1
         assert backup.received_keys[:2] == (chunk.number, 8), "a key a piece, the header before"
     backup.on_chunk(pieces[-1], 2)
     assert backup.received_keys is None
-    assert durable.commit == backup.matched == 9
-    assert len(durable.state.rows) == 8
+    assert local.commit == backup.matched == 9
+    assert len(local.state.rows) == 8
 
 
-def test_after_a_large_piece_the_next_is_asked_for_before_the_save(durable, backup, pieces, monkeypatch) -> None:
+def test_after_a_large_piece_the_next_is_asked_for_before_the_save(local, backup, pieces, monkeypatch) -> None:
     backup.on_chunk(pieces[0], 1)
-    sent(durable)
+    sent(local)
     monkeypatch.setattr("food.core.fetcher.OVERLAP_BYTES", 1)
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 9), 9, 0), 1 + FETCH_RETRY_MS)  # it asks again
     backup.on_chunk(pieces[1], 1 + FETCH_RETRY_MS)
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 9), 9, 0), 2 * FETCH_RETRY_MS)
-    ready = durable.take_ready(0)
+    ready = local.take_ready(0)
     assert [fetch for _, fetch in ready.fetch] == [FetchChunk(TWO, pieces[1].at, 2)] and not ready.send
 
 
-def test_a_piece_that_comes_twice_or_early_is_ignored(durable: Durable, backup: Backup, pieces: list[Chunk]) -> None:
+def test_a_piece_that_comes_twice_or_early_is_ignored(local: ReplicaState, backup: Backup, pieces: list[Chunk]) -> None:
     for number in (0, 1, 1, 3, 2, 2):
         backup.on_chunk(pieces[number], 1)
-    assert [message.number for message in sent(durable) if isinstance(message, FetchChunk)] == [1, 2, 3]
+    assert [message.number for message in sent(local) if isinstance(message, FetchChunk)] == [1, 2, 3]
 
 
 def test_a_donor_may_send_a_snapshot_from_its_beginning_again(
-    durable: Durable, backup: Backup, pieces: list[Chunk]
+    local: ReplicaState, backup: Backup, pieces: list[Chunk]
 ) -> None:
     for number in (0, 1, 2, 0):
         backup.on_chunk(pieces[number], 1)
     for chunk in pieces[1:]:
         backup.on_chunk(chunk, 1)
-    assert durable.commit == 9
+    assert local.commit == 9
 
 
 def test_a_newer_snapshot_that_begins_in_the_turn_of_an_installation_waits(
-    durable: Durable, backup: Backup, pieces: list[Chunk]
+    local: ReplicaState, backup: Backup, pieces: list[Chunk]
 ) -> None:
     """That turn's save still needs the staged pieces."""
     for chunk in pieces:
         backup.on_chunk(chunk, 1)
     backup.on_chunk(pieces[0]._replace(at=Position(TWO, 12)), 1)
-    save = durable.take_ready(1).save
+    save = local.take_ready(1).save
     assert save and save.snapshot
     assert [(piece.at.index, piece.number) for piece in save.staged] == [(9, n) for n in range(len(pieces))]
     backup.on_chunk(pieces[0]._replace(at=Position(TWO, 12)), 2)
-    assert sent(durable)[-1] == FetchChunk(TWO, Position(TWO, 12), 1)
+    assert sent(local)[-1] == FetchChunk(TWO, Position(TWO, 12), 1)
 
 
-def test_a_piece_of_another_snapshot_is_not_mixed_in(durable: Durable, backup: Backup, pieces: list[Chunk]) -> None:
+def test_a_piece_of_another_snapshot_is_not_mixed_in(local: ReplicaState, backup: Backup, pieces: list[Chunk]) -> None:
     other = pieces[1]._replace(at=Position(TWO, 10))
     backup.on_chunk(pieces[0], 1)
     backup.on_chunk(other, 1)
     for chunk in pieces[1:]:
         backup.on_chunk(chunk, 1)
-    assert durable.commit == 9
+    assert local.commit == 9
 
 
-def test_entries_that_overtake_a_snapshot_end_it(durable: Durable, backup: Backup, pieces: list[Chunk]) -> None:
+def test_entries_that_overtake_a_snapshot_end_it(local: ReplicaState, backup: Backup, pieces: list[Chunk]) -> None:
     backup.on_chunk(pieces[0], 1)
     entries = tuple(put_entry(index, TWO) for index in range(4, 11))
     backup.on_append(Append(TWO, Position(ONE, 3), entries, 10), 2)
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 20), 10, 0), FETCH_RETRY_MS + 2)
-    assert Fetch(TWO, 10) in sent(durable)
+    assert Fetch(TWO, 10) in sent(local)
     backup.on_chunk(pieces[1], 3)
-    assert durable.commit == 10
+    assert local.commit == 10
 
 
-def test_a_damaged_snapshot_is_asked_for_again(durable: Durable, backup: Backup, pieces: list[Chunk]) -> None:
+def test_a_damaged_snapshot_is_asked_for_again(local: ReplicaState, backup: Backup, pieces: list[Chunk]) -> None:
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 9), 9, 0), 0)
     for chunk in [*pieces[:2], pieces[2]._replace(data=b"\xc1")]:
         backup.on_chunk(chunk, 1)
-    sent(durable)
+    sent(local)
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 9), 9, 0), FETCH_RETRY_MS + 1)
-    assert Fetch(TWO, 1) in sent(durable)
-    assert durable.commit == 1
+    assert Fetch(TWO, 1) in sent(local)
+    assert local.commit == 1
 
 
-def test_a_header_that_is_none_is_refused(durable: Durable, backup: Backup) -> None:
+def test_a_header_that_is_none_is_refused(local: ReplicaState, backup: Backup) -> None:
     backup.on_chunk(Chunk(TWO, Position(TWO, 9), 0, False, b"\x01"), 0)
-    assert any("refused" in event for _, event in durable.take_ready(0).log_lines)
+    assert any("refused" in event for _, event in local.take_ready(0).log_lines)
     assert backup.matched == 1
 
 
 def test_a_blank_backup_begins_at_the_start(backup: Backup) -> None:
-    own = Durable(blank(ME), "incarnation", Environment(("n1", "n2"), 1_000))
+    own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2"), 1_000))
     own.promise_epoch(TWO)
     fresh = Backup(own, PRIMARY, TWO, 0)
     fresh.on_append(Append(TWO, START, (FOUNDING,), 1), 0)

@@ -12,7 +12,7 @@ from simulator.limits import bounded
 from simulator.node import Node
 from simulator.stage import Stage, founded
 
-from food.core import durable, snapshot
+from food.core import replica_state, snapshot
 from food.core.memory_budget import LARGE, MIB, MemoryBudget
 from food.core.messages import Chunk, Fetch, FetchChunk
 from food.core.state.machine import State
@@ -22,12 +22,14 @@ KEYS = 12
 
 @pytest.fixture(autouse=True)
 def small() -> Iterator[None]:
-    with bounded({(durable, "KEEP_ENTRIES"): 2, (durable, "FLUSH_MS"): 50, (snapshot, "CHUNK_BYTES_MAX"): 250}):
+    with bounded(
+        {(replica_state, "KEEP_ENTRIES"): 2, (replica_state, "FLUSH_MS"): 50, (snapshot, "CHUNK_BYTES_MAX"): 250}
+    ):
         yield
 
 
 def give(node: Node, **budget: int) -> None:
-    node.budget = node.running.durable.budget = LARGE._replace(**budget)
+    node.budget = node.running.local.budget = LARGE._replace(**budget)
 
 
 def write(stage: Stage, value: bytes, *among: str) -> None:
@@ -43,12 +45,12 @@ def behind() -> Stage:
     stage.send("n1", "txn", [], [["put", b"-leased", b"", 7]], [])
     write(stage, b"old")
     write(stage, b"new", "n1", "n2")
-    assert stage.node("n1").running.durable.log.base.index > stage.node("n3").disk.last.index
+    assert stage.node("n1").running.local.log.base.index > stage.node("n3").disk.last.index
     return stage
 
 
 def is_level(stage: Stage, name: str = "n3") -> bool:
-    ours, theirs = (stage.node(one).running.durable.state for one in (name, "n2"))
+    ours, theirs = (stage.node(one).running.local.state for one in (name, "n2"))
     return (ours.rows, ours.numbers, ours.leases, [*ours.keys]) == (
         theirs.rows,
         theirs.numbers,
@@ -78,7 +80,7 @@ def until_last_piece(stage: Stage, source: str = "n1", *among: str) -> None:
 def test_a_snapshot_frees_the_former_state_even_under_an_export(quota: int) -> None:
     stage = behind()
     give(stage.node("n3"), default_quota=quota)
-    own = stage.node("n3").running.durable
+    own = stage.node("n3").running.local
     name, *_ = own.query("export", []).value
     former = weakref.ref(own.state), weakref.ref(own.state.keys)
     gc.disable()  # as in the daemon, for what is old
@@ -97,7 +99,7 @@ def test_the_snapshot_is_read_only_after_the_old_rows_are_gone(monkeypatch: pyte
     stage, seen = behind(), list[Any]()
     node = stage.node("n3")
     give(node, default_quota=1)
-    rows = node.running.durable.state.rows
+    rows = node.running.local.state.rows
 
     def load_state(reminders: Any) -> State:
         seen.append((len(rows), node.disk.applied, [(name, type(message)) for name, message in reminders]))
@@ -105,7 +107,7 @@ def test_the_snapshot_is_read_only_after_the_old_rows_are_gone(monkeypatch: pyte
 
     monkeypatch.setattr(node, "load_state", load_state)
     stage.run(500)
-    assert seen == [(0, node.running.durable.commit, [("n1", Fetch)])]
+    assert seen == [(0, node.running.local.commit, [("n1", Fetch)])]
 
 
 def test_what_arrives_with_the_last_piece_sees_a_whole_state() -> None:
@@ -134,7 +136,7 @@ def test_a_crash_around_the_installation_leaves_one_of_the_two_states(point: str
     node.turn()
     assert not node.up
     stage.start("n3")
-    assert {row.value for key, row in node.running.durable.state.rows.items() if key != b"-leased"} == {value}
+    assert {row.value for key, row in node.running.local.state.rows.items() if key != b"-leased"} == {value}
     stage.run(2_000)
     assert is_level(stage)
 
@@ -172,7 +174,7 @@ def test_exports_that_keep_too_much_are_given_up_the_largest_first() -> None:
     stage = founded(1, 3)
     write(stage, bytes(1_000))
     give(stage.node("n1"), views=10_000)
-    own = stage.node("n1").running.durable
+    own = stage.node("n1").running.local
     whole, part = (own.query("export", keys).value[0] for keys in ([], [b"00", b"03"]))
     write(stage, b"changed")
     refused = own.query("export", [whole, 1])
@@ -199,8 +201,8 @@ def test_a_snapshot_that_keeps_too_much_begins_again() -> None:
 def test_a_small_node_keeps_a_small_log_and_takes_no_entries_beyond_it() -> None:
     stage = founded(3, 3)
     give(stage.node("n1"), kept_log=1_500, reader_log=2_000, log=20_000)
-    log = stage.node("n1").running.durable.log
-    with bounded({(durable, "KEEP_ENTRIES"): 1_000}):
+    log = stage.node("n1").running.local.log
+    with bounded({(replica_state, "KEEP_ENTRIES"): 1_000}):
         write(stage, bytes(1_000))
         assert 0 < log.size <= 1_500
         asked = [stage.send("n1", "put", b"k", bytes(1_000)) for _ in range(30)]  # nobody acknowledges
@@ -211,8 +213,8 @@ def test_one_turn_copies_few_values_and_later_turns_the_others() -> None:
     stage = founded(1, 3)
     node = stage.node("n1")
     give(node, answers=4 * 2_500)
-    replica, state = node.running, node.running.durable.state
-    cluster = replica.durable.log.members.cluster
+    replica, state = node.running, node.running.local.state
+    cluster = replica.local.log.members.cluster
     for number in range(9):
         replica.watch(("waits", number), [cluster, b"k", b"l%d" % number, state.revision], stage.now)
     node.turn()
@@ -221,7 +223,7 @@ def test_one_turn_copies_few_values_and_later_turns_the_others() -> None:
         replica.watch(("late", number), [cluster, b"k", None, state.revision - 1], stage.now)
         replica.read(("read", number), "get", [b"k"], stage.now)
     turns = []
-    while not turns or replica.durable.turn.cut_short or replica.watches.cut_short:
+    while not turns or replica.local.turn.cut_short or replica.watches.cut_short:
         before = len(stage.answers)
         node.turn()
         turns.append(len(stage.answers) - before)

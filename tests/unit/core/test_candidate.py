@@ -8,7 +8,6 @@ from simulator.stage import Stage, Wired, founded, paired
 from support.blank import blank
 
 from food.core.candidate import DONOR_PATIENCE_MS, RESEND_MS, Candidate
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.fetcher import FETCH_RETRY_MS
 from food.core.log import pack_members
@@ -32,6 +31,7 @@ from food.core.messages import (
 )
 from food.core.pair import Pair
 from food.core.peers import Peers
+from food.core.replica_state import ReplicaState
 
 
 def order(stage: Stage, name: str, ms: int = 5_000) -> None:
@@ -44,7 +44,7 @@ def failure(stage: Stage, name: str) -> str:
 
 
 def promise(stage: Stage, name: str) -> int:
-    return stage.node(name).running.durable.promise.number
+    return stage.node(name).running.local.promise.number
 
 
 def leaderless(size: int = 3) -> Stage:
@@ -81,11 +81,11 @@ def test_founding_needs_every_node_once() -> None:
 
 def test_founding_makes_list_one_of_those_who_answered() -> None:
     stage = founded(3)
-    members = stage.node("n3").running.durable.log.members
+    members = stage.node("n3").running.local.log.members
     assert members
     assert members.number == 1
     assert members.stores == ("n1.1", "n2.1", "n3.1")
-    assert all(node.running.durable.log.members == members for node in stage.nodes)
+    assert all(node.running.local.log.members == members for node in stage.nodes)
 
 
 def test_a_promise_does_not_end_blankness() -> None:
@@ -115,7 +115,7 @@ def test_two_disks_of_one_node_do_not_found() -> None:
     stage.node("n1").take((sealed.sender._replace(store="n2.2"), sealed.message))
     stage.late(sealed)
     stage.run(1_500, "n1", "n3")
-    assert stage.node("n1").running.durable.log.members is None
+    assert stage.node("n1").running.local.log.members is None
     assert failure(stage, "n1") == "no promotion in the time given: waiting for a majority (sealing)"
 
 
@@ -124,7 +124,7 @@ def test_a_store_that_has_a_log_by_now_does_not_found() -> None:
     assert isinstance(sealed.message, Sealed)
     sealed.message = sealed.message._replace(last=Position(Epoch(1, "n2.1"), 3))
     stage.late(sealed)
-    assert stage.node("n1").running.durable.log.members is None
+    assert stage.node("n1").running.local.log.members is None
     assert stage.pass_on("n1", "n2", Fetch) == Fetch(Epoch(1, "n1.1"), 0)
     stage.run(1_500, "n1")
     assert failure(stage, "n1") == "no promotion in the time given: the log of n2 is better and did not arrive"
@@ -413,12 +413,12 @@ def test_a_donor_that_compacted_gives_a_snapshot() -> None:
             stage.run(50, "n1", "n2")
         stage.node("n1").crash()
         stage.drop()
-        assert stage.node("n2").running.durable.log.base.index > 1
+        assert stage.node("n2").running.local.log.base.index > 1
         order(stage, "n3")
         stage.flow_until("n3", "n2", FetchChunk, "n2", "n3")
         stage.flow("n2", "n3")
         assert stage.role("n3") == "primary"
-        assert stage.node("n3").running.durable.state.rows[b"k"].value == b"29"
+        assert stage.node("n3").running.local.state.rows[b"k"].value == b"29"
 
 
 def test_a_learner_cannot_be_primary_and_says_so_before_it_disturbs() -> None:
@@ -487,7 +487,7 @@ def test_every_size_elects_and_writes_and_elects_again(size: int) -> None:
     stage.propose(last, b"b")
     stage.run(300)
     assert stage.answer_to(b"b") == 0
-    assert len({node.running.durable.state.hash for node in stage.nodes}) == 1
+    assert len({node.running.local.state.hash for node in stage.nodes}) == 1
 
 
 def test_a_list_in_a_half_adopted_log_decides_nothing() -> None:
@@ -525,14 +525,14 @@ class Driven:
     """Store a of five. Only entry 1 is committed, and epoch 4 is promised to e. It has asked the others."""
 
     def __init__(self, *entries: Entry) -> None:
-        self.durable = Durable(
+        self.local = ReplicaState(
             blank(A), "incarnation", Environment(tuple(member.node for member in FIVE), ISOLATION_MS)
         )
         founding = Entry(1, E1, Kind.MEMBERS, pack_members(MemberList(1, "c", tuple(FIVE))))
-        self.durable.append([founding, *entries])
-        self.durable.advance(1)
-        self.durable.promise_epoch(E4)
-        self.candidate = Candidate(self.durable, Pair(self.durable, Peers(self.durable)), 1, START_MS, DEADLINE_MS)
+        self.local.append([founding, *entries])
+        self.local.advance(1)
+        self.local.promise_epoch(E4)
+        self.candidate = Candidate(self.local, Pair(self.local, Peers(self.local)), 1, START_MS, DEADLINE_MS)
         self.candidate.begin(START_MS)
         self.sent()
 
@@ -556,7 +556,7 @@ class Driven:
         self.candidate.on_range(donor, Range(OWN, prev, entries, 1), now_ms)
 
     def sent(self) -> list[tuple[str, Message]]:
-        return self.durable.take_ready(0).send
+        return self.local.take_ready(0).send
 
     def fetched(self) -> list[tuple[str, int]]:
         """The nodes that it asked for entries, and behind which index."""
@@ -673,7 +673,7 @@ def test_a_donor_is_kept_until_its_log_is_here_and_then_the_next_better_one_foll
     assert own.fetched() == [("n3", 1)]
     own.piece(C, Position(E1, 1), barrier(2, E4))
     assert own.candidate.won
-    assert own.durable.log.last == Position(E4, 2)
+    assert own.local.log.last == Position(E4, 2)
 
 
 def test_a_piece_that_comes_twice_asks_for_nothing_twice() -> None:
@@ -701,7 +701,7 @@ def test_a_piece_that_nobody_asked_for_is_ignored() -> None:
     own = Driven().sealing()
     own.piece(B, Position(E1, 1), barrier(2, E2))
     own.candidate.on_chunk(B, Chunk(OWN, Position(E2, 9), 0, False, b""), START_MS)
-    assert own.durable.log.last == Position(E1, 1)
+    assert own.local.log.last == Position(E1, 1)
     assert own.sent() == []
 
 
@@ -711,7 +711,7 @@ def test_a_candidate_does_not_take_itself_for_a_donor() -> None:
     own.sealed(B, Position(E4, 3))
     own.sealed(C, Position(E1, 1))
     own.piece(B, Position(E1, 1), barrier(2, E2))
-    assert own.durable.log.last == Position(E2, 2)
+    assert own.local.log.last == Position(E2, 2)
     for late_ms in range(START_MS, START_MS + 3 * DONOR_PATIENCE_MS, RESEND_MS):
         own.candidate.tick(late_ms)
     assert {node for node, _ in own.fetched()} == {"n2"}

@@ -11,15 +11,15 @@ from simulator.limits import limited
 from simulator.stage import Stage, founded
 from support.blank import blank
 
-from food.core import durable as core_local
+from food.core import replica_state
 from food.core.divergence import HASHES_SENT, PATIENCE_MS, RECENT_MS, START_MS, Divergence
-from food.core.durable import Durable, Recovered
 from food.core.environment import Environment
 from food.core.log import Log, pack_members
 from food.core.messages import Ack, Digest, Entry, Epoch, Kind, Member, MemberList, Sealed
 from food.core.peers import ASK_MS
 from food.core.promotion_score import HOLD_MS
 from food.core.replica import Replica
+from food.core.replica_state import Recovered, ReplicaState
 from food.core.state.machine import State
 
 pytestmark = pytest.mark.not_quick
@@ -82,7 +82,7 @@ def test_a_store_that_differs_from_the_majority_is_given_up(name: str) -> None:
     stage.run(500)
     assert stage.answer_to(b"c") == 0
     assert stage.values(primary)[1:3] == [b"a", b"b"]
-    assert replica(stage, name).durable.state.rows == replica(stage, primary).durable.state.rows, "healed by the log"
+    assert replica(stage, name).local.state.rows == replica(stage, primary).local.state.rows, "healed by the log"
 
 
 def test_a_store_that_was_tampered_with_while_it_was_down() -> None:
@@ -98,7 +98,7 @@ def test_a_store_that_was_tampered_with_while_it_was_down() -> None:
 def test_the_others_report_which_node_differs() -> None:
     stage = written(3)
     stage.flip("n3")
-    here, there = (replica(stage, name).durable.state.hash for name in ("n1", "n3"))
+    here, there = (replica(stage, name).local.state.hash for name in ("n1", "n3"))
     stage.tick(ms=ASK_MS)
     stage.flow("n1", "n3")
     assert f"n1: the state of n3 differs at entry 2: here {here:016x}, there {there:016x}" in stage.log
@@ -147,7 +147,7 @@ def test_it_neither_seals_nor_is_promoted_nor_answers_stale_reads(two: Stage) ->
     stage.promote("n1")
     stage.run(500)
     assert stage.role("n1") == "candidate", "it asks, and the answer of a diverged member does not count"
-    assert replica(stage, "n1").durable.promise.number == 1
+    assert replica(stage, "n1").local.promise.number == 1
     assert not [wired for wired in stage.wire if isinstance(wired.message, Sealed)]
 
 
@@ -160,7 +160,7 @@ def test_a_seal_that_comes_all_the_same_is_not_answered(two: Stage) -> None:
     stage.turn("n1")
     replica(stage, "n1").peers.not_voting.clear()
     stage.run(500)
-    assert replica(stage, "n2").durable.promise.number == 1
+    assert replica(stage, "n2").local.promise.number == 1
     assert stage.role("n1") == "candidate"
 
 
@@ -191,12 +191,12 @@ def test_it_is_healed_by_an_empty_store_and_member_replace(two: Stage) -> None:
         assert answered and answered.status == 0
     stage.run(500)
     assert stage.answer_to(b"b") == 0
-    assert replica(stage, "n2").durable.state.rows == replica(stage, "n1").durable.state.rows
+    assert replica(stage, "n2").local.state.rows == replica(stage, "n1").local.state.rows
 
 
 def test_it_does_not_count_for_a_new_member_list(two: Stage) -> None:
     stage = two
-    members = replica(stage, "n1").durable.log.members
+    members = replica(stage, "n1").local.log.members
     assert members
     assert not replica(stage, "n1").peers.recent(stage.now, 1_500)
 
@@ -265,7 +265,7 @@ def test_a_learner_that_differs_from_the_majority_gives_its_store_up() -> None:
 
 def test_under_load_states_are_compared_at_common_indexes(monkeypatch: pytest.MonkeyPatch) -> None:
     """A backup that always trails the primary has passed the same indexes."""
-    monkeypatch.setattr(core_local, "HASH_EVERY_ENTRIES", 4)
+    monkeypatch.setattr(replica_state, "HASH_EVERY_ENTRIES", 4)
     stage = written(3)
     stage.flip("n3", key=b"k")
     for number in range(12):
@@ -280,11 +280,11 @@ def test_under_load_states_are_compared_at_common_indexes(monkeypatch: pytest.Mo
     assert store(stage, "n3") == "n3.2"
 
 
-def member(*hashes: tuple[int, int]) -> Durable:
+def member(*hashes: tuple[int, int]) -> ReplicaState:
     """n1 of five members, with these state hashes; the last one is its current state's."""
     members = MemberList(1, "cluster", (N1, N2, N3, N4, N5))
     log = Log(entries=[Entry(1, E1, Kind.MEMBERS, pack_members(members))])
-    found = Durable(
+    found = ReplicaState(
         Recovered(N1, 1, E1, log, 1, State(), {}), "incarnation", Environment(("n1", "n2", "n3", "n4", "n5"), 1_000)
     )
     *earlier, (applied, state_hash) = hashes
@@ -373,15 +373,15 @@ def test_a_digest_of_other_indexes_does_not_end_it() -> None:
 
 
 def test_before_the_first_entry_the_digest_is_empty() -> None:
-    assert Divergence(Durable(blank(N1), "incarnation", Environment(("n1", "n2"), 1_000)), 0).digest() == Digest(
+    assert Divergence(ReplicaState(blank(N1), "incarnation", Environment(("n1", "n2"), 1_000)), 0).digest() == Digest(
         (), True
     )
 
 
 def test_the_newest_hashes_are_sent_and_a_bounded_number_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(core_local, "HASH_EVERY_ENTRIES", 2)
-    monkeypatch.setattr(core_local, "HASHES_KEPT_MAX", 20)
-    own = Durable(blank(N1), "incarnation", Environment(("n1",), 1_000))
+    monkeypatch.setattr(replica_state, "HASH_EVERY_ENTRIES", 2)
+    monkeypatch.setattr(replica_state, "HASHES_KEPT_MAX", 20)
+    own = ReplicaState(blank(N1), "incarnation", Environment(("n1",), 1_000))
     own.append(Entry(index, E1, Kind.BARRIER, b"") for index in range(1, 102))
     own.advance(101)
     assert list(own.state_hashes) == list(range(62, 102, 2))
@@ -398,13 +398,13 @@ def test_a_snapshot_discards_the_former_states_hashes() -> None:
             stage.propose("n1", b"%d" % number)
         stage.run(500)
         stage.drop()
-        assert list(replica(stage, "n3").durable.state_hashes) == [4, 8]
+        assert list(replica(stage, "n3").local.state_hashes) == [4, 8]
         for number in range(60):
             stage.propose("n1", b"%d" % number)
             stage.run(50, "n1", "n2")
         stage.run(2_000)
-        assert replica(stage, "n3").durable.commit == replica(stage, "n1").durable.commit
-        assert not {4, 8} & replica(stage, "n3").durable.state_hashes.keys()
+        assert replica(stage, "n3").local.commit == replica(stage, "n1").local.commit
+        assert not {4, 8} & replica(stage, "n3").local.state_hashes.keys()
 
 
 # --- Any schedule ---
@@ -432,7 +432,7 @@ def test_only_wrong_states_are_ever_given_up(seed: int) -> None:
         stage.run(2_000)
     for name in stage.names:
         assert (store(stage, name) == f"{name}.1") == (name not in wrong), name
-        assert replica(stage, name).durable.state.rows[b"k"].value == b"a", "a wrong state spreads to nobody"
+        assert replica(stage, name).local.state.rows[b"k"].value == b"a", "a wrong state spreads to nobody"
     assert sum(stage.role(name) == "primary" for name in stage.names) == 1
 
 

@@ -9,14 +9,13 @@ import pytest
 from support.blank import blank
 
 from food.core import donor as donor_module
-from food.core import durable as local_module
-from food.core import pace
+from food.core import pace, replica_state
 from food.core import snapshot as snapshot_module
 from food.core.donor import CAUGHT_UP_MS, HOLD_PATIENCE_MS, READER_PATIENCE_MS, SOURCE_IDLE_MS, Donor
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.log import pack_members
 from food.core.messages import Chunk, Entry, Epoch, Fetch, FetchChunk, Kind, Member, MemberList, Position, Range
+from food.core.replica_state import ReplicaState
 
 ME, B, C, D = (Member(f"n{number}", store) for number, store in enumerate("abcd", 1))
 EPOCH = Epoch(1, "a")
@@ -25,10 +24,10 @@ AT = Position(EPOCH, 20)
 
 
 @pytest.fixture
-def durable(monkeypatch: pytest.MonkeyPatch) -> Durable:
+def local(monkeypatch: pytest.MonkeyPatch) -> ReplicaState:
     """Twenty committed entries, of which 1 to 10 are compacted away. Snapshots have many pieces."""
     monkeypatch.setattr(snapshot_module, "CHUNK_BYTES_MAX", 30)
-    own = Durable(blank(ME), "incarnation", Environment(("n1", "n2", "n3"), 1_000))
+    own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2", "n3"), 1_000))
     puts = [
         Entry(index, EPOCH, Kind.COMMAND, msgpack.packb([0, 0, 0, "put", b"%d" % index, b"v"]))
         for index in range(2, 23)
@@ -40,17 +39,17 @@ def durable(monkeypatch: pytest.MonkeyPatch) -> Durable:
 
 
 @pytest.fixture
-def donor(durable: Durable) -> Donor:
-    return Donor(durable)
+def donor(local: ReplicaState) -> Donor:
+    return Donor(local)
 
 
-def given(durable: Durable) -> list[tuple[str, Any]]:
-    return durable.take_ready(0).send
+def given(local: ReplicaState) -> list[tuple[str, Any]]:
+    return local.take_ready(0).send
 
 
-def chunk_for(durable: Durable, node: str) -> Chunk | None:
+def chunk_for(local: ReplicaState, node: str) -> Chunk | None:
     """The piece that was just sent to that node, or None."""
-    sent = given(durable)
+    sent = given(local)
     if not sent:
         return None
     assert [target for target, _ in sent] == [node]
@@ -59,137 +58,137 @@ def chunk_for(durable: Durable, node: str) -> Chunk | None:
     return found
 
 
-def test_entries_that_are_here(durable: Durable, donor: Donor) -> None:
+def test_entries_that_are_here(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 10), 0)
-    ((node, piece),) = given(durable)
+    ((node, piece),) = given(local)
     assert node == "n2"
     assert isinstance(piece, Range)
     assert (piece.prev, piece.commit) == (Position(EPOCH, 10), 20)
     assert [entry.index for entry in piece.entries] == list(range(11, 23))
 
 
-def test_pieces_of_the_log_are_bounded(durable: Durable, donor: Donor, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pieces_of_the_log_are_bounded(local: ReplicaState, donor: Donor, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 1)
     donor.on_fetch(B, Fetch(EPOCH, 12), 0)
-    ((_, piece),) = given(durable)
+    ((_, piece),) = given(local)
     assert len(piece.entries) == 1
 
 
 @pytest.mark.parametrize(("size", "sent"), [(100_000, 41), (10_000, 64), (1_500_000, 2)])
-def test_large_entries_are_sent_several_at_a_time(durable: Durable, donor: Donor, size: int, sent: int) -> None:
+def test_large_entries_are_sent_several_at_a_time(local: ReplicaState, donor: Donor, size: int, sent: int) -> None:
     """Or a few clients would write faster than a backup can fetch."""
     data = bytes(size)
     donor.on_fetch(B, Fetch(EPOCH, 21), 0)
-    given(durable)
-    durable.append([Entry(index, EPOCH, Kind.COMMAND, data) for index in range(23, 123)])
+    given(local)
+    local.append([Entry(index, EPOCH, Kind.COMMAND, data) for index in range(23, 123)])
     donor.on_fetch(B, Fetch(EPOCH, 22), 0)
-    ((_, piece),) = given(durable)
+    ((_, piece),) = given(local)
     assert len(piece.entries) == sent
 
 
-def test_what_is_beyond_the_log_is_not_answered(durable: Durable, donor: Donor) -> None:
+def test_what_is_beyond_the_log_is_not_answered(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 23), 0)
-    assert not given(durable)
+    assert not given(local)
 
 
-def test_a_snapshot_where_entries_were_compacted(durable: Durable, donor: Donor) -> None:
+def test_a_snapshot_where_entries_were_compacted(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 9), 0)
-    first = chunk_for(durable, "n2")
+    first = chunk_for(local, "n2")
     assert first
     assert (first.at, first.number, first.final) == (AT, 0, False)
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), 0)
-    second = chunk_for(durable, "n2")
+    second = chunk_for(local, "n2")
     assert second
     assert second.number == 1
 
 
-def test_one_reader_at_a_time(durable: Durable, donor: Donor) -> None:
+def test_one_reader_at_a_time(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
-    given(durable)
+    given(local)
     donor.on_fetch(C, Fetch(EPOCH, 0), 10)
-    assert chunk_for(durable, "n3") is None
+    assert chunk_for(local, "n3") is None
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), 20)
-    assert chunk_for(durable, "n2")
+    assert chunk_for(local, "n2")
 
 
-def read_to_the_end(durable: Durable, donor: Donor, reader: Member, now_ms: int) -> None:
+def read_to_the_end(local: ReplicaState, donor: Donor, reader: Member, now_ms: int) -> None:
     donor.on_fetch(reader, Fetch(EPOCH, 0), now_ms)
-    chunk = chunk_for(durable, reader.node)
+    chunk = chunk_for(local, reader.node)
     while chunk and not chunk.final:
         donor.on_fetch_chunk(reader, FetchChunk(EPOCH, chunk.at, chunk.number + 1), now_ms)
-        chunk = chunk_for(durable, reader.node)
+        chunk = chunk_for(local, reader.node)
     assert chunk
 
 
-def test_the_reader_that_was_turned_away_first_is_served_next(durable: Durable, donor: Donor) -> None:
+def test_the_reader_that_was_turned_away_first_is_served_next(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
-    given(durable)
+    given(local)
     donor.on_fetch(C, Fetch(EPOCH, 0), 1)
     donor.on_fetch(D, Fetch(EPOCH, 0), 2)
-    assert not given(durable)
-    read_to_the_end(durable, donor, B, 3)
+    assert not given(local)
+    read_to_the_end(local, donor, B, 3)
     for impatient in (B, D):
         donor.on_fetch(impatient, Fetch(EPOCH, 0), 4)
-        assert not given(durable)
-    read_to_the_end(durable, donor, C, 5)
-    read_to_the_end(durable, donor, D, 6)
+        assert not given(local)
+    read_to_the_end(local, donor, C, 5)
+    read_to_the_end(local, donor, D, 6)
 
 
-def test_a_silent_reader_loses_its_turn_and_the_next_one_has_more_time(durable: Durable, donor: Donor) -> None:
+def test_a_silent_reader_loses_its_turn_and_the_next_one_has_more_time(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
-    given(durable)
+    given(local)
     donor.on_fetch(C, Fetch(EPOCH, 0), READER_PATIENCE_MS)
-    assert chunk_for(durable, "n3")
+    assert chunk_for(local, "n3")
     donor.on_fetch(B, Fetch(EPOCH, 0), 3 * READER_PATIENCE_MS - 1)
-    assert not given(durable)
+    assert not given(local)
 
 
-def test_a_reader_that_lost_the_last_piece_gets_it_again(durable: Durable, donor: Donor) -> None:
-    read_to_the_end(durable, donor, B, 0)
+def test_a_reader_that_lost_the_last_piece_gets_it_again(local: ReplicaState, donor: Donor) -> None:
+    read_to_the_end(local, donor, B, 0)
     number = 1
     while True:
         donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, number), 1)
-        chunk = chunk_for(durable, "n2")
+        chunk = chunk_for(local, "n2")
         assert chunk
         if chunk.final:
             break
         number = chunk.number + 1
 
 
-def test_a_reader_that_asks_for_an_unexpected_piece_begins_anew(durable: Durable, donor: Donor) -> None:
+def test_a_reader_that_asks_for_an_unexpected_piece_begins_anew(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     for number in (1, 2, 3):
         donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, number), 0)
-    given(durable)
+    given(local)
     for wanted in (FetchChunk(EPOCH, AT, 1), FetchChunk(EPOCH, AT, 9), FetchChunk(EPOCH, Position(EPOCH, 15), 2)):
         donor.on_fetch_chunk(B, wanted, 1)
-        chunk = chunk_for(durable, "n2")
+        chunk = chunk_for(local, "n2")
         assert chunk
         assert (chunk.at, chunk.number) == (AT, 0)
         donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), 1)
         donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 2), 1)
-        given(durable)
+        given(local)
 
 
-def test_the_log_behind_a_snapshot_is_kept_until_it_was_fetched(durable: Durable, donor: Donor) -> None:
-    assert durable.keep_after is None
-    read_to_the_end(durable, donor, B, 0)
-    assert durable.keep_after == 20
+def test_the_log_behind_a_snapshot_is_kept_until_it_was_fetched(local: ReplicaState, donor: Donor) -> None:
+    assert local.keep_after is None
+    read_to_the_end(local, donor, B, 0)
+    assert local.keep_after == 20
     donor.on_fetch(B, Fetch(EPOCH, 21), 10)
-    assert durable.keep_after == 21
+    assert local.keep_after == 21
     donor.tick(10 + SOURCE_IDLE_MS)
-    assert durable.keep_after == 21
+    assert local.keep_after == 21
     donor.tick(11 + SOURCE_IDLE_MS)
-    assert durable.keep_after is None
+    assert local.keep_after is None
 
 
-def test_the_log_is_kept_for_the_slowest_reader(durable: Durable, donor: Donor) -> None:
-    read_to_the_end(durable, donor, B, 0)
-    durable.advance(22)
-    read_to_the_end(durable, donor, C, 10)
-    assert durable.keep_after == 20
+def test_the_log_is_kept_for_the_slowest_reader(local: ReplicaState, donor: Donor) -> None:
+    read_to_the_end(local, donor, B, 0)
+    local.advance(22)
+    read_to_the_end(local, donor, C, 10)
+    assert local.keep_after == 20
     donor.on_fetch(B, Fetch(EPOCH, 22), 20)
-    assert durable.keep_after == 22
+    assert local.keep_after == 22
 
 
 # --- Byte budget ---
@@ -202,99 +201,99 @@ def slow(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pace, "BURST_BYTES", 100)
 
 
-def served(durable: Durable, donor: Donor, now_ms: int) -> list[str]:
+def served(local: ReplicaState, donor: Donor, now_ms: int) -> list[str]:
     """The nodes whose waiting requests are answered now."""
     for sender, fetch in donor.take_waiting():
         if isinstance(fetch, Fetch):
             donor.on_fetch(sender, fetch, now_ms)
         else:
             donor.on_fetch_chunk(sender, fetch, now_ms)
-    return [node for node, _ in given(durable)]
+    return [node for node, _ in given(local)]
 
 
-def test_entries_are_sent_within_the_budget(durable: Durable, slow: None, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_are_sent_within_the_budget(local: ReplicaState, slow: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 1)
-    donor = Donor(durable)
+    donor = Donor(local)
     donor.on_fetch(B, Fetch(EPOCH, 12), 0)
-    assert [node for node, _ in given(durable)] == ["n2"]
+    assert [node for node, _ in given(local)] == ["n2"]
     donor.on_fetch(B, Fetch(EPOCH, 13), 1)  # about 110 bytes were sent, of 100
     donor.on_fetch(C, Fetch(EPOCH, 12), 1)
-    assert served(durable, donor, 1) == []
-    assert served(durable, donor, 3) == ["n2"]  # in the order of asking
-    assert served(durable, donor, 4) == []
-    assert served(durable, donor, 30) == ["n3"]
+    assert served(local, donor, 1) == []
+    assert served(local, donor, 3) == ["n2"]  # in the order of asking
+    assert served(local, donor, 4) == []
+    assert served(local, donor, 30) == ["n3"]
     assert not donor.take_waiting()
 
 
-def test_pieces_of_a_snapshot_are_sent_within_the_budget(durable: Durable, slow: None) -> None:
-    donor = Donor(durable)
+def test_pieces_of_a_snapshot_are_sent_within_the_budget(local: ReplicaState, slow: None) -> None:
+    donor = Donor(local)
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), 0)
-    assert len(given(durable)) == 2
+    assert len(given(local)) == 2
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 2), 0)
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 2), 0)  # it asks again, which counts once
-    assert served(durable, donor, 0) == []
-    assert served(durable, donor, 5) == ["n2"]
-    assert served(durable, donor, 10) == []
+    assert served(local, donor, 0) == []
+    assert served(local, donor, 5) == ["n2"]
+    assert served(local, donor, 10) == []
 
 
-def test_an_unused_budget_is_bounded(durable: Durable, slow: None) -> None:
-    donor = Donor(durable)
+def test_an_unused_budget_is_bounded(local: ReplicaState, slow: None) -> None:
+    donor = Donor(local)
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
-    given(durable)
+    given(local)
     for number in (1, 2):
         donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, number), 1_000_000)
-    assert len(given(durable)) == 1
+    assert len(given(local)) == 1
 
 
 def test_bytes_appended_meanwhile_are_added_to_the_budget(
-    durable: Durable, slow: None, monkeypatch: pytest.MonkeyPatch
+    local: ReplicaState, slow: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a backup would never catch up with a fast writer."""
     monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 1)
-    donor = Donor(durable)
+    donor = Donor(local)
     donor.on_fetch(B, Fetch(EPOCH, 12), 0)
-    given(durable)
+    given(local)
     donor.on_fetch(B, Fetch(EPOCH, 13), 0)
-    assert served(durable, donor, 0) == []
-    durable.append([Entry(23, EPOCH, Kind.COMMAND, msgpack.packb([0, 0, 0, "put", b"k", b"v"]))])
-    assert served(durable, donor, 0) == ["n2"]
+    assert served(local, donor, 0) == []
+    local.append([Entry(23, EPOCH, Kind.COMMAND, msgpack.packb([0, 0, 0, "put", b"k", b"v"]))])
+    assert served(local, donor, 0) == ["n2"]
 
 
 def test_a_reader_that_would_have_to_begin_again_is_exempt_from_the_budget(
-    durable: Durable, slow: None, monkeypatch: pytest.MonkeyPatch
+    local: ReplicaState, slow: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(local_module, "KEEP_BYTES", 0)
-    monkeypatch.setattr(local_module, "KEEP_FOR_READER_BYTES", 10 * durable.log.size)
-    donor = Donor(durable)
+    monkeypatch.setattr(replica_state, "KEEP_BYTES", 0)
+    monkeypatch.setattr(replica_state, "KEEP_FOR_READER_BYTES", 10 * local.log.size)
+    donor = Donor(local)
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     for number in (1, 2, 3):
         donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, number), 0)
     # A tenth of the memory is used, so two of nineteen keys are sent at once. After that the budget counts.
-    assert len(given(durable)) == 3
-    monkeypatch.setattr(local_module, "KEEP_FOR_READER_BYTES", 2 * durable.log.size)
-    assert served(durable, donor, 0) == ["n2"]
+    assert len(given(local)) == 3
+    monkeypatch.setattr(replica_state, "KEEP_FOR_READER_BYTES", 2 * local.log.size)
+    assert served(local, donor, 0) == ["n2"]
 
 
 @pytest.fixture
-def holds_at(durable: Durable, donor: Donor, monkeypatch: pytest.MonkeyPatch):
+def holds_at(local: ReplicaState, donor: Donor, monkeypatch: pytest.MonkeyPatch):
     """Whether a large write waits while so much of the reader's memory is used."""
 
     def holds(percent: int) -> bool:
-        monkeypatch.setattr(local_module, "KEEP_FOR_READER_BYTES", 100 * durable.log.size // percent)
+        monkeypatch.setattr(replica_state, "KEEP_FOR_READER_BYTES", 100 * local.log.size // percent)
         return donor.holds_back(bytes(2_000))
 
-    monkeypatch.setattr(local_module, "KEEP_BYTES", 0)
+    monkeypatch.setattr(replica_state, "KEEP_BYTES", 0)
     return holds
 
 
-def send_all(durable: Durable, donor: Donor, now_ms: int) -> None:
+def send_all(local: ReplicaState, donor: Donor, now_ms: int) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), now_ms)
-    while not (piece := given(durable)[-1][1]).final:
+    while not (piece := given(local)[-1][1]).final:
         donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, piece.number + 1), now_ms)
 
 
-def test_large_writes_wait_for_a_reader_that_would_have_to_begin_again(durable, donor, holds_at) -> None:
+def test_large_writes_wait_for_a_reader_that_would_have_to_begin_again(local, donor, holds_at) -> None:
     assert not holds_at(90), "nobody reads"
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     assert not holds_at(20) and holds_at(40) and not donor.holds_back(b"small")
@@ -303,43 +302,43 @@ def test_large_writes_wait_for_a_reader_that_would_have_to_begin_again(durable, 
     assert holds_at(40), "a turn of the reader may be long"
     donor.tick(HOLD_PATIENCE_MS + 1)
     assert not holds_at(90), "the reader may be dead"
-    send_all(durable, donor, 6_000)
+    send_all(local, donor, 6_000)
     donor.tick(9_000)
     assert not holds_at(70) and holds_at(80), "it installs the snapshot"
     donor.on_ack("b", 20, 9_000)
     assert not holds_at(80), "it had asked for nothing since, and so lacks nothing"
 
 
-def test_large_writes_wait_as_long_as_a_reader_loads_its_snapshot(durable, donor, holds_at) -> None:
-    send_all(durable, donor, 0)
+def test_large_writes_wait_as_long_as_a_reader_loads_its_snapshot(local, donor, holds_at) -> None:
+    send_all(local, donor, 0)
     for now_ms in range(0, 3 * SOURCE_IDLE_MS, 3_000):
         donor.on_fetch(B, Fetch(EPOCH, 20), now_ms)
         donor.tick(now_ms + 3_000)
         assert holds_at(80) and not holds_at(70)
 
 
-def test_an_earlier_reader_that_falls_silent_ends_no_wait_for_the_present_one(durable, donor, holds_at) -> None:
-    read_to_the_end(durable, donor, C, 0)
-    send_all(durable, donor, SOURCE_IDLE_MS)
+def test_an_earlier_reader_that_falls_silent_ends_no_wait_for_the_present_one(local, donor, holds_at) -> None:
+    read_to_the_end(local, donor, C, 0)
+    send_all(local, donor, SOURCE_IDLE_MS)
     donor.tick(SOURCE_IDLE_MS + 1)
     assert holds_at(80)
 
 
 @pytest.mark.parametrize("end", ["has all", "asks no more", "gets no answer", "dies"])
-def test_after_its_snapshot_a_reader_gains_on_the_writers(durable, donor, holds_at, end) -> None:
-    send_all(durable, donor, 0)
+def test_after_its_snapshot_a_reader_gains_on_the_writers(local, donor, holds_at, end) -> None:
+    send_all(local, donor, 0)
     donor.on_fetch(B, Fetch(EPOCH, 20), 0)
     donor.on_ack("b", 20, 0)
     donor.on_ack("c", 22, 0)
     assert not holds_at(80)
-    durable.append([Entry(23, EPOCH, Kind.COMMAND, bytes(9_000))])
+    local.append([Entry(23, EPOCH, Kind.COMMAND, bytes(9_000))])
     donor.on_fetch(B, Fetch(EPOCH, 20), 0)
     assert holds_at(10), "it has asked again, and got no further"
     donor.on_fetch(B, Fetch(EPOCH, 22), 0)
     assert holds_at(10), "half of what it has got is too little"
     donor.on_fetch(B, Fetch(EPOCH, 23), 0)
     assert not holds_at(10)
-    durable.append([Entry(24, EPOCH, Kind.COMMAND, bytes(9_000))])
+    local.append([Entry(24, EPOCH, Kind.COMMAND, bytes(9_000))])
     donor.on_ack("b", 23, CAUGHT_UP_MS)
     assert holds_at(10)
     if end == "has all":
@@ -353,69 +352,69 @@ def test_after_its_snapshot_a_reader_gains_on_the_writers(durable, donor, holds_
     assert not holds_at(90)
 
 
-def test_a_reader_that_fetches_beyond_its_snapshot_has_installed_it(durable, donor, holds_at) -> None:
-    send_all(durable, donor, 0)
+def test_a_reader_that_fetches_beyond_its_snapshot_has_installed_it(local, donor, holds_at) -> None:
+    send_all(local, donor, 0)
     assert holds_at(80)
     donor.on_fetch(B, Fetch(EPOCH, 21), 0)
     assert not holds_at(80)
 
 
-def test_a_large_piece_is_not_sent_again_while_it_may_be_on_its_way(durable: Durable, donor: Donor) -> None:
-    durable.append([Entry(23, EPOCH, Kind.COMMAND, bytes(1024 * 1024))])
+def test_a_large_piece_is_not_sent_again_while_it_may_be_on_its_way(local: ReplicaState, donor: Donor) -> None:
+    local.append([Entry(23, EPOCH, Kind.COMMAND, bytes(1024 * 1024))])
     for now_ms, copies in ((0, 1), (300, 0), (1_800, 0), (2_100, 1)):
         donor.on_fetch(B, Fetch(EPOCH, 22), now_ms)
-        assert len(given(durable)) == copies
+        assert len(given(local)) == copies
         assert (donor.fetched_ms("b"), donor.fetched_ms("c")) == (now_ms, None)
 
 
-def test_the_debt_is_bounded(durable: Durable, slow: None, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_debt_is_bounded(local: ReplicaState, slow: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 1)
-    donor = Donor(durable)
+    donor = Donor(local)
     for _ in range(1_000):
         donor.on_fetch(B, Fetch(Epoch(2, B.store), 12), 0)
-    given(durable)
+    given(local)
     donor.on_fetch(C, Fetch(EPOCH, 12), 0)
-    assert served(durable, donor, 5) == []
-    assert served(durable, donor, 11) == ["n3"]
+    assert served(local, donor, 5) == []
+    assert served(local, donor, 11) == ["n3"]
 
 
-def test_a_candidate_is_exempt_from_the_budget(durable: Durable, slow: None) -> None:
-    donor = Donor(durable)
+def test_a_candidate_is_exempt_from_the_budget(local: ReplicaState, slow: None) -> None:
+    donor = Donor(local)
     epoch = Epoch(2, B.store)
     donor.on_fetch(B, Fetch(epoch, 0), 0)
     for number in range(1, 6):
         donor.on_fetch_chunk(B, FetchChunk(epoch, AT, number), 0)
-    assert len(given(durable)) == 6
+    assert len(given(local)) == 6
     assert not donor.take_waiting()
 
 
-def test_how_much_of_a_snapshot_was_sent(durable: Durable, donor: Donor) -> None:
+def test_how_much_of_a_snapshot_was_sent(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     assert donor.sent_keys("b") == (0, 19, 0)
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), 0)
     assert donor.sent_keys("b") == (1, 19, 0)
     assert donor.sent_keys("c") is None
-    given(durable)
-    read_to_the_end(durable, donor, B, 0)
+    given(local)
+    read_to_the_end(local, donor, B, 0)
     assert donor.sent_keys("b") is None
 
 
-def test_no_log_is_kept_for_a_reader_without_a_snapshot(durable: Durable, donor: Donor) -> None:
+def test_no_log_is_kept_for_a_reader_without_a_snapshot(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 15), 0)
-    assert durable.keep_after is None
+    assert local.keep_after is None
 
 
-def test_an_abandoned_snapshot_is_closed(durable: Durable, donor: Donor) -> None:
+def test_an_abandoned_snapshot_is_closed(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
-    assert durable.state.views
+    assert local.state.views
     donor.tick(SOURCE_IDLE_MS)
-    assert durable.state.views
+    assert local.state.views
     donor.tick(SOURCE_IDLE_MS + 1)
-    assert not durable.state.views
+    assert not local.state.views
 
 
 def test_a_store_that_compacted_nothing_has_no_snapshot() -> None:
-    own = Durable(blank(ME), "incarnation", Environment(("n1",), 1_000))
+    own = ReplicaState(blank(ME), "incarnation", Environment(("n1",), 1_000))
     donor = Donor(own)
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), 0)
     assert not given(own)

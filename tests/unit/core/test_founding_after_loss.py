@@ -35,7 +35,7 @@ def test_nothing_is_founded_even_if_pacemaker_promotes(size: int, had: list[str]
     stage.promote("n1", ms=1_000)
     stage.run(500)
     assert str(stage.node("n1").running.failure).startswith(f"{had[0]} had a store: not founding an empty cluster")
-    assert not any(node.running.durable.log.members for node in stage.nodes)
+    assert not any(node.running.local.log.members for node in stage.nodes)
 
 
 def test_it_is_founded_once_every_such_node_was_told() -> None:

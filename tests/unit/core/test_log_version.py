@@ -10,12 +10,12 @@ from support.blank import blank
 from support.commands import FIRST_EPOCH, Machine, put_entry
 from support.next_version import NEXT, with_replace
 
-from food.core.durable import Durable, LogTooNew, Recovered
 from food.core.environment import Environment
 from food.core.fetcher import Fetcher
 from food.core.log import pack_members, pack_version, unpack_version
 from food.core.messages import NO_EPOCH, Ask, Chunk, Entry, Kind, Member, MemberList, Position, Supports
 from food.core.replica import Replica
+from food.core.replica_state import LogTooNew, Recovered, ReplicaState
 from food.core.snapshot import Source
 from food.core.state.commands import BadCommand
 
@@ -26,7 +26,7 @@ NEWER = Entry(2, FIRST_EPOCH, Kind.VERSION, pack_version(NEXT))
 
 
 def hashes(stage: Stage) -> set[tuple[int, int, int]]:
-    states = [node.running.durable.state for node in stage.nodes]
+    states = [node.running.local.state for node in stage.nodes]
     return {(state.applied, state.log_version, state.hash) for state in states}
 
 
@@ -54,7 +54,7 @@ def test_the_primary_raises_the_version_once_every_member_knows_it() -> None:
     stage.run(200)
     assert stage.result(granted) == (0, 5_000) and stage.result(new) == (0, [3, True, [3]])
     assert len(hashes(stage)) == 1
-    rows = stage.node("n3").running.durable.state.rows
+    rows = stage.node("n3").running.local.state.rows
     assert [rows[key].to_wire(key)[2:] for key in (b"a", b"b")] == [[3, 1, 2, 1], [2, 2, 1, 0]]
     stage.restart("n3")
     stage.run(500)
@@ -75,7 +75,7 @@ def test_a_made_up_operation_is_refused_until_every_member_knows_it() -> None:
         done = stage.send("n1", "replace", b"k", b"new")
         stage.run(200)
         assert stage.result(done) == (0, 3)
-        assert {node.running.durable.state.rows[b"k"].value for node in stage.nodes} == {b"new"}
+        assert {node.running.local.state.rows[b"k"].value for node in stage.nodes} == {b"new"}
 
 
 def test_while_a_member_is_away_the_version_stays() -> None:
@@ -86,7 +86,7 @@ def test_while_a_member_is_away_the_version_stays() -> None:
     stage.update("n1", 2)
     stage.promote("n1", "n1", "n3")
     stage.run(2_000, "n1", "n3")
-    assert stage.node("n1").running.durable.state.log_version == 1
+    assert stage.node("n1").running.local.state.log_version == 1
 
 
 def test_a_member_that_starts_again_says_anew_what_it_knows() -> None:
@@ -103,7 +103,7 @@ def test_a_member_that_starts_again_says_anew_what_it_knows() -> None:
 
 def test_what_a_node_knows_may_arrive_before_its_first_question() -> None:
     """Otherwise a new cluster would refuse newer operations until the nodes have asked each other once more."""
-    replica = Replica(Durable(blank(ME), "nonce", Environment(("n1", "n2"), 1_000, log_version=2)), 0)
+    replica = Replica(ReplicaState(blank(ME), "nonce", Environment(("n1", "n2"), 1_000, log_version=2)), 0)
     other = Member("n2", "b")
     replica.step(other, Supports(2), 0)
     replica.step(other, Ask("1-n2", 1), 0)
@@ -111,23 +111,23 @@ def test_what_a_node_knows_may_arrive_before_its_first_question() -> None:
 
 
 def test_a_node_that_is_too_old_for_the_log_says_so_and_its_store_stays_as_it_is() -> None:
-    durable = Durable(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
-    durable.take_ready(0)
+    local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
+    local.take_ready(0)
     with pytest.raises(LogTooNew, match=f"log has version {NEXT}, which this food does not know: update food here"):
-        durable.append([FOUNDING, NEWER])
-    assert not durable.log.last.index and durable.take_ready(0).save is None
+        local.append([FOUNDING, NEWER])
+    assert not local.log.last.index and local.take_ready(0).save is None
 
 
 def test_neither_does_it_take_a_snapshot_that_is_too_new() -> None:
     donor = Machine(log_version=NEXT).state
-    durable = Durable(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
-    durable.take_ready(0)
+    local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
+    local.take_ready(0)
     at = Position(FIRST_EPOCH, 9)
     header: Chunk | None = Source(at, LIST, donor.open_view()).chunk(FIRST_EPOCH, 0)
     assert header
     with pytest.raises(LogTooNew):
-        Fetcher(durable, FIRST_EPOCH, Member("n2", "b"), 0).on_chunk(header, 0)
-    assert durable.take_ready(0).save is None
+        Fetcher(local, FIRST_EPOCH, Member("n2", "b"), 0).on_chunk(header, 0)
+    assert local.take_ready(0).save is None
 
 
 def test_an_older_food_does_not_start_on_such_a_store() -> None:
@@ -135,7 +135,7 @@ def test_an_older_food_does_not_start_on_such_a_store() -> None:
     log = blank(ME).log
     log.append([FOUNDING, NEWER, put_entry(3)])
     with pytest.raises(LogTooNew):
-        Durable(Recovered(ME, 2, NO_EPOCH, log, 1, state, {}), "nonce", Environment(("n1",), 1_000, log_version=2))
+        ReplicaState(Recovered(ME, 2, NO_EPOCH, log, 1, state, {}), "nonce", Environment(("n1",), 1_000, log_version=2))
 
 
 def test_what_is_no_version_is_refused() -> None:

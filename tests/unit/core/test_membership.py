@@ -26,7 +26,7 @@ def replica(stage: Stage, name: str) -> Replica:
 
 
 def listed(stage: Stage, name: str = "n1") -> tuple[str, ...]:
-    ruling = replica(stage, name).durable.log.members
+    ruling = replica(stage, name).local.log.members
     assert ruling
     return ruling.stores
 
@@ -83,7 +83,7 @@ def test_a_member_is_removed_and_answered_once_that_is_committed() -> None:
     stage.flow("n1", "n2")
     result = stage.result(asked)
     assert result and result.status == 0
-    assert result.value == replica(stage, "n1").durable.log.members
+    assert result.value == replica(stage, "n1").local.log.members
     assert "n1: member list 2: n3 removed by command" in stage.log
     stage.run(500)
     assert replica(stage, "n3").desired_score.score is None
@@ -190,7 +190,7 @@ def test_the_primary_does_not_remove_itself() -> None:
 
 def test_the_primary_does_not_remove_itself_by_its_nodes_former_name() -> None:
     stage = settled()
-    replica(stage, "n1").durable.member = Member("n9", "n1.1")
+    replica(stage, "n1").local.member = Member("n9", "n1.1")
     assert "move the role first" in refusal(stage, stage.command("n1", "remove", "n1.1", force=True))
 
 
@@ -285,7 +285,7 @@ def test_a_list_of_members_that_lag_waits_for_them_or_for_force(monkeypatch: pyt
     stage.command("n1", "remove", "n2.1", force=True)
     assert listed(stage) == ("n1.1", "n3.1")
     stage.run(500)
-    assert replica(stage, "n1").durable.commit == replica(stage, "n1").durable.log.last.index
+    assert replica(stage, "n1").local.commit == replica(stage, "n1").local.log.last.index
 
 
 def test_a_learner_counts_for_nothing() -> None:
@@ -388,11 +388,11 @@ def test_an_awaited_founder_is_named() -> None:
 def test_named_founders_are_forgotten_at_a_restart_or_if_they_leave_corosync() -> None:
     stage = awaiting()
     stage.tell("n1", "n1", "n2")
-    assert replica(stage, "n1").durable.founding.nodes == ("n1", "n2")
+    assert replica(stage, "n1").local.founding.nodes == ("n1", "n2")
     stage.node("n1").change_environment(nodes=("n1", "n3"))
-    assert replica(stage, "n1").durable.founding.nodes == ("n1", "n3")
+    assert replica(stage, "n1").local.founding.nodes == ("n1", "n3")
     stage.restart("n1")
-    assert replica(stage, "n1").durable.founding.nodes == ("n1", "n2", "n3")
+    assert replica(stage, "n1").local.founding.nodes == ("n1", "n2", "n3")
 
 
 def test_a_list_travels_as_number_cluster_and_members() -> None:

@@ -4,21 +4,21 @@ import pytest
 from support.blank import blank
 
 from food.core import pace as module
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import Entry, Epoch, Kind, Member
 from food.core.pace import BURST_BYTES, CLIENTS_MS, GENTLE_BYTES, KIB, SPEEDUP_FIRST, SPEEDUP_MAX, Link, Pace
+from food.core.replica_state import ReplicaState
 
 
 class Primary:
     """Has one writer, which writes every 20 ms."""
 
     def __init__(self):
-        self.durable = Durable(blank(Member("n1", "a")), "incarnation", Environment(("n1",), 1_000))
-        self.pace, self.now_ms = Pace(self.durable), 0
+        self.local = ReplicaState(blank(Member("n1", "a")), "incarnation", Environment(("n1",), 1_000))
+        self.pace, self.now_ms = Pace(self.local), 0
 
     def append(self, size=10):
-        self.durable.append([Entry(self.durable.log.last.index + 1, Epoch(1, "a"), Kind.COMMAND, bytes(size))])
+        self.local.append([Entry(self.local.log.last.index + 1, Epoch(1, "a"), Kind.COMMAND, bytes(size))])
 
     def run(self, seconds, wait_ms, feeding):
         """Returns the bytes that were sent in a millisecond. Without `wait_ms` nobody writes."""
@@ -27,7 +27,7 @@ class Primary:
             if wait_ms:
                 self.append()
                 self.pace.note_turn(self.now_ms)
-                self.durable.commit += 1
+                self.local.commit += 1
                 self.pace.note_turn(self.now_ms + wait_ms)
             self.now_ms += 20
             self.pace.tick(self.now_ms)
@@ -62,7 +62,7 @@ def test_the_rate_falls_to_the_floor_while_writes_wait_longer_than_usual(primary
 
 def test_clients_count_as_present_for_a_while(primary):
     assert not primary.pace.has_clients(0)
-    primary.durable.query("get", [b"key"])
+    primary.local.query("get", [b"key"])
     primary.pace.tick(5_000)
     assert primary.pace.has_clients(5_000 + CLIENTS_MS - 1) and not primary.pace.has_clients(5_000 + CLIENTS_MS)
 
@@ -79,13 +79,13 @@ def carried(link, bytes_per_ms, round_ms):
 
 
 def test_pieces_grow_on_a_fast_link_and_shrink_on_a_slow_one(primary):
-    link = Link(primary.durable, 0)
+    link = Link(primary.local, 0)
     assert carried(link, 125_000, 1) == [256, 512, 1024, 2048] + [4096] * 6
     assert carried(link, 1_250, 100)[1:] == [256] * 9
 
 
 def test_a_piece_is_small_beside_clients_but_outruns_their_writes(primary):
-    link = Link(primary.durable, 0)
+    link = Link(primary.local, 0)
     assert link.piece_bytes(0, gentle=True) == GENTLE_BYTES
     primary.append()
     assert link.piece_bytes(2, gentle=True) == GENTLE_BYTES + 16 * KIB

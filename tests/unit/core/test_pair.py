@@ -6,8 +6,7 @@ import pytest
 from simulator.stage import Stage, founded, paired
 
 from food.conditions.catalog import Code
-from food.core import durable
-from food.core.durable import Durable
+from food.core import replica_state
 from food.core.environment import Environment
 from food.core.messages import Ack, Answer, Ended, Member
 from food.core.pair import (
@@ -21,6 +20,7 @@ from food.core.pair import (
 )
 from food.core.proof import Look, Process
 from food.core.replica import Replica
+from food.core.replica_state import ReplicaState
 
 
 def replica(stage: Stage, name: str) -> Replica:
@@ -29,7 +29,7 @@ def replica(stage: Stage, name: str) -> Replica:
 
 def members(stage: Stage, name: str) -> tuple[list[str], tuple[str, ...]]:
     """The nodes of the ruling list, and those that are away."""
-    found = replica(stage, name).durable.log.members
+    found = replica(stage, name).local.log.members
     assert found
     return [member.node for member in found.members], found.away
 
@@ -121,7 +121,7 @@ def test_a_new_disk_on_the_returned_node_is_taken_in_as_well() -> None:
     stage.power_on("n2", "n1")
     stage.run(1_000)
     assert members(stage, "n1") == (["n1", "n2"], ())
-    assert replica(stage, "n1").durable.voters == ("n1.1", "n2.2")
+    assert replica(stage, "n1").local.voters == ("n1.1", "n2.2")
 
 
 def test_a_member_that_gets_the_name_of_a_node_that_is_away_does_not_count_twice() -> None:
@@ -141,7 +141,7 @@ def test_a_member_that_gets_the_name_of_a_node_that_is_away_does_not_count_twice
     stage.node("n1").hear_of_nodes()
     stage.start("n2")
     stage.run(500)
-    assert replica(stage, "n1").durable.voters == ("n1.1", "n3.1")
+    assert replica(stage, "n1").local.voters == ("n1.1", "n3.1")
 
 
 def test_a_returned_node_that_does_not_follow_is_left_out_again() -> None:
@@ -277,10 +277,10 @@ def test_another_store_on_its_node_proves_the_end_of_a_process() -> None:
     stage.start("n2")
     stage.show("n1", "n2")
     stage.run(1_500)
-    peer = replica(stage, "n1").durable.log.members
+    peer = replica(stage, "n1").local.log.members
     assert peer and peer.number > 1
     stage.run(1_500)
-    assert replica(stage, "n1").durable.voters == ("n1.1", "n2.2")
+    assert replica(stage, "n1").local.voters == ("n1.1", "n2.2")
 
 
 # --- Changes of members ---
@@ -380,7 +380,7 @@ def test_the_primary_keeps_its_score_while_a_change_waits_for_the_other_member(o
     stage.command("n1", op, store)
     stage.drop()
     stage.run(3_000, "n1")
-    assert replica(stage, "n1").durable.members_pending
+    assert replica(stage, "n1").local.members_pending
     assert replica(stage, "n1").desired_score == (1000, Code.PEER_SILENT(node="n2").stopping_writes(), False)
 
 
@@ -426,7 +426,7 @@ def test_a_node_that_was_away_returns_as_the_third() -> None:
 
 
 def test_a_pair_lasts_although_the_log_is_compacted_past_the_last_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(durable, "KEEP_BYTES", 4_000)
+    monkeypatch.setattr(replica_state, "KEEP_BYTES", 4_000)
     stage = paired()
     for number in range(80):
         stage.propose("n1", bytes([number]) * 100)
@@ -436,7 +436,7 @@ def test_a_pair_lasts_although_the_log_is_compacted_past_the_last_answer(monkeyp
     stage.node("n2").crash()
     stage.run(1_500, "n1")
     own = replica(stage, "n1")
-    assert own.durable.log.base.index > own.peers.known["n2.1"].answer.commit
+    assert own.local.log.base.index > own.peers.known["n2.1"].answer.commit
     stage.show_end("n1", "n2")
     stage.run(300, "n1")
     assert members(stage, "n1") == (["n1"], ("n2",))
@@ -509,10 +509,10 @@ def test_a_list_of_one_does_not_lead_beside_a_newer_list() -> None:
 
 
 def replica_waits(stage: Stage) -> str:
-    durable = Durable(stage.node("n1").disk.recover(), "x", Environment(("n1", "n2"), 1_000))
-    restored = Replica(durable, 0)
+    local = ReplicaState(stage.node("n1").disk.recover(), "x", Environment(("n1", "n2"), 1_000))
+    restored = Replica(local, 0)
     answer = Answer(
-        durable.incarnation, 1, durable.promise, durable.log.last, 1, 99, (), "backup", 1, True, 1, 1, "1-y", None
+        local.incarnation, 1, local.promise, local.log.last, 1, 99, (), "backup", 1, True, 1, 1, "1-y", None
     )
     restored.peers.ask(0)
     restored.peers.on_answer(Member("n2", "n2.1"), answer)
@@ -645,7 +645,7 @@ def test_an_acknowledgement_of_the_list_is_needed_to_return() -> None:
 def test_an_operator_gives_the_other_disk_up() -> None:
     """What both had is not lost with n1's disk, and no client sees a revision or a session's number twice."""
     stage = paired()
-    numbered_from = replica(stage, "n2").durable.state.session_base
+    numbered_from = replica(stage, "n2").local.state.session_base
     stage.node("n1").crash()
     stage.restart("n2")
     stage.run(1_500, "n2")
@@ -658,10 +658,10 @@ def test_an_operator_gives_the_other_disk_up() -> None:
     stage.run(200, "n2")
     assert stage.role("n2") == "primary"
     assert members(stage, "n2") == (["n2"], ("n1",))
-    found = replica(stage, "n2").durable.log.members
+    found = replica(stage, "n2").local.log.members
     assert found and found.cluster.startswith("n2.1-") and found.replaces[0].startswith("n1.1-")
-    assert replica(stage, "n2").durable.state.revision == 1 + 10**9, "both had one write"
-    assert replica(stage, "n2").durable.state.session_base not in (0, numbered_from)
+    assert replica(stage, "n2").local.state.revision == 1 + 10**9, "both had one write"
+    assert replica(stage, "n2").local.state.session_base not in (0, numbered_from)
 
 
 def test_a_node_that_had_not_returned_yet_can_survive_as_well() -> None:
@@ -669,7 +669,7 @@ def test_a_node_that_had_not_returned_yet_can_survive_as_well() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.start("n2")
-    while replica(stage, "n2").durable.listed:
+    while replica(stage, "n2").local.listed:
         if not stage.wire:
             stage.tick()
         stage.deliver(stage.wire[0])
@@ -745,9 +745,9 @@ def test_a_primary_gives_the_other_disk_up_while_its_writes_wait() -> None:
     assert stage.role("n1") == "primary"
     assert members(stage, "n1") == (["n1"], ("n2",))
     assert b"waits" in stage.values("n1")
-    found = replica(stage, "n1").durable.log.members
+    found = replica(stage, "n1").local.log.members
     assert found and found.cluster not in found.replaces, "this very process had founded the former cluster"
-    assert replica(stage, "n1").durable.state.revision > 10**9
+    assert replica(stage, "n1").local.state.revision > 10**9
 
 
 def test_a_primary_gives_the_other_disk_up_while_its_removal_waits() -> None:
@@ -813,7 +813,7 @@ def test_who_goes_on_alone_still_knows_who_was_given_up_and_who_is_away() -> Non
     stage.run(3_000)
     stage.show("n2", "n1")
     stage.power_off("n1", "n2")
-    found = replica(stage, "n2").durable.log.members
+    found = replica(stage, "n2").local.log.members
     assert found and len(found.members) == 1 and found.away == ("n1",)
     assert found.replaces[0].startswith("n1.1-")
 
@@ -823,7 +823,7 @@ def test_a_store_that_was_given_up_has_nothing_newer() -> None:
     stage = given_up()
     stage.restart("n2")
     own = replica(stage, "n2")
-    found = own.durable.log.members
+    found = own.local.log.members
     assert found and own.pair.waits_for(stage.now) == Code.PEER_MAY_BE_NEWER(node="n1")
     own.peers.on_stranger("n1", found.replaces[0], stage.now)
     assert own.pair.waits_for(stage.now) is None
@@ -855,7 +855,7 @@ def test_a_list_that_another_primary_committed_is_not_undone() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.start("n2")
-    while len(replica(stage, "n1").durable.voters) == 1:
+    while len(replica(stage, "n1").local.voters) == 1:
         stage.flow()
         stage.tick()
     assert (primary := replica(stage, "n1").primary) and primary.taken_in[0]

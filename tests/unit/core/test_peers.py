@@ -9,10 +9,10 @@ from simulator.stage import Stage, founded
 from support.blank import blank
 
 from food.conditions.catalog import Code
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import NO_EPOCH, START, Answer, Ask, Member
 from food.core.peers import ASK_EAGER_MS, ASK_MS, Peers
+from food.core.replica_state import ReplicaState
 
 ME, OTHER = Member("n1", "a"), Member("n2", "b")
 
@@ -21,7 +21,7 @@ ME, OTHER = Member("n1", "a"), Member("n2", "b")
 
 
 def test_the_smaller_group_belongs_to_another_cluster() -> None:
-    peers = Peers(Durable(blank(ME), "incarnation", Environment(("n1", "n2", "n3", "n4"), 1_000)))
+    peers = Peers(ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2", "n3", "n4"), 1_000)))
     peers.ask(1_000)
     assert peers.outnumbered(1_000, 1_500) is None
     peers.on_stranger("n9", "other", 1_000)
@@ -40,7 +40,7 @@ def test_the_smaller_group_belongs_to_another_cluster() -> None:
 
 def answer(peers: Peers, **more: Any) -> Answer:
     fields: dict[str, Any] = {
-        "incarnation": peers._durable.incarnation,
+        "incarnation": peers._local.incarnation,
         "round": peers.round,
         "promise": NO_EPOCH,
         "last": START,
@@ -61,26 +61,26 @@ def answer(peers: Peers, **more: Any) -> Answer:
 @pytest.fixture
 def peers() -> Peers:
     recovered = blank(ME)._replace(starts=4, remembers={"a 3": (3, "before")})
-    found = Peers(Durable(recovered, "incarnation", Environment(("n1", "n2"), 1_000)))
+    found = Peers(ReplicaState(recovered, "incarnation", Environment(("n1", "n2"), 1_000)))
     found.ask(1_000)
     return found
 
 
 def test_questions_are_frequent_until_a_majority_has_answered(peers: Peers) -> None:
-    peers._durable.take_ready(0)
+    peers._local.take_ready(0)
     peers.tick(1_000 + ASK_EAGER_MS - 1)
-    assert not peers._durable.take_ready(0).send
+    assert not peers._local.take_ready(0).send
     peers.tick(1_000 + ASK_EAGER_MS)
-    assert peers._durable.take_ready(0).send == [("n2", Ask(peers._durable.incarnation, 2))]
+    assert peers._local.take_ready(0).send == [("n2", Ask(peers._local.incarnation, 2))]
 
 
 def test_questions_never_stop(peers: Peers) -> None:
     peers.on_answer(OTHER, answer(peers))
-    peers._durable.take_ready(0)
+    peers._local.take_ready(0)
     peers.tick(1_000 + ASK_MS - 1)
-    assert not peers._durable.take_ready(0).send
+    assert not peers._local.take_ready(0).send
     peers.tick(1_000 + ASK_MS)
-    assert peers._durable.take_ready(0).send == [("n2", Ask(peers._durable.incarnation, 2))]
+    assert peers._local.take_ready(0).send == [("n2", Ask(peers._local.incarnation, 2))]
 
 
 def test_an_answer_is_as_recent_as_its_question(peers: Peers) -> None:
@@ -123,7 +123,7 @@ def test_a_store_that_was_rolled_back_or_copied_is_recognised(
 
 def test_starts_are_remembered_durably(peers: Peers) -> None:
     peers.on_answer(OTHER, answer(peers, starts=7, own_incarnation="x"))
-    save = peers._durable.take_ready(0).save
+    save = peers._local.take_ready(0).save
     assert save
     assert save.remembers == {"a node": (4, "n1"), "a 4": (4, "4-incarnation"), "b": (7, "x")}
 

@@ -10,12 +10,12 @@ from support.commands import command, put
 
 from food.core import primary as primary_module
 from food.core import turn_budget
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.log import pack_members
 from food.core.messages import Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
 from food.core.primary import HEARTBEAT_MS, READ_MS_MAX, Primary
 from food.core.ready import Ready
+from food.core.replica_state import ReplicaState
 
 MEMBERS = tuple(Member(f"n{number}", store) for number, store in enumerate("abcde", 1))
 ONE, TWO = Epoch(1, "b"), Epoch(2, "a")
@@ -29,20 +29,20 @@ class Led:
     """Store a leads epoch 2. The last entry of its log is from epoch 1, and not committed."""
 
     def __init__(self, stores: str = "abc") -> None:
-        self.durable = Durable(blank(MEMBERS[0]), "incarnation", Environment(("n1", "n2", "n3"), 1_000))
+        self.local = ReplicaState(blank(MEMBERS[0]), "incarnation", Environment(("n1", "n2", "n3"), 1_000))
         founding = Entry(1, ONE, Kind.MEMBERS, pack_members(list_of(stores)))
-        self.durable.append([founding, Entry(2, ONE, Kind.COMMAND, put(b"old"))])
-        self.durable.advance(1)
-        self.durable.promise_epoch(TWO)
-        self.durable.take_ready(0)
-        self.primary = Primary(self.durable, TWO, 0)
+        self.local.append([founding, Entry(2, ONE, Kind.COMMAND, put(b"old"))])
+        self.local.advance(1)
+        self.local.promise_epoch(TWO)
+        self.local.take_ready(0)
+        self.primary = Primary(self.local, TWO, 0)
         self.primary.begin(None)
         self.answers: list[tuple[Any, Any]] = []
 
     def ready(self, now_ms: int = 0) -> Ready:
         """What `finish_turn` gets at its next look, without the save."""
         self.primary.publish(now_ms)
-        ready = self.durable.take_ready(now_ms)
+        ready = self.local.take_ready(now_ms)
         self.answers += [(request, result.status) for request, result in ready.answers]
         return ready
 
@@ -86,10 +86,10 @@ def test_entries_of_older_epochs_are_never_counted() -> None:
     led.turn()
     for store in "bc":
         led.ack(store, 2)
-    assert led.durable.commit == 1
+    assert led.local.commit == 1
     led.ack("b", 3)
-    assert led.durable.commit == 3
-    assert led.durable.state.rows[b"old"].value == b"v"
+    assert led.local.commit == 3
+    assert led.local.state.rows[b"old"].value == b"v"
 
 
 def test_nothing_is_served_before_the_barrier_commits() -> None:
@@ -102,7 +102,7 @@ def test_nothing_is_served_before_the_barrier_commits() -> None:
 
 
 def test_without_space_only_commands_that_need_none_are_accepted(led: Led) -> None:
-    led.durable.environment = led.durable.environment._replace(no_space="no space")
+    led.local.environment = led.local.environment._replace(no_space="no space")
     for op in (["put", b"k", b"v"], ["cas", b"k", 0, b"v"], ["open"], ["del", b"k"], ["close", 3]):
         led.primary.propose(op[0], command(*op))
     led.turn()
@@ -119,9 +119,9 @@ def test_it_counts_itself_only_after_its_save() -> None:
     led = Led()
     assert led.ready().save
     led.ack("b", 3)
-    assert led.durable.commit == 1
+    assert led.local.commit == 1
     led.primary.on_saved(0)
-    assert led.durable.commit == 3
+    assert led.local.commit == 3
 
 
 def test_the_backups_alone_may_be_a_majority() -> None:
@@ -129,7 +129,7 @@ def test_the_backups_alone_may_be_a_majority() -> None:
     led.ready()
     led.ack("b", 3)
     led.ack("c", 3)
-    assert led.durable.commit == 3
+    assert led.local.commit == 3
 
 
 @pytest.mark.parametrize(("stores", "needed"), [("ab", 1), ("abc", 1), ("abcd", 2), ("abcde", 2)])
@@ -138,7 +138,7 @@ def test_a_majority_must_hold_it(stores: str, needed: int) -> None:
     led.turn()
     for count, store in enumerate(stores[1:], 1):
         led.ack(store, 3)
-        assert (led.durable.commit == 3) == (count >= needed)
+        assert (led.local.commit == 3) == (count >= needed)
 
 
 def test_learners_do_not_count(led: Led) -> None:
@@ -146,12 +146,12 @@ def test_learners_do_not_count(led: Led) -> None:
     led.turn()
     led.ack("d", 4)
     led.ack("e", 4)
-    assert led.durable.commit == 3
+    assert led.local.commit == 3
 
 
 def test_an_ack_of_what_was_never_appended_is_ignored(led: Led) -> None:
     led.ack("b", 99)
-    assert led.durable.commit == 3
+    assert led.local.commit == 3
     assert "never appended" in led.ready().log_lines[0][1]
 
 
@@ -173,7 +173,7 @@ def test_a_write_is_answered_once_committed_and_applied(led: Led) -> None:
     led.ack("c", 4)
     led.turn()
     assert led.answers == [("w", 0)]
-    assert led.durable.state.rows[b"k"].value == b"v"
+    assert led.local.state.rows[b"k"].value == b"v"
 
 
 def test_writes_of_one_turn_go_out_together(led: Led) -> None:
@@ -198,7 +198,7 @@ def test_a_bad_command_never_enters_the_log(led: Led) -> None:
     led.primary.propose("w", b"\xc1")
     led.ready()
     assert led.answers == [("w", "bad_request")]
-    assert led.durable.log.last.index == 3
+    assert led.local.log.last.index == 3
 
 
 def test_waiting_writes_are_bounded(led: Led, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -241,7 +241,7 @@ def test_a_draining_primary_takes_no_writes_and_still_commits(led: Led) -> None:
 
 
 def test_the_end_of_a_lease_does_not_hit_the_next_one_with_its_number(led: Led) -> None:
-    led.durable.state.log_version = 2
+    led.local.state.log_version = 2
     led.primary.propose("first", command("grant", 7, 1_000))
     led.turn()
     led.ack("b", 4)
@@ -250,11 +250,11 @@ def test_the_end_of_a_lease_does_not_hit_the_next_one_with_its_number(led: Led) 
     led.primary.propose("second", command("grant", 7, 1_000))
     led.primary.revoke_ended_leases(1_000)  # the old lease's time is over, and neither command is committed
     for store in "bc":
-        led.ack(store, led.durable.log.last.index)
-    assert [*led.durable.state.leases] == [7]
+        led.ack(store, led.local.log.last.index)
+    assert [*led.local.state.leases] == [7]
     led.primary.revoke_ended_leases(1_100)
     led.primary.revoke_ended_leases(2_100)
-    assert led.durable.log.last.index == 7, "the second one ends as well"
+    assert led.local.log.last.index == 7, "the second one ends as well"
 
 
 def test_when_the_leadership_ends_the_outcome_of_writes_in_flight_is_unknown(led: Led) -> None:
@@ -324,7 +324,7 @@ def test_a_majority_must_echo_the_round() -> None:
 def test_a_read_is_not_served_once_a_newer_epoch_is_promised(led: Led) -> None:
     led.primary.read("r", "get", [b"k"], 0)
     led.ready()
-    led.durable.promise_epoch(Epoch(3, "b"))
+    led.local.promise_epoch(Epoch(3, "b"))
     led.ack("b", 3, round_=1)
     led.ready()
     assert led.answers == []
@@ -343,7 +343,7 @@ def test_long_lists_take_several_turns(led: Led, monkeypatch: pytest.MonkeyPatch
     """After a failover many clients may list all keys at once."""
     monkeypatch.setattr(turn_budget, "WORK_MAX", 1)
     for key in (b"a", b"b"):
-        led.durable.state.put(key, b"v")
+        led.local.state.put(key, b"v")
     for number in range(5):
         led.primary.read(number, "rows", [b"", None, 10, False, 0], 0)
     led.turn()
@@ -380,7 +380,7 @@ def test_in_sync_are_those_heard_recently_that_lack_only_the_newest_entries(
     assert led.primary.in_sync(1_000) == ["a"], "nobody else was heard"
     led.ack("b", 1, now_ms=1_001)
     led.ack("c", 2, now_ms=1_001)
-    assert led.durable.log.last.index == 3
+    assert led.local.log.last.index == 3
     assert led.primary.in_sync(1_000) == ["a", "c"]
     assert led.primary.in_sync(1_001) == ["a"], "it fell silent"
     led.ack("b", 3, now_ms=1_002)
@@ -403,7 +403,7 @@ def test_when_a_majority_was_last_heard() -> None:
 def test_a_list_rules_from_its_append_and_is_saved_before_it_is_published(led: Led) -> None:
     assert led.primary.change_members(list_of("abcd", 2)) is None
     led.primary.propose("w", put())
-    assert led.durable.voters == ("a", "b", "c", "d")
+    assert led.local.voters == ("a", "b", "c", "d")
     ready = led.ready(1)
     assert not [m for m in ready.publish if isinstance(m, Append)]
     assert [len(m.entries) for m in ready.publish_saved if isinstance(m, Append)] == [2]
@@ -422,7 +422,7 @@ def test_a_list_differs_by_one_store(led: Led) -> None:
         MemberList(2, "c", (*list_of("abc").members, MEMBERS[1])),
     ):
         assert led.primary.change_members(wrong)
-    assert led.durable.log.last.index == 3
+    assert led.local.log.last.index == 3
 
 
 def test_a_list_waits_for_the_former_one(led: Led) -> None:
@@ -455,18 +455,18 @@ def test_the_list_after_a_list_of_two_needs_both(led: Led) -> None:
     assert led.primary.change_members(list_of("ab", 2)) is None
     led.turn()
     led.ack("b", 4)
-    assert led.durable.commit == 4
+    assert led.local.commit == 4
     assert led.primary.change_members(list_of("a", 3)) is None
     led.turn()
-    assert led.durable.commit == 4, "until then b may go on alone after the end of a"
+    assert led.local.commit == 4, "until then b may go on alone after the end of a"
     led.ack("b", 5)
-    assert led.durable.commit == 5
+    assert led.local.commit == 5
 
 
 def test_only_its_own_epoch_is_led() -> None:
     led = Led()
     with pytest.raises(AssertionError):
-        Primary(led.durable, Epoch(3, "a"), 0)
-    led.durable.promise_epoch(Epoch(3, "b"))
+        Primary(led.local, Epoch(3, "a"), 0)
+    led.local.promise_epoch(Epoch(3, "b"))
     with pytest.raises(AssertionError):
-        Primary(led.durable, Epoch(3, "b"), 0)
+        Primary(led.local, Epoch(3, "b"), 0)

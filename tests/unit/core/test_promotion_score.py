@@ -274,7 +274,7 @@ def test_a_new_disk_is_a_learner_that_waits_for_the_log() -> None:
     assert "empty: waiting for the log" in score_of(stage, "n3").why
     stage.run(500)
     assert "learner" in score_of(stage, "n3").why
-    assert stage.node("n3").running.durable.commit == 1
+    assert stage.node("n3").running.local.commit == 1
 
 
 def test_a_backup_that_catches_up_may_be_promoted_but_is_not_preferred() -> None:

@@ -19,7 +19,7 @@ def promote(stage: Stage, name: str) -> None:
 
 def last(stage: Stage) -> Promotion:
     """The last promotion. All nodes that run know the same ones."""
-    found = {node.running.durable.promotions for node in stage.nodes if node.up}
+    found = {node.running.local.promotions for node in stage.nodes if node.up}
     assert len(found) == 1
     return found.pop()[-1]
 
@@ -76,7 +76,7 @@ def test_one_of_two_members_goes_on_alone() -> None:
     stage = paired()
     stage.power_off("n1", "n2")
     promote(stage, "n2")
-    assert stage.node("n2").running.durable.promotions[-1][1:4] == ("n2", "n1", "fenced")
+    assert stage.node("n2").running.local.promotions[-1][1:4] == ("n2", "n1", "fenced")
 
 
 def test_any_node_is_asked_for_it() -> None:

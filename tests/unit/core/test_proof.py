@@ -156,7 +156,7 @@ def test_who_was_left_behind_is_not_taken_in_before_it_has_restarted():
     stage.run(500)
     assert not stage.node("n2").up
     stage.power_on("n2", "n1")
-    assert stage.node("n1").running.durable.voters == ("n1.1", "n2.1")
+    assert stage.node("n1").running.local.voters == ("n1.1", "n2.1")
     assert pair(stage, "n1").last_words_go_to() == ["n2"]
     assert "restart" not in pair(stage, "n1").warning(stage.now).text
 

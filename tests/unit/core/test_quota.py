@@ -8,7 +8,7 @@ from food.core.quota import Limit
 
 def give(stage, name, **budget):
     node = stage.node(name)
-    node.budget = node.running.durable.budget = LARGE._replace(**budget)
+    node.budget = node.running.local.budget = LARGE._replace(**budget)
 
 
 def limit(stage, name="n1"):
@@ -61,7 +61,7 @@ def test_one_of_two_counts_while_it_is_away():
     give(stage, "n2", default_quota=MIB)
     stage.run(500)
     stage.power_off("n2", "n1")
-    assert stage.node("n1").running.durable.log.members.away and limit(stage) == Limit(MIB, "n2")
+    assert stage.node("n1").running.local.log.members.away and limit(stage) == Limit(MIB, "n2")
 
 
 def test_a_learner_does_not_count_and_is_not_added_if_it_is_too_small():
@@ -124,4 +124,4 @@ def test_operators_are_not_told_of_each_key_that_comes_and_goes_at_the_quota():
 def test_a_write_that_is_held_back_for_a_snapshot_is_told_to_try_again(monkeypatch):
     stage = founded(1)
     monkeypatch.setattr(stage.node("n1").running.donor, "holds_back", lambda command: True)
-    assert put(stage, b"k", 2_000).status == "busy" and not stage.node("n1").running.durable.state.rows
+    assert put(stage, b"k", 2_000).status == "busy" and not stage.node("n1").running.local.state.rows

@@ -40,7 +40,7 @@ def test_promoting_twice_changes_nothing_but_the_time_given() -> None:
     stage = founded(3)
     stage.promote("n1")
     assert stage.role("n1") == "primary"
-    assert replica(stage, "n1").durable.promise.number == 1
+    assert replica(stage, "n1").local.promise.number == 1
     replica(stage, "n2").promote(stage.now, stage.now + 300)
     replica(stage, "n2").promote(stage.now, stage.now + 5_000)
     stage.turn("n2")
@@ -137,7 +137,7 @@ def test_demote_ends_a_leadership_for_good() -> None:
     stage.flow()
     stage.run(300)
     assert stage.role("n1") == "primary"
-    assert replica(stage, "n1").durable.promise == Epoch(2, "n1.1")
+    assert replica(stage, "n1").local.promise == Epoch(2, "n1.1")
 
 
 def test_demote_of_a_candidate() -> None:
@@ -234,11 +234,11 @@ def test_fetching_in_an_older_epoch_is_refused() -> None:
 def test_a_message_for_another_candidates_epoch_is_ignored() -> None:
     stage = founded(3)
     sender = stage.node("n3").disk.member
-    for forged in (Seal(Epoch(9, "n2.1")), Heartbeat(Epoch(9, "n2.1"), replica(stage, "n1").durable.log.last, 0, 0)):
+    for forged in (Seal(Epoch(9, "n2.1")), Heartbeat(Epoch(9, "n2.1"), replica(stage, "n1").local.log.last, 0, 0)):
         stage.node("n1").take((sender, forged))
     stage.turn("n1")
     assert stage.role("n1") == "primary"
-    assert replica(stage, "n1").durable.promise.number == 1
+    assert replica(stage, "n1").local.promise.number == 1
 
 
 def test_an_epoch_that_a_primary_publishes_in_is_promised() -> None:
@@ -275,8 +275,8 @@ def test_a_primary_outbids_the_promise_to_a_candidate_that_failed() -> None:
     stage.drop()
     stage.run(1_000)
     assert stage.role("n1") == "primary"
-    assert replica(stage, "n1").durable.promise == Epoch(3, "n1.1")
-    assert replica(stage, "n2").durable.promise == Epoch(3, "n1.1")
+    assert replica(stage, "n1").local.promise == Epoch(3, "n1.1")
+    assert replica(stage, "n2").local.promise == Epoch(3, "n1.1")
 
 
 def test_a_cut_off_primary_outbids_nobody() -> None:
@@ -285,7 +285,7 @@ def test_a_cut_off_primary_outbids_nobody() -> None:
     sender = stage.node("n2").disk.member
     stage.node("n1").take((sender, Refused(Epoch(7, "n2.1"), False)))
     stage.turn("n1")
-    assert replica(stage, "n1").durable.promise.number == 1
+    assert replica(stage, "n1").local.promise.number == 1
     assert replica(stage, "n1").primary
 
 
@@ -382,7 +382,7 @@ def test_a_restarted_primary_is_a_backup_and_may_be_promoted_again() -> None:
     assert stage.role("n1") == "backup"
     stage.promote("n1")
     assert stage.role("n1") == "primary"
-    assert replica(stage, "n1").durable.promise.number == 2
+    assert replica(stage, "n1").local.promise.number == 2
     assert stage.values("n1") == ["list", b"a", "barrier"]
 
 
@@ -394,7 +394,7 @@ def test_acks_to_a_former_incarnation_do_not_count() -> None:
     stage.restart("n1")
     stage.drop()
     stage.late(late)
-    assert replica(stage, "n1").durable.commit == 1
+    assert replica(stage, "n1").local.commit == 1
 
 
 def test_only_the_epochs_primary_or_its_donors_give_entries() -> None:
@@ -695,7 +695,7 @@ def test_the_primary_renews_a_lease_while_it_is_asked_and_then_ends_it() -> None
         assert stage.result(renewed) == (0, 1_000) and stage.result(described) == (0, (1_000, 1_000, []))
         assert stage.result(malformed).status == "bad_request"  # type: ignore[union-attr]
     stage.run(1_700)
-    assert not any(node.running.durable.state.leases for node in stage.nodes)
+    assert not any(node.running.local.state.leases for node in stage.nodes)
 
 
 def test_any_node_answers_a_watch_unless_its_state_diverged() -> None:
@@ -737,7 +737,7 @@ def test_what_would_take_a_turn_too_long_is_applied_in_the_next_ones(monkeypatch
         answered.append(len(stage.answers))
     assert answered == [4, 8, 9]
     stage.run(1_000)
-    assert {node.running.durable.state.revision for node in stage.nodes} == {9}
+    assert {node.running.local.state.revision for node in stage.nodes} == {9}
 
 
 def test_a_new_epoch_finds_a_backup_that_has_more_to_apply(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -752,7 +752,7 @@ def test_a_new_epoch_finds_a_backup_that_has_more_to_apply(monkeypatch: pytest.M
     for name in ("n2", "n3"):
         stage.pass_on("n1", name, Append)
     stage.pass_on("n2", "n1", Ack)
-    while replica(stage, "n1").durable.commit < 400:
+    while replica(stage, "n1").local.commit < 400:
         stage.turn("n1")
     stage.drop()
     stage.propose("n1", b"tells the backups what is committed")
@@ -762,9 +762,9 @@ def test_a_new_epoch_finds_a_backup_that_has_more_to_apply(monkeypatch: pytest.M
     stage.propose("n1", b"lost on its way to n3")
     stage.pass_on("n1", "n2", Append)
     stage.drop()
-    behind = replica(stage, "n3").durable
+    behind = replica(stage, "n3").local
     assert behind.commit < behind.commit_target
     stage.node("n1").crash()
     stage.promote("n2", "n2", "n3")
     stage.run(1_000, "n2", "n3")
-    assert replica(stage, "n3").durable.commit == replica(stage, "n2").durable.commit > 400
+    assert replica(stage, "n3").local.commit == replica(stage, "n2").local.commit > 400

@@ -16,7 +16,7 @@ CLOSE = ("auth", "revoke_role", ["shared", "root"])
 class Cluster(SolePrimary):
     def __init__(self, changes=WITH_ALICE):
         super().__init__()
-        self.leases = self.durable.state.leases
+        self.leases = self.local.state.leases
         for change, *args in changes:
             assert self.status(ROOT, "auth", change, args) == 0
 

@@ -10,7 +10,6 @@ from simulator.disk import Disk
 from simulator.stage import founded
 
 from food.core import turn as driver
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.log import pack_members
 from food.core.messages import (
@@ -33,6 +32,7 @@ from food.core.messages import (
 from food.core.peers import Peer
 from food.core.ready import Ready, Save
 from food.core.replica import Replica
+from food.core.replica_state import ReplicaState
 from food.core.state.machine import Result
 from food.core.turn import finish_turn
 
@@ -74,7 +74,7 @@ class Recorder:
 def alone() -> tuple[Replica, Recorder]:
     """A cluster with one member, which is primary."""
     disk = Disk(ME)
-    replica = Replica(Durable(disk.recover(), "incarnation", Environment(("n1",), 1_000)), 0)
+    replica = Replica(ReplicaState(disk.recover(), "incarnation", Environment(("n1",), 1_000)), 0)
     shell = Recorder(disk)
     replica.promote(0, 5_000)
     finish_turn(replica, shell, 0)
@@ -122,7 +122,7 @@ def test_a_turn_without_changes_saves_nothing() -> None:
 
 def backup() -> tuple[Replica, Recorder]:
     disk = Disk(ME)
-    replica = Replica(Durable(disk.recover(), "incarnation", Environment(("n1", "n2"), 1_000)), 0)
+    replica = Replica(ReplicaState(disk.recover(), "incarnation", Environment(("n1", "n2"), 1_000)), 0)
     for member in (OTHER, THIRD):  # an empty store follows only a primary that has answered it
         said = Answer("incarnation", 1, NO_EPOCH, START, 0, 0, (), "backup", None, False, 0, 1, "", None)
         replica.peers.known[member.store] = Peer(member, said, 0)
@@ -133,7 +133,7 @@ def test_a_backup_acknowledges_after_its_save() -> None:
     replica, shell = backup()
     epoch = Epoch(1, "b")
     entry = Entry(1, epoch, Kind.MEMBERS, pack_members(MemberList(1, "c", (ME, OTHER))))
-    replica.step(OTHER, Append(epoch, replica.durable.log.last, (entry,), 0), 0)
+    replica.step(OTHER, Append(epoch, replica.local.log.last, (entry,), 0), 0)
     finish_turn(replica, shell, 0)
     assert shell.take() == ["save", "send Ack"]
     assert shell.saves[0].promise == epoch
@@ -151,7 +151,7 @@ def test_a_promise_is_saved_before_its_answer_leaves() -> None:
 def test_messages_about_two_epochs_leave_after_both_promises() -> None:
     replica, shell = backup()
     replica.step(OTHER, Seal(Epoch(1, "b")), 0)
-    replica.step(OTHER, Heartbeat(Epoch(1, "b"), replica.durable.log.last, 0, 0), 0)
+    replica.step(OTHER, Heartbeat(Epoch(1, "b"), replica.local.log.last, 0, 0), 0)
     replica.step(THIRD, Seal(Epoch(2, "c")), 0)
     finish_turn(replica, shell, 0)
     # The heartbeat of epoch 1 is not acknowledged, because epoch 2 is promised by now.
@@ -213,9 +213,9 @@ def test_the_disk_of_the_simulator_reads_back_what_was_saved() -> None:
         stage.propose("n1", b"%d" % number)
         stage.run(100)
     stage.run(2_000)
-    before: Any = stage.node("n2").running.durable
+    before: Any = stage.node("n2").running.local
     stage.restart("n2")
-    after = stage.node("n2").running.durable
+    after = stage.node("n2").running.local
     assert after.state.rows == before.state.rows
     assert after.log.last == before.log.last
     assert after.promise == before.promise
@@ -225,7 +225,7 @@ def test_the_disk_of_the_simulator_reads_back_what_was_saved() -> None:
 def test_the_next_piece_of_a_snapshot_may_be_asked_for_before_the_save() -> None:
     replica, shell = alone()
     shell.take()
-    replica.durable.outbox.ready.fetch.append(("n2", FetchChunk(replica.durable.promise, replica.durable.log.last, 1)))
-    replica.durable.record("b", 1, "incarnation")
+    replica.local.outbox.ready.fetch.append(("n2", FetchChunk(replica.local.promise, replica.local.log.last, 1)))
+    replica.local.record("b", 1, "incarnation")
     finish_turn(replica, shell, 1)
     assert shell.take() == ["send FetchChunk", "save"]

@@ -10,10 +10,10 @@ from support.commands import command
 
 from food.client.retry import REPLY_BYTES_MAX
 from food.core import watches as watches_module
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
 from food.core.messages import Entry, Epoch, Kind, Member, MemberList
+from food.core.replica_state import ReplicaState
 from food.core.state.machine import State
 from food.core.state.rows import Draft
 from food.core.watches import WAIT_MS, Watches
@@ -26,15 +26,15 @@ ALL = [b"", None]
 
 class Watched:
     def __init__(self) -> None:
-        self.durable = Durable(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
-        self.watches = Watches(self.durable)
+        self.local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
+        self.watches = Watches(self.local)
         self._entry(Kind.MEMBERS, pack_members(MemberList(1, "c", (ME,))))
         self._entry(Kind.VERSION, pack_version(2))
 
     def _entry(self, kind: Kind, data: bytes) -> None:
-        index = self.durable.log.last.index + 1
-        self.durable.append([Entry(index, EPOCH, kind, data)])
-        self.durable.advance(index)
+        index = self.local.log.last.index + 1
+        self.local.append([Entry(index, EPOCH, kind, data)])
+        self.local.advance(index)
 
     def command(self, op: str, *args: Any) -> None:
         self._entry(Kind.COMMAND, command(op, *args))
@@ -49,7 +49,7 @@ class Watched:
     def turn(self, now_ms: int = 0, heard_ms: int | None = None) -> dict[Any, Any]:
         """By request: the code of a refusal, or the revision with the keys that changed."""
         self.watches.answer_due(now_ms, now_ms if heard_ms is None else heard_ms)
-        answers, self.durable.outbox.ready.answers = self.durable.outbox.ready.answers, []
+        answers, self.local.outbox.ready.answers = self.local.outbox.ready.answers, []
         return {
             name: result.status or (result.value[1], [event[0] for event in result.value[2]])
             for name, result in answers
@@ -110,7 +110,7 @@ def test_a_node_that_hears_no_primary_ends_its_watches(watched: Watched) -> None
 
 def test_what_is_compacted_is_not_told(watched: Watched) -> None:
     watched.put(b"a", b"b")
-    watched.durable.state.recent.forget(2)
+    watched.local.state.recent.forget(2)
     watched.ask("w", ALL, 1)
     assert watched.turn() == {"w": "compacted"}
 
@@ -120,8 +120,8 @@ def test_a_snapshot_ends_the_watches_that_lack_what_it_skipped(watched: Watched)
     watched.turn()
     state, draft = State(), Draft()
     draft.add(b"a", b"v", 5)
-    state.restore(9, watched.durable.state.numbers._replace(revision=5, hash=draft.hash), draft)
-    watched.durable.state = state
+    state.restore(9, watched.local.state.numbers._replace(revision=5, hash=draft.hash), draft)
+    watched.local.state = state
     assert watched.turn() == {"w": "compacted"}
 
 
@@ -132,19 +132,19 @@ def test_another_clusters_revision_is_refused(watched: Watched) -> None:
 
 
 def test_before_the_founding_there_is_no_cluster_to_name() -> None:
-    durable = Durable(blank(ME), "nonce", Environment(("n1",), 1_000))
-    Watches(durable).add("w", ALL, 0)
-    assert durable.outbox.ready.answers[0][1].value == ["", 0, []]
+    local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000))
+    Watches(local).add("w", ALL, 0)
+    assert local.outbox.ready.answers[0][1].value == ["", 0, []]
 
 
 def test_the_number_of_watches_that_wait_is_bounded(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watches_module, "WATCHES_MAX", 2)
     watched.ask("quiet", [b"z", None], 1)
     for _ in range(3):  # those that were answered do not count
-        watched.ask("w", ALL, watched.durable.state.revision)
+        watched.ask("w", ALL, watched.local.state.revision)
         watched.put(b"a")
         assert "w" in watched.turn()
-    watched.ask("w", ALL, watched.durable.state.revision)
+    watched.ask("w", ALL, watched.local.state.revision)
     watched.ask("one too many", ALL, 1)
     assert watched.turn() == {"one too many": "busy"}
 
@@ -176,7 +176,7 @@ def test_the_rows_before_are_told_to_those_who_ask(watched: Watched) -> None:
     assert watched.turn() == {}
     watched.put(b"a", b"a")
     watched.watches.answer_due(0, 0)
-    answers = {name: result.value[2] for name, result in watched.durable.outbox.ready.answers}
+    answers = {name: result.value[2] for name, result in watched.local.outbox.ready.answers}
     first, second = [b"a", b"v", 2, 2, 1, 0], [b"a", b"v", 3, 2, 2, 0]
     assert answers == {
         "plain": [first, second],
@@ -190,7 +190,7 @@ def test_an_answer_is_never_larger_than_clients_take(watched: Watched) -> None:
     value, keys = b"v" * 1024 * 1024, [b"%02d" % number for number in range(13)]
     for key in keys:
         watched.command("put", key, value)
-    after = watched.durable.state.revision
+    after = watched.local.state.revision
     for ops in ([["put", key, None, 0] for key in keys], [["del", b"", None]]):
         watched.command("txn", [], ops, [])
     for before in (False, True):
@@ -198,7 +198,7 @@ def test_an_answer_is_never_larger_than_clients_take(watched: Watched) -> None:
         watched.watches.add(f"del {before}", ["c", b"", None, after + 1, before], 0)
     for _ in range(4):  # each of them fills a turn
         watched.watches.answer_due(0, 0)
-    answers = dict(watched.durable.outbox.ready.answers)
+    answers = dict(watched.local.outbox.ready.answers)
     assert {name: result.status for name, result in answers.items()} == {
         "put False": "compacted",
         "put True": "compacted",

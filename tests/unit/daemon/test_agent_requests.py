@@ -14,12 +14,12 @@ from support.blank import blank
 
 from food.conditions.catalog import Code
 from food.core import turn
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import START, Ack, Answer, Ask, Epoch, Heartbeat, Member, Message, Position, Seal, Sealed
 from food.core.pair import Look, Process
 from food.core.ready import Save
 from food.core.replica import HAND_OVER_MS, Replica
+from food.core.replica_state import ReplicaState
 from food.core.state.machine import Result
 from food.daemon.agent_requests import DRAIN_MS_MAX, HAND_OVER_SHARE, PENDING_MAX, PROMOTE_SHARE, AgentRequests
 from food.daemon.guardian_orders import ATTRIBUTE_QUIET_MS, FAIL_AGAIN_MS, RESTART_MS, ROLE_MOVE_MS, GuardianOrders
@@ -42,7 +42,7 @@ class Node:
         self.guardian_end.setblocking(False)
         self.confirming = confirming
         self.now_ms = 1_000_000
-        self.replica = Replica(Durable(blank(ME), "incarnation", Environment(nodes, 1500)), self.now_ms)
+        self.replica = Replica(ReplicaState(blank(ME), "incarnation", Environment(nodes, 1500)), self.now_ms)
         self.log: list[str] = []
 
         def log(level: str, text: str) -> None:
@@ -118,9 +118,9 @@ class Node:
 
     def depose(self) -> None:
         """Another node, which has answered before, begins an epoch."""
-        durable, asked = self.replica.durable, self.replica.peers.round
-        state = durable.promise, durable.log.last, durable.commit, 1, durable.nodes, "backup", 100, True, 9_000, 1
-        self.step(OTHER, Answer(durable.incarnation, asked, *state, "1-y", None))
+        local, asked = self.replica.local, self.replica.peers.round
+        state = local.promise, local.log.last, local.commit, 1, local.nodes, "backup", 100, True, 9_000, 1
+        self.step(OTHER, Answer(local.incarnation, asked, *state, "1-y", None))
         self.step(OTHER, Seal(Epoch(9, OTHER.store)))
         self.turn()
 
@@ -292,7 +292,7 @@ def test_a_role_that_stays_with_a_deposed_primary_is_reported_as_a_failure(depos
 
 @pytest.mark.parametrize("told_by", ["nobody", "report", "monitor", "promote"])
 def test_one_of_two_is_no_successor_between_its_failure_and_its_restart(deposed: Node, monkeypatch, told_by) -> None:
-    monkeypatch.setattr(Durable, "voters", (ME.store, OTHER.store))
+    monkeypatch.setattr(ReplicaState, "voters", (ME.store, OTHER.store))
     if told_by in ("monitor", "promote"):
         deposed.request(told_by, timeout_ms=500)
     deposed.wait_ms(2 * ROLE_MOVE_MS if told_by == "report" else 500)
@@ -345,7 +345,7 @@ def found_three() -> Node:
     node.request("promote")
     node.turn()
     answered_blank(node)
-    epoch = node.replica.durable.promise
+    epoch = node.replica.local.promise
     for peer in (OTHER, THIRD):
         node.step(peer, Sealed(epoch, START, 0, ("n1", "n2", "n3")))
     node.turn(2)
@@ -533,7 +533,7 @@ def test_one_of_two_members_leaves_a_will(primary: Node, monkeypatch: pytest.Mon
     """The other one needs it to be promoted: Pacemaker stops the rest of this one only after that promote."""
     primary.wait_ms(ATTRIBUTE_QUIET_MS + 100)
     assert primary.orders("will") == [{}]
-    monkeypatch.setattr(Durable, stores, ("a", "b"))
+    monkeypatch.setattr(ReplicaState, stores, ("a", "b"))
     primary.turn(2)
     assert primary.orders("will")[-1] == {"food-store": "a, start 1, ended"}
 

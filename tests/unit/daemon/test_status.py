@@ -13,7 +13,6 @@ from support.statuses import report
 
 from food.conditions.catalog import Code
 from food.core import snapshot
-from food.core.durable import Durable, Recovered
 from food.core.environment import Environment
 from food.core.log import Log, pack_members
 from food.core.messages import (
@@ -36,11 +35,12 @@ from food.core.messages import (
 )
 from food.core.promotion_score import DesiredScore
 from food.core.replica import Replica
+from food.core.replica_state import Recovered, ReplicaState
 from food.core.snapshot import Source
 from food.core.state.machine import State
 from food.daemon.food_state import summary
 from food.daemon.net.transport import Transport
-from food.shared.keys import derive
+from food.shared.encryption_keys import derive
 
 PORT = 19_950
 N1, N2, N3, LEARNER = Member("n1", "a"), Member("n2", "b"), Member("n3", "c"), Member("n4", "d")
@@ -61,7 +61,7 @@ def transport() -> Iterator[Transport]:
 @pytest.fixture
 def replica() -> Replica:
     log = Log(entries=[Entry(1, E1, Kind.MEMBERS, pack_members(MEMBERS)), Entry(2, E1, Kind.BARRIER, b"")])
-    return Replica(Durable(Recovered(N1, 4, E1, log, 1, State(), {}), "x", Environment(NODES, 1500)), 0)
+    return Replica(ReplicaState(Recovered(N1, 4, E1, log, 1, State(), {}), "x", Environment(NODES, 1500)), 0)
 
 
 def answer(replica: Replica, sender: Member, now_ms: int, **more: Any) -> None:
@@ -75,7 +75,7 @@ def answer(replica: Replica, sender: Member, now_ms: int, **more: Any) -> None:
 def lead(replica: Replica, now_ms: int) -> Epoch:
     replica.promote(now_ms, now_ms + 5000)
     answer(replica, N2, now_ms)
-    epoch = replica.durable.promise
+    epoch = replica.local.promise
     replica.ready(now_ms)
     replica.saved(now_ms)
     replica.step(N2, Sealed(epoch, Position(E1, 2), 1, NODES), now_ms)
@@ -196,7 +196,7 @@ def test_a_primary_says_how_much_of_a_snapshot_it_has_sent(
     replica.ready(300)
     replica.saved(300)
     replica.step(N2, Ack(epoch, 6, 0), 300)
-    replica.durable.log.compact(5)
+    replica.local.log.compact(5)
     answer(replica, N3, 300, matched=matched, last=START)
     replica.step(N3, Fetch(epoch, 0), 300)
     replica.step(N3, FetchChunk(epoch, Position(epoch, 6), 1), 300)
@@ -256,8 +256,8 @@ ALONE = MemberList(2, "cluster", (N1,), away=("n2",))
 
 def one_of_two(members: MemberList) -> Replica:
     log = Log(entries=[Entry(1, E1, Kind.MEMBERS, pack_members(members))])
-    durable = Durable(Recovered(N1, 4, E1, log, 1, State(), {}), "x", Environment(("n1", "n2"), 1500))
-    return Replica(durable, 0)
+    local = ReplicaState(Recovered(N1, 4, E1, log, 1, State(), {}), "x", Environment(("n1", "n2"), 1500))
+    return Replica(local, 0)
 
 
 def lead_alone(monkeypatch: pytest.MonkeyPatch) -> Replica:
@@ -298,7 +298,7 @@ def test_a_node_that_is_away_for_good_is_named_until_it_is_removed(
     transport: Transport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replica = lead_alone(monkeypatch)
-    replica.environment = replica.durable.environment = replica.environment._replace(nodes=("n1",))
+    replica.environment = replica.local.environment = replica.environment._replace(nodes=("n1",))
     left = "left Corosync: foodctl member remove n2"
     assert summary(replica, 2_000) == f"primary, epoch 2, ALONE (n2 {left}): on one disk only"
     (_, row) = report(replica, transport, 2_000)["members"]
@@ -314,12 +314,12 @@ def test_a_primary_whose_writes_wait_says_for_whom(monkeypatch: pytest.MonkeyPat
 
 def test_a_third_node_leaves_the_one_that_is_away_named(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = lead_alone(monkeypatch)
-    monkeypatch.setattr(Durable, "voters", ("a", "c"))
+    monkeypatch.setattr(ReplicaState, "voters", ("a", "c"))
     assert summary(replica, 2_000) == "primary, epoch 2, 1 of 2 in sync; n2 away"
 
 
 def test_the_report_before_the_founding(transport: Transport) -> None:
-    blank = Replica(Durable(Recovered(N1, 1, NO_EPOCH, Log(), 0, State(), {}), "x", Environment(NODES, 1500)), 0)
+    blank = Replica(ReplicaState(Recovered(N1, 1, NO_EPOCH, Log(), 0, State(), {}), "x", Environment(NODES, 1500)), 0)
     found = report(blank, transport, 0)
     assert found["cluster"] is None and found["primary"] is None and found["self"]["member_list"] == 0
     assert [row["node"] for row in found["members"]] == list(NODES)

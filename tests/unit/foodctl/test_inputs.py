@@ -34,7 +34,7 @@ from food.foodctl.members import Done, View, next_step
 from food.foodctl.quoting import words
 from food.guardian.parameters import read_arguments, settle
 from food.guardian.startup.preflight import read_config_file
-from food.shared.keys import ClientKeys, KeyUnusable
+from food.shared.encryption_keys import ClientKeys, KeyUnusable
 
 EVIL, SHOWN = "a\x1b[2J\nb\x9b", "a\\x1b[2J\\nb\\x9b"
 

@@ -12,7 +12,7 @@ import pytest
 from food.conditions.catalog import Code
 from food.guardian import locks
 from food.guardian.guardian import Guardian
-from food.shared.keys import INSECURE
+from food.shared.encryption_keys import INSECURE
 
 
 def new(directory: Path) -> Guardian:

@@ -22,7 +22,7 @@ from food.gateway.proto.errors import DENIALS, LOGIN_FAILED, NO_AUTH, NO_LEADER,
 from food.gateway.proto.messages import Message
 from food.gateway.reports import Refusals
 from food.gateway.services.auth.tokens import Tokens
-from food.shared import claims, passwords, queries
+from food.shared import credentials, passwords, queries
 from food.shared.codec import pack
 
 PENALTY_S = 0.5  # by then this node also knows of a user that was made a moment ago
@@ -92,7 +92,7 @@ class Logins:
 
     async def authenticate(self, request: Message) -> Message:
         name, password = request["name"], request["password"].encode(errors="replace")
-        if claims.of_user(name) == claims.NOBODY:  # no user has such a name
+        if credentials.of_user(name) == credentials.NOBODY:  # no user has such a name
             name = ""
         user = await self._user(name, stale=True)
         if not await self._matches(name, password, user):

@@ -2,7 +2,7 @@
 
 Every gateway has the key, so a token outlives a failover, and a login writes nothing. The daemons check the generation:
 a new password or a deleted user ends all tokens at once. The end is a time of day, and is checked when a call begins.
-Each call puts it off (shared/token_ends.py). Only the renewal of a lease ignores it: see leases.py.
+Each call puts it off (shared/token_expiry.py). Only the renewal of a lease ignores it: see leases.py.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from hashlib import blake2b
 from struct import Struct
 
 from food.gateway.backend.caller import NOBODY, Caller
-from food.shared import claims
-from food.shared.token_ends import DIGEST_BYTES, TokenEnds
+from food.shared import credentials
+from food.shared.token_expiry import DIGEST_BYTES, TokenEnds
 
 TOKEN_S = 300  # without use, as in etcd
 STEP_S = 10  # an end is put off by so much more, so a client that logs in for one call leaves no trace
@@ -24,7 +24,7 @@ TOKEN_CHARS_MAX = 300
 SIGNATURE_BYTES = 16
 NUMBERS = Struct(">QQ")  # the generation and the end
 # No user has generation 1. So the daemons call this an old login while users are on, and else ignore it, as etcd does.
-INVALID = Caller(claims.of_user("-", 1))
+INVALID = Caller(credentials.of_user("-", 1))
 
 
 class Tokens:
@@ -50,7 +50,7 @@ class Tokens:
     def caller(self, token: str, common_name: str | None) -> Caller:
         """`common_name` is that of a verified certificate. It counts if there is no token."""
         if not token:
-            return Caller(claims.of_user(common_name), common_name) if common_name else NOBODY
+            return Caller(credentials.of_user(common_name), common_name) if common_name else NOBODY
         caller, signed_end, digest = self._known.get(token) or self._verified(token)
         if not digest:
             return INVALID
@@ -74,7 +74,7 @@ class Tokens:
         if len(self._known) >= KNOWN_MAX:
             self._known.clear()
         digest = blake2b(signature, digest_size=DIGEST_BYTES).digest()
-        found = self._known[token] = Caller(claims.of_user(name, generation), name), ends, digest
+        found = self._known[token] = Caller(credentials.of_user(name, generation), name), ends, digest
         return found
 
     def _signature(self, signed: bytes) -> bytes:

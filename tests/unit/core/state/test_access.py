@@ -179,24 +179,24 @@ class Members:
         return result
 
     def watch(self, caller, keys=APP):
-        cluster = self.primary.durable.log.members.cluster
-        return self.ask("watch", [cluster, *keys, self.primary.durable.state.revision], caller, node="n2")
+        cluster = self.primary.local.log.members.cluster
+        return self.ask("watch", [cluster, *keys, self.primary.local.state.revision], caller, node="n2")
 
 
 def test_the_log_rises_with_the_first_user_and_only_if_all_know_it():
     cluster = Members([])
-    durable = cluster.primary.durable
+    local = cluster.primary.local
     cluster.stage.run(2_000)
     cluster.ask("propose", command("put", b"k", b""), ALICE)
-    assert durable.state.log_version == 3 and durable.log.entry(durable.commit).data == command("put", b"k", b"")
+    assert local.state.log_version == 3 and local.log.entry(local.commit).data == command("put", b"k", b"")
     cluster.stage.update("n3", 3)
     cluster.stage.run(1_000)
     assert cluster.auth("add_role", "app").value["text"].endswith("on every member: update or start n3")
     cluster.stage.update("n3", ON_DEMAND)
     cluster.stage.run(1_000)
-    assert cluster.auth("add_role", "app").status == 0 and durable.state.log_version == ON_DEMAND
-    assert decode_committed(durable.log.entry(durable.commit).data)[3] == "auth"
-    durable.environment = durable.environment._replace(plaintext=True)
+    assert cluster.auth("add_role", "app").status == 0 and local.state.log_version == ON_DEMAND
+    assert decode_committed(local.log.entry(local.commit).data)[3] == "auth"
+    local.environment = local.environment._replace(plaintext=True)
     assert cluster.auth("enable").value["reason"] == "plaintext"
 
 
@@ -249,8 +249,8 @@ def test_no_refusal_tells_the_size_of_a_key_that_the_user_may_not_write(monkeypa
 
     with_room = answers(b"secret")
     monkeypatch.setattr(transaction, "KEPT_BYTES_MAX", 99)
-    durable = cluster.primary.durable
-    durable.budget = durable.budget._replace(set_quota=1)
+    local = cluster.primary.local
+    local.budget = local.budget._replace(set_quota=1)
     cluster.stage.run(200)
     assert answers(b"secret") == with_room and {answer.status for answer in with_room} == {"denied"}
     assert [answer.status for answer in answers(b"app/k")] == ["too_large", "no_space", "no_space"]

@@ -7,11 +7,11 @@ from support.commands import command
 from support.imports import NONE, RAISED, Content, content, shown
 from support.users import ALICE, NOBODY, SHARED, WITH_ALICE, Guarded
 
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.memory_budget import LARGE
 from food.core.messages import Member
 from food.core.replica import Replica
+from food.core.replica_state import ReplicaState
 from food.core.state import growth, imports, leases
 from food.core.state.callers import ROOT
 from food.core.state.commands import LOG_VERSION, ON_DEMAND
@@ -26,16 +26,16 @@ ALL = [b"", None]
 class Node:
     def __init__(self):
         environment = Environment(("n1",), 1_000, log_version=LOG_VERSION)
-        self.durable = Durable(blank(Member("n1", "a")), "x", environment)
+        self.local = ReplicaState(blank(Member("n1", "a")), "x", environment)
         self.now, self.answers = 0, {}
-        self.replica = Replica(self.durable, 0)
+        self.replica = Replica(self.local, 0)
         self.replica.promote(0, 5_000)
         self.wait(200)
         assert self.replica.role == "primary" and self.state.log_version == ON_DEMAND - 1
 
     @property
     def state(self):
-        return self.durable.state
+        return self.local.state
 
     def turn(self):
         while True:
@@ -69,12 +69,12 @@ class Node:
 
     def watch(self, after, name="e"):
         """None while it waits."""
-        self.replica.watch(name, [self.durable.log.members.cluster, *ALL, after], self.now)
+        self.replica.watch(name, [self.local.log.members.cluster, *ALL, after], self.now)
         self.turn()
         return self.answers.pop(name, None)
 
     def set_quota(self, size):
-        self.durable.budget = LARGE._replace(set_quota=size)
+        self.local.budget = LARGE._replace(set_quota=size)
         self.wait(100)
 
 
@@ -199,7 +199,7 @@ def test_a_watcher_from_before_is_told_compacted_everywhere(node):
         ("compacted", RAISED - 1, 1)
     }
     assert node.watch(RAISED - 1) is None, "clients of etcd watch from the revision at which they have read"
-    node.durable.state = copy_of(node.state)
+    node.local.state = copy_of(node.state)
     assert node.watch(RAISED - 2, "later").value["everywhere"], "or a gateway would trust a key's old revision"
 
 

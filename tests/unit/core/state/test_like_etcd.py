@@ -19,10 +19,10 @@ from support.blank import blank
 from support.etcd_model import TO_END, Compare, Delete, Etcd, EtcdError, Op, Put, Range, Txn, WatchCancelled
 from support.long import size
 
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
 from food.core.messages import Chunk, Entry, Epoch, Kind, Member, MemberList, Position
+from food.core.replica_state import ReplicaState
 from food.core.snapshot import Assembly, Source
 from food.core.state.commands import BadCommand
 from food.core.state.machine import Result
@@ -110,25 +110,25 @@ class Both:
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
         self.etcd = Etcd(compacted=0, keeps_last_deletions=True, strict=True)
-        self.durable = Durable(blank(ME), "x", Environment(("n1",), 1_000, log_version=2))
+        self.local = ReplicaState(blank(ME), "x", Environment(("n1",), 1_000, log_version=2))
         self._append(Kind.MEMBERS, pack_members(MemberList(1, "c", (ME,))))
         self._append(Kind.VERSION, pack_version(2))
-        self.watches = Watches(self.durable)
+        self.watches = Watches(self.local)
         self.watchers = [Watcher(key, end) for key, end in self.rng.sample(WATCHED, 6)]
         self.now_ms = 0
         self.known_from = 0  # changes up to this revision went with a restart
         self.told = self.refused = 0
 
     def _append(self, kind: Kind, data: bytes) -> Any:
-        index = self.durable.log.last.index + 1
-        self.durable.append([Entry(index, EPOCH, kind, data)])
-        results = self.durable.advance(index)
+        index = self.local.log.last.index + 1
+        self.local.append([Entry(index, EPOCH, kind, data)])
+        results = self.local.advance(index)
         return results[0][1] if results else None
 
     def food(self, *command: Any) -> Result:
         packed = msgpack.packb([0, 0, 0, *command])
         try:
-            self.durable.state.check(packed)
+            self.local.state.check(packed)
         except BadCommand as refused:
             return Result(refused.code, {"text": str(refused)})
         result: Result = self._append(Kind.COMMAND, packed)
@@ -179,7 +179,7 @@ class Both:
     # --- What is compared ---
 
     def step(self) -> None:
-        while self.durable.take_ready(self.now_ms).save:
+        while self.local.take_ready(self.now_ms).save:
             pass  # the next turn begins when everything is saved
         chance = self.rng.random()
         if chance < 0.6:
@@ -212,7 +212,7 @@ class Both:
         assert found.status == status, (txn, found, status)
         if status == 0:
             revision, *rest = found.value
-            assert revision == wanted.revision == self.durable.state.revision
+            assert revision == wanted.revision == self.local.state.revision
             assert without_next(txn, rest) == answer(txn, wanted), txn
 
     def write_alone(self) -> None:
@@ -240,7 +240,7 @@ class Both:
         else:
             status, _ = self.ask_etcd(self.etcd.revoke, lease)
             assert self.food("revoke", lease).status == status
-        state = self.durable.state
+        state = self.local.state
         assert {number: sorted(held.keys) for number, held in state.leases.items()} == {
             number: self.etcd.attached(number) for number in self.etcd.leases
         }
@@ -254,11 +254,11 @@ class Both:
 
     def restart(self) -> None:
         """From a snapshot, in pieces. What is kept in memory only is gone."""
-        durable = self.durable
-        at = Position(EPOCH, durable.commit)
-        members = durable.log.members
+        local = self.local
+        at = Position(EPOCH, local.commit)
+        members = local.log.members
         assert members
-        source = Source(at, members, durable.state.open_view())
+        source = Source(at, members, local.state.open_view())
         chunk: Chunk | None = source.chunk(EPOCH, 0)
         assert chunk
         assembly = Assembly(at, chunk.data)
@@ -266,11 +266,11 @@ class Both:
             chunk = source.chunk(EPOCH, assembly.next)
             assert chunk
             assembly.add(chunk)
-        before, durable.state = durable.state, assembly.finish()
+        before, local.state = local.state, assembly.finish()
         assert (before.rows, before.leases, before.numbers) == (
-            durable.state.rows,
-            durable.state.leases,
-            durable.state.numbers,
+            local.state.rows,
+            local.state.leases,
+            local.state.numbers,
         )
         self.known_from = self.etcd.revision
 
@@ -283,12 +283,12 @@ class Both:
         status, wanted = self.ask_etcd(self.etcd.do, asked)
         if 0 < revision < self.known_from:
             status = "compacted"
-        found = self.durable.state.query("rows", [*span(key, end), limit, False, revision])
+        found = self.local.state.query("rows", [*span(key, end), limit, False, revision])
         assert found.status == status, (asked, found, status)
         if status == 0:
             rows, following, at = found.value
             assert ((rows, following is not None), at) == (answer(asked, wanted), revision or newest)
-        count = self.durable.state.query("count", [*span(key, end)])
+        count = self.local.state.query("count", [*span(key, end)])
         assert count == Result(0, self.etcd.do(Range(key, end, count_only=True)).total)
 
     def watch(self) -> None:
@@ -300,7 +300,7 @@ class Both:
                 self.watches.add(watcher, keys if began else ["c", *keys, watcher.after], self.now_ms)
                 watcher.asked = True
         self.watches.answer_due(self.now_ms, self.now_ms)
-        answers, self.durable.outbox.ready.answers = self.durable.outbox.ready.answers, []
+        answers, self.local.outbox.ready.answers = self.local.outbox.ready.answers, []
         for who, result in answers:
             assert isinstance(who, Watcher)
             who.asked = False

@@ -9,10 +9,10 @@ import pytest
 from support.blank import blank
 from support.commands import put
 
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.messages import Epoch, Heartbeat, Member, MemberList, Position
 from food.core.replica import Replica
+from food.core.replica_state import ReplicaState
 from food.core.state.machine import Result
 from food.daemon.clients import requests as client_requests
 from food.daemon.clients.requests import ClientRequest, ClientRequests
@@ -21,7 +21,7 @@ from food.daemon.latency import Latency
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.unread import Unread
 from food.shared.codec import pack, unpack
-from food.shared.keys import derive
+from food.shared.encryption_keys import derive
 from food.shared.status import NodeStatus
 
 KEYS = derive(bytes(64), "food", "/key")
@@ -36,7 +36,7 @@ class Node:
         self.answers: list[list[Any]] = []
         self.unread = Unread(1 << 20)
         environment = Environment(("n1", "n2"), 1_500)
-        self.replica = Replica(Durable(blank(Member("n1", "a")), "nonce", environment), 0)
+        self.replica = Replica(ReplicaState(blank(Member("n1", "a")), "nonce", environment), 0)
         self.dropped = DroppedFrames()
         self.requests = ClientRequests(self.replica, cast(Any, self), SimpleNamespace(saves=Latency()), self.dropped)
 

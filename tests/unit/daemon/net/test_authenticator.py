@@ -18,7 +18,7 @@ from food.daemon.net import authenticator
 from food.daemon.net.authenticator import encrypt_listener
 from food.daemon.net.transport import RECONNECT_MS, Transport, receive
 from food.shared.curve import client_keys, encrypt_connection, public_of
-from food.shared.keys import ClientKeys, DaemonKeys, derive
+from food.shared.encryption_keys import ClientKeys, DaemonKeys, derive
 
 PORT = 19_930
 HERE, THERE = "127.0.2.5", "127.0.2.6"

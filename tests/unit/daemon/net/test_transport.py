@@ -24,7 +24,7 @@ from support.waiting import PATIENCE_S, eventually
 from food.daemon.net import transport
 from food.daemon.net.transport import BATCH_BYTES_MAX, BATCH_MAX, CannotListen, Transport, receive
 from food.shared.curve import client_keys, encrypt_connection
-from food.shared.keys import derive
+from food.shared.encryption_keys import derive
 
 PORT = 19_910
 KEYS = derive(bytes(range(32)), "food", "/key")

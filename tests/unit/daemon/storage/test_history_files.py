@@ -9,12 +9,12 @@ import pytest
 from support.commands import FIRST_EPOCH, command
 from support.long import size
 
-from food.core import durable as durable_module
-from food.core.durable import FLUSH_MS, Durable
+from food.core import replica_state as durable_module
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
 from food.core.memory_budget import LARGE
 from food.core.messages import Entry, Kind, MemberList
+from food.core.replica_state import FLUSH_MS, ReplicaState
 from food.core.state.recent_changes import Unsaved
 from food.daemon.storage import history_files
 from food.daemon.storage.errors import StoreBroken
@@ -28,24 +28,26 @@ class Node:
         self.directory, self.budget = directory, LARGE._replace(history=history)
         self.changes, self.now_ms, self.store = [], 0, None
         self.restart()
-        self.durable.promise_epoch(FIRST_EPOCH)
-        self.commit(Kind.MEMBERS, pack_members(MemberList(1, "c", (self.durable.member,))))
+        self.local.promise_epoch(FIRST_EPOCH)
+        self.commit(Kind.MEMBERS, pack_members(MemberList(1, "c", (self.local.member,))))
         self.commit(Kind.VERSION, pack_version(2))
 
     def restart(self):
         if self.store:
             self.store.close()
         self.store = Store(self.directory, "n1", budget=self.budget)
-        self.durable = Durable(self.store.recovered, "nonce", Environment(("n1",), 1_000, log_version=2), self.budget)
-        self.recent = self.durable.state.recent
-        self.durable._flushed_ms = self.now_ms
+        self.local = ReplicaState(
+            self.store.recovered, "nonce", Environment(("n1",), 1_000, log_version=2), self.budget
+        )
+        self.recent = self.local.state.recent
+        self.local._flushed_ms = self.now_ms
         assert [*self.recent.after(self.recent.since)] == [one for one in self.changes if one[0] > self.recent.since]
 
     def commit(self, kind, data):
-        state, index = self.durable.state, self.durable.log.last.index + 1
+        state, index = self.local.state, self.local.log.last.index + 1
         before, revision = dict(state.rows), state.revision
-        self.durable.append([Entry(index, FIRST_EPOCH, kind, data)])
-        self.durable.advance(index)
+        self.local.append([Entry(index, FIRST_EPOCH, kind, data)])
+        self.local.advance(index)
         for key in sorted(before.keys() | state.rows.keys()):
             if before.get(key) != state.rows.get(key):
                 self.changes.append((revision + 1, key, state.rows.get(key), before.get(key)))
@@ -56,14 +58,14 @@ class Node:
 
     def turn(self, later_ms):
         self.now_ms += later_ms
-        self.durable.tick(self.now_ms)
-        while save := self.durable.take_ready(self.now_ms).save:
+        self.local.tick(self.now_ms)
+        while save := self.local.take_ready(self.now_ms).save:
             self.store.save(save)
         self.store.checkpoint_if_due()
 
     def flush(self):
         self.turn(FLUSH_MS)
-        while self.durable._postponed:
+        while self.local._postponed:
             self.turn(1)
 
     def write(self, count, size=300):
@@ -142,11 +144,11 @@ DAMAGE = {
 @pytest.mark.parametrize("which", [2, -1])
 @pytest.mark.parametrize("damage", DAMAGE)
 def test_damage_costs_the_history_up_to_there_and_nothing_else(node, damage, which):
-    rows = dict(node.durable.state.rows)
+    rows = dict(node.local.state.rows)
     DAMAGE[damage](node.files[which])
     node.restart()
     since = node.recent.since
-    assert node.durable.state.rows == rows and (since == 21 if which == -1 else 2 < since < 21)
+    assert node.local.state.rows == rows and (since == 21 if which == -1 else 2 < since < 21)
     assert node.store.history.complaint.startswith(f"changes up to revision {since} can no longer be watched here")
     node.write(5)
     node.restart()
@@ -227,11 +229,11 @@ def test_no_start_has_a_gap(tmp_path, monkeypatch, seed):
         elif chance < 0.55:
             node("txn", [], [["del", *sorted(rng.sample(keys, 2))]], [])
         elif chance < 0.58:
-            node("compact", max(1, node.durable.state.revision - rng.randrange(20)))
+            node("compact", max(1, node.local.state.revision - rng.randrange(20)))
         elif chance < 0.8:
             node.turn(FLUSH_MS)
         elif chance < 0.96:
-            if (save := node.durable.take_ready(node.now_ms + FLUSH_MS).save) and save.history:
+            if (save := node.local.take_ready(node.now_ms + FLUSH_MS).save) and save.history:
                 node.store.history.save(save.history, node.budget.history)
             node.restart()
             assert node.recent.since <= since or node.budget.history < 10**6

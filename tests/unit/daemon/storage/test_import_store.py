@@ -11,10 +11,10 @@ from support.long import size
 from support.stores import MEMBERS, ONE, founding
 
 from food.core import snapshot
-from food.core.durable import FLUSH_MS, Durable
 from food.core.environment import Environment
 from food.core.log import pack_version
 from food.core.messages import Entry, Kind, Member
+from food.core.replica_state import FLUSH_MS, ReplicaState
 from food.core.snapshot import Assembly, Source
 from food.core.state import imports
 from food.core.state.commands import LOG_VERSION
@@ -31,7 +31,7 @@ class World:
 
     def __init__(self, directory, dice):
         self.directory, self.dice, self.now = directory, dice, 0
-        self.leader = Durable(blank(Member("n2", "b")), "x", ENVIRONMENT)
+        self.leader = ReplicaState(blank(Member("n2", "b")), "x", ENVIRONMENT)
         self.log = [founding(), Entry(2, ONE, Kind.VERSION, pack_version(LOG_VERSION))]
         self.leader.append(self.log)
         self.leader.advance(2)
@@ -56,7 +56,7 @@ class World:
             self.store.close()
         self.store = Store(self.directory, "n1")
         assert "does not fit the state" not in self.store.history.complaint
-        self.follower = Durable(self.store.recovered, "x", ENVIRONMENT)
+        self.follower = ReplicaState(self.store.recovered, "x", ENVIRONMENT)
         if self.follower.promise != ONE:
             self.follower.promise_epoch(ONE)
         self.save()

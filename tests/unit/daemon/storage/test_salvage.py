@@ -13,11 +13,11 @@ import pytest
 from support.stores import MEMBERS, ONE, applied, founding, overwrite_byte, reopen
 
 from food import salvage
-from food.core.durable import Durable
 from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
 from food.core.memory_budget import LARGE
 from food.core.messages import Entry, Kind
+from food.core.replica_state import ReplicaState
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 from food.daemon.storage.errors import StoreBroken, classify
@@ -50,7 +50,7 @@ def written(directory: Path, seed: int) -> State:
     """A store whose last entries are only in its log, and not known to be committed. Returns the state after them."""
     dice = random.Random(seed)
     with closing(Store(directory, "n1")) as store:
-        own = Durable(store.recovered, "nonce", Environment(("n1", "n2"), 1_000, log_version=LOG_VERSION))
+        own = ReplicaState(store.recovered, "nonce", Environment(("n1", "n2"), 1_000, log_version=LOG_VERSION))
         own.promise_epoch(ONE)
         own.append([founding(), Entry(2, ONE, Kind.VERSION, pack_version(LOG_VERSION))])
         for index in range(3, 300):
@@ -84,7 +84,7 @@ def test_the_file_has_what_a_daemon_would_have(tmp_path: Path, seed: int, capsys
 @pytest.mark.parametrize(("lease", "roles"), [(RESTORE_GRANT_LEASE, []), (RESTORE_LEASE, ["root"])])
 def test_a_restores_temporary_grant_is_left_out(tmp_path: Path, lease: int, roles: list[str]) -> None:
     with closing(Store(tmp_path, "n1")) as store:
-        own = Durable(store.recovered, "nonce", Environment(("n1", "n2"), 1_000, log_version=LOG_VERSION))
+        own = ReplicaState(store.recovered, "nonce", Environment(("n1", "n2"), 1_000, log_version=LOG_VERSION))
         own.promise_epoch(ONE)
         own.append([founding(), Entry(2, ONE, Kind.VERSION, pack_version(LOG_VERSION))])
         for index, command in enumerate((["grant", lease, 10**12], ["auth", "add_user", ["guest", b""]]), 3):

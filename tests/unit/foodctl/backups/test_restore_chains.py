@@ -20,7 +20,7 @@ from support.users import SHARED
 from unit.patience import standing_in
 
 from food.client.users import users_of
-from food.core.durable import LOST_REVISIONS
+from food.core.replica_state import LOST_REVISIONS
 from food.core.state import growth
 from food.core.state.callers import ROOT, Caller
 from food.core.state.commands import LOG_VERSION
@@ -415,7 +415,7 @@ def test_a_role_that_the_operator_has_granted_since_the_backup_stays(access_chai
 def test_users_that_the_cluster_refuses_leave_no_mark(access_chain):
     chain = access_chain
     chain.bootstrap()
-    chain.cluster.durable.environment = chain.cluster.durable.environment._replace(plaintext=True)
+    chain.cluster.local.environment = chain.cluster.local.environment._replace(plaintext=True)
     assert chain.restore(SHARED, chain.files["closed", "food"]) == 6 and not chain.in_progress and not chain.keys
 
 

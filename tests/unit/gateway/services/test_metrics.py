@@ -17,11 +17,11 @@ from support.statuses import report
 
 from food.client.status import parse
 from food.conditions.refusals import ConnectionRefusal
-from food.core.durable import Durable, Recovered
 from food.core.environment import Environment
 from food.core.log import Log, pack_members
 from food.core.messages import Digest, Entry, Epoch, Kind, Member, MemberList
 from food.core.replica import Replica
+from food.core.replica_state import Recovered, ReplicaState
 from food.core.state.machine import State
 from food.daemon.net.transport import Transport
 from food.gateway.backend.identity import Identity
@@ -52,7 +52,7 @@ def one_of_two(members: MemberList) -> Replica:
     epoch = Epoch(1, N1.store)
     log = Log(entries=[Entry(1, epoch, Kind.MEMBERS, pack_members(members))])
     recovered = Recovered(N1, 1, epoch, log, 1, State(), {})
-    return Replica(Durable(recovered, "x", Environment(("n1", "n2"), 1_500)), 0)
+    return Replica(ReplicaState(recovered, "x", Environment(("n1", "n2"), 1_500)), 0)
 
 
 def page(replica: Replica, transport: Transport, now_ms: int = 0) -> dict[str, float]:

@@ -12,7 +12,7 @@ from support.fake_tools import write_secret
 
 from food.guardian.parameters import BadParameter
 from food.guardian.startup.last_good import LastGood
-from food.shared.keys import INSECURE, KeyUnusable
+from food.shared.encryption_keys import INSECURE, KeyUnusable
 
 # Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")

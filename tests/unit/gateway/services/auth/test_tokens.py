@@ -9,8 +9,8 @@ from food.gateway.backend.identity import Identity
 from food.gateway.services.auth import tokens
 from food.gateway.services.auth.tokens import INVALID, STEP_S, TOKEN_S, Tokens
 from food.gateway.services.leases import Leases
-from food.shared import claims, token_ends
-from food.shared.token_ends import TokenEnds
+from food.shared import credentials, token_expiry
+from food.shared.token_expiry import TokenEnds
 
 
 def gateway(secret=b"secret", cluster="c"):
@@ -23,9 +23,9 @@ def test_a_token_names_its_user_until_its_end(monkeypatch):
     monkeypatch.setattr(tokens, "time", SimpleNamespace(time=lambda: 1_000))
     token, other = gateway().issue("é" * 64, 7), gateway()
     assert other.caller(token, "certificate") == other.caller(f"Bearer {token}", None)
-    assert other.caller(token, None) == (claims.of_user("é" * 64, 7), "é" * 64, b"")
+    assert other.caller(token, None) == (credentials.of_user("é" * 64, 7), "é" * 64, b"")
     monkeypatch.setattr(tokens, "time", SimpleNamespace(time=lambda: 1_000 + TOKEN_S + STEP_S))
-    assert other.caller(token, "certificate") == INVALID._replace(expired=claims.of_user("é" * 64, 7))
+    assert other.caller(token, "certificate") == INVALID._replace(expired=credentials.of_user("é" * 64, 7))
 
 
 def test_use_at_any_gateway_extends_a_token_and_no_restart_revives_one(monkeypatch):
@@ -55,7 +55,7 @@ def test_use_at_any_gateway_extends_a_token_and_no_restart_revives_one(monkeypat
 
 
 def test_the_table_of_ends_is_bounded_and_takes_nothing_else(monkeypatch):
-    monkeypatch.setattr(token_ends, "TOKENS_MAX", 2)
+    monkeypatch.setattr(token_expiry, "TOKENS_MAX", 2)
     table = TokenEnds({b"%012d" % end: end for end in (5, 30, 10, 20)})
     for other in (None, b"cut off", [1], "x" * 20):
         table.merge(other, 7)
@@ -75,10 +75,10 @@ def test_no_other_token_counts():
 
 def test_without_a_token_the_certificate_names_the_user():
     assert [gateway().caller("", name) for name in ("alice", None)] == [
-        Caller(claims.of_user("alice"), "alice"),
+        Caller(credentials.of_user("alice"), "alice"),
         NOBODY,
     ]
-    assert gateway().caller("", "x" * 129).claim == claims.NOBODY
+    assert gateway().caller("", "x" * 129).claim == credentials.NOBODY
 
 
 def test_an_expired_token_renews_a_lease_as_its_user_and_does_nothing_else(monkeypatch):
@@ -101,4 +101,4 @@ def test_an_expired_token_renews_a_lease_as_its_user_and_does_nothing_else(monke
     monkeypatch.setattr(tokens, "TOKEN_S", -1 - STEP_S)
     for token in (own.issue("alice", 7), gateway(b"another").issue("alice", 7)):
         asyncio.run(calls(own.caller(token, None)))
-    assert asked_as == [claims.of_user("alice", 7), *[INVALID.claim] * 3]
+    assert asked_as == [credentials.of_user("alice", 7), *[INVALID.claim] * 3]

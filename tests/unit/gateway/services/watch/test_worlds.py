@@ -23,7 +23,7 @@ from support.watched_cluster import Cluster
 from food.client.compacted import Refusals
 from food.client.errors import Compacted
 from food.core import watches as core_watches
-from food.core.durable import LOST_REVISIONS
+from food.core.replica_state import LOST_REVISIONS
 from food.daemon.storage import history_files
 from food.gateway.services.watch import feed as watch_feed
 from food.gateway.services.watch import stream as watch_stream
@@ -90,7 +90,7 @@ class World:
 
     def watch(self):
         r, revision = self.r, self.cluster.model.revision
-        edges = [member.durable.state.recent.since + r.choice([0, 1]) for member in self.members]
+        edges = [member.local.state.recent.since + r.choice([0, 1]) for member in self.members]
         start = r.choice([revision, revision + 1, revision - r.randrange(30), revision + r.randrange(20), *edges])
         r.choice(self.clients).add(max(1, start) if r.random() < 0.85 else 0)
 

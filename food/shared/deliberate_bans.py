@@ -1,4 +1,4 @@
-"""Tells a ban from the promoted role that is meant from one that was forgotten."""
+"""Distinguish deliberate bans of the Promoted role from leftover ones."""
 
 
 def is_meant(constraint_id: str) -> bool:

@@ -1,4 +1,4 @@
-"""A number with its noun."""
+"""Format a number with its noun in the singular or plural."""
 
 
 def counted(number: int, noun: str, *, grouped: bool = True) -> str:

@@ -1,4 +1,4 @@
-"""What this member holds: promise, log, commit index and state. Every durable change goes through here.
+"""The local member's promise, log, commit index and state machine. Every durable change goes through here.
 
 A change is made in memory at once and noted in the turn's Save. So memory is never behind the disk, and nothing leaves
 the node before the disk has caught up: messages, answers and log lines wait in the outbox for that save.
@@ -73,7 +73,9 @@ class Recovered(NamedTuple):
     promotions: tuple[Promotion, ...] = ()
 
 
-class Durable:
+class ReplicaState:
+    """The state that all roles share. The other parts of the core call it `local`."""
+
     def __init__(self, recovered: Recovered, nonce: str, environment: Environment, budget: MemoryBudget = LARGE):
         self.member = recovered.member
         self.store = recovered.member.store

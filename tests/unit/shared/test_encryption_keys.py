@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from food.shared.curve import client_keys
-from food.shared.keys import DaemonKeys, derive, hkdf
+from food.shared.encryption_keys import DaemonKeys, derive, hkdf
 
 # RFC 5869, appendix A.1 to A.3: secret, salt, info, output.
 VECTORS = (
