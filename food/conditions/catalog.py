@@ -123,8 +123,13 @@ class Code(Enum):
         "isolated: the former store of {nodes} is missing, and may hold newer writes",
         "put the old data directory back there; only if it is lost for good, run foodctl member survive on {here},"
         " which loses any writes that {here} lacks",
-        doc="All other members answer with empty stores, so this node has the only data. See"
+        doc="All other nodes answer with empty stores, so this node has the only data. See"
             " [a replaced disk](recovery.md#a-lost-damaged-or-copied-disk).")
+    LAST_ANSWERING_STORE = Entry(Kind.ROLE, WARNING,
+        "isolated: the former store of {nodes} is missing, and it or {silent} may hold newer writes",
+        "start food on {silent}, or put the old data directory back on {nodes}; only if all of these are lost for good,"
+        " run foodctl member survive on {here}, which loses any writes that {here} lacks",
+        doc="The silent nodes are not in this node's member list, but they may have joined while this node was off.")
     REMOVAL_PENDING = Entry(Kind.ROLE, WARNING, "isolated: member list {number} waits for the member that it removes",
         doc="A `foodctl member remove` was interrupted. Start the node that was being removed.")
     MEMBER_LIST_OUTDATED = Entry(Kind.ROLE, WARNING, "catching up: {node} knows a newer member list",
@@ -278,8 +283,8 @@ class Code(Enum):
         doc="One of two nodes is ALONE. Bring its peer back.")
     BLOCKED_SILENT = Entry(Kind.FAILOVER, WARNING, "{node} does not answer", doc="Start food there, or open its ports.")
     BLOCKED_CATCHING_UP = Entry(Kind.FAILOVER, WARNING, "{node} is still catching up", doc="Wait.")
-    BLOCKED_DEPARTED = Entry(Kind.FAILOVER, WARNING,
-        "{node} left Corosync, and counts until you run foodctl member remove {node}", doc="Run that command.")
+    BLOCKED_DEPARTED = Entry(Kind.FAILOVER, WARNING, "{node} left Corosync, but still counts",
+        "foodctl member remove {node}", doc="Run that command. It is shown only while the primary has a majority.")
     BLOCKED_NEW_STORE = Entry(Kind.FAILOVER, WARNING, "{node} has a new store, which does not vote", "{command}",
         doc="Run that command. It is shown only while the primary has a majority.")
     BLOCKED_DIVERGED = Entry(Kind.FAILOVER, WARNING, "{node} does not vote, because its state differs",

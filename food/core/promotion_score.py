@@ -193,16 +193,19 @@ def _new_names(now: Situation, members: MemberList) -> set[str]:
 def _missing_stores(now: Situation) -> Condition | None:
     """Return the condition for a majority that is impossible because nodes have come back with other stores.
 
-    `foodctl member survive` is named only when it would be accepted, and when no silent node could still help.
+    `foodctl member survive` is named only when it would be accepted, and with every store that could still help.
     """
     assert now.members is not None
     silent, replaced = _silent_members(now, now.members), _replaced_members(now, now.members)
     if quorum.holds(now.members.stores, {*now.members.stores} - {member.store for member in replaced}):
         return None
     nodes = ", ".join(member.node for member in replaced)
-    if silent == replaced and all(peer.answer.last == START for peer in now.peers.values()):
-        return Code.LAST_STORE(nodes=nodes, here=now.member.node)
-    return Code.STORE_MISSING(nodes=nodes)
+    if silent != replaced or any(peer.answer.last != START for peer in now.peers.values()):
+        return Code.STORE_MISSING(nodes=nodes)
+    # This node's member list may be outdated, so a node that it does not list may have every acknowledged write.
+    unlisted = {*now.environment.nodes} - {now.member.node, *(peer.member.node for peer in now.peers.values())}
+    code = Code.LAST_ANSWERING_STORE if unlisted else Code.LAST_STORE
+    return code(nodes=nodes, here=now.member.node, silent=", ".join(sorted(unlisted)))
 
 
 def _waiting_for_proof(now: Situation) -> Condition:

@@ -152,7 +152,7 @@ class Replica:
         environment, node = self.environment, self.local.member.node
         if not environment.adopted:
             return Code.BLOCKED_NOT_ADOPTED(node=node)
-        if environment.agent_fault:
+        if environment.agent_fault and not self.primary:  # a primary continues without a promote
             return Code.BLOCKED_AGENT_BROKEN(node=node)
         if why := environment.unreported or self.pair.obstacle() or environment.barred:
             return why

@@ -86,7 +86,7 @@ class Outlook:
     def _why_silent(self, node: str) -> Condition:
         replica = self._replica
         if node not in replica.local.nodes:
-            return Code.BLOCKED_DEPARTED(node=node)
+            return Code.BLOCKED_DEPARTED(node=node, with_remedy=not why_writes_wait(replica))
         others = (peer for store, peer in replica.peers.known.items() if store not in self._members.stores)
         if any(peer.member.node == node for peer in others):
             command = admission_command(self._members, node)

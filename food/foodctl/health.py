@@ -129,12 +129,17 @@ def _without_primary(status: Status) -> Health:
         reasons = [f"{_name(node.node)}: {printable(node.why or '?')}" for node in status.nodes.values()]
         told = "; ".join(reasons)
         reasons += [text for text in further_troubles(status) if text.partition(": ")[2] not in told]
-        if all(node.why_code in READY for node in status.nodes.values()):  # none has found a cause in Pacemaker yet
+        # Every node could be promoted, and none has found a cause in Pacemaker yet.
+        if all(node.why_code in READY and not _has_broken_agent(node) for node in status.nodes.values()):
             reasons.append(PACEMAKERS_TURN)
         return Health(CRITICAL, f"nobody is primary; {'; '.join(reasons)}")
     if status.failed:  # for example a wrong key: that says nothing about food
         return Health(UNKNOWN, "; ".join(f"{endpoint}: {why}" for endpoint, why in status.failed.items()))
     return Health(CRITICAL, f"no node answers: {', '.join(status.answers)}")
+
+
+def _has_broken_agent(node: NodeStatus) -> bool:
+    return any(one.code is Code.AGENT_BROKEN for one in node.conditions.get(node.node or "", ()))
 
 
 def summary(status: Status) -> dict[str, Any]:

@@ -27,7 +27,8 @@ LOOK_S = 1.0  # between two looks at the status
 SURE_S = 2.0
 IN_SYNC_ENTRIES = 1_000  # a new disk that lacks no more entries than this may replace the old one
 ANY_STORE = "any"  # a node that is away is removed whatever store it has; this process may never have heard of one
-SURVIVE = "foodctl member survive, which loses any writes that this node lacks"
+SURVIVE = "foodctl member survive on the remaining node, which loses any writes that it lacks"
+STORES_MISSING = (Code.STORE_MISSING, Code.LAST_STORE, Code.LAST_ANSWERING_STORE)
 ASK_THE_DOCTOR = "for the cause, such as a lost quorum, run foodctl doctor as root on a node"
 
 Warn = Callable[[str], None]  # shows progress
@@ -157,7 +158,7 @@ def _no_primary(status: Status) -> str:
         return f"no node answers: {', '.join(status.answers)}; {ASK_THE_DOCTOR}"
     text, name = "nobody is primary, and only a primary can change the members", printable(node.node or "?")
     for other, conditions in status.conditions.items():  # a node with a new disk relays what the others say
-        if missing := next((one for one in conditions if one.code in (Code.LAST_STORE, Code.STORE_MISSING)), None):
+        if missing := next((one for one in conditions if one.code in STORES_MISSING), None):
             return f"{text}; {printable(other)}: {printable(missing.text)}"
     voters = [member for member in node.stores if member.voting]
     lost = [member.node for member in voters if not member.answers]
@@ -173,7 +174,8 @@ def _no_primary(status: Status) -> str:
     )
     return (
         f"{text}: a majority of the {len(voters)} members must answer, and {printable(', '.join(lost))} do not:"
-        f" {printable(', or '.join(remedies))}. Only if their disks are lost for good, {last_resort}"
+        f" {printable(', or '.join(remedies))}. Only if their disks are lost for good,"
+        f" and no other silent node has data, {last_resort}"
     )
 
 

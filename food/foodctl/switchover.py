@@ -21,7 +21,7 @@ from xml.etree.ElementTree import Element, SubElement
 from food.client.client import Client
 from food.client.errors import OutcomeUnknown, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus
-from food.conditions.catalog import Condition
+from food.conditions.catalog import Code, Condition
 from food.foodctl.doctor import causes, tools
 from food.foodctl.doctor.cib import Cib, Resource, score
 from food.foodctl.doctor.commands import in_turn
@@ -62,6 +62,8 @@ def do_switchover(options: argparse.Namespace) -> int:
         if (options.node or "").lower() == source.lower():
             say(options, f"{source} is the primary already", {"primary": source, "former": source})
             return 0
+        if broken := [one for one in status.conditions.get(source, ()) if one.code is Code.AGENT_BROKEN]:
+            raise Refused(f"the demote would fail, and Pacemaker would stop food on {source}: {_joined(broken)}")
         _delete_leftover(cib, resource)
         food = food._replace(members=[one.node for one in primary.stores if one.voting])
         target = _target(replace(read_cluster(), foods=[food]), resource, primary, options.node)

@@ -78,12 +78,12 @@ def test_the_daemons_keep_serving_and_a_move_is_refused_or_fails_safely(pair: Cl
 
         def is_blocked() -> bool:
             blockers = json.loads(foodctl(pair, "status", "--output", "json").stdout)["failover"]["obstacles"]
-            return sorted(one["lost"] for one in blockers if "agent" in one["why"]) == sorted(pair.hosts)
+            return [(one["lost"], one["code"]) for one in blockers] == [(primary, "blocked_agent_broken")]
 
-        pair.wait(is_blocked, "a failover blocker for each node")
+        pair.wait(is_blocked, "a blocker for the failover to the backup")
         check, switchover = foodctl(pair, "check"), foodctl(pair, "switchover")
         assert check.returncode == 1 and FAULT in check.stdout and "failover_ready=0" in check.stdout
-        assert switchover.returncode and "no promotion score" in switchover.stderr
+        assert switchover.returncode and "the demote would fail" in switchover.stderr
         assert pair.primary() == primary
 
         pair.operator("crm_resource", "--ban", "--promoted", "--resource", CLONE, "--node", primary)

@@ -71,7 +71,7 @@ class Facts:
     foods: Sequence[Food]
     now: float
     version: str  # of the food that is installed here
-    device_votes: bool = False  # whether a quorum device gives this node its vote
+    device_votes: bool | None = None  # whether a quorum device gives this node its vote; None if that was not queried
     # By node: which devices this node's fencer would use against it. Only the fencer knows for those without a list.
     fencer: Mapping[str, frozenset[str]] = field(default_factory=dict)
     has_pcs: bool = True

@@ -65,7 +65,7 @@ IN_SYNC = Situation(
 PRIMARY = IN_SYNC._replace(role="primary", leads=True, peers={})
 BLANK = IN_SYNC._replace(members=None, peers=peers(peer(N2, last=START), peer(N3, last=START)))
 NOT_ADOPTED = IN_SYNC.environment._replace(adopted=False)
-ALONE_OF_TWO = IN_SYNC._replace(members=TWO, peers={}, reaches_majority=False)
+ALONE_OF_TWO = IN_SYNC._replace(members=TWO, peers={}, reaches_majority=False, environment=Environment(("n1", "n2"), 1))
 NO_PRIMARY = peers(peer(N2), peer(N3))
 WITH_PRIMARY = peers(peer(N2, role="primary"), peer(N3))
 STALLED_PRIMARY = peers(peer(N2, role="primary", troubles=(("writes", "text"),)), peer(N3))
@@ -110,6 +110,10 @@ CASES: dict[str, tuple[Situation, DesiredScore | None]] = {
     "one of two, and the peer answers with an empty store": (
         ALONE_OF_TWO._replace(peers=peers(EMPTY_N2)),
         DesiredScore(None, LAST_STORE),
+    ),
+    "the peer answers with an empty store, and a silent node may have joined while this one was off": (
+        ALONE_OF_TWO._replace(peers=peers(EMPTY_N2), environment=IN_SYNC.environment),
+        DesiredScore(None, Code.LAST_ANSWERING_STORE(nodes="n2", here="n1", silent="n3")),
     ),
     "one of two that was away, and the peer answers with an empty store": (
         ALONE_OF_TWO._replace(members=MemberList(3, "cluster", (N2,), away=("n1",)), peers=peers(EMPTY_N2)),

@@ -324,12 +324,13 @@ def test_no_score_is_shown_while_the_manager_must_not_promote() -> None:
     assert replica(stage, "n2").desired_score.score == 100, "at once, because it was no measurement that may flap"
 
 
-def test_a_broken_agent_blocks_failover_and_costs_only_a_backup_its_score() -> None:
+def test_a_broken_agent_blocks_failover_and_costs_its_score_only_on_a_backup() -> None:
     stage = founded(3)
     stage.run(1_000)
     for name in ("n1", "n2"):
         stage.node(name).change_environment(agent_fault=Code.AGENT_BROKEN(detail="no zmq"))
-        assert replica(stage, name).obstacle(stage.now) == Code.BLOCKED_AGENT_BROKEN(node=name)
+    assert replica(stage, "n1").obstacle(stage.now) is None
+    assert replica(stage, "n2").obstacle(stage.now) == Code.BLOCKED_AGENT_BROKEN(node="n2")
     stage.run(1_000)
     assert [replica(stage, name).desired_score.score for name in ("n1", "n2", "n3")] == [1000, None, 100]
 

@@ -47,7 +47,7 @@ def test_a_silent_member_of_three_makes_both_others_indispensable() -> None:
     stage.run(2_000)
     assert blocked(stage) == dict.fromkeys(("n1", "n2"), f"{NO_MAJORITY}: n3 does not answer")
     change(stage, "n1", nodes=("n1", "n2"))
-    assert blocked(stage)["n1"] == f"{NO_MAJORITY}: n3 left Corosync, and counts until you run foodctl member remove n3"
+    assert blocked(stage)["n1"] == f"{NO_MAJORITY}: n3 left Corosync, but still counts: foodctl member remove n3"
 
 
 def test_five_members_can_spare_one_more() -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from food.client.errors import PermissionDenied, Unavailable
 from food.client.status import Status
-from food.foodctl.health import CRITICAL, OK, UNKNOWN, WARNING, judge, probe, summary
+from food.foodctl.health import CRITICAL, OK, PACEMAKERS_TURN, UNKNOWN, WARNING, judge, probe, summary
 from food.foodctl.status_text import describe
 
 A, B = "a:1", "b:1"
@@ -167,3 +167,12 @@ def test_the_check_says_each_trouble_once():
         WARNING,
         "n1 is primary, 2 of 2 in sync; n2: no port; losing n1 would stop writes: n2: crm_master fails",
     )
+
+
+def test_pacemaker_is_not_blamed_when_a_broken_agent_withholds_the_score():
+    def text(**trouble):
+        answer = {"node": "n2", "self": {"why": "in sync"}, "members": [{"node": "n2", "store": "s", **trouble}]}
+        return judge(Status(None, {"b:1": answer})).text
+
+    assert text().endswith(PACEMAKERS_TURN)
+    assert text(troubles=[["resource", "no zmq"]], trouble_codes=["agent_broken"]).endswith("n2: no zmq")

@@ -38,7 +38,7 @@ from food.foodctl.members import (
 )
 
 A, B = "a:1", "b:1"
-SURVIVE = "foodctl member survive, which loses any writes that this node lacks"
+SURVIVE = "foodctl member survive on the remaining node, which loses any writes that it lacks"
 
 
 def row(node: str, store: str, voting: bool = True, answers: bool = True, **more: Any) -> dict[str, Any]:
@@ -227,13 +227,15 @@ LAST_STORE = Code.LAST_STORE(nodes="n2, n3", here="n1").text
         (
             without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE),
             f"{NO_PRIMARY}: a majority of the 3 members must answer, and n1, n3 do not:"
-            f" start food on n1, or start food on n3. Only if their disks are lost for good, {SURVIVE}",
+            f" start food on n1, or start food on n3. Only if their disks are lost for good,"
+            f" and no other silent node has data, {SURVIVE}",
         ),
         (  # a released daemon, which sends no code
             without_primary(row("n1", "s1", answers=False), row("n2", "s2"), GONE, {**LEARNER, "last": 7}),
             f"{NO_PRIMARY}: a majority of the 3 members must answer, and n1, n3 do not:"
             " start food on n1, or put the old data directory back on n3."
-            " Only if their disks are lost for good, follow Recovery in the handbook, which can lose writes",
+            " Only if their disks are lost for good, and no other silent node has data,"
+            " follow Recovery in the handbook, which can lose writes",
         ),
         (
             without_primary(row("n1", "s1", troubles=[["role", LAST_STORE]], trouble_codes=["last_store"])),
