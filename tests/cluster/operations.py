@@ -94,8 +94,8 @@ class Load:
             raise LabError(f"load {self.name} ended with {self._process.returncode}: {log}")
 
 
-def judge(*loads: Load) -> Verdict:
-    """The verdict on several loads that have ended."""
+def judge(*loads: Load, skipped_revisions: int = 0) -> Verdict:
+    """Return the verdict on loads that have ended. `skipped_revisions` is by how much food raised its revision."""
     final, histories = load.Final(), []
     for one in loads:
         history, rest = load.read_history(one.path)
@@ -104,6 +104,8 @@ def judge(*loads: Load) -> Verdict:
         histories.append(history)
         final.rows |= rest.rows
         final.span = rest.span if len(loads) == 1 else None
+    if final.span:
+        final.span = final.span[0] + skipped_revisions, final.span[1]
     found = load.check(load.merge(histories), final)
     wrong = found["lost"], found["duplicated"] + found["phantom"] + found["out_of_order"], found["stale_reads"]
     return Verdict(found["acknowledged"], found["unknown"], *wrong, found["reads"], found["problems"])

@@ -14,6 +14,8 @@ from cluster.impatience.timeline import Timeline
 from cluster.operations import RESOURCE, WAIT_S, Cluster, Load, judge
 from lab import LabError
 
+from food.core.durable import LOST_REVISIONS
+
 TOLD_WITHIN_S = 30.0
 CRITICAL = 2
 NO_CAUSE = re.compile(r"nobody is primary(; \S+: \??)*$")
@@ -117,9 +119,9 @@ class Oracle:
         return bool(self.timeline.found(CRASHED))
 
 
-def nothing_is_lost(load: Load) -> int:
-    """Returns how many writes were acknowledged."""
-    verdict = judge(load)
+def nothing_is_lost(load: Load, survivals: int) -> int:
+    """Return how many writes were acknowledged. `survivals` counts the confirmed `foodctl member survive` commands."""
+    verdict = judge(load, skipped_revisions=survivals * LOST_REVISIONS)
     if verdict.lost or verdict.duplicated or verdict.stale or verdict.problems:
         raise Violated("lost", f"{verdict}: {verdict.problems}")
     return verdict.acknowledged

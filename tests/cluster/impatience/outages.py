@@ -31,6 +31,7 @@ class OutageRound:
         self.cluster, self.lab, self.load, self.timeline, self.outage = cluster, cluster.lab, load, timeline, outage
         self.machines = Machines(cluster.lab, timeline)
         self.followed: list[str] = []  # the causes that food named and the remedies that were applied, for the report
+        self.survivals = 0  # confirmed `member survive` commands
         self._inspected: set[str] = set()
 
     @property
@@ -121,6 +122,7 @@ class OutageRound:
         else:
             flags = [flag for command, flag in CONFIRMATIONS.items() if command in remedy.words]
             self._run(" ".join([remedy.words, *flags]), remedy.node)
+            self.survivals += remedy.action is Action.SURVIVE
 
     def _is_possible(self, action: Action, has_quorum: bool) -> bool:
         """Return whether the operator can apply a remedy and, if it can lose writes, its precondition is true."""

@@ -57,6 +57,7 @@ def operator(
 class ImpatientOperator:
     def __init__(self, cluster: Cluster, stateful: bool, tell: Callable[[str], object]) -> None:
         self.cluster, self.lab, self.stateful, self.tell = cluster, cluster.lab, stateful, tell
+        self._survivals = 0
         exists = f"pcs resource config {RESOURCE} >/dev/null 2>&1"  # Ctrl-C may have come before the deletion
         create = f"pcs resource create {RESOURCE} {STATEFUL if stateful else FOOD} promotable"
         self._create = f"if {exists}; then pcs resource enable {CLONE} {RESOURCE}; else {create}; fi"
@@ -77,7 +78,7 @@ class ImpatientOperator:
                     raise outcome.violated
                 self._recover()
         if load:
-            self.tell(f"none of {nothing_is_lost(load)} acknowledged writes is lost")
+            self.tell(f"none of {nothing_is_lost(load, self._survivals)} acknowledged writes is lost")
         return outcomes
 
     def _round(self, seed: int, number: int, load: Load | None) -> Outcome:
@@ -112,6 +113,7 @@ class ImpatientOperator:
         assert oracle.load is not None
         played = OutageRound(self.cluster, oracle.load, oracle.timeline, outage)
         played.play()
+        self._survivals += played.survivals
         oracle.writes_go_on()
         return " -> ".join(played.followed)
 
