@@ -14,7 +14,7 @@ from cluster.impatience.timeline import Timeline
 from cluster.operations import RESOURCE, WAIT_S, Cluster, Load, judge
 from lab import LabError
 
-from food.core.durable import LOST_REVISIONS
+from food.core.replica_state import LOST_REVISIONS
 
 TOLD_WITHIN_S = 30.0
 CRITICAL = 2
