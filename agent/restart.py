@@ -66,7 +66,7 @@ def outdated_arguments() -> str:
 
 
 def restart_or_fail_if_outdated(monitor_code: int) -> None:
-    """In a monitor: restart an outdated backup node, or raise OcfError so that Pacemaker restarts the instance."""
+    """Restart an outdated backup node, or fail the monitor so that Pacemaker restarts the instance."""
     arguments = outdated_arguments()
     # Pacemaker itself restarts an unmanaged resource once it is managed again.
     if arguments and is_managed() and not (monitor_code in UNPROMOTED_CODES and begin_restart()):

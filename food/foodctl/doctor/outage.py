@@ -29,7 +29,7 @@ def may_be_failing_over(facts: Facts, food: Food) -> bool:
 
 
 def _is_down(facts: Facts, food: Food) -> bool:
-    """If the daemons cannot be queried from this node, only Pacemaker can tell."""
+    """Return whether food does not serve. If this node cannot query the daemons, rely on Pacemaker."""
     return bool(food.unserved) and not (food.unreachable and causes.promoted_nodes(facts, food.resource))
 
 

@@ -26,7 +26,7 @@ def needs_no_values(request: Message) -> bool:
 
 
 def limit_comes_first(request: Message) -> bool:
-    """If no order is given, etcd applies the limit before it sorts by the target."""
+    """Return whether the limit applies before the sort, as it does in etcd if no order is given."""
     as_stored = request["sort_order"] == NONE or (request["sort_order"], request["sort_target"]) == (ASCEND, KEY)
     return request["limit"] > 0 and as_stored and not any(request[name] for name in BOUNDS)
 
