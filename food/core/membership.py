@@ -96,8 +96,8 @@ def _missing_of_two(current: MemberList, present: Collection[str]) -> Result | N
     node = silent[0]
     text = (
         f"{node} is silent, not known to be down, and may still be alive: make sure it is off, then pcs stonith confirm"
-        f" {node}; if its disk is lost for good and there is no fencing, foodctl member survive, which loses any"
-        " writes that this node lacks"
+        f" {node}, which can lose writes if it still runs; only if its disk is lost for good and there is no fencing,"
+        " foodctl member survive on the remaining node, which loses any writes that it lacks"
     )
     return Result("refused", {"text": text, "silent": node})
 

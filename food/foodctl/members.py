@@ -146,7 +146,8 @@ def _not_committed(view: View) -> str:
     if view.silent[0] in view.voting:  # the new list has no majority without it, and fencing does not change that
         return f"{text}: no answer from {silent}; start it; only if its disk is lost for good, {SURVIVE}"
     return (
-        f"{text}: no answer from {silent}; start it, or make sure it is off, then pcs stonith confirm {silent};"
+        f"{text}: no answer from {silent}; start it, or make sure it is off, then pcs stonith confirm {silent},"
+        " which can lose writes if it still runs;"
         f" only if its disk is lost for good and there is no fencing, {SURVIVE}"
     )
 

@@ -180,7 +180,7 @@ def test_a_list_that_is_not_committed_is_not_done() -> None:
     """The primary's list leaves n3 out already. But n3 has not heard of it, and may still go on alone."""
     rows = [row("n1", "s1"), row("n3", "old", voting=False, answers=False)]
     pending = Status(A, {A: {"self": {"member_list": 5, "member_list_pending": True}, "members": rows}})
-    why = "list 5 is not committed yet: no answer from n3; .* pcs stonith confirm n3; .* foodctl member survive"
+    why = "list 5 is not committed yet: no answer from n3; .* confirm n3, which can lose .* foodctl member survive"
     with pytest.raises(OutcomeUnknown, match=why):
         change(Scripted([pending], []), "remove", "n3", False, 0, print)
     committed = look(*rows, number=5)
