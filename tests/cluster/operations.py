@@ -320,7 +320,7 @@ class Cluster(Operator):
     def _clean_up(self) -> bool:
         """crm_resource waits for a node's answer, which a busy Pacemaker may never give."""
         with contextlib.suppress(LabError):
-            self.lab.run(self.on()[0], ["crm_resource", "--cleanup", "--resource", self.resource])
+            self.lab.run(self.on()[0], ["crm_resource", "--cleanup"])
         return not self.failures()
 
     # --- Pacemaker's log ---
