@@ -64,7 +64,7 @@ MACHINES = Stage("machines", "machines", ("tests/machines",))
 COMPUTING = [STYLE, CORE, MODULES, SIMULATOR]
 LANES = {
     "quick": [[STYLE], [QUICK]],
-    "plain": [[STYLE, MODULES, SIMULATOR], [PROCESSES], [THREE_NODES, OWN_CLUSTERS], [TWO_NODES, CORE]],
+    "plain": [[STYLE, MODULES], [PROCESSES], [THREE_NODES, OWN_CLUSTERS, SIMULATOR], [TWO_NODES, CORE]],
     "long": [COMPUTING, [THREE_NODES, DOCTOR], [PROCESSES, TWO_NODES], [OTHER_CLUSTERS]],
     "kubernetes": [[KUBERNETES]],
     "machines": [[MACHINES]],

@@ -38,14 +38,9 @@ def wait_for_check(tree, primary, level):
     eventually(f"{level} from the foodctl in {tree}", matches)
 
 
-@pytest.mark.parametrize(
-    ("release", "stages"),
-    [
-        (REPORTS_CONDITIONS, ["n1"]),
-        *(pytest.param(one, ["n1", "n2", "n3"], marks=only_long) for one in (*HAS_CHECK, "6071b96", "979db28")),
-    ],
-)
-def test_each_nodes_problem_is_reported_while_versions_differ(release, stages, tmp_path):
+@only_long
+@pytest.mark.parametrize("release", [*HAS_CHECK, "6071b96", "979db28"])
+def test_each_nodes_problem_is_reported_while_versions_differ(release, tmp_path):
     released, cluster = source_tree(release, tmp_path), Cluster(3, PORT)
     foodctl_trees = [ROOT, released] if release in HAS_CHECK else [ROOT]
     reporting = {"n1", "n2", "n3", released, ROOT} if release == REPORTS_CONDITIONS else {ROOT}
@@ -68,7 +63,7 @@ def test_each_nodes_problem_is_reported_while_versions_differ(release, stages, t
         primary = cluster["n3"]
         cluster.promote(primary.name)
         with Load(cluster) as load:
-            for name in stages:
+            for name in cluster.nodes:
                 cluster[name].kill(signal.SIGTERM)
                 install(cluster[name], ROOT)
                 cluster[name].start()

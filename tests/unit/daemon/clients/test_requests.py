@@ -179,7 +179,7 @@ def test_many_requests_in_one_turn_do_not_look_like_a_hang(node: Node) -> None:
     beats: list[int] = []
     requests = [[b"route", pack([number, "s", ["get", b"k"]])] for number in range(100)]
     sockets = {"clients": node.clients, "local_clients": node.local_clients, "receive": lambda socket, unread: requests}
-    sockets["gateway"] = SimpleNamespace(by_descriptor={})
+    sockets |= {"gateway": SimpleNamespace(by_descriptor={}), "monitor": SimpleNamespace(descriptor=None)}
     daemon = Daemon.__new__(Daemon)
     vars(daemon).update(
         _pipe=SimpleNamespace(fileno=lambda: -1, feed_watchdog=beats.append),
