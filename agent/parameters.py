@@ -1,6 +1,6 @@
 """The resource parameters. Do not edit: deploy/manual generates this file from food/guardian/parameters.py."""
 
-# ruff: noqa: E501
+# ruff: noqa: E501  # one generated line for each parameter
 # fmt: off
 # Name, type, default, unique, reloadable, short and long description.
 PARAMETERS = (

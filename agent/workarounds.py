@@ -83,7 +83,7 @@ def is_promote_pending() -> bool:
 
 
 def clear_stale_fail_count(node: str) -> None:
-    """After a successful start, delete a start failure count that only attrd still has.
+    """Delete a start failure count that only attrd still has. This runs after a successful start.
 
     When a node's controller restarts, the CIB loses its fail counts but attrd keeps them. They return when another node
     leaves or joins, and that of a failed start then stops this instance.
@@ -98,7 +98,7 @@ def clear_stale_fail_count(node: str) -> None:
 
 
 def delete_stale_history(node: str) -> None:
-    """After a stop, delete two kinds of false entries from the operation history in the CIB's status section.
+    """Delete two kinds of false entries from the operation history in the CIB. This runs after a stop.
 
     No Pacemaker command removes only these. Never delete `_last_0`: in a two-node cluster, the peer reads it as proof
     of this stop.

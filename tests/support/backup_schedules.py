@@ -110,7 +110,7 @@ class Command:
                 code = foodctl([*map(str, ("--timeout", PATIENCE_S, *words))])
             except SystemExit as error:
                 code = error.code
-            except BaseException:
+            except BaseException:  # the forked child must never return into pytest
                 traceback.print_exc()
             finally:
                 os._exit(code)

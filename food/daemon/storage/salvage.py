@@ -189,7 +189,7 @@ class Salvage(Store):
         return last
 
     def _apply(self, entry: Entry) -> None:
-        """As `ReplicaState.advance` does."""
+        """Apply one log entry to the state, as `ReplicaState.advance` does."""
         state, (index, _, kind, data) = self._state, entry
         if kind == MEMBERS:
             self._on_members(unpack_members(data), applies=index > state.applied)
