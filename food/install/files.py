@@ -75,21 +75,40 @@ def version() -> str:
 
 
 def put(root: Path, layout: Layout, python: str, version: str) -> None:
-    """Each file replaces its predecessor in one step, since food may be running."""
+    """Write food's files below `root`. Each replaces its predecessor in one step, since food may be running.
+
+    All are written beside their places first, so a full or read-only file system leaves the old installation whole.
+    """
     first_line = f"#!{python} -Es\n"
     # Read before the library is replaced, which may be where they come from.
     texts = {place: (SOURCE / name).read_text("utf-8") for name, place in places(layout)}
     texts[AGENT] = bundle(SOURCE / "agent")
-    _put_library(_below(root, layout.library), layout, python, version)
     search = "" if layout.packaged else f'sys.path.insert(0, "{layout.library}")\n'
+    contents: dict[Path, tuple[str, int]] = {}  # text and mode
     for name, module in COMMANDS.items():
         script = f"{first_line}import sys\n\n{search}from {module} import main\n\nsys.exit(main())\n"
-        _replace(_below(root, f"{layout.prefix}/bin/{name}"), script, 0o755)
+        contents[_below(root, f"{layout.prefix}/bin/{name}")] = script, 0o755
     for place, text in texts.items():
         text = text.replace(f"{LOCAL.prefix}/bin/food", f"{layout.prefix}/bin/food")
         if place == AGENT:
             text = with_front(_assigned(text.partition("\n")[2], "VERSION", version), python)
-        _replace(_below(root, place), text, 0o755 if place == AGENT else 0o644)
+        contents[_below(root, place)] = text, 0o755 if place == AGENT else 0o644
+    library = _below(root, layout.library)
+    # Hidden, or Pacemaker would list the new agent as a second one.
+    staged = {path: path.with_name(f".{path.name}.new") for path in contents}
+    try:
+        for path, (text, mode) in contents.items():
+            path.parent.mkdir(parents=True, exist_ok=True)
+            staged[path].write_text(text, "utf-8")
+            staged[path].chmod(mode)
+        _put_library(library, layout, python, version)
+        for path, fresh in staged.items():
+            fresh.replace(path)
+    finally:
+        shutil.rmtree(library / "food.new", ignore_errors=True)
+        for fresh in staged.values():
+            with suppress(OSError):
+                fresh.unlink()
 
 
 def remove(root: Path, *, agent: bool) -> None:
@@ -133,14 +152,6 @@ def _assigned(program: str, name: str, value: str) -> str:
     changed, count = re.subn(f"^{name} = .*", f'{name} = "{value}"', program, flags=re.MULTILINE)
     assert count == 1, name
     return changed
-
-
-def _replace(path: Path, text: str, mode: int) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    fresh = path.with_name(f".{path.name}.new")  # hidden, or Pacemaker would list it as an agent
-    fresh.write_text(text, "utf-8")
-    fresh.chmod(mode)
-    fresh.replace(path)
 
 
 def _remove_tree(path: Path) -> None:
