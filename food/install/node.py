@@ -23,8 +23,7 @@ SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"  # after `su`, root's PATH may lac
 
 def install(interpreter: str) -> Iterator[str]:
     """Yields what the operator should know."""
-    if _has_package():
-        raise Refused("food's package is installed here: upgrade that (deploy/package), or remove it first")
+    refuse_if_packaged()
     files.check_complete(files.LOCAL)
     warnings = python.check(interpreter, USER)
     if not _exists(grp.getgrnam):
@@ -74,6 +73,15 @@ def remove() -> Iterator[str]:
         if _exists(grp.getgrnam):
             _run("groupdel", USER)
     yield "food is removed"
+
+
+def refuse_if_packaged() -> None:
+    if _has_package():
+        raise Refused("food's package is installed here: upgrade that (deploy/package), or remove it first")
+
+
+def has_user_and_data_directory() -> bool:
+    return _exists(pwd.getpwnam) and _exists(grp.getgrnam) and DATA.is_dir()
 
 
 def _running() -> Iterator[str]:
