@@ -47,5 +47,7 @@ def way_back(settings: Mapping[str, Any], aside: Path | None) -> str:
     elif settings.get("external"):
         steps = f"on all nodes `systemctl stop food@{name}`, `{move}`, then `systemctl start food@{name}`"
     else:
-        steps = f"`pcs resource disable {name} --wait`, on each node `{move}`, `pcs resource enable {name}`"
+        # crm_resource also returns if a stop has failed, and the files of a running daemon must not be moved.
+        stop = f"`pcs resource disable {name} && crm_resource --wait`, check in crm_mon that it stopped"
+        steps = f"{stop}, on each node `{move}`, `pcs resource enable {name}`"
     return steps + (f" (read {aside}/why first)" if aside else "")

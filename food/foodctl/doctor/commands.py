@@ -144,15 +144,14 @@ class Commands(NamedTuple):
         )
 
     def keep_on_cluster_nodes(self, resource: str) -> str:
-        # pcs 0.11 takes the rule only as several words. pcs 0.12 takes that too, with a warning.
-        rule = ("rule", "resource-discovery=never", "score=-INFINITY", "#kind", "ne", "cluster")
+        # Not with pcs: 0.11.5 accepts a rule only as several words, which 0.12 deprecates.
         name = f"{resource}-on-cluster-nodes"
         xml = (
             f'<constraints><rsc_location id="{name}" rsc="{resource}" resource-discovery="never">'
             f'<rule id="{name}-rule" score="-INFINITY"><expression id="{name}-kind" attribute="#kind" operation="ne" '
             'value="cluster"/></rule></rsc_location></constraints>'
         )
-        return self._either(("constraint", "location", resource, *rule), modify(xml))
+        return modify(xml)
 
     # Fencing
 

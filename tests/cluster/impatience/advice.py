@@ -37,7 +37,8 @@ PATTERNS = {
     Action.START_NODES: rf"\b[Ss]tart (?:food (?:on|there)|them|it\b|the (?:other|missing|cluster there)|{NODE_NAME})",
     Action.RETURN_DISKS: r"\b[Pp]ut the old (?:data directory|disk) back",
     Action.MOVE_ROLE: r"move the role away",
-    Action.RESTORE_FILES: rf"pcs resource (?:disable {NAME} --wait|enable {NAME})|(?<=`)cd [^`]*/OLD[^`]*",
+    Action.RESTORE_FILES: rf"pcs resource (?:disable {NAME} && crm_resource --wait|enable {NAME})"
+    r"|(?<=`)cd [^`]*/OLD[^`]*",
     Action.FORCE_QUORUM: rf"pcs quorum (?:unblock|expected-votes \d+){FLAGS}",
     Action.CONFIRM_FENCING: rf"pcs stonith confirm {NAME}{FLAGS}",
     Action.SURVIVE: rf"{FOODCTL} member survive{FLAGS}",
