@@ -11,6 +11,7 @@ from food.guardian.adoption import Adoption
 from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
 from food.guardian.keepers.attributes import prefixes
 from food.guardian.pacemaker import Instance
+from food.guardian.pauses import RecentPauses
 from food.guardian.processes import notify_systemd
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
@@ -46,6 +47,7 @@ class DaemonLink:
         self._adoption, self._had_store, self._instance = adoption, had_store, instance
         self._identity, self._external = identity, external
         self._reload, self._would_change, self._log = reload, would_change, log
+        self._pauses = RecentPauses()
         # As the daemon knows them:
         self.addresses: Addresses = {}  # empty until it was greeted
         self.keys: Keys = None
@@ -199,8 +201,10 @@ class DaemonLink:
         for order, error in outbox.answers:
             self._daemon.send({"done": order, "error": error})
         # Before any look: what that proves may be newer than writes which the other node has made during the pause.
-        if paused_s > self._reconciler.looks.token_s and self.addresses:
-            self._daemon.send({"paused_s": paused_s})
+        if self.addresses:
+            threshold_s = self._reconciler.looks.pause_threshold_s
+            if longest_s := self._pauses.take_reportable(paused_s, threshold_s, check_ended=any(outbox.looks)):
+                self._daemon.send({"paused_s": longest_s})
         for look in outbox.looks:
             self._daemon.send({"look": look})
         for survey in self._reconciler.surveys.take_results():

@@ -239,7 +239,7 @@ class Guardian:
         now = time.monotonic()
         self.act(now)
         while not self.reconciler.stopped(now):
-            awake_at = now + self.reconciler.looks.token_s / 4  # a sleep that ends late must not look like a pause
+            awake_at = now + self.reconciler.looks.pause_threshold_s / 4  # a long sleep must not look like a pause
             timeout_ms = max(0, min(self.reconciler.wake_at(now), self.tools.wake_at(), awake_at) - now) * 1000 + 1
             self.poller.poll(timeout_ms)
             late_s = time.monotonic() - now - timeout_ms / 1000

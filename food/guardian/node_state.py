@@ -4,12 +4,12 @@ Pure: builds lists of arguments and reads text; the tool runner runs them.
 """
 
 from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, quoted
+from food.shared.pause_threshold import TOTEM_PREFIX, pause_threshold_ms
 
 FENCING_ENABLED = "fencing-enabled", "stonith-enabled"  # a cluster option's names; the newer one counts if both are set
 MAINTENANCE = "maintenance-mode"
 OCF_NOT_INSTALLED, OCF_NOT_RUNNING = "5", "7"  # an agent's exit status, as the CIB shows it
 EVENTS_MAX = 1_000  # of one node, so that a look fits into a packet. Pacemaker keeps 500 of all nodes together
-TOKEN_KEY = "runtime.config.totem.token"
 
 Elements = list[tuple[str, dict[str, str]]]
 
@@ -203,9 +203,10 @@ class Membership:
     def joins(self, state: NodeState) -> int | None:
         return self._number(f"runtime.members.{state.id}.join_count")
 
-    def token_ms(self) -> int | None:
-        """For how long a node must be silent until Corosync gives it up."""
-        return self._number(TOKEN_KEY)
+    def pause_threshold_s(self) -> float | None:
+        """Return the longest pause that cannot get this node fenced (T9); None if Corosync's timeouts are unknown."""
+        threshold_ms = pause_threshold_ms(self._values)
+        return None if threshold_ms is None else threshold_ms / 1000
 
     def _number(self, key: str) -> int | None:
         value = self._values.get(key, "")
@@ -213,7 +214,7 @@ class Membership:
 
 
 def get_membership(instance: Instance, node: str) -> Argv:
-    return ["corosync-cmapctl", "runtime.members.", TOKEN_KEY]
+    return ["corosync-cmapctl", "runtime.members.", TOTEM_PREFIX]
 
 
 def read_membership(status: int, output: str) -> tuple[bool, Membership]:

@@ -41,3 +41,25 @@ class Pauses:
         """The greatest step forward that any clock has made since the last call, in seconds."""
         before, self._clocks = self._clocks, clocks
         return max(now - then for now, then in zip(clocks, before, strict=True))
+
+
+class RecentPauses:
+    """Remembers pauses below the threshold, in case a reload of corosync.conf has lowered the threshold meanwhile.
+
+    Each peer check reads the threshold again. Invariant: a pause is forgotten only after it was compared with the
+    threshold from a check that began after it. That is the second check to end, because checks do not overlap.
+    """
+
+    def __init__(self) -> None:
+        self._since_check_s = self._before_check_s = 0.0  # the longest pauses since the last check, and before it
+
+    def take_reportable(self, paused_s: float, threshold_s: float, *, check_ended: bool) -> float:
+        """Record a pause. Return the longest one that exceeds the threshold and was not returned yet, or 0."""
+        self._since_check_s = max(self._since_check_s, paused_s)
+        longest_s = max(self._since_check_s, self._before_check_s)
+        if longest_s > threshold_s:
+            self._since_check_s = self._before_check_s = 0.0
+            return longest_s
+        if check_ended:
+            self._since_check_s, self._before_check_s = 0.0, self._since_check_s
+        return 0.0

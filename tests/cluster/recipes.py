@@ -6,7 +6,8 @@ Also says whether the cluster is as a recipe promises.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+import shlex
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from cluster.operations import Cluster
@@ -15,6 +16,8 @@ from lab import Lab, LabError, layout
 RECIPES = layout.REPOSITORY / "deploy" / "recipes"
 VIP_WRITTEN = "192.0.2.100"  # the example in the recipes
 VIP = f"{layout.SUBNETS[0]}.100"
+DEFAULT_TOKEN_MS = 3_000  # Corosync's; the recipe for a short consensus refuses less
+SETUPS = ("two-nodes", "quorum-device", "three-nodes")
 
 
 def shell(name: str) -> list[str]:
@@ -30,6 +33,38 @@ def crmsh(name: str, directory: Path) -> list[str]:
     copy.write_text(text)
     commands = [line.removeprefix("#   ") for line in text.splitlines() if line.startswith("#   crm ")]
     return [command.replace("FILE", str(copy)) for command in commands]
+
+
+def consensus_command(verb: str) -> str:
+    """Return a shell command that runs two-nodes-consensus.sh on a host that does not have the file."""
+    name = "two-nodes-consensus.sh"
+    return shlex.join(["sh", "-c", (RECIPES / name).read_text(), name, verb])
+
+
+def change_consensus(run: Callable[[str, str], object], nodes: Sequence[str], verb: str = "set") -> None:
+    """Follow the steps of two-nodes-consensus.sh for `set` or `unset`. `run(node, command)` must raise on failure."""
+    for node in nodes:
+        run(node, consensus_command(verb))
+    run(nodes[0], "corosync-cfgtool -R")
+    for node in nodes:
+        run(node, consensus_command("verify" if verb == "set" else "verify-unset"))
+
+
+def shell_runner(lab: Lab) -> Callable[[str, str], object]:
+    return lambda node, command: lab.run(node, ["sh", "-ec", command])
+
+
+def apply_recommended(lab: Lab, setup: str = "two-nodes", *, tuned: bool = True) -> None:
+    """Apply all recipes that the handbook recommends for one of SETUPS, once the resource `food` exists.
+
+    Without `tuned`, leave out the transition delay and the short consensus.
+    """
+    assert setup in SETUPS, setup
+    run = shell_runner(lab)
+    for name in ["two-nodes.pcs.sh"] * (setup == "two-nodes") + ["transition-delay.sh"] * tuned:
+        run(lab.nodes[0], "\n".join(shell(name)))
+    if tuned and setup == "two-nodes":
+        change_consensus(run, lab.nodes)
 
 
 def assert_sane(cluster: Cluster) -> None:

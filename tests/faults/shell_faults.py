@@ -32,10 +32,10 @@ FAULTS = (
     ),
     Fault(
         name="pause_goes_unnoticed",
-        promise="After a pause longer than Corosync's token, writes wait until the other node answers (two-nodes.md).",
-        path="food/guardian/keepers/look.py",
-        right="(found.token_ms() or 0) / 1000 or self.token_s",
-        wrong="found.token_ms() or self.token_s",
+        promise="After a pause that could get it fenced, writes wait until the other node answers (two-nodes.md).",
+        path="food/guardian/node_state.py",
+        right="else threshold_ms / 1000",
+        wrong="else threshold_ms",
     ),
     Fault(
         name="vanished_store_is_forgotten",

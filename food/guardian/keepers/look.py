@@ -15,7 +15,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from food.shared.guardian_packets import Look, Moment, Process
 
-TOKEN_S = 1.0  # until Corosync has named its own; a third of its default
+FALLBACK_PAUSE_THRESHOLD_S = 1.0  # while Corosync's timeouts are unknown; a third of its default token timeout
 
 
 class LookKeeper(Keeper):
@@ -36,7 +36,7 @@ class LookKeeper(Keeper):
         self._state: NodeState | None = None
         self._membership: Membership | None = None
         self._begun: list[Job] = []  # for this look. What a tool of an earlier one found may be older than the history
-        self.token_s = TOKEN_S  # Corosync's token timeout: a shorter pause of this node makes nobody fence it
+        self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S  # a shorter pause cannot get this node fenced (T9)
         self._started_outside: set[str] = set()  # nodes whose food was started outside Pacemaker, as they last showed
         self._tries = Retry("looking at another node in Pacemaker", outbox)
 
@@ -81,7 +81,9 @@ class LookKeeper(Keeper):
             self._state = found
         elif isinstance(found, Membership):
             self._membership = found
-            self.token_s = (found.token_ms() or 0) / 1000 or self.token_s
+            # A reload may have shortened the timeouts, so the previous threshold cannot stand in for an unknown one.
+            fallback_s = min(self.pause_threshold_s, FALLBACK_PAUSE_THRESHOLD_S)
+            self.pause_threshold_s = found.pause_threshold_s() or fallback_s
         else:
             self._failed(answer.error, now)
         if self._fencing and self._state and self._membership:

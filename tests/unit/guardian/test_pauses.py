@@ -1,11 +1,19 @@
 """The guardian notices that its machine stood still, by whichever clock shows it."""
 
+import math
+import random
 from types import SimpleNamespace
 
 import pytest
 
 from food.guardian import pauses as module
-from food.guardian.pauses import Pauses, read_clocks
+from food.guardian.daemon_link import DaemonLink
+from food.guardian.keepers.base import Answer, Job
+from food.guardian.node_state import Fencing, Membership, NodeState
+from food.guardian.pacemaker import Instance
+from food.guardian.pauses import HARDWARE_S_MIN, Pauses, read_clocks
+from food.guardian.reconciler import Reconciler
+from food.shared.pause_threshold import TOTEM_PREFIX, earliest_fencing_ms, pause_threshold_ms
 
 
 @pytest.mark.parametrize("later", [(9.0, 1.1, 1.1), (1.1, 9.0, 1.1), (1.1, 1.1, 9.0), (9.0, 9.0, -500.0)])
@@ -29,3 +37,109 @@ def test_the_hardware_clock_shows_a_pause_that_no_other_does(tmp_path, monkeypat
         found.append(pauses.by_hardware_clock())
     clock.unlink()
     assert [*found, pauses.by_hardware_clock()] == [600, 0, 0, 20, 0, 0, 0]
+
+
+# --- The threshold (T9) ---
+
+
+def runtime_values(token_ms, consensus_ms=None, **others):
+    """Return the cmap keys that Corosync derives from these settings, as its exec/totemconfig.c does."""
+    retransmit_ms = int(token_ms / 4.2)
+    values = {"token": token_ms, "consensus": consensus_ms or int(1.2 * token_ms), "token_retransmit": retransmit_ms}
+    values |= {"hold": int(retransmit_ms * 0.8 - 10), "heartbeat_failures_allowed": 0, **others}
+    return {TOTEM_PREFIX + name: str(value) for name, value in values.items()}
+
+
+def fenced_after_ms(rng, cmap):
+    """Draw the time from the start of a pause to the peer's new membership, by playing Corosync's timers."""
+    totem = {key.removeprefix(TOTEM_PREFIX): int(value) for key, value in cmap.items()}
+    lost_ms = totem["token"] - rng.choice([0, totem["hold"], rng.randint(0, totem["hold"])])
+    if totem["heartbeat_failures_allowed"] and rng.random() < 0.5:  # the ring is busy
+        lost_ms = min(lost_ms, totem["heartbeat_failures_allowed"] * totem["token_retransmit"])
+    return lost_ms + totem["consensus"]
+
+
+def test_the_default_consensus_keeps_the_token_timeout_as_the_threshold():
+    assert all(pause_threshold_ms(runtime_values(token_ms)) == token_ms for token_ms in range(200, 60_000, 37))
+
+
+def test_the_threshold_of_the_recipe():
+    assert (earliest_fencing_ms(cmap := runtime_values(3_000, 600)), pause_threshold_ms(cmap)) == (3_039, 2_039)
+
+
+@pytest.mark.parametrize("name", ["token", "consensus"])
+@pytest.mark.parametrize("value", ["", "0", "-1", "soon"])
+def test_there_is_no_threshold_without_both_timeouts(name, value):
+    assert pause_threshold_ms(runtime_values(3_000) | {TOTEM_PREFIX + name: value}) is None
+
+
+def test_every_pause_that_can_get_the_node_fenced_exceeds_the_threshold():
+    rng = random.Random(1)
+    for _ in range(5_000):
+        token_ms = rng.choice([3_000, rng.randint(200, 30_000)])
+        others = rng.choice([{}, {}, {"hold": rng.randint(30, token_ms)}, {"heartbeat_failures_allowed": 2}])
+        cmap = runtime_values(token_ms, rng.choice([None, 600, rng.randint(50, 2 * token_ms)]), **others)
+        paused_ms, threshold_ms = fenced_after_ms(rng, cmap), pause_threshold_ms(cmap)
+        assert 0 < threshold_ms < paused_ms and threshold_ms <= token_ms, cmap
+        if not others and token_ms >= 3_000 and int(cmap[TOTEM_PREFIX + "consensus"]) >= 600:
+            # The hardware clock is read twice, each time at some point within its second.
+            began_s, ran_s = rng.random(), rng.random()
+            shown_s = math.floor(began_s + ran_s + paused_ms / 1000) - ran_s
+            assert shown_s > threshold_ms / 1000 and shown_s >= HARDWARE_S_MIN, cmap
+
+
+class GuardianUnderTest:
+    """The guardian's peer checks and its link to the daemon, whose packets are collected in `sent`."""
+
+    def __init__(self):
+        self.sent, self.reconciler = [], Reconciler(0.0, 1500, Instance("food", "n1"), external=False)
+        daemon, unused = SimpleNamespace(send=self.sent.append), dict.fromkeys(("reload", "would_change", "log"))
+        self.link = DaemonLink(daemon, self.reconciler, None, None, None, None, identity="", external=False, **unused)
+        self.link.addresses = {"n1": "10.0.0.1"}
+
+    def flush(self, paused_s=0.0):
+        self.link.send_answers(paused_s)
+        self.reconciler.outbox.clear()
+
+    def start_check(self):
+        looks = self.reconciler.looks
+        looks.order(1, "n2")
+        looks._fencing = Fencing([])
+
+    def answer(self, kind, value):
+        self.reconciler.looks.started(job := Job(kind, "n2"), 0.0)
+        self.reconciler.looks.take(job, Answer(value is not None, value, 0, "" if value else "failed"), 0.0)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_reload_never_hides_a_pause(seed):
+    """Interleave reloads, pauses and the steps of peer checks, some of which fail.
+
+    The daemon must learn of a dangerous pause before the result of any check that began after it, and only of pauses.
+    """
+    rng, guardian, cmap = random.Random(seed), GuardianUnderTest(), runtime_values(3_000)
+    step, unreported, due, longest_s = 0, False, False, 0.0
+    for _ in range(1_000):
+        event, paused_s = rng.choices(["reload", "pause", "check"], [1, 1, 6])[0], 0.0
+        if event == "reload" and not unreported:  # a node that may have been fenced takes part in no reload
+            cmap = runtime_values(rng.choice([3_000, 10_000]), rng.choice([None, 600]))
+        elif event == "pause":
+            paused_s = rng.uniform(0, 12)
+            longest_s = max(longest_s, paused_s)
+            unreported |= paused_s > pause_threshold_ms(cmap) / 1000
+        elif event == "check":
+            if step == 0:
+                guardian.start_check()
+                due = unreported
+            elif step == 1:
+                guardian.answer("get_membership", Membership(cmap if rng.random() < 0.9 else {}))
+            else:
+                guardian.answer("get_node_state", NodeState([]) if rng.random() < 0.8 else None)
+            step = (step + 1) % 3
+        guardian.flush(paused_s)
+        for packet in guardian.sent:
+            if "paused_s" in packet:
+                assert 1.0 < packet["paused_s"] <= longest_s
+                unreported, due, longest_s = False, False, 0.0
+            assert not (packet.get("look") and due)
+        guardian.sent.clear()

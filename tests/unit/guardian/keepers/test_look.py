@@ -25,6 +25,8 @@ runtime.members.2.config_version (u64) = 0
 runtime.members.2.ip (str) = r(0) ip(10.0.0.2)
 runtime.members.2.join_count (u32) = 3
 runtime.members.2.status (str) = joined
+runtime.config.totem.consensus (u32) = 4380
+runtime.config.totem.hold (u32) = 685
 runtime.config.totem.token (u32) = 3650
 runtime.config.totem.token_retransmit (u32) = 869
 """
@@ -153,11 +155,12 @@ def test_a_look_says_whether_corosync_has_lost_the_node() -> None:
     assert (unseen["lost"], unseen["joins"]) == (True, None)
 
 
-def test_a_look_learns_corosyncs_token_timeout() -> None:
-    reconciler = new()
-    look(reconciler, printed("running"), corosync=COROSYNC)
-    look(reconciler, printed("running"))
-    assert reconciler.looks.token_s == 3.65
+def test_each_peer_check_reads_the_pause_threshold_again() -> None:
+    reconciler, thresholds_s = new(), []
+    for corosync in (COROSYNC, COROSYNC.replace("= 4380", "= 600"), "", COROSYNC):
+        look(reconciler, printed("running"), corosync=corosync)
+        thresholds_s.append(reconciler.looks.pause_threshold_s)
+    assert thresholds_s == [3.65, 2.565, 1.0, 3.65]
 
 
 def test_a_look_names_the_last_operation() -> None:

@@ -1,0 +1,45 @@
+"""Derives from Corosync's timeouts how long a node may pause before it must assume that it was fenced (rule T9).
+
+Invariant: the threshold is below the shortest pause that can get the node fenced. The margin is the hardware clock's
+resolution, or half of that pause if that is less. The threshold never exceeds the token timeout, and equals it with
+Corosync's default consensus.
+"""
+
+from __future__ import annotations
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+TOTEM_PREFIX = "runtime.config.totem."  # the values in force, unlike `totem.`, which has only those in corosync.conf
+CLOCK_RESOLUTION_MS = 1_000  # the hardware clock counts whole seconds
+
+
+def earliest_fencing_ms(cmap: Mapping[str, str]) -> int | None:
+    """Return the shortest pause after which the peer can start to fence this node; None if a timeout is unknown.
+
+    `cmap` has the keys and values that corosync-cmapctl prints. Fencing delays do not count: the backup node has none.
+    """
+    token_ms, consensus_ms = _totem(cmap, "token"), _totem(cmap, "consensus")
+    if not token_ms or not consensus_ms:
+        return None
+    # An idle ring holds the token, so the peer's timer may have run for that long when the pause begins.
+    detection_ms = max(0, token_ms - (_totem(cmap, "hold") or token_ms // 5))
+    if failures := _totem(cmap, "heartbeat_failures_allowed"):  # off by default; it replaces the token on a busy ring
+        detection_ms = min(detection_ms, failures * _totem(cmap, "token_retransmit"))
+    return detection_ms + consensus_ms
+
+
+def pause_threshold_ms(cmap: Mapping[str, str]) -> int | None:
+    """Return the longest pause that the guardian may ignore; None if a timeout is unknown."""
+    earliest_ms = earliest_fencing_ms(cmap)
+    if earliest_ms is None:
+        return None
+    threshold_ms = min(_totem(cmap, "token"), max(earliest_ms - CLOCK_RESOLUTION_MS, earliest_ms // 2))
+    assert threshold_ms < earliest_ms, "T9"
+    return threshold_ms
+
+
+def _totem(cmap: Mapping[str, str], name: str) -> int:
+    value = cmap.get(TOTEM_PREFIX + name, "")
+    return int(value) if value.isdecimal() else 0
