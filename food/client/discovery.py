@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from food.client.status import parse
+from food.client.failover_hint import NO_NODE_ANSWERS, failover_hint
+from food.client.status import NodeStatus, parse
 from food.shared.addresses import SOCKET_PATH_LIMIT_BYTES, is_numeric_address
 from food.shared.codec import pack
 
 PROBE_EVERY_S = 0.1  # how often all nodes are asked while a request waits for a primary
 CLAIM_FRESH_S = 1.0  # a node's claim to be primary counts for this long after its answer
+STATUS_FRESH_S = 1.0  # an older status does not explain a timeout
 OTHERS_AFTER_S = 0.5  # without a primary; then the other members are asked as well
 LEARNED_MAX = 16  # endpoints that nodes named, beside the configured ones
 ENDPOINT_CHARS_MAX = 256
@@ -86,6 +88,7 @@ class PrimaryFinder:
         self.wanted = True  # a request waits for a primary, so probe the nodes
         self.infos: dict[str, dict[str, Any]] = {}  # each endpoint's last answer to a probe, as it came
         self.failed: dict[str, str] = {}  # endpoints that cannot be connected to, and why
+        self._statuses: dict[str, tuple[float, NodeStatus]] = {}  # `infos` parsed, each with its time of arrival
         self._claims: dict[str, Claim] = {}
         self._refused: dict[str, float] = {}  # when an endpoint last said that it is not primary
         self._last_seen: dict[str, LastSeen] = {}
@@ -128,6 +131,7 @@ class PrimaryFinder:
         self.infos[endpoint] = info
         self.failed.pop(endpoint, None)
         found = parse(info)
+        self._statuses[endpoint] = now, found
         named = found.node is not None and found.role is not None
         self._last_seen[endpoint] = LastSeen(
             now, f"{found.node:.60} is {found.role:.20}" if named else "answers, unnamed"
@@ -184,6 +188,15 @@ class PrimaryFinder:
         if self._claims:
             parts.append("foodctl status shows why the primary does not serve")
         return "; ".join(parts)
+
+    def explain_timeout(self, now: float) -> str:
+        """Return what the client knows about a failover, with the remedy, or "" if nothing points to one."""
+        since = now - STATUS_FRESH_S
+        if statuses := [status for at, status in self._statuses.values() if at >= since]:
+            return failover_hint(statuses)
+        # Silence means something only if the nodes were probed all that time, and no connection error explains it.
+        probed = self._seeking_since is not None and self._seeking_since <= since <= self._next_probe
+        return NO_NODE_ANSWERS if probed and any(one not in self.failed for one in self.endpoints) else ""
 
     def _not_primary(self, endpoint: str, now: float) -> None:
         self._claims.pop(endpoint, None)

@@ -543,6 +543,8 @@ class Requester:
             limit_s = self.deadline - self.started
             nodes = self.finder.describe(now)
             text = f"{self.request or 'close'}: no primary answered within {limit_s:.1f} s{why}: {nodes}"
+            if hint := self.finder.explain_timeout(now):
+                text += f". {hint}"
         if self._phase in ("write", "members") and self.call.uncertain:
             return self._end(Outcome(None, OutcomeUnknown(f"{text}. It took effect once, still may, or never will")))
         return self._end(Outcome(None, Unavailable(text)))

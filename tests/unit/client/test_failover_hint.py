@@ -1,0 +1,78 @@
+"""A timeout claims a failover only if the nodes' current codes show one."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from food.client.discovery import PrimaryFinder
+from food.client.errors import OutcomeUnknown
+from food.client.failover_hint import NO_NODE_ANSWERS
+from food.client.retry import Request, Requester
+
+pytestmark = pytest.mark.quick
+
+
+def status(node: str, role: str, code: str, *, silent: str = "", size: int = 2, primary: str = "n1") -> dict[str, Any]:
+    members = [
+        {"node": name, "voting": True, "answers": name != silent, "role": "primary" if name == primary else "backup"}
+        for name in ("n1", "n2", "n3")[:size]
+    ]
+    return {"node": node, "role": role, "epoch": [1, "s"], "self": {"why_code": code}, "members": members}
+
+
+SURVIVOR = status("n2", "backup", "awaiting_takeover", silent="n1")
+WAITING_PRIMARY = status("n1", "primary", "peer_silent", silent="n2")
+ONE_OF_THREE = status("n2", "backup", "in_sync", silent="n1", size=3)
+
+
+@pytest.mark.parametrize(
+    ("statuses", "begins"),
+    [
+        ([SURVIVOR], "Waiting for a failover: n2 has lost contact with n1, and takes over"),
+        ([WAITING_PRIMARY], "Waiting for a failover: the primary n1 has lost contact with n2, and continues alone"),
+        ([ONE_OF_THREE], "Waiting for a failover: n2 reaches no primary"),
+        ([status("n2", "candidate", "in_sync")], "Waiting for a failover: n2 is being promoted"),
+        ([SURVIVOR, WAITING_PRIMARY], "n2 has lost contact with n1, although both answer this client"),
+        ([status("n2", "backup", "peer_silent", silent="n1")], "The failover is blocked"),
+        ([status("n2", "backup", "peer_silent_fencing_failed", silent="n1")], "The failover is blocked"),
+        ([status("n1", "primary", "peer_silent_fencing_disabled", silent="n2")], "The failover is blocked"),
+        ([status("n2", "backup", "in_sync")], ""),  # only the client has lost the primary
+        ([ONE_OF_THREE, status("n1", "primary", "primary", size=3)], ""),
+        ([ONE_OF_THREE, status("n3", "backup", "in_sync", size=3)], ""),
+        ([status("n2", "backup", "unpromoted_blocked", silent="n1", size=3)], ""),
+        ([status("n2", "backup", "bootstrap_ready", primary="")], ""),
+        ([status("n2", "backup", "a_code_of_a_newer_version", silent="n1")], ""),
+        ([{}], ""),
+    ],
+)
+def test_hint_follows_the_codes(statuses: list[dict[str, Any]], begins: str) -> None:
+    finder = PrimaryFinder(["a:1", "b:1"])
+    for endpoint, one in zip(finder.endpoints, statuses, strict=False):
+        finder.on_info(endpoint, one, 0.0)
+    hint = finder.explain_timeout(0.1)
+    assert hint.startswith(begins) and bool(hint) == bool(begins), hint
+    assert finder.explain_timeout(5.0) == "", "an old status explains nothing"
+
+
+def test_silence_is_reported_only_after_unanswered_probes() -> None:
+    finder = PrimaryFinder(["a:1"])
+    assert finder.probes(0.0) and finder.explain_timeout(0.2) == ""
+    assert finder.explain_timeout(5.0) == "", "nobody was asked recently"
+    finder.wanted = True
+    assert finder.probes(5.0) and finder.explain_timeout(5.0) == NO_NODE_ANSWERS
+    finder.on_failed("a:1", "the key is refused", 5.0)
+    assert finder.explain_timeout(5.0) == ""
+
+
+def test_hint_keeps_an_unknown_outcome_unknown() -> None:
+    requester = Requester(PrimaryFinder(["a:1"]))
+    requester.session.opened(7)
+    requester.submit(Request("w", "put", (b"k", b"v")), 0.0, 5.0)
+    requester.frame()
+    requester.sent("a:1", 0.0)
+    requester.finder.on_info("a:1", WAITING_PRIMARY, 4.9)
+    outcome = requester.expire(5.0)
+    assert outcome and type(outcome.error) is OutcomeUnknown
+    assert "Waiting for a failover" in str(outcome.error) and str(outcome.error).endswith("or never will")
