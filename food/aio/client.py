@@ -30,7 +30,10 @@ class Client(Keys):
     """A connection to the cluster, for any number of threads or tasks. A child process needs one of its own."""
 
     def lease(self, ttl_s: float = 10.0) -> Lease:
-        """`async with food.lease(ttl_s=10) as lease:`. Its keys expire within `ttl_s` after this process dies."""
+        """`async with food.lease(ttl_s=40) as lease:`. Its keys expire within `ttl_s` after this process dies.
+
+        The default is too short to outlast the loss of a node: see `Lease`.
+        """
         return Lease(self, ttl_s)
 
     def lock(self, key: Text, lease: Lease, name: Text = "", wait_s: float | None = None) -> Locking:

@@ -34,10 +34,11 @@ def now_s() -> float:
 
 
 class Lease:
-    """`async with food.lease(ttl_s=10) as lease:` keeps a lease alive in the background, and ends it after the block.
+    """`async with food.lease(ttl_s=40) as lease:` keeps a lease alive in the background, and ends it after the block.
 
-    It is lost if no primary answers for `ttl_s`, or if the process is stopped for so long. Its keys are then
-    deleted, and `begin` creates a new lease.
+    It is lost `ttl_s` after its last successful renewal was sent. Renewals are a third of `ttl_s` apart, so it is sure
+    to outlast a failover, or a pause of this process, only if that takes less than two thirds of `ttl_s`. The keys of a
+    lost lease are deleted, and `begin` creates a new lease.
     """
 
     def __init__(self, food: Keys, ttl_s: float):

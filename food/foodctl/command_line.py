@@ -53,8 +53,8 @@ EXAMPLES = {
     "lease renew": "lease renew 4711",
     "lease revoke": "lease revoke 4711",
     "lease show": "lease show 4711",
-    "lock": "lock --wait 60 nightly /usr/local/bin/nightly",
-    "elect": "elect mailer /usr/local/bin/mailer",
+    "lock": "lock --ttl 40 --timeout 30 --wait 60 nightly /usr/local/bin/nightly",
+    "elect": "elect --ttl 40 --timeout 30 mailer /usr/local/bin/mailer",
     "backup": "backup food.backup",
     "check-backup": "check-backup food.backup",
     "restore": "restore food.backup",
@@ -464,7 +464,10 @@ def _coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -> No
             "Manages leases. A lease that is not renewed expires, and its keys are deleted.",
         )
     )
-    ttl = "how long others wait for the lock if this machine dies (default: %(default)g)"
+    ttl = (
+        "how long others wait for the lock if this machine dies; the command is stopped if a failover takes about two "
+        "thirds of this time (default: %(default)g)"
+    )
     for name, run, text in (
         ("lock", coordination.do_lock, "Waits for a lock, runs a command while holding it, and releases it."),
         ("elect", coordination.do_elect, "Runs a command on one machine at a time: when one dies, another takes over."),

@@ -177,7 +177,10 @@ def do_lock(options: argparse.Namespace) -> int:
         with _ending_after_sigterm(), client.lock(typed(options.key), lease, _name(options), options.wait) as term:
             code = _run(options, term, lease)
         if code is None:
-            raise LeaseLost(f"the lock {options.key} was lost, so the command was stopped")
+            raise LeaseLost(
+                f"the lock {options.key} was lost, so the command was stopped. "
+                f"If a failover caused this, raise --ttl, which is {options.ttl:g} s"
+            )
         return code
 
 
