@@ -20,6 +20,7 @@ from food.client.endpoints import require_linux, socket_for_keys
 from food.client.errors import FoodError, Unavailable
 from food.client.keyring import Keyring
 from food.client.retry import Outcome, Request, Requester
+from food.client.selinux import selinux_denial
 from food.client.status import Status, parse
 
 ROUND_MS = 20  # the longest sleep before the retry rules are asked again
@@ -155,6 +156,9 @@ class Sockets:
             self.finder.on_failed(endpoint, str(error), now)
             self._paused_until[endpoint] = now + REFUSED_PAUSE_S
             return None
+        path = endpoint.removeprefix("ipc://")
+        if path.startswith("/") and (denial := selinux_denial(path)):  # ZeroMQ would retry without reporting it
+            self.finder.on_failed(endpoint, denial, time.monotonic())
         assert connection.events
         self._by_socket |= dict.fromkeys(connection.sockets, connection)
         for socket in connection.sockets:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 
 from food.client.discovery import address
 from food.client.errors import FoodError, Unavailable
+from food.client.selinux import selinux_denial
 
 RUN_DIR = "/run/food"
 USUAL_NAME = "food"
@@ -60,6 +61,11 @@ def own_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:
     if len(found) == 1 and not node_id:
         require_only_clone(found[0].split("/")[-2], run_dir)
     found = found or sorted(filter(listens, glob.glob(f"{glob.escape(dev_run_dir())}/{name}/client.sock")))
+    if len(found) < 2:  # a denied directory hides its socket, so try the likely paths
+        directories = glob.glob(f"{glob.escape(run_dir)}/{name}") or [f"{run_dir}/{node_id or USUAL_NAME}"]
+        for path in found or [f"{directory}/client.sock" for directory in sorted(directories)]:
+            if denial := selinux_denial(path):
+                raise Unavailable(denial)
     if not found and node_id and (others := sorted(glob.glob(f"{glob.escape(run_dir)}/*/client.sock"))):
         names = ", ".join(path.split("/")[-2] for path in others)
         raise Unavailable(

@@ -1,0 +1,62 @@
+"""A client names SELinux when it denies client.sock. The process's context and the kernel's EACCES are stand-ins."""
+
+import errno
+import os
+import socket
+
+import pytest
+
+from food.client import Client, Unavailable, selinux
+from food.client.endpoints import own_socket
+
+DENIED = r"SELinux denies this process \(nrpe_t\) access to \S+/food/client.sock: use TCP"
+
+
+@pytest.fixture
+def path(tmp_path, monkeypatch):
+    """Return the path of a client.sock that this process, as nrpe_t, is denied."""
+    (tmp_path / "context").write_text("system_u:system_r:nrpe_t:s0\0")
+    monkeypatch.setattr(selinux, "OWN_CONTEXT", str(tmp_path / "context"))
+    monkeypatch.setattr(socket.socket, "connect_ex", lambda *_: errno.EACCES)
+    (tmp_path / "run/food").mkdir(parents=True)
+    return tmp_path / "run/food/client.sock"
+
+
+@pytest.mark.parametrize("node_id", [None, "food"])
+@pytest.mark.parametrize("visible", ["socket", "directory", "nothing"])
+def test_the_denial_is_named_wherever_it_happens(path, visible, node_id):
+    if visible == "socket":
+        path.touch()
+    elif visible == "nothing":
+        path.parent.rmdir()
+    with pytest.raises(Unavailable, match=DENIED):
+        own_socket(node_id, str(path.parents[1]))
+
+
+def test_the_denial_is_named_for_an_explicit_endpoint(path):
+    with Client([str(path)], timeout_s=0.1) as client, pytest.raises(Unavailable, match=DENIED):
+        client.get("key")
+
+
+@pytest.mark.parametrize("cause", ["AppArmor's context", "no socket", "the modes"])
+def test_other_causes_are_not_blamed_on_selinux(path, tmp_path, monkeypatch, cause):
+    if cause == "AppArmor's context":
+        (tmp_path / "context").write_text("docker-default (enforce)\n")
+    elif cause == "no socket":
+        monkeypatch.setattr(socket.socket, "connect_ex", lambda *_: errno.ENOENT)
+    else:
+        path.parent.chmod(0o700)
+        monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    with pytest.raises(Unavailable, match="neither root nor in group food"):
+        own_socket(None, str(path.parents[1]))
+
+
+def test_a_member_of_the_group_passes_the_modes(path, monkeypatch):
+    path.touch()
+    path.chmod(0o660)
+    monkeypatch.chdir(path.parent)  # the directories above are pytest's, and closed to other users
+    path.parent.chmod(0o750)
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    assert selinux.selinux_denial(path.name)
+    path.chmod(0o640)
+    assert not selinux.selinux_denial(path.name)
