@@ -51,6 +51,8 @@ systemd-tmpfiles --create food.conf
 %{site}/food
 /usr/bin/food
 /usr/bin/foodctl
+/usr/lib/firewalld/services/food.xml
+/usr/lib/firewalld/services/food-client.xml
 /usr/lib/ocf/resource.d/food
 /usr/lib/systemd/system/food@.service
 /usr/lib/systemd/system/food-backup@.service

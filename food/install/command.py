@@ -67,7 +67,7 @@ def _stage(args: argparse.Namespace) -> Iterable[str]:
     if root == node.ROOT:
         raise Refused("--root / would leave out the checks and the user: for this machine, give no --root")
     if args.remove:
-        files.remove(root, agent=True)
+        files.remove(root, shared_with_package=True)
         return [f"food is removed from {root}"]
     if args.site:  # its Python is that of another machine
         layout = files.Layout("/usr", args.site, packaged=True)

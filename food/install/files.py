@@ -28,9 +28,12 @@ CARRIED = (
     "deploy/*.timer",
     "deploy/man/*",
     "deploy/completion/*",
+    "deploy/firewalld/*",
     "deploy/debian/food.postrm",
 )
 AGENT = "/usr/lib/ocf/resource.d/food/food"
+# firewalld does not read /usr/local, and /etc/firewalld holds the administrator's own definitions.
+FIREWALLD_SERVICES = "/usr/lib/firewalld/services"
 COMMANDS = {"food": "food.__main__", "foodctl": "food.foodctl.__main__"}
 
 
@@ -53,6 +56,8 @@ def places(layout: Layout) -> Iterator[tuple[str, str]]:
     for page in ("foodctl.1", "ocf_food_food.7", "food.8"):
         yield f"deploy/man/{page}", f"{shared}/man/man{page[-1]}/{page}"
     yield "deploy/completion/foodctl", f"{shared}/bash-completion/completions/foodctl"
+    for service in ("food.xml", "food-client.xml"):
+        yield f"deploy/firewalld/{service}", f"{FIREWALLD_SERVICES}/{service}"
     if layout.packaged:
         yield "deploy/sysusers.conf", "/usr/lib/sysusers.d/food.conf"
         yield "deploy/tmpfiles.conf", "/usr/lib/tmpfiles.d/food.conf"
@@ -111,15 +116,19 @@ def put(root: Path, layout: Layout, python: str, version: str) -> None:
                 fresh.unlink()
 
 
-def remove(root: Path, *, agent: bool) -> None:
-    """Removes what `put` writes for LOCAL. The agent's path is the same in a package, so that one may have to stay."""
-    paths = [place for _, place in reversed([*places(LOCAL)]) if agent or place != AGENT]
+def remove(root: Path, *, shared_with_package: bool) -> None:
+    """Remove what `put` writes for LOCAL. The files below /usr/lib have the same paths in a package, and may stay."""
+    paths = [
+        place for _, place in reversed([*places(LOCAL)]) if shared_with_package or not place.startswith("/usr/lib/")
+    ]
     for place in (*paths, *(f"{LOCAL.prefix}/bin/{name}" for name in COMMANDS)):
         _below(root, place).unlink(missing_ok=True)
     library = _below(root, LOCAL.library)
     for name in ("food", "food.new", "food.old"):  # and nothing else: the virtual environment may be here, too
         _remove_tree(library / name)
-    for place in (LOCAL.library, f"{LOCAL.prefix}/lib/systemd/system/pacemaker.service.d", os.path.dirname(AGENT)):
+    drop_ins = f"{LOCAL.prefix}/lib/systemd/system/pacemaker.service.d"
+    firewalld = (FIREWALLD_SERVICES, os.path.dirname(FIREWALLD_SERVICES))
+    for place in (LOCAL.library, drop_ins, os.path.dirname(AGENT), *firewalld):
         with suppress(OSError):  # it is not empty
             _below(root, place).rmdir()
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from food.install import Refused, files, python
+from food.install import Refused, files, hardening, python
 
 ROOT = Path("/")
 USER = "food"
@@ -39,6 +39,7 @@ def install(interpreter: str) -> Iterator[str]:
     files.put(ROOT, files.LOCAL, interpreter, version)
     _read_units()
     yield from warnings
+    yield from hardening.warnings(interpreter)
     if not _tool("crm_attribute"):
         yield "Pacemaker's commands are missing here: install Pacemaker and Corosync"
     for name in _running():
@@ -50,7 +51,7 @@ def install(interpreter: str) -> Iterator[str]:
 def remove() -> Iterator[str]:
     """Yields what the operator should know."""
     if _has_package():
-        files.remove(ROOT, agent=False)
+        files.remove(ROOT, shared_with_package=False)
         _read_units()
         yield "removed what had been installed into /usr/local; food's package stays"
         return
@@ -60,7 +61,7 @@ def remove() -> Iterator[str]:
             f" systemctl disable --now food@{name} if that started it"
         )
     purge = (files.SOURCE / "deploy/debian/food.postrm").read_text("utf-8")  # before it is removed with the library
-    files.remove(ROOT, agent=True)
+    files.remove(ROOT, shared_with_package=True)
     # As the package does, which also tells systemd. Its last line is about the user, whom a package never deletes.
     stores = _run("sh", "-c", purge, "food.postrm", "purge").splitlines()[:-1]
     yield from stores

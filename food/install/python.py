@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from food.install import Refused
+from food.shared import blake2b_check, fapolicyd
 
 SYSTEM_PYTHON = "/usr/bin/python3"
 NEEDED = {"zmq": "pyzmq", "msgpack": "msgpack", "sortedcontainers": "sortedcontainers"}  # module: its name for pip
@@ -26,6 +27,7 @@ for name in sys.argv[1:]:
     except Exception:  # whatever the cause, a module that is not printed counts as missing
         pass
 """
+PRINT_HASH_REFUSAL = "import runpy, sys; print(runpy.run_path(sys.argv[1])['hash_refusal']())"
 
 
 def find(name: str) -> str:
@@ -46,7 +48,9 @@ def find(name: str) -> str:
 
 
 def check(python: str, user: str) -> list[str]:
-    """Raises Refused unless both root and `user` can import what food needs. Returns warnings."""
+    """Raise Refused unless `python` has BLAKE2b, and root and `user` can import what food needs. Return warnings."""
+    if refusal := _run(python, PRINT_HASH_REFUSAL, blake2b_check.__file__).stdout.strip():  # as in FIPS mode
+        raise Refused(refusal)
     found = _imported(python, [*OF_PYTHON, *NEEDED, *FOR_ETCD])
     if missing := [name for name in OF_PYTHON if name not in found]:
         raise Refused(f"{python} lacks {' and '.join(missing)} of the standard library: install a complete Python")
@@ -102,6 +106,9 @@ def _check_readable(python: str, found: dict[str, str], user: str) -> None:
     home = Path(python).parent.parent
     if closed and closed.is_relative_to(home) and (home / "pyvenv.cfg").exists():  # made with a narrow umask
         raise Refused(f"{text}, because {closed} is closed to other users: chmod -R a+rX {home}")
+    if not closed and fapolicyd.is_running():
+        command = fapolicyd.command_to_trust(python)
+        raise Refused(f"{text} while fapolicyd does not trust its files. Trust them, and install again: {command}")
     because = f", because {closed} is closed to other users" if closed else ""
     raise Refused(f"{text}{because}: create the virtual environment in /opt/food, from a Python that everybody can run")
 

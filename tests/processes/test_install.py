@@ -37,6 +37,7 @@ def test_install_twice_and_remove(tmp_path: Path) -> None:
         systemd-analyze verify /usr/local/lib/systemd/system/food@a.service
         [ -e /usr/local/lib/systemd/system/food@.service ]
         [ -e /etc/needrestart/conf.d/food-local.conf ]
+        ls /usr/lib/firewalld/services/food.xml /usr/lib/firewalld/services/food-client.xml
         ls /usr/local/share/man/man1/foodctl.1 /usr/local/share/man/man8/food.8
         grep -q _foodctl /usr/local/share/bash-completion/completions/foodctl
         {INSTALL} --remove
@@ -46,6 +47,7 @@ def test_install_twice_and_remove(tmp_path: Path) -> None:
         [ ! -e /usr/lib/ocf/resource.d/food ]
         [ ! -e /usr/local/lib/systemd/system/food@.service ]
         [ ! -e /etc/needrestart/conf.d/food-local.conf ]
+        [ ! -e /usr/lib/firewalld/services/food.xml ]
         [ -z "$(find /usr/local/share -name '*food*')" ]
         [ ! -e /var/lib/food ] && ! getent passwd food && ! getent group food && echo complete
         """,
@@ -138,6 +140,21 @@ write("/etc/food/gone.place", dict(data_dir="/var/lib/food/gone", mount="/var/li
 def virtual_environment(place: str) -> str:
     """Lines that make one, with Debian's libraries."""
     return f"/usr/bin/python3 -m venv --without-pip --system-site-packages {place}"
+
+
+def test_fips_mode_is_refused_before_anything_changes(tmp_path: Path) -> None:
+    """The stand-in for RHEL's BLAKE2b is only in the Python that would run food, not in the installer's."""
+    done = in_scratch(
+        tmp_path,
+        f"""
+        {virtual_environment("/run/venv")}
+        echo 'import hashlib; hashlib.blake2b = lambda data: None' >$(echo /run/venv/lib/*/site-packages)/fips.pth
+        (! env -C {ROOT} /usr/bin/python3 -B -m food install --python /run/venv/bin/python)
+        [ ! -e /usr/local/lib/food ] && [ ! -e /var/lib/food ] && ! getent passwd food && echo complete
+        """,
+    )
+    assert done.stdout.strip().endswith("complete"), done.stdout + done.stderr
+    assert "/run/venv/bin/python refuses BLAKE2b, which food's checksums need: turn FIPS mode off" in done.stderr
 
 
 @only_long

@@ -39,7 +39,7 @@ MAY_IMPORT = {
     "aio": {"aio", "client", "conditions", "shared"},
     "etcd_snapshot": {"etcd_snapshot"},
     "foodctl": {"foodctl", "etcd_snapshot", "client", "conditions", "shared"},
-    "install": {"install"},
+    "install": {"install", "shared.blake2b_check", "shared.fapolicyd", "shared.firewalld"},
     "gateway": {"gateway", "etcd_snapshot", "aio", "client", "conditions", "shared"},
 }
 

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from food.conditions.catalog import Condition
 from food.foodctl.doctor.cib import Cib, Resource
 from food.foodctl.doctor.commands import Commands
+from food.foodctl.doctor.finding import Finding
 
 
 class Certificates(NamedTuple):
@@ -78,6 +79,7 @@ class Facts:
     # None if the scheduler could not be asked.
     locations: Sequence[Location] | None = None
     forecast: Forecast | None = None
+    host_findings: Sequence[Finding] = ()  # about this node's operating system
 
     @property
     def commands(self) -> Commands:

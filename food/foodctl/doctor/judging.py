@@ -12,7 +12,7 @@ def judge(facts: Facts) -> list[Finding]:
     """The worst come first, and none comes twice."""
     pair = any(is_pair(facts, food) for food in facts.foods) if facts.foods else len(facts.nodes) == 2
     general = [*management.examine_cluster(facts), *fencing.examine(facts, pair), *quorum.examine(facts)]
-    found = list(general)
+    found = [*general, *facts.host_findings]
     for food in facts.foods:
         own = [*management.examine(facts, food), *placement.examine(facts, food)]
         found = [*outage.examine(facts, food), *found]

@@ -14,9 +14,10 @@ from food import __version__
 from food.client.client import Client
 from food.client.errors import Unavailable
 from food.client.status import Status
-from food.foodctl.doctor import fencing, outage, scheduler
+from food.foodctl.doctor import fencing, firewall, hardening, outage, sbd_config, scheduler
 from food.foodctl.doctor.cib import Cib, Resource, score
 from food.foodctl.doctor.facts import Certificates, Facts, Food, resources_of_food
+from food.foodctl.doctor.finding import Finding
 from food.foodctl.doctor.tools import is_installed, run
 from food.foodctl.endpoints import whom_to_ask
 from food.foodctl.health import probe
@@ -47,7 +48,17 @@ def read(resource: str | None, timeout_s: float | None = None) -> Facts:
     foods = [food._replace(hidden_failures=hidden_failures(facts.cib, food.resource)) for food in facts.foods]
     facts = scheduler.ask(dataclasses.replace(facts, foods=foods))
     votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
+    facts = dataclasses.replace(facts, host_findings=[*examine_host(facts)])
     return dataclasses.replace(facts, device_votes=votes, fencer=dict(ask_fencer(facts)))
+
+
+def examine_host(facts: Facts) -> Iterator[Finding]:
+    """Yield the findings about this node's operating system."""
+    yield from sbd_config.examine(facts)
+    for food in facts.foods:
+        parameters = parameters_of(food.resource)
+        yield from hardening.examine(facts, food, parameters)
+        yield from firewall.examine(facts, food, parameters)
 
 
 def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:

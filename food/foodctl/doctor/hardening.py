@@ -1,0 +1,96 @@
+"""Findings about this node's hardening: FIPS mode, fapolicyd and SELinux."""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import pwd
+import re
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+
+from food.foodctl.doctor.facts import Facts, Food
+from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+from food.foodctl.doctor.tools import TOOL_S
+from food.shared import fapolicyd
+from food.shared.blake2b_check import hash_refusal
+
+PACKAGES = ("food", "zmq", "msgpack", "sortedcontainers", "hpack", "prometheus_client", "uvloop")
+# fapolicyd denies with EPERM, file modes with EACCES. Bytecode is skipped: without it, Python reads the source.
+PRINT_DENIED_DIRECTORIES = r"""
+import errno, os, re, sys
+def is_denied(path):
+    try:
+        open(path, "rb").close()
+    except OSError as error:
+        return error.errno == errno.EPERM
+for top in sys.argv[1:]:
+    paths = (os.path.join(directory, name) for directory, _, names in os.walk(top) for name in names)
+    if any(is_denied(path) for path in paths if re.search(r"\.(py|so[.\d]*)$", path)):
+        print(top)
+"""
+AUDIT_LOG = "/var/log/audit/audit.log"
+AUDIT_TAIL_BYTES = 4 * 1024 * 1024
+DENIAL_AGE_MAX_S = 3600  # an older denial may have been fixed
+
+
+def examine(facts: Facts, food: Food, parameters: Mapping[str, str]) -> Iterator[Finding]:
+    name, user = food.resource.id, parameters.get("user", "food")
+    if refusal := hash_refusal():
+        yield Finding(DANGER, "fips-mode", f"food cannot start on {facts.local}", refusal)
+    if fapolicyd.is_running() and (denied := _denied_code(user)):
+        yield Finding(
+            DANGER,
+            "fapolicyd",
+            f"fapolicyd keeps the user {user} from loading {', '.join(denied)}, so {name} cannot start or restart"
+            f" on {facts.local}",
+            "Trust the files, on every node and after every upgrade",
+            fapolicyd.command_to_trust(sys.executable, denied),
+        )
+    if clients := _denied_by_selinux(name, facts.now):
+        yield Finding(
+            WARNING,
+            "selinux-denial",
+            f"within the last hour, SELinux on {facts.local} denied {', '.join(clients)} access to the client socket"
+            f" of {name}",
+            "Let such clients use TCP and a key file, or run them unconfined. To see the denials",
+            "ausearch --message AVC --start today",
+        )
+
+
+def _denied_code(user: str) -> list[str]:
+    """Return the directories of the Python packages in which fapolicyd denies `user` a file."""
+    specs = filter(None, map(importlib.util.find_spec, PACKAGES))
+    directories = [path for spec in specs for path in spec.submodule_search_locations or ()]
+    argv = [sys.executable, "-IS", "-c", PRINT_DENIED_DIRECTORIES, *directories]
+    try:
+        entry = pwd.getpwnam(user)
+        output = subprocess.check_output(
+            argv, stderr=subprocess.DEVNULL, timeout=TOOL_S, user=entry.pw_uid, group=entry.pw_gid, extra_groups=[]
+        )
+    except (KeyError, OSError, subprocess.SubprocessError):
+        return []
+    return os.fsdecode(output).splitlines()
+
+
+def _denied_by_selinux(resource: str, now: float) -> list[str]:
+    """Return the programs, with their domains, that were recently denied the resource's client.sock or directory."""
+    try:
+        with open(AUDIT_LOG, "rb") as log:
+            log.seek(max(os.fstat(log.fileno()).st_size - AUDIT_TAIL_BYTES, 0))
+            text = log.read(AUDIT_TAIL_BYTES).decode(errors="replace")
+    except OSError:
+        return []
+    clients = set()
+    for logged_at, record in re.findall(r"type=AVC msg=audit\((\d+)\.[\d:]+\): avc: +denied (.*)", text):
+        fields = dict(re.findall(r'(\w+)="?([^"\s]*)', record))
+        # Only a denied connect has the whole path. A denied file or directory has its name and its label.
+        is_socket = fields.get("path", "").endswith(f"/run/food/{resource}/client.sock") or (
+            fields.get("name") in ("client.sock", "food", resource)
+            and re.search(r":(cluster_)?var_run_t:", fields.get("tcontext", ""))
+        )
+        domain = re.search(r":(\w+_t)\b", fields.get("scontext", ""))
+        if is_socket and domain and fields.get("permissive") != "1" and now - int(logged_at) <= DENIAL_AGE_MAX_S:
+            clients.add(f"{fields.get('comm', 'a program')} ({domain[1]})")
+    return sorted(clients)
