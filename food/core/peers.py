@@ -39,6 +39,7 @@ class Peers:
         self.round = 0
         self._asked_ms: dict[int, int] = {}  # by round
         self.known: dict[str, Peer] = {}  # by store: who has answered this process
+        self.identified: set[str] = set()  # stores that have named their process in an answer, which pairing needs
         self.latest_starts: dict[str, int] = {}  # by store: the latest process that asked or answered, by its number
         self.replaced: dict[str, Peer] = {}  # by store: the last answer of one whose node has another store now
         self._replaced_round: dict[str, int] = {}  # by store: the last question before that became known
@@ -66,10 +67,21 @@ class Peers:
 
     @property
     def _enough_answered(self) -> bool:
-        """Whether this process may vote, or take part in the founding."""
+        """Return whether this process has heard enough to vote, to be paired, or to take part in the bootstrap."""
         if self._local.log.members is None:
             return len(self.known) >= len(self._local.founding.nodes) - 1
+        if self.awaits_identity:
+            return False
         return quorum.holds(self._local.voters, {self._local.store, *self.known})
+
+    @property
+    def awaits_identity(self) -> bool:
+        """Return whether this is one of two members, and the other one has never named its process to this one.
+
+        A first answer may omit the name (see `Replica._on_ask`). Without it, the peer's exit cannot be proven.
+        """
+        voters = self._local.voters
+        return len(voters) == 2 and not self.identified.intersection(voters)
 
     def on_answer(self, sender: Member, answer: Answer) -> str | None:
         """Returns why this store must not be used any more, or None."""
@@ -92,6 +104,8 @@ class Peers:
 
     def _note_answer(self, sender: Member, answer: Answer, asked_ms: int) -> None:
         self.known[sender.store] = Peer(sender, answer, asked_ms)
+        if answer.own_incarnation:
+            self.identified.add(sender.store)
         self._note_start(sender, answer.own_incarnation)
         for store in [s for s, peer in self.known.items() if peer.member.node == sender.node and s != sender.store]:
             former = self.known.pop(store)  # the node's disk was replaced: it has one store at a time

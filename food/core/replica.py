@@ -718,6 +718,9 @@ class Replica:
         needs_all = not local.members_pending and quorum.majority(local.voters) == len(local.voters)
         isolated = primary is not None and leads and self._isolated(primary, now_ms)
         peers = {} if leads and not isolated else self.peers.recent(now_ms, environment.isolation_ms)
+        if self.peers.awaits_identity:
+            # No score yet: if the peer stopped now, Pacemaker would promote this node, and the promotion would fail.
+            peers = {store: peer for store, peer in peers.items() if store not in local.voters}
         return Situation(
             role=self.role,
             lost_role=self.lost_role,

@@ -88,20 +88,20 @@ SHOWN: dict[str, Shown] = {
     "paired_under_different_lists": Shown(10, "pair", "Violation: no two epochs that are led share a number"),
     "a_later_process_is_not_noticed": Shown(14, "pair", "Violation: one of two goes on alone only after the end "),
     "an_end_without_a_beginning": Shown(20, "pair", "Violation: one of two goes on alone only after the end "),
-    "a_node_that_left_counts_as_fenced": Shown(53, "pair", "Violation: one of two goes on alone only after the end "),
+    "a_node_that_left_counts_as_fenced": Shown(17, "pair", "Violation: one of two goes on alone only after the end "),
     "a_newer_fencing_is_proof_enough": Shown(1, "pair", "Violation: one of two goes on alone only after the end "),
     "alone_in_memory_only": Shown(0, "pair", "Violation: the saved commit index is in the saved log"),
     "alone_without_a_new_list": Shown(0, "pair", "Violation: what is committed is on the disks of W membe"),
     "alone_in_the_former_primarys_epoch": Shown(48, "pair", "AssertionError: "),
-    "a_list_of_one_leads_at_once": Shown(15, "pair", "Violation: log matching: one position, one entry"),
+    "a_list_of_one_leads_at_once": Shown(3, "pair", "Violation: log matching: one position, one entry"),
     "the_former_two_are_not_asked": Shown(7, "pair", "Violation: until it is committed, a list that follows a"),
-    "taken_back_at_any_time": Shown(154, "pair", "Violation: one of two goes on alone only after the end "),
+    "taken_back_at_any_time": Shown(37, "pair", "Violation: one of two goes on alone only after the end "),
     "any_stop_counts": Shown(48, "pair", "Violation: one of two goes on alone only after the end "),
     "another_operation_is_enough": Shown(48, "pair", "Violation: one of two goes on alone only after the end "),
     "fenced_although_it_never_left_corosync": Shown(
         1, "pair", "Violation: one of two goes on alone only after the end "
     ),
-    "not_fenced_once_its_corosync_is_back": Shown(
+    "not_fenced_once_its_corosync_is_back": Shown(2, "pair", "Violation: liveness: the survivor does not go on alone "),
         18, "pair", "Violation: liveness: the survivor does not go on alone "
     ),
 }
