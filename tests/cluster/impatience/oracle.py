@@ -22,6 +22,7 @@ NO_CAUSE = re.compile(r"nobody is primary(; \S+: \??)*$")
 COUNTED = rf"Setting fail-count-{RESOURCE}#(\w+\[\w+\])[^:]*: \S+ -> (?:[1-9]|INFINITY)"
 CRASHED = r"(Could not initiate start) action for resource"
 FORGOTTEN = r"Result of monitor operation for \S+ on (\w+): .*the parameters have changed"
+NO_MAJORITY = r"Result of promote operation for \S+ on (\w+): .*isolated: no answer from ([\w, ]+) \("
 
 
 class Violated(Exception):
@@ -93,10 +94,19 @@ class Oracle:
         return [node for node in self.lab.nodes if wanted.isdigit() and wanted != self.cluster.runs_with(node, HARD)]
 
     def no_action_failed_without_a_fault(self, played: Round, victim: str) -> None:
-        """By the log, since a cleanup may have erased it. After a refresh, Pacemaker may forget the restart for a new
-        parameter: Stateful then keeps the old value, and food's primary fails a monitor to get the new one."""
+        """Check that the round's fault explains every failure. Reads the log, since a cleanup erases fail counts.
+
+        After a refresh, Pacemaker may forget the restart for a new parameter: Stateful then keeps the old value, and
+        food's primary fails a monitor to get the new one.
+
+        If the operator stops a second node of three before the killed one has recovered, no majority is left.
+        Pacemaker has already chosen the last node by then, and that promote must fail.
+        """
         excused = {victim, *(self.timeline.found(FORGOTTEN) if played.has("refresh") else ())}
         counted = self.timeline.found(COUNTED)
+        for node, silent in self.timeline.found(NO_MAJORITY):
+            if len(self.lab.nodes) > 2 and victim in silent.split(", "):
+                counted.discard(f"promote_0[{node}]")
         if failed := sorted(one for one in counted if one.partition("[")[2].rstrip("]") not in excused):
             raise Violated("failed", f"{failed}; {self.cluster.failures()}")
 
