@@ -102,6 +102,4 @@ SHOWN: dict[str, Shown] = {
         1, "pair", "Violation: one of two goes on alone only after the end "
     ),
     "not_fenced_once_its_corosync_is_back": Shown(2, "pair", "Violation: liveness: the survivor does not go on alone "),
-        18, "pair", "Violation: liveness: the survivor does not go on alone "
-    ),
 }
