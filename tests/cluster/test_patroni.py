@@ -1,12 +1,14 @@
 """Patroni keeps PostgreSQL available on two nodes. food is in etcd's place, with users on, as the handbook says.
 
 A transaction counts as committed once psql has said so. None of them may be missing after a failover. The release run
-does the same with a real etcd, to compare the times.
+does the same with a real etcd, to compare the times. A leader must also outlast the loss of the other node.
 """
 
 from __future__ import annotations
 
 import json
+import os
+import random
 import re
 import subprocess
 import threading
@@ -19,8 +21,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cluster import recipes
 from cluster.operations import RESOURCE, Cluster
-from lab import layout
+from lab import Lab, layout
+from support.long import SEED, size
 from support.marks import only_long, only_release
 from support.paths import ROOT
 
@@ -38,6 +42,18 @@ SUPERUSER["PATH"] = ":".join([*map(str, Path("/usr/lib/postgresql").glob("*/bin"
 FAILOVER_S = 180.0
 BOOTSTRAP_S = 240.0  # initdb and the first copy are slow on a busy machine
 ROUNDS_MIN = 20
+DEFAULT_TIMEOUTS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}  # Patroni's
+POWER_LOSSES = int(os.environ.get("FOOD_PATRONI_ROUNDS") or size(1, 1, 10))
+FENCE_DEVICE_S, FENCING_DELAY_S = 5, 7
+SLOW_FENCE_AGENT = f"""#!/bin/sh
+[ $# = 0 ] || exec /run/fence_real "$@"
+given=$(cat)
+case $given in *action=reboot*) sleep {FENCE_DEVICE_S} ;; esac
+echo "$given" | /run/fence_real
+"""
+INSTALL_FENCE_AGENT = """cat >/run/fence_slow; chmod 755 /run/fence_slow
+cp /usr/sbin/fence_lab /run/fence_real; mount --bind /run/fence_slow /usr/sbin/fence_lab"""
+RENEWED = "the leader with the lock"  # Patroni logs this after each renewal of the leader's lease
 UNDO = "auth disable", "user grant-role shared root", "user delete patroni", "role delete patroni", "del / --prefix"
 # Inserts every other number from $1 on, and writes down what was committed, and when. After an error it goes on.
 WRITER = """for ((i = $1; ; i += 2)); do
@@ -51,8 +67,9 @@ class Postgres:
 
     store = "food"
 
-    def __init__(self, cluster: Cluster):
-        self.cluster, self.lab = cluster, cluster.lab
+    def __init__(self, cluster: Cluster, timeouts: dict[str, int] = DEFAULT_TIMEOUTS):
+        """`timeouts` replace the page's, which would add half a minute to each failover of PostgreSQL."""
+        self.cluster, self.lab, self.timeouts = cluster, cluster.lab, timeouts
         self.disk = f"{DISK}/postgresql-{time.time_ns()}"  # each test begins without a database
         addresses = ",".join(map(self.lab.address, cluster.hosts))
         self.processes: list[subprocess.Popen[Any]] = []
@@ -66,6 +83,14 @@ class Postgres:
         self.cluster.settle()
         (commands,) = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.S)
         self.cluster.operator("sh", "-ec", f"mkdir -p /etc/patroni; echo SECRET >/etc/patroni/password\n{commands}")
+
+    def bootstrap(self) -> None:
+        """Set the store up and start Patroni on both nodes. Its leader is the node without food's primary."""
+        self.prepare()
+        for node in (*self.cluster.backups(), self.cluster.primary()):
+            self.configure(node)
+            self.start(node)
+            self.cluster.wait(self.leader, "a leader", BOOTSTRAP_S)
 
     def clean_up(self) -> None:
         self.cluster.operator("pcs", "resource", "update", RESOURCE, "etcd_port=", "etcd_local=", "quota_mib=")
@@ -94,6 +119,8 @@ class Postgres:
     def configure(self, node: str) -> None:
         whole, login = re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), re.S)
         text = re.sub(r"etcd3: .*\n", login, whole)
+        for name, seconds in self.timeouts.items():
+            text = re.sub(rf"\b{name}: \d+", f"{name}: {seconds}", text)
         (version,) = (path.parent.name for path in Path("/usr/lib/postgresql").glob("*/bin"))
         address = self.lab.address(node)
         text = text.replace("n1", node).replace("10.0.0.1", address).replace("/15/", f"/{version}/")
@@ -334,15 +361,92 @@ class Moving(PostgresWithEtcd):
 def postgres(two_nodes: Cluster, request: pytest.FixtureRequest) -> Iterator[Postgres]:
     two_nodes.settle()
     found: Postgres = request.param(two_nodes)
-    found.prepare()
-    # Patroni's first leader is the node without food's primary. The switchover then brings both together.
-    for node in (*two_nodes.backups(), two_nodes.primary()):
-        found.configure(node)
-        found.start(node)
-        two_nodes.wait(found.leader, "a leader", BOOTSTRAP_S)
+    found.bootstrap()
     yield found
     found.stop()
     found.clean_up()
+
+
+@pytest.fixture
+def slowly_fenced(tmp_path: Path) -> Iterator[Cluster]:
+    """Start two nodes with Corosync's default token, the recommended settings and a slow fence device."""
+    with Lab("patroni-tests", 2, token_ms=recipes.DEFAULT_TOKEN_MS, install=True) as lab:
+        cluster = Cluster(lab)
+        cluster.directory = tmp_path
+        cluster.create()
+        recipes.apply_recommended(lab)
+        cluster.operator("crm_attribute", "--name", "priority-fencing-delay", "--update", f"{FENCING_DELAY_S}s")
+        for node in lab.nodes:  # this lasts until a reboot, and the node that fences is never rebooted
+            lab.run(node, ["sh", "-ec", INSTALL_FENCE_AGENT], input=SLOW_FENCE_AGENT)
+        cluster.settle()
+        yield cluster
+
+
+@only_long
+@pytest.mark.timeout(600 + 300 * POWER_LOSSES)
+def test_leader_is_not_demoted_when_the_other_node_loses_power(slowly_fenced: Cluster, figures: Any) -> None:
+    """The lost node has food's primary and the synchronous standby. FOOD_PATRONI_ROUNDS sets the number of losses."""
+    cluster, lab, chance = slowly_fenced, slowly_fenced.lab, random.Random(SEED)
+    postgres = Postgres(cluster, timeouts={})
+    postgres.bootstrap()
+    leader = postgres.wait_in_sync()
+    (victim,) = {*cluster.hosts} - {leader}
+    env = {**SUPERUSER, "PGHOST": lab.address(leader)}
+
+    def leader_log() -> str:
+        return postgres.log(leader).read_text()
+
+    def postmaster() -> str:
+        return lab.run(leader, ["head", "-3", f"{DATA}/main/postmaster.pid"]).stdout
+
+    def wait_for_renewal() -> None:
+        renewals = leader_log().count(RENEWED)
+        cluster.wait(lambda: (log := leader_log()).count(RENEWED) > renewals or "demot" in log.lower(), "a renewal")
+        assert "demot" not in leader_log().lower(), leader_log()[-3000:]
+
+    def commit(statement: str) -> None:
+        lab.run(layout.CLIENT, ["psql", "-c", statement, "postgres"], env=env, timeout_s=FAILOVER_S)
+
+    started = postmaster()
+    commit("CREATE TABLE t (n int)")
+
+    # The page's command for a running cluster must turn Patroni's defaults into the page's configuration.
+    config = postgres.page(leader, "config")
+    defaults = [f"--set={name}={seconds}" for name, seconds in DEFAULT_TIMEOUTS.items()]
+    cluster.operator("patronictl", "-c", CONFIG, "edit-config", "--force", *defaults, "--pg=wal_sender_timeout=60s")
+    cluster.wait(lambda: postgres.page(leader, "config") not in (None, config), "Patroni's defaults")
+    wait_for_renewal()
+    (edit,) = re.findall(r"^patronictl .* edit-config .*", PAGE.read_text(), re.M)
+    cluster.operator(*edit.split())
+    cluster.wait(lambda: postgres.page(leader, "config") == config, "the page's configuration")
+    sender_timeout = config["postgresql"]["parameters"]["wal_sender_timeout"]
+    cluster.wait(lambda: postgres.sql("SHOW wal_sender_timeout").strip() == sender_timeout, "the reload of PostgreSQL")
+
+    for number in range(POWER_LOSSES):
+        if number:
+            lab.start(victim)
+            postgres.start(victim)
+            lab.wait_online()
+            cluster.settle()
+            cluster.operator("foodctl", "switchover", victim)
+        assert postgres.wait_in_sync() == leader
+        cluster.wait(lambda: cluster.status(victim).get("failover") == dict.fromkeys(cluster.hosts, ""), "readiness")
+        cluster.settle()
+        assert cluster.primary() == victim
+        time.sleep(chance.uniform(0, config["loop_wait"]))
+        lab.kill(victim)
+        lost = time.monotonic()
+        cluster.operator("foodctl", "--timeout", f"{FAILOVER_S}", "put", "round", str(number), node=leader)
+        event, pause_s = f"Patroni's standby loses power, round {number + 1}", time.monotonic() - lost
+        figures(f"{event}: food pauses", round(pause_s, 1), "s")
+        assert pause_s > FENCING_DELAY_S + FENCE_DEVICE_S, "the fencing was not delayed"
+        wait_for_renewal()
+        commit(f"INSERT INTO t VALUES ({number})")
+        figures(f"{event}: no commit", round(time.monotonic() - lost, 1), "s")
+        assert postmaster() == started and postgres.page(leader, "patroni")["timeline"] == 1
+        lab.wait_fenced(victim)
+    wait_for_renewal()
+    postgres.stop()
 
 
 @only_release
@@ -372,8 +476,8 @@ def test_patroni_keeps_its_leader_through_a_failover_of_food_and_keeps_its_token
     wait_seen(1)
 
     time.sleep(max(0, expired - time.time()))
-    rounds = log.read_text().count("the leader with the lock")
-    cluster.wait(lambda: log.read_text().count("the leader with the lock") > rounds, "a renewal of the lease")
+    rounds = log.read_text().count(RENEWED)
+    cluster.wait(lambda: log.read_text().count(RENEWED) > rounds, "a renewal of the lease")
     postgres.sql("CREATE TABLE t (n int)")  # Patroni writes the new position in the WAL to the store
     configure(2)
     wait_seen(2)
