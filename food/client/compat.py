@@ -69,6 +69,11 @@ def _add_member_codes(member: MemberStatus, status: NodeStatus) -> MemberStatus:
     return replace(member, state_code=_STATES.get(member.state, Code.UNSPECIFIED), advice=advice)
 
 
+def predates_codes(status: NodeStatus) -> bool:
+    """Return whether the status is from food 0.3.0 or older."""
+    return any("state_code" not in member.received for member in status.members)
+
+
 def reports_changed_secret(food_state: str) -> bool:
     """Return whether a food-state tells of a changed secret. Released daemons do not set the attribute food-secret."""
     return _SECRET_CHANGED in food_state

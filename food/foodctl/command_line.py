@@ -313,12 +313,17 @@ def parser() -> argparse.ArgumentParser:
         "member is missing, for example; 2 no primary is serving, an import is unfinished, or the store or the "
         "primary's disk is full; 3 unknown.",
     )
-    command(
+    doctor = command(
         "doctor",
         _do_doctor,
         "Checks the cluster's configuration, and prints one line for each finding, with the command that fixes it. "
         "Exits with 1 during an outage, or if a finding endangers data or failover. Run it as root on a node; it "
         "changes nothing.",
+    )
+    doctor.add_argument(
+        "--pause",
+        action="store_true",
+        help="also estimate how long the loss of each node would stop writes, and name settings that shorten it",
     )
     switchover = command(
         "switchover",

@@ -8,7 +8,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from itertools import chain, islice
 from shlex import quote
 from typing import TYPE_CHECKING, Any
@@ -401,7 +401,21 @@ def do_member_change(options: argparse.Namespace) -> int:
         nodes = [node for node, _ in done.members]
         text = f"member list {done.number}: {', '.join(nodes)}; {meaning(nodes)}"
         say(options, text, {"number": done.number, "members": [list(member) for member in done.members]})
+    if options.op == "add" and not options.endpoints:
+        _warn_of_short_consensus()
     return 0
+
+
+def _warn_of_short_consensus() -> None:
+    """Warn if Corosync still has the consensus of the recipe for two nodes. Only root on a node can see that."""
+    from xml.etree.ElementTree import ParseError
+
+    from food.foodctl.doctor import consensus, reading  # a dozen modules, which other commands need not load
+    from food.foodctl.doctor.diagnosis import TOOL_S
+
+    with suppress(FoodError, ParseError):
+        if finding := consensus.too_short(reading.read_cluster(TOOL_S)):
+            warn(finding.line())
 
 
 def do_member_bootstrap(options: argparse.Namespace) -> int:

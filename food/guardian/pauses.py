@@ -6,8 +6,9 @@ It is the guardian's job, because a daemon that waits for its disk is no suspend
 
 import time
 
+from food.shared.pause_threshold import HARDWARE_S_MIN
+
 HARDWARE_CLOCK = "/sys/class/rtc/rtc0/since_epoch"
-HARDWARE_S_MIN = 1.5  # it has whole seconds
 
 Clocks = tuple[float, ...]
 

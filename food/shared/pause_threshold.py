@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 TOTEM_PREFIX = "runtime.config.totem."  # the values in force, unlike `totem.`, which has only those in corosync.conf
 CLOCK_RESOLUTION_MS = 1_000  # the hardware clock counts whole seconds
+HARDWARE_S_MIN = 1.5  # a smaller step of the hardware clock may be due to that resolution, and is ignored
 
 
 def earliest_fencing_ms(cmap: Mapping[str, str]) -> int | None:
@@ -38,6 +39,11 @@ def pause_threshold_ms(cmap: Mapping[str, str]) -> int | None:
     threshold_ms = min(_totem(cmap, "token"), max(earliest_ms - CLOCK_RESOLUTION_MS, earliest_ms // 2))
     assert threshold_ms < earliest_ms, "T9"
     return threshold_ms
+
+
+def hardware_clock_suffices(cmap: Mapping[str, str]) -> bool:
+    """Return whether the hardware clock alone shows every pause that can get this node fenced."""
+    return (earliest_fencing_ms(cmap) or 0) - CLOCK_RESOLUTION_MS >= HARDWARE_S_MIN * 1000
 
 
 def _totem(cmap: Mapping[str, str], name: str) -> int:

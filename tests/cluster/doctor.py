@@ -20,6 +20,17 @@ def findings(cluster: Cluster, *options: str, node: str = "n1") -> list[Finding]
     return found
 
 
+def pause_terms(cluster: Cluster) -> dict[str, dict[str, float]]:
+    """Return the terms of the estimates for the loss of the "primary" and of a "backup"."""
+    done = cluster.lab.run("n1", ["foodctl", "doctor", "--output", "json"], check=False, timeout_s=DOCTOR_S)
+    by_role = {}
+    for one in json.loads(done.stdout)["pause"]["estimates"]:
+        terms = {term["name"]: term["seconds"] for term in one["terms"]}
+        assert one["seconds"] == round(sum(terms.values()), 1), one
+        by_role["primary" if one["primary"] else "backup"] = terms
+    return by_role
+
+
 def assert_silent(cluster: Cluster) -> None:
     """food-state follows a change only after a while, and the doctor tells its troubles."""
     for node in cluster.on():

@@ -54,6 +54,9 @@ def test_two_nodes_lack_only_what_their_recipe_sets(two_nodes: Cluster) -> None:
     try:
         two_nodes.operator("sh", "-ec", finding.command)
         doctor.assert_silent(two_nodes)
+        terms = doctor.pause_terms(two_nodes)
+        assert (terms["primary"]["priority_fencing_delay"], terms["primary"]["consensus"]) == (5, 1.2)
+        assert "priority_fencing_delay" not in terms["backup"]
     finally:
         two_nodes.operator("crm_attribute", "--name=priority-fencing-delay", "--delete")
         two_nodes.operator("crm_resource", "--resource", RESOURCE, "--meta", "--delete-parameter=priority")
@@ -100,6 +103,28 @@ def test_the_fencer_is_asked_about_a_device_without_a_host_list(by_recipes: Clus
         assert "n2" in the_finding(by_recipes, "danger no-fence-device").text
     finally:
         by_recipes.operator(*update, "pcmk_host_list=n1 n2", "pcmk_host_check=static-list", "pcmk_host_map=")
+
+
+@only_long
+def test_the_advice_for_a_shorter_pause_leads_to_the_recipe(by_recipes: Cluster) -> None:
+    cluster, run = by_recipes, recipes.shell_runner(by_recipes.lab)
+    *_, consensus, delay = cluster.operator("foodctl", "doctor", "--pause").splitlines()
+    assert consensus.startswith("consensus would save about 3 s.")
+    try:
+        for node in cluster.hosts:
+            run(node, shlex.join(on_the_file(consensus.rpartition(": ")[2])))
+        reload = the_finding(cluster, "warning consensus-differs").command
+        run("n1", f"{reload} && {delay.rpartition(': ')[2]}")
+        for node in cluster.hosts:
+            run(node, recipes.consensus_command("verify"))
+        assert_mended(cluster)
+        assert "would save" not in cluster.operator("foodctl", "doctor", "--pause")
+        terms = doctor.pause_terms(cluster)["primary"]
+        assert (terms["consensus"], terms["transition_delay"], terms["priority_fencing_delay"]) == (0.6, 0.03, 5)
+    finally:
+        recipes.change_consensus(run, cluster.hosts, "unset")
+        cluster.operator("crm_attribute", "--name=transition-delay", "--delete")
+    assert_mended(cluster)
 
 
 # --- Outages ---
@@ -305,6 +330,7 @@ def test_two_nodes_with_a_quorum_device(by_recipes: Cluster) -> None:
             assert_mended(cluster)
             cluster.operator("pcs", "property", "set", "priority-fencing-delay=")  # as the recipe says
             assert_mended(cluster)
+            assert all("quorum_device" in terms for terms in doctor.pause_terms(cluster).values())
             for role in ("primary", "backup"):
                 victim, _ = victim_and_survivor(cluster, role)
                 lab.kill(victim)

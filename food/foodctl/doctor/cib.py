@@ -15,6 +15,7 @@ NEW_ROLES_SCHEMA = (3, 7)  # older CIB schemas accept only the legacy names
 NEW_NAMES = {
     "stonith-enabled": "fencing-enabled",
     "stonith-action": "fencing-action",
+    "stonith-timeout": "fencing-timeout",
     "stonith-watchdog-timeout": "fencing-watchdog-timeout",
 }
 UNITS_S = {"": 1.0, "s": 1.0, "sec": 1.0, "ms": 0.001, "msec": 0.001, "m": 60.0, "min": 60.0, "h": 3600.0, "hr": 3600.0}

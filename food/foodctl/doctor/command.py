@@ -9,7 +9,9 @@ from food.client.errors import Unavailable
 from food.client.text import printable
 from food.foodctl.doctor.finding import DANGER, Finding
 from food.foodctl.doctor.judging import judge
+from food.foodctl.doctor.pause import estimate_pause
 from food.foodctl.doctor.reading import read
+from food.foodctl.doctor.sbd_timeouts import read_sbd_timeouts
 
 ENDANGERED = 1
 LINE_CHARS_MAX = 4_000
@@ -20,12 +22,17 @@ def do_doctor(options: argparse.Namespace) -> int:
         raise ValueError(
             "doctor examines the cluster of this machine: run it on a node, without --endpoints and --key-file"
         )
-    findings = judge(read(options.id, options.timeout))
+    facts = read(options.id, options.timeout)
+    findings = judge(facts)
     safe = all(finding.level != DANGER for finding in findings)
     if options.output == "json":
-        print(json.dumps({"safe": safe, "findings": [finding._asdict() for finding in findings]}))
+        pause = estimate_pause(facts, findings, read_sbd_timeouts(facts.cib)).as_json()
+        print(json.dumps({"safe": safe, "findings": [finding._asdict() for finding in findings], "pause": pause}))
     else:
         print(as_text(findings), end="")
+        if options.pause:
+            for line in estimate_pause(facts, findings, read_sbd_timeouts(facts.cib)).lines():
+                print(printable(line, LINE_CHARS_MAX))
     return 0 if safe else ENDANGERED
 
 

@@ -38,6 +38,7 @@ class Food(NamedTuple):
     unreachable: bool = False  # this node lacks the address or the key to query the daemons
     had_data: bool = False  # some node is known to hold its data, or to have held it
     with_data: Sequence[str] = ()  # the nodes that answer with a store that is not empty
+    outdated: Sequence[str] = ()  # the nodes that run food 0.3.0 or older, whose rule T9 ignores the consensus
 
 
 class Location(NamedTuple):
@@ -68,7 +69,7 @@ class Forecast(NamedTuple):
 @dataclass(frozen=True)
 class Facts:
     cib: Cib
-    corosync: Mapping[str, str]  # the keys below quorum. and nodelist.
+    corosync: Mapping[str, str]  # the keys below quorum., nodelist. and runtime.config.totem.
     foods: Sequence[Food]
     now: float
     version: str  # of the food that is installed here
@@ -76,6 +77,7 @@ class Facts:
     # By node: which devices this node's fencer would use against it. Only the fencer knows for those without a list.
     fencer: Mapping[str, frozenset[str]] = field(default_factory=dict)
     has_pcs: bool = True
+    corosync_conf: str | None = None  # the text of this node's file; None if it was not read
     # None if the scheduler could not be asked.
     locations: Sequence[Location] | None = None
     forecast: Forecast | None = None

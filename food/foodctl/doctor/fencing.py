@@ -55,8 +55,17 @@ def has_sbd(cib: Cib) -> bool:
 
 def usable(facts: Facts, node: str) -> list[list[Resource]]:
     """The devices of each way in which another node can fence this one."""
+    return list(usable_by_level(facts, node).values())
+
+
+def usable_by_level(facts: Facts, node: str) -> dict[str, list[Resource]]:
+    """Return the devices of each usable fencing level, by its index. Without levels, each device counts as one."""
     able = _able(facts, node)
-    return [[able[name] for name in way.ids] for way in _ways(facts, node) if able.keys() >= {*way.ids}]
+    return {way.number: [able[name] for name in way.ids] for way in _ways(facts, node) if able.keys() >= {*way.ids}}
+
+
+def has_levels(facts: Facts, node: str) -> bool:
+    return any(one.get("target", "").lower() == node.lower() or _selects(facts, one, node) for one in facts.cib.levels)
 
 
 def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
@@ -72,7 +81,7 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
     for node in facts.nodes if len(facts.nodes) > 1 else ():
         ways = usable(facts, node)
         in_use |= {device.id: device for way in ways for device in way}
-        if all(waits_for_a_crash(way) for way in ways) and not _by_watchdog(facts, node):
+        if all(waits_for_a_crash(way) for way in ways) and not is_fenced_by_watchdog(facts, node):
             yield _missing(facts, node)
         yield from _left_running(facts, node, pair)
     for device in in_use.values():
@@ -87,8 +96,8 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
 # --- Which devices fence a node ---
 
 
-def _ordered(facts: Facts) -> str:
-    return "off" if facts.cib.option("stonith-action") in ("off", "poweroff") else "reboot"
+def ordered_action(cib: Cib) -> str:
+    return "off" if cib.option("stonith-action") in ("off", "poweroff") else "reboot"
 
 
 def _is_for(facts: Facts, device: Resource, node: str) -> bool:
@@ -115,7 +124,7 @@ def _able(facts: Facts, node: str) -> dict[str, Resource]:
     return {one.id: one for one in found if _is_enabled(one) and _others_may_use(facts, one, node)}
 
 
-def _by_watchdog(facts: Facts, node: str) -> bool:
+def is_fenced_by_watchdog(facts: Facts, node: str) -> bool:
     """A device with this agent limits the watchdog to its nodes."""
     limits = [one for one in devices(facts.cib) if one.agent == fence_agents.WATCHDOG]
     allowed = (_is_enabled(one) and (not has_host_list(one) or _is_for(facts, one, node)) for one in limits)
@@ -200,8 +209,7 @@ def _missing(facts: Facts, node: str) -> Finding:
 
 def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
     """The first way that succeeds ends the fencing. So each way needs a device that ends food."""
-    able, ordered, ways = _able(facts, node), _ordered(facts), _ways(facts, node)
-    working = {way.number: [able[name] for name in way.ids] for way in ways if able.keys() >= {*way.ids}}
+    ordered, working = ordered_action(facts.cib), usable_by_level(facts, node)
     weak = {
         index: way for index, way in working.items() if all(fence_agents.leaves_running(one, ordered) for one in way)
     }
@@ -235,7 +243,8 @@ def _with_devices(facts: Facts, node: str, indexes: list[str], added: list[str])
 
 def _unchecked(facts: Facts, device: Resource, pair: bool) -> Iterator[Finding]:
     level, harm = (DANGER, LOSS) if pair else (NOTE, HARMLESS)
-    if fence_agents.cycles(device, _ordered(facts)) and not fence_agents.leaves_running(device, _ordered(facts)):
+    ordered = ordered_action(facts.cib)
+    if fence_agents.cycles(device, ordered) and not fence_agents.leaves_running(device, ordered):
         text = f"the fence device {device.id} uses method=cycle and does not check that the node has gone off, {harm}"
         yield Finding(level, "method-cycle", text, "Change it", facts.commands.parameters(device, method="onoff"))
     text = f"the fence device {device.id} reports success for a machine that it cannot find, {harm}"

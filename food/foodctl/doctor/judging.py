@@ -2,7 +2,17 @@
 
 from __future__ import annotations
 
-from food.foodctl.doctor import failover, fencing, installation, management, outage, placement, quorum, troubles
+from food.foodctl.doctor import (
+    consensus,
+    failover,
+    fencing,
+    installation,
+    management,
+    outage,
+    placement,
+    quorum,
+    troubles,
+)
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import LEVELS, Finding
 from food.foodctl.doctor.locations import is_pair
@@ -12,7 +22,7 @@ def judge(facts: Facts) -> list[Finding]:
     """The worst come first, and none comes twice."""
     pair = any(is_pair(facts, food) for food in facts.foods) if facts.foods else len(facts.nodes) == 2
     general = [*management.examine_cluster(facts), *fencing.examine(facts, pair), *quorum.examine(facts)]
-    found = [*general, *facts.host_findings]
+    found = [*general, *consensus.examine(facts), *facts.host_findings]
     for food in facts.foods:
         own = [*management.examine(facts, food), *placement.examine(facts, food)]
         found = [*outage.examine(facts, food), *found]

@@ -78,7 +78,7 @@ def _race(facts: Facts) -> Iterator[Finding]:
         return
     # Of the first way that does more than wait for a crash, if there is one.
     first = [next((way for way in found if not fencing.waits_for_a_crash(way)), found[0]) for found in ways]
-    one, other = (_delay_s(way, node) for way, node in zip(first, facts.nodes, strict=True))
+    one, other = (delay_range_s(way, node) for way, node in zip(first, facts.nodes, strict=True))
     lead_s = max(one[1] - other[0], other[1] - one[0])  # by how much the devices' own delays can favour a node
     priority_s, weights = seconds(facts.cib.option(PRIORITY_DELAY)), _weights(facts.cib)
     if facts.forecast and not any(facts.forecast.outages.values()):
@@ -130,7 +130,7 @@ def _as_in_the_recipe(facts: Facts, first: list[list[Resource]], priority_s: flo
     return in_turn(*commands)
 
 
-def _delay_s(way: list[Resource], node: str) -> tuple[float, float]:
+def delay_range_s(way: list[Resource], node: str) -> tuple[float, float]:
     """The least and the most that these devices wait before they fence the node."""
     least = most = 0.0
     for device in way:

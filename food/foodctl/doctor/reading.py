@@ -12,6 +12,7 @@ from xml.etree import ElementTree
 
 from food import __version__
 from food.client.client import Client
+from food.client.compat import predates_codes
 from food.client.errors import Unavailable
 from food.client.status import Status
 from food.foodctl.doctor import fencing, firewall, hardening, outage, sbd_config, scheduler
@@ -19,12 +20,14 @@ from food.foodctl.doctor.cib import Cib, Resource, score
 from food.foodctl.doctor.facts import Certificates, Facts, Food, resources_of_food
 from food.foodctl.doctor.finding import Finding
 from food.foodctl.doctor.tools import is_installed, run
-from food.foodctl.endpoints import whom_to_ask
+from food.foodctl.endpoints import COROSYNC_CONF, whom_to_ask
 from food.foodctl.health import probe
 from food.foodctl.members import nodes_with_data
 from food.foodctl.parameters import in_effect, on_command_line
 from food.shared import x509
+from food.shared.pause_threshold import TOTEM_PREFIX
 from food.shared.pem import CERTIFICATE, read_pem
+from food.shared.text_file import CONFIG_BYTES_MAX, Unreadable, read_text
 
 DAEMONS_S = 3.0
 FAILOVER_S = 20.0  # food that does not serve for longer has an outage
@@ -49,6 +52,8 @@ def read(resource: str | None, timeout_s: float | None = None) -> Facts:
     facts = scheduler.ask(dataclasses.replace(facts, foods=foods))
     votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
     facts = dataclasses.replace(facts, host_findings=[*examine_host(facts)])
+    with suppress(Unreadable):
+        facts = dataclasses.replace(facts, corosync_conf=read_text(COROSYNC_CONF, CONFIG_BYTES_MAX, strict=False))
     return dataclasses.replace(facts, device_votes=votes, fencer=dict(ask_fencer(facts)))
 
 
@@ -92,7 +97,7 @@ def start_command() -> str:
 def read_cluster(tool_s: float | None = None) -> Facts:
     """Read the CIB and Corosync's keys, allowing each of the two tools `tool_s`. The result has no `foods` yet."""
     cib = read_cib(tool_s)
-    corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist.", timeout_s=tool_s))
+    corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist.", TOTEM_PREFIX, timeout_s=tool_s))
     return Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
 
 
@@ -176,6 +181,7 @@ def from_status(resource: Resource, status: Status | None) -> Food:
         unreachable=bool(status.failed) and not status.nodes,
         had_data=any(node.member_list or node.had_store for node in status.nodes.values()),
         with_data=nodes_with_data(status),
+        outdated=sorted(one.node for one in status.nodes.values() if one.node and predates_codes(one)),
     )
 
 

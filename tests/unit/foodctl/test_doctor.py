@@ -367,7 +367,10 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capture
 def test_only_a_danger_ends_with_1(node: Node) -> None:
     node.has(TWO)
     assert node.doctor() == (0, "")
-    assert node.doctor("--output", "json") == (0, '{"safe": true, "findings": []}\n')
+    code, said = node.doctor("--output", "json")
+    assert code == 0 and said.startswith('{"safe": true, "findings": [], "pause": {"estimates": [{')
+    no_estimate = "no estimate, because no primary serves now."
+    assert node.doctor("--pause") == (0, f"food: losing n1: {no_estimate}\nfood: losing n2: {no_estimate}\n")
     assert command.report() == "no findings"
     node.has("external")
     code, said = node.doctor()

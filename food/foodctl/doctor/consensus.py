@@ -1,0 +1,125 @@
+"""Findings about Corosync's consensus timeout, which the recipe for two nodes shortens."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from food.foodctl.doctor import fence_agents, fencing, locations
+from food.foodctl.doctor.commands import pcs
+from food.foodctl.doctor.facts import Facts
+from food.foodctl.doctor.finding import WARNING, Finding
+from food.shared.pause_threshold import TOTEM_PREFIX, earliest_fencing_ms, hardware_clock_suffices, pause_threshold_ms
+
+SHORTEST_MS = 600  # the recipe's value, and the shortest that was tested
+DEFAULT_TOKEN_MS = 3_000  # the shortest token for which the recipe is meant
+
+
+class Totem(NamedTuple):
+    """The timeouts that Corosync runs with on this node."""
+
+    token_ms: int
+    consensus_ms: int
+
+    @classmethod
+    def of(cls, cmap: Mapping[str, str]) -> Totem | None:
+        values = [cmap.get(TOTEM_PREFIX + name, "") for name in ("token", "consensus")]
+        return cls(*map(int, values)) if all(value.isdecimal() for value in values) else None
+
+    @property
+    def default_consensus_ms(self) -> int:
+        return self.token_ms * 6 // 5
+
+    @property
+    def is_shortened(self) -> bool:
+        return self.consensus_ms < self.token_ms
+
+
+def examine(facts: Facts) -> Iterator[Finding]:
+    totem = Totem.of(facts.corosync)
+    if totem is None or len(facts.nodes) < 2:
+        return
+    yield from _not_loaded(facts, totem)
+    if finding := too_short(facts):
+        yield finding
+    else:
+        yield from _pause_unnoticed(facts, totem)
+
+
+def too_short(facts: Facts) -> Finding | None:
+    """Return the finding for a consensus that is too short for Corosync itself, if it is."""
+    totem = Totem.of(facts.corosync)
+    if totem is None or not totem.is_shortened:
+        return None
+    text = f"Corosync's consensus of {totem.consensus_ms} ms is below"
+    if len(facts.nodes) > 2:
+        text += f" its token of {totem.token_ms} ms, which with {len(facts.nodes)} nodes can evict a healthy one"
+    elif totem.consensus_ms < SHORTEST_MS:
+        text += f" {SHORTEST_MS} ms, the shortest that food was tested with, so a brief delay can get a node fenced"
+    else:
+        return None
+    return Finding(WARNING, "short-consensus", text, *change(facts, ""))
+
+
+def may_shorten(facts: Facts) -> bool:
+    """Return whether the recipe's short consensus is recommended for this cluster."""
+    totem = Totem.of(facts.corosync)
+    shortened = {**facts.corosync, f"{TOTEM_PREFIX}consensus": str(SHORTEST_MS)}
+    return (
+        len(facts.nodes) == 2
+        and not facts.has_quorum_device
+        and totem is not None
+        and totem.token_ms >= DEFAULT_TOKEN_MS
+        and hardware_clock_suffices(shortened)
+        and all(food.versions.keys() >= {*food.members} and not food.outdated for food in facts.foods)
+    )
+
+
+def change(facts: Facts, value: str) -> tuple[str, str]:
+    """Return the remedy and the command that set the consensus. An empty value restores the default."""
+    edit = f"Put `consensus: {value}` into" if value else "Remove `consensus` from"
+    remedy = f"{edit} the totem section of corosync.conf on every node, then reload once with `corosync-cfgtool -R`"
+    command = facts.commands.only_pcs(pcs("cluster", "config", "update", "totem", f"consensus={value}"))
+    return (f"{remedy}. With pcsd, this does both" if command else remedy), command
+
+
+def _not_loaded(facts: Facts, totem: Totem) -> Iterator[Finding]:
+    """Report a file that differs from the runtime value: after the next restart, so would the nodes."""
+    if facts.corosync_conf is None:
+        return
+    values = re.findall(r"^[ \t]*consensus[ \t]*:[ \t]*(\d{1,10})[ \t]*$", facts.corosync_conf, re.M)
+    in_file_ms = (int(values[-1]) if values else 0) or totem.default_consensus_ms  # Corosync takes 0 for the default
+    if in_file_ms != totem.consensus_ms:
+        yield Finding(
+            WARNING,
+            "consensus-differs",
+            f"Corosync on {facts.local} runs with a consensus of {totem.consensus_ms} ms, but its corosync.conf gives "
+            f"{in_file_ms} ms. If the nodes come to differ, the wrong one can win a fence race",
+            "Give corosync.conf the same value on every node, and then reload",
+            "corosync-cfgtool -R",
+        )
+
+
+def _pause_unnoticed(facts: Facts, totem: Totem) -> Iterator[Finding]:
+    """Report timeouts with which a node of a pair can be fenced during a pause that food does not notice (rule T9)."""
+    pairs = [food for food in facts.foods if locations.is_pair(facts, food)]
+    if not pairs:
+        return
+    earliest_ms = earliest_fencing_ms(facts.corosync)
+    text = (
+        f"with a token of {totem.token_ms} ms and a consensus of {totem.consensus_ms} ms, a node can be fenced after "
+        f"a pause of {earliest_ms} ms"
+    )
+    harm = "If it is then resumed instead of turned off, acknowledged writes can be lost"
+    outdated = sorted({node for food in pairs for node in food.outdated})
+    # Only a virtual machine's kernel clocks can stop, so other clusters may keep a short token of their own choice.
+    is_virtual = any(device.agent in fence_agents.VIRTUAL for device in fencing.devices(facts.cib))
+    if not hardware_clock_suffices(facts.corosync) and (totem.is_shortened or is_virtual):
+        longer = f"Raise `token` to {DEFAULT_TOKEN_MS} in corosync.conf on every node, and then reload"
+        remedy = change(facts, "") if totem.is_shortened else (longer, "corosync-cfgtool -R")
+        yield Finding(WARNING, "pause-unnoticed", f"{text}, too short for the hardware clock to show. {harm}", *remedy)
+    elif outdated and (pause_threshold_ms(facts.corosync) or 0) < totem.token_ms and totem.is_shortened:
+        text += f", which the older food on {', '.join(outdated)} may not notice. {harm}"
+        undo, command = change(facts, "")
+        yield Finding(WARNING, "pause-unnoticed", text, f"Upgrade food there, or restore the default. {undo}", command)

@@ -1,0 +1,221 @@
+"""Estimates how long the loss of each node would stop writes, and names the settings that would shorten that.
+
+This module takes the inputs of pause_model.py from the cluster's facts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+
+from food.foodctl.doctor import consensus, fence_agents, fencing, locations, quorum
+from food.foodctl.doctor.cib import Cib, Resource, is_false, seconds
+from food.foodctl.doctor.facts import Facts, Food
+from food.foodctl.doctor.finding import Finding
+from food.foodctl.doctor.pause_model import UPDATES_PENDING_S, Fencing, Settings, pause_terms
+from food.foodctl.doctor.sbd_timeouts import SbdTimeouts
+
+QUORUM_DEVICE_TIMEOUT_MS = 10_000  # the default of quorum.device.timeout
+KDUMP_TIMEOUT_S = FENCING_TIMEOUT_S = 60.0  # the defaults of fence_kdump's `timeout` and of stonith-timeout
+SAVING_MIN_S = 0.5  # a smaller saving is within the estimate's error, and not worth a change
+CONSENSUS_CAVEATS = (
+    "A node that stalls is then fenced that much sooner, and you must undo it before you add a third node. Afterwards, "
+    "run the doctor on both nodes."
+)
+# With one of these findings, the remaining node of two may have no quorum.
+NO_QUORUM_AFTER_LOSS = ("no-two-node", "quorum-device-silent", "watchdog-only")
+
+
+class NoEstimate(Exception):
+    """The pause cannot be determined, or has no end. The message says why."""
+
+
+class Estimate(NamedTuple):
+    """The pause of one food resource if one node lost power now."""
+
+    resource: str
+    node: str
+    primary: bool
+    terms: dict[str, float]
+    plus_fence_device: bool = False  # the time that a fence device takes is not known, and comes on top
+    unknown: str = ""  # why there is no estimate
+
+    @property
+    def seconds(self) -> float | None:
+        return None if self.unknown else round(sum(self.terms.values(), 0.0), 1)
+
+    def as_json(self) -> dict[str, Any]:
+        terms = [{"name": name, "seconds": value} for name, value in self.terms.items()]
+        return self._asdict() | {"seconds": self.seconds, "terms": terms}
+
+    def lines(self) -> list[str]:
+        loss = f"{self.resource}: losing {self.node}{' (the primary)' if self.primary else ''}"
+        if self.unknown:
+            return [f"{loss}: no estimate, because {self.unknown}."]
+        if not self.terms:
+            return [f"{loss} would not stop writes."]
+        device = ", plus your fence device" if self.plus_fence_device else ""
+        terms = " + ".join(f"{name} {value:g}" for name, value in self.terms.items())
+        return [f"{loss} would stop writes for about {self.seconds:.0f} s{device}.", f"  {terms}"]
+
+
+class Advice(NamedTuple):
+    """A change from the recommended setup that would shorten the pause."""
+
+    setting: str
+    saves_seconds: float
+    text: str
+    command: str  # empty if there is none
+
+    def line(self) -> str:
+        end = f": {self.command}" if self.command else "."
+        return f"{self.setting} would save about {self.saves_seconds:g} s. {self.text}{end}"
+
+
+class Pause(NamedTuple):
+    estimates: list[Estimate]
+    advice: list[Advice]
+
+    def as_json(self) -> dict[str, Any]:
+        return {
+            "estimates": [one.as_json() for one in self.estimates],
+            "advice": [one._asdict() for one in self.advice],
+        }
+
+    def lines(self) -> list[str]:
+        return [*(line for one in self.estimates for line in one.lines()), *(one.line() for one in self.advice)]
+
+
+def estimate_pause(facts: Facts, findings: Sequence[Finding], sbd: SbdTimeouts) -> Pause:
+    """Estimate the loss of each node, in the role that it has now, for each food resource."""
+    estimates = []
+    for food in facts.foods:
+        for node in facts.nodes:
+            estimate = Estimate(food.resource.id, node, node == food.primary, {})
+            try:
+                _check_failover(facts, findings, food, node)
+                if node == food.primary or (node in food.members and locations.is_pair(facts, food)):
+                    waits, has_device = _fencing(facts, food, node, sbd)
+                    terms = pause_terms(_settings(facts), waits)
+                    estimate = estimate._replace(terms=terms, plus_fence_device=has_device)
+            except NoEstimate as error:
+                estimate = estimate._replace(unknown=str(error))
+            estimates.append(estimate)
+    return Pause(estimates, list(_advice(facts)) if any(one.terms for one in estimates) else [])
+
+
+def _check_failover(facts: Facts, findings: Sequence[Finding], food: Food, node: str) -> None:
+    """Raise NoEstimate unless food serves with all its members, and would recover from the loss of the node."""
+    if not food.primary or food.unserved:
+        raise NoEstimate("no primary serves now")
+    if food.silent:
+        raise NoEstimate(f"the member {food.silent[0]} does not answer")
+    if list(food.members) == [node]:
+        raise NoEstimate("it is the only member, so writes would wait until it returns")
+    for finding in findings:
+        if finding.name in NO_QUORUM_AFTER_LOSS and len(facts.nodes) == 2:
+            raise NoEstimate(f"the other node may not be able to continue (see the finding {finding.name})")
+    if facts.forecast is None:
+        raise NoEstimate("Pacemaker's scheduler could not be queried")
+    for outage in facts.forecast.outages[food.resource.id]:
+        if tuple(outage.event) in ((), ("--node-fail", node)):
+            raise NoEstimate(outage.text)
+
+
+def _settings(facts: Facts) -> Settings:
+    totem = consensus.Totem.of(facts.corosync)
+    if totem is None:
+        raise NoEstimate("Corosync does not show its token and consensus timeouts")
+    device_ms = facts.corosync.get("quorum.device.timeout", "")
+    device_s = (int(device_ms) if device_ms.isdecimal() else QUORUM_DEVICE_TIMEOUT_MS) / 1000
+    return Settings(
+        totem.token_ms / 1000,
+        totem.consensus_ms / 1000,
+        device_s if facts.has_quorum_device else 0.0,
+        seconds(facts.cib.option("transition-delay")),
+    )
+
+
+# --- Fencing ---
+
+
+def _fencing(facts: Facts, food: Food, node: str, sbd: SbdTimeouts) -> tuple[Fencing, bool]:
+    """Return the waits for the node's fencing, and whether a device takes a time of its own besides."""
+    if is_false(facts.cib.option("stonith-enabled")):
+        if locations.is_pair(facts, food):
+            raise NoEstimate("fencing is off, so writes would wait until it returns")
+        return Fencing(), False
+    levels = fencing.usable_by_level(facts, node)
+    if not fencing.has_levels(facts, node) and len({_waits(facts, way, node, sbd) for way in levels.values()}) > 1:
+        raise NoEstimate("its fence devices take different times, and no fencing levels give their order")
+    # Pacemaker drops the priority's delay when it passes to a level above 1, even if there is no level 1.
+    priority_s = facts.forecast.fencing_delays_s.get(node, 0) if facts.forecast and "1" in levels else 0
+    tried = [Fencing(priority_fencing_delay=priority_s)]
+    for way in levels.values():
+        tried.append(_waits(facts, way, node, sbd))
+        if not fencing.waits_for_a_crash(way):
+            has_device = any(device.agent not in fence_agents.SBD for device in way)
+            break
+    else:
+        if not fencing.is_fenced_by_watchdog(facts, node):
+            raise NoEstimate("no device can fence it")
+        tried.append(Fencing(watchdog_timeout=_watchdog_timeout_s(facts.cib, sbd)))
+        has_device = False
+    return Fencing(*map(sum, zip(*tried, strict=True))), has_device
+
+
+def _waits(facts: Facts, way: list[Resource], node: str, sbd: SbdTimeouts) -> Fencing:
+    """Return the waits of one fencing level. Its devices run in turn, and fence_kdump's failure ends the level."""
+    kdump_s = msgwait_s = delay_s = 0.0
+    for device in way:
+        delay_s += sum(quorum.delay_range_s([device], node)) / 2
+        if device.agent == fence_agents.KDUMP:
+            kdump_s = _kdump_timeout_s(facts.cib, device)
+            break
+        if device.agent in fence_agents.SBD:
+            if device.id not in sbd.msgwait_s:
+                raise NoEstimate(f"`sbd dump` cannot read msgwait from the disks of the fence device {device.id}")
+            msgwait_s += sbd.msgwait_s[device.id]
+    return Fencing(kdump=kdump_s, device_delay=delay_s, sbd_msgwait=msgwait_s)
+
+
+def _kdump_timeout_s(cib: Cib, device: Resource) -> float:
+    """Return the agent's own timeout, or Pacemaker's for the action if that ends it sooner."""
+    for_action = seconds(device.parameters.get(f"pcmk_{fencing.ordered_action(cib)}_timeout"))
+    limit_s = for_action or seconds(cib.option("stonith-timeout")) or FENCING_TIMEOUT_S
+    return min(seconds(device.parameters.get("timeout")) or KDUMP_TIMEOUT_S, limit_s)
+
+
+def _watchdog_timeout_s(cib: Cib, sbd: SbdTimeouts) -> float:
+    """Return stonith-watchdog-timeout. For a negative value, Pacemaker takes twice SBD_WATCHDOG_TIMEOUT."""
+    timeout_s = seconds(cib.option("stonith-watchdog-timeout"))
+    if timeout_s < 0 and not sbd.watchdog_s:
+        name = cib.option_name("stonith-watchdog-timeout")
+        raise NoEstimate(f"{name} is negative, and sbd's configuration here has no SBD_WATCHDOG_TIMEOUT")
+    return timeout_s if timeout_s > 0 else 2 * sbd.watchdog_s
+
+
+# --- Advice ---
+
+
+def _advice(facts: Facts) -> Iterator[Advice]:
+    """Yield the settings of deploy/recipes that the cluster lacks.
+
+    The fencing delay is never among them: its margin keeps two nodes from turning each other off.
+    """
+    now = _settings(facts)
+
+    def saving_s(changed: Settings) -> float:
+        before_s, after_s = (sum(pause_terms(one, Fencing()).values()) for one in (now, changed))
+        return round(before_s - after_s, 1)
+
+    saved_s = saving_s(now._replace(consensus_s=consensus.SHORTEST_MS / 1000))
+    if saved_s >= SAVING_MIN_S and consensus.may_shorten(facts):
+        remedy, command = consensus.change(facts, str(consensus.SHORTEST_MS))
+        yield Advice("consensus", saved_s, f"{CONSENSUS_CAVEATS} {remedy}", command)
+    saved_s = saving_s(now._replace(transition_delay_s=UPDATES_PENDING_S))
+    if now.transition_delay_s < UPDATES_PENDING_S:  # a longer one was set for the sake of other resources
+        value = f"{UPDATES_PENDING_S * 1000:.0f}ms"
+        text = f"It also delays every other recovery in the cluster by {value}"
+        # pcs 0.11 refuses a value in milliseconds.
+        yield Advice("transition-delay", saved_s, text, f"crm_attribute --name transition-delay --update {value}")

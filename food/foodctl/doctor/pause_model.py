@@ -1,0 +1,57 @@
+"""Computes the median time for which writes stop after a node loses power, as a sum of named terms.
+
+Pure. The waits follow from the sources of Corosync, corosync-qdevice, Pacemaker and sbd. The processing times are
+medians from the lab.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+# An idle ring holds the token for 0.19 of its timeout in each rotation, so the timer has already run for half of that.
+TOKEN_LEFT = 0.905
+# qnetd withholds its vote until it drops the lost node, 1.5 heartbeats after that node's last one. On average half a
+# heartbeat has passed already. The heartbeat interval is 0.8 of quorum.device.timeout.
+QUORUM_DEVICE_FACTOR = (1.5 - 0.5) * 0.8
+CONTROLLER_S = 0.3  # to elect a DC, run the scheduler and query the fencers
+# do_pe_invoke_callback() waits this long if CIB updates are pending, as they are after most node losses.
+CONTROLLER_SLEEP_S = 1.0
+UPDATES_PENDING_S = 0.03  # a transition-delay of this length lets them finish first
+FOOD_S = 0.15  # from the fencing report to the first acknowledged write
+
+
+class Fencing(NamedTuple):
+    """The waits between Pacemaker's request to fence one node and the report of success. Each field is a term."""
+
+    priority_fencing_delay: float = 0.0
+    kdump: float = 0.0  # until fence_kdump gives up: a node without power sends no message
+    device_delay: float = 0.0  # pcmk_delay_base, half of the random part up to pcmk_delay_max, and the agent's `delay`
+    sbd_msgwait: float = 0.0
+    watchdog_timeout: float = 0.0
+
+
+class Settings(NamedTuple):
+    """The cluster-wide timeouts, in seconds."""
+
+    token_s: float  # the runtime value, which includes token_coefficient
+    consensus_s: float
+    quorum_device_timeout_s: float = 0.0  # 0 without a quorum device
+    transition_delay_s: float = 0.0
+
+
+def pause_terms(settings: Settings, fencing: Fencing) -> dict[str, float]:
+    """Return the seconds that each phase adds, by name and in order of time. Phases that add nothing are left out."""
+    token_s = TOKEN_LEFT * settings.token_s
+    # qnetd's timer runs alongside Corosync's two. Corosync announces the new membership only after the vote.
+    vote_s = QUORUM_DEVICE_FACTOR * settings.quorum_device_timeout_s - token_s - settings.consensus_s
+    terms = {
+        "token": token_s,
+        "consensus": settings.consensus_s,
+        "quorum_device": max(vote_s, 0.0),
+        "transition_delay": settings.transition_delay_s,
+        "controller_sleep": CONTROLLER_SLEEP_S if settings.transition_delay_s < UPDATES_PENDING_S else 0.0,
+        "controller": CONTROLLER_S,
+        **fencing._asdict(),
+        "food": FOOD_S,
+    }
+    return {name: round(seconds, 2) for name, seconds in terms.items() if seconds > 0}

@@ -1,0 +1,308 @@
+"""foodctl doctor: the estimate of the pause after a node loss, and the findings about Corosync's consensus."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import itertools
+import random
+import statistics
+from collections import defaultdict
+from xml.etree import ElementTree
+from xml.etree.ElementTree import SubElement
+
+import pytest
+from cluster import recipes
+from support.misconfigurations import CASES, facts_of, recorded
+
+from food.client.compat import predates_codes
+from food.client.errors import Unavailable
+from food.foodctl import commands
+from food.foodctl.command_line import main
+from food.foodctl.doctor import consensus, reading, sbd_config, sbd_timeouts
+from food.foodctl.doctor.cib import Cib
+from food.foodctl.doctor.facts import Facts, Forecast, Outage
+from food.foodctl.doctor.judging import judge
+from food.foodctl.doctor.pause import Estimate, Pause, estimate_pause
+from food.foodctl.doctor.pause_model import Fencing, Settings, pause_terms
+from food.foodctl.doctor.sbd_timeouts import SbdTimeouts, read_sbd_timeouts
+from food.foodctl.members import Done
+from food.shared.schema import from_wire
+from food.shared.status import NodeStatus
+
+TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
+DISK, WATCHDOG, KDUMP = "sbd with a disk", "sbd without a disk, three nodes", "kdump, then power"
+QUORUM_DEVICE = {"quorum.device.model": "net", "quorum.two_node": "0"}
+AUTOMATIC = {"stonith-watchdog-timeout": "-1"}
+NO_SBD = SbdTimeouts({})
+
+
+def cluster(
+    name: str,
+    token_ms: int = 3000,
+    consensus_ms: int = 3600,
+    *,
+    options: dict[str, str] | None = None,
+    device: dict[str, str] | None = None,
+    keys: dict[str, str] | None = None,
+    **food: object,
+) -> Facts:
+    """Return a recorded cluster in which n1 is the primary. `device` has more parameters for the device `fencing`."""
+    root = ElementTree.fromstring(ElementTree.tostring(recorded(name)))
+    for path, values in (("cluster_property_set", options), ("primitive[@id='fencing']/instance_attributes", device)):
+        for key, value in (values or {}).items():
+            for pairs in root.iterfind(f".//{path}"):  # the first pair of a name takes precedence
+                pairs.insert(0, ElementTree.Element("nvpair", id=key, name=key, value=value))
+    size = CASES[name].nodes
+    nodes = [f"n{number + 1}" for number in range(size)]
+    facts = dataclasses.replace(facts_of(root, size), device_votes=True)
+    totem = {"token": token_ms, "consensus": consensus_ms, "hold": token_ms * 187 // 1000}
+    return dataclasses.replace(
+        facts,
+        corosync={**facts.corosync, **{f"runtime.config.totem.{k}": str(v) for k, v in totem.items()}, **(keys or {})},
+        foods=[facts.foods[0]._replace(**{"primary": "n1", "members": nodes} | food)],
+        forecast=Forecast(defaultdict(list), dict.fromkeys(nodes, 0) | {"n1": 5 * (size == 2)}),
+    )
+
+
+def pause(facts: Facts, sbd: SbdTimeouts = NO_SBD) -> Pause:
+    return estimate_pause(facts, judge(facts), sbd)
+
+
+def loss(facts: Facts, node: str = "n1", sbd: SbdTimeouts = NO_SBD) -> Estimate:
+    return next(one for one in pause(facts, sbd).estimates if one.node == node)
+
+
+def waits(estimate: Estimate) -> dict[str, float]:
+    return {name: seconds for name, seconds in estimate.terms.items() if name in Fencing._fields}
+
+
+def found(facts: Facts) -> list[str]:
+    return [finding.name for finding in consensus.examine(facts)]
+
+
+# --- The model ---
+
+
+@pytest.mark.parametrize(("settings", "measured_s"), [(Settings(3, 3.6), 13.4), (Settings(3, 0.6, 0, 0.03), 9.25)])
+def test_the_model_matches_the_measured_medians_of_two_nodes(settings: Settings, measured_s: float) -> None:
+    """The nodes were lost in turn, so the tie-break delay of 1 s applied to half of the losses."""
+    terms = pause_terms(settings, Fencing(priority_fencing_delay=5, device_delay=0.5))
+    assert sum(terms.values()) == pytest.approx(measured_s, abs=0.3)
+
+
+@pytest.mark.parametrize(("consensus_s", "timeout_s"), list(itertools.product((0.6, 3.6, 12), (2, 10, 30))))
+def test_the_quorum_device_term_is_the_median_of_two_concurrent_timers(consensus_s: float, timeout_s: float) -> None:
+    rng, heartbeat_s = random.Random(0), 0.8 * timeout_s
+    samples = [
+        max(3 - rng.uniform(0, 0.561) + consensus_s, 1.5 * heartbeat_s - rng.uniform(0, heartbeat_s))
+        for _ in range(5000)
+    ]
+    terms = pause_terms(Settings(3, consensus_s, timeout_s), Fencing())
+    modelled_s = terms["token"] + terms["consensus"] + terms.get("quorum_device", 0)
+    assert modelled_s == pytest.approx(statistics.median(samples), abs=0.4)
+
+
+# --- The estimate ---
+
+
+def test_two_nodes_wait_for_the_fencing_of_either_one() -> None:
+    assert pause(cluster(TWO)).lines()[:4] == [
+        "food: losing n1 (the primary) would stop writes for about 14 s, plus your fence device.",
+        "  token 2.71 + consensus 3.6 + controller_sleep 1 + controller 0.3 + priority_fencing_delay 5 + "
+        "device_delay 1 + food 0.15",
+        "food: losing n2 would stop writes for about 8 s, plus your fence device.",
+        "  token 2.71 + consensus 3.6 + controller_sleep 1 + controller 0.3 + food 0.15",
+    ]
+
+
+def test_a_backup_of_three_and_a_node_that_is_no_member_stop_nothing() -> None:
+    assert [one.seconds for one in pause(cluster(THREE, 3650, 4380)).estimates] == [9.1, 0, 0]
+    assert [one.seconds for one in pause(cluster(THREE, members=["n1", "n2"])).estimates] == [7.8, 7.8, 0]
+
+
+def test_a_quorum_device_adds_the_wait_for_its_vote() -> None:
+    assert loss(cluster(TWO, keys=QUORUM_DEVICE), "n2").seconds == pytest.approx(9.45, abs=0.1)
+    assert "quorum_device" not in loss(cluster(TWO, keys=QUORUM_DEVICE | {"quorum.device.timeout": "5000"})).terms
+
+
+@pytest.mark.parametrize(
+    ("device", "n1_s", "n2_s"),
+    [
+        ({"pcmk_delay_base": "n1:2s;n2:4s"}, 2, 4),
+        ({"pcmk_delay_base": "2s", "pcmk_delay_max": "10s"}, 6, 6),
+        ({"pcmk_delay_base": "n1:9s", "pcmk_delay_max": "4s"}, 4, 2),
+        ({"delay": "3"}, 4, 3),
+    ],
+)
+def test_the_delays_of_a_device_count_with_their_median(device: dict[str, str], n1_s: float, n2_s: float) -> None:
+    assert [one.terms["device_delay"] for one in pause(cluster(TWO, device=device)).estimates] == [n1_s, n2_s]
+
+
+def test_a_kdump_level_must_time_out_first() -> None:
+    assert waits(loss(cluster(KDUMP))) == {"priority_fencing_delay": 5, "kdump": 60, "device_delay": 1}
+    for name in ("stonith-timeout", "fencing-timeout"):
+        assert waits(loss(cluster(KDUMP, options={name: "20s"})))["kdump"] == 20
+
+
+def test_the_priority_delay_applies_only_to_level_1() -> None:
+    facts = cluster(TWO)
+    topology = SubElement(facts.cib.root.findall("configuration")[0], "fencing-topology")
+    SubElement(topology, "fencing-level", id="level", target="n1", index="2", devices="fencing")
+    assert waits(loss(dataclasses.replace(facts, cib=Cib(facts.cib.root)))) == {"device_delay": 1}
+
+
+def test_sbd_waits_for_msgwait_or_the_watchdog_timeout() -> None:
+    disk = loss(cluster(DISK), sbd=SbdTimeouts({"sbd": 30}))
+    assert (waits(disk), disk.plus_fence_device) == ({"priority_fencing_delay": 5, "sbd_msgwait": 30}, False)
+    for options, expected_s in (({}, 10), ({"fencing-watchdog-timeout": "20s"}, 20), (AUTOMATIC, 14)):
+        estimate = loss(cluster(WATCHDOG, options=options), sbd=SbdTimeouts({}, watchdog_s=7))
+        assert (waits(estimate), estimate.plus_fence_device) == ({"watchdog_timeout": expected_s}, False)
+
+
+def test_three_nodes_without_fencing_promote_at_once() -> None:
+    estimate = loss(cluster("fencing off, three nodes"))
+    assert (estimate.seconds, estimate.plus_fence_device) == (7.8, False)
+
+
+def test_the_timeouts_of_sbd_come_from_its_disk_and_its_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    def run(*argv: str, timeout_s: float) -> str:
+        if argv != ("sbd", "-d", "/dev/b", "dump"):
+            raise Unavailable("sbd: exit code 1")
+        return "Timeout (watchdog) : 15\nTimeout (msgwait)  : 30\n"
+
+    settings = {"SBD_WATCHDOG_TIMEOUT": "15", "SBD_DEVICE": "/dev/a;/dev/b"}
+    monkeypatch.setattr(sbd_config, "read_config", lambda: sbd_config.SbdConfig([], settings, {}))
+    monkeypatch.setattr(sbd_timeouts, "run", run)
+    cib = cluster(DISK).cib
+    parameters = next(one for one in cib.resources if one.id == "sbd").parameters
+    for devices, expected in (("/dev/a", {}), ("/dev/a,/dev/b", {"sbd": 30}), ("", {"sbd": 30})):
+        parameters["devices"] = devices
+        assert read_sbd_timeouts(cib) == (expected, 15)
+
+
+def test_it_says_why_there_is_no_estimate() -> None:
+    outage = Outage("if n1 were lost, Pacemaker would promote food on no other node", ("--node-fail", "n1"))
+    no_failover = dataclasses.replace(cluster(TWO), forecast=Forecast({"food": [outage]}, {}))
+    for facts, reason in (
+        (cluster(TWO, primary=""), "no primary"),
+        (cluster(THREE, silent=["n3"]), "n3 does not answer"),
+        (cluster(TWO, members=["n1"]), "only member"),
+        (cluster(TWO, keys={"quorum.two_node": "0"}), "no-two-node"),
+        (dataclasses.replace(cluster(TWO, keys=QUORUM_DEVICE), device_votes=False), "quorum-device-silent"),
+        (cluster("sbd without a disk"), "watchdog-only"),
+        (dataclasses.replace(cluster(TWO), forecast=None), "scheduler"),
+        (no_failover, outage.text),
+        (cluster(TWO, keys={"runtime.config.totem.token": ""}), "token"),
+        (cluster("fencing off"), "fencing is off"),
+        (cluster("only kdump"), "no device"),
+        (cluster("a fabric agent beside power"), "order"),
+        (cluster(DISK), "msgwait"),
+        (cluster(WATCHDOG, options=AUTOMATIC), "SBD_WATCHDOG_TIMEOUT"),
+    ):
+        estimate = loss(facts)
+        assert estimate.as_json()["seconds"] is None and reason in estimate.unknown
+        assert estimate.lines()[-1].endswith(f": no estimate, because {estimate.unknown}.")
+    assert loss(no_failover, "n2").seconds
+
+
+# --- Advice ---
+
+
+def test_the_advice_leads_to_the_recipe_and_ends_there() -> None:
+    before = pause(cluster(TWO))
+    assert [(one.setting, one.saves_seconds, one.command) for one in before.advice] == [
+        ("consensus", 3.0, "pcs cluster config update totem consensus=600"),
+        ("transition-delay", 1.0, recipes.shell("transition-delay.sh")[0]),
+    ]
+    tuned = cluster(TWO, 3000, 600, options={"transition-delay": "30ms"})
+    assert (pause(tuned).advice, found(tuned)) == ([], [])
+    assert loss(tuned).seconds == pytest.approx(before.estimates[0].seconds - 4, abs=0.11)
+    assert waits(loss(tuned)) == waits(before.estimates[0])
+    assert not pause(cluster(TWO, 3000, 600, options={"transition-delay": "2s"})).advice
+    assert "pcs" not in "".join(pause(dataclasses.replace(cluster(TWO), has_pcs=False)).lines())
+
+
+def test_a_short_consensus_is_advised_only_where_the_recipe_has_it() -> None:
+    for facts in (
+        cluster(THREE),
+        cluster(THREE, members=["n1", "n2"]),
+        cluster(TWO, 3000, 12_000, keys=QUORUM_DEVICE),
+        cluster(TWO, 2900, 3480),
+        cluster(TWO, outdated=["n2"]),
+        cluster(TWO, versions={"n1": "1"}),
+    ):
+        assert [one.setting for one in pause(facts).advice] == ["transition-delay"]
+
+
+# --- Findings ---
+
+
+@pytest.mark.parametrize(
+    ("name", "token_ms", "consensus_ms", "outdated", "expected"),
+    [
+        (TWO, 3000, 3600, ["n2"], []),
+        (TWO, 3000, 600, [], []),
+        (TWO, 3000, 599, [], ["short-consensus"]),
+        (TWO, 400, 480, [], []),
+        (TWO, 1000, 1200, ["n2"], []),
+        (TWO, 2000, 600, [], ["pause-unnoticed"]),
+        (TWO, 3000, 600, ["n2"], ["pause-unnoticed"]),
+        (TWO, 3000, 2000, ["n2"], []),  # the older threshold still has its margin
+        (THREE, 3650, 3650, ["n2"], []),
+        (THREE, 3650, 3600, [], ["short-consensus"]),
+        (THREE, 3650, 600, ["n2"], ["short-consensus"]),
+    ],
+)
+def test_findings(name: str, token_ms: int, consensus_ms: int, outdated: list[str], expected: list[str]) -> None:
+    findings = judge(cluster(name, token_ms, consensus_ms, outdated=outdated))
+    assert [(one.level, one.name, one.command) for one in findings] == [
+        ("warning", one, "pcs cluster config update totem consensus=") for one in expected
+    ]
+
+
+def test_virtual_machines_need_a_pause_that_the_hardware_clock_shows() -> None:
+    name = "a missing machine counts as off"
+    assert (found(cluster(name, 1000, 1200)), found(cluster(name))) == (["pause-unnoticed"], [])
+
+
+@pytest.mark.parametrize(
+    ("line", "runtime_ms", "differs"),
+    [
+        ("", 3600, False),
+        ("# consensus: 600", 3600, False),
+        ("consensus: 600", 600, False),
+        ("", 600, True),
+        ("consensus: 600", 3600, True),
+    ],
+)
+def test_the_file_must_match_the_runtime(line: str, runtime_ms: int, differs: bool) -> None:
+    facts = dataclasses.replace(cluster(TWO, 3000, runtime_ms), corosync_conf=f"totem {{\n\t{line}\n}}\n")
+    assert found(facts) == ["consensus-differs"] * differs
+
+
+def test_a_released_daemon_is_recognized_by_its_status() -> None:
+    def status(node: str, **row: str) -> NodeStatus:
+        return from_wire(NodeStatus, {"node": node, "members": [{"node": node, "state": "in sync", **row}]})
+
+    assert (predates_codes(status("n1")), predates_codes(status("n1", state_code="in_sync"))) == (True, False)
+
+
+def test_member_add_warns_of_the_consensus_for_two_nodes(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def not_root(_: float) -> Facts:
+        raise Unavailable("cibadmin: Permission denied")
+
+    monkeypatch.setattr(commands, "client_of", lambda _: contextlib.nullcontext())
+    monkeypatch.setattr(commands, "change", lambda *_: Done("n3 is a member"))
+    for read_cluster, warns in (
+        (lambda _: cluster(THREE, 3650, 600), True),
+        (lambda _: cluster(THREE, 3650, 4380), False),
+        (lambda _: cluster(TWO, 3000, 600), False),
+        (not_root, False),
+    ):
+        monkeypatch.setattr(reading, "read_cluster", read_cluster)
+        assert main(["member", "add", "n3"]) == 0
+        out, err = capsys.readouterr()
+        assert (out, "Remove `consensus`" in err, bool(err)) == ("n3 is a member\n", warns, warns)
