@@ -13,7 +13,7 @@
 
 set -eu
 
-CONF=${COROSYNC_MAIN_CONFIG_FILE:-/etc/corosync/corosync.conf}
+CONF=${COROSYNC_CONF:-/etc/corosync/corosync.conf}
 CONSENSUS_MS=600
 TOKEN_MS_MIN=3000 # with less, a node can be fenced after a pause that is too short for the hardware clock to show
 SETTING='^[[:space:]]*(totem\.)?consensus[[:space:]]*:'

@@ -1,7 +1,7 @@
 """Two nodes as real installations have them: fence agents that lie or report late, suspended machines, pushed files.
 
 No false report may cost an acknowledged write, and no true one may be missed. Each test has a cluster of its own,
-because most leave Pacemaker with wrong beliefs.
+because most leave Pacemaker with wrong beliefs. It has the recommended settings, with which fencing comes soonest.
 """
 
 import os
@@ -9,14 +9,14 @@ import re
 import time
 
 import pytest
-from cluster.operations import RESOURCE, Cluster, assert_clean
-from cluster.pairs import assert_writes_wait, times_logged, victim_and_survivor, wait_served
+from cluster import recipes
+from cluster.operations import FOOD_LOG, RESOURCE, Cluster, assert_clean
+from cluster.pairs import WAITS_S, assert_writes_wait, times_logged, victim_and_survivor, wait_served
 from lab import Lab
 from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
 
-TOKEN_MS = 1_500
 ALONE = "going on ALONE"  # in food's log
 ONLY_A_FALSE_REPORT = re.compile(
     r"FOOD WARNING - n\d is primary, 2 of 2 in sync(; n\d: n\d was reported as [^;|]*)+\| .*failover_ready=1"
@@ -35,6 +35,19 @@ while [ -e /run/fence-hold ]; do sleep 0.02; done
 exit $status
 """
 HELD_PACEMAKER = '#!/bin/sh\nwhile [ -e /etc/hold ]; do sleep 0.2; done\nexec /usr/sbin/pacemakerd "$@"\n'
+# Appended to guardian/pauses.py. The lab cannot stop the kernel's clocks, as QEMU does. This hides a pause from them,
+# and lets the hardware clock show it as short as its whole seconds can.
+ONLY_THE_HARDWARE_CLOCK = """
+_lead_s, _since_last = 0.0, Pauses.since_last
+def read_lead():
+    return _lead_s
+def _hidden(self, clocks):
+    global _lead_s
+    if (paused_s := _since_last(self, clocks)) > 2:
+        _lead_s += paused_s - 0.99
+    return 0.0
+Pauses.since_last = _hidden
+"""
 
 each_role = pytest.mark.parametrize("role", ["backup", "primary"])
 one_role_first = pytest.mark.parametrize("role", [pytest.param("backup", marks=only_release), "primary"])
@@ -43,7 +56,7 @@ one_role_first = pytest.mark.parametrize("role", [pytest.param("backup", marks=o
 @pytest.fixture
 def bare(tmp_path):
     """Two nodes whose fence agent can be made to lie, without food."""
-    with Lab(f"proof-{os.getpid()}", 2, token_ms=TOKEN_MS, install=True) as lab:
+    with Lab(f"proof-{os.getpid()}", 2, token_ms=recipes.DEFAULT_TOKEN_MS, install=True) as lab:
         cluster = Cluster(lab)
         cluster.directory = tmp_path
         for node in lab.nodes:
@@ -58,9 +71,14 @@ def bare(tmp_path):
 
 @pytest.fixture
 def pair(bare):
-    bare.create()
-    wait_ready(bare)
+    create(bare)
     return bare
+
+
+def create(cluster, *parameters):
+    cluster.create(*parameters)
+    recipes.apply_recommended(cluster.lab)
+    wait_ready(cluster)
 
 
 def sh(cluster, node, script):
@@ -88,6 +106,12 @@ def wait_says(cluster, node, words):
 
 def wait_agent_called(cluster, node):
     cluster.wait(lambda: sh(cluster, node, "ls /run | grep -c fence-called; true") == "1\n", "the fence agent's call")
+
+
+def is_offline(cluster, node):
+    """Return whether Pacemaker considers the node safely down."""
+    tree = cluster.lab.crm_mon()
+    return tree is not None and tree.find(f"nodes/node[@name='{node}'][@online='false'][@unclean='false']") is not None
 
 
 def gone_alone(cluster):
@@ -182,6 +206,53 @@ def test_a_frozen_node_is_resumed_after_the_other_one_has_died(pair, role):
         assert_writes_wait(cluster, load)
         assert not times_logged(cluster, victim, ALONE)
         lab.start(survivor)
+        wait_served(cluster, load)
+        cluster.settle()
+    assert_clean(load)
+    cluster.assert_converged()
+
+
+@only_long
+@pytest.mark.parametrize("network", ["returns late", "returns at once"])
+def test_the_shortest_suspension_that_is_fenced_loses_nothing(bare, network):
+    """The fence agent resumes the backup node at once and reports success. Then the primary dies.
+
+    The backup node is n2, which has no fencing delay. If its network returns late, only T9 keeps it from continuing.
+    """
+    cluster, lab = bare, bare.lab
+    (module,) = sh(cluster, "n2", "find /usr/local -path '*/food/guardian/pauses.py'").split()
+    lab.run("n2", ["tee", "--append", module], input=ONLY_THE_HARDWARE_CLOCK)
+    create(cluster)
+    recipes.move_role(lab, RESOURCE, "n1")
+    cluster.settle()
+    wait_ready(cluster)
+    with cluster.load() as load:
+        sh(cluster, "n1", "echo 0 >/run/fence-answer; touch /run/fence-hold")
+        pids = lab.pids_of("n2", EVERYTHING)
+        lab.signal_pids("n2", "STOP", *pids)
+        lab.cut("n2")
+        sh(cluster, "n1", "until [ -e /run/fence-called ]; do sleep 0.01; done")
+        if network == "returns at once":
+            lab.heal()
+        lab.signal_pids("n2", "CONT", *pids)
+        sh(cluster, "n1", "rm /run/fence-hold")
+        wait_served(cluster, load)
+        lab.kill("n1")
+        lab.heal()
+        if network == "returns late":
+            assert times_logged(cluster, "n1", ALONE)
+            lab.wait_fenced("n1")
+            assert_writes_wait(cluster, load)
+            assert not times_logged(cluster, "n2", ALONE)
+        else:  # n2's Pacemaker exits if it has heard of its own fencing
+            cluster.wait(lambda: not lab.pids_of("n2", "^pacemakerd") or is_offline(cluster, "n1"), "n2's reaction")
+            time.sleep(WAITS_S)
+        assert times_logged(cluster, "n2", "this node was paused for")
+        print(re.findall(r"this node was paused for \S+ s", lab.path("n2", FOOD_LOG).read_text())[0])
+        if not lab.pids_of("n2", "^pacemakerd"):
+            lab.kill("n2")
+            lab.start("n2")
+        lab.start("n1")
         wait_served(cluster, load)
         cluster.settle()
     assert_clean(load)
@@ -319,8 +390,7 @@ def test_a_status_section_of_two_mebibytes_for_each_node(bare, role):
             node,
             "for n in $(seq 43); do attrd_updater -n pad$n -U $(head -c 50000 /dev/zero | tr '\\0' x); done",
         )
-    cluster.create()
-    wait_ready(cluster)
+    create(cluster)
     victim, survivor = victim_and_survivor(cluster, role)
     assert int(sh(cluster, survivor, f"""cibadmin -Q --xpath "//node_state[@uname='{victim}']" | wc -c""")) > 2 << 20
     with cluster.load() as load:
@@ -338,8 +408,7 @@ def test_a_node_dies_while_its_food_runs_without_pacemaker(bare):
     cluster, lab = bare, bare.lab
     for node in lab.nodes:
         sh(cluster, node, f"setsid food --id {RESOURCE} --external true >/dev/null 2>&1 </dev/null &")
-    cluster.create("external=true")
-    wait_ready(cluster)
+    create(cluster, "external=true")
     backup, primary = victim_and_survivor(cluster, "backup")
     with cluster.load() as load:
         lab.signal(backup, "^pacemakerd", "TERM")
