@@ -1,7 +1,8 @@
 """The parts of tests/bench/figures and their sizes. Each runs in a process of its own:
 
-    python -m bench.parts PART full|short DIRECTORY
+    python -m bench.parts PART|CHECKOUT full|short DIRECTORY
 
+With the absolute path of a CHECKOUT, it compares moves and kills with that checkout's.
 It works in DIRECTORY, and leaves there either result.json or, with exit code 1, error.txt.
 """
 
@@ -22,7 +23,11 @@ from lab import packages
 
 IN_LAB = ("three-nodes", "two-nodes")
 ON_LOOPBACK = ("small", "large")
-PARTS = (*IN_LAB, *ON_LOOPBACK)
+RECOMMENDED = (*tables.SETUPS, tables.ETCD_PAUSES)
+PARTS = (*IN_LAB, *ON_LOOPBACK, *RECOMMENDED)
+NEED_ETCD = (*ON_LOOPBACK, tables.ETCD_PAUSES)
+POWER_LOSSES, FLOOR_POWER_LOSSES, ROUNDS = 6, 4, 5  # of the recommended setups; a round has a move and a kill
+COMPARED_ROUNDS = 7
 RESULT, ERROR = "result.json", "error.txt"
 
 # Each event an odd number of times, so that its median is a gap that the picture can show.
@@ -37,13 +42,13 @@ print(f"food {food.__version__} with {found} and uvloop {importlib.metadata.vers
 
 def measure(part: str, short: bool, directory: Path) -> dict[str, Any]:
     machine = throughput.machine(directory)
-    if part in IN_LAB:
+    if part in (*IN_LAB, *tables.SETUPS):
         software = f"{_food(packages.PYTHON)}; {_debian('pacemaker')} and {_debian('corosync')}"
         software += f" of {platform.freedesktop_os_release()['PRETTY_NAME']}"
-        found = _write_gaps(part, short, directory)
+        found = (_write_gaps if part in IN_LAB else _recommended)(part, short, directory)
     else:
         software = f"{_food(sys.executable)}; etcd {EtcdGrpc.version()}"
-        found = _small(short, directory) if part == "small" else _large(short, directory)
+        found = {"small": _small, "large": _large, tables.ETCD_PAUSES: _etcd_pauses}[part](short, directory)
     return {"short": short, "machine": machine, "software": software, **found}
 
 
@@ -54,6 +59,32 @@ def _write_gaps(part: str, short: bool, directory: Path) -> dict[str, Any]:
     if short:  # each event once, and timeouts for a machine that is busy
         return write_gaps.measure(write_gaps.Plan(nodes, tuple(dict.fromkeys(events)), 3_000, 10.0), directory)
     return write_gaps.measure(write_gaps.Plan(nodes, events, 500, 5.0), directory)
+
+
+def _recommended(part: str, short: bool, directory: Path) -> dict[str, Any]:
+    from bench import recommended  # as above
+
+    setup = part.removeprefix("recommended-")
+    losses, floor_losses, rounds = (1, 1, 1) if short else (POWER_LOSSES, FLOOR_POWER_LOSSES, ROUNDS)
+    if setup == "quorum-device":  # it takes no part in a move or a kill
+        rounds = 0
+    return recommended.measure(recommended.Plan(setup, losses, floor_losses, rounds), directory)
+
+
+def _etcd_pauses(short: bool, directory: Path) -> dict[str, Any]:
+    from bench import etcd_pauses
+
+    rounds = {"move": ROUNDS, "kill": ROUNDS, "power_off": POWER_LOSSES}
+    return etcd_pauses.measure(dict.fromkeys(rounds, 1) if short else rounds, directory)
+
+
+def compare(checkout: str, short: bool, directory: Path) -> dict[str, Any]:
+    """Measure moves and kills on two nodes with the food of this checkout, and with that of another."""
+    from bench import recommended  # as above
+
+    rounds = 1 if short else COMPARED_ROUNDS
+    plans = (recommended.Plan("two-nodes", 0, 0, rounds, one) for one in (str(ROOT), checkout))
+    return {"checkouts": [recommended.measure(plan, directory) for plan in plans]}
 
 
 def _small(short: bool, directory: Path) -> dict[str, Any]:
@@ -84,7 +115,7 @@ def _debian(package: str) -> str:
 
 def main(part: str, size: str, directory: str) -> int:
     try:
-        result = measure(part, size == "short", Path(directory))
+        result = (measure if part in PARTS else compare)(part, size == "short", Path(directory))
     except Exception as error:
         traceback.print_exc()
         Path(directory, ERROR).write_text(f"{type(error).__name__}: {error}")

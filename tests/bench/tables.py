@@ -15,7 +15,7 @@ Result = Mapping[str, Any]
 Results = Mapping[str, Result]  # by part; one that was not measured is missing
 
 PAGES = {
-    "tests/bench/README.md": ("machine", "three-nodes", "two-nodes", "small", "large"),
+    "tests/bench/README.md": ("machine", "recommended", "three-nodes", "two-nodes", "small", "large"),
     "README.md": ("headline",),
 }
 END = "<!-- end of figures -->"
@@ -32,6 +32,15 @@ EVENTS = {
 }
 # With three nodes: so many ms above Pacemaker alone, or in all where it has no such event.
 GOALS_MS = {"move": 200, "kill": 200, "stop": 2_500, "links_cut": 2_500, "power_off": 1_500, "all_off": 2_000}
+
+SETUPS = {  # by part
+    "recommended-two-nodes": "two nodes",
+    "recommended-quorum-device": "two nodes and a quorum device",
+    "recommended-three-nodes": "three nodes",
+}
+ETCD_PAUSES = "recommended-etcd"
+RECOMMENDED_EVENTS = ("move", "kill", "power_off")
+NOT_MEASURED = "Not measured: run `tests/bench/figures --only {}`."
 
 PEER = "etcd-grpc"
 WAYS = {"food": "food's client", "gateway-grpc": "food's gateway", "plaintext": "food, raw sockets"}
@@ -66,8 +75,10 @@ def block(name: str, results: Results) -> str:
     if name in ("machine", "headline"):
         summary = machine if name == "machine" else headline
         return summary(results) if results else "Not measured: run `tests/bench/figures`."
+    if name == "recommended":
+        return recommended(results)
     if name not in results:
-        return f"Not measured: run `tests/bench/figures --only {name}`."
+        return NOT_MEASURED.format(name)
     return {"small": small, "large": large}.get(name, write_gaps)(results[name])
 
 
@@ -114,6 +125,38 @@ def write_gaps(result: Result) -> str:
         f"{_table(head, rows)}\n\nCorosync's token timeout was {result['plan']['token_ms']:,} ms. "
         f"Of {result['acknowledged']:,} acknowledged writes none was lost or duplicated, and no read was stale."
     )
+
+
+def recommended(results: Results) -> str:
+    """Return the table of the recommended setups, and a line for each of their parts that has no result."""
+    measured = {label: results[part] for part, label in SETUPS.items() if part in results}
+    if not measured:
+        return NOT_MEASURED.format("recommended")
+    etcd_ms = results.get(ETCD_PAUSES, {}).get("etcd_ms", {})
+    rows = []
+    for event in RECOMMENDED_EVENTS:
+        for label, result in measured.items():
+            if ours := result["food_ms"].get(event):
+                others = (result["untuned_ms"].get(event), result["pacemaker_ms"].get(event), etcd_ms.get(event))
+                estimates_s = result["doctor_s"] if event == "power_off" else []
+                doctor = f"{statistics.median(estimates_s) * 1000:,.0f}" if estimates_s and all(estimates_s) else ""
+                cells = [_spread(samples) if samples else "" for samples in (ours, *others)]
+                rows.append([f"{EVENTS[event]}: {label}", str(len(ours)), *cells, doctor])
+    head = ["event", "times", "write gap, ms", "untuned, ms", "Pacemaker alone, ms", "etcd, ms", "the doctor, ms"]
+    acknowledged = sum(result["acknowledged"] for result in measured.values())
+    notes = [f"Of {acknowledged:,} acknowledged writes none was lost or duplicated, and no read was stale."]
+    notes += [NOT_MEASURED.format(part) for part in (*SETUPS, ETCD_PAUSES) if part not in results]
+    return "\n\n".join([_table(head, rows), *notes])
+
+
+def comparison(checkouts: Sequence[Result]) -> str:
+    rows = [
+        [f"{event}: {result['plan']['checkout']}", _spread(result["food_ms"][event]), _spread(untuned)]
+        for event in ("move", "kill")
+        for result in checkouts
+        for untuned in [result["untuned_ms"][event]]
+    ]
+    return _table(["two nodes", "write gap, ms", "untuned, ms"], rows)
 
 
 def small(result: Result) -> str:
@@ -188,14 +231,6 @@ def _medians(result: Result, step: str) -> tuple[float, float]:
 
 def headline(results: Results) -> str:
     rows = []
-    if three := results.get("three-nodes"):
-        for event in ("move", "kill"):
-            rows.append([f"pause in writes when {EVENTS[event]}", _pause(three, event)])
-        label = f"pause in writes when {EVENTS['power_off']}, {_token(three)}"
-        rows.append([label, _pause(three, "power_off")])
-    if two := results.get("two-nodes"):
-        label = f"pause in writes when the primary of two nodes loses power, {_token(two)} and no fencing delay"
-        rows.append([label, _pause(two, "power_off")])
     if found := results.get("small"):
         counts = found["plan"]["clients"]
         for kind in found["plan"]["kinds"]:
@@ -210,16 +245,23 @@ def headline(results: Results) -> str:
         label = f"cost of a range / backup / restore of {found['plan']['keys']:,} keys, as a ratio to etcd"
         rows.append([label, " / ".join(ratio(ours / theirs) for ours, theirs in shares)])
     where = "; ".join(_grouped(results, _hardware))
-    return f"{_table(['what', 'measured'], rows, '---')}\n\nMeasured by `tests/bench/figures` on {where}."
+    others = _table(["what", "measured"], rows, "---")
+    return f"{_headline_pauses(results)}\n\n{others}\n\nMeasured by `tests/bench/figures` on {where}."
 
 
-def _token(result: Result) -> str:
-    return f"with a token timeout of {result['plan']['token_ms']:,} ms"
-
-
-def _pause(result: Result, event: str) -> str:
-    ours, alone = (statistics.median(result[name][event]) / 1000 for name in ("food_ms", "pacemaker_ms"))
-    return f"{ours:.2f} s; Pacemaker alone takes {alone:.2f} s"
+def _headline_pauses(results: Results) -> str:
+    """Return the medians with the recommended settings. Moves and kills are those of three nodes, as etcd's are."""
+    etcd_ms = results.get(ETCD_PAUSES, {}).get("etcd_ms", {})
+    wanted = [(event, "recommended-three-nodes") for event in ("move", "kill")]
+    wanted += [("power_off", part) for part in SETUPS]
+    rows = []
+    for event, part in wanted:
+        if result := results.get(part):
+            label = f"{EVENTS[event]}: {SETUPS[part]}" if event == "power_off" else EVENTS[event]
+            columns = (result["food_ms"][event], result["pacemaker_ms"][event], etcd_ms.get(event))
+            rows.append([label, *(f"{number(statistics.median(ms) / 1000)} s" if ms else "" for ms in columns)])
+    head = ["pause in writes when", "food", "Pacemaker alone", "etcd, three members"]
+    return _table(head, rows) if rows else NOT_MEASURED.format("recommended")
 
 
 def number(value: float) -> str:

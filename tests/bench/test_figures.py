@@ -47,9 +47,24 @@ def costs():
     return {"plan": {"keys": 100_000, "prefix_watches": 1_000, "key_watches": 10_000, "rounds": 3}, "samples": samples}
 
 
+def pauses(*events):
+    samples = {"move": [140, 150, 190], "kill": [260], "power_off": [8300, 9200, 9400, 10300]}
+    return {
+        "plan": {"checkout": "/here"},
+        "food_ms": {event: samples[event] for event in events},
+        "untuned_ms": {event: [110] for event in events if event != "power_off"},
+        "pacemaker_ms": {event: [samples[event][0] - 50] for event in events},
+        "doctor_s": [8.6, 9.6],
+        "acknowledged": 1000,
+    }
+
+
+EVERY_PAUSE = pauses(*tables.RECOMMENDED_EVENTS)
+ETCD = {"etcd_ms": {"move": [20], "kill": [1200], "power_off": [1500]}}
+FOUND = (gaps(3), gaps(2), rates(), costs(), EVERY_PAUSE, pauses("power_off"), EVERY_PAUSE, ETCD)
 RESULTS = {
     part: {"short": False, "machine": MACHINE, "software": "food 1" if part in parts.IN_LAB else "food 2", **found}
-    for part, found in zip(parts.PARTS, (gaps(3), gaps(2), rates(), costs()), strict=True)
+    for part, found in zip(parts.PARTS, FOUND, strict=True)
 }
 
 
@@ -68,6 +83,20 @@ def test_write_gaps_stand_beside_pacemaker_and_their_goal():
     assert "goal" not in tables.block("two-nodes", RESULTS)
 
 
+def test_the_recommended_setups_stand_beside_pacemaker_etcd_and_the_doctor():
+    rows = tables.block("recommended", RESULTS).splitlines()
+    assert rows[2] == "| an operator moves the primary: two nodes | 3 | 150 (140 to 190) | 110 | 90 | 20 |  |"
+    assert rows[6].endswith("loses power: two nodes | 4 | 9,300 (8,300 to 10,300) |  | 8,250 | 1,500 | 9,100 |")
+    assert "loses power: two nodes | 9.3 s | 8.2 s | 1.5 s |" in tables.block("headline", RESULTS)
+    assert "| kill: /here | 260 | 110 |" in tables.comparison([EVERY_PAUSE])
+
+
+def test_a_recommended_setup_without_a_result_or_an_estimate_shows_no_figure():
+    only = {"recommended-two-nodes": RESULTS["recommended-two-nodes"] | {"doctor_s": [8.6, None]}}
+    text = tables.block("recommended", only)
+    assert "| 8,250 |  |  |" in text and "--only recommended-etcd" in text and "three nodes" not in text
+
+
 def test_every_event_that_is_measured_has_a_row_and_a_median_that_occurred():
     assert {*parts.THREE_NODES, *parts.TWO_NODES} == set(tables.EVENTS)
     assert set(parts.THREE_NODES) == set(tables.GOALS_MS)
@@ -83,7 +112,7 @@ def test_ratios_to_etcd_are_taken_within_each_round():
 
 
 def test_results_of_different_machines_say_so():
-    assert tables.machine(RESULTS).splitlines() == [
+    assert tables.machine({part: RESULTS[part] for part in parts.PARTS[:4]}).splitlines() == [
         "- **Hardware**: 2 cores (Some CPU), 24 GiB of memory, and a disk that syncs 4 KiB in 0.16 ms.",
         "- **Software** for `three-nodes` and `two-nodes`: food 1.",
         "- **Software** for `small` and `large`: food 2.",
@@ -123,7 +152,7 @@ def test_the_pages_show_the_saved_results(part):
     saved = {one: ROOT / f"tests/bench/results/{one}.json" for one in parts.PARTS}
     results = {one: json.loads(file.read_text()) for one, file in saved.items() if file.exists()}
     assert not results[part]["short"]
-    assert tables.block(part, results) in (ROOT / PAGE).read_text()
+    assert tables.block("recommended" if part in parts.RECOMMENDED else part, results) in (ROOT / PAGE).read_text()
     assert tables.block("headline", results) in (ROOT / "README.md").read_text()
 
 

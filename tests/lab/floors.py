@@ -91,7 +91,7 @@ def settle(lab: Lab, resource: str) -> str:
 def floor_move(lab: Lab, resource: str = "floor") -> Floor:
     """An operator's `pcs resource move --promoted`; its half second of start is in `ms`, not in `actions_ms`."""
     old = settle(lab, resource)
-    return _measure(
+    return time_promotion(
         lab,
         resource,
         [node for node in lab.nodes if node != old],
@@ -106,13 +106,13 @@ def floor_score_deleted(lab: Lab, resource: str = "floor") -> Floor:
     """
     old = settle(lab, resource)
     argv = ["attrd_updater", "--name", f"master-{resource}", "--delete", "--node", old]
-    return _measure(lab, resource, lab.nodes, lambda: lab.run(old, argv))
+    return time_promotion(lab, resource, lab.nodes, lambda: lab.run(old, argv))
 
 
 def floor_power_off(lab: Lab, resource: str = "floor") -> Floor:
     """The promoted node loses power and is fenced. It is on again, and settled, when this returns."""
     old = settle(lab, resource)
-    floor = _measure(lab, resource, [node for node in lab.nodes if node != old], lambda: lab.kill(old))
+    floor = time_promotion(lab, resource, [node for node in lab.nodes if node != old], lambda: lab.kill(old))
     lab.wait_fenced(old)
     lab.start(old)
     settle(lab, resource)
@@ -127,7 +127,7 @@ def floor_all_off(lab: Lab, resource: str = "floor") -> Floor:
         lab.kill(*lab.nodes)
         lab.start(*lab.nodes)
 
-    floor = _measure(lab, resource, lab.nodes, cycle)
+    floor = time_promotion(lab, resource, lab.nodes, cycle)
     settle(lab, resource)
     return floor
 
@@ -162,7 +162,8 @@ def _summary(values: Sequence[int]) -> str:
     return f"{statistics.median(values):.0f} ({min(values)} to {max(values)})"
 
 
-def _measure(lab: Lab, resource: str, candidates: Sequence[str], trigger: Callable[[], object]) -> Floor:
+def time_promotion(lab: Lab, resource: str, candidates: Sequence[str], trigger: Callable[[], object]) -> Floor:
+    """Call `trigger`, and return the time until one of the candidates is promoted."""
     began_ms = time.time_ns() // 1_000_000
     trigger()
 

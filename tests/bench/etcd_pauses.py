@@ -1,0 +1,115 @@
+"""Measures how long etcd's writes pause when its leader is moved, killed or lost. A part of tests/bench/figures.
+
+Three members with default timeouts run on the lab's nodes, so that a lost node falls silent as it does for food.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import shutil
+import subprocess
+import time
+from pathlib import Path
+from typing import Any
+
+from bench.systems import BenchError
+from lab import Lab, layout, packages
+from lab.inside import Inside
+
+WRITER = Path(__file__).with_name("etcd_writer.py")
+CLIENT_PORT, PEER_PORT = 2379, 2380
+QUIET_S = 0.5  # before and after an event
+WAIT_S = 60.0
+
+
+def measure(rounds: dict[str, int], directory: Path) -> dict[str, Any]:
+    """Return the write gaps in `etcd_ms`, by event. `rounds` says how often each event occurs."""
+    with Lab(f"etcd{os.getpid()}", 3, fencing=False) as lab, contextlib.ExitStack() as stack:
+        members = Members(lab, directory, stack)
+        for node in lab.nodes:
+            members.start(node)
+        gaps_ms = {event: [members.gap_ms(event) for _ in range(count)] for event, count in rounds.items()}
+    return {"etcd_ms": gaps_ms}
+
+
+class Members:
+    def __init__(self, lab: Lab, directory: Path, stack: contextlib.ExitStack) -> None:
+        self._lab, self._directory, self._stack = lab, directory, stack
+        self._processes: dict[str, Inside] = {}
+        self._etcd, self._etcdctl = (shutil.which(name) or name for name in ("etcd", "etcdctl"))
+
+    def _url(self, node: str, port: int = CLIENT_PORT) -> str:
+        return f"http://{self._lab.address(node)}:{port}"
+
+    def start(self, node: str) -> None:
+        client, peer = self._url(node), self._url(node, PEER_PORT)
+        cluster = ",".join(f"{other}={self._url(other, PEER_PORT)}" for other in self._lab.nodes)
+        argv = [self._etcd, "--name", node, "--data-dir", "/var/lib/food/etcd", "--initial-cluster", cluster]
+        argv += ["--listen-client-urls", client, "--advertise-client-urls", client]
+        argv += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+        with (self._directory / f"etcd-{node}.log").open("a") as log:
+            process = self._lab.popen(node, argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self._stack.callback(process.wait)
+        self._stack.callback(process.kill)
+        self._processes[node] = process
+
+    def _wait_leader(self) -> tuple[str, dict[str, int]]:
+        """Wait until all members know the same leader. Return its node, and the members' IDs by node."""
+        nodes = {self._url(node): node for node in self._lab.nodes}
+        argv = [self._etcdctl, "--endpoints", ",".join(nodes), "endpoint", "status", "--write-out=json"]
+        statuses: dict[str, Any] = {}
+
+        def agreed() -> bool:
+            listed = json.loads(self._lab.run_client(argv, check=False).stdout or "null") or []
+            statuses.clear()
+            statuses.update({nodes[one["Endpoint"]]: one["Status"] for one in listed})
+            leaders = {status.get("leader") for status in statuses.values()}
+            return len(statuses) == len(nodes) and len(leaders) == 1 and all(leaders)
+
+        self._lab.wait(agreed, WAIT_S, "etcd's leader")
+        ids = {node: status["header"]["member_id"] for node, status in statuses.items()}
+        return next(node for node in ids if ids[node] == statuses[node]["leader"]), ids
+
+    def gap_ms(self, event: str) -> int:
+        """Cause the event, and return the longest time between two acknowledgements of a client of a follower."""
+        leader, ids = self._wait_leader()
+        follower, successor = (node for node in self._lab.nodes if node != leader)
+        path = self._directory / "acknowledgements"
+
+        def times() -> list[float]:
+            return [float(line) for line in path.read_text().split("\n")[:-1]]
+
+        def wait_acknowledged(since: float) -> None:
+            time.sleep(QUIET_S)
+            self._lab.wait(lambda: max(times(), default=0) > since + QUIET_S, WAIT_S, "a write to etcd")
+
+        argv = [packages.PYTHON, "-u", str(WRITER), self._lab.address(follower), str(CLIENT_PORT)]
+        with path.open("w") as output, self._lab.popen(layout.CLIENT, argv, stdout=output) as writer:
+            try:
+                wait_acknowledged(time.monotonic())
+                began = time.monotonic()
+                self._cause(event, leader, ids[successor])
+                wait_acknowledged(time.monotonic())
+            finally:
+                writer.kill()
+        gap_s = max(after - before for before, after in itertools.pairwise(times()) if after > began)
+        if event == "power_off":
+            self._lab.start(leader)
+        if event != "move":
+            self._processes[leader].wait()
+            self.start(leader)
+        elif self._wait_leader()[0] != successor:
+            raise BenchError(f"etcd's leader did not move from {leader} to {successor}")
+        print(f"etcd, {event}: writes paused for {gap_s * 1000:.0f} ms")
+        return round(gap_s * 1000)
+
+    def _cause(self, event: str, leader: str, successor_id: int) -> None:
+        if event == "move":
+            self._lab.run_client([self._etcdctl, "--endpoints", self._url(leader), "move-leader", f"{successor_id:x}"])
+        elif event == "kill":
+            self._processes[leader].kill()
+        else:
+            self._lab.kill(leader)
