@@ -67,9 +67,10 @@ trap 'exit 1' HUP INT TERM
 _, bundle, wheels = sys.argv
 try:
     zipfile.ZipFile(bundle).extractall(wheels)
+    zipfile.ZipFile(*glob.glob(glob.escape(wheels) + "/food-*.whl")).extractall(wheels + "/installer")
 except OSError as error:
     sys.exit(f"food bundle: cannot unpack into {wheels}: {error}: free some space there, or set TMPDIR")
-sys.path[:0] = glob.glob(glob.escape(wheels) + "/food-*.whl")
+sys.path.insert(0, wheels + "/installer")
 from food.install.offline import main
 sys.exit(main(wheels))' "$0" "$wheels"
 exit

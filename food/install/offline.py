@@ -1,7 +1,7 @@
 """Install food from the wheels of an offline bundle (deploy/bundle).
 
 The wheels are unpacked into a virtual environment, /opt/food/bundle-N, whose `food install` then does the rest. That
-needs neither pip nor ensurepip. The bundle's header imports this module straight from food's wheel.
+needs neither pip nor ensurepip. The bundle's header runs this module from a temporary copy of food's wheel.
 
 Invariant: the libraries of an environment never change, and it is not deleted while the installed commands or a running
 process use it. So an upgrade, failed or not, cannot take libraries away from a running daemon or from the agent.
