@@ -46,8 +46,25 @@ def other_python(directory):
     """The Python that FOOD_OTHER_PYTHON names, or conda-forge's newest. None without both that and micromamba."""
     if os.environ.get("FOOD_OTHER_PYTHON"):
         return os.environ["FOOD_OTHER_PYTHON"]
+    return conda_python(directory, "python")
+
+
+def find_python(directory, version):
+    """Return a Python of a version such as "3.12": the system's, FOOD_OTHER_PYTHON or conda-forge's. None if none."""
+    for python in filter(None, (SYSTEM_PYTHON, os.environ.get("FOOD_OTHER_PYTHON"))):
+        if python_version(python) == version:
+            return python
+    return conda_python(directory, f"python={version}")
+
+
+def python_version(python):
+    return run(python, "-c", "import sys; print(*sys.version_info[:2], sep='.')").strip()
+
+
+def conda_python(directory, package):
+    """Install a Python from conda-forge below `directory`, and return its path. None without micromamba."""
     if not shutil.which("micromamba"):
         return None
     place = ("--root-prefix", directory / "mamba", "--prefix", directory / "python")
-    run("micromamba", "create", "--yes", "--quiet", *place, "--override-channels", "--channel", "conda-forge", "python")
+    run("micromamba", "create", "--yes", "--quiet", *place, "--override-channels", "--channel", "conda-forge", package)
     return directory / "python/bin/python3"

@@ -75,6 +75,18 @@ def test_a_staging_root_gets_all_files_and_a_second_installation_leaves_nothing_
     assert [path for path in tmp_path.rglob("*") if path.is_file()] == [library / "bin/python3"]
 
 
+def test_a_file_that_cannot_be_written_leaves_the_old_installation_whole(tmp_path):
+    def contents():
+        return {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
+
+    arguments = ["--root", str(tmp_path), "--site", "/usr/lib/site", "--as-version"]
+    assert main([*arguments, "1"]) == 0
+    before = contents()
+    (tmp_path / files.AGENT[1:]).with_name(".food.new").mkdir()  # the last file to be written
+    assert main([*arguments, "2"]) == 1
+    assert contents() == before
+
+
 def test_a_package_gets_a_distributions_paths(tmp_path):
     words = ["--root", str(tmp_path), "--site", "/usr/lib/site", "--python", "/usr/bin/python3.99"]
     assert main([*words, "--as-version", "7+8"]) == 0
