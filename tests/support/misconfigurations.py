@@ -85,7 +85,7 @@ CASES = {
     "a fabric agent as a level for a pattern": Case(
         f"{SCSI}; pcs stonith level add 1 'regexp%^n[[:digit:]]' scsi; pcs stonith level add 2 'regexp%^n[[:digit:]]' "
         "fencing",
-        "danger node-left-running",
+        "danger node-left-running, danger no-fencing-delay",  # n2 has no usable level 1
     ),
     "a fabric agent and power in one level": Case(f"{SCSI}; pcs stonith level add 1 n1 scsi fencing", ""),
     "a fabric agent that the levels for an attribute leave out": Case(

@@ -85,6 +85,8 @@ def _race(facts: Facts) -> Iterator[Finding]:
         waits = len({*facts.forecast.fencing_delays_s.values()}) > 1
     else:  # food does not run as it should, so its priority says nothing yet
         waits = bool(priority_s and weights)
+    # Pacemaker drops the priority's delay when it passes to a fencing level above 1, even if there is no level 1.
+    waits = waits and all("1" in fencing.usable_by_level(facts, node) for node in facts.nodes)
     recipe = _as_in_the_recipe(facts, first, priority_s)
     if not lead_s and not waits:
         text = "neither node waits before it fences the other, so a broken link can turn both off"
@@ -136,7 +138,8 @@ def delay_range_s(way: list[Resource], node: str) -> tuple[float, float]:
     for device in way:
         base, limit, own = (device.parameters.get(name, "") for name in DELAYS)
         by_node = dict(re.findall(r"([^:;\s]+):([^;\s]+)", base.lower()))  # n1:0s;n2:5s
-        base_s = seconds(by_node.get(node.lower(), base))
-        least += seconds(own) + min(base_s, seconds(limit) or base_s)
-        most += seconds(own) + (seconds(limit) or base_s)
+        # Pacemaker's fencer rounds both of its delays down to whole seconds.
+        base_s, limit_s = int(seconds(by_node.get(node.lower(), base))), int(seconds(limit))
+        least += seconds(own) + min(base_s, limit_s or base_s)
+        most += seconds(own) + (limit_s or base_s)
     return least, most

@@ -152,6 +152,21 @@ def test_the_priority_delay_applies_only_to_level_1() -> None:
     assert waits(loss(dataclasses.replace(facts, cib=Cib(facts.cib.root)))) == {"device_delay": 1}
 
 
+@pytest.mark.parametrize(("index", "dangers"), [("1", []), ("2", ["no-fencing-delay"])])
+def test_the_priority_delay_decides_a_fence_race_only_at_level_1(index, dangers):
+    facts = cluster("only the priority's delay")
+    topology = SubElement(facts.cib.root.findall("configuration")[0], "fencing-topology")
+    SubElement(topology, "fencing-level", id="level", target="n1", index=index, devices="fencing")
+    assert [one.name for one in judge(dataclasses.replace(facts, cib=Cib(facts.cib.root)))] == dangers
+
+
+@pytest.mark.parametrize(("delay", "dangers"), [("n1:1s", []), ("n1:900ms", ["no-fencing-delay"])])
+def test_a_device_delay_below_one_second_decides_no_fence_race(delay, dangers):
+    facts = cluster("no delay", device={"pcmk_delay_base": delay})
+    facts = dataclasses.replace(facts, forecast=Forecast(defaultdict(list), {"n1": 0, "n2": 0}))
+    assert [one.name for one in judge(facts)] == dangers
+
+
 def test_sbd_waits_for_msgwait_or_the_watchdog_timeout() -> None:
     disk = loss(cluster(DISK), sbd=SbdTimeouts({"sbd": 30}))
     assert (waits(disk), disk.plus_fence_device) == ({"priority_fencing_delay": 5, "sbd_msgwait": 30}, False)
