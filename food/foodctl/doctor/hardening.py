@@ -12,12 +12,11 @@ from collections.abc import Iterator, Mapping
 
 from food.foodctl.doctor.facts import Facts, Food
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.doctor.tools import TOOL_S
 from food.shared import fapolicyd
 from food.shared.blake2b_check import hash_refusal
 
 PACKAGES = ("food", "zmq", "msgpack", "sortedcontainers", "hpack", "prometheus_client", "uvloop")
-# fapolicyd denies with EPERM, file modes with EACCES. Bytecode is skipped: without it, Python reads the source.
+# fapolicyd denies with EPERM, file modes with EACCES. It may take source for plain text, and still deny the bytecode.
 PRINT_DENIED_DIRECTORIES = r"""
 import errno, os, re, sys
 def is_denied(path):
@@ -26,10 +25,13 @@ def is_denied(path):
     except OSError as error:
         return error.errno == errno.EPERM
 for top in sys.argv[1:]:
-    paths = (os.path.join(directory, name) for directory, _, names in os.walk(top) for name in names)
-    if any(is_denied(path) for path in paths if re.search(r"\.(py|so[.\d]*)$", path)):
-        print(top)
+    paths = [os.path.join(directory, name) for directory, _, names in os.walk(top) for name in names]
+    for kind, suffix in (("code", r"\.(py|so[.\d]*)$"), ("bytecode", r"\.pyc$")):
+        if any(is_denied(path) for path in paths if re.search(suffix, path)):
+            print(kind, top)
+            break
 """
+PROBE_S = 120.0  # fapolicyd inspects each of about a thousand files
 AUDIT_LOG = "/var/log/audit/audit.log"
 AUDIT_TAIL_BYTES = 4 * 1024 * 1024
 DENIAL_AGE_MAX_S = 3600  # an older denial may have been fixed
@@ -40,11 +42,14 @@ def examine(facts: Facts, food: Food, parameters: Mapping[str, str]) -> Iterator
     if refusal := hash_refusal():
         yield Finding(DANGER, "fips-mode", f"food cannot start on {facts.local}", refusal)
     if fapolicyd.is_running() and (denied := _denied_code(user)):
+        if code := [path for path, kind in denied.items() if kind == "code"]:
+            harm = f"{', '.join(code)}, so {name} cannot start or restart"
+        else:
+            harm = f"the bytecode in {', '.join(denied)}, so {name} starts slowly"
         yield Finding(
-            DANGER,
+            DANGER if code else WARNING,
             "fapolicyd",
-            f"fapolicyd keeps the user {user} from loading {', '.join(denied)}, so {name} cannot start or restart"
-            f" on {facts.local}",
+            f"fapolicyd keeps the user {user} from loading {harm} on {facts.local}",
             "Trust the files, on every node and after every upgrade",
             fapolicyd.command_to_trust(sys.executable, denied),
         )
@@ -59,19 +64,19 @@ def examine(facts: Facts, food: Food, parameters: Mapping[str, str]) -> Iterator
         )
 
 
-def _denied_code(user: str) -> list[str]:
-    """Return the directories of the Python packages in which fapolicyd denies `user` a file."""
+def _denied_code(user: str) -> dict[str, str]:
+    """Return the package directories in which fapolicyd denies `user` a file, each with "code" or only "bytecode"."""
     specs = filter(None, map(importlib.util.find_spec, PACKAGES))
     directories = [path for spec in specs for path in spec.submodule_search_locations or ()]
     argv = [sys.executable, "-IS", "-c", PRINT_DENIED_DIRECTORIES, *directories]
     try:
         entry = pwd.getpwnam(user)
         output = subprocess.check_output(
-            argv, stderr=subprocess.DEVNULL, timeout=TOOL_S, user=entry.pw_uid, group=entry.pw_gid, extra_groups=[]
+            argv, stderr=subprocess.DEVNULL, timeout=PROBE_S, user=entry.pw_uid, group=entry.pw_gid, extra_groups=[]
         )
     except (KeyError, OSError, subprocess.SubprocessError):
-        return []
-    return os.fsdecode(output).splitlines()
+        return {}
+    return {path: kind for kind, _, path in (line.partition(" ") for line in os.fsdecode(output).splitlines())}
 
 
 def _denied_by_selinux(resource: str, now: float) -> list[str]:

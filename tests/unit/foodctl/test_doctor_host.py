@@ -222,16 +222,24 @@ def test_fips_mode_is_a_danger(monkeypatch):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to set the probe's groups")
-def test_fapolicyd_is_a_danger_only_if_it_denies_a_file(tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    ("suffix", "level", "harm"), [(".py", "danger", "cannot start"), (".pyc", "warning", "starts slowly")]
+)
+def test_fapolicyd_is_reported_only_if_it_denies_a_file(tmp_path, monkeypatch, suffix, level, harm):
     (tmp_path / "fapolicyd.pid").touch()
+    (tmp_path / "library").mkdir()
+    for name in ("__init__.py", "module.pyc"):
+        (tmp_path / "library" / name).touch()
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(hardening, "PACKAGES", ("msgpack", "library", "not_installed"))
     facts = facts_with(user=pwd.getpwuid(0).pw_name)
     assert summary(facts) == ""
-    deny = "def open(path, _): raise OSError(1 if '/msgpack/' in path else 13, '')"
+    deny = f"def open(path, _): raise OSError(1 if '/library/' in path and path.endswith('{suffix}') else 13, '')"
     monkeypatch.setattr(hardening, "PRINT_DENIED_DIRECTORIES", deny + hardening.PRINT_DENIED_DIRECTORIES)
     [finding] = reading.examine_host(facts)
-    assert (finding.level, finding.name) == ("danger", "fapolicyd")
-    assert "/msgpack, so food cannot start" in finding.text and "/zmq" not in finding.text
-    assert finding.command.endswith("fapolicyd-cli --update")
+    assert (finding.level, finding.name) == (level, "fapolicyd")
+    assert f"/library, so food {harm}" in finding.text and "/msgpack" not in finding.text
+    assert f"{tmp_path}/library; do fapolicyd-cli --file add" in finding.command
 
 
 @pytest.mark.parametrize(
