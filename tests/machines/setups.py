@@ -65,7 +65,9 @@ def two_with_a_shared_disk(directory: Path) -> Iterator[Machines]:
         room.sh("n1", f"sbd -d {SHARED_DISK} -1 {WATCHDOG_S} -4 {2 * WATCHDOG_S} create")
         configure_sbd(room, DEVICE=SHARED_DISK, DELAY_START="yes")
         start_cluster(room, "sbd")
-        yield with_food(room, f"pcs stonith create disk fence_sbd devices={SHARED_DISK}", *recipe_for_two())
+        recipes.change_consensus(room.sh, room.nodes)
+        device = f"pcs stonith create disk fence_sbd devices={SHARED_DISK}"
+        yield with_food(room, device, *recipe_for_two(), *recipes.shell("transition-delay.sh"))
 
 
 @contextlib.contextmanager

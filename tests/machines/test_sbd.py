@@ -1,11 +1,15 @@
 """Two machines that fence each other by sbd: a message on a shared disk, and a watchdog."""
 
+import json
+import os
 import time
 
-from machines.playing import FENCED, RESET
+import pytest
+from machines.playing import DOCTOR_S, FENCED, RESET
 from machines.setups import two_with_a_shared_disk
 
 SETUP = two_with_a_shared_disk
+POWER_CUTS = int(os.environ.get("FOOD_POWER_CUTS", "1"))
 
 
 def test_the_doctor_is_silent_on_the_recipes(cluster):
@@ -30,4 +34,21 @@ def test_the_primary_fences_itself(cluster, figure):
         cluster.lab.wait_said("emulator: WATCHDOG", began, primary)
         reported = cluster.lab.wait_said(FENCED, began, backup).at
         figure("from the report of the fencing until a write", cluster.wait_written(load, reported) - reported)
+    assert {line.node for line in cluster.lab.said(RESET, began)} == {primary}
+
+
+@pytest.mark.parametrize("number", range(1, POWER_CUTS + 1))
+def test_the_primary_loses_power(cluster, figure, number):
+    """Report the write gap beside the doctor's estimate. The nodes take turns, since the survivor stays primary."""
+    primary, backup = cluster.roles()
+    doctor = cluster.lab.run(backup, ["foodctl", "doctor", "--timeout=60", "--output=json"], timeout_s=DOCTOR_S)
+    [estimate] = (one for one in json.loads(doctor.stdout)["pause"]["estimates"] if one["node"] == primary)
+    assert estimate["primary"] and estimate["seconds"], estimate
+    with cluster.writing(writers=1, rate=5) as load:
+        began = time.monotonic()
+        cluster.lab.kill(primary)
+        cluster.wait_written(load, cluster.lab.wait_said(FENCED, began, backup).at)
+        gap_s = load.gap_ms(began) / 1000
+        figure(f"{primary} lost, the doctor estimates {estimate['seconds']:.1f} s, write gap", gap_s)
+        cluster.lab.start(primary)
     assert {line.node for line in cluster.lab.said(RESET, began)} == {primary}
