@@ -22,8 +22,10 @@ HERE = Path(__file__).parent
 TOOLS = ("debian-archive-keyring", "mmdebstrap", "openssh-client", "qemu-system-x86", "qemu-utils", "xfsprogs")
 SYSTEM = ("systemd-sysv", "dbus", "kmod", "busybox-static", "openssh-server", "iproute2", "procps", "util-linux-extra")
 CLUSTER = ("corosync", "pacemaker", "pacemaker-cli-utils", "pcs", "sbd", "fence-agents-sbd")
+HARDENING = ("fapolicyd", "firewalld")  # disabled, except in test_platforms.py
 KERNEL = "linux-image-cloud-amd64"
 MODULES = ("virtio_pci", "virtio_blk", "virtio_net", "virtio_console", "ext4", "xfs", "i6300esb")
+SPARE_MODULES = "/usr/lib/spare-modules"  # all of them, where no boot looks; firewalld needs netfilter's
 BOOT_NEEDS = ("systemd-journald", "systemd-tmpfiles-setup.service", "dbus")  # of all that a boot would start
 PACKAGED = ("LICENSE", "agent", "deploy", "food")
 LONG_AGO_S = 1_700_000_000  # a package's version has the time of its build, and a release's must be the lower one
@@ -61,7 +63,7 @@ def contents(*paths: str) -> list[bytes]:
 
 def debian() -> Path:
     """Has `root`, a tree without food and without a kernel, and `kernel`, the files of that package."""
-    wanted = (*SYSTEM, *CLUSTER, *packages.FOOD)
+    wanted = (*SYSTEM, *CLUSTER, *HARDENING, *packages.FOOD)
 
     def build(directory: Path) -> None:
         root = directory / "root"
@@ -123,6 +125,7 @@ def root_disk(commit: str = "") -> Path:
     def build(directory: Path) -> None:
         root = directory / "root"
         run("cp", "--archive", base / "root", root)
+        run("cp", "--archive", base / "kernel/usr/lib/modules", root / SPARE_MODULES[1:])
         shutil.copy(deb, root / "tmp/food.deb")
         inside(root, "sh", "-c", "dpkg --install /tmp/food.deb && rm /tmp/food.deb")
         shutil.copytree(HERE / "guest", root, dirs_exist_ok=True)

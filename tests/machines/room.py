@@ -26,11 +26,13 @@ class Room(Lab):
     """The machines boot with food installed, from this checkout or from `commit`, and without a cluster.
 
     `lines` has the journals of all, in the order of their arrival. `directory` keeps them as NODE.log.
+    The `absent` nodes get no machine.
     """
 
-    def __init__(self, directory: Path, nodes: int, commit: str = "") -> None:
+    def __init__(self, directory: Path, nodes: int, commit: str = "", absent: Sequence[str] = ()) -> None:
         super().__init__("machines", nodes, reboot=True, tell=lambda _: None)
         self.directory, self._commit = directory, commit
+        self._present = [node for node in self.nodes if node not in absent]
         self.lines: list[Line] = []
         self.machines: dict[str, Machine] = {}
 
@@ -51,13 +53,13 @@ class Room(Lab):
         network.lay_bridge(self._network.pid)
         root_disk, shared_disk = image.root_disk(self._commit), self.directory / "shared-disk"
         image.run("truncate", "--size=8M", shared_disk)
-        for node in self.nodes:
+        for node in self._present:
             image.run(*self._enter, "ip", "tuntap", "add", node, "mode", "tap")
             image.run(*self._enter, "ip", "link", "set", node, "master", network.BRIDGE, "up")
             machine = Machine(node, self.directory, self._enter, self.lines)
             machine.launch(root_disk, FILE_SYSTEMS[node], MEMORY_MIB[node], shared_disk)
             self.machines[node] = machine
-        self.wait_booted(*self.nodes)
+        self.wait_booted(*self._present)
 
     def down(self) -> None:
         while self.machines:
@@ -82,7 +84,7 @@ class Room(Lab):
         return self.machines[node].answers
 
     def _powered(self) -> list[str]:
-        return [node for node in self.nodes if self.on(node)]
+        return [node for node in self._present if self.on(node)]
 
     def kill(self, *nodes: str) -> None:
         self._order(nodes, "stop", "system_reset")
