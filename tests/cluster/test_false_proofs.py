@@ -1,9 +1,10 @@
 """Two nodes as real installations have them: fence agents that lie or report late, suspended machines, pushed files.
 
 No false report may cost an acknowledged write, and no true one may be missed. Each test has a cluster of its own,
-because most leave Pacemaker with wrong beliefs. It has the recommended settings, with which fencing comes soonest.
+because most leave Pacemaker with wrong beliefs. With FOOD_RECOMMENDED=yes, all have the recommended settings.
 """
 
+import contextlib
 import os
 import re
 import time
@@ -17,6 +18,8 @@ from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
 
+RECOMMENDED = os.environ.get("FOOD_RECOMMENDED") == "yes"
+TOKEN_MS = recipes.DEFAULT_TOKEN_MS if RECOMMENDED else 1_500
 ALONE = "going on ALONE"  # in food's log
 ONLY_A_FALSE_REPORT = re.compile(
     r"FOOD WARNING - n\d is primary, 2 of 2 in sync(; n\d: n\d was reported as [^;|]*)+\| .*failover_ready=1"
@@ -54,9 +57,14 @@ one_role_first = pytest.mark.parametrize("role", [pytest.param("backup", marks=o
 
 
 @pytest.fixture
-def bare(tmp_path):
+def token_ms():
+    return TOKEN_MS
+
+
+@pytest.fixture
+def bare(tmp_path, token_ms):
     """Two nodes whose fence agent can be made to lie, without food."""
-    with Lab(f"proof-{os.getpid()}", 2, token_ms=recipes.DEFAULT_TOKEN_MS, install=True) as lab:
+    with Lab(f"proof-{os.getpid()}", 2, token_ms=token_ms, install=True) as lab:
         cluster = Cluster(lab)
         cluster.directory = tmp_path
         for node in lab.nodes:
@@ -77,7 +85,8 @@ def pair(bare):
 
 def create(cluster, *parameters):
     cluster.create(*parameters)
-    recipes.apply_recommended(cluster.lab)
+    if cluster.lab.settings.token_ms == recipes.DEFAULT_TOKEN_MS:
+        recipes.apply_recommended(cluster.lab)
     wait_ready(cluster)
 
 
@@ -132,6 +141,20 @@ def resume(cluster, victim):
     cluster.lab.signal(victim, EVERYTHING, "CONT")
 
 
+@contextlib.contextmanager
+def unable_to_fence(cluster, node):
+    """Let this node's fence agent fail until no fencing is pending after the body.
+
+    With a short consensus, a resumed node gives up its peer before its links are back, and fences it. That would end
+    the process whose knowledge the test examines. Another test covers a resumed node whose peer is dead.
+    """
+    sh(cluster, node, "echo 1 >/run/fence-answer")
+    yield
+    history = ["stonith_admin", "--history", "*", "--output-as=xml"]
+    cluster.wait(lambda: 'status="pending"' not in cluster.lab.run(node, history).stdout, "the end of all fencing")
+    sh(cluster, node, "rm -f /run/fence-answer")
+
+
 def partition_again(cluster, load, misled):
     """The node that got the false report loses its network, also to the fence device, and is fenced for real."""
     before = times_logged(cluster, misled, ALONE)
@@ -153,10 +176,11 @@ def test_a_frozen_node_is_reported_as_fenced_and_resumed(pair, role):
         freeze(cluster, victim, survivor)
         wait_says(cluster, survivor, f"ALONE ({victim} fenced)")
         wait_served(cluster, load)
-        resume(cluster, victim)
-        wait_says(cluster, survivor, f"{victim} was reported as fenced while its food ran: check the fence device")
-        assert times_logged(cluster, victim, f"{survivor} went on alone while food ran here")
-        cluster.wait_restarted(victim, frozen)
+        with unable_to_fence(cluster, victim):
+            resume(cluster, victim)
+            wait_says(cluster, survivor, f"{victim} was reported as fenced while its food ran: check the fence device")
+            assert times_logged(cluster, victim, f"{survivor} went on alone while food ran here")
+            cluster.wait_restarted(victim, frozen)
         wait_ready(cluster)
 
         partition_again(cluster, load, survivor)
@@ -177,14 +201,15 @@ def test_the_fence_agent_itself_resumes_a_frozen_node(pair, role):
         cluster.lab.signal(victim, f"^{FOOD}", "CONT")
         sh(cluster, survivor, "rm /run/fence-hold")
         wait_says(cluster, survivor, f"{victim} was reported as fenced while its food ran")
-        resume(cluster, victim)
-        wait_served(cluster, load)
-        if not cluster.lab.pids_of(victim, "^pacemakerd"):  # it ends if it is back in time to hear of its fencing
-            cluster.lab.kill(victim)
-            sh(cluster, survivor, "rm /run/fence-answer")
+        with unable_to_fence(cluster, victim):
+            resume(cluster, victim)
             wait_served(cluster, load)
-            cluster.lab.start(victim)
-        wait_ready(cluster)
+            if not cluster.lab.pids_of(victim, "^pacemakerd"):  # it ends if it is back in time to hear of its fencing
+                cluster.lab.kill(victim)
+                sh(cluster, survivor, "rm /run/fence-answer")
+                wait_served(cluster, load)
+                cluster.lab.start(victim)
+            wait_ready(cluster)
         partition_again(cluster, load, survivor)
     assert_clean(load)
 
@@ -213,6 +238,7 @@ def test_a_frozen_node_is_resumed_after_the_other_one_has_died(pair, role):
 
 
 @only_long
+@pytest.mark.parametrize("token_ms", [recipes.DEFAULT_TOKEN_MS])
 @pytest.mark.parametrize("network", ["returns late", "returns at once"])
 def test_the_shortest_suspension_that_is_fenced_loses_nothing(bare, network):
     """The fence agent resumes the backup node at once and reports success. Then the primary dies.
