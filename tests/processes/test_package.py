@@ -62,6 +62,11 @@ def test_all_modules_are_in_the_package(unpacked: Path) -> None:
     assert {f"{DEB_SITE}/{module}" for module in modules} <= files(unpacked)
 
 
+def test_the_playbooks_and_the_recipes_that_they_run_are_in_the_package(unpacked: Path) -> None:
+    for folder in ("deploy/ansible", "deploy/recipes"):
+        assert files(unpacked / DOCUMENTS[1:] / folder) == files(ROOT / folder)
+
+
 def test_no_path_of_a_checkouts_installation_is_left_in_programs(unpacked: Path) -> None:
     for path in (AGENT, "/usr/bin/food", "/usr/bin/foodctl", "/usr/lib/systemd/system/food@.service"):
         assert "/usr/local" not in (unpacked / path[1:]).read_text(), path

@@ -1,0 +1,91 @@
+---
+# Install food on every node of a running Pacemaker cluster, and create its clone. See README.md.
+- name: Install food and create the clone
+  hosts: food
+  strategy: linear
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  vars_files: [vars/common.yml]
+  environment: "{{ food_environment }}"
+  vars:
+    food_corosync: "{{ dict(food_cluster.stdout | regex_findall('(?m)^(\\S+) \\(\\w+\\) = (.*)$')) }}"
+    food_nodes: "{{ food_cluster.stdout | regex_findall('(?m)^nodelist\\.node\\.\\d+\\.nodeid .* = (\\d+)$') | sort }}"
+    food_is_pair: "{{ food_nodes | length == 2 and 'quorum.device.model' not in food_corosync }}"
+  tasks:
+    - name: Check the arguments
+      ansible.builtin.import_tasks: tasks/check-arguments.yml
+
+    - name: Read Corosync's settings
+      ansible.builtin.command: corosync-cmapctl nodelist. quorum. runtime.config.totem. runtime.votequorum.this_node_id
+      register: food_cluster
+      changed_when: false
+
+    - name: Require exactly the cluster's nodes
+      vars:
+        covered: >-
+          {{ ansible_play_hosts_all | map('extract', hostvars, ['food_cluster', 'stdout']) | join('\n')
+             | regex_findall('this_node_id .* = (\d+)') | sort }}
+      ansible.builtin.assert:
+        that: [covered == food_nodes, food_nodes | length >= 2]
+        fail_msg: >-
+          This run covers the node IDs {{ covered | join(', ') }}, and Corosync lists {{ food_nodes | join(', ') }}.
+          The installation needs all of these nodes in the group food, at least two, and no --limit.
+        quiet: true
+
+    - name: Copy the bundle
+      ansible.builtin.import_tasks: tasks/copy-bundle.yml
+
+    - name: Refuse to replace a running food
+      ansible.builtin.shell: |
+        if [ -e /run/food/food/daemon.lock ] && ! flock --nonblock --shared /run/food/food/daemon.lock true; then
+          [ "$(food --version)" = "$(sh {{ food_bundle_copy }} --version)" ] && {{ food_is_current }} && exit 0
+          echo "another version of food is running here: use upgrade.yml" >&2
+          exit 1
+        fi
+      changed_when: false
+
+    - name: Install food
+      ansible.builtin.import_tasks: tasks/install-bundle.yml
+
+    # By number: a new service file would need a reload, which drops the rules that are not permanent.
+    - name: Open food's ports in firewalld
+      when: food_firewalld_zone is defined
+      vars:
+        first_port: "{{ food_parameters.port | default(9999) }}"
+      ansible.builtin.shell: |
+        set -e
+        ports={{ first_port | int }}-{{ first_port | int + 2 }}/tcp
+        for scope in --permanent ""; do
+          firewall-cmd --quiet $scope --zone={{ food_firewalld_zone | quote }} --query-port=$ports && continue
+          firewall-cmd $scope --zone={{ food_firewalld_zone | quote }} --add-port=$ports
+          echo opened
+        done
+      register: food_firewall
+      changed_when: "'opened' in food_firewall.stdout_lines"
+
+    - name: Create the clone with the recommended settings
+      run_once: true
+      ansible.builtin.shell: "{{ lookup('ansible.builtin.template', 'create-clone.sh.j2') }}"  # noqa: command-instead-of-shell
+      register: food_creation
+      changed_when: "'created' in food_creation.stdout_lines"
+
+    - name: Wait for the cluster
+      ansible.builtin.import_tasks: tasks/wait-until-ready.yml
+
+    - name: Shorten Corosync's consensus timeout on two nodes
+      when:
+        - food_short_consensus | default(true) | bool
+        - food_is_pair | bool
+        - food_corosync['runtime.config.totem.token'] | int >= 3000
+      ansible.builtin.import_tasks: tasks/shorten-consensus.yml
+
+    - name: Run the doctor
+      ansible.builtin.command: foodctl --id food doctor
+      register: food_doctor
+      changed_when: false
+
+    - name: Show the doctor's warnings
+      when: food_doctor.stdout_lines | length > 0
+      ansible.builtin.debug:
+        var: food_doctor.stdout_lines

@@ -1,0 +1,34 @@
+---
+# Different values would shift the fence race. So both files change before the one reload, and both nodes verify it.
+- name: Change the consensus timeout
+  when: >-
+    ansible_play_hosts_all | map('extract', hostvars, ['food_cluster', 'stdout'])
+    | reject('search', '(?m)^runtime.config.totem.consensus .* = 600$') | list | length > 0
+  block:
+    # An older daemon could miss a pause that now gets its node fenced.
+    - name: Require the installed version and a safe configuration on both nodes
+      ansible.builtin.shell: |
+        {{ food_is_current }} || { echo "another version of food is running here: use upgrade.yml" >&2; exit 1; }
+        foodctl --id food doctor
+      changed_when: false
+
+    - name: Edit corosync.conf on both nodes
+      ansible.builtin.script:
+        cmd: ../recipes/two-nodes-consensus.sh set
+        executable: /bin/sh
+      changed_when: true
+
+    - name: Reload Corosync's configuration
+      run_once: true  # noqa: run-once[task]
+      ansible.builtin.command: corosync-cfgtool -R
+      changed_when: true
+
+- name: Verify the consensus timeout on both nodes
+  ansible.builtin.script:
+    cmd: ../recipes/two-nodes-consensus.sh verify
+    executable: /bin/sh
+  register: food_consensus
+  until: food_consensus.rc == 0
+  retries: 5
+  delay: 1
+  changed_when: false

@@ -1,0 +1,120 @@
+---
+# Upgrade food on one node at a time, the primary last. The first failure ends the run. See README.md.
+- name: Check the cluster
+  hosts: food
+  strategy: linear
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  vars_files: [vars/common.yml]
+  environment: "{{ food_environment }}"
+  tasks:
+    - name: Check the arguments
+      ansible.builtin.import_tasks: tasks/check-arguments.yml
+
+    - name: Wait for a healthy cluster
+      ansible.builtin.import_tasks: tasks/wait-until-ready.yml
+
+    - name: Read the node's name and food's status
+      ansible.builtin.shell: crm_node --name && foodctl --id food --output json status
+      register: food_before
+      changed_when: false
+
+    - name: Require exactly the members, and a working failover
+      vars:
+        status: "{{ food_before.stdout_lines[1] | from_json }}"
+        members: "{{ status.members | map(attribute='node') | sort }}"
+        nodes: "{{ ansible_play_hosts_all | map('extract', hostvars, 'food_before') | map(attribute='stdout_lines.0') | sort }}"
+      ansible.builtin.assert:
+        that: [nodes == members, status.failover.ready is true]
+        fail_msg: >-
+          This run covers {{ nodes | join(', ') }}, and food runs on {{ members | join(', ') }} ({{ status.text }}).
+          A rolling upgrade needs all of these nodes in the group food, at least two, and no --limit.
+        quiet: true
+
+    # Not with group_by, which orders a group by the arrival of the nodes' results.
+    - name: Put the primary last
+      vars:
+        primary: "{{ (food_before.stdout_lines[1] | from_json).primary }}"
+      ansible.builtin.add_host:
+        name: "{{ item }}"
+        groups: food_{{ 'last' if hostvars[item].food_before.stdout_lines[0] == primary else 'first' }}
+      loop: "{{ ansible_play_hosts_all }}"
+      changed_when: false
+
+- name: Upgrade one node
+  hosts: food_first:food_last
+  serial: 1
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  vars_files: [vars/common.yml]
+  environment: "{{ food_environment }}"
+  tasks:
+    # Despite any_errors_fatal, ansible-core 2.19 continues with the next node if one becomes unreachable.
+    - name: Require that no earlier node has failed
+      vars:
+        unfinished: >-
+          {{ ansible_play_hosts_all | map('extract', hostvars) | selectattr('food_unfinished', 'defined')
+             | selectattr('food_unfinished') | map(attribute='inventory_hostname') | list }}
+      ansible.builtin.assert:
+        that: unfinished | length == 0
+        fail_msg: The upgrade of {{ unfinished | join(', ') }} has not finished, so this node is left as it is.
+        quiet: true
+
+    - name: Record the start
+      ansible.builtin.set_fact:
+        food_unfinished: true
+
+    - name: Copy the bundle
+      ansible.builtin.import_tasks: tasks/copy-bundle.yml
+
+    - name: Install the new version
+      ansible.builtin.import_tasks: tasks/install-bundle.yml
+
+    # An earlier run may have ended between the installation and the restart.
+    - name: Find out whether the daemon runs the installed version
+      ansible.builtin.command: "{{ food_is_current }}"
+      register: food_current
+      changed_when: false
+      failed_when: food_current.rc > 1
+
+    - name: Restart food
+      when: food_installation is changed or food_current.rc == 1
+      vars:
+        node: "{{ food_before.stdout_lines[0] }}"
+      block:
+        - name: Wait until this node can be taken out
+          ansible.builtin.import_tasks: tasks/wait-until-ready.yml
+
+        - name: Find the primary, which may have moved
+          ansible.builtin.command: foodctl --id food --output json status
+          register: food_status
+          changed_when: false
+
+        - name: Hand the primary role over
+          when: (food_status.stdout | from_json).primary == node
+          block:
+            - name: Move the primary
+              ansible.builtin.command: foodctl --id food switchover
+              changed_when: true
+
+            - name: Wait for the new primary
+              ansible.builtin.import_tasks: tasks/wait-until-ready.yml
+
+        - name: Put the node in standby, and bring it back
+          ansible.builtin.shell: |
+            set -e
+            crm_attribute --node {{ node | quote }} --name standby --update on
+            crm_resource --wait --timeout {{ food_timeout }}s
+            crm_attribute --node {{ node | quote }} --name standby --delete
+            crm_resource --wait --timeout {{ food_timeout }}s
+            {{ food_is_current }} || { echo "Pacemaker has not restarted food here: see crm_mon -A1" >&2; exit 1; }
+          changed_when: true
+
+    - name: Wait until the cluster is healthy again
+      ansible.builtin.import_tasks: tasks/wait-until-ready.yml
+
+    - name: Record the success
+      ansible.builtin.set_fact:
+        food_unfinished: false

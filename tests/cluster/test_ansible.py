@@ -1,0 +1,232 @@
+"""The playbooks of deploy/ansible install and upgrade food on two and three nodes, and stop at the first failure."""
+
+import platform
+import re
+import shutil
+import subprocess
+import sys
+import xml.etree.ElementTree as ElementTree
+
+import pytest
+from cluster import doctor, recipes
+from cluster.operations import AGENT, CLONE, RESOURCE, Cluster, assert_clean
+from cluster.playbooks import NEWEST, OLDEST, PLAYBOOKS, Ansible, programs
+from cluster.upgrading import install, versions
+from lab import Lab, layout
+from lab.cluster import ENVIRONMENT
+from lab.seed import FENCE_DEVICE
+from support import wheel
+from support.bundle import SYSTEM_VERSION, build
+from support.marks import only_long
+from support.older_versions import checkout
+
+from food import __version__
+
+pytestmark = [pytest.mark.cluster, only_long]
+
+RELEASE = "adb15033"
+NEXT = "99.0"
+BROKEN_DAEMON = "raise SystemExit('deliberately broken')"
+DEFAULT_TOKEN_MS = 3000
+GIVE_UP_S = 4  # for runs that can never succeed
+FIREWALL_CMD = """#!/bin/sh
+rule=$(echo "$*" | sed 's/--quiet //; s/--[a-z]*-port=//')
+case $* in
+    *--query-port=*) grep -qsx -- "$rule" /run/firewall-rules ;;
+    *--add-port=*) echo "$rule" >>/run/firewall-rules ;;
+    *) exit 2 ;;
+esac
+"""
+
+
+@pytest.fixture(scope="module")
+def bundle(tmp_path_factory):
+    return build(tmp_path_factory.mktemp("bundle"), SYSTEM_VERSION, platform.machine(), __version__)
+
+
+@pytest.fixture(scope="module")
+def next_bundle(tmp_path_factory):
+    return build(tmp_path_factory.mktemp("next-bundle"), SYSTEM_VERSION, platform.machine(), NEXT)
+
+
+@pytest.fixture
+def broken_bundle(tmp_path):
+    """A bundle that installs, but whose daemon cannot start."""
+    source = wheel.copy_source(tmp_path / "source")
+    (source / "food/daemon/__main__.py").write_text(BROKEN_DAEMON)
+    options = "--python-version", SYSTEM_VERSION, "--arch", platform.machine()
+    wheel.run(sys.executable, source / "deploy/bundle", *options, tmp_path)
+    return next(tmp_path.glob("*.run"))
+
+
+def daemons(cluster, nodes=None):
+    return {node: cluster.daemon(node) for node in nodes or cluster.hosts}
+
+
+def files(cluster, nodes=None):
+    """Return what identifies each node's installation and its corosync.conf."""
+    argv = ["stat", "--format=%n %i %y", AGENT, layout.COROSYNC_CONF]
+    return {node: cluster.lab.run(node, argv, check=False).stdout for node in nodes or cluster.hosts}
+
+
+def assert_changes_nothing(cluster, ansible, playbook, **variables):
+    def state():
+        return daemons(cluster), files(cluster), cluster.operator("cibadmin", "--query", "--scope", "configuration")
+
+    before, run = state(), ansible.play(playbook, **variables)
+    assert run.succeeded and not run.changed
+    assert state() == before
+
+
+def settings(cluster, *environment):
+    """Return the cluster's properties, and the resources' attributes and operations, without their ids."""
+    query = ["env", *environment, "cibadmin", "--query", "--scope", "configuration"]
+    root = ElementTree.fromstring(cluster.operator(*query))
+    found = {("cluster", pair.get("name"), pair.get("value")) for pair in root.iterfind("crm_config//nvpair")}
+    for resource in (*root.iter("clone"), *root.iter("primitive")):
+        found |= {(resource.get("id"), one.get("name"), one.get("value")) for one in resource.iterfind("*/nvpair")}
+    for operation in root.iterfind(f".//primitive[@id='{RESOURCE}']//op"):
+        found.add(tuple(operation.get(name, "").removesuffix("s") for name in ("name", "role", "interval", "timeout")))
+    return found
+
+
+def consensus_ms(cluster):
+    argv = ["corosync-cmapctl", "-g", "runtime.config.totem.consensus"]
+    return {int(cluster.lab.run(node, argv).stdout.split()[-1]) for node in cluster.hosts}
+
+
+def assert_recipes_add_nothing(cluster, *names):
+    before = settings(cluster)
+    for name in names:
+        cluster.operator("sh", "-e", str(recipes.RECIPES / name), node="n1")
+    assert settings(cluster) == before
+
+
+def assert_upgraded(cluster, old_daemons, version):
+    assert set(versions(cluster).values()) == {version}
+    for node, pid in daemons(cluster).items():
+        assert pid != old_daemons[node]
+        assert cluster.lab.run(node, ["cat", f"/proc/{pid}/cmdline"]).stdout.startswith("/opt/food/bundle-")
+    assert not cluster.failures()
+    doctor.assert_silent(cluster)
+
+
+def test_ansible_lint_passes(tmp_path):
+    tools = programs(NEWEST)
+    copy = shutil.copytree(PLAYBOOKS, tmp_path / "ansible")  # it leaves a cache beside the playbooks
+    environment = {**ENVIRONMENT, "PATH": f"{tools}:{ENVIRONMENT['PATH']}", "HOME": str(tmp_path)}
+    argv = [tools / "ansible-lint", "--offline", "--strict", "--profile=production", "install.yml", "upgrade.yml"]
+    wheel.run(*argv, cwd=copy, env=environment, stdin=subprocess.DEVNULL)
+
+
+def test_two_nodes_are_installed_and_upgraded(tmp_path, bundle, next_bundle):
+    with Lab("ansible-two", 2, token_ms=DEFAULT_TOKEN_MS) as lab:
+        cluster, ansible = Cluster(lab), Ansible(lab, tmp_path, OLDEST)
+        cluster.directory = tmp_path
+        cluster.operator("crm_resource", "-r", FENCE_DEVICE, "-p", "pcmk_delay_max", "-v", "10s")
+        for node in lab.nodes:
+            script = "cat >/usr/bin/firewall-cmd && chmod +x /usr/bin/firewall-cmd"
+            lab.run(node, ["sh", "-c", script], input=FIREWALL_CMD)
+        variables = {"food_bundle": bundle, "food_firewalld_zone": "internal"}
+
+        run = ansible.play("install.yml", "--limit=n1.example", **variables)
+        assert not run.succeeded and not run.changed and "Corosync lists 1, 2" in run.output
+
+        # If only one corosync.conf could be changed, there must be no reload. The next run completes the change.
+        run = ansible.play(
+            "install.yml", unreachable='[ $host = n2 ] && [ -z "${2##*consensus.sh set*}" ]', **variables
+        )
+        assert not run.succeeded and "consensus" in cluster.operator("cat", layout.COROSYNC_CONF, node="n1")
+        assert consensus_ms(cluster) == {3600}
+
+        assert ansible.play("install.yml", **variables).succeeded
+        doctor.assert_silent(cluster)
+        assert consensus_ms(cluster) == {600}
+        assert_changes_nothing(cluster, ansible, "install.yml", **variables)
+        assert_recipes_add_nothing(cluster, "two-nodes.pcs.sh", "transition-delay.sh")
+        for node in lab.nodes:
+            rules = lab.run(node, ["cat", "/run/firewall-rules"]).stdout.splitlines()
+            assert rules == ["--permanent --zone=internal 9999-10001/tcp", "--zone=internal 9999-10001/tcp"]
+
+        old_daemons, old_files = daemons(cluster), files(cluster)
+        run = ansible.play("install.yml", food_bundle=next_bundle)
+        assert not run.succeeded and '"stderr": "another version' in run.output and files(cluster) == old_files
+
+        with cluster.load(writers=2, readers=1) as load:
+            assert ansible.play("upgrade.yml", food_bundle=next_bundle).succeeded
+        assert_clean(load)
+        assert_upgraded(cluster, old_daemons, NEXT)
+        assert_changes_nothing(cluster, ansible, "upgrade.yml", food_bundle=next_bundle)
+
+
+def test_three_nodes_are_installed(tmp_path, bundle):
+    with Lab("ansible-three", 3, token_ms=DEFAULT_TOKEN_MS, properties={"transition-delay": "50ms"}) as lab:
+        cluster, ansible = Cluster(lab), Ansible(lab, tmp_path, NEWEST)
+        before, default_consensus = settings(cluster), consensus_ms(cluster)
+        variables = {"food_bundle": bundle, "food_parameters": {"port": 10002, "external": False}}
+        assert ansible.play("install.yml", **variables).succeeded
+        doctor.assert_silent(cluster)
+        assert consensus_ms(cluster) == default_consensus
+        assert_changes_nothing(cluster, ansible, "install.yml", **variables)
+
+        # The result is what pcs makes of the handbook's command, and the operator's own delay is kept.
+        created = settings(cluster)
+        assert before <= created
+        create = recipes.shell("food.pcs.sh")[0].replace("pcs", "pcs -f /run/cib.xml", 1)
+        script = f"""
+            cibadmin --query >/run/cib.xml
+            CIB_file=/run/cib.xml cibadmin --delete --xml-text '<clone id="{CLONE}"/>'
+            {create.replace("promotable", "port=10002 external=false promotable")}
+        """
+        cluster.operator("sh", "-ec", script)
+        assert settings(cluster, "CIB_file=/run/cib.xml") == created
+
+
+def test_a_failing_node_stops_the_upgrade_of_a_release(readable_path, broken_bundle, next_bundle):
+    with Lab("ansible-upgrade", 3, token_ms=DEFAULT_TOKEN_MS) as lab:
+        cluster, ansible = Cluster(lab), Ansible(lab, readable_path, NEWEST)
+        cluster.directory = readable_path
+        released = checkout(RELEASE, readable_path / "released")
+        for node in lab.nodes:
+            install(cluster, node, f"{released}/deploy/install")
+        cluster.create()
+        primary, (first, second) = cluster.primary(), cluster.backups()
+        old_daemons, old_files = daemons(cluster), files(cluster)
+
+        def assert_stops(*options, touched=(), **keywords):
+            run = ansible.play("upgrade.yml", *options, food_bundle=broken_bundle, **keywords)
+            assert not run.succeeded and run.changed <= {*touched}
+            for node in {*lab.nodes} - {*touched}:
+                assert (cluster.daemon(node), files(cluster)[node]) == (old_daemons[node], old_files[node])
+            assert cluster.primary() == primary
+            return run.output
+
+        with cluster.load(writers=2, readers=1) as load:
+            assert "UNREACHABLE" in assert_stops(unreachable=f"[ $host = {primary} ]")
+            assert "no --limit" in assert_stops(f"--limit={first}.example")
+
+            lab.cut(second, "food")
+            cluster.wait(lambda: lab.run(primary, ["foodctl", "check"], check=False).returncode, "a warning")
+            assert "FOOD WARNING" in assert_stops(food_timeout_s=GIVE_UP_S)
+            lab.heal()
+
+            # The first node becomes unreachable once it has the new files, before its restart.
+            has_new_files = f"grep -qs deliberately {lab.path(first, '/usr/local/lib/food/food/daemon/__main__.py')}"
+            assert "UNREACHABLE" in assert_stops(touched=[first], unreachable=f"[ $host = {first} ] && {has_new_files}")
+            assert cluster.daemon(first) == old_daemons[first] and files(cluster)[first] != old_files[first]
+
+            # The next run must restart it although the files are in place, and there it cannot start.
+            assert_stops(touched=[first], food_timeout_s=30)
+            cluster.wait(lambda: cluster.failures() and cluster.idle(), "the failed start")
+            assert {failure.node for failure in cluster.failures()} == {first} and not cluster.runs(first)
+
+            # Go back on that node as the handbook says, and upgrade to a working version.
+            install(cluster, first, f"{released}/deploy/install")
+            cluster.operator("pcs", "resource", "cleanup", RESOURCE)
+            cluster.settle()
+
+            run = ansible.play("upgrade.yml", food_bundle=next_bundle)
+            assert run.succeeded and re.findall(r"^changed: \[(\w+)", run.output, re.M)[-1] == primary
+        assert_clean(load)
+        assert_upgraded(cluster, old_daemons, NEXT)
+        assert_changes_nothing(cluster, ansible, "upgrade.yml", food_bundle=next_bundle)
