@@ -88,7 +88,7 @@ def machine(results: Results) -> str:
     for topic, describe in (("Hardware", _hardware), ("Software", lambda result: result["software"])):
         groups = _grouped(results, describe)
         for text, parts in groups.items():
-            which = f" for {' and '.join(f'`{part}`' for part in parts)}" if len(groups) > 1 else ""
+            which = f" for {', '.join(f'`{part}`' for part in parts)}" if len(groups) > 1 else ""
             if topic == "Hardware":
                 syncs = statistics.median(results[part]["machine"]["fsync_ms"] for part in parts)
                 text += f", and a disk that syncs 4 KiB in {number(syncs)} ms"
@@ -257,7 +257,7 @@ def _headline_pauses(results: Results) -> str:
     rows = []
     for event, part in wanted:
         if result := results.get(part):
-            label = f"{EVENTS[event]}: {SETUPS[part]}" if event == "power_off" else EVENTS[event]
+            label = f"{EVENTS[event]}: {SETUPS[part]}"
             columns = (result["food_ms"][event], result["pacemaker_ms"][event], etcd_ms.get(event))
             rows.append([label, *(f"{number(statistics.median(ms) / 1000)} s" if ms else "" for ms in columns)])
     head = ["pause in writes when", "food", "Pacemaker alone", "etcd, three members"]

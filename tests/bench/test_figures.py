@@ -114,8 +114,8 @@ def test_ratios_to_etcd_are_taken_within_each_round():
 def test_results_of_different_machines_say_so():
     assert tables.machine({part: RESULTS[part] for part in parts.PARTS[:4]}).splitlines() == [
         "- **Hardware**: 2 cores (Some CPU), 24 GiB of memory, and a disk that syncs 4 KiB in 0.16 ms.",
-        "- **Software** for `three-nodes` and `two-nodes`: food 1.",
-        "- **Software** for `small` and `large`: food 2.",
+        "- **Software** for `three-nodes`, `two-nodes`: food 1.",
+        "- **Software** for `small`, `large`: food 2.",
     ]
     mixed = RESULTS | {"large": RESULTS["large"] | {"machine": MACHINE | {"processors": 8}}}
     assert "- **Hardware** for `large`: 8 cores" in tables.machine(mixed)
