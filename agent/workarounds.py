@@ -1,4 +1,4 @@
-"""Workarounds for Pacemaker's behavior. Two more are in restart.py and food/install/agent_front.py.
+"""Workarounds for Pacemaker's behavior. Two more are in restart.py and food/install/agent_launcher.py.
 
 Each names the affected versions and the test in tests/cluster that needs it. Remove one only if its test passes without
 it on both Pacemaker 2.1 and 3.
@@ -119,7 +119,7 @@ def delete_stale_history(node: str) -> None:
         pacemaker_cli("cibadmin", "--delete-all", "--force", "--xpath", f"{pending} | {permanent}")
     if f'id="{name}_last_failure_0"' in found:
         # The controller would write its copy back at the next election. A refresh removes that copy, but must not
-        # arrive just before a start (see food/install/agent_front.py).
+        # arrive just before a start (see food/install/agent_launcher.py).
         deadline = time.monotonic() + NEXT_START_TIMEOUT_S
         while not is_daemon_running() and time.monotonic() < deadline:
             time.sleep(NEXT_START_POLL_S)

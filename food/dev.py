@@ -21,7 +21,7 @@ from pathlib import Path
 import zmq
 
 from food.client.endpoints import dev_run_dir
-from food.guardian.parameters import BY_NAME, BadParameter, Value
+from food.guardian.parameters import BY_NAME, InvalidParameter, Value
 from food.guardian.startup.validation import gateway_options
 from food.shared.codec import pack, unpack
 from food.shared.encryption_keys import derive
@@ -53,7 +53,7 @@ def main(argv: Sequence[str]) -> int:
         for name in OPTIONS:
             if raw := getattr(args, name):
                 settings[name] = BY_NAME[name].check(name, raw)
-    except BadParameter as error:
+    except InvalidParameter as error:
         parser.error(str(error))
     etcd_port, metrics_port = int(settings["etcd_port"] or 0), int(settings["metrics_port"] or 0)
     if metrics_port and metrics_port == etcd_port:

@@ -14,15 +14,15 @@ from pathlib import Path
 from typing import Any
 
 from food.client.errors import FoodError
-from food.client.keys import Pieces
-from food.client.text import show
-from food.client.users import users_of
+from food.client.keys import ChunkedExport
+from food.client.text import display_text
+from food.client.users import parse_users
 from food.core.replica_state import LogTooNew
 from food.core.state.growth import KEY_BYTES
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.salvage import DiskRows, Salvage, ScratchFailed
-from food.foodctl.backups.save import new_file, write
-from food.shared.plurals import counted
+from food.foodctl.backups.save import atomic_create, write
+from food.shared.plurals import pluralize
 
 PREFIX = re.compile(rb"/?[^/]*/(?:[^/]*/)?")  # up to two levels: /registry/events/
 PREFIXES_SHOWN = 10
@@ -55,19 +55,19 @@ def _salvage(data_dir: Path, path: str) -> list[str]:
     """Returns the lines for the operator."""
     sizes: dict[bytes, int] = {}
     with (
-        new_file(path) as file,
+        atomic_create(path) as file,
         tempfile.TemporaryDirectory(prefix="food-salvage-", dir=Path(path).parent) as scratch,
         contextlib.closing(DiskRows(Path(scratch) / "keys.db")) as rows,
     ):
         store = Salvage(data_dir, rows)
-        keys = Pieces(store.revision, len(rows) - store.leased_keys, _pieces(rows, sizes))
-        users = users_of(store.users)
+        keys = ChunkedExport(store.revision, len(rows) - store.leased_keys, _pieces(rows, sizes))
+        users = parse_users(store.users)
         about = write(keys, file, _warn, users.with_shared_as_root(False) if store.has_restore_grant else users)
     return [
-        f"{counted(about.keys, 'key')} at revision {about.revision} saved in {path}",
+        f"{pluralize(about.keys, 'key')} at revision {about.revision} saved in {path}",
         f"EPOCH {store.last.epoch.number}, POSITION {store.last.index}: of several nodes' files, use the highest",
         "the largest prefixes, as the quota counts them:",
-        *(f"{sizes[prefix] / MIB:10,.1f} MiB  {show(prefix)}" for prefix in _largest(sizes, PREFIXES_SHOWN)),
+        *(f"{sizes[prefix] / MIB:10,.1f} MiB  {display_text(prefix)}" for prefix in _largest(sizes, PREFIXES_SHOWN)),
     ]
 
 

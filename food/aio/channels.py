@@ -16,15 +16,15 @@ from typing import Any
 
 import zmq
 
-from food.client.channels import CLOSE_WAIT_S, EVENTS, POLLIN, ROUND_MS, Settings, Sockets, StatusQuery
+from food.client.channels import CLOSE_WAIT_S, EVENTS, POLL_MS, POLLIN, Settings, Sockets, StatusQuery
 from food.client.connection import Connection
 from food.client.errors import FoodError, OutcomeUnknown
-from food.client.retry import REQUESTER_SHIFT, Outcome, Request, Requester, is_reply, read_reply
+from food.client.retry import REQUESTER_SHIFT, Outcome, Request, Requester, is_reply, parse_reply
 from food.client.status import Status
-from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, joined
+from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, pack_batch
 
 SIGNALS_MAX = 16  # at a time. The event loop reports the others next
-ROUND_S = ROUND_MS / 1000
+POLL_S = POLL_MS / 1000
 BATCH_ID = 1 << 61  # which no attempt has
 
 Done = Callable[[Outcome], None]
@@ -63,8 +63,8 @@ class WatchedSockets(Sockets):
         for requester in requesters:
             if not (target := requester.due(now)):
                 continue
-            frame, to = requester.frame(), (target, requester.request and requester.request.claim)
-            if len(frame) >= BATCH_BYTES or not requester.may_join:
+            frame, to = requester.frame(), (target, requester.request and requester.request.credential)
+            if len(frame) >= BATCH_BYTES or not requester.can_batch:
                 self._send_batch(*to, {requester: frame}, now)
                 continue
             batch = batches.get(to)
@@ -80,21 +80,21 @@ class WatchedSockets(Sockets):
         for to, batch in batches.items():
             self._send_batch(*to, batch.frames, now)
 
-    def _send_batch(self, target: str, claim: bytes | None, frames: dict[Requester, bytes], now: float) -> None:
+    def _send_batch(self, target: str, credential: bytes | None, frames: dict[Requester, bytes], now: float) -> None:
         parts = [*frames.values()]
-        if self._send(target, joined(BATCH_ID, "b", parts) if len(parts) > 1 else parts[0], claim):
+        if self._send(target, pack_batch(BATCH_ID, "b", parts) if len(parts) > 1 else parts[0], credential):
             for requester in frames:
-                requester.sent(target, now)
+                requester.on_sent(target, now)
         else:
             for requester in frames:
-                requester.unsendable(now)
+                requester.on_unsendable(now)
 
     def close(self) -> None:
         self.epoll.close()
         super().close()
 
-    def _send(self, endpoint: str, frame: bytes, claim: bytes | None = None) -> bool:
-        sent = super()._send(endpoint, frame, claim)
+    def _send(self, endpoint: str, frame: bytes, credential: bytes | None = None) -> bool:
+        sent = super()._send(endpoint, frame, credential)
         if connection := self._connections.get(endpoint):
             self._used.add(connection.socket)
         return sent
@@ -221,8 +221,8 @@ class Channels:
     async def status(self, timeout_s: float, everybody: bool = False) -> Status:
         self._begin()
         look = StatusQuery(self._sockets, timeout_s, everybody)
-        while look.goes_on():
-            await asyncio.sleep(ROUND_S)
+        while look.should_continue():
+            await asyncio.sleep(POLL_S)
             self._begin()  # raises FoodError if the client was closed meanwhile
             self._receive()
         return look.status()
@@ -277,7 +277,7 @@ class Channels:
         if not self._under_way or self._sockets.closed:
             return
         now = time.monotonic()
-        restless = [requester for requester in self._under_way if not requester.only_waits(now)]
+        restless = [requester for requester in self._under_way if not requester.is_awaiting_reply(now)]
         for requester in restless:
             if outcome := requester.expire(now):
                 self._end(requester, outcome)
@@ -285,7 +285,7 @@ class Channels:
         self._sockets.send_all_due(restless, now)
         self._take_all(self._sockets.poller.poll(0), now)
         if self._under_way:
-            self._tick_by(max(now + ROUND_S, min(requester.rests_until for requester in self._under_way)), now)
+            self._tick_by(max(now + POLL_S, min(requester.idle_until for requester in self._under_way)), now)
 
     def _tick_by(self, at: float, now: float) -> None:
         assert self._loop
@@ -307,7 +307,7 @@ class Channels:
             return
         due, self._due, now = self._due, {}, time.monotonic()
         self._sockets.send_all_due(due, now)
-        if self._sockets.finder.wanted:
+        if self._sockets.finder.needs_primary:
             self._sockets.send_probes(now)
         self._receive()
 
@@ -318,11 +318,11 @@ class Channels:
         if ready := self._sockets.readable():
             self._take_all(ready, now)
         if self._under_way:
-            self._tick_by(now + ROUND_S, now)
+            self._tick_by(now + POLL_S, now)
 
     def _take_all(self, ready: list[tuple[Any, int]], now: float) -> None:
         for endpoint, frame in self._sockets.receive(ready):
-            reply = read_reply(frame)
+            reply = parse_reply(frame)
             if reply and reply.attempt != BATCH_ID:
                 self._take(endpoint, reply, now)
             elif reply and reply.code == 0 and type(reply.result) is list:
@@ -335,7 +335,7 @@ class Channels:
         number = reply[0] >> REQUESTER_SHIFT
         # An answer that belongs to no requester is a node's status, which any of them understands.
         requester = self._requesters[number if number < len(self._requesters) else 0]
-        outcome = requester.take(endpoint, reply, now)
+        outcome = requester.on_reply(endpoint, reply, now)
         if outcome:
             self._end(requester, outcome)
         elif requester.busy:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Self, SupportsIndex
 
 from food.aio.channels import Channels
 from food.client.channels import Settings
-from food.client.conditions import Checkable, Text, at_revision, encoded
+from food.client.conditions import Checkable, Text, at_revision, to_bytes
 from food.client.endpoints import default_endpoints
 from food.client.errors import (
     BadRequest,
@@ -26,7 +26,7 @@ from food.client.errors import (
     Unavailable,
 )
 from food.client.listing import (
-    OLDER_LIST_KEYS,
+    LEGACY_LIST_KEYS,
     PAGE_KEYS,
     ROW,
     WHOLE_ROW,
@@ -38,18 +38,18 @@ from food.client.listing import (
     Page,
     Row,
     Snapshot,
-    changes_of,
-    lease_info,
-    older_list,
-    page_of,
-    row_of,
-    rows_of,
+    parse_changes,
+    parse_lease_info,
+    parse_legacy_list,
+    parse_page,
+    parse_row,
+    parse_rows,
     span,
 )
 from food.client.retry import WATCH_S, Request
-from food.client.text import show
-from food.client.transaction import Delete, Get, Operation, Put, Txn, txn_answer, txn_args
-from food.shared.plurals import counted
+from food.client.text import display_text
+from food.client.transaction import Delete, Get, Operation, Put, Txn, parse_txn_reply, txn_args
+from food.shared.plurals import pluralize
 
 TIMEOUT_S = 10.0
 STOOD_STILL_S = 1.0  # if a request takes so much longer than its limit, this process stood still
@@ -65,7 +65,7 @@ class Export(NamedTuple):
     items: AsyncIterator[Item]
 
 
-class Pieces(NamedTuple):
+class ChunkedExport(NamedTuple):
     """An export as the servers send it. A row is [key, value, revision]; in a whole one, created, version and lease
     follow."""
 
@@ -118,19 +118,19 @@ class Keys:
         Condition, or this key's expected revision (0: the key is absent). Raises CompareFailed if it does not hold.
         """
         if only_if is None and not lease:
-            return await self._revision(Request("w", "put", (encoded(key), encoded(value))))
+            return await self._revision(Request("w", "put", (to_bytes(key), to_bytes(value))))
         return (await self._write(Put(key, value, lease), only_if)).revision
 
     async def delete(self, key: Text, *, only_if: Checkable | int | None = None) -> int:
         """Deletes a key. Returns the revision of the deletion, or 0 if the key was absent. `only_if`: see `put`."""
         if only_if is None:
-            return await self._revision(Request("w", "del", (encoded(key),)))
+            return await self._revision(Request("w", "del", (to_bytes(key),)))
         done = await self._write(Delete(key), only_if)
         return done.revision if done.answers != [0] else 0
 
     async def cas(self, key: Text, expected_revision: int, value: Text) -> int:
         """Writes only if the key is at the expected revision (0: absent). Otherwise raises CompareFailed."""
-        return await self._revision(Request("w", "cas", (encoded(key), expected_revision, encoded(value))))
+        return await self._revision(Request("w", "cas", (to_bytes(key), expected_revision, to_bytes(value))))
 
     async def get(self, key: Text, stale: bool = False, *, at: int | None = None) -> Row | None:
         """Returns the latest acknowledged value, or None. With `stale`, any node answers, and the value may be old.
@@ -142,9 +142,9 @@ class Keys:
             if at <= 0:
                 return None  # nothing was written yet
             first, _ = span(key)
-            found = page_of(await self._list("rows", (first, first + b"\0", 1, False, at), stale), first).items
+            found = parse_page(await self._list("rows", (first, first + b"\0", 1, False, at), stale), first).items
             return Row(*found[0][1:]) if found else None
-        return row_of(await self._run(Request("s" if stale else "r", "get", (encoded(key),))))
+        return parse_row(await self._run(Request("s" if stale else "r", "get", (to_bytes(key),))))
 
     # --- Several keys ---
 
@@ -159,7 +159,7 @@ class Keys:
         The result is true if the conditions held. `when` takes what `only_if` of `put` takes, except a revision.
         """
         answer = await self._run(Request("w", "txn", txn_args(when, then, otherwise)))
-        return txn_answer(answer, then, otherwise)
+        return parse_txn_reply(answer, then, otherwise)
 
     async def snapshot(self, prefix: Text = "") -> Snapshot:
         """All keys with this prefix as they were at one revision: `items, revision = food.snapshot("settings/")`.
@@ -217,13 +217,15 @@ class Keys:
             for key, value, revision in rows:
                 yield Item(key, value, revision)
 
-    async def export_pieces(self, stale: bool = False, whole: bool = False) -> Pieces:
+    async def export_pieces(self, stale: bool = False, whole: bool = False) -> ChunkedExport:
         """As `export`, for backups: many rows at a time. `whole` adds the leases, their keys, and all fields."""
         match await self._list("export", ("whole",) if whole else (), stale):
             case [str(name), int(revision), int(count)] if not whole:
-                return Pieces(revision, count, self._pieces(name, stale, ROW), (), name)
+                return ChunkedExport(revision, count, self._pieces(name, stale, ROW), (), name)
             case [str(name), int(revision), int(count), leases] if whole:
-                return Pieces(revision, count, self._pieces(name, stale, WHOLE_ROW), rows_of(leases, (int, int)), name)
+                return ChunkedExport(
+                    revision, count, self._pieces(name, stale, WHOLE_ROW), parse_rows(leases, (int, int)), name
+                )
         raise ProtocolError("export was answered without a name, a revision and a number of keys")
 
     async def keep_export(self, name: str, stale: bool = False) -> None:
@@ -233,7 +235,7 @@ class Keys:
 
     async def _pieces(self, name: str, stale: bool, types: Sequence[type]) -> AsyncIterator[list[list[Any]]]:
         number = 1
-        while rows := rows_of(await self._list("export", (name, number), stale), types):
+        while rows := parse_rows(await self._list("export", (name, number), stale), types):
             yield rows
             number += 1
 
@@ -268,7 +270,7 @@ class Keys:
         following = start if revision > 0 else None
         while following is not None and limit > 0:
             body = following, end, min(limit, PAGE_KEYS), keys_only, revision
-            page = page_of(await self._list("rows", body, stale), following)
+            page = parse_page(await self._list("rows", body, stale), following)
             for item in page.items:
                 yield item
             following, limit = page.next, limit - len(page.items)
@@ -291,7 +293,7 @@ class Keys:
     ) -> Page:
         """`revision` 0: the newest."""
         body = (start, end, limit, keys_only, 0 if stale else revision)
-        return page_of(await self._list("rows", body, stale), start)
+        return parse_page(await self._list("rows", body, stale), start)
 
     async def range(self, prefix: Text, limit: int | None = None, stale: bool = False) -> list[Item]:
         """All keys with this prefix, or the first `limit`, as they were at one revision. `stale`: see `items`."""
@@ -301,9 +303,9 @@ class Keys:
                 return [item async for item in self.items(prefix, limit=limit, stale=True)]
             return (await self._listed(first, stop, sys.maxsize if limit is None else limit)).items
         except OlderNode:  # while a cluster is upgraded, applications go on if the older way gives them all keys
-            most = OLDER_LIST_KEYS if limit is None else min(limit, OLDER_LIST_KEYS)
-            rows = await self._run(Request("s" if stale else "r", "range", (encoded(prefix), most)))
-            items = older_list(rows, limit)
+            most = LEGACY_LIST_KEYS if limit is None else min(limit, LEGACY_LIST_KEYS)
+            rows = await self._run(Request("s" if stale else "r", "range", (to_bytes(prefix), most)))
+            items = parse_legacy_list(rows, limit)
             if items is None:
                 raise
             return items
@@ -331,11 +333,11 @@ class Keys:
                 if page.items:
                     keys = [page.items[0].key, page.items[-1].key + b"\0"]
                     answer = await self._run(Request("w", "txn", ([], [["del", *keys]], [])))
-                    deleted += sum(txn_answer(answer, [Delete(prefix)], []).answers or [])
+                    deleted += sum(parse_txn_reply(answer, [Delete(prefix)], []).answers or [])
         except Unavailable as error:  # which would mean that nothing was changed
             if not deleted:
                 raise
-            raise OutcomeUnknown(f"{error}; {counted(deleted, 'key')} deleted before") from None
+            raise OutcomeUnknown(f"{error}; {pluralize(deleted, 'key')} deleted before") from None
         return deleted
 
     async def compact(self, revision: int) -> None:
@@ -389,14 +391,14 @@ class Keys:
             return await self._begin()
         cluster = cluster or self._cluster or (await self._begin()).cluster
         try:
-            return changes_of(await self._told(cluster, first, first + b"\0" if exact else stop, after), cluster)
+            return parse_changes(await self._told(cluster, first, first + b"\0" if exact else stop, after), cluster)
         except Compacted:
             self._cluster = ""  # the servers say this also if the cluster was founded anew: ask for its name again
             raise
 
     async def _begin(self) -> Changes:
         """No changes, but the cluster's name: a revision means something only together with it."""
-        changes = changes_of(await self._told(b"", b""))
+        changes = parse_changes(await self._told(b"", b""))
         self._cluster = changes.cluster
         return changes
 
@@ -438,7 +440,7 @@ class Keys:
 
     async def lease_info(self, lease: SupportsIndex) -> LeaseInfo | None:
         """Returns the lease's times and keys, or None if it has expired or was revoked."""
-        return lease_info(await self._list("lease", (index(lease),), False))
+        return parse_lease_info(await self._list("lease", (index(lease),), False))
 
     # --- Inside ---
 
@@ -457,7 +459,8 @@ class Keys:
             found = row.revision if row else 0
             where = f"at revision {found}" if found else "absent"
             raise CompareFailed(
-                f"{show(encoded(op.key))}: refused, since {show(encoded(condition.key))} is {where}", found
+                f"{display_text(to_bytes(op.key))}: refused, since {display_text(to_bytes(condition.key))} is {where}",
+                found,
             )
         return done
 

@@ -17,10 +17,10 @@ from weakref import WeakValueDictionary
 
 from food.aio.keys import Keys
 from food.aio.waiting import Flag, Lock, start
-from food.client.conditions import Checkable, Condition, Text, absent, encoded
+from food.client.conditions import Checkable, Condition, Text, absent, to_bytes
 from food.client.errors import Compacted, FoodError, LeaseLost, Taken, Unavailable
 from food.client.listing import Item
-from food.client.text import show
+from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put, Txn
 
 RENEWALS = 3  # how often a lease is renewed within its time
@@ -201,7 +201,7 @@ class Term:
 
     def __init__(self, lease: Lease, number: int, key: Text, token: int):
         """`number`: the lease's when the key was written."""
-        self.key: bytes = encoded(key)
+        self.key: bytes = to_bytes(key)
         self.token = token
         self.lease_number = number
         self._lease = lease
@@ -246,25 +246,28 @@ async def acquire(key: Text, name: Text, lease: Lease, wait_s: float | None = No
 
     `elect`: a term whose loop was left goes on.
     """
-    food, began, which = lease.food, now_s(), (encoded(key), encoded(name))
+    food, began, which = lease.food, now_s(), (to_bytes(key), to_bytes(name))
     while True:
         left = lease.left.pop(which, None) if elect else None
         if left and left.held:
             return left
-        term, found = await lease.take(encoded(key), name, otherwise=[Get(key)])
+        term, found = await lease.take(to_bytes(key), name, otherwise=[Get(key)])
         if term and term.held:
             return term
         if term and not lease.held:
-            raise LeaseLost(f"{show(encoded(key))}: the answer came after the lease had ended")
+            raise LeaseLost(f"{display_text(to_bytes(key))}: the answer came after the lease had ended")
         if term:
             continue  # another thread has freed the key in the meantime, or begun a new lease
         after, cluster, deleted = found.revision, "", False
         while not deleted and not (elect and which in lease.left):
             if lease.stopped:
-                raise LeaseLost(f"{show(encoded(key))}: the lease was ended while this waited")
+                raise LeaseLost(f"{display_text(to_bytes(key))}: the lease was ended while this waited")
             if wait_s is not None and now_s() - began >= wait_s:
                 holder = found.answers[0] if found.answers else None
-                raise Taken(f"{show(encoded(key))} is taken by {show(holder.value) if holder else 'another one'}")
+                raise Taken(
+                    f"{display_text(to_bytes(key))} is taken by "
+                    f"{display_text(holder.value) if holder else 'another one'}"
+                )
             try:
                 changes = await food.changes(key, after=after, exact=True, cluster=cluster)
             except Compacted:
@@ -308,7 +311,7 @@ async def terms(key: Text, name: Text, lease: Lease) -> AsyncIterator[Term]:
             yield term
             await term.wait()
         except BaseException:  # also if the loop was left by `break`: that closes this generator
-            lease.left[encoded(key), encoded(name)] = term
+            lease.left[to_bytes(key), to_bytes(name)] = term
             raise
 
 
@@ -353,7 +356,7 @@ class Queue:
 
     def __init__(self, food: Keys, name: Text):
         self._food = food
-        self._name: bytes = encoded(name) + b"/"
+        self._name: bytes = to_bytes(name) + b"/"
 
     async def add(self, value: Text) -> None:
         """Adds a job, and returns once it is durable. Only jobs that are added concurrently may be reordered."""

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import zmq
 
-from food.client.connection import Connection, looked_up
+from food.client.connection import Connection, hostname_to_resolve
 from food.client.discovery import PrimaryFinder
 from food.client.endpoints import require_linux, socket_for_keys
 from food.client.errors import FoodError, Unavailable
@@ -23,7 +23,7 @@ from food.client.retry import Outcome, Request, Requester
 from food.client.selinux import selinux_denial
 from food.client.status import Status, parse
 
-ROUND_MS = 20  # the longest sleep before the retry rules are asked again
+POLL_MS = 20  # the longest sleep before the retry rules are asked again
 STATUS_WAIT_S = 1.0  # for nodes that do not answer `status`
 BATCH_MAX = 10_000  # messages received from one node before the retry rules are asked again
 REFUSED_PAUSE_S = 1.0  # before a new connection to a node that refused the handshake
@@ -69,7 +69,7 @@ class Sockets:
         self.finder = PrimaryFinder(settings.endpoints)
         self.poller = zmq.Poller()
         # While a name server does not answer, all connections of the same ZeroMQ thread stand still.
-        self._named = [endpoint for endpoint in self.finder.configured if looked_up(endpoint)]
+        self._named = [endpoint for endpoint in self.finder.configured if hostname_to_resolve(endpoint)]
         require_files(CONTEXT_FILES + THREAD_FILES * len(self._named))
         own_socket = socket_for_keys(self.finder.configured, settings.node_id)
         self.keyring: Keyring = others.keyring if others else Keyring(settings.key_file, own_socket)
@@ -92,10 +92,10 @@ class Sockets:
         target = requester.due(now)
         if target is None:
             return
-        if self._send(target, requester.frame(), requester.request and requester.request.claim):
-            requester.sent(target, now)
+        if self._send(target, requester.frame(), requester.request and requester.request.credential):
+            requester.on_sent(target, now)
         else:
-            requester.unsendable(now)
+            requester.on_unsendable(now)
 
     def send_probes(self, now: float) -> None:
         self._unsent_probes.update(self.finder.probes(now))
@@ -103,13 +103,13 @@ class Sockets:
             if self._send(endpoint, self.finder.probe_frame()):
                 self._unsent_probes.discard(endpoint)
 
-    def _send(self, endpoint: str, frame: bytes, claim: bytes | None = None) -> bool:
+    def _send(self, endpoint: str, frame: bytes, credential: bytes | None = None) -> bool:
         """Returns False if there is no connection yet. The next poll then wakes as soon as there is one."""
         connection = self._connections.get(endpoint) or self._open(endpoint)
         if connection is None:
             return False
         try:
-            connection.send(frame, claim)
+            connection.send(frame, credential)
         except zmq.Again:
             self.poller.register(connection.socket, POLLIN | POLLOUT)
             return False
@@ -174,7 +174,7 @@ class Sockets:
         # Another connection may have renewed the keys already. This one must be reopened even so: ZeroMQ would keep
         # trying with the old key.
         renewed = failure.reached and (self.keyring.renew(now, self._context) or connection.outdated(self.keyring))
-        if failure.given_up or renewed:
+        if failure.permanent or renewed:
             self._close(connection)
             self._paused_until[connection.endpoint] = now if renewed else now + REFUSED_PAUSE_S
 
@@ -205,7 +205,7 @@ class Channel:
 
     def status(self, timeout_s: float, everybody: bool) -> Status:
         look = StatusQuery(self.sockets, timeout_s, everybody)
-        while look.goes_on():
+        while look.should_continue():
             self._receive()
         return look.status()
 
@@ -237,7 +237,7 @@ class Channel:
 
     def _receive(self) -> Outcome | None:
         sockets = self.sockets
-        for endpoint, frame in sockets.receive(sockets.poller.poll(ROUND_MS)):
+        for endpoint, frame in sockets.receive(sockets.poller.poll(POLL_MS)):
             outcome = self._requester.receive(endpoint, frame, time.monotonic())
             if outcome:
                 return outcome
@@ -253,20 +253,20 @@ class StatusQuery:
         self._started = time.monotonic()
         self._deadline = self._started + min(timeout_s, STATUS_WAIT_S)
 
-    def goes_on(self) -> bool:
+    def should_continue(self) -> bool:
         """Whether to receive more answers. Asks again if it is time to."""
         finder, now = self._sockets.finder, time.monotonic()
         if self._everybody:
             finder.learn_others(now)
-        if len(finder.answered(self._started)) >= len(finder.endpoints):
+        if len(finder.replies_since(self._started)) >= len(finder.endpoints):
             return False
-        finder.wanted = True
+        finder.needs_primary = True
         self._sockets.send_probes(now)
         return now < self._deadline
 
     def status(self) -> Status:
         finder = self._sockets.finder
-        answers = finder.answered(self._started)
+        answers = finder.replies_since(self._started)
         named = {answers[endpoint].get("node") for endpoint in finder.configured if endpoint in answers}
         # The same node by another address counts neither twice nor as a node that is silent.
         doubles = {one for one in finder.learned if one in answers and answers[one].get("node") in named}

@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 
 from food.client.conditions import Text
 from food.client.errors import BadRequest, FoodError, ProtocolError, Refused
-from food.client.keys import Keys, Pieces
+from food.client.keys import ChunkedExport, Keys
 from food.client.leases import Lease, Locking, Queue, Term, terms
 from food.client.retry import Request
 from food.client.status import Promotion, Status, parse_history
-from food.client.users import NO_USERS, ROOT, SHARED, Users, users_of
+from food.client.users import NO_USERS, ROOT, SHARED, Users, parse_users
 from food.conditions.refusals import Reason
 from food.shared.restore_leases import RESTORE_GRANT_LEASE
 
@@ -129,7 +129,7 @@ class Client(Keys):
         except BadRequest:  # an older food has none
             return False
 
-    def export_with_users(self, stale: bool = False, whole: bool = False) -> tuple[Pieces, Users]:
+    def export_with_users(self, stale: bool = False, whole: bool = False) -> tuple[ChunkedExport, Users]:
         """Begin an export as `export_pieces` does, and return it with the users and roles of the same moment.
 
         Raises Refused if they have just changed. An unfinished restore's temporary grant is left out, unless the export
@@ -145,7 +145,7 @@ class Client(Keys):
     def users(self, stale: bool = False) -> Users:
         """All users and roles. Raises PermissionDenied without the role root."""
         try:
-            return users_of(self._run(Request("s" if stale else "r", "auth", ())))
+            return parse_users(self._run(Request("s" if stale else "r", "auth", ())))
         except BadRequest:
             return NO_USERS
 

@@ -8,7 +8,7 @@ from typing import Any, Literal, NamedTuple, Protocol, SupportsIndex, TypeAlias
 Text: TypeAlias = str | bytes  # a str is taken as UTF-8
 
 
-def encoded(text: Any) -> Any:
+def to_bytes(text: Any) -> Any:
     """What is neither str nor bytes is returned as it is: food/client/retry.py refuses it, and says which argument."""
     return text.encode() if isinstance(text, str) else text
 
@@ -33,8 +33,8 @@ class Condition(NamedTuple):
         return [
             self.target,
             self.relation,
-            encoded(operand) if isinstance(operand, str | bytes) else index(operand),
-            encoded(self.key),
+            to_bytes(operand) if isinstance(operand, str | bytes) else index(operand),
+            to_bytes(self.key),
         ]
 
 

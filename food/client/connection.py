@@ -11,14 +11,22 @@ from typing import NamedTuple
 
 import zmq
 
-from food.client.discovery import address
+from food.client.discovery import zmq_address
 from food.client.keyring import Keyring
 from food.client.retry import REPLY_BYTES_MAX
 from food.shared import credentials
 from food.shared.addresses import is_numeric_address
-from food.shared.curve import CRYPTOGRAPHIC, FAILED, FAILED_AUTH, FAILED_PROTOCOL, MISMATCH, Events, encrypt_connection
+from food.shared.curve import (
+    CRYPTOGRAPHIC,
+    FAILED,
+    FAILED_AUTH,
+    FAILED_PROTOCOL,
+    MISMATCH,
+    SocketMonitor,
+    encrypt_connection,
+)
 from food.shared.encryption_keys import ClientKeys
-from food.shared.keepalive import notice_dead_connections
+from food.shared.keepalive import enable_keepalive
 
 HANDSHAKE_MS, DEAD_MS = 8_000, 5_000  # the same as the servers' (food/daemon/net/transport.py)
 KEY_HINT = "foodctl client-key, run on a node, prints one for --key-file or FOOD_KEY_FILE"
@@ -40,12 +48,12 @@ class Failure(NamedTuple):
 
     text: str
     reached: bool  # the node answered and the handshake failed, so another key may help
-    given_up: bool = False  # ZeroMQ will not try again; only a new socket does
+    permanent: bool = False  # ZeroMQ will not try again; only a new socket does
 
 
-def looked_up(endpoint: str) -> str:
+def hostname_to_resolve(endpoint: str) -> str:
     """The host's name, if its address has to be looked up."""
-    place = address(endpoint)
+    place = zmq_address(endpoint)
     host = place.removeprefix("tcp://").rpartition(":")[0]
     return "" if place.startswith("ipc://") or is_numeric_address(host.strip("[]")) else host
 
@@ -64,37 +72,37 @@ class Connection:
         thread: int = 0,  # the ZeroMQ context's, which looks the host's name up
     ):
         self.endpoint = endpoint
-        place = address(endpoint)
+        place = zmq_address(endpoint)
         self.keys = keyring.keys(context) if place.startswith("tcp://") else None
         self._proof = self.keys.proof if self.keys else b""
         self._claim = credentials.ROOT if self._proof else None  # makes this client the same user at every node
         if keyring.from_file and not place.startswith("tcp://"):
-            self._claim = credentials.of_key(keyring.from_file.secret)
+            self._claim = credentials.for_key(keyring.from_file.secret)
         self.socket = context.socket(zmq.DEALER)
-        self._unresolved = looked_up(endpoint)  # as long as ZeroMQ may have found no address for it
+        self._unresolved = hostname_to_resolve(endpoint)  # as long as ZeroMQ may have found no address for it
         events = FAILED | RETRIED | ADDRESS_FOUND if self._unresolved else FAILED
-        self.events = Events(context, self.socket, events) if monitor else None
+        self.events = SocketMonitor(context, self.socket, events) if monitor else None
         _set_options(self.socket, self.keys)
         self.socket.setsockopt(zmq.SNDHWM, queue_max)
         self.socket.setsockopt(zmq.AFFINITY, 1 << thread)
         self._connect()
 
     def _connect(self) -> None:
-        place = address(self.endpoint)
+        place = zmq_address(self.endpoint)
         self._by_ipv6, self._connected_at = self.endpoint in _without_ipv4, time.monotonic()
         self.socket.setsockopt(zmq.IPV6, int(self._by_ipv6 or place.startswith("tcp://[")))
         self.socket.connect(place)
 
-    def send(self, frame: bytes, claim: bytes | None = None) -> None:
+    def send(self, frame: bytes, credential: bytes | None = None) -> None:
         """Raises zmq.Again. Only a message's first part can find no room."""
-        if claim := claim or self._claim:
-            self.socket.send(credentials.frame(claim, self._proof), MORE)
+        if credential := credential or self._claim:
+            self.socket.send(credentials.frame(credential, self._proof), MORE)
         self.socket.send(frame, NOBLOCK)
 
     def _try_other_family(self) -> None:
         (_without_ipv4.discard if self._by_ipv6 else _without_ipv4.add)(self.endpoint)
-        self._unresolved = looked_up(self.endpoint)
-        self.socket.disconnect(address(self.endpoint))
+        self._unresolved = hostname_to_resolve(self.endpoint)
+        self.socket.disconnect(zmq_address(self.endpoint))
         self._connect()
 
     @property
@@ -109,8 +117,8 @@ class Connection:
             if event & ADDRESS_FOUND:
                 self._unresolved, other_family = "", False
             elif event != RETRIED:
-                given_up = event in (FAILED_PROTOCOL, FAILED_AUTH) or (found is not None and found.given_up)
-                found = Failure(explain(event, value, self.keys is not None), True, given_up)
+                given_up = event in (FAILED_PROTOCOL, FAILED_AUTH) or (found is not None and found.permanent)
+                found = Failure(describe_handshake_failure(event, value, self.keys is not None), True, given_up)
             elif not self._by_ipv6:
                 other_family = bool(self._unresolved)
             else:
@@ -146,12 +154,12 @@ def _set_options(socket: zmq.Socket[bytes], keys: ClientKeys | None) -> None:
     socket.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
     socket.setsockopt(zmq.RECONNECT_IVL, 50)
     socket.setsockopt(zmq.RECONNECT_IVL_MAX, 1000)
-    notice_dead_connections(socket, DEAD_MS)
+    enable_keepalive(socket, DEAD_MS)
     if keys:
         encrypt_connection(socket, keys)
 
 
-def explain(event: int, value: int, has_key: bool) -> str:
+def describe_handshake_failure(event: int, value: int, has_key: bool) -> str:
     """Why a handshake failed, as text for people. `has_key`: this client uses a key."""
     if event == FAILED_PROTOCOL and value == MISMATCH:
         if has_key:

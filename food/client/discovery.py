@@ -15,7 +15,7 @@ from food.shared.addresses import SOCKET_PATH_LIMIT_BYTES, is_numeric_address
 from food.shared.codec import pack
 
 PROBE_EVERY_S = 0.1  # how often all nodes are asked while a request waits for a primary
-CLAIM_FRESH_S = 1.0  # a node's claim to be primary counts for this long after its answer
+ANNOUNCEMENT_TTL_S = 1.0  # a node's claim to be primary counts for this long after its answer
 STATUS_FRESH_S = 1.0  # an older status does not explain a timeout
 OTHERS_AFTER_S = 0.5  # without a primary; then the other members are asked as well
 LEARNED_MAX = 16  # endpoints that nodes named, beside the configured ones
@@ -24,7 +24,7 @@ ENDPOINT_CHARS_MAX = 256
 PROBE_BIT = 1 << 62  # marks the ids of probes, so that a socket can carry them beside requests
 
 
-def address(endpoint: str) -> str:
+def zmq_address(endpoint: str) -> str:
     """Turns `host:port` or `/path/of/client.sock` into the form that ZeroMQ wants. Raises ValueError."""
     bare = endpoint.removeprefix("ipc://")
     if bare.startswith("/") and bare.isprintable() and len(bare.encode()) <= SOCKET_PATH_LIMIT_BYTES:
@@ -48,7 +48,7 @@ def _is_host(host: str) -> bool:
     return host.isascii() and host[:1].isalnum() and all(c.isalnum() or c in "-._" for c in host)
 
 
-class Claim(NamedTuple):
+class PrimaryAnnouncement(NamedTuple):
     """A node says that it is primary."""
 
     epoch: int
@@ -75,7 +75,7 @@ class PrimaryFinder:
         if not endpoints:
             raise ValueError("no endpoint given: name at least one node, as host:port")
         for endpoint in endpoints:
-            address(endpoint)
+            zmq_address(endpoint)
         self.configured = list(dict.fromkeys(endpoints))
         self.learned: dict[str, None] = {}
         self.others: list[str] = []  # the endpoints of the other members, as a configured one names them
@@ -83,13 +83,13 @@ class PrimaryFinder:
         self.target: str | None = None
         self.epoch = -1  # in which the target claims to lead; -1: it has not said so itself
         self.version = 0
-        self.anywhere = 0  # which endpoint answered last what any node may answer
-        self.usual_s = 1.0  # how long answers take, smoothed; long at first, when nothing is known
-        self.wanted = True  # a request waits for a primary, so probe the nodes
+        self.last_responder = 0  # which endpoint answered last what any node may answer
+        self.smoothed_latency_s = 1.0  # how long answers take, smoothed; long at first, when nothing is known
+        self.needs_primary = True  # a request waits for a primary, so probe the nodes
         self.infos: dict[str, dict[str, Any]] = {}  # each endpoint's last answer to a probe, as it came
         self.failed: dict[str, str] = {}  # endpoints that cannot be connected to, and why
         self._statuses: dict[str, tuple[float, NodeStatus]] = {}  # `infos` parsed, each with its time of arrival
-        self._claims: dict[str, Claim] = {}
+        self._claims: dict[str, PrimaryAnnouncement] = {}
         self._refused: dict[str, float] = {}  # when an endpoint last said that it is not primary
         self._last_seen: dict[str, LastSeen] = {}
         self._next_probe = 0.0
@@ -103,14 +103,14 @@ class PrimaryFinder:
 
     def probes(self, now: float) -> list[str]:
         """The endpoints to probe now. Usually there are none."""
-        if not self.wanted or now < self._next_probe:
+        if not self.needs_primary or now < self._next_probe:
             return []
         if self._seeking_since is None:
             self._seeking_since = now
         elif len(self.configured) == 1 and now - self._seeking_since > OTHERS_AFTER_S:
             self.learn_others(now)  # the one node that was named may have ended
         self._next_probe = now + self.probe_every_s
-        self.wanted = False
+        self.needs_primary = False
         return self.endpoints
 
     def learn_others(self, now: float) -> None:
@@ -141,7 +141,7 @@ class PrimaryFinder:
             self._hint(found.primary_endpoint, found.primary_node, now)
         elif found.epoch is not None:
             self._refused.pop(endpoint, None)
-            self._claims[endpoint] = Claim(found.epoch, now)
+            self._claims[endpoint] = PrimaryAnnouncement(found.epoch, now)
             self._seeking_since = None
         if endpoint in self.configured:
             self.others[:] = [m.endpoint for m in found.members if m.endpoint and m.node != found.node]
@@ -149,7 +149,7 @@ class PrimaryFinder:
 
     def on_served(self, took_s: float) -> None:
         """The primary has answered a request."""
-        self.usual_s += (took_s - self.usual_s) / 8
+        self.smoothed_latency_s += (took_s - self.smoothed_latency_s) / 8
         self._seeking_since = None
 
     def on_refused(self, endpoint: str, hint: Any, text: str, now: float) -> None:
@@ -158,7 +158,7 @@ class PrimaryFinder:
         self._not_primary(endpoint, now)
         self._hint(hint, None, now)
         self._choose(now)
-        self.wanted = self.wanted or self.target is None
+        self.needs_primary = self.needs_primary or self.target is None
 
     def on_failed(self, endpoint: str, text: str, now: float) -> None:
         """The client cannot connect to `endpoint`, for the reason in `text`. The node may be primary all the same."""
@@ -166,14 +166,14 @@ class PrimaryFinder:
         self.infos.pop(endpoint, None)
         self.failed[endpoint] = text
 
-    def answered(self, since: float) -> dict[str, dict[str, Any]]:
+    def replies_since(self, since: float) -> dict[str, dict[str, Any]]:
         """The answers to probes that came after `since`, by endpoint."""
         return {e: info for e, info in self.infos.items() if self._last_seen[e].at >= since}
 
     def confirmed(self, since: float) -> bool:
         """Whether the target has said after `since` that it is primary."""
-        claim = self._claims.get(self.target or "")
-        return claim is not None and claim.at > since
+        credential = self._claims.get(self.target or "")
+        return credential is not None and credential.at > since
 
     def describe(self, now: float) -> str:
         """What is known about every endpoint, as text for errors."""
@@ -224,7 +224,7 @@ class PrimaryFinder:
         if len(endpoint) > ENDPOINT_CHARS_MAX:
             return False
         try:
-            address(endpoint)
+            zmq_address(endpoint)
         except ValueError:
             return False
         if endpoint not in self.endpoints:
@@ -235,10 +235,10 @@ class PrimaryFinder:
 
     def _choose(self, now: float) -> None:
         """Picks the node that claims the highest epoch."""
-        fresh = {e: claim for e, claim in self._claims.items() if now - claim.at <= CLAIM_FRESH_S}
+        fresh = {e: credential for e, credential in self._claims.items() if now - credential.at <= ANNOUNCEMENT_TTL_S}
         if not fresh:
             return
-        epoch = max(claim.epoch for claim in fresh.values())
+        epoch = max(credential.epoch for credential in fresh.values())
         current = fresh.get(self.target or "")
         if current and current.epoch == epoch:
             self._lower_since = None
@@ -250,10 +250,10 @@ class PrimaryFinder:
             # starts again at epoch 1. The successor would answer while its last claim is fresh, so wait that long.
             if self._lower_since is None:
                 self._lower_since = now
-            if now - self._lower_since < CLAIM_FRESH_S:
+            if now - self._lower_since < ANNOUNCEMENT_TTL_S:
                 return
         self._lower_since = None
-        self._set_target(next(e for e, claim in fresh.items() if claim.epoch == epoch), epoch)
+        self._set_target(next(e for e, credential in fresh.items() if credential.epoch == epoch), epoch)
 
     def _set_target(self, endpoint: str | None, epoch: int) -> None:
         # If the target was only a hint and now claims the role, requests need not be sent to it again.

@@ -11,13 +11,15 @@ import socket
 import sys
 from collections.abc import Callable, Sequence
 
-from food.client.discovery import address
+from food.client.discovery import zmq_address
 from food.client.errors import FoodError, Unavailable
 from food.client.selinux import selinux_denial
 
 RUN_DIR = "/run/food"
-USUAL_NAME = "food"
-PLACE_NOTE = "/etc/food/{}.place"  # the guardian writes one for each clone. Unlike RUN_DIR, they outlast a boot
+DEFAULT_RESOURCE = "food"
+STORE_LOCATION_FILE = (
+    "/etc/food/{}.place"  # the guardian writes one for each clone. Unlike RUN_DIR, they outlast a boot
+)
 PACEMAKER_CIB = "/var/lib/pacemaker/cib/cib.xml"
 ELSEWHERE = "use a container, or a client of etcd with food's etcd_port"
 
@@ -33,7 +35,7 @@ def default_endpoints(node_id: str | None = None, run_dir: str = RUN_DIR) -> lis
     require_linux()
     if not node_id and os.environ.get("FOOD_ENDPOINTS"):
         return split_endpoints(os.environ["FOOD_ENDPOINTS"])
-    return [own_socket(node_id, run_dir)]
+    return [local_socket(node_id, run_dir)]
 
 
 def dev_run_dir() -> str:
@@ -44,7 +46,7 @@ def dev_run_dir() -> str:
     return f"{os.environ.get('XDG_RUNTIME_DIR') or usual}/food"
 
 
-def listens(path: str) -> bool:
+def is_listening(path: str) -> bool:
     """Whether a daemon is behind a client.sock. The file of one that died stays until the next start."""
     try:
         with socket.socket(socket.AF_UNIX) as asking:
@@ -54,15 +56,15 @@ def listens(path: str) -> bool:
         return True
 
 
-def own_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:
+def local_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:
     """The client.sock of this machine's food; `node_id` chooses one of several. Raises Unavailable."""
     name = glob.escape(node_id) if node_id else "*"
     found = sorted(glob.glob(f"{glob.escape(run_dir)}/{name}/client.sock"))
     if len(found) == 1 and not node_id:
         require_only_clone(found[0].split("/")[-2], run_dir)
-    found = found or sorted(filter(listens, glob.glob(f"{glob.escape(dev_run_dir())}/{name}/client.sock")))
+    found = found or sorted(filter(is_listening, glob.glob(f"{glob.escape(dev_run_dir())}/{name}/client.sock")))
     if len(found) < 2:  # a denied directory hides its socket, so try the likely paths
-        directories = glob.glob(f"{glob.escape(run_dir)}/{name}") or [f"{run_dir}/{node_id or USUAL_NAME}"]
+        directories = glob.glob(f"{glob.escape(run_dir)}/{name}") or [f"{run_dir}/{node_id or DEFAULT_RESOURCE}"]
         for path in found or [f"{directory}/client.sock" for directory in sorted(directories)]:
             if denial := selinux_denial(path):
                 raise Unavailable(denial)
@@ -84,14 +86,15 @@ def own_socket(node_id: str | None = None, run_dir: str = RUN_DIR) -> str:
 
 def require_only_clone(running: str, run_dir: str) -> None:
     """A client that names no clone may mean a stopped one, and must not write into another. Raises Unavailable."""
-    if running == USUAL_NAME:
+    if running == DEFAULT_RESOURCE:
         return
-    traces = [*glob.glob(f"{glob.escape(run_dir)}/*/"), *glob.glob(PLACE_NOTE.format("*"))]
+    traces = [*glob.glob(f"{glob.escape(run_dir)}/*/"), *glob.glob(STORE_LOCATION_FILE.format("*"))]
     others = {os.path.basename(path.removesuffix(".place").rstrip("/")) for path in traces} - {running}
     if others and (stopped := sorted(without_deleted(others))):
         raise Unavailable(
             f"this machine has several clones, and {running} runs but {', '.join(stopped)} does not: choose one with "
-            f"--id. If {stopped[0]} was deleted, remove {PLACE_NOTE.format(stopped[0])} and {run_dir}/{stopped[0]}"
+            f"--id. If {stopped[0]} was deleted, remove {STORE_LOCATION_FILE.format(stopped[0])} and "
+            f"{run_dir}/{stopped[0]}"
         )
 
 
@@ -106,13 +109,13 @@ def without_deleted(clones: set[str]) -> set[str]:
 
 def socket_for_keys(endpoints: Sequence[str], node_id: str | None) -> Callable[[], str]:
     """Returns a function that finds the client.sock to ask for keys: one of the endpoints, or else this machine's."""
-    own = next((endpoint for endpoint in endpoints if address(endpoint).startswith("ipc://")), None)
-    return lambda: own or own_socket(node_id)
+    own = next((endpoint for endpoint in endpoints if zmq_address(endpoint).startswith("ipc://")), None)
+    return lambda: own or local_socket(node_id)
 
 
 def split_endpoints(text: str) -> list[str]:
     """Turns "host:port,…" into a list. Raises ValueError."""
     endpoints = [part.strip() for part in text.split(",") if part.strip()]
     for endpoint in endpoints:
-        address(endpoint)
+        zmq_address(endpoint)
     return endpoints

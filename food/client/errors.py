@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from food.client.compat import refusal_detail, refusal_reason
-from food.shared.codec import abbreviated
+from food.shared.codec import short_repr
 
 
 class FoodError(Exception):
@@ -137,9 +137,9 @@ _BY_CODE: dict[str, type[FoodError]] = {
 }
 
 
-def error_of(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> FoodError:
+def error_from_reply(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> FoodError:
     """The exception for a reply that ends a request. `fields` come from the server, so they may hold anything."""
-    error = _error_of(code, text or f"{endpoint} answered {abbreviated(code)}, without a reason", fields, endpoint)
+    error = _error_of(code, text or f"{endpoint} answered {short_repr(code)}, without a reason", fields, endpoint)
     error.code = code if isinstance(code, str) else ""
     reason, detail = fields.get("reason"), fields.get("detail")
     error.reason = reason if isinstance(reason, str) else refusal_reason(error.code, text)
@@ -162,4 +162,4 @@ def _error_of(code: Any, text: str, fields: dict[Any, Any], endpoint: str) -> Fo
     if code == "refused" and isinstance(silent := fields.get("silent"), str):
         return Silent(text, silent)
     kind = _BY_CODE.get(code) if isinstance(code, str) else None
-    return kind(text) if kind else ProtocolError(f"{endpoint} answered {abbreviated(code)}: {text}")
+    return kind(text) if kind else ProtocolError(f"{endpoint} answered {short_repr(code)}: {text}")

@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from zmq.utils import z85
 
-from food.shared.curve import public_of
+from food.shared.curve import public_key_of
 from food.shared.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable
-from food.shared.text_file import Unreadable, decoded, read_bytes
+from food.shared.text_file import UnreadableFile, decode_text, read_bytes
 
 FILE_BYTES_MAX = 64 * 1024
 KEY_FILE_HINT = "foodctl client-key, run on a node, makes one"
 ONLY_ON_NODES = f"{KEY_FILE_HINT} (the cluster's own secret stays there)"
 
 
-def client_file(keys: ClientKeys, comment: str, user: str = "") -> str:
+def format_key_file(keys: ClientKeys, comment: str, user: str = "") -> str:
     """The content of a key file. `comment` says where it comes from."""
-    values = {"server-public": keys.server, "client-public": public_of(keys.secret), "client-secret": keys.secret}
+    values = {"server-public": keys.server, "client-public": public_key_of(keys.secret), "client-secret": keys.secret}
     right = f"is the user {user!a}" if user else "can read and write everything"
     return "\n".join(
         [
@@ -32,17 +32,17 @@ def client_file(keys: ClientKeys, comment: str, user: str = "") -> str:
     )
 
 
-def read_client_file(path: str) -> ClientKeys:
+def read_key_file(path: str) -> ClientKeys:
     """Reads the keys from a key file. Raises KeyUnusable."""
     try:
         data, status = read_bytes(path, FILE_BYTES_MAX, pipe=True)
-    except Unreadable as error:
+    except UnreadableFile as error:
         raise KeyUnusable(f"key file {path} cannot be read: {error}; {KEY_FILE_HINT}") from None
     if status.st_mode & 0o007:
         raise KeyUnusable(f"key file {path} is open to everybody: chmod 0600 {path}")
     try:
-        lines = decoded(data, strict=False).splitlines()
-    except Unreadable as error:
+        lines = decode_text(data, strict=False).splitlines()
+    except UnreadableFile as error:
         raise KeyUnusable(f"key file {path} is not a client's key file: {error}; {ONLY_ON_NODES}") from None
     if lines and lines[0].startswith('{"key_file":'):
         raise KeyUnusable(f"key file {path} is JSON: run foodctl client-key without --output json")

@@ -12,17 +12,17 @@ from contextlib import suppress
 
 import zmq
 
-from food.client.discovery import address
-from food.client.endpoints import listens
+from food.client.discovery import zmq_address
+from food.client.endpoints import is_listening
 from food.client.errors import Unavailable
-from food.client.key_file import read_client_file
-from food.shared.codec import BadFrame, pack, unpack
+from food.client.key_file import read_key_file
+from food.shared.codec import InvalidFrame, pack, unpack
 from food.shared.credentials import PROOF_BYTES
 from food.shared.encryption_keys import KEY_BYTES, ClientKeys, KeyUnusable
 
 LOCAL_WAIT_MS, LOCAL_WAIT_MS_MAX = 500, 4_000  # for the answer of this machine's daemon; doubles until one comes
 RENEW_EVERY_S = 1.0
-ANSWER_BYTES_MAX = 4096
+REPLY_BYTES_MAX = 4096
 
 
 class Keyring:
@@ -39,7 +39,7 @@ class Keyring:
         """
         self._path = key_file or os.environ.get("FOOD_KEY_FILE") or None
         self._local_socket = local_socket
-        self._keys = read_client_file(self._path) if self._path else None
+        self._keys = read_key_file(self._path) if self._path else None
         self.loaded = self._path is not None
         self._renewed_at = 0.0
         self._wait_ms = LOCAL_WAIT_MS
@@ -67,7 +67,9 @@ class Keyring:
 
     def _load(self, context: zmq.Context[zmq.Socket[bytes]]) -> ClientKeys | None:
         try:
-            keys = read_client_file(self._path) if self._path else ask(context, self._local_socket(), self._wait_ms)
+            keys = (
+                read_key_file(self._path) if self._path else request_keys(context, self._local_socket(), self._wait_ms)
+            )
         except (KeyUnusable, Unavailable):  # somebody may be replacing the file just now, or the daemon is restarting
             self._wait_ms = min(2 * self._wait_ms, LOCAL_WAIT_MS_MAX)
             return self._keys
@@ -75,27 +77,27 @@ class Keyring:
         return keys
 
 
-def ask(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, wait_ms: int = 0) -> ClientKeys | None:
+def request_keys(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, wait_ms: int = 0) -> ClientKeys | None:
     """Asks the daemon behind a client.sock for the clients' keys. None: it runs in plaintext. Raises Unavailable."""
-    place = address(endpoint)
-    if not listens(place.removeprefix("ipc://")):
+    place = zmq_address(endpoint)
+    if not is_listening(place.removeprefix("ipc://")):
         raise Unavailable(f"nobody listens on {endpoint}")
     with context.socket(zmq.DEALER) as socket:
         socket.setsockopt(zmq.LINGER, 0)
-        socket.setsockopt(zmq.MAXMSGSIZE, ANSWER_BYTES_MAX)
+        socket.setsockopt(zmq.MAXMSGSIZE, REPLY_BYTES_MAX)
         socket.connect(place)
         socket.send(pack([1, "k", None]))
         if not socket.poll(wait_ms or LOCAL_WAIT_MS):
             raise Unavailable(f"food at {endpoint} does not answer")
         try:
-            return given(socket.recv())
-        except BadFrame:
+            return parse_keys_reply(socket.recv())
+        except InvalidFrame:
             raise Unavailable(f"food at {endpoint} gives no key: is it of another version?") from None
 
 
-def given(frame: bytes) -> ClientKeys | None:
-    """Reads the daemon's answer to `ask`. Raises BadFrame."""
-    match unpack(frame, ANSWER_BYTES_MAX):
+def parse_keys_reply(frame: bytes) -> ClientKeys | None:
+    """Reads the daemon's answer to `request_keys`. Raises InvalidFrame."""
+    match unpack(frame, REPLY_BYTES_MAX):
         case [1, 0, None]:
             return None
         case [1, 0, {"server": bytes(server), "secret": bytes(secret), **more}] if (
@@ -103,4 +105,4 @@ def given(frame: bytes) -> ClientKeys | None:
         ):
             proof = more.get("proof")
             return ClientKeys(server, secret, proof if type(proof) is bytes and len(proof) == PROOF_BYTES else b"")
-    raise BadFrame("an answer without a key")
+    raise InvalidFrame("an answer without a key")

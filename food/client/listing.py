@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple
 
-from food.client.conditions import Condition, Text, encoded
+from food.client.conditions import Condition, Text, to_bytes
 from food.client.errors import BadRequest, ProtocolError
 from food.client.retry import KEY_BYTES_MAX, check_key
-from food.shared.codec import abbreviated
+from food.shared.codec import short_repr
 
 PAGE_KEYS = 1_000  # the servers would give 10,000, but a primary serves nobody else while it collects a page
-OLDER_LIST_KEYS, OLDER_LIST_BYTES = 10_000, 1024 * 1024  # where older nodes cut a list without saying so
+LEGACY_LIST_KEYS, LEGACY_LIST_BYTES = 10_000, 1024 * 1024  # where older nodes cut a list without saying so
 ROW, WHOLE_ROW = (bytes, bytes, int), (bytes, bytes, int, int, int, int)  # of an export
 
 
@@ -102,7 +102,7 @@ class Page(NamedTuple):
 
 def span(prefix: Text, start: Text = b"", end: Text | None = None, limit: int | None = None) -> tuple[bytes, bytes]:
     """Returns where the keys that are asked for begin, and the first key after them. Raises BadRequest, TooLarge."""
-    first, at, to = encoded(prefix), encoded(start), encoded(end)
+    first, at, to = to_bytes(prefix), to_bytes(start), to_bytes(end)
     for what, key in (("prefix", first), ("start", at), ("end", b"" if to is None else to)):
         error = check_key("items", what, key, 0)
         if error:
@@ -111,16 +111,16 @@ def span(prefix: Text, start: Text = b"", end: Text | None = None, limit: int | 
             finally:
                 del error  # its traceback holds this frame
     if limit is not None and (type(limit) is not int or limit < 0):
-        raise BadRequest(f"items: the limit must be a whole number from 0 on, or None, not {abbreviated(limit)}")
-    return max(bytes(first), bytes(at)), end_of(first) if to is None else min(end_of(first), bytes(to))
+        raise BadRequest(f"items: the limit must be a whole number from 0 on, or None, not {short_repr(limit)}")
+    return max(bytes(first), bytes(at)), prefix_end(first) if to is None else min(prefix_end(first), bytes(to))
 
 
-def end_of(prefix: bytes) -> bytes:
+def prefix_end(prefix: bytes) -> bytes:
     """A bound after all keys with this prefix."""
     return bytes(prefix).ljust(KEY_BYTES_MAX + 1, b"\xff")  # no key is so long
 
 
-def row_of(answer: Any) -> Row | None:
+def parse_row(answer: Any) -> Row | None:
     match answer:
         case None:
             return None
@@ -129,36 +129,36 @@ def row_of(answer: Any) -> Row | None:
     raise ProtocolError("get was answered with neither a row nor nil")
 
 
-def page_of(answer: Any, start: bytes) -> Page:
+def parse_page(answer: Any, start: bytes) -> Page:
     """Raises ProtocolError, also if the next page would begin no further than this one: the list would never end."""
     match answer:
         case [[*rows], None | bytes() as following, int(revision)] if following is None or following > start:
-            return Page(items_of(rows), following, revision)
+            return Page(parse_items(rows), following, revision)
     raise ProtocolError("rows was answered with something other than rows, the key after them and a revision")
 
 
-def older_list(answer: Any, limit: int | None) -> list[Item] | None:
+def parse_legacy_list(answer: Any, limit: int | None) -> list[Item] | None:
     """The answer of an older node, which does not say whether it was cut. None if it may have been."""
-    items = items_of(answer)
+    items = parse_items(answer)
     size = sum(len(item.key) + len(item.value) for item in items)
-    whole = len(items) == limit or (len(items) < OLDER_LIST_KEYS and size <= OLDER_LIST_BYTES)
+    whole = len(items) == limit or (len(items) < LEGACY_LIST_KEYS and size <= LEGACY_LIST_BYTES)
     return items if whole else None
 
 
-def items_of(rows: Any) -> list[Item]:
+def parse_items(rows: Any) -> list[Item]:
     if type(rows) is not list:
         raise ProtocolError("a question for keys was answered with something other than rows")
-    return [item_of(row) for row in rows]
+    return [parse_item(row) for row in rows]
 
 
-def item_of(row: Any) -> Item:
+def parse_item(row: Any) -> Item:
     match row:
         case [bytes(key), bytes(value), int(revision), *_]:
             return Item(key, value, revision)
     raise ProtocolError("a list of keys holds something other than [key, value, revision]")
 
 
-def rows_of(rows: Any, types: Sequence[type]) -> list[list[Any]]:
+def parse_rows(rows: Any, types: Sequence[type]) -> list[list[Any]]:
     """Checks a column at a time, which is many times as fast as row by row. Cuts off fields that a newer food adds."""
     if type(rows) is list and {*map(type, rows)} <= {list}:
         found: list[list[Any]] = rows
@@ -177,7 +177,7 @@ class LeaseInfo(NamedTuple):
     keys: list[bytes]
 
 
-def lease_info(answer: Any) -> LeaseInfo | None:
+def parse_lease_info(answer: Any) -> LeaseInfo | None:
     match answer:
         case None:
             return None
@@ -194,7 +194,7 @@ class Changes(NamedTuple):
     events: list[Event]
 
 
-def changes_of(answer: Any, asked: str = "") -> Changes:
+def parse_changes(answer: Any, asked: str = "") -> Changes:
     """`asked` is the cluster that the request named: while it waited, the servers may have got another name."""
     match answer:
         case [str(name), int(revision), [*rows]]:

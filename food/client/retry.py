@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from food.client.compacted import Refusals
+from food.client.compacted import CompactedReplies
 from food.client.discovery import PROBE_BIT, PrimaryFinder
 from food.client.errors import (
     BadRequest,
@@ -34,11 +34,11 @@ from food.client.errors import (
     SessionLost,
     TooLarge,
     Unavailable,
-    error_of,
+    error_from_reply,
 )
-from food.client.text import printable, show
+from food.client.text import display_text, printable
 from food.conditions.refusals import Reason
-from food.shared.codec import FRAME_BYTES_MAX, BadFrame, abbreviated, pack, unpack
+from food.shared.codec import FRAME_BYTES_MAX, InvalidFrame, pack, short_repr, unpack
 from food.shared.unpack import new
 
 BYTES = (bytes, bytearray, memoryview)  # what msgpack packs as bytes
@@ -59,7 +59,7 @@ RESEND_AFTER_S, RESEND_AFTER_S_MAX = 0.5, 8.0
 # A node is asked for room before each attempt of a larger write, since it cannot refuse what it has not received.
 LARGE_BYTES, LARGE_RESEND_AFTER_S = 64 * 1024, 2.0
 REFUSED_PAUSE_S = 0.02  # before the next attempt at an endpoint that refused one
-BUSY_PAUSE_S, BUSY_PAUSE_S_MAX = 0.01, 0.2
+BUSY_BACKOFF_S, BUSY_BACKOFF_S_MAX = 0.01, 0.2
 WATCH_S = 1.0  # a watch is answered by then, even if nothing has changed
 REQUESTER_SHIFT = 40  # an attempt's id has the requester's number above this bit, and its count of attempts below
 ABANDONED_MAX = 10_000  # sessions that are still to be closed; the servers keep no more
@@ -84,7 +84,7 @@ class Request(NamedTuple):
     op: str
     args: tuple[Any, ...]
     endpoint: str | None = None  # set: only this node is asked, whichever is primary
-    claim: bytes | None = None  # for whom a gateway asks: food/shared/credentials.py
+    credential: bytes | None = None  # for whom a gateway asks: food/shared/credentials.py
     until_known: bool = False  # of a write: once it may have been executed, no timeout ends it
     small: bool = False  # the gateway has checked it, and both it and its answer fit into PACKET_BYTES_MAX
 
@@ -92,7 +92,7 @@ class Request(NamedTuple):
         if self.kind == "m":
             return f"member {self.op}"
         key = next((part for part in self.args[:2] if isinstance(part, bytes)), b"")
-        return f"{self.op or 'watch'} {show(key)}".rstrip()
+        return f"{self.op or 'watch'} {display_text(key)}".rstrip()
 
 
 class Reply(NamedTuple):
@@ -101,11 +101,11 @@ class Reply(NamedTuple):
     result: Any
 
 
-def read_reply(frame: bytes) -> Reply | None:
+def parse_reply(frame: bytes) -> Reply | None:
     """None if it is malformed: that is like a lost reply, and the request is sent again."""
     try:
         reply = unpack(frame, REPLY_BYTES_MAX)
-    except BadFrame:
+    except InvalidFrame:
         return None
     return new(Reply, reply) if is_reply(reply) else None
 
@@ -124,7 +124,7 @@ def check(request: Request) -> FoodError | None:
         return error
     try:
         size = len(pack(request.args))
-    except BadFrame as unusable:
+    except InvalidFrame as unusable:
         return BadRequest(f"{request}: {unusable}")
     if size > REQUEST_BYTES_MAX:  # a server would close the connection without a word
         return TooLarge(f"{request} has {size} bytes, the limit is {REQUEST_BYTES_MAX}: do it in parts")
@@ -162,7 +162,7 @@ def _check_value(op: str, key: bytes, value: object) -> FoodError | None:
         return _not_bytes(op, "value", value)
     if len(value) > VALUE_BYTES_MAX:
         return TooLarge(
-            f"value of {show(bytes(key))!r} has {len(value)} bytes, the limit is {VALUE_BYTES_MAX}: "
+            f"value of {display_text(bytes(key))!r} has {len(value)} bytes, the limit is {VALUE_BYTES_MAX}: "
             "split it over several keys",
             Reason.VALUE_SIZE,
         )
@@ -173,7 +173,7 @@ def check_key(op: str, what: str, key: object, least: int) -> FoodError | None:
     if not isinstance(key, BYTES):
         return _not_bytes(op, what, key)
     if not least <= len(key) <= KEY_BYTES_MAX:
-        text = f"{what} {show(bytes(key))!r} has {len(key)} bytes: {least} to {KEY_BYTES_MAX} are possible"
+        text = f"{what} {display_text(bytes(key))!r} has {len(key)} bytes: {least} to {KEY_BYTES_MAX} are possible"
         return TooLarge(text, Reason.KEY_SIZE)
     return None
 
@@ -222,7 +222,7 @@ class Call:
         self.body = body
         self.open_attempts: dict[int, str] = {}
         self.attempts = 0
-        self.compacted: Refusals | None = None  # of a watch
+        self.compacted: CompactedReplies | None = None  # of a watch
         self.denied = False  # by some node, so the primary is asked
         self.first = 0  # which endpoint was asked first, if any node can answer
         self.last_attempt = 0
@@ -253,7 +253,7 @@ class Call:
             return self._due_anywhere(now, finder)
         target = finder.target
         if target is None:
-            finder.wanted = True
+            finder.needs_primary = True
             return None
         if self.sent_to is None:
             return target if now >= self.pause_until else None
@@ -261,7 +261,7 @@ class Call:
             self.resend_after_s = RESEND_AFTER_S
             return target
         if now >= self.late_at:
-            finder.wanted = True
+            finder.needs_primary = True
             if now - self.sent_at >= self.resend_after_s and finder.confirmed(self.sent_at + LATE_AFTER_S):
                 self.resend_after_s = min(2 * self.resend_after_s, RESEND_AFTER_S_MAX)
                 return target
@@ -271,8 +271,8 @@ class Call:
         """Any node can answer, so the client asks one after the other until one does."""
         if (self.sent_to is not None and now < self.late_at and not self.compacted) or now < self.pause_until:
             return None
-        if not self.attempts:  # other requests move `anywhere`, and this one must not pass over a node for that
-            self.first = finder.anywhere
+        if not self.attempts:  # other requests move `last_responder`, and this one must not pass over a node for that
+            self.first = finder.last_responder
         endpoints = finder.endpoints
         turn = (self.first + self.attempts) % len(endpoints)
         if not self.compacted:
@@ -281,7 +281,7 @@ class Call:
         asked = {*self.compacted.by_endpoint, *self.open_attempts.values()}
         return next((one for one in endpoints[turn:] + endpoints[:turn] if one not in asked), None)
 
-    def sent(self, attempt: int, endpoint: str, now: float, finder: PrimaryFinder) -> None:
+    def on_sent(self, attempt: int, endpoint: str, now: float, finder: PrimaryFinder) -> None:
         if self.asks:
             self.asked = (self.asked or {}) | {attempt: endpoint}
         else:
@@ -289,18 +289,20 @@ class Call:
         self.attempts += 1
         self.last_attempt = attempt
         self.sent_to, self.sent_at, self.target_version = endpoint, now, finder.version
-        self.late_at = now + min(LATE_AFTER_S, max(LATE_AFTER_S_MIN, LATE_AFTER_USUAL_TIMES * finder.usual_s))
+        self.late_at = now + min(
+            LATE_AFTER_S, max(LATE_AFTER_S_MIN, LATE_AFTER_USUAL_TIMES * finder.smoothed_latency_s)
+        )
         if self.kind == "e":
             self.late_at = now + WATCH_S + LATE_AFTER_S
 
-    def unsendable(self, now: float, finder: PrimaryFinder) -> None:
+    def on_unsendable(self, now: float, finder: PrimaryFinder) -> None:
         """There is no connection to the target, or not yet. Meanwhile, look for another primary."""
-        finder.wanted = True
+        finder.needs_primary = True
         if self.kind in ANYWHERE:
             self.attempts += 1
             self.pause_until = now + REFUSED_PAUSE_S
 
-    def answered(self, attempt: int, code: Any, result: Any, now: float, finder: PrimaryFinder) -> Outcome | None:
+    def on_reply(self, attempt: int, code: Any, result: Any, now: float, finder: PrimaryFinder) -> Outcome | None:
         """Takes a reply. Returns None if the request goes on, or if the reply belongs to an earlier call."""
         endpoint = self.open_attempts.get(attempt)
         if endpoint is None:
@@ -309,14 +311,14 @@ class Call:
             return None
         if code == 0:
             if self.kind in ANYWHERE and not self.endpoint:
-                finder.anywhere = finder.endpoints.index(endpoint)
+                finder.last_responder = finder.endpoints.index(endpoint)
             elif attempt == self.last_attempt:
                 finder.on_served(now - self.sent_at)
             return new(Outcome, (result, None))
         fields = result if isinstance(result, dict) else {}
         text = printable(fields.get("text", "no text"))
         if not isinstance(code, str) or code not in SENT_AGAIN:
-            error: FoodError | None = error_of(code, text, fields, endpoint)
+            error: FoodError | None = error_from_reply(code, text, fields, endpoint)
             if self.kind == "e" and isinstance(error, Compacted) and not error.everywhere:
                 error = self._on_compacted(error, endpoint, now, finder)
             elif code == "denied" and self.kind in ANYWHERE and not (self.endpoint or self.denied):
@@ -327,7 +329,7 @@ class Call:
         if code == "busy" and self.compacted:  # it answers, and may have the changes
             self.compacted.since = now
         if code == "no_space" and not self.uncertain:
-            return Outcome(None, error_of(code, text, fields, endpoint))
+            return Outcome(None, error_from_reply(code, text, fields, endpoint))
         if code == "unknown":
             # The next primary can say whether the write was executed, by its session and seq. Only a request without a
             # session stays unknown, because no primary would recognise it.
@@ -356,9 +358,9 @@ class Call:
     def _on_compacted(self, error: Compacted, endpoint: str, now: float, finder: PrimaryFinder) -> Compacted | None:
         """Some nodes remember changes for longer, so all are asked before a watch is told that it comes too late."""
         if self.compacted is None:
-            self.compacted = Refusals(now)
+            self.compacted = CompactedReplies(now)
             if self.attempts > 1 and endpoint in finder.endpoints:  # the next try shall lose no time at silent ones
-                finder.anywhere = finder.endpoints.index(endpoint)
+                finder.last_responder = finder.endpoints.index(endpoint)
         self.compacted.by_endpoint[endpoint] = error
         return self.compacted.verdict(now, finder)
 
@@ -369,13 +371,13 @@ class Call:
                 finder.on_refused(endpoint, primary, text, now)
                 return REFUSED_PAUSE_S if finder.target == endpoint else 0.0
             case "busy":
-                return min(BUSY_PAUSE_S * 2.0 ** min(self.attempts, 10), BUSY_PAUSE_S_MAX)
+                return min(BUSY_BACKOFF_S * 2.0 ** min(self.attempts, 10), BUSY_BACKOFF_S_MAX)
             case "denied":
                 return 0.0
             case "no_space":
                 # An earlier attempt may have been executed. Only another primary can tell, or this one after a while.
-                return BUSY_PAUSE_S_MAX
-        finder.wanted = True  # after no_quorum and unknown: this node has probably lost its role
+                return BUSY_BACKOFF_S_MAX
+        finder.needs_primary = True  # after no_quorum and unknown: this node has probably lost its role
         return REFUSED_PAUSE_S
 
 
@@ -447,20 +449,20 @@ class Requester:
         return self.call is not None
 
     @property
-    def may_join(self) -> bool:
+    def can_batch(self) -> bool:
         """Whether the attempt that is due may be part of a batch. Later ones go alone: a batch is lost as a whole."""
         call = self.call
         return call is not None and call.kind in "wrs" and not call.attempts and not call.is_large
 
     @property
-    def rests_until(self) -> float:
+    def idle_until(self) -> float:
         """Before this time `due` and `expire` have nothing new to say, unless a frame arrives. 0 but for a watch."""
         call = self.call
-        if not call or call.kind != "e" or call.sent_to is None or self.finder.wanted:
+        if not call or call.kind != "e" or call.sent_to is None or self.finder.needs_primary:
             return 0.0
         return 0.0 if call.endpoint or call.compacted or call.denied else min(call.late_at, self.deadline)
 
-    def only_waits(self, now: float) -> bool:
+    def is_awaiting_reply(self, now: float) -> bool:
         """Whether `due` and `expire` have nothing to say now: it was sent to the primary, and is not late."""
         call = self.call
         if not call or call.sent_to is None or call.kind in ANYWHERE or call.endpoint or not self.finder.target:
@@ -501,20 +503,20 @@ class Requester:
         frame: bytes = pack([self._attempts, kind, body])
         return frame
 
-    def sent(self, endpoint: str, now: float) -> None:
+    def on_sent(self, endpoint: str, now: float) -> None:
         assert self.call
-        self.call.sent(self._attempts, endpoint, now, self.finder)
+        self.call.on_sent(self._attempts, endpoint, now, self.finder)
 
-    def unsendable(self, now: float) -> None:
+    def on_unsendable(self, now: float) -> None:
         assert self.call
-        self.call.unsendable(now, self.finder)
+        self.call.on_unsendable(now, self.finder)
 
     def receive(self, endpoint: str, frame: bytes, now: float) -> Outcome | None:
         """Takes a frame from `endpoint`. Returns the request's outcome if the frame ends it."""
-        reply = read_reply(frame)
-        return self.take(endpoint, reply, now) if reply else None
+        reply = parse_reply(frame)
+        return self.on_reply(endpoint, reply, now) if reply else None
 
-    def take(self, endpoint: str, reply: Sequence[Any], now: float) -> Outcome | None:
+    def on_reply(self, endpoint: str, reply: Sequence[Any], now: float) -> Outcome | None:
         attempt, code, result = reply
         if attempt & PROBE_BIT:
             if code == 0:
@@ -522,7 +524,7 @@ class Requester:
             return None
         if self.call is None:
             return None
-        outcome = self.call.answered(attempt, code, result, now, self.finder)
+        outcome = self.call.on_reply(attempt, code, result, now, self.finder)
         if outcome is None:
             return None
         return self._write_ended(outcome) if self._phase == "write" else self._call_ended(outcome)
@@ -584,7 +586,7 @@ class Requester:
         elif type(outcome.value) is int and outcome.value > 0:
             session.opened(outcome.value)
         else:
-            return self._end(Outcome(None, ProtocolError(f"open answered {abbreviated(outcome.value)}, not a session")))
+            return self._end(Outcome(None, ProtocolError(f"open answered {short_repr(outcome.value)}, not a session")))
         self._next_call()
         return None if self.call else Outcome(None)
 

@@ -4,24 +4,24 @@ from __future__ import annotations
 
 from typing import Any
 
-from food.shared.codec import abbreviated
+from food.shared.codec import short_repr
 
 TEXT_CHARS_MAX = 500
 
 
-def show(key: bytes, chars_max: int = 60) -> str:
+def display_text(key: bytes, chars_max: int = 60) -> str:
     """A key or a value as text."""
     return printable(key.decode("utf-8", "backslashreplace"), chars_max)
 
 
 def printable(received: Any, chars_max: int = TEXT_CHARS_MAX) -> str:
     """Whatever a server sent, as text."""
-    text = received if type(received) is str else abbreviated(received, chars_max)
-    text = escaped(text[: chars_max + 1])
+    text = received if type(received) is str else short_repr(received, chars_max)
+    text = escape_line(text[: chars_max + 1])
     return text if len(text) <= chars_max else text[: chars_max - 3] + "…"
 
 
-def escaped(text: str) -> str:
+def escape_line(text: str) -> str:
     """The whole text, on one line."""
     if text.isprintable():
         return text

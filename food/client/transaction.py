@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from operator import index
 from typing import Any, NamedTuple, SupportsIndex, TypeAlias
 
-from food.client.conditions import Checkable, Text, encoded
+from food.client.conditions import Checkable, Text, to_bytes
 from food.client.errors import BadRequest, ProtocolError
-from food.client.listing import Item, end_of, item_of, items_of
+from food.client.listing import Item, parse_item, parse_items, prefix_end
 
 GET_KEYS_MAX = 1_000  # of one Get
 
@@ -32,7 +32,7 @@ class Put(NamedTuple):
     lease: SupportsIndex = 0
 
     def packed(self) -> list[Any]:
-        return ["put", encoded(self.key), encoded(self.value), index(self.lease)]
+        return ["put", to_bytes(self.key), to_bytes(self.value), index(self.lease)]
 
 
 class Delete(NamedTuple):
@@ -59,8 +59,8 @@ Operation: TypeAlias = Put | Delete | Get
 
 
 def _keys(key: Text, prefix: bool) -> list[bytes]:
-    first = encoded(key)
-    return [first, end_of(first)] if prefix else [first]
+    first = to_bytes(key)
+    return [first, prefix_end(first)] if prefix else [first]
 
 
 class Txn(NamedTuple):
@@ -90,7 +90,7 @@ def txn_args(
         raise BadRequest(f"txn takes conditions, and lists of Put, Delete and Get: {error}") from None
 
 
-def txn_answer(answer: Any, then: Sequence[Operation], otherwise: Sequence[Operation]) -> Txn:
+def parse_txn_reply(answer: Any, then: Sequence[Operation], otherwise: Sequence[Operation]) -> Txn:
     match answer:
         case [int(revision), bool(succeeded), None]:
             return Txn(succeeded, revision, None)
@@ -105,7 +105,7 @@ def _answer(op: Operation, answer: Any) -> Any:
         return answer
     match answer:
         case [rows, None | bytes() as following] if op.prefix:
-            found = Found(items_of(rows))
+            found = Found(parse_items(rows))
             found.next = following
             return found
-    return None if answer is None else item_of(answer)
+    return None if answer is None else parse_item(answer)

@@ -50,7 +50,7 @@ class Users(NamedTuple):
 NO_USERS = Users(False, {SHARED: User(b"", [ROOT], [])}, {})
 
 
-def users_of(answer: Any) -> Users:
+def parse_users(answer: Any) -> Users:
     """Raises ProtocolError."""
     match answer:
         case [bool(enabled), int(), [*users], [*roles]]:
@@ -83,7 +83,7 @@ def _all(kind: type, values: list[Any]) -> bool:
     return all(type(value) is kind for value in values)
 
 
-def end_of_prefix(prefix: bytes) -> bytes:
+def prefix_range_end(prefix: bytes) -> bytes:
     """The `range_end` for all keys with this prefix."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1]) if kept else TO_END

@@ -21,7 +21,7 @@ from typing import Any
 import msgpack
 
 from food.core.messages import COMMAND
-from food.core.quota import Quota, in_mib
+from food.core.quota import Quota, format_mib
 from food.core.replica_state import ReplicaState
 from food.core.state import growth
 from food.core.state.commands import decode_committed, needs_space
@@ -49,18 +49,18 @@ class Admission:
         self._sent: dict[bytes, int] = {}  # index by `_attempt`, of entries up to `_looked_at`
         self._examined = 0
 
-    def refusal(self, command: bytes, op: str, args: list[Any]) -> Result | None:
+    def check_write(self, command: bytes, op: str, args: list[Any]) -> Result | None:
         """None if there is room for this checked command. It must then be appended."""
         if (no_space := self._local.environment.no_space) and needs_space(op, args):
             self._recount()
             return None if self._is_repeated(command) else Result("no_space", {"text": no_space})
-        most = self._most + growth.at_most(op, args)
+        most = self._most + growth.upper_bound(op, args)
         if most <= self._quota.limit.bytes:  # far from the quota, every write ends here
             self._most = self._full_at = most
             return None
         return None if most == self._most else self._check_closely(command, op, args)
 
-    def import_refusal(self, args: list[Any]) -> Result | None:
+    def check_import(self, args: list[Any]) -> Result | None:
         """None if all that an import announces has room now. Its rows are admitted one command at a time, too."""
         wanted, limit = growth.of_import(args), self._quota.limit
         if no_space := self._local.environment.no_space:
@@ -68,7 +68,7 @@ class Admission:
         if wanted <= limit.bytes:
             return None
         remedy = f"give {limit.node} more memory" if limit.node else "raise quota_mib"
-        text = f"the import needs {in_mib(wanted)}, and the quota is {in_mib(limit.bytes)}, {limit.reason}"
+        text = f"the import needs {format_mib(wanted)}, and the quota is {format_mib(limit.bytes)}, {limit.reason}"
         return Result("no_space", {"text": f"{text}: {remedy}, or leave keys out with --without"})
 
     def _check_closely(self, command: bytes, op: str, args: list[Any]) -> Result | None:

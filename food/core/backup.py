@@ -7,9 +7,9 @@ carries `matched`, never how much the log merely holds (PROTOCOL.md, L2).
 from __future__ import annotations
 
 from food.core.fetcher import Fetcher
-from food.core.messages import Ack, Append, Chunk, Epoch, Heartbeat, Member, Position, Range
+from food.core.messages import Ack, Append, Chunk, Epoch, FetchReply, Heartbeat, Member, Position
 from food.core.replica_state import ReplicaState
-from food.core.snapshot import Progress
+from food.core.snapshot import SnapshotProgress
 
 
 class Backup:
@@ -28,17 +28,17 @@ class Backup:
         self._fetcher = Fetcher(local, epoch, primary, now_ms)
 
     @property
-    def behind(self) -> int:
+    def lag_entries(self) -> int:
         """How many entries the primary has and we lack."""
         return max(0, self.primary_last.index - self.matched)
 
     @property
-    def received_keys(self) -> Progress | None:
-        return self._fetcher.received_keys
+    def snapshot_progress(self) -> SnapshotProgress | None:
+        return self._fetcher.snapshot_progress
 
-    def on_append(self, message: Append | Range, now_ms: int) -> None:
+    def on_append(self, message: Append | FetchReply, now_ms: int) -> None:
         self.received_ms = now_ms
-        if isinstance(message, Range):
+        if isinstance(message, FetchReply):
             self._fetcher.on_range(now_ms)
         if message.entries:
             newest = message.entries[-1]
@@ -46,7 +46,7 @@ class Backup:
         matched = self._local.merge(message.prev, message.entries, self.matched)
         if matched is not None:
             self._match(matched, message.commit)
-        if matched is None or (isinstance(message, Range) and self.behind):
+        if matched is None or (isinstance(message, FetchReply) and self.lag_entries):
             self._fetcher.request(self.matched, now_ms)
 
     def on_heartbeat(self, message: Heartbeat, now_ms: int) -> None:

@@ -1,6 +1,6 @@
 """A candidate's way to an epoch, from top to bottom.
 
-1. Ask every node (`on_answer`). Once a majority has answered, choose an epoch.
+1. Ask every node (`on_poll_reply`). Once a majority has answered, choose an epoch.
 2. Seal it (`on_saved`, `on_sealed`): a majority promises to refuse older epochs. If somebody refuses, go back to 1.
 3. Adopt the best log among them (`on_range`, `on_chunk`), and count the seals again in that log's member list.
 
@@ -9,31 +9,31 @@ Ends with `won` or `failed`. It appends nothing: the barrier is the new primary'
 
 from __future__ import annotations
 
+from food.core.bootstrap import HAD_STORE
 from food.core.fetcher import Fetcher
-from food.core.founding import HAD_STORE
 from food.core.messages import (
     START,
-    Answer,
-    Ask,
     Chunk,
     Epoch,
+    FetchReply,
     Member,
     MemberList,
+    Poll,
+    PollReply,
     Position,
-    Range,
     Refused,
     Seal,
     Sealed,
 )
-from food.core.pair import Fencing, Pair
+from food.core.pair import FencingOutlook, Pair
 from food.core.replica_state import ReplicaState
 
 RESEND_MS = 100
-DONOR_PATIENCE_MS = 700  # without progress: then another donor is tried
+DONOR_TIMEOUT_MS = 700  # without progress: then another donor is tried
 NO_PROOF = {
-    Fencing.DISABLED: "; fencing is disabled",
-    Fencing.FAILED: "; its fencing failed",
-    Fencing.UNPROVEN: "; its fencing proves nothing",
+    FencingOutlook.DISABLED: "; fencing is disabled",
+    FencingOutlook.FAILED: "; its fencing failed",
+    FencingOutlook.UNPROVEN: "; its fencing proves nothing",
 }
 
 
@@ -43,24 +43,24 @@ class Candidate:
     def __init__(self, local: ReplicaState, pair: Pair, round_: int, now_ms: int, deadline_ms: int):
         self._local = local
         self._pair = pair
-        self.began_ms = now_ms
+        self.started_ms = now_ms
         self._round = round_  # answers to older questions do not count
         self.deadline_ms = deadline_ms
         self._isolation_ms = local.environment.isolation_ms
         self._majority_ms = now_ms  # when a majority last answered, or could not be expected to
         self._sent_ms = now_ms
-        self._answers: dict[str, Answer] = {}  # by store, as are the next two
+        self._answers: dict[str, PollReply] = {}  # by store, as are the next two
         self._sealed: dict[str, Sealed] = {}
         self._members: dict[str, Member] = {local.store: local.member}
         self._highest = local.promise.number  # number of any epoch that we know of
         self._fetcher: Fetcher | None = None
         self._matched = 0  # up to here our log equals the donor's
         self._silent: set[str] = set()  # donors that stopped answering
-        self._patience_ms = DONOR_PATIENCE_MS  # the promote's deadline bounds it
+        self._patience_ms = DONOR_TIMEOUT_MS  # the promote's deadline bounds it
         self._logged_missing = ""
         self.epoch: Epoch | None = None  # None while it asks
         # The epoch's first entry, if it is a member list: that of the founding, or of a member that goes on alone.
-        self.first_list: MemberList | None = None
+        self.first_membership: MemberList | None = None
         self.won = False
         self.failed: str | None = None
 
@@ -68,20 +68,20 @@ class Candidate:
 
     def begin(self, now_ms: int) -> None:
         members = self._local.log.members
-        if members and not self._local.listed and not self._pair.survivors_list:
+        if members and not self._local.is_voter and not self._pair.forced_membership:
             self.failed = _unlisted(members)  # before it asks: its seals would only disturb the others
             return
         self._debug(f"polling the other nodes, log ends at {_describe(self._local.log.last)}")
-        self._pair.look_soon(now_ms)
-        self._ask(now_ms)
+        self._pair.expedite_peer_check(now_ms)
+        self._poll(now_ms)
         self._seal_if_answered(now_ms)  # a cluster of one has nobody to wait for
 
-    def _ask(self, now_ms: int) -> None:
+    def _poll(self, now_ms: int) -> None:
         self._sent_ms = now_ms
         for node in self._local.peers():
-            self._local.outbox.send(node, Ask(self._local.incarnation, self._round))
+            self._local.outbox.send(node, Poll(self._local.incarnation, self._round))
 
-    def on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
+    def on_poll_reply(self, sender: Member, answer: PollReply, now_ms: int) -> None:
         if self.epoch is None and answer.incarnation == self._local.incarnation and answer.round >= self._round:
             if sender.store not in self._answers:
                 self._debug(f"{sender.node} answered, promised epoch {answer.promise.number}")
@@ -96,13 +96,13 @@ class Candidate:
     def _may_proceed(self, stores: set[str], now_ms: int) -> bool:
         """A majority of our member list; before the founding, every founding node. One of two members needs nobody once
         the other one's end is proven."""
-        if self._pair.survivors_list:
+        if self._pair.forced_membership:
             return True
         if self._local.log.members is None:
-            return {self._members[store].node for store in stores} >= set(self._local.founding.nodes)
+            return {self._members[store].node for store in stores} >= set(self._local.bootstrap.nodes)
         if self._local.is_quorum(stores):
-            return not self._pair.waits_for(self.began_ms)
-        return self._pair.list_without_other(now_ms) is not None
+            return not self._pair.leadership_blocker(self.started_ms)
+        return self._pair.membership_without_peer(now_ms) is not None
 
     # --- 2. Seal: each member promises, durably, to refuse older epochs, and says how far its log goes. ---
 
@@ -130,7 +130,7 @@ class Candidate:
         """This member's own promise is durable, and counts."""
         if self.epoch:
             local = self._local
-            self._sealed[local.store] = Sealed(self.epoch, local.log.last, 0, local.founding.offer)
+            self._sealed[local.store] = Sealed(self.epoch, local.log.last, 0, local.bootstrap.advertised_nodes)
             self._count(now_ms)
 
     def on_sealed(self, sender: Member, sealed: Sealed, now_ms: int) -> None:
@@ -149,7 +149,7 @@ class Candidate:
             self.epoch = None
             self._answers, self._fetcher, self._majority_ms = {}, None, now_ms
             if refused.promise.candidate < self._local.store:
-                self._ask(now_ms)
+                self._poll(now_ms)
             else:
                 self._sent_ms = now_ms  # one of the two waits: else they could refuse each other for ever
 
@@ -165,17 +165,17 @@ class Candidate:
             store for store, sealed in self._sealed.items() if store == local.store or sealed.last <= local.log.last
         }
         members = local.log.members
-        if self._pair.survivors_list:
-            self.first_list, self.won = self._pair.survivors_list, True
+        if self._pair.forced_membership:
+            self.first_membership, self.won = self._pair.forced_membership, True
         elif members is None:
             self._found_cluster()
         elif not local.is_quorum(counted):
-            self.first_list = self._pair.list_without_other(now_ms)
-            self.won = self.first_list is not None
-        elif not local.listed:
+            self.first_membership = self._pair.membership_without_peer(now_ms)
+            self.won = self.first_membership is not None
+        elif not local.is_voter:
             self.failed = _unlisted(members)
         else:
-            self.won = not self._pair.waits_for(self.began_ms)
+            self.won = not self._pair.leadership_blocker(self.started_ms)
         if not self.won and not self.failed:
             self._fetch_better(counted, now_ms)
 
@@ -191,15 +191,15 @@ class Candidate:
         if former := next((m.node for m, answer in sorted(sealed.items()) if answer.nodes == HAD_STORE), None):
             self.failed = f"{former} had a store: not founding an empty cluster; see its food-state"
             return
-        nodes = local.founding.nodes
+        nodes = local.bootstrap.nodes
         different = next((m.node for m, answer in sorted(sealed.items()) if answer.nodes != nodes), None)
         if different:
             self.failed = f"{different} has another node list than {', '.join(nodes)}: not founding"
             return
         if sorted(member.node for member in sealed) != list(nodes):
             return
-        assert not local.founding.refused, "a node that had a store founds a cluster only by command"
-        self.first_list = MemberList(1, f"{local.store}-{local.incarnation}", tuple(sorted(sealed)))
+        assert not local.bootstrap.refused, "a node that had a store founds a cluster only by command"
+        self.first_membership = MemberList(1, f"{local.store}-{local.incarnation}", tuple(sorted(sealed)))
         self.won = True
 
     def _fetch_better(self, counted: set[str], now_ms: int) -> None:
@@ -229,7 +229,7 @@ class Candidate:
             self._silent.clear()
         return self._members[max(better.keys() - self._silent, key=lambda store: (better[store], store))]
 
-    def on_range(self, sender: Member, message: Range, now_ms: int) -> None:
+    def on_range(self, sender: Member, message: FetchReply, now_ms: int) -> None:
         """A piece of the donor's log. A log that was fetched in part is a valid, shorter log."""
         if self._fetcher is None or self._fetcher.source != sender or message.prev.index != self._matched:
             return
@@ -249,27 +249,27 @@ class Candidate:
     # --- Time ---
 
     def tick(self, now_ms: int) -> None:
-        looks_decide = self._pair.take_over_possible() or self._pair.awaits_look(self.began_ms)  # and may be slow
+        looks_decide = self._pair.can_take_over() or self._pair.awaits_peer_check(self.started_ms)  # and may be slow
         if looks_decide or (self.epoch and self._may_proceed({*self._sealed}, now_ms)):
             self._majority_ms = now_ms
         if self.epoch is None:
             self._seal_if_answered(now_ms)  # the proof about the other one of two may have come
         if now_ms >= self.deadline_ms:
-            self.failed = f"no promotion in the time given: {self.missing()}"
+            self.failed = f"no promotion in the time given: {self.describe_wait()}"
         elif now_ms - self._majority_ms >= self._isolation_ms:
             # Pacemaker restarts daemons that died only after this promote has ended: do not wait for them.
             self.failed = f"isolated: {self._unanswered()}"
         elif now_ms - self._sent_ms >= RESEND_MS:
-            if (missing := self.missing()) != self._logged_missing:
+            if (missing := self.describe_wait()) != self._logged_missing:
                 self._logged_missing = missing
                 self._debug(f"waiting: {missing}")
             if self.epoch is None:
-                self._ask(now_ms)
+                self._poll(now_ms)
             else:
                 self._send_seals(now_ms)
                 self._count(now_ms)
 
-    def missing(self) -> str:
+    def describe_wait(self) -> str:
         """What the promotion waits for: a log, or members by name."""
         if self._fetcher:
             return f"the log of {self._fetcher.source.node} is better and did not arrive"
@@ -277,11 +277,11 @@ class Candidate:
 
     def _unanswered(self) -> str:
         local = self._local
-        if waits := self._pair.waits_for(self.began_ms):
+        if waits := self._pair.leadership_blocker(self.started_ms):
             return waits.text
         answered = {local.store, *(self._sealed if self.epoch else self._answers)}
         names = {self._members[store].node for store in answered if store in self._members}
-        wanted = {m.node for m in local.log.members.members} if local.log.members else set(local.founding.nodes)
+        wanted = {m.node for m in local.log.members.members} if local.log.members else set(local.bootstrap.nodes)
         silent = ", ".join(sorted(wanted - names))
         step = "sealing" if self.epoch else "asking"
         no_proof = NO_PROOF.get(self._pair.fencing, "")

@@ -19,7 +19,7 @@ from food.core.replica_state import ReplicaState
 
 HASHES_SENT = 8  # the newest ones: a receiver that is a little behind has passed some of them as well
 RECENT_MS = 1_500  # an older digest does not count
-PATIENCE_MS = 1_000  # a third member has this long to decide between a backup and its primary
+TIEBREAK_TIMEOUT_MS = 1_000  # a third member has this long to decide between a backup and its primary
 # Do not give a store up before Pacemaker has recorded this process's start as successful. It does not repeat a failed
 # start, so the node would not come back as an empty learner until an operator cleans up.
 START_MS = 2_000
@@ -85,7 +85,9 @@ class Divergence:
         return None
 
     def _majority_has(self, value: int, hashes: dict[Member, int]) -> bool:
-        return quorum.holds(self._local.voters, {member.store for member, found in hashes.items() if found == value})
+        return quorum.has_majority(
+            self._local.voters, {member.store for member, found in hashes.items() if found == value}
+        )
 
     def _note_difference(self, peer: PeerDigest, own: dict[int, int]) -> None:
         """Remembers which members differ, and logs it once for each."""
@@ -116,6 +118,6 @@ class Divergence:
     def _differs_from_primary(self, primary: Member, difference: Difference, now_ms: int) -> None:
         if self._differs_ms is None:
             self._differs_ms = now_ms
-        elif now_ms - self._differs_ms >= PATIENCE_MS and not self.reason:
+        elif now_ms - self._differs_ms >= TIEBREAK_TIMEOUT_MS and not self.reason:
             self.reason = Code.DIVERGED(primary=primary.node, difference=difference, node=self._local.member.node)
             self._local.outbox.log("error", self.reason.text)

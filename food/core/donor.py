@@ -4,42 +4,42 @@ food/core/replica.py has checked who may ask. Four rules keep a fetch from starv
 - One snapshot is read out at a time, for one reader. Two readers that took turns would make each other begin again.
 - The log after a snapshot is kept until its reader has fetched it. Otherwise it could be compacted away before the
   snapshot has arrived, and the reader would need another one.
-- A primary sends within a byte budget (pace.py), and a request beyond it waits for the next tick.
+- A primary sends within a byte budget (throttle.py), and a request beyond it waits for the next tick.
   A reader that would otherwise have to begin again is exempt.
 - If clients still fill the memory that is set aside for the reader faster than it reads, their large writes wait.
 """
 
 from __future__ import annotations
 
-from food.core.messages import Fetch, FetchChunk, Member, Range
-from food.core.pace import BURST_BYTES, Link, Pace
+from food.core.messages import Fetch, FetchChunk, FetchReply, Member
 from food.core.replica_state import ReplicaState
-from food.core.snapshot import ITEM_BYTES, Progress, Source
+from food.core.snapshot import ITEM_BYTES, SnapshotProgress, SnapshotSender
+from food.core.throttle import BURST_BYTES, CatchUpThrottle, ReaderLink
 
 RANGE_BYTES_MAX = 256 * 1024
 # A reader gets one Range a turn, in which every client may add an entry. So of large entries a Range has more bytes.
 LARGE_ENTRY_BYTES, LARGE_RANGE_ENTRIES = 4 * 1024, 64
-READER_PATIENCE_MS = 1_000  # a reader that is silent for this long loses its turn to another; doubles each time
-HOLD_PATIENCE_MS = 5_000  # and after this long, writes no longer wait for it: its turns can be long
+READER_TIMEOUT_MS = 1_000  # a reader that is silent for this long loses its turn to another; doubles each time
+BACKPRESSURE_TIMEOUT_MS = 5_000  # and after this long, writes no longer wait for it: its turns can be long
 CAUGHT_UP_MS = 700  # a reader that lacks something asks again sooner, whenever it hears from the primary
 SOURCE_IDLE_MS = 10_000  # this long after the last request, the snapshot is closed and the reader's log let go
 HELD_COMMAND_BYTES = 1024  # smaller ones are never held back: a snapshot outruns them, and failovers need them
 
-NOBODY = ("", -READER_PATIENCE_MS)
+NOBODY = ("", -READER_TIMEOUT_MS)
 
 
 class Donor:
     def __init__(self, local: ReplicaState):
         self._local = local
-        self._source: Source | None = None  # the snapshot that is being read out
+        self._source: SnapshotSender | None = None  # the snapshot that is being read out
         self._reader = ""  # the store that it is for
         self._opened_ms = self._read_ms = 0
-        self._patience_ms = READER_PATIENCE_MS
+        self._patience_ms = READER_TIMEOUT_MS
         self._next = NOBODY  # the store that was turned away first, and when it asked
         self._positions: dict[str, tuple[int, int]] = {}  # by reader: where its log ends, and when it last asked
         self._waiting: dict[str, tuple[Member, Fetch | FetchChunk]] = {}  # requests beyond the budget, by store
-        self.pace = Pace(local)
-        self._links: dict[str, Link] = {}  # by store
+        self.throttle = CatchUpThrottle(local)
+        self._links: dict[str, ReaderLink] = {}  # by store
         self._holding = False  # writes may have to wait for the reader
         self._installing: int | None = None  # the snapshot's index, from its last piece until the reader has that
         self._allowed_bytes: int | None = None  # after that: up to where clients may raise `Log.appended_bytes`
@@ -63,15 +63,15 @@ class Donor:
             link = self._links[sender.store]
             entries = log.after(fetch.after, RANGE_BYTES_MAX)
             if 0 < len(entries) < LARGE_RANGE_ENTRIES and any(len(e.data) > LARGE_ENTRY_BYTES for e in entries):
-                bytes_max = min(local.budget.turn, link.piece_bytes(now_ms, gentle=False))
+                bytes_max = min(local.budget.read_bytes_per_iteration, link.chunk_bytes(now_ms, gentle=False))
                 entries = log.after(fetch.after, bytes_max)[:LARGE_RANGE_ENTRIES]
             size = sum(len(entry.data) + ITEM_BYTES for entry in entries)
-            self.pace.spend(size)
+            self.throttle.spend(size)
             link.sent(fetch, size, now_ms)
             if sender.store == self._reader:
                 self._sent_bytes = size
             local.outbox.log("debug", f"catch-up: sending entries after {fetch.after} to {sender.node}: {size} bytes")
-            local.outbox.send(sender.node, Range(fetch.epoch, log.position(fetch.after), entries, local.commit))
+            local.outbox.send(sender.node, FetchReply(fetch.epoch, log.position(fetch.after), entries, local.commit))
 
     def on_fetch_chunk(self, sender: Member, fetch: FetchChunk, now_ms: int) -> None:
         if self._needs_snapshot(0):
@@ -96,7 +96,7 @@ class Donor:
         members = self._local.committed_members
         return after < self._local.log.base.index or (after == 0 and members is not None and bool(members.replaces))
 
-    def take_waiting(self) -> list[tuple[Member, Fetch | FetchChunk]]:
+    def take_deferred_requests(self) -> list[tuple[Member, Fetch | FetchChunk]]:
         """Requests that had to wait. The caller checks again who may ask: that may have changed meanwhile."""
         waiting, self._waiting = list(self._waiting.values()), {}
         return waiting
@@ -109,8 +109,8 @@ class Donor:
             return  # it asks again, or its request waits
         source, chunk, link = self._source, None, self._links[sender.store]
         if source and wanted and wanted.at == source.at:
-            gentle = self.pace.has_clients(now_ms) and not self._is_urgent(sender, fetch)
-            chunk = source.chunk(fetch.epoch, wanted.number, link.piece_bytes(now_ms, gentle))
+            gentle = self.throttle.has_clients(now_ms) and not self._is_urgent(sender, fetch)
+            chunk = source.chunk(fetch.epoch, wanted.number, link.chunk_bytes(now_ms, gentle))
         if source is None or chunk is None:
             self._close()
             self._source = source = self._open()
@@ -120,46 +120,46 @@ class Donor:
         self._read_ms, self._holding, self._allowed_bytes = now_ms, True, None
         self._installing = chunk.at.index if chunk.final else None
         self._note_advance((chunk.at, chunk.number), now_ms)
-        self.pace.spend(source.cost)
+        self.throttle.spend(source.cost)
         link.sent(fetch, source.cost, now_ms)
         self._keep_log_for(sender.store, chunk.at.index, now_ms)
         self._local.outbox.send(sender.node, chunk)
 
-    def sent_keys(self, store: str) -> Progress | None:
+    def snapshot_progress(self, store: str) -> SnapshotProgress | None:
         """How much was sent of a snapshot to that store, if it is receiving one."""
         source = self._source
-        if source is None or source.ended or store != self._reader:
+        if source is None or source.finished or store != self._reader:
             return None
-        return Progress(source.sent_keys, source.keys, self._opened_ms)
+        return SnapshotProgress(source.sent_keys, source.keys, self._opened_ms)
 
-    def fetched_ms(self, store: str) -> int | None:
+    def last_fetch_ms(self, store: str) -> int | None:
         """When that store last asked for a piece, if it did so lately."""
         link = self._links.get(store)
-        return link.asked_ms if link else None
+        return link.requested_ms if link else None
 
     def _is_its_turn(self, store: str, now_ms: int) -> bool:
         """One reader at a time; the one that was turned away first comes next."""
-        unfinished = self._source is not None and not self._source.ended
+        unfinished = self._source is not None and not self._source.finished
         reading = unfinished and now_ms - self._read_ms < self._patience_ms
         if reading and store == self._reader:
             return True
         first, asked_ms = self._next
-        others_turn = first != store and now_ms - asked_ms < READER_PATIENCE_MS
+        others_turn = first != store and now_ms - asked_ms < READER_TIMEOUT_MS
         if reading or others_turn:
             if not others_turn:
                 self._next = (store, now_ms)
             return False
         if store != self._reader:  # two that are only slow would make each other begin again for ever
-            self._patience_ms = min(2 * self._patience_ms, SOURCE_IDLE_MS) if unfinished else READER_PATIENCE_MS
+            self._patience_ms = min(2 * self._patience_ms, SOURCE_IDLE_MS) if unfinished else READER_TIMEOUT_MS
             self._close()
             self._reader, self._next, self._holding = store, NOBODY, False
         return True
 
-    def _open(self) -> Source:
+    def _open(self) -> SnapshotSender:
         local = self._local
         members = local.log.members_at(local.commit)
         assert members is not None, "what was committed was founded"
-        return Source(local.log.position(local.commit), members, local.state.open_view())
+        return SnapshotSender(local.log.position(local.commit), members, local.state.open_view())
 
     def _close(self) -> None:
         if self._source:
@@ -192,7 +192,7 @@ class Donor:
     def _end_installing(self) -> None:
         self._installing, self._allowed_bytes = None, self._local.log.appended_bytes
 
-    def holds_back(self, command: bytes) -> bool:
+    def must_delay_write(self, command: bytes) -> bool:
         """Whether a write must wait for the reader of a snapshot, which would otherwise begin again for ever.
 
         A quarter of the reader's memory may be used at once, and another half as the snapshot is read out. While it
@@ -201,7 +201,7 @@ class Donor:
         if not self._holding or len(command) < HELD_COMMAND_BYTES:
             return False
         source, (_, asked_ms) = self._source, self._positions[self._reader]
-        if self._now_ms - asked_ms > HOLD_PATIENCE_MS or self._now_ms - self._advanced[1] > SOURCE_IDLE_MS:
+        if self._now_ms - asked_ms > BACKPRESSURE_TIMEOUT_MS or self._now_ms - self._advanced[1] > SOURCE_IDLE_MS:
             return False
         if self._allowed_bytes is not None:
             return self._local.log.appended_bytes > self._allowed_bytes
@@ -209,7 +209,7 @@ class Donor:
 
     def tick(self, now_ms: int) -> None:
         self._now_ms = now_ms
-        self.pace.tick(now_ms)
+        self.throttle.tick(now_ms)
         for store in [s for s, link in self._links.items() if now_ms - link.sent_ms > SOURCE_IDLE_MS]:
             del self._links[store]
         if self._source and now_ms - self._read_ms > SOURCE_IDLE_MS:
@@ -225,9 +225,9 @@ class Donor:
     def _may_send(self, sender: Member, fetch: Fetch | FetchChunk, now_ms: int) -> bool:
         """Whether to answer now. A request beyond the budget waits."""
         self._waiting.pop(sender.store, None)
-        if self._links.setdefault(sender.store, Link(self._local, now_ms)).is_on_its_way(fetch, now_ms):
+        if self._links.setdefault(sender.store, ReaderLink(self._local, now_ms)).is_in_flight(fetch, now_ms):
             return False
-        if self._is_urgent(sender, fetch) or self.pace.allows(now_ms):
+        if self._is_urgent(sender, fetch) or self.throttle.allows(now_ms):
             return True
         self._waiting[sender.store] = (sender, fetch)
         return False
@@ -239,11 +239,11 @@ class Donor:
     def _falling_behind(self) -> bool:
         """Whether the memory for the log after the snapshot, or for its old rows, fills faster than it is read out."""
         source = self._source
-        if source is None or source.ended:
+        if source is None or source.finished:
             return False
         return self._used(source) * source.keys > source.sent_keys
 
-    def _used(self, source: Source) -> float:
+    def _used(self, source: SnapshotSender) -> float:
         """Return the used share of the memory that is kept for this reader. At 1, what it needs gets dropped."""
         normal, with_reader = self._local.log_limits_bytes
         log_share = (self._local.log.size - normal) / (with_reader - normal)

@@ -8,7 +8,7 @@ from food.conditions.catalog import Condition
 
 # By how much the core's time goes on at most from one turn to the next (food/daemon/clock.py). So what arrives during a
 # turn may be so much younger than the turn's time.
-TURN_MS_MAX = 400
+ITERATION_MS_MAX = 400
 
 
 class Environment(NamedTuple):
@@ -22,10 +22,10 @@ class Environment(NamedTuple):
     log_version: int = 1  # the newest version of the log that this food can apply: food/core/state/commands.py
     plaintext: bool = False  # there are no keys, so nobody's connection tells who it is
     sweep_due: bool = False  # the store holds many outdated rows, which the next flush removes
-    unreported: Condition | None = None  # why Pacemaker lacks this node's score or attributes
-    # For operators only, from food/daemon/guardian_orders.py:
-    barred: Condition | None = None  # why Pacemaker would not promote this backup
+    cib_update_error: Condition | None = None  # why Pacemaker lacks this node's score or attributes
+    # For operators only, from food/daemon/guardian_client.py:
+    promotion_blocker: Condition | None = None  # why Pacemaker would not promote this backup
     unpromoted: Condition | None = None  # that Pacemaker promotes nobody although this node is ready, and what to do
-    way_back: str = ""  # the commands that bring back a store that this node had; empty if it never had one
-    ceiling: int | None = None  # the size that the store may grow to while this process is short of memory
-    troubles: tuple[Condition, ...] = ()  # the health conditions in this node's food-state, for the other nodes
+    recovery_commands: str = ""  # the commands that bring back a store that this node had; empty if it never had one
+    low_memory_quota: int | None = None  # the size that the store may grow to while this process is short of memory
+    conditions: tuple[Condition, ...] = ()  # the health conditions in this node's food-state, for the other nodes

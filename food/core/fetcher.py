@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from food.core.messages import Chunk, Epoch, Fetch, FetchChunk, Member, Position
 from food.core.replica_state import ReplicaState
-from food.core.snapshot import Assembly, Progress
+from food.core.snapshot import SnapshotProgress, SnapshotReceiver
 from food.core.state import growth
-from food.shared.plurals import counted
+from food.shared.plurals import pluralize
 
 FETCH_RETRY_MS = 300
 OVERLAP_BYTES = 32 * 1024  # while a piece of this size is saved, the donor puts the next one together
@@ -23,15 +23,15 @@ class Fetcher:
         self._epoch = epoch
         self.source = source
         self._requested_ms: int | None = None  # None while no answer is awaited
-        self._assembly: Assembly | None = None  # the snapshot that is being received
+        self._assembly: SnapshotReceiver | None = None  # the snapshot that is being received
         self._began_ms = now_ms  # when its first piece came
         self.progress_ms = now_ms  # when an answer last came
 
     @property
-    def received_keys(self) -> Progress | None:
+    def snapshot_progress(self) -> SnapshotProgress | None:
         """How much has arrived of a snapshot, if one is being received."""
         assembly = self._assembly
-        return Progress(assembly.received_keys, assembly.snapshot.keys, self._began_ms) if assembly else None
+        return SnapshotProgress(assembly.received_keys, assembly.snapshot.keys, self._began_ms) if assembly else None
 
     def request(self, after: int, now_ms: int) -> None:
         """Asks for the entries after that index, or for the snapshot's next piece, unless an answer is awaited."""
@@ -56,7 +56,7 @@ class Fetcher:
             return None  # too late, or too early: then it is requested again
         try:
             if chunk.number == 0:  # also when the source no longer had the snapshot and began another
-                self._assembly, self._began_ms = Assembly(chunk.at, chunk.data), now_ms
+                self._assembly, self._began_ms = SnapshotReceiver(chunk.at, chunk.data), now_ms
                 local.require_version(self._assembly.snapshot.numbers.log_version)
                 local.stage(self._assembly.begin())
                 local.outbox.log(
@@ -65,7 +65,7 @@ class Fetcher:
             elif self._assembly and (self._assembly.at, self._assembly.next) == (chunk.at, chunk.number):
                 local.stage(self._assembly.add(chunk))
                 if chunk.final:
-                    keys = counted(self._assembly.snapshot.keys, "key", grouped=False)
+                    keys = pluralize(self._assembly.snapshot.keys, "key", grouped=False)
                     local.install(self._assembly.snapshot, self._assembly.finish())
                     self.on_range(now_ms)
                     local.outbox.log("notice", f"catch-up: installed a snapshot at {chunk.at.index} with {keys}")
@@ -90,7 +90,7 @@ class Fetcher:
         ready.send = [(node, message) for node, message in ready.send if not isinstance(message, FetchChunk)]
         ready.fetch.append((self.source.node, request))
 
-    def _stage_if_too_large(self, assembly: Assembly) -> None:
+    def _stage_if_too_large(self, assembly: SnapshotReceiver) -> None:
         """Once the snapshot no longer fits beside the state, its rows are only checked and staged."""
         local = self._local
         if not local.staged_only and growth.size(local.state) + assembly.size > local.budget.default_quota:
@@ -99,4 +99,4 @@ class Fetcher:
                 "notice", "catch-up: the snapshot does not fit beside the old keys: it will be read from the disk"
             )
         if local.staged_only:
-            assembly.forget_rows()
+            assembly.discard_rows()

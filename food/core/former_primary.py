@@ -12,7 +12,7 @@ from food.core.promotions import Promotion
 LONG_MS = 10**9
 
 
-class Served(NamedTuple):
+class LastPrimary(NamedTuple):
     """A process that was primary."""
 
     member: Member
@@ -25,33 +25,33 @@ class FormerPrimary:
         self._own = own
         self._peers = peers
         self._pair = pair
-        self._last: Served | None = None
-        self.clock_ms = 0  # add this to the core's time to get the time since 1970
+        self._last: LastPrimary | None = None
+        self.wall_clock_offset_ms = 0  # add this to the core's time to get the time since 1970
 
     @property
-    def served_ms(self) -> int:
+    def last_served_ms(self) -> int:
         """When this node last heard of a primary that serves; a time long ago if never."""
         return self._last.until_ms if self._last else -LONG_MS
 
-    def note(self, primary: Member, until_ms: int) -> None:
+    def record(self, primary: Member, until_ms: int) -> None:
         """`primary` served at `until_ms`, and has not been heard since."""
         if self._last and (self._last.member, self._last.until_ms) == (primary, until_ms):
             return  # the process that answers now may be another one
         peer = self._peers.known.get(primary.store)
-        self._last = Served(primary, peer.answer.own_incarnation if peer else "", until_ms)
+        self._last = LastPrimary(primary, peer.reply.own_incarnation if peer else "", until_ms)
 
     def describe(self, epoch: int, asked_ms: int, now_ms: int) -> Promotion:
         """This node's promotion, for which it asked the others at `asked_ms`."""
-        served, at_ms = self._last, now_ms + self.clock_ms
+        served, at_ms = self._last, now_ms + self.wall_clock_offset_ms
         if served is None:
             return Promotion(epoch, self._own.node, "", "", at_ms, -1)
         why = self._what_happened(served, asked_ms)
         return Promotion(epoch, self._own.node, served.member.node, why, at_ms, now_ms - served.until_ms)
 
-    def _what_happened(self, served: Served, asked_ms: int) -> str:
+    def _what_happened(self, served: LastPrimary, asked_ms: int) -> str:
         if served.member == self._own:
             return "promoted again"
         peer = self._peers.known.get(served.member.store)
-        if peer and peer.asked_ms >= asked_ms:
-            return "demoted" if peer.answer.own_incarnation == served.incarnation else "started again"
-        return (self._pair.how_ended(peer) if peer else "") or "no answer"
+        if peer and peer.polled_ms >= asked_ms:
+            return "demoted" if peer.reply.own_incarnation == served.incarnation else "started again"
+        return (self._pair.termination_cause(peer) if peer else "") or "no answer"

@@ -13,7 +13,7 @@ from typing import Any
 import msgpack
 
 from food.core.messages import MEMBERS, START, Entry, Member, MemberList, Position
-from food.shared.unpack import is_whole, new, unpacked
+from food.shared.unpack import is_uint63, new, unpack_one
 
 MEMBERS_MAX = 1_000  # of a list that is read; Corosync's lists are far shorter
 VERSION_DIGITS_MAX = 9
@@ -31,10 +31,10 @@ def pack_members(members: MemberList) -> bytes:
 
 def unpack_members(data: bytes) -> MemberList:
     """Raises ValueError when `data` is not a member list."""
-    match unpacked(data, MEMBERS_MAX):
-        case [number, str(cluster), [*members]] if is_whole(number):
+    match unpack_one(data, MEMBERS_MAX):
+        case [number, str(cluster), [*members]] if is_uint63(number):
             return MemberList(number, cluster, tuple(map(_member, members)))
-        case [number, str(cluster), [*members], [*away], [*replaces]] if is_whole(number) and _are_names(
+        case [number, str(cluster), [*members], [*away], [*replaces]] if is_uint63(number) and _are_names(
             away + replaces
         ):
             return MemberList(number, cluster, tuple(map(_member, members)), tuple(away), tuple(replaces))
@@ -162,7 +162,7 @@ class Log:
         self._removed_bytes += sum(ENTRY_BYTES + len(entry.data) for entry in self._entries[start:stop])
         del self._entries[start:stop]
 
-    def fits_after(self, bytes_max: int, entries_max: int) -> int:
+    def compaction_index(self, bytes_max: int, entries_max: int) -> int:
         """The index after which the entries take at most `bytes_max`. Looks at the first `entries_max` only."""
         index, size = self.base.index, self.size
         for entry in islice(self._entries, entries_max):

@@ -15,11 +15,11 @@ from food.core.messages import START, Member, MemberList
 from food.core.replica_state import ReplicaState
 from food.core.state.machine import Result
 
-ANSWERING_MS = 1_500  # a node counts as answering if it answered a question this recent
+RESPONSIVE_MS = 1_500  # a node counts as answering if it answered a question this recent
 IN_SYNC_ENTRIES = 1_000  # a store that lacks no more has caught up: under load every backup is some batches behind
 
 
-class Change(NamedTuple):
+class MembershipChange(NamedTuple):
     """What an operator asks for. A repeated request harms nothing: it makes list `number` + 1, or none."""
 
     number: int  # of the list that the operator looked at
@@ -28,16 +28,16 @@ class Change(NamedTuple):
     force: bool
 
 
-def parse(body: list[Any]) -> Change | None:
+def parse(body: list[Any]) -> MembershipChange | None:
     """The change in a request's body [op, number, node, store, force]; None if it is none."""
     match body:
         case ["add" | "remove" as op, int(number), str(node), str(store), bool(force)] if node and store:
-            return Change(number, op, Member(node, store), force)
+            return MembershipChange(number, op, Member(node, store), force)
     return None
 
 
-def next_list(
-    change: Change, local: ReplicaState, answering: Collection[Member], behind: Callable[[str], int]
+def next_membership(
+    change: MembershipChange, local: ReplicaState, answering: Collection[Member], behind: Callable[[str], int]
 ) -> MemberList | Result:
     """The list that `change` asks for, or what to answer instead.
 
@@ -49,7 +49,7 @@ def next_list(
         return Result("busy", {"text": "the previous change of members is not committed yet: try again"})
     present = {local.store, *(member.store for member in answering)}
     if change.op == "remove" and change.member.node in current.away and change.number == current.number:
-        new = current.successor(current.members, change.member.node)  # it does not become a member again by itself
+        new = current.with_members(current.members, change.member.node)  # it does not become a member again by itself
         return _missing_of_two(current, present) or new
     if (change.member in current.members) == (change.op == "add"):
         return Result(0, current)  # done already: the first answer was lost, or another operator did it
@@ -62,7 +62,7 @@ def next_list(
         members = _without_removed(change.member, current, local)
     if isinstance(members, Result):
         return members
-    new = current.successor(members, change.member.node)
+    new = current.with_members(members, change.member.node)
     return _missing_of_two(current, present) or _why_not_committable(change, new, present, behind) or new
 
 
@@ -103,11 +103,11 @@ def _missing_of_two(current: MemberList, present: Collection[str]) -> Result | N
 
 
 def _why_not_committable(
-    change: Change, new: MemberList, present: Collection[str], behind: Callable[[str], int]
+    change: MembershipChange, new: MemberList, present: Collection[str], behind: Callable[[str], int]
 ) -> Result | None:
     """An added member must have caught up even with `force`: it makes the majority larger, and could not help it."""
     silent = [member.node for member in new.members if member.store not in present]
-    if not quorum.holds(new.stores, present):
+    if not quorum.has_majority(new.stores, present):
         without = "without" if change.op == "remove" else "with"
         names = ", ".join(silent)
         return _refuse(f"no answer from {names}: a list {without} {change.member.node} could not commit anything")
@@ -116,7 +116,7 @@ def _why_not_committable(
     caught_up = [member.store for member in lacking if member not in late]
     if change.op == "add" and change.member in late:
         return _behind({change.member: late[change.member]}, "wait")
-    if not change.force and not quorum.holds(new.stores, caught_up):
+    if not change.force and not quorum.has_majority(new.stores, caught_up):
         return _behind(late, "wait, or --force: writes then wait until they have caught up")
     return None
 
@@ -130,13 +130,13 @@ def _refuse(text: str) -> Result:
     return Result("refused", {"text": text})
 
 
-def admission_command(members: MemberList, node: str) -> str:
+def join_command(members: MemberList, node: str) -> str:
     """What an operator types to make the store that `node` has now a member."""
     verb = "replace" if any(member.node == node for member in members.members) else "add"
     return f"foodctl member {verb} {node}"
 
 
-def name_founders(names: Iterable[str], local: ReplicaState) -> Result:
+def set_bootstrap_nodes(names: Iterable[str], local: ReplicaState) -> Result:
     """An operator names the nodes that are to found the cluster, on each of them. Holds until this process ends.
 
     This is safe because it only says whom the founding must ask. It still needs every named node to be empty, and to
@@ -151,7 +151,7 @@ def name_founders(names: Iterable[str], local: ReplicaState) -> Result:
         return _refuse(f"Corosync's node list of {node} lacks {', '.join(unknown):.200}")
     if node not in named:
         return _refuse(f"{node} is not among those that are to found the cluster")
-    local.founding.named = None if named == nodes else named
-    local.founding.by_command = True
+    local.bootstrap.operator_nodes = None if named == nodes else named
+    local.bootstrap.requested = True
     local.outbox.log("notice", f"first start: by command, {', '.join(named)} found the cluster")
     return Result(0, list(named))

@@ -22,9 +22,9 @@ READER_LOG_BYTES_MAX, READER_LOG_PART = 512 * MIB, 16
 LOG_BYTES_MAX = 1024 * MIB
 SPARE_PART = 8
 VIEWS_PART = 16
-LEAN_BYTES = MIB  # of history and of kept log stay, however large the state is
+LOW_MEMORY_BYTES = MIB  # of history and of kept log stay, however large the state is
 SHORT_PART = 4  # of history and of kept log stay while the process is really short of memory
-ANSWERS_BYTES_MAX, ANSWERS_PART = 16 * MIB, 32
+REPLIES_BYTES_MAX, REPLIES_PART = 16 * MIB, 32
 STATE_PERCENT = 110  # a state takes up to this much of what the quota counts
 QUOTA_BYTES_MIN = 4 * MIB  # of the default: a node that is too small for this formula still takes some keys
 
@@ -34,23 +34,23 @@ class MemoryBudget(NamedTuple):
 
     memory: int  # what the daemon's process may take
     default_quota: int  # what this node's memory allows. food/core/quota.py finds the cluster's
-    set_quota: int | None
+    configured_quota: int | None
     history: int
     kept_log: int  # entries that the state has already
     reader_log: int  # the same, while another node is receiving a snapshot
     log: int  # all entries, uncommitted ones included
     spare: int
     views: int  # old rows that exports and a snapshot keep
-    answers: int  # that clients have not read yet; and as much again for large requests on their way
+    replies: int  # that clients have not read yet; and as much again for large requests on their way
 
     @property
-    def turn(self) -> int:
+    def read_bytes_per_iteration(self) -> int:
         """Of values that one turn copies for readers, and again for watches: they are in memory together."""
-        return self.answers // 4
+        return self.replies // 4
 
     @property
     def quota(self) -> int:
-        return self.default_quota if self.set_quota is None else self.set_quota
+        return self.default_quota if self.configured_quota is None else self.configured_quota
 
     @classmethod
     def of(cls, memory: int, quota_mib: int | None = None, history_mib: int | None = None) -> MemoryBudget:
@@ -65,31 +65,33 @@ class MemoryBudget(NamedTuple):
         return cls(
             memory=memory,
             default_quota=default_quota,
-            set_quota=None if quota_mib is None else quota_mib * MIB,
+            configured_quota=None if quota_mib is None else quota_mib * MIB,
             history=history,
             kept_log=kept_log,
             reader_log=min(READER_LOG_BYTES_MAX, kept_log + memory // READER_LOG_PART),
             log=min(LOG_BYTES_MAX, kept_log + spare),
             spare=spare,
             views=memory // VIEWS_PART,
-            answers=min(ANSWERS_BYTES_MAX, max(MIB, memory // ANSWERS_PART)),
+            replies=min(REPLIES_BYTES_MAX, max(MIB, memory // REPLIES_PART)),
         )
 
-    def beside(self, state_bytes: int) -> MemoryBudget:
+    def for_state_size(self, state_bytes: int) -> MemoryBudget:
         """What is left beside a state that counts so much. If it is too large, history and kept log give way."""
         excess = max(0, state_bytes - self.default_quota) * STATE_PERCENT // 100
         shared = self.history + self.kept_log
         history, kept_log = (
-            max(min(part, LEAN_BYTES), part - part * excess // shared) for part in (self.history, self.kept_log)
+            max(min(part, LOW_MEMORY_BYTES), part - part * excess // shared) for part in (self.history, self.kept_log)
         )
-        return self.keeping(history, kept_log)
+        return self.with_retention(history, kept_log)
 
-    def when_short(self) -> MemoryBudget:
+    def for_low_memory(self) -> MemoryBudget:
         """Small changes that the history drops leave nothing behind that large ones could use."""
-        history, kept_log = (max(min(part, LEAN_BYTES), part // SHORT_PART) for part in (self.history, self.kept_log))
-        return self.keeping(history, kept_log)
+        history, kept_log = (
+            max(min(part, LOW_MEMORY_BYTES), part // SHORT_PART) for part in (self.history, self.kept_log)
+        )
+        return self.with_retention(history, kept_log)
 
-    def keeping(self, history: int, kept_log: int) -> MemoryBudget:
+    def with_retention(self, history: int, kept_log: int) -> MemoryBudget:
         less = self.kept_log - kept_log
         return self._replace(history=history, kept_log=kept_log, reader_log=self.reader_log - less, log=self.log - less)
 

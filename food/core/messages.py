@@ -52,7 +52,7 @@ class MemberList(NamedTuple):
         """The name of a listed store's node; the store itself if it is not listed."""
         return next((member.node for member in self.members if member.store == store), store)
 
-    def successor(self, members: Iterable[Member], back: str = "") -> MemberList:
+    def with_members(self, members: Iterable[Member], back: str = "") -> MemberList:
         """The next list: these members vote, and the node `back` is not away any more."""
         away = tuple(node for node in self.away if node != back)
         return self._replace(number=self.number + 1, members=tuple(members), away=away)
@@ -92,7 +92,7 @@ class Entry(NamedTuple):
 # --- All the time: who answers, and who could be promoted ---
 
 
-class Ask(NamedTuple):
+class Poll(NamedTuple):
     """A question that asks for no promise. An answer counts only for the process that asked: its `incarnation`."""
 
     incarnation: str
@@ -102,12 +102,12 @@ class Ask(NamedTuple):
 class Verdict(IntEnum):
     """What the node that answers believes of the process that asked (food/core/pair.py)."""
 
-    RUNS = 0
-    ENDED = 1  # it holds a proof of its end
-    LEFT_BEHIND = 2  # and has acted upon it
+    RUNNING = 0
+    TERMINATED = 1  # it holds a proof of its end
+    EVICTED = 2  # and has acted upon it
 
 
-class Answer(NamedTuple):
+class PollReply(NamedTuple):
     """What a node says of itself when asked. An older food sends no field that has a default."""
 
     incarnation: str  # of the process that asked
@@ -115,7 +115,7 @@ class Answer(NamedTuple):
     promise: Epoch
     last: Position
     commit: int
-    list_number: int  # of the member list that rules there; 0 before the founding
+    membership_number: int  # of the member list that rules there; 0 before the founding
     nodes: tuple[str, ...]  # that it would found the cluster with, sorted
     role: str
     score: int | None
@@ -123,19 +123,19 @@ class Answer(NamedTuple):
     role_age_ms: int  # how long it has had this role
     starts: int  # of its store; 0 until the process that asks has said what it remembers of that store
     own_incarnation: str  # of the process that answers
-    remembers: tuple[int, str] | None  # starts and incarnation that it last knew of the store that asks
+    known_start: tuple[int, str] | None  # starts and incarnation that it last knew of the store that asks
     verdict: int = 0  # a Verdict
     alone: bool = False  # its list has no other member, and names the node that asks as away
-    obstacle: str = ""  # why it could not go on if another member's node were lost now
+    failover_blocker: str = ""  # why it could not go on if another member's node were lost now
     # Sizes of the store: food/core/quota.py
     quota: int = 0  # what its memory allows
-    ceiling: int | None = None  # what it allows for now, if its process is short of memory
-    wanted: int = 0  # the growth of the write that was refused last, while there is no room for it
+    low_memory_quota: int | None = None  # what it allows for now, if its process is short of memory
+    refused_bytes: int = 0  # the growth of the write that was refused last, while there is no room for it
     independent: bool = False  # it reaches a majority without the node that asks
-    troubles: tuple[tuple[str, str], ...] = ()  # the kind and text of each of `Environment.troubles`
+    conditions: tuple[tuple[str, str], ...] = ()  # the kind and text of each of `Environment.conditions`
     # Codes from food/conditions/catalog.py. They trail, because released daemons accept no other shape of the above.
-    obstacle_code: str = ""
-    trouble_codes: tuple[str, ...] = ()
+    failover_blocker_code: str = ""
+    condition_codes: tuple[str, ...] = ()
 
 
 class Digest(NamedTuple):
@@ -145,13 +145,13 @@ class Digest(NamedTuple):
     votes: bool  # a store whose state diverged neither seals nor acknowledges
 
 
-class Supports(NamedTuple):
+class SupportedVersion(NamedTuple):
     """Comes with each Answer until the log has this version: the newest that the sender can apply."""
 
     log_version: int
 
 
-class Ended(NamedTuple):
+class Goodbye(NamedTuple):
     """The last message of a process that was stopped in order: it does nothing any more."""
 
     incarnation: str
@@ -171,7 +171,7 @@ class Sealed(NamedTuple):
 
     epoch: Epoch
     last: Position
-    list_number: int  # unused, but older versions refuse the message without it
+    membership_number: int  # unused, but older versions refuse the message without it
     nodes: tuple[str, ...]
 
 
@@ -218,7 +218,7 @@ class Fetch(NamedTuple):
     after: int
 
 
-class Range(NamedTuple):
+class FetchReply(NamedTuple):
     """Answers Fetch with a piece of the log."""
 
     epoch: Epoch
@@ -246,11 +246,11 @@ class Chunk(NamedTuple):
 
 
 Message = (
-    Ask
-    | Answer
+    Poll
+    | PollReply
     | Digest
-    | Supports
-    | Ended
+    | SupportedVersion
+    | Goodbye
     | Seal
     | Sealed
     | Refused
@@ -258,7 +258,7 @@ Message = (
     | Heartbeat
     | Ack
     | Fetch
-    | Range
+    | FetchReply
     | FetchChunk
     | Chunk
 )

@@ -24,7 +24,14 @@ from food.core.quota import Quota
 from food.core.replica_state import ReplicaState
 from food.core.state import access, imports
 from food.core.state.callers import ROOT
-from food.core.state.commands import IMPORT_OPS, ON_DEMAND, BadCommand, NeedsVersion, decode_committed, revocation
+from food.core.state.commands import (
+    IMPORT_OPS,
+    ON_DEMAND_VERSION,
+    InvalidCommand,
+    NeedsVersion,
+    decode_committed,
+    revoke_command,
+)
 from food.core.state.leases import LeaseClock
 from food.core.state.machine import Result
 from food.shared.restore_leases import RESTORE_GRANT_LEASE
@@ -44,7 +51,7 @@ PLAINTEXT = Result(
 )
 
 
-class Read(NamedTuple):
+class PendingRead(NamedTuple):
     request: object
     op: object
     args: list[Any]
@@ -69,8 +76,8 @@ class Primary:
         self._began_ms = now_ms
         self._heartbeat_ms = now_ms - HEARTBEAT_MS
         self._round = 0
-        self._reads_next: list[Read] = []  # they wait for the next round; never for one that is under way
-        self._reads_sent: deque[tuple[int, list[Read]]] = deque()  # (round, its reads)
+        self._reads_next: list[PendingRead] = []  # they wait for the next round; never for one that is under way
+        self._reads_sent: deque[tuple[int, list[PendingRead]]] = deque()  # (round, its reads)
         self._reads_waiting = 0  # in both
         self.pending: dict[int, object] = {}  # the request that waits for an entry to be committed, by its index
         self._admission = Admission(local, quota or Quota(local))
@@ -78,7 +85,7 @@ class Primary:
         self._grants: dict[int, int] = {}  # by lease: index of its newest grant, until that is applied
         self._import_begins = 0  # index of the newest command that may begin one
         self.log_version = local.state.log_version  # once everything in the log is applied
-        self.taken_in = (0, 0)  # index of the list with which it took a member back in, and when
+        self.rejoin_index = (0, 0)  # index of the list with which it took a member back in, and when
         self.barrier = local.log.last.index + 1  # index of this epoch's first entry, of whichever kind
 
     def begin(self, first_list: MemberList | None, promotion: bytes = b"") -> None:
@@ -110,44 +117,48 @@ class Primary:
             op, args = local.state.check(command)
         except NeedsVersion:
             if refusal := self._import_refusal(*decode_committed(command)[3:]):
-                return local.outbox.answer(request, refusal)
+                return local.outbox.reply(request, refusal)
             raise
-        except BadCommand as error:
+        except InvalidCommand as error:
             refused = Result(error.code, error.fields)
             if error.fields.get("reason") == Reason.KEPT_SIZE:
                 return self._refuse_by_sizes(request, command, caller, refused)
-            return local.outbox.answer(request, refused)
+            return local.outbox.reply(request, refused)
         if op == "auth" and local.environment.plaintext and args[0] in NEED_KEYS:
-            return local.outbox.answer(request, PLAINTEXT)
+            return local.outbox.reply(request, PLAINTEXT)
         if op == imports.BEGIN and (refusal := self._import_refusal(op, args)):
             return self._refuse_by_sizes(request, command, caller, refusal)
         if substitute := restore_guard.substitute(local.state, caller, op, args):
             return self._append_substitute(request, command, caller, substitute)
-        if refusal := self._admission.refusal(command, op, args):
+        if refusal := self._admission.check_write(command, op, args):
             return self._refuse_by_sizes(request, command, caller, refusal)
-        index = self._append(COMMAND, caller + command if local.state.log_version >= ON_DEMAND else command)
+        index = self._append(COMMAND, caller + command if local.state.log_version >= ON_DEMAND_VERSION else command)
         self.pending[index] = request
         if op == "grant":
             self._grants[args[0]] = index
         elif op == imports.BEGIN:
             self._import_begins = index
         elif op == "revoke" and restore_guard.orphans_grant_lease(local.state, args[0]):
-            self._append(COMMAND, revocation(RESTORE_GRANT_LEASE))
+            self._append(COMMAND, revoke_command(RESTORE_GRANT_LEASE))
         return None
 
     def _import_refusal(self, op: str, args: list[Any]) -> Result | None:
         """Why an import could not be finished here, if this command begins one."""
         if op != imports.BEGIN:
             return None
-        return PLAINTEXT if args[-1] and self._local.environment.plaintext else self._admission.import_refusal(args)
+        return PLAINTEXT if args[-1] and self._local.environment.plaintext else self._admission.check_import(args)
 
     def _refuse_by_sizes(self, request: object, command: bytes, caller: bytes, refusal: Result) -> None:
         """Such a refusal tells how large keys are. Who may not write them is denied as always: by the log."""
         state = self._local.state
         op, args = decode_committed(command)[3:]
-        if op == "grant" or not state.access.in_use or not state.refusal(caller, access.of_command(op, args, b"")):
-            return self._local.outbox.answer(request, refusal)
-        harmless = [imports.END, ""] if op in IMPORT_OPS else ["txn", *access.harmless(op, args)]
+        if (
+            op == "grant"
+            or not state.access.in_use
+            or not state.check_access(caller, access.command_requirements(op, args, b""))
+        ):
+            return self._local.outbox.reply(request, refusal)
+        harmless = [imports.END, ""] if op in IMPORT_OPS else ["txn", *access.as_refused_txn(op, args)]
         return self._append_substitute(request, command, caller, harmless)
 
     def _append_substitute(self, request: object, command: bytes, caller: bytes, substitute: Sequence[Any]) -> None:
@@ -163,11 +174,13 @@ class Primary:
             return self._refuse(request, "busy", f"{PENDING_MAX} reads are already waiting: try again")
         match op, args:
             case "renew", [int(number)]:
-                if refusal := self._local.refusal(caller, op, args):  # it must not be allowed only by its answer
-                    return self._local.outbox.answer(request, refusal)
+                if refusal := self._local.check_read_access(
+                    caller, op, args
+                ):  # it must not be allowed only by its answer
+                    return self._local.outbox.reply(request, refusal)
                 self.leases.on_renewal(number, now_ms)
         self._reads_waiting += 1
-        self._reads_next.append(Read(request, op, args, now_ms, caller))
+        self._reads_next.append(PendingRead(request, op, args, now_ms, caller))
         return None
 
     def change_members(self, members: MemberList, request: object = None) -> str | None:
@@ -187,7 +200,7 @@ class Primary:
             self.pending[index] = request
         return None
 
-    def go_on_with(self, members: MemberList) -> None:
+    def force_membership(self, members: MemberList) -> None:
         """Appends a list of this member alone, even if the former list or the barrier is not committed yet.
 
         Right only if the other one of two has ended, or never counted.
@@ -201,14 +214,14 @@ class Primary:
         self._append(Kind.VERSION, pack_version(version))
         self.log_version = version
 
-    def revoke_ended_leases(self, now_ms: int) -> None:
+    def revoke_expired_leases(self, now_ms: int) -> None:
         if self._local.state.importing or self._import_begins > self._local.commit:
             return  # nobody could renew them. Their time begins with the first look after the import
         self._grants = {number: index for number, index in self._grants.items() if index > self._local.commit}
         for number in self.leases.tick(now_ms, self._grants):
-            self._append(Kind.COMMAND, revocation(number))
+            self._append(Kind.COMMAND, revoke_command(number))
 
-    def end(self) -> None:
+    def step_down(self) -> None:
         """The leadership is over for good. Writes that were not answered may or may not happen."""
         for request in self.pending.values():
             self._refuse(request, "unknown", "the primary changed before the write was committed: outcome unknown")
@@ -219,7 +232,7 @@ class Primary:
         self._reads_sent.clear()
 
     def _refuse(self, request: object, code: str, text: str) -> None:
-        self._local.outbox.answer(request, Result(code, {"text": text}))
+        self._local.outbox.reply(request, Result(code, {"text": text}))
 
     # --- Publishing ---
 
@@ -245,7 +258,7 @@ class Primary:
                 self._refuse(read.request, "no_quorum", text)
         self._serve_reads(now_ms)  # a primary that is the only member waits for no echo
 
-    def _is_overdue(self, read: Read, now_ms: int) -> bool:
+    def _is_overdue(self, read: PendingRead, now_ms: int) -> bool:
         return now_ms - read.since_ms > max(READ_MS_MAX, self._local.environment.isolation_ms)
 
     def _publish_entries(self) -> None:
@@ -281,16 +294,16 @@ class Primary:
     def maybe_commit(self) -> None:
         """Commits what a majority holds, and answers it."""
         local = self._local
-        held = local.reached({**self._matched, local.store: self._saved})
+        held = local.quorum_value({**self._matched, local.store: self._saved})
         if held <= local.commit or local.log.entry(held).epoch != self.epoch:
             return
-        self.commit_and_answer(held)
+        self.commit_and_reply(held)
 
-    def commit_and_answer(self, commit: int) -> None:
+    def commit_and_reply(self, commit: int) -> None:
         for index, result in self._local.advance(commit):
             request = self.pending.pop(index, None)
             if request is not None:
-                self._local.outbox.ready.answers.append((request, result))
+                self._local.outbox.ready.replies.append((request, result))
 
     def _serve_reads(self, now_ms: int) -> None:
         """Answers the reads of each round that a majority, still promised to this epoch, has echoed.
@@ -300,7 +313,7 @@ class Primary:
         if not self._reads_sent:
             return
         local = self._local
-        confirmed = local.reached({**self._echoed, local.store: self._round})
+        confirmed = local.quorum_value({**self._echoed, local.store: self._round})
         while self._reads_sent and self._reads_sent[0][0] <= confirmed and local.promise == self.epoch:
             round_, reads = self._reads_sent[0][0], self._pop_reads()
             for number, read in enumerate(reads):
@@ -308,10 +321,10 @@ class Primary:
                     self._reads_sent.appendleft((round_, reads[number:]))
                     self._reads_waiting += len(reads) - number
                     return
-                local.outbox.answer(read.request, self._query(read, now_ms))
+                local.outbox.reply(read.request, self._query(read, now_ms))
 
-    def _query(self, read: Read, now_ms: int) -> Result:
-        if refusal := self._local.refusal(read.caller, read.op, read.args):
+    def _query(self, read: PendingRead, now_ms: int) -> Result:
+        if refusal := self._local.check_read_access(read.caller, read.op, read.args):
             return refusal
         match read.op, read.args:
             case "renew", [int(number)]:
@@ -322,22 +335,22 @@ class Primary:
                 return Result(0, found)
             case "leases", ["by end"]:
                 self._local.state.work += len(self._local.state.leases)
-                return Result(0, self.leases.by_end(now_ms))
+                return Result(0, self.leases.ids_by_expiry(now_ms))
         return self._local.query(read.op, read.args)
 
-    def _pop_reads(self) -> list[Read]:
+    def _pop_reads(self) -> list[PendingRead]:
         reads = self._reads_sent.popleft()[1]
         self._reads_waiting -= len(reads)
         return reads
 
     # --- How the backups are ---
 
-    def contact_ms(self, now_ms: int) -> int:
+    def quorum_contact_ms(self, now_ms: int) -> int:
         """When a majority was last heard, this node included."""
         local = self._local
-        stores = (*local.voters, *local.needed_besides)
-        heard = {store: self.heard_ms(store) for store in stores}
-        return local.reached({**heard, local.store: now_ms})
+        stores = (*local.voters, *local.extra_quorum_stores)
+        heard = {store: self.last_ack_ms(store) for store in stores}
+        return local.quorum_value({**heard, local.store: now_ms})
 
     def in_sync(self, since_ms: int) -> list[str]:
         """Voters that were heard after `since_ms` and lack only the newest entries. Includes this node."""
@@ -353,15 +366,15 @@ class Primary:
     def matched(self, store: str) -> int:
         return self._matched.get(store, 0)
 
-    def heard_ms(self, store: str) -> int:
+    def last_ack_ms(self, store: str) -> int:
         """When `store` last acknowledged anything; at first, when this primary began."""
         return self._heard_ms.get(store, self._began_ms)
 
     def has_caught_up(self, member: Member, index: int) -> bool:
         """Whether `member` has acknowledged entry `index`, and lacks only the newest ones."""
-        return self._matched.get(member.store, 0) >= index and self.behind(member.store) <= IN_SYNC_ENTRIES
+        return self._matched.get(member.store, 0) >= index and self.lag_entries(member.store) <= IN_SYNC_ENTRIES
 
-    def behind(self, store: str) -> int:
+    def lag_entries(self, store: str) -> int:
         """How many entries `store`, a voter or a learner, may lack."""
         last, matched = self._local.log.last.index, self._matched.get(store, 0)
         if store == self._local.store:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgpack
 
 from food.core.messages import Entry
-from food.shared.unpack import is_whole, unpacked
+from food.shared.unpack import is_uint63, unpack_one
 
 KEPT_MAX = 100
 
@@ -35,12 +35,12 @@ def pack_promotion(promotion: Promotion) -> bytes:
 def with_barrier(promotions: Sequence[Promotion], barrier: Entry) -> tuple[Promotion, ...]:
     """The promotions, and the one that `barrier` describes, unless it is known already."""
     try:
-        fields = unpacked(barrier.data, len(Promotion._fields))
+        fields = unpack_one(barrier.data, len(Promotion._fields))
     except ValueError:
         return tuple(promotions)
     known = promotions[-1].epoch if promotions else 0
     match fields:
-        case [str(node), str(former), str(why), at_ms, int(unserved_ms)] if is_whole(at_ms) and (
+        case [str(node), str(former), str(why), at_ms, int(unserved_ms)] if is_uint63(at_ms) and (
             barrier.epoch.number > known
         ):
             added = Promotion(barrier.epoch.number, node, former, why, at_ms, unserved_ms)

@@ -22,7 +22,7 @@ UNANSWERED_MAX = 16  # differing looks since a process last answered; older ones
 FENCINGS_MAX = 10_000  # remembered of one node; Pacemaker's own history has 500
 
 
-class Process(NamedTuple):
+class ProcessId(NamedTuple):
     """One process of a store: the store's id, and the number of its start."""
 
     store: str
@@ -36,11 +36,11 @@ class Moment(NamedTuple):
     round: int
 
 
-class Look(NamedTuple):
+class PeerCheck(NamedTuple):
     """What Pacemaker and Corosync show of another node. The fencing history was read first."""
 
     node: str
-    process: Process | None  # the process that the node's attributes name
+    process: ProcessId | None  # the process that the node's attributes name
     ended: bool  # that process has ended: its guardian, the parent, says so
     stopped: bool  # Pacemaker has stopped food there, or has looked for it since and found none
     off: bool  # Pacemaker does not run there, and the node's operations were erased, as after a fencing
@@ -53,11 +53,11 @@ class Look(NamedTuple):
     joins: int | None = None  # how often it has joined that membership; None if that is unknown
     left: bool = False  # Pacemaker was stopped there in order, so nobody will fence the node
     maintenance: bool = False  # the cluster is in maintenance mode
-    former: Process | None = None  # a process whose death its guardian has noted. Another one may run there by now
+    former: ProcessId | None = None  # a process whose death its guardian has noted. Another one may run there by now
     began: Moment | None = None  # when the look was ordered; None if it took no time
 
 
-class Past(NamedTuple):
+class Baseline(NamedTuple):
     """What has happened to a node while its process still ran. It proves nothing."""
 
     fenced: Counter[int]
@@ -65,28 +65,28 @@ class Past(NamedTuple):
     joins: int | None
 
     @classmethod
-    def of(cls, look: Look) -> Past:
+    def of(cls, look: PeerCheck) -> Baseline:
         return cls(Counter(look.fenced), look.operation or (0, 0), look.joins)
 
-    def including(self, later: Past) -> Past:
+    def including(self, later: Baseline) -> Baseline:
         """It only grows: a history that was cleaned up, and a status section that jumped back, may return."""
         joins = self.joins if later.joins is None else later.joins
-        return Past(self.fenced | later.fenced, max(self.operation, later.operation), joins)
+        return Baseline(self.fenced | later.fenced, max(self.operation, later.operation), joins)
 
-    def has_later_operation(self, look: Look) -> bool:
+    def has_later_operation(self, look: PeerCheck) -> bool:
         """Calls alone do not tell: their numbers begin anew with Pacemaker."""
         return look.operation is not None and look.operation > self.operation
 
-    def has_new_fencing(self, look: Look) -> bool:
+    def has_new_fencing(self, look: PeerCheck) -> bool:
         """Times do not tell: they are of whichever node did the fencing, and may have whole seconds only."""
         return bool(Counter(look.fenced) - self.fenced)
 
-    def was_lost_since(self, look: Look) -> bool:
+    def was_lost_since(self, look: PeerCheck) -> bool:
         """A node that never left Corosync was not switched off. One that boots fast is back before any look."""
         return look.lost or (None not in (look.joins, self.joins) and look.joins != self.joins)
 
 
-class End(NamedTuple):
+class Termination(NamedTuple):
     """What was told of a process's end."""
 
     how: str  # "stopped" or "fenced"
@@ -96,66 +96,68 @@ class End(NamedTuple):
 
 
 @dataclass
-class Record:
+class ProcessRecord:
     """What is known of one process."""
 
-    past: Past | None = None  # None until Pacemaker has shown the process running
+    past: Baseline | None = None  # None until Pacemaker has shown the process running
     fencing_failed: str = ""  # as it was then
-    unanswered: list[tuple[int, Past]] = field(default_factory=list)  # seen since, each after which round of questions
-    end: End | None = None
+    unanswered: list[tuple[int, Baseline]] = field(
+        default_factory=list
+    )  # seen since, each after which round of questions
+    end: Termination | None = None
     answered_round: int = 0  # of the last question that it has answered
 
     @property
-    def proof(self) -> End | None:
+    def proof(self) -> Termination | None:
         return self.end if self.end and self.answered_round <= self.end.began_round else None
 
 
-class Proofs:
+class TerminationProofs:
     """`round_` is always the number of the last question that this process has asked (food/core/peers.py)."""
 
     def __init__(self) -> None:
         # With the node, because a copy of a store may run elsewhere under the same number. The oldest comes first.
-        self._records: dict[tuple[str, Process], Record] = {}
+        self._records: dict[tuple[str, ProcessId], ProcessRecord] = {}
 
-    def seen_running(self, node: str, process: Process) -> bool:
+    def seen_running(self, node: str, process: ProcessId) -> bool:
         return self._known(node, process).past is not None
 
-    def how_ended(self, node: str, process: Process) -> str:
+    def termination_cause(self, node: str, process: ProcessId) -> str:
         proof = self._known(node, process).proof
         return proof.how if proof else ""
 
-    def has_own_word(self, node: str, process: Process) -> bool:
+    def has_said_goodbye(self, node: str, process: ProcessId) -> bool:
         proof = self._known(node, process).proof
         return proof is not None and proof.own_word
 
-    def has_fencing_failed(self, process: Process, look: Look) -> bool:
+    def has_fencing_failed(self, process: ProcessId, look: PeerCheck) -> bool:
         """Whether the last attempt to fence the node has failed, and was made after this process was shown."""
         record = self._known(look.node, process)
         return record.past is not None and look.fencing_failed not in ("", record.fencing_failed)
 
-    def on_look(self, look: Look, round_: int) -> None:
+    def on_peer_check(self, look: PeerCheck, round_: int) -> None:
         began_round = look.began.round if look.began else round_
         if look.former:
-            self.prove(look.node, look.former, End("stopped", began_round, round_, own_word=True))
+            self.prove(look.node, look.former, Termination("stopped", began_round, round_, own_word=True))
         if look.process and look.ended:
-            self.prove(look.node, look.process, End("stopped", began_round, round_, own_word=True))
+            self.prove(look.node, look.process, Termination("stopped", began_round, round_, own_word=True))
         elif look.process and look.operation and not look.stopped:  # after a stop, somebody started it by hand
             record = self._record(look.node, look.process)
             if record.past is None:  # once: a later look may already hold the fencing that ends this process
-                record.past, record.fencing_failed = Past.of(look), look.fencing_failed
+                record.past, record.fencing_failed = Baseline.of(look), look.fencing_failed
         for (node, process), record in list(self._records.items()):
             if node == look.node and record.past is not None:
                 if how := _how_ended(record.past, look):
-                    self.prove(node, process, End(how, began_round, round_, own_word=False))
-                self._note(record, Past.of(look), round_)
+                    self.prove(node, process, Termination(how, began_round, round_, own_word=False))
+                self._note(record, Baseline.of(look), round_)
 
-    def prove(self, node: str, process: Process, end: End) -> None:
+    def prove(self, node: str, process: ProcessId, end: Termination) -> None:
         """The first proof stays."""
         record = self._record(node, process)
         first = record.proof or end
         record.end = first._replace(own_word=first.own_word or end.own_word)
 
-    def on_answer(self, node: str, process: Process, answered_round: int) -> str:
+    def on_poll_reply(self, node: str, process: ProcessId, answered_round: int) -> str:
         """Erases all evidence that is older than the question. Returns how the process was falsely said to have ended,
         or "". One that has only answered while the look ran may have ended since."""
         record = self._known(node, process)
@@ -167,23 +169,23 @@ class Proofs:
         false_report, record.end = record.end.how, None
         return false_report
 
-    def _note(self, record: Record, seen: Past, round_: int) -> None:
+    def _note(self, record: ProcessRecord, seen: Baseline, round_: int) -> None:
         if not record.unanswered or record.unanswered[-1][1] != seen:
             record.unanswered.append((round_, seen))
         if len(record.unanswered) > UNANSWERED_MAX:
             _erase_oldest(record)
 
-    def _known(self, node: str, process: Process) -> Record:
-        return self._records.get((node, process)) or Record()
+    def _known(self, node: str, process: ProcessId) -> ProcessRecord:
+        return self._records.get((node, process)) or ProcessRecord()
 
-    def _record(self, node: str, process: Process) -> Record:
-        record = self._records.setdefault((node, process), Record())
+    def _record(self, node: str, process: ProcessId) -> ProcessRecord:
+        record = self._records.setdefault((node, process), ProcessRecord())
         if len(self._records) > PROCESSES_MAX:
             del self._records[next(iter(self._records))]
         return record
 
 
-def _how_ended(past: Past, look: Look) -> str:
+def _how_ended(past: Baseline, look: PeerCheck) -> str:
     if look.process:
         return ""
     if look.stopped and past.has_later_operation(look):
@@ -192,7 +194,7 @@ def _how_ended(past: Past, look: Look) -> str:
     return "fenced" if look.off and past.has_new_fencing(look) and past.was_lost_since(look) else ""
 
 
-def _erase_oldest(record: Record) -> None:
+def _erase_oldest(record: ProcessRecord) -> None:
     _, seen = record.unanswered.pop(0)
     past = record.past.including(seen) if record.past else None
     record.past = past if past and len(past.fenced) <= FENCINGS_MAX else None  # then it has to be shown again

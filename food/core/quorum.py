@@ -13,12 +13,12 @@ def majority(stores: Collection[str]) -> int:
     return len(stores) // 2 + 1
 
 
-def holds(stores: Collection[str], present: Collection[str]) -> bool:
+def has_majority(stores: Collection[str], present: Collection[str]) -> bool:
     """Whether the listed ones among `present` are a majority of `stores`."""
     return sum(store in present for store in stores) >= majority(stores)
 
 
-def reached(stores: Collection[str], values: Mapping[str, int]) -> int:
+def majority_value(stores: Collection[str], values: Mapping[str, int]) -> int:
     """The greatest value that a majority of `stores` has reached. A store without a value has reached 0.
 
     The values may be indexes (what is committed), rounds (which reads are confirmed) or times (when a majority was last

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from food.core.membership import ANSWERING_MS, Change
+from food.core.membership import RESPONSIVE_MS, MembershipChange
 from food.core.memory_budget import MIB
-from food.core.messages import Answer, Member
+from food.core.messages import Member, PollReply
 from food.core.replica_state import ReplicaState
 from food.core.state import growth
 from food.core.state.machine import Result
@@ -21,44 +21,44 @@ RESERVE_BYTES_MAX, RESERVE_PART = 16 * MIB, 8  # beyond the quota, for failovers
 RELIEVED_PERCENT = 90
 
 
-class Limit(NamedTuple):
+class QuotaLimit(NamedTuple):
     bytes: int
     node: str = ""  # whose memory sets it; "" if quota_mib does
-    short: bool = False  # that node's process is near its limit of memory
+    low_memory: bool = False  # that node's process is near its limit of memory
 
     @property
     def reason(self) -> str:
-        if self.short:
+        if self.low_memory:
             return f"lowered because {self.node} is short of memory"
         return f"set by the memory of {self.node}" if self.node else "set by quota_mib"
 
     @property
     def remedy(self) -> str:
-        if self.short:
+        if self.low_memory:
             return f"delete keys, or give {self.node} more memory; a restart of food there frees what is unused"
         return f"delete keys, or give {self.node} more memory" if self.node else "delete keys, or raise quota_mib"
 
 
-class Told(NamedTuple):
+class PeerQuota(NamedTuple):
     store: str
-    answer: Answer
+    reply: PollReply
     at_ms: int
 
 
-def in_mib(size: int) -> str:
+def format_mib(size: int) -> str:
     return f"{size / MIB:.1f} MiB"
 
 
 class Quota:
     def __init__(self, local: ReplicaState):
         self._local = local
-        self._told: dict[str, Told] = {}  # by node
+        self._told: dict[str, PeerQuota] = {}  # by node
         self._wanted = 0
         self.reached = False  # the store is full, or was and still is nearly
         self._settle(0)
 
     @property
-    def wanted(self) -> int:
+    def refused_bytes(self) -> int:
         """The growth of the write that was refused last, while there is no room for it. Backups hear of it."""
         fits = growth.size(self._local.state) + self._wanted <= self.limit.bytes
         return 0 if fits or self._wanted > self.limit.bytes else self._wanted  # no deletion would make room for that
@@ -66,19 +66,19 @@ class Quota:
     @property
     def full(self) -> bool:
         """Large writes are refused before the size has reached the quota."""
-        return bool(self.wanted) or growth.size(self._local.state) >= self.limit.bytes
+        return bool(self.refused_bytes) or growth.size(self._local.state) >= self.limit.bytes
 
     def describe(self) -> str:
-        size, limit = in_mib(growth.size(self._local.state)), self.limit
-        return f"the store holds {size}, and its quota is {in_mib(limit.bytes)}, {limit.reason}: {limit.remedy}"
+        size, limit = format_mib(growth.size(self._local.state)), self.limit
+        return f"the store holds {size}, and its quota is {format_mib(limit.bytes)}, {limit.reason}: {limit.remedy}"
 
     def refuse(self, wanted: int) -> Result:
         self._wanted = wanted
         return Result("no_space", {"text": f"no space for {wanted} more bytes: {self.describe()}"})
 
-    def on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
+    def on_poll_reply(self, sender: Member, answer: PollReply, now_ms: int) -> None:
         local = self._local
-        self._told[sender.node] = Told(sender.store, answer, now_ms)
+        self._told[sender.node] = PeerQuota(sender.store, answer, now_ms)
         # On the disk, because this node may start again while that one is absent.
         quota = answer.quota if answer.quota < local.budget.default_quota else 0
         if quota != self._quota_of(sender.node):
@@ -86,15 +86,15 @@ class Quota:
 
     def _quota_of(self, node: str) -> int:
         """Return the recorded quota that another node's memory allows, or 0 if that node sets no limit here."""
-        return self._local.remembers.get(f"{node} quota", (0, ""))[0]
+        return self._local.known_starts.get(f"{node} quota", (0, ""))[0]
 
-    def follow(self, answer: Answer) -> None:
+    def on_primary_reply(self, answer: PollReply) -> None:
         """Takes an answer of the primary that this backup follows."""
-        self._wanted = answer.wanted
+        self._wanted = answer.refused_bytes
 
     def tick(self, now_ms: int) -> None:
         self._settle(now_ms)
-        self._wanted = self.wanted
+        self._wanted = self.refused_bytes
         if self.full:
             if not self.reached:
                 self._local.outbox.log("warning", f"full, writes that need room are refused: {self.describe()}")
@@ -106,18 +106,18 @@ class Quota:
     def _settle(self, now_ms: int) -> None:
         local = self._local
         budget, here = local.budget, local.member.node
-        least, ceilings = Limit(budget.default_quota, here), {here: local.environment.ceiling}
+        least, ceilings = QuotaLimit(budget.default_quota, here), {here: local.environment.low_memory_quota}
         for node in self._members():
             if 0 < (quota := self._quota_of(node)) < least.bytes:
-                least = Limit(quota, node)
-            if (told := self._told.get(node)) and now_ms - told.at_ms <= ANSWERING_MS:
-                ceilings[node] = told.answer.ceiling
+                least = QuotaLimit(quota, node)
+            if (told := self._told.get(node)) and now_ms - told.at_ms <= RESPONSIVE_MS:
+                ceilings[node] = told.reply.low_memory_quota
         self._least = least
-        self.limit = least if budget.set_quota is None else Limit(budget.set_quota)
+        self.limit = least if budget.configured_quota is None else QuotaLimit(budget.configured_quota)
         self.reserve = min(RESERVE_BYTES_MAX, min(least.bytes, self.limit.bytes) // RESERVE_PART)
         for node, ceiling in ceilings.items():
             if ceiling is not None and ceiling < self.limit.bytes:
-                self.limit = Limit(ceiling, node, short=True)
+                self.limit = QuotaLimit(ceiling, node, low_memory=True)
 
     def _members(self) -> list[str]:
         """The nodes of the voters, by their present names, and those that are away."""
@@ -127,14 +127,14 @@ class Quota:
         names = {told.store: node for node, told in self._told.items()}
         return [*(names.get(store, node) for node, store in members.members), *members.away]
 
-    def too_small(self, change: Change) -> Result | None:
+    def check_new_member(self, change: MembershipChange) -> Result | None:
         """Refuses a new member that has too little memory for the store, unless no more than the others have."""
         node, size = change.member.node, growth.size(self._local.state)
         quota = self._quota_of(node)
         if change.op != "add" or change.force or not 0 < quota < min(size, self._least.bytes):
             return None
         text = (
-            f"the memory of {node} allows a store of {in_mib(quota)}, and this one holds {in_mib(size)}: give {node}"
-            " more memory, or delete keys; --force adds it all the same"
+            f"the memory of {node} allows a store of {format_mib(quota)}, and this one holds {format_mib(size)}:"
+            f" give {node} more memory, or delete keys; --force adds it all the same"
         )
         return Result("refused", {"text": text})

@@ -1,6 +1,6 @@
 """Effects: what the core wants done, and in which order.
 
-The protocol is safe only if a Ready is carried out in the order of its fields (food/core/turn.py).
+The protocol is safe only if a Ready is carried out in the order of its fields (food/core/iteration.py).
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from typing import Literal
 
 from food.core.messages import Entry, Epoch, FetchChunk, MemberList, Message, Position
 from food.core.promotions import Promotion
-from food.core.snapshot import Piece, Snapshot
+from food.core.snapshot import SnapshotHeader, StagedChunk
 from food.core.state.machine import Changes, Result
-from food.core.state.recent_changes import Unsaved
+from food.core.state.recent_changes import UnsavedHistory
 
-STAGE_PIECES = 4  # pieces of a snapshot that share a transaction, unless something else needs one earlier
+STAGE_CHUNKS = 4  # pieces of a snapshot that share a transaction, unless something else needs one earlier
 
 # error: an assumption that safety rests on is violated. warning: service or redundancy is reduced.
 # notice: a normal change of state. debug: a step of a promotion or a catch-up, never of a write or a read.
@@ -25,13 +25,15 @@ Severity = Literal["error", "warning", "notice", "debug"]
 class Save:
     """One transaction, carried out in the order of the fields. If any of it fails, the process must end."""
 
-    staged: list[Piece] = field(default_factory=list)  # pieces of a snapshot; without effect until it is installed
-    snapshot: Snapshot | None = None  # the staged pieces become the state, and the log is emptied
+    staged: list[StagedChunk] = field(
+        default_factory=list
+    )  # pieces of a snapshot; without effect until it is installed
+    snapshot: SnapshotHeader | None = None  # the staged pieces become the state, and the log is emptied
     truncate_from: int | None = None  # cut saved entries from this index on
     entries: list[Entry] = field(default_factory=list)
     promise: Epoch | None = None
-    remembers: dict[str, tuple[int, str]] = field(default_factory=dict)  # store: (starts, incarnation)
-    history: Unsaved | None = None  # outside the transaction, and before it; its failure ends nothing
+    known_starts: dict[str, tuple[int, str]] = field(default_factory=dict)  # store: (starts, incarnation)
+    history: UnsavedHistory | None = None  # outside the transaction, and before it; its failure ends nothing
     changes: Changes | None = None  # to the state tables
     promotions: tuple[Promotion, ...] = ()  # the last ones, if there is a new one; not worth a transaction of its own
     compact: tuple[Position, MemberList] | None = None  # remove entries up to this position; the list that ruled there
@@ -45,9 +47,9 @@ class Save:
             or self.promise
             or self.history
             or self.changes
-            or len(self.staged) >= STAGE_PIECES
+            or len(self.staged) >= STAGE_CHUNKS
             or self.snapshot
-            or self.remembers
+            or self.known_starts
             or self.truncate_from is not None
             or self.compact
             or self.members_committed
@@ -58,7 +60,7 @@ class Save:
         self.entries = [entry for entry in self.entries if entry.index < index]
         self.truncate_from = index if self.truncate_from is None else min(self.truncate_from, index)
 
-    def install(self, snapshot: Snapshot, suffix: list[Entry]) -> None:
+    def install(self, snapshot: SnapshotHeader, suffix: list[Entry]) -> None:
         """The log becomes `suffix`, which follows the snapshot. Drops what this transaction had of both so far."""
         self.snapshot, self.truncate_from, self.entries = snapshot, None, suffix
         self.history, self.changes, self.compact = None, None, None
@@ -73,7 +75,7 @@ class Ready:
     save: Save | None = None
     publish_saved: list[Message] = field(default_factory=list)  # to all nodes, after the save
     send: list[tuple[str, Message]] = field(default_factory=list)  # (node, message), after the save
-    answers: list[tuple[object, Result]] = field(default_factory=list)  # (request, result), after the save
+    replies: list[tuple[object, Result]] = field(default_factory=list)  # (request, result), after the save
     log_lines: list[tuple[Severity, str]] = field(default_factory=list)
 
 
@@ -86,8 +88,8 @@ class Outbox:
     def send(self, node: str, message: Message) -> None:
         self.ready.send.append((node, message))
 
-    def answer(self, request: object, result: Result) -> None:
-        self.ready.answers.append((request, result))
+    def reply(self, request: object, result: Result) -> None:
+        self.ready.replies.append((request, result))
 
     def log(self, severity: Severity, text: str) -> None:
         self.ready.log_lines.append((severity, text))

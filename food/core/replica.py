@@ -17,7 +17,7 @@ A promote, from the order to the role "primary":
 
 A write, from the client's frame to the answer:
     propose, Primary.propose    appends the command to the log
-    ready, Primary.publish      publishes it; then the shell saves it (food/core/turn.py)
+    ready, Primary.publish      publishes it; then the shell saves it (food/core/iteration.py)
     saved; step with an Ack     this node, or a backup, holds it durably
     Primary.maybe_commit        commits it once a majority holds it, applies it, and answers
 """
@@ -32,44 +32,44 @@ from food.conditions.refusals import Reason
 from food.core import quorum
 from food.core.backup import Backup
 from food.core.candidate import Candidate
+from food.core.commit_stall import CommitStall
 from food.core.divergence import START_MS, Divergence
 from food.core.donor import Donor
 from food.core.environment import Environment
 from food.core.former_primary import LONG_MS, FormerPrimary
-from food.core.membership import ANSWERING_MS, Change, name_founders, next_list
+from food.core.membership import RESPONSIVE_MS, MembershipChange, next_membership, set_bootstrap_nodes
 from food.core.messages import (
     START,
     Ack,
-    Answer,
     Append,
-    Ask,
     Chunk,
     Digest,
-    Ended,
     Epoch,
     Fetch,
     FetchChunk,
+    FetchReply,
+    Goodbye,
     Heartbeat,
     Member,
     MemberList,
     Message,
-    Range,
+    Poll,
+    PollReply,
     Refused,
     Seal,
     Sealed,
-    Supports,
+    SupportedVersion,
 )
 from food.core.pair import Pair
 from food.core.peers import Peer, Peers
 from food.core.primary import Primary
-from food.core.promotion_score import SCORE_PRIMARY, DesiredScore, Hysteresis, Situation, promotion_score
+from food.core.promotion_score import SCORE_PRIMARY, DesiredScore, Hysteresis, ScoreInputs, promotion_score
 from food.core.promotions import pack_promotion
 from food.core.quota import Quota
 from food.core.ready import Ready
 from food.core.replica_state import ReplicaState
-from food.core.standstill import Standstill
 from food.core.state.callers import ROOT
-from food.core.state.commands import ON_DEMAND, NeedsVersion
+from food.core.state.commands import ON_DEMAND_VERSION, NeedsVersion
 from food.core.state.machine import Result
 from food.core.watches import NOT_FOLLOWING, Watches
 from food.shared.roles import Role
@@ -79,7 +79,7 @@ RENEW_MS = 2_000
 # A demoted node keeps its score for this long. If the score changed between demote and promote, Pacemaker would plan
 # the move again. With an old failure in the node's history, that plan can restart the node during the move (seen with
 # Pacemaker 2.1.5).
-HAND_OVER_MS = 1_000
+HANDOVER_MS = 1_000
 
 
 class StoreUnusable(Exception):
@@ -96,9 +96,9 @@ class Replica:
         self.divergence = Divergence(local, now_ms)
         self.quota = Quota(local)
         self.donor = Donor(local)
-        self.standstill = Standstill(local, self.peers, self.donor)
+        self.commit_stall = CommitStall(local, self.peers, self.donor)
         self.watches = Watches(local)
-        self.former = FormerPrimary(local.member, self.peers, self.pair)
+        self.former_primary = FormerPrimary(local.member, self.peers, self.pair)
         # One of the three, or none before a primary's first message. A candidate that still asks remains a Backup, too.
         self.backup: Backup | None = None
         self.candidate: Candidate | None = None
@@ -109,7 +109,7 @@ class Replica:
         self._role = Role.BACKUP  # as it was logged last
         self._promote_deadline_ms = 0
         self._drain_until_ms: int | None = None
-        self._demoted_ms = now_ms - HAND_OVER_MS
+        self._demoted_ms = now_ms - HANDOVER_MS
         self._caught_up_ms = now_ms - LONG_MS  # when this backup last held all that the primary had
         self._refused: set[str] = set()  # stores that were refused in this turn: one refusal is enough
         self._last_piece: tuple[Member, Chunk] | None = None  # of a snapshot; it waits for the end of the turn
@@ -147,14 +147,14 @@ class Replica:
     def desired_score(self) -> DesiredScore:
         return self._score.current
 
-    def obstacle(self, now_ms: int) -> Condition | None:
+    def failover_blocker(self, now_ms: int) -> Condition | None:
         """Return why this node could not continue if another member's node were lost now."""
         environment, node = self.environment, self.local.member.node
         if not environment.adopted:
             return Code.BLOCKED_NOT_ADOPTED(node=node)
         if environment.agent_fault and not self.primary:  # a primary continues without a promote
             return Code.BLOCKED_AGENT_BROKEN(node=node)
-        if why := environment.unreported or self.pair.obstacle() or environment.barred:
+        if why := environment.cib_update_error or self.pair.failover_blocker() or environment.promotion_blocker:
             return why
         if environment.no_space and not self.primary:  # a primary is no worse off for the loss of a backup
             return Code.BLOCKED_NO_SPACE(node=node)
@@ -167,7 +167,7 @@ class Replica:
 
         `time_ms` is the time since 1970, for the history of promotions.
         """
-        self.former.clock_ms = time_ms - now_ms
+        self.former_primary.wall_clock_offset_ms = time_ms - now_ms
         if self.primary and self.primary.draining:
             self._step_down(None)  # a demote ends a leadership for good: this promote needs a new epoch
         self.failure, self.promoted = None, True
@@ -183,7 +183,7 @@ class Replica:
             self._become_candidate(now_ms)
 
     def _become_candidate(self, now_ms: int) -> None:
-        round_ = self.peers.ask(now_ms)
+        round_ = self.peers.poll(now_ms)
         self.candidate = Candidate(self.local, self.pair, round_, now_ms, self._promote_deadline_ms)
         self.candidate.begin(now_ms)
         self._check_candidate(self.candidate, now_ms)
@@ -201,13 +201,13 @@ class Replica:
         """A majority sealed the epoch and the best log is here. The Primary appends its barrier."""
         assert candidate.epoch is not None and candidate.epoch == self.local.promise
         self.candidate = None
-        promotion = pack_promotion(self.former.describe(candidate.epoch.number, candidate.began_ms, now_ms))
+        promotion = pack_promotion(self.former_primary.describe(candidate.epoch.number, candidate.started_ms, now_ms))
         self.primary = Primary(self.local, candidate.epoch, now_ms, self.quota)
-        if candidate.first_list:
-            if candidate.first_list.away:
-                self._log_alone(candidate.first_list)
-            self.pair.leave_behind()
-        self.primary.begin(candidate.first_list, promotion)
+        if candidate.first_membership:
+            if candidate.first_membership.away:
+                self._log_alone(candidate.first_membership)
+            self.pair.mark_peer_evicted()
+        self.primary.begin(candidate.first_membership, promotion)
         self._raise_log_version(self.primary)
         self.pair.on_lead()
         self.local.outbox.log("notice", f"epoch {candidate.epoch.number}: sealed, barrier at {self.primary.barrier}")
@@ -219,7 +219,7 @@ class Replica:
             return
         others = [self.peers.log_versions.get(store, 1) for store in local.voters if store != local.store]
         newest = min([self.environment.log_version, *others])
-        newest -= newest == ON_DEMAND and not demanded
+        newest -= newest == ON_DEMAND_VERSION and not demanded
         if newest > primary.log_version:
             primary.raise_log_version(newest)
             local.outbox.log("notice", f"the log's version is now {newest}: every member runs a food that knows it")
@@ -232,7 +232,7 @@ class Replica:
         if self.candidate:
             self._step_down(None)
         elif self.primary:
-            self.standstill.on_demote(now_ms)
+            self.commit_stall.on_demote(now_ms)
             self.primary.draining = True
             self._demoted_ms = now_ms
             self._drain_until_ms = now_ms if self._isolated(self.primary, now_ms) else now_ms + drain_ms
@@ -240,7 +240,7 @@ class Replica:
     def _step_down(self, why: str | None) -> None:
         """Ends a candidacy or a leadership for good. `why` is None if Pacemaker wanted it."""
         if self.primary:
-            self.primary.end()
+            self.primary.step_down()
         if self.primary or self.candidate:
             self.failure = why
             if why:
@@ -248,28 +248,28 @@ class Replica:
         self.primary, self.candidate, self._drain_until_ms = None, None, None
 
     def _isolated(self, primary: Primary, now_ms: int) -> bool:
-        return now_ms - primary.contact_ms(now_ms) > self.environment.isolation_ms
+        return now_ms - primary.quorum_contact_ms(now_ms) > self.environment.isolation_ms
 
     # --- Clients and operators ---
 
     def propose(self, request: object, command: bytes, caller: bytes = ROOT) -> None:
         if not self.primary:
             return self._refuse_request(request)
-        if self.donor.holds_back(command):
-            return self.local.outbox.answer(request, Result("busy", {"text": "a node is catching up: try again"}))
+        if self.donor.must_delay_write(command):
+            return self.local.outbox.reply(request, Result("busy", {"text": "a node is catching up: try again"}))
         try:
             return self.primary.propose(request, command, caller)
         except NeedsVersion as needed:
-            return self.local.outbox.answer(request, self._demand_version(self.primary, str(needed)))
+            return self.local.outbox.reply(request, self._demand_version(self.primary, str(needed)))
 
     def _demand_version(self, primary: Primary, why: str) -> Result:
         self._raise_log_version(primary, demanded=True)
-        if primary.log_version >= ON_DEMAND:
+        if primary.log_version >= ON_DEMAND_VERSION:
             return Result("busy", {"text": "the log's version is being raised: try again"})
         members, known = self.local.log.members, self.peers.log_versions
         assert members is not None
         known = known | {self.local.store: self.environment.log_version}
-        nodes = [*(one.node for one in members.members if known.get(one.store, 1) < ON_DEMAND), *members.away]
+        nodes = [*(one.node for one in members.members if known.get(one.store, 1) < ON_DEMAND_VERSION), *members.away]
         remedy = "".join(f"; if {node} is lost for good, run foodctl member remove {node}" for node in members.away)
         return Result(
             "refused", {"text": f"{why}: update or start {', '.join(nodes)}{remedy}", "reason": Reason.OLDER_MEMBER}
@@ -289,41 +289,41 @@ class Replica:
         elif self.local.readers_must_wait:
             found = Result("busy", {"text": "too many clients list keys at this node: try again, or another one"})
         else:
-            found = self.local.refusal(caller, op, args) or self.local.query(op, args)
-        self.local.outbox.answer(request, found)
+            found = self.local.check_read_access(caller, op, args) or self.local.query(op, args)
+        self.local.outbox.reply(request, found)
 
     def watch(self, request: object, args: list[Any], now_ms: int, caller: bytes = ROOT) -> None:
         """Answered by any node, once something has changed or after a while: food/core/watches.py."""
         if self.divergence.reason:
-            return self.local.outbox.answer(request, Result("no_quorum", {"text": self.divergence.reason.text}))
+            return self.local.outbox.reply(request, Result("no_quorum", {"text": self.divergence.reason.text}))
         if now_ms - self._followed_ms > self.environment.isolation_ms:
-            return self.local.outbox.answer(request, NOT_FOLLOWING)
+            return self.local.outbox.reply(request, NOT_FOLLOWING)
         return self.watches.add(request, args, now_ms, caller)
 
     @property
     def _followed_ms(self) -> int:
         """When this node last had all that a primary had."""
-        return self._caught_up_ms if self.backup else self.former.served_ms
+        return self._caught_up_ms if self.backup else self.former_primary.last_served_ms
 
-    def change_members(self, request: object, change: Change, now_ms: int) -> None:
+    def change_members(self, request: object, change: MembershipChange, now_ms: int) -> None:
         """An operator's command to the primary. Answered with the list once it is committed, or with why not."""
         primary = self.primary
         if not primary or not primary.serving or primary.draining:
             return self._refuse_request(request)
-        answering = [peer.member for peer in self.peers.recent(now_ms, ANSWERING_MS).values()]
-        members = next_list(change, self.local, answering, primary.behind)
+        answering = [peer.member for peer in self.peers.recent(now_ms, RESPONSIVE_MS).values()]
+        members = next_membership(change, self.local, answering, primary.lag_entries)
         if isinstance(members, Result):
-            return self.local.outbox.answer(request, members)
-        if too_small := self.quota.too_small(change):
-            return self.local.outbox.answer(request, too_small)
+            return self.local.outbox.reply(request, members)
+        if too_small := self.quota.check_new_member(change):
+            return self.local.outbox.reply(request, too_small)
         refused = primary.change_members(members, request)
         assert refused is None, refused
         verb = "added" if change.op == "add" else "removed"
         return self.local.outbox.log("notice", f"member list {members.number}: {change.member.node} {verb} by command")
 
-    def found_cluster(self, request: object, names: list[str]) -> None:
+    def bootstrap_cluster(self, request: object, names: list[str]) -> None:
         """An operator names the nodes that are to found the cluster."""
-        self.local.outbox.answer(request, name_founders(names, self.local))
+        self.local.outbox.reply(request, set_bootstrap_nodes(names, self.local))
 
     def survive(self, request: object, now_ms: int) -> None:
         """An operator gives up the other members, whose disks are lost for good. The next promotion leads without them.
@@ -331,16 +331,16 @@ class Replica:
         The cluster gets a new identity, so a store that was given up and comes back counts as another cluster's.
         """
         local, members = self.local, self.local.log.members
-        answering = self.peers.recent(now_ms, ANSWERING_MS).values()
-        with_data = sorted(peer.member.node for peer in answering if peer.answer.last != START)
+        answering = self.peers.recent(now_ms, RESPONSIVE_MS).values()
+        with_data = sorted(peer.member.node for peer in answering if peer.reply.last != START)
         if members is None:
             answer = Result("refused", {"text": f"{local.member.node} has no data that could survive"})
-        elif node := local.copy_of:  # it asks nobody, so it does not know whether the others are lost
+        elif node := local.copied_from:  # it asks nobody, so it does not know whether the others are lost
             text = f"this is the store of {node}: if that node is lost for good, remove it from Corosync's list first"
             answer = Result("refused", {"text": text})
         elif with_data:
             answer = Result("refused", {"text": f"not lost, but running with data: {', '.join(with_data)}"})
-        elif local.is_quorum({local.store}) and not self.pair.waits_for(self.pair.absent_since(now_ms)):
+        elif local.is_quorum({local.store}) and not self.pair.leadership_blocker(self.pair.absent_since(now_ms)):
             answer = Result("refused", {"text": f"{local.member.node} needs no other member to go on"})
         else:
             given_up = self.pair.survive(members)
@@ -348,11 +348,11 @@ class Replica:
             if self.primary:  # it leads, and waits for a member that never comes back
                 self._seal_again(self.primary, now_ms)
             answer = Result(0, list(given_up))
-        local.outbox.answer(request, answer)
+        local.outbox.reply(request, answer)
 
     def _refuse_request(self, request: object) -> None:
         text = f"{self.local.member.node} is not the primary"
-        self.local.outbox.answer(request, Result("not_primary", {"text": text}))
+        self.local.outbox.reply(request, Result("not_primary", {"text": text}))
 
     # --- Messages ---
 
@@ -368,16 +368,16 @@ class Replica:
                     self.donor.on_ack(sender.store, message.matched, now_ms)
             case Heartbeat() | Append():
                 self._on_published(sender, message, now_ms)
-            case Ask():
+            case Poll():
                 self._on_ask(sender, message, now_ms)
-            case Answer():
+            case PollReply():
                 self._on_answer(sender, message, now_ms)
             case Digest():
                 self._on_digest(sender, message, now_ms)
-            case Supports():
+            case SupportedVersion():
                 self.peers.log_versions[sender.store] = message.log_version
-            case Ended():
-                self.pair.on_ended(sender, message, now_ms)
+            case Goodbye():
+                self.pair.on_goodbye(sender, message, now_ms)
             case Seal():
                 self._on_seal(sender, message.epoch)
             case Sealed():
@@ -387,7 +387,7 @@ class Replica:
                 self._on_refused(sender, message, now_ms)
             case Chunk(final=True) if self.local.staged_only:
                 self._last_piece = sender, message  # after it there is no state until the save is done
-            case Range() | Chunk():
+            case FetchReply() | Chunk():
                 self._on_fetched(sender, message, now_ms)
             case _:  # Fetch or FetchChunk
                 self._on_fetch(sender, message, now_ms)
@@ -398,67 +398,67 @@ class Replica:
         """One of the two is a copy, or both are. Raises StoreUnusable if this one has to give way."""
         if sender.node == self.local.member.node or now_ms - self._began_ms < START_MS:
             return
-        is_copy = sender.node == self.local.copy_of
+        is_copy = sender.node == self.local.copied_from
         follows = self.primary is None and isinstance(message, Append | Heartbeat)  # the other one has newer writes
         both_empty = self.local.log.last == START and sender.node < self.local.member.node
         if is_copy or follows or both_empty:
             raise StoreUnusable(f"this store is a copy of that of {sender.node}, which runs")
 
-    def _on_ask(self, sender: Member, ask: Ask, now_ms: int) -> None:
+    def _on_ask(self, sender: Member, ask: Poll, now_ms: int) -> None:
         local = self.local
-        if local.copy_of:
+        if local.copied_from:
             return  # the others would take this process for the next one of the true store
-        self.peers.on_ask(sender, ask)
-        self.pair.on_ask(sender, now_ms)
+        self.peers.on_poll(sender, ask)
+        self.pair.on_poll(sender, now_ms)
         # A peer learns of this incarnation only after it has said what it remembers of our store. If this store is a
         # copy, the peer's memory of the true one is the only evidence, and our answer would overwrite it.
         introduce = sender.store in self.peers.known
         reached = {local.store, *self.peers.recent(now_ms, self.environment.isolation_ms)}
-        obstacle, troubles = self.obstacle(now_ms), self.environment.troubles
+        obstacle, troubles = self.failover_blocker(now_ms), self.environment.conditions
         local.outbox.send(
             sender.node,
-            Answer(
+            PollReply(
                 incarnation=ask.incarnation,
                 round=ask.round,
                 promise=local.promise,
                 last=local.log.last,
                 commit=local.commit,
-                list_number=local.log.members.number if local.log.members else 0,
-                nodes=local.founding.offer,
+                membership_number=local.log.members.number if local.log.members else 0,
+                nodes=local.bootstrap.advertised_nodes,
                 role=self.role,
                 score=self.desired_score.score,
-                matched=self.primary is not None or (self.backup is not None and not self.backup.behind),
+                matched=self.primary is not None or (self.backup is not None and not self.backup.lag_entries),
                 role_age_ms=now_ms - self.role_since_ms,
                 starts=local.starts if introduce else 0,
                 own_incarnation=local.incarnation if introduce else "",
-                remembers=local.remembers.get(sender.store),
+                known_start=local.known_starts.get(sender.store),
                 verdict=int(self.pair.verdict_on(sender, ask)),
                 alone=self.pair.is_alone_without(sender.node),
-                obstacle=obstacle.text if obstacle else "",
+                failover_blocker=obstacle.text if obstacle else "",
                 quota=local.budget.default_quota,
-                ceiling=self.environment.ceiling,
-                wanted=self.quota.wanted,
+                low_memory_quota=self.environment.low_memory_quota,
+                refused_bytes=self.quota.refused_bytes,
                 independent=local.is_quorum(reached - {sender.store}),
-                troubles=tuple((trouble.kind, trouble.text) for trouble in troubles),
-                obstacle_code=str(obstacle.code) if obstacle else "",
-                trouble_codes=tuple(str(trouble.code) for trouble in troubles),
+                conditions=tuple((trouble.kind, trouble.text) for trouble in troubles),
+                failover_blocker_code=str(obstacle.code) if obstacle else "",
+                condition_codes=tuple(str(trouble.code) for trouble in troubles),
             ),
         )
         local.outbox.send(sender.node, self.divergence.digest())
         if local.state.log_version < self.environment.log_version:
-            local.outbox.send(sender.node, Supports(self.environment.log_version))
+            local.outbox.send(sender.node, SupportedVersion(self.environment.log_version))
 
-    def _on_answer(self, sender: Member, answer: Answer, now_ms: int) -> None:
-        if unusable := self.peers.on_answer(sender, answer):
+    def _on_answer(self, sender: Member, answer: PollReply, now_ms: int) -> None:
+        if unusable := self.peers.on_poll_reply(sender, answer):
             raise StoreUnusable(unusable)
-        self.pair.on_answer(sender, answer, now_ms)
-        self.quota.on_answer(sender, answer, now_ms)
+        self.pair.on_poll_reply(sender, answer, now_ms)
+        self.quota.on_poll_reply(sender, answer, now_ms)
         if self.backup and self.backup.primary == sender:
-            self.quota.follow(answer)
-        if answer.alone and (forked := self.pair.forked()):
+            self.quota.on_primary_reply(answer)
+        if answer.alone and (forked := self.pair.split_brain()):
             self._step_down(forked.text)
         if self.candidate and sender.store not in self.peers.not_voting:
-            self.candidate.on_answer(sender, answer, now_ms)
+            self.candidate.on_poll_reply(sender, answer, now_ms)
 
     def _on_digest(self, sender: Member, digest: Digest, now_ms: int) -> None:
         self.peers.on_votes(sender.store, digest.votes)
@@ -477,15 +477,15 @@ class Replica:
         no list.
         """
         local, known = self.local, self.peers.known
-        if local.copy_of or sender.store not in known:
+        if local.copied_from or sender.store not in known:
             return False  # `sender` may be the only one who remembers a later start
         if not local.log.members:
             return True
-        if quorum.holds(local.voters, {local.store, *known}):
+        if quorum.has_majority(local.voters, {local.store, *known}):
             return True
         # While this node was away everybody else in its list may have been replaced: a majority of the nodes will do.
         nodes = {peer.member.node for peer in known.values()}
-        return quorum.holds(local.nodes, {local.member.node, *nodes})
+        return quorum.has_majority(local.nodes, {local.member.node, *nodes})
 
     def _on_seal(self, sender: Member, epoch: Epoch) -> None:
         """Promise to refuse older epochs. Step down first; the answer leaves after the promise is durable."""
@@ -498,7 +498,7 @@ class Replica:
             self._promise(sender, epoch)
             local.outbox.log("notice", f"epoch {epoch.number}: promised to {sender.node}")
         number = local.log.members.number if local.log.members else 0
-        return local.outbox.send(sender.node, Sealed(epoch, local.log.last, number, local.founding.offer))
+        return local.outbox.send(sender.node, Sealed(epoch, local.log.last, number, local.bootstrap.advertised_nodes))
 
     def _promise(self, sender: Member, epoch: Epoch) -> None:
         self._step_down(f"superseded by {sender.node} in epoch {epoch.number}")
@@ -528,13 +528,13 @@ class Replica:
 
     def _nobody_stands(self, now_ms: int) -> bool:
         """Whether a majority answers this primary, and no candidate is among those that answer."""
-        answering = self.peers.recent(now_ms, ANSWERING_MS)
-        candidates = [peer for peer in answering.values() if peer.answer.role == Role.CANDIDATE]
+        answering = self.peers.recent(now_ms, RESPONSIVE_MS)
+        candidates = [peer for peer in answering.values() if peer.reply.role == Role.CANDIDATE]
         return not candidates and self.local.is_quorum({self.local.store, *answering})
 
     def _seal_again(self, primary: Primary, now_ms: int) -> None:
         """A primary becomes a candidate for a newer epoch, without an order."""
-        primary.end()
+        primary.step_down()
         self.primary = None
         self._promote_deadline_ms = now_ms + RENEW_MS
         self._become_candidate(now_ms)
@@ -547,7 +547,7 @@ class Replica:
             backup.on_append(message, now_ms)
         else:
             backup.on_heartbeat(message, now_ms)
-        if not backup.behind:
+        if not backup.lag_entries:
             self._caught_up_ms = now_ms
 
     def _backup_of(self, sender: Member, epoch: Epoch, now_ms: int) -> Backup | None:
@@ -568,18 +568,18 @@ class Replica:
         assert self.backup.epoch == epoch
         return self.backup
 
-    def _on_fetched(self, sender: Member, message: Range | Chunk, now_ms: int) -> None:
+    def _on_fetched(self, sender: Member, message: FetchReply | Chunk, now_ms: int) -> None:
         if message.epoch != self.local.promise:
             return  # a late answer, of an older epoch
         if self.backup and self.backup.primary == sender:
-            if isinstance(message, Range):
+            if isinstance(message, FetchReply):
                 self.backup.on_append(message, now_ms)
-                progress = f"log matches up to entry {self.backup.matched}, {self.backup.behind} behind"
+                progress = f"log matches up to entry {self.backup.matched}, {self.backup.lag_entries} behind"
                 self.local.outbox.log("debug", f"catch-up: received entries from {sender.node}, {progress}")
             else:
                 self.backup.on_chunk(message, now_ms)
         elif self.candidate:
-            if isinstance(message, Range):
+            if isinstance(message, FetchReply):
                 self.candidate.on_range(sender, message, now_ms)
             else:
                 self.candidate.on_chunk(sender, message, now_ms)
@@ -602,30 +602,30 @@ class Replica:
 
     def tick(self, now_ms: int) -> None:
         """Time passes. After a pause of this process, step with the waiting messages first."""
-        self.local.note_node()
+        self.local.record_node_name()
         self.peers.tick(now_ms)
         self.pair.tick()
         self.quota.tick(now_ms)
-        if self.pair.excuse_other(now_ms) and self.primary:
+        if self.pair.exempt_peer_from_quorum(now_ms) and self.primary:
             self.primary.maybe_commit()
         self.donor.tick(now_ms)
         self.local.tick(now_ms)
-        for sender, fetch in self.donor.take_waiting():
+        for sender, fetch in self.donor.take_deferred_requests():
             self._on_fetch(sender, fetch, now_ms)
         if self.candidate:
             self.candidate.tick(now_ms)
             self._check_candidate(self.candidate, now_ms)
         if self.primary:
             self._tick_primary(self.primary, now_ms)
-        self.standstill.tick(self.primary, now_ms)
+        self.commit_stall.tick(self.primary, now_ms)
         self._note_who_serves(now_ms)
         self._update_score(now_ms, role_changed=self._note_role(now_ms))
 
     def _note_who_serves(self, now_ms: int) -> None:
         if self.primary and self.primary.serving:
-            self.former.note(self.local.member, self.primary.contact_ms(now_ms))
+            self.former_primary.record(self.local.member, self.primary.quorum_contact_ms(now_ms))
         elif self.backup:
-            self.former.note(self.backup.primary, self.backup.received_ms)
+            self.former_primary.record(self.backup.primary, self.backup.received_ms)
 
     def _tick_primary(self, primary: Primary, now_ms: int) -> None:
         if not primary.serving and now_ms >= self._promote_deadline_ms:
@@ -636,29 +636,29 @@ class Replica:
             self._tick_pair(primary, now_ms)
             if primary.serving:
                 self._raise_log_version(primary)
-                primary.revoke_ended_leases(now_ms)
+                primary.revoke_expired_leases(now_ms)
 
     # --- Two members: this one goes on alone, and takes the other one back in ---
 
     def _tick_pair(self, primary: Primary, now_ms: int) -> None:
         local = self.local
-        if alone := self.pair.list_without_other(now_ms):
+        if alone := self.pair.membership_without_peer(now_ms):
             self._log_alone(alone)
-            self.pair.leave_behind()
-            primary.go_on_with(alone)
+            self.pair.mark_peer_evicted()
+            primary.force_membership(alone)
         elif returning := self._returning(primary, now_ms):
             members = local.log.members
             assert members is not None
-            new = members.successor(sorted((*members.members, returning)), returning.node)
+            new = members.with_members(sorted((*members.members, returning)), returning.node)
             refused = primary.change_members(new)
             assert refused is None, refused
-            primary.taken_in = local.log.members_index, now_ms
+            primary.rejoin_index = local.log.members_index, now_ms
             local.outbox.log("notice", f"member list {new.number}: {returning.node} is a member again")
         elif back := self._list_before_return(primary, now_ms):
             local.outbox.log(
                 "warning", f"member list {back.number}: {', '.join(back.away)} does not follow, going on ALONE"
             )
-            primary.go_on_with(back)
+            primary.force_membership(back)
 
     def _log_alone(self, members: MemberList) -> None:
         text = f"member list {members.number}: going on ALONE without {', '.join(members.away)}: on one disk only"
@@ -669,17 +669,17 @@ class Replica:
         local, members = self.local, self.local.log.members
         if not members or not members.away or local.members_pending or not primary.serving:
             return None
-        peers = self.peers.recent(now_ms, ANSWERING_MS).values()
+        peers = self.peers.recent(now_ms, RESPONSIVE_MS).values()
         index = local.log.members_index
         away = (p.member for p in peers if p.member.node in members.away and p.member.store not in members.stores)
-        return next((m for m in away if primary.has_caught_up(m, index) and self.pair.may_return(m, now_ms)), None)
+        return next((m for m in away if primary.has_caught_up(m, index) and self.pair.may_rejoin(m, now_ms)), None)
 
     def _list_before_return(self, primary: Primary, now_ms: int) -> MemberList | None:
         """The list before the last one, if the member that returned with the last one does not acknowledge it.
 
         That list is not committed, so the member never counted: this one needs nobody's word to go on without it.
         """
-        log, (index, since_ms) = self.local.log, primary.taken_in
+        log, (index, since_ms) = self.local.log, primary.rejoin_index
         if index != log.members_index or not self.local.members_pending:
             return None
         if now_ms - since_ms < self.environment.isolation_ms:
@@ -710,50 +710,53 @@ class Replica:
             at_once, self._scored_adopted = at_once or adopted != self._scored_adopted, adopted
         self._score.update(score, now_ms, at_once)
 
-    def _situation(self, now_ms: int) -> Situation:
+    def _situation(self, now_ms: int) -> ScoreInputs:
         local, primary = self.local, self.primary
         environment = local.environment
         leads = primary is not None and not primary.draining
-        # An uncommitted list may rule here only, and others may lead with the former one: see `needed_besides`.
+        # An uncommitted list may rule here only, and others may lead with the former one: see `extra_quorum_stores`.
         needs_all = not local.members_pending and quorum.majority(local.voters) == len(local.voters)
         isolated = primary is not None and leads and self._isolated(primary, now_ms)
         peers = {} if leads and not isolated else self.peers.recent(now_ms, environment.isolation_ms)
         if self.peers.awaits_identity:
             # No score yet: if the peer stopped now, Pacemaker would promote this node, and the promotion would fail.
             peers = {store: peer for store, peer in peers.items() if store not in local.voters}
-        return Situation(
+        return ScoreInputs(
             role=self.role,
             lost_role=self.lost_role,
             leads=leads,
             isolated=isolated,
-            indispensable=needs_all or local.store in local.needed_besides,
+            indispensable=needs_all or local.store in local.extra_quorum_stores,
             reaches_majority=local.is_quorum({local.store, *peers}),
-            silent=silent.member.node if (silent := self.pair.silent(now_ms)) else "",
+            silent_peer=silent.member.node if (silent := self.pair.silent_peer(now_ms)) else "",
             fencing=self.pair.fencing,
-            take_over_possible=self.pair.take_over_possible(),
-            survives=self.pair.survivors_list is not None,
-            waits_for=self.pair.waits_for(self.pair.absent_since(now_ms)),
-            handing_over=self.desired_score.score == SCORE_PRIMARY and now_ms - self._demoted_ms < HAND_OVER_MS,
+            can_take_over=self.pair.can_take_over(),
+            survives=self.pair.forced_membership is not None,
+            leadership_blocker=self.pair.leadership_blocker(self.pair.absent_since(now_ms)),
+            handing_over=self.desired_score.score == SCORE_PRIMARY and now_ms - self._demoted_ms < HANDOVER_MS,
             diverged=self.divergence.reason,
             in_sync=self._in_sync(peers, now_ms),
             foreign=self._foreign(now_ms),
             member=local.member,
             members=local.log.members,
-            founding_nodes=local.founding.nodes,
-            refuses_founding=local.founding.refused,
+            bootstrap_nodes=local.bootstrap.nodes,
+            refuses_bootstrap=local.bootstrap.refused,
             peers=peers,
             environment=environment,
-            doubt=self.pair.doubt,
-            offers=self.standstill.why if self.standstill.offers else None,
-            stands_back=self.backup is None and self.standstill.stands_back(now_ms),
+            unpaired_reason=self.pair.unpaired_reason,
+            yield_reason=self.commit_stall.why if self.commit_stall.offers_role else None,
+            has_yielded=self.backup is None and self.commit_stall.has_yielded(now_ms),
         )
 
     def _foreign(self, now_ms: int) -> Condition | None:
         """Why this store must not lead here, if it belongs to another node or cluster, or has forked."""
-        node, another_cluster = self.local.copy_of, self.peers.outnumbered(now_ms, self.environment.isolation_ms)
+        node, another_cluster = (
+            self.local.copied_from,
+            self.peers.foreign_store_condition(now_ms, self.environment.isolation_ms),
+        )
         if node and not another_cluster:
             return Code.MISPLACED_STORE(node=node)
-        return another_cluster or self.pair.forked()
+        return another_cluster or self.pair.split_brain()
 
     def _in_sync(self, peers: Mapping[str, Peer], now_ms: int) -> bool:
         """Whether this backup has what the primary has; without one, what the best log among those that answer has.
@@ -762,9 +765,9 @@ class Replica:
         failover, Pacemaker would plan the failover again.
         """
         if self.backup and now_ms - self.backup.received_ms <= self.environment.isolation_ms:
-            caught_up_ms = now_ms if not self.backup.behind else self._caught_up_ms
+            caught_up_ms = now_ms if not self.backup.lag_entries else self._caught_up_ms
             return now_ms - caught_up_ms <= IN_SYNC_MS
-        return all(peer.answer.last <= self.local.log.last for peer in peers.values())
+        return all(peer.reply.last <= self.local.log.last for peer in peers.values())
 
     # --- Effects ---
 
@@ -772,18 +775,18 @@ class Replica:
         """What is to be done now, after the steps of a turn. Call `saved` once a Save is durable, then this again."""
         assert not self.local.unloaded, "a snapshot was installed, and its state was not loaded"
         if self.local.commit_target > self.local.commit:  # the last turn had to stop
-            advance = self.primary.commit_and_answer if self.primary else self.local.advance
+            advance = self.primary.commit_and_reply if self.primary else self.local.advance
             advance(self.local.commit_target)
         if self._note_role(now_ms):  # a Save has changed it since the tick
             self._update_score(now_ms, role_changed=True)
-        self.watches.answer_due(now_ms, self._followed_ms)
+        self.watches.send_due_replies(now_ms, self._followed_ms)
         if self.primary:
             self.primary.publish(now_ms)
-            self.donor.pace.note_turn(now_ms)
+            self.donor.throttle.record_iteration(now_ms)
         if self.backup and not self.divergence.reason:
             self.backup.acknowledge()
         self._refused.clear()
-        self.local.bound_views()
+        self.local.enforce_view_budget()
         if self._last_piece:
             last_piece, self._last_piece = self._last_piece, None
             self._on_fetched(*last_piece, now_ms)

@@ -13,8 +13,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from food.core import quorum
+from food.core.bootstrap import Bootstrap
 from food.core.environment import Environment
-from food.core.founding import Founding
+from food.core.iteration_budget import IterationBudget
 from food.core.log import Log, unpack_members, unpack_version
 from food.core.memory_budget import LARGE, MemoryBudget
 from food.core.messages import (
@@ -31,11 +32,10 @@ from food.core.messages import (
 )
 from food.core.promotions import Promotion, with_barrier
 from food.core.ready import Outbox, Ready, Save
-from food.core.snapshot import Piece, Snapshot
+from food.core.snapshot import SnapshotHeader, StagedChunk
 from food.core.state import access, imports
 from food.core.state.exports import Exports
 from food.core.state.machine import Result, State
-from food.core.turn_budget import TurnBudget
 
 FLUSH_ENTRIES = 2_000  # the state tables trail the log by at most about this much: a start replays the rest
 FLUSH_BYTES = 8 * 1024 * 1024  # of entries. All rows that they changed are written in one transaction
@@ -69,7 +69,7 @@ class Recovered(NamedTuple):
     log: Log
     commit: int
     state: State  # at its own applied index, at most `commit`
-    remembers: dict[str, tuple[int, str]]
+    known_starts: dict[str, tuple[int, str]]
     promotions: tuple[Promotion, ...] = ()
 
 
@@ -83,19 +83,21 @@ class ReplicaState:
         self.environment = environment
         self.budget = budget  # the shell replaces it at a reload
         self.feed_watchdog: Callable[[], None] = lambda: None  # for long work: it is no hang
-        self.founding = Founding(lambda: self.environment)
+        self.bootstrap = Bootstrap(lambda: self.environment)
         self.outbox = Outbox()
-        self.turn = TurnBudget()
+        self.iteration = IterationBudget()
         self.starts = recovered.starts
         self.promise = recovered.promise
         self.log = recovered.log
         self.state = recovered.state
         self.exports = Exports(self.incarnation)
         self.state_hashes: dict[int, int] = {}  # by applied index, ascending: see HASH_EVERY_ENTRIES
-        self.remembers = recovered.remembers  # by store: how often it was started, and its incarnation then
+        self.known_starts = recovered.known_starts  # by store: how often it was started, and its incarnation then
         self.promotions = recovered.promotions
         self.keep_after: int | None = None  # somebody is about to fetch the entries after this index
-        self.excused: tuple[int, str] | None = None  # a store that has ended, and the list of two that it was in
+        self.quorum_exemption: tuple[int, str] | None = (
+            None  # a store that has ended, and the list of two that it was in
+        )
         self._voters_of: MemberList | None = None
         self._voters: tuple[str, ...] = ()
         self._save = Save()
@@ -117,14 +119,14 @@ class ReplicaState:
         # After a restart the state is replayed up to the saved commit index, never past it.
         self.commit = self.state.applied
         if self.committed_members:
-            self.state.number_sessions_for(self.committed_members.cluster)
+            self.state.set_session_base(self.committed_members.cluster)
         while self.commit < recovered.commit:
             self.advance(recovered.commit)
-            self.turn.end(budget.turn)
-        _, self._noted_node = self.remembers.get(f"{self.store} node", (0, ""))
+            self.iteration.end(budget.read_bytes_per_iteration)
+        _, self._noted_node = self.known_starts.get(f"{self.store} node", (0, ""))
         if not self._noted_node and self.log.members:  # an older food has noted nothing
             self._noted_node = self.log.members.node_of(self.store)
-        self.note_node()
+        self.record_node_name()
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -140,19 +142,19 @@ class ReplicaState:
         return self._voters
 
     @property
-    def listed(self) -> bool:
+    def is_voter(self) -> bool:
         """Whether this store votes under the ruling list."""
         return self.store in self.voters
 
     @property
-    def copy_of(self) -> str:
+    def copied_from(self) -> str:
         """The node whose store this is, if Corosync has it beside this one: then this is a copy."""
         return self._noted_node if self._noted_node in self.nodes and self._noted_node != self.member.node else ""
 
-    def note_node(self) -> None:
+    def record_node_name(self) -> None:
         """Notes in the store which node it belongs to, so that a copy of it can be told. Call it again and again: the
         node may have been renamed, and its former name left Corosync's list only now."""
-        if self._noted_node != self.member.node and not self.copy_of:
+        if self._noted_node != self.member.node and not self.copied_from:
             self._noted_node = self.member.node
             self.record(f"{self.store} node", self.starts, self.member.node)
 
@@ -167,7 +169,7 @@ class ReplicaState:
         return self.log.members_at(self.commit)
 
     @property
-    def needed_besides(self) -> tuple[str, ...]:
+    def extra_quorum_stores(self) -> tuple[str, ...]:
         """Stores that an uncommitted list needs besides its own majority: those of the list of two that it follows.
 
         Either of the two may go on alone once the other one's process has ended. So until the new list is committed,
@@ -184,16 +186,16 @@ class ReplicaState:
         left = {member.node for member in {*former.members} - {*log.members.members}}
         if left & {*log.members.away}:
             return ()
-        return tuple(store for store in former.stores if (former.number, store) != self.excused)
+        return tuple(store for store in former.stores if (former.number, store) != self.quorum_exemption)
 
     def is_quorum(self, stores: Collection[str]) -> bool:
         """Whether `stores` can elect a primary, or commit."""
-        return quorum.holds(self.voters, stores) and all(store in stores for store in self.needed_besides)
+        return quorum.has_majority(self.voters, stores) and all(store in stores for store in self.extra_quorum_stores)
 
-    def reached(self, values: Mapping[str, int]) -> int:
+    def quorum_value(self, values: Mapping[str, int]) -> int:
         """The greatest value that enough members have reached."""
-        found = quorum.reached(self.voters, values)
-        for store in self.needed_besides:
+        found = quorum.majority_value(self.voters, values)
+        for store in self.extra_quorum_stores:
             found = min(found, values.get(store, 0))
         return found
 
@@ -260,9 +262,9 @@ class ReplicaState:
     @property
     def readers_must_wait(self) -> bool:
         """Whether readers have had enough of this turn."""
-        return self.turn.readers_must_wait(self.state.work, self.budget.turn)
+        return self.iteration.readers_must_wait(self.state.work, self.budget.read_bytes_per_iteration)
 
-    def bound_views(self) -> None:
+    def enforce_view_budget(self) -> None:
         """Gives up views while their old rows take too much: exports first, because a backup needs its snapshot."""
         views = self.state.views
         while views and sum(view.kept_bytes for view in views) > self.budget.views:
@@ -270,21 +272,23 @@ class ReplicaState:
             what = "an export" if view.is_export else "a snapshot for another node"
             why = f"keys of {view.kept_bytes >> 20} MiB changed before it had read them"
             self.outbox.log("warning", f"gave up {what}: {why}")
-            view.give_up()
+            view.abort()
 
     def tick(self, now_ms: int) -> None:
         self.exports.tick(now_ms)
         self.state.recent.resize(self.budget.history)
         self.state.recent.tick()
 
-    def refusal(self, caller: bytes, op: object, args: list[Any]) -> Result | None:
+    def check_read_access(self, caller: bytes, op: object, args: list[Any]) -> Result | None:
         """None if the caller may have this read answered now."""
         state = self.state
         if state.importing and op not in imports.KEYLESS_READS:
-            return imports.UNDER_WAY
+            return imports.IMPORT_IN_PROGRESS
         if not state.access.in_use:
             return None
-        return state.refusal(caller, access.of_query(op, self.exports.as_begun(args) if op == "export" else args))
+        return state.check_access(
+            caller, access.query_requirements(op, self.exports.initial_args(args) if op == "export" else args)
+        )
 
     def query(self, op: object, args: list[Any]) -> Result:
         """Answers a read of what is here, old or not."""
@@ -294,7 +298,7 @@ class ReplicaState:
             return Result(0, [list(promotion) for promotion in self.promotions])
         before = self.state.read_bytes
         result = self.state.query(op, args)
-        self.turn.read_bytes += self.state.read_bytes - before
+        self.iteration.read_bytes += self.state.read_bytes - before
         return result
 
     def advance(self, commit: int) -> list[tuple[int, Result]]:
@@ -306,7 +310,7 @@ class ReplicaState:
         self.commit_target = max(self.commit_target, commit)
         results: list[tuple[int, Result]] = []
         apply, before = self.state.apply, self.state.work
-        stop_at = before + self.turn.left_for_commands
+        stop_at = before + self.iteration.left_for_commands
         for entry in self.log.between(self.commit, commit):
             index, _, kind, data = entry
             if self.state.work >= stop_at:
@@ -327,16 +331,16 @@ class ReplicaState:
                 self.feed_watchdog()
         assert self.commit <= self.state.applied <= max(self.commit, commit)
         self.commit = self.state.applied
-        self.turn.on_applied(self.state.work - before)
+        self.iteration.on_applied(self.state.work - before)
         return results
 
     def _on_committed_members(self, index: int, data: bytes) -> MemberList:
         members, former = unpack_members(data), self.log.members_at(index - 1)
         # After a restart the list would need the stores of the former one again, which may be gone for good.
         self._save.members_committed = True
-        self.state.number_sessions_for(members.cluster)
+        self.state.set_session_base(members.cluster)
         if former and members.cluster != former.cluster:
-            self.state.begin_another_history(LOST_REVISIONS)
+            self.state.skip_revisions(LOST_REVISIONS)
         return members
 
     def _keep_state_hash(self, index: int) -> None:
@@ -351,7 +355,7 @@ class ReplicaState:
         """Whether this turn's save installs the staged snapshot. Until it is done nothing else can be staged."""
         return self._save.snapshot is not None
 
-    def stage(self, piece: Piece) -> None:
+    def stage(self, piece: StagedChunk) -> None:
         """Stages a piece of a snapshot. Piece 0 discards the pieces of any other, so that two never mix."""
         assert not self.installing, "the piece would be discarded with those that are being installed"
         if piece.number == 0:
@@ -362,7 +366,7 @@ class ReplicaState:
         self._save.staged.append(piece)
         self._staged = piece.at, piece.number
 
-    def install(self, snapshot: Snapshot, state: State) -> None:
+    def install(self, snapshot: SnapshotHeader, state: State) -> None:
         """Replaces the state by the staged one, which is above the commit index, in one transaction.
 
         With `staged_only`, `state` lacks rows and is not used. Then this must be the last step before `take_ready`.
@@ -381,7 +385,7 @@ class ReplicaState:
     def load(self, read: Callable[[], State]) -> None:
         """Frees the former state, and only then takes the snapshot's. Nothing else may happen in between."""
         for view in [*self.state.views]:
-            view.give_up()  # they would keep it in memory
+            view.abort()  # they would keep it in memory
         rows = self.state.rows
         while rows:  # to free millions at once takes longer than the watchdog waits
             for _ in range(min(len(rows), FREED_ROWS_MAX)):
@@ -392,32 +396,33 @@ class ReplicaState:
         self.state, self.unloaded = read(), False
         members = self.committed_members
         assert members is not None and self.state.applied == self.commit, "this is not the state that was installed"
-        self.state.number_sessions_for(members.cluster)
+        self.state.set_session_base(members.cluster)
         self.state.recent.resize(self.budget.history)
 
     # --- Records ---
 
     def record(self, key: str, number: int, text: str) -> None:
-        """Persist an entry of `remembers`. peers.py records the starts of stores there, and quota.py other quotas."""
-        self.remembers[key] = self._save.remembers[key] = (number, text)
+        """Persist an entry of `known_starts`. peers.py records the starts of stores there, and quota.py other
+        quotas."""
+        self.known_starts[key] = self._save.known_starts[key] = (number, text)
 
     # --- Effects ---
 
     def take_ready(self, now_ms: int) -> Ready:
         """Everything wanted since the last call."""
-        self.turn.on_ready(self.state.work)
-        self.exports.on_turn(self.state.work)
+        self.iteration.on_ready(self.state.work)
+        self.exports.on_iteration(self.state.work)
         if not self.unloaded:
             self._flush(now_ms)
         if self._staged and self._staged[0].index <= self.commit:
-            self.stage(Piece(START, 0, [], []))  # entries have overtaken the staged snapshot: discard it
+            self.stage(StagedChunk(START, 0, [], []))  # entries have overtaken the staged snapshot: discard it
             self._staged = None
         ready = self.outbox.take()
         if self._save.needed:
             ready.save, self._save = self._save, Save()
             ready.save.commit = self.commit
         else:
-            self.turn.end(self.budget.turn)
+            self.iteration.end(self.budget.read_bytes_per_iteration)
         return ready
 
     def flush_soon(self) -> None:
@@ -426,7 +431,7 @@ class ReplicaState:
     def _flush(self, now_ms: int) -> None:
         """Now and then the state tables catch up with the log; then old entries can be removed."""
         behind, appended = self.state.applied - self._flushed_index, self.log.appended_bytes
-        few = behind < FLUSH_ENTRIES and appended - self._flushed_bytes < min(FLUSH_BYTES, self.budget.answers)
+        few = behind < FLUSH_ENTRIES and appended - self._flushed_bytes < min(FLUSH_BYTES, self.budget.replies)
         few = few and self.state.changed_keys < behind + FLUSH_KEYS
         if now_ms - self._flushed_ms < (1 if self._postponed else FLUSH_MS if few else 0):
             return
@@ -451,9 +456,9 @@ class ReplicaState:
     def _compact(self, entries_max: int) -> None:
         """Removes entries that nobody is likely to fetch, but few at a time, so that no turn takes long."""
         log, (kept, for_reader) = self.log, self.log_limits_bytes
-        upto = max(self._flushed_index - KEEP_ENTRIES, log.fits_after(kept, entries_max))
+        upto = max(self._flushed_index - KEEP_ENTRIES, log.compaction_index(kept, entries_max))
         if self.keep_after is not None:
-            upto = min(upto, max(self.keep_after, log.fits_after(for_reader, entries_max)))
+            upto = min(upto, max(self.keep_after, log.compaction_index(for_reader, entries_max)))
         upto = min(upto, self._flushed_index, log.base.index + entries_max)
         if upto > log.base.index:
             log.compact(upto)

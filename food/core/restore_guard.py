@@ -36,7 +36,7 @@ def substitute(state: State, caller: bytes, op: str, args: Sequence[Any]) -> Seq
     if not is_guarded:
         return None
     rights = state.access.rights(caller)
-    if not (rights.free or (op == "revoke" and rights.sender == callers.SHARED)):
+    if not (rights.unrestricted or (op == "revoke" and rights.sender == callers.SHARED)):
         return DENY
     if op == "revoke" and is_grant_outstanding(state):
         # Before the first key, a restore replaces RESTORE_LEASE with its own. The other lease keeps the record.
@@ -59,4 +59,4 @@ def orphans_grant_lease(state: State, revoked: int) -> bool:
 def is_grant_outstanding(state: State) -> bool:
     """Return whether the shared key has the role root on behalf of an unfinished restore."""
     table = state.access.table
-    return RESTORE_GRANT_LEASE in state.leases and table.has_own and ROOT in table.users[SHARED].roles
+    return RESTORE_GRANT_LEASE in state.leases and table.is_customized and ROOT in table.users[SHARED].roles

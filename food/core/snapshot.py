@@ -15,8 +15,8 @@ from food.core.log import pack_members, unpack_members
 from food.core.messages import Chunk, Epoch, MemberList, Position
 from food.core.state.growth import KEY_BYTES
 from food.core.state.machine import State
-from food.core.state.rows import Draft, Numbers, View
-from food.shared.unpack import NUMBER_MAX, is_signed, is_whole, unpacked, unpacked_all
+from food.core.state.rows import StateBuilder, StateMetadata, View
+from food.shared.unpack import NUMBER_MAX, is_int64, is_uint63, unpack_all, unpack_one
 
 CHUNK_BYTES_MAX = 1024 * 1024
 ITEM_PARTS_MAX = 8
@@ -25,17 +25,17 @@ ITEM_BYTES = 100  # handling an item takes as long as this many more bytes
 PASSED_BYTES = 10  # and passing over a key that does not belong to the snapshot, as long as these
 
 
-class Snapshot(NamedTuple):
+class SnapshotHeader(NamedTuple):
     """The header. The items themselves were staged before, piece by piece."""
 
     at: Position
     members: MemberList
-    numbers: Numbers
+    numbers: StateMetadata
     records: int  # sessions and leases
     keys: int
 
 
-class Piece(NamedTuple):
+class StagedChunk(NamedTuple):
     """Items of the snapshot at `at`, staged until all are there. Number 0 has none, and discards all others."""
 
     at: Position
@@ -44,15 +44,15 @@ class Piece(NamedTuple):
     rows: list[tuple[Any, ...]]  # the arguments of `Row.of`
 
 
-class Progress(NamedTuple):
+class SnapshotProgress(NamedTuple):
     """Of a snapshot on its way."""
 
     keys: int
     total: int
-    began_ms: int
+    started_ms: int
 
 
-class Source:
+class SnapshotSender:
     """A snapshot that is read out for one receiver. Keeps the last piece, in case its message was lost."""
 
     def __init__(self, at: Position, members: MemberList, view: View):
@@ -70,7 +70,7 @@ class Source:
 
     def chunk(self, epoch: Epoch, number: int, bytes_max: int = CHUNK_BYTES_MAX) -> Chunk | None:
         """Piece `number`; None if it is neither the last one nor the next. One item may go beyond `bytes_max`."""
-        if self._view.given_up:
+        if self._view.aborted:
             return None
         if number == self._number + 1 and not self._final:
             self._number, (self._data, self._final) = number, self._next(min(bytes_max, CHUNK_BYTES_MAX))
@@ -106,7 +106,7 @@ class Source:
         return self._view.kept_bytes
 
     @property
-    def ended(self) -> bool:
+    def finished(self) -> bool:
         """Whether the final piece was read out."""
         return self._final
 
@@ -115,7 +115,7 @@ class Source:
         self._view.close()
 
 
-class Assembly:
+class SnapshotReceiver:
     """A snapshot that is being received: staged piece by piece, and a state at the end.
 
     Raises ValueError if a piece is malformed or does not fit.
@@ -124,15 +124,15 @@ class Assembly:
     def __init__(self, at: Position, header: bytes):
         self.at = at
         self.next = 1
-        match unpacked(header, ITEM_PARTS_MAX):
+        match unpack_one(header, ITEM_PARTS_MAX):
             case [bytes(members), revision, int(state_hash), records, keys, *newer] if all(
-                map(is_whole, (revision, records, keys, *newer))
+                map(is_uint63, (revision, records, keys, *newer))
             ):
-                numbers = Numbers(revision, state_hash, *newer[:2])
-                self.snapshot = Snapshot(at, unpack_members(members), numbers, records, keys)
+                numbers = StateMetadata(revision, state_hash, *newer[:2])
+                self.snapshot = SnapshotHeader(at, unpack_members(members), numbers, records, keys)
             case _:
                 raise ValueError("not a header of a snapshot")
-        self._draft = Draft()
+        self._draft = StateBuilder()
         self._last = b""
         self._forgotten = 0  # keys
 
@@ -145,7 +145,7 @@ class Assembly:
         """Of the rows that are in memory, as the quota counts them."""
         return self._draft.bytes + KEY_BYTES * self._draft.added
 
-    def forget_rows(self) -> None:
+    def discard_rows(self) -> None:
         """Keeps only what `finish` needs to check the snapshot. The state that it returns lacks these rows."""
         draft = self._draft
         self._forgotten += draft.added
@@ -153,16 +153,16 @@ class Assembly:
         for keys in draft.leased.values():
             keys.clear()
 
-    def begin(self) -> Piece:
+    def begin(self) -> StagedChunk:
         """The piece that discards everything staged before."""
-        return Piece(self.at, 0, [], [])
+        return StagedChunk(self.at, 0, [], [])
 
-    def add(self, chunk: Chunk) -> Piece:
+    def add(self, chunk: Chunk) -> StagedChunk:
         """Takes the next piece; returns what is to be staged."""
         assert chunk.number == self.next and chunk.at == self.at, "pieces of different snapshots never mix"
         self.next += 1
-        piece = Piece(self.at, chunk.number, [], [])
-        for item in unpacked_all(chunk.data, ITEM_PARTS_MAX):
+        piece = StagedChunk(self.at, chunk.number, [], [])
+        for item in unpack_all(chunk.data, ITEM_PARTS_MAX):
             if type(item) is list and tuple(map(type, item)) in ROW_TYPES:  # `match` takes three times as long
                 unsigned = item[2:5]  # all numbers but the lease
                 if item[0] <= self._last or min(unsigned) < 0 or max(item[2:]) > NUMBER_MAX:
@@ -172,7 +172,7 @@ class Assembly:
                 piece.rows.append(tuple(item))
                 continue
             match item:
-                case [int(number), bytes(packed)] if is_signed(number) and number not in self._draft.records:
+                case [int(number), bytes(packed)] if is_int64(number) and number not in self._draft.records:
                     self._draft.records[number] = packed
                     piece.records.append((number, packed))
                 case _:

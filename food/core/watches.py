@@ -22,18 +22,18 @@ from typing import Any
 from food.core.replica_state import ReplicaState
 from food.core.state.callers import GATEWAY, ROOT
 from food.core.state.change_block import Change
-from food.core.state.imports import UNDER_WAY
+from food.core.state.imports import IMPORT_IN_PROGRESS
 from food.core.state.machine import Result
-from food.core.state.transaction import Span, holds
-from food.shared.queries import Watched
-from food.shared.unpack import is_whole
+from food.core.state.transaction import Span, span_contains
+from food.shared.queries import WatchResult
+from food.shared.unpack import is_uint63
 
 WAIT_MS = 1_000  # then a watch is answered even if nothing has changed
 WATCHES_MAX = 20_000
 EVENTS_BYTES_MAX = (
     128 * 1024
 )  # an answer ends with the revision that takes it beyond this: 1,000 small ones, as in etcd
-ANSWER_BYTES_MAX = 11 * 1024 * 1024  # a single revision may be that large; clients take 12 MiB (food/client/retry.py)
+REPLY_BYTES_MAX = 11 * 1024 * 1024  # a single revision may be that large; clients take 12 MiB (food/client/retry.py)
 EVENT_BYTES = 50
 SCAN_BACK_MAX = 10_000  # changes that are looked at in one turn for watches that are new: about 20 ms
 
@@ -93,14 +93,14 @@ class Watches:
         which is answered at once with the revision to begin with."""
         match args:
             case [bytes(), _] if self._local.state.importing:  # one that has begun waits, and is told "compacted"
-                result = UNDER_WAY
+                result = IMPORT_IN_PROGRESS
             case [bytes(), end] if end is None or type(end) is bytes:
                 result = self._for(caller, (args[0], end), self._watched(self._local.state.revision, []))
             case [str(cluster), bytes(first), end, after, *more] if (
-                (end is None or type(end) is bytes) and is_whole(after) and [*map(type, more)] in ([], [bool])
+                (end is None or type(end) is bytes) and is_uint63(after) and [*map(type, more)] in ([], [bool])
             ):
-                if refusal := self._local.refusal(caller, "may", ["read", first, end]):
-                    self._local.outbox.answer(request, refusal)
+                if refusal := self._local.check_read_access(caller, "may", ["read", first, end]):
+                    self._local.outbox.reply(request, refusal)
                     return
                 if cluster == self._cluster and self._open < WATCHES_MAX:
                     watch = Watch(request, (first, end), after, more == [True], now_ms, caller)
@@ -117,14 +117,14 @@ class Watches:
             case _:
                 text = "a watch is [from, to], and then [cluster, from, to, after, before] as the last answer says"
                 result = Result("bad_request", {"text": text})
-        self._local.outbox.answer(request, result)
+        self._local.outbox.reply(request, result)
 
     @property
-    def cut_short(self) -> bool:
+    def budget_exhausted(self) -> bool:
         """Whether the last turn had no room for all answers."""
         return self._left_bytes <= 0 and bool(self._new) and bool(self._in_order)
 
-    def answer_due(self, now_ms: int, followed_ms: int) -> None:
+    def send_due_replies(self, now_ms: int, followed_ms: int) -> None:
         """Answers the watches whose keys have changed, and those that have waited long enough.
 
         `followed_ms`: when this node last had all that a primary had.
@@ -132,7 +132,7 @@ class Watches:
         state = self._local.state
         if not self._in_order:
             return
-        self._left_bytes = self._local.budget.turn
+        self._left_bytes = self._local.budget.read_bytes_per_iteration
         # After a snapshot, a very large change or a jump, a watch that waits may have to be told "compacted".
         jumped_to = state.recent.jumps[-1].end if state.recent.jumps else 0
         if self._waiting and self._seen < max(state.recent.since, jumped_to):
@@ -146,7 +146,7 @@ class Watches:
         self._scan_history()
         if now_ms - followed_ms > self._local.environment.isolation_ms:
             for watch in [watch for watch in self._in_order if not watch.answered]:
-                self._answer(watch, NOT_FOLLOWING)
+                self._reply(watch, NOT_FOLLOWING)
         while self._in_order and (self._in_order[0].answered or now_ms - self._in_order[0].since_ms >= WAIT_MS):
             self._expire(self._in_order.popleft())
 
@@ -172,9 +172,9 @@ class Watches:
             elif watch.after <= self._seen:
                 if watch.before not in results:
                     results[watch.before] = self._result(found, self._local.state.revision, watch.before)
-                self._answer(watch, results[watch.before])
+                self._reply(watch, results[watch.before])
             elif later := _after(found, watch.after):  # the client was ahead of this node
-                self._answer(watch, self._result(later, self._local.state.revision, watch.before))
+                self._reply(watch, self._result(later, self._local.state.revision, watch.before))
 
     def _result(self, found: Sequence[Change], revision: int, with_before: bool) -> Result:
         """All that concerns a watch up to `revision`, or as much as fits: whole revisions only.
@@ -197,8 +197,8 @@ class Watches:
             size += _size(change)
             told = changed_at
         self._left_bytes -= size
-        if size > ANSWER_BYTES_MAX:
-            if sum(_size(change) for change in found[: len(events)]) > ANSWER_BYTES_MAX:
+        if size > REPLY_BYTES_MAX:
+            if sum(_size(change) for change in found[: len(events)]) > REPLY_BYTES_MAX:
                 text = f"revision {told} changed more than an answer can hold: read the keys again"
                 return Result("compacted", {"text": text, "revision": told})
             events = [[event, None] for event, _ in events]
@@ -211,7 +211,7 @@ class Watches:
         look, tell = SCAN_BACK_MAX, SCAN_BACK_MAX  # how many changes may still be looked at and told in this turn
         for watch in self._new:
             if not watch.answered and (refusal := self._compacted(watch.after)):
-                self._answer(watch, refusal)
+                self._reply(watch, refusal)
         new, at = sorted((watch for watch in self._new if not watch.answered), key=AFTER), 0
         self._new = []
         while at < len(new) and look > 0 and tell > 0 and self._left_bytes > 0:
@@ -231,7 +231,7 @@ class Watches:
         if after < self._local.state.imported.since:  # a key may have gone back to an older revision
             text = f"the keys were imported after revision {after}: read them again"
             return Result("compacted", {"text": text, "revision": recent.since, "everywhere": 1})
-        if jump := recent.passed_over(after):
+        if jump := recent.jump_containing(after):
             text = f"this cluster never had revision {after}: read the keys again"
             # An older food does not notice it, so the client must not ask on.
             return Result("compacted", {"text": text, "revision": max(recent.since, jump.end - 1), "everywhere": 1})
@@ -248,14 +248,14 @@ class Watches:
             if is_enough and change.revision > changes[-1].revision:
                 return ChangesByKey(changes)
             changes.append(change)
-            if holds(watch.keys, change.key):
+            if span_contains(watch.keys, change.key):
                 size += _size(change)
         return ChangesByKey(changes, self._local.state.revision)
 
     def _go_on(self, watch: Watch, found: list[Change], revision: int) -> None:
         """`found` is what concerns the watch up to `revision`."""
         if found:
-            self._answer(watch, self._result(found, revision, watch.before))
+            self._reply(watch, self._result(found, revision, watch.before))
         elif revision < self._local.state.revision:
             watch.after = revision
             self._new.append(watch)
@@ -266,10 +266,10 @@ class Watches:
 
     # --- Answers ---
 
-    def _answer(self, watch: Watch, result: Result) -> None:
+    def _reply(self, watch: Watch, result: Result) -> None:
         watch.answered = True
         self._open -= 1
-        self._local.outbox.answer(watch.request, self._for(watch.caller, watch.keys, result))
+        self._local.outbox.reply(watch.request, self._for(watch.caller, watch.keys, result))
         self._stop_waiting(watch)
 
     def _stop_waiting(self, watch: Watch) -> None:
@@ -289,19 +289,19 @@ class Watches:
             return result
         if caller == GATEWAY and result.status == 0:
             return Result(0, [*result.value, access.hash])
-        return self._local.refusal(caller, "may", ["read", *keys]) or result
+        return self._local.check_read_access(caller, "may", ["read", *keys]) or result
 
     def _expire(self, watch: Watch) -> None:
         if watch.answered:
             return
         if watch.after > self._local.state.revision:
-            self._answer(watch, Result("no_quorum", {"text": "this node has not caught up: ask another one"}))
+            self._reply(watch, Result("no_quorum", {"text": "this node has not caught up: ask another one"}))
         else:  # if it is still new, what it has missed was looked at up to `after`
             revision = self._seen if watch in self._waiting.get(watch.keys, {}) else watch.after
-            self._answer(watch, self._watched(revision, []))
+            self._reply(watch, self._watched(revision, []))
 
     def _watched(self, revision: int, events: list[Any]) -> Result:
-        answer: Watched = self._cluster, revision, events
+        answer: WatchResult = self._cluster, revision, events
         return Result(0, [*answer])
 
     @property

@@ -23,16 +23,16 @@ try:
     import msgpack
     import zmq
 
-    from food.core.pair import TakenForEnded
+    from food.core.pair import DeclaredDead
     from food.core.replica import StoreUnusable
     from food.core.replica_state import LogTooNew
     from food.daemon import hugepages
     from food.daemon.daemon import Daemon
-    from food.daemon.guardian_pipe import GuardianGone, GuardianPipe
+    from food.daemon.guardian_pipe import GuardianExited, GuardianPipe
     from food.daemon.net.transport import CannotListen
     from food.daemon.storage.errors import NO_MEMORY, StoreBroken, StoreCorrupt
-    from food.daemon.storage.lean_start import noted_start
-    from food.shared.blake2b_check import hash_refusal
+    from food.daemon.storage.low_memory_start import start_marker
+    from food.shared.blake2b_check import blake2b_error
 except ImportError as error:
     print(f"ImportError: {error}", file=sys.stderr)  # the guardian reports this line as the exit reason
     sys.exit(EXIT_INSTALLED)
@@ -59,11 +59,11 @@ def main() -> int:
     raise_file_limit()
     pipe = GuardianPipe(arguments.guardian_fd)
     try:
-        outdated = outdated_package() or hash_refusal()
+        outdated = outdated_package() or blake2b_error()
         reason = outdated or serve(pipe)
         if reason is not None:
             pipe.send_exit_reason(reason)
-    except GuardianGone:
+    except GuardianExited:
         return 1
     return EXIT_INSTALLED if outdated else int(reason is not None)
 
@@ -101,21 +101,21 @@ def serve(pipe: GuardianPipe) -> str | None:
     daemon: Daemon | None = None
     try:
         hello = pipe.receive_hello()
-        with noted_start(Path(hello["settings"]["run_dir"])) as last_one_died:
-            daemon = Daemon(pipe, hello, lean=last_one_died)
+        with start_marker(Path(hello["settings"]["run_dir"])) as last_one_died:
+            daemon = Daemon(pipe, hello, low_memory=last_one_died)
         gc.freeze()
         gc.set_threshold(*GC_THRESHOLD)
         hugepages.start()
         daemon.run()
         daemon.close()
         return None
-    except TakenForEnded as error:
+    except DeclaredDead as error:
         assert daemon is not None
-        daemon.say_last_words()  # the other one may have had no answer yet, and must learn that its proof was false
+        daemon.send_goodbye()  # the other one may have had no answer yet, and must learn that its proof was false
         daemon.close()
         return str(error)
     except (StoreUnusable, StoreCorrupt) as error:
-        return daemon.retire(str(error)) if daemon else str(error)
+        return daemon.quarantine_store(str(error)) if daemon else str(error)
     except (StoreBroken, CannotListen, LogTooNew) as error:
         return str(error)
     except MemoryError:
@@ -124,7 +124,7 @@ def serve(pipe: GuardianPipe) -> str | None:
         return f"{sys.executable} is incomplete: {error}: reinstall what that names"
     except AssertionError as error:
         return f"a broken invariant, please report it: {error or 'no text'} ({_place(error)})"
-    except GuardianGone:
+    except GuardianExited:
         raise
     except Exception as error:
         return f"an unforeseen error, please report it: {type(error).__name__}: {error} ({_place(error)})"

@@ -18,10 +18,10 @@ from food.conditions.catalog import Code
 from food.core.promotion_score import SCORE_IN_SYNC
 from food.core.replica import Replica
 from food.daemon.food_state import summary
-from food.daemon.guardian_orders import GuardianOrders
+from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.hand_over import HandOver
-from food.shared.codec import REQUEST_ITEMS_MAX, BadFrame, abbreviated, pack, unpack
+from food.daemon.handover import Handover
+from food.shared.codec import REQUEST_ITEMS_MAX, InvalidFrame, pack, short_repr, unpack
 from food.shared.roles import Role
 
 OCF_SUCCESS, OCF_ERR_GENERIC, OCF_ERR_ARGS = 0, 1, 2
@@ -34,7 +34,7 @@ TIMEOUT_MS_MAX = 24 * 3600 * 1000
 PENDING_MAX = 16  # Pacemaker asks for one action at a time
 # Parts of an action's timeout:
 PROMOTE_SHARE = 0.8  # for the promotion itself; the rest is for writing the score, or for giving up in good order
-HAND_OVER_SHARE = 0.6  # for taking the other one of two members back in before a demote; writes go on meanwhile
+HANDOVER_SHARE = 0.6  # for taking the other one of two members back in before a demote; writes go on meanwhile
 DRAIN_SHARE = 0.2  # for writes in flight when a primary is demoted
 ANSWER_SHARE = 0.95  # after this the agent gets an answer in any case, before Pacemaker kills it
 DRAIN_MS_MAX = 2_000
@@ -59,14 +59,14 @@ class AgentRequests:
         self,
         replica: Replica,
         pipe: GuardianPipe,
-        orders: GuardianOrders,
+        orders: GuardianClient,
         log: Callable[[str, str], None],
         *,
         external: bool = False,
     ):
         self.replica = replica
         self.pipe = pipe
-        self.orders = orders
+        self.guardian = orders
         self.adopted = not external
         self.degraded = False  # the parameter: whether monitors report degraded states
         self._external = external
@@ -94,16 +94,16 @@ class AgentRequests:
         """Handles one request. `reply` is called now, or after a later turn."""
         try:
             request = _read(frame, reply)
-        except BadFrame as error:
-            answer(reply, OCF_ERR_GENERIC, f"the daemon refused the request: {error}")
+        except InvalidFrame as error:
+            send_reply(reply, OCF_ERR_GENERIC, f"the daemon refused the request: {error}")
             return
         action = request.fields.get("action")
         handler = self._handlers.get(action) if isinstance(action, str) else None
         if handler is None:
-            answer(reply, OCF_ERR_GENERIC, f"the daemon knows no action {abbreviated(action)}")
+            send_reply(reply, OCF_ERR_GENERIC, f"the daemon knows no action {short_repr(action)}")
             return
         if action in ("promote", "demote", "adopt", "release") and len(self._pending) >= PENDING_MAX:
-            answer(reply, OCF_ERR_GENERIC, f"{PENDING_MAX} promotes and demotes are already waiting")
+            send_reply(reply, OCF_ERR_GENERIC, f"{PENDING_MAX} promotes and demotes are already waiting")
             return
         if "trouble" in request.fields:
             self._note_trouble(request.fields["trouble"])
@@ -119,38 +119,38 @@ class AgentRequests:
     def _note_trouble(self, trouble: object) -> None:
         """Only the agent knows how the resource is set up: whether it is a promotable clone, for example."""
         known = isinstance(trouble, str) and trouble
-        self.orders.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=trouble) if known else None
+        self.guardian.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=trouble) if known else None
 
     # --- Requests that take several turns ---
 
     def _promote(self, request: Request, now_ms: int) -> None:
         if not self.adopted:
-            answer(request.reply, OCF_NOT_RUNNING, Code.NOT_ADOPTED().text)
+            send_reply(request.reply, OCF_NOT_RUNNING, Code.NOT_ADOPTED().text)
             return
         self._log("notice", f"promote {request.ordered}")
         for action in self._pending:
             if isinstance(action, Demote):  # the later order counts
-                action.hand_over = None
+                action.handover = None
         self.replica.promote(now_ms, now_ms + int(request.timeout_ms * PROMOTE_SHARE), time.time_ns() // 1_000_000)
         self._pending.append(Promote(request, now_ms))
 
     def _demote(self, request: Request, now_ms: int) -> None:
         self._log("notice", f"demote {request.ordered}")
-        demote = Demote(request, now_ms, HandOver(self.replica, now_ms))
+        demote = Demote(request, now_ms, Handover(self.replica, now_ms))
         self._pending.append(demote)
         if node := self._step_down_if_due(demote, now_ms):
             self._log("notice", f"demote: serving until {node} can take over")
 
     def _step_down_if_due(self, demote: Demote, now_ms: int) -> str:
         """Returns the node that the demote still waits for, or ""."""
-        if demote.hand_over is None:
+        if demote.handover is None:
             return ""
-        node = demote.hand_over.waits_for(now_ms)
+        node = demote.handover.awaited_node(now_ms)
         if node and now_ms < demote.step_down_ms:
             return node
         if node:
             self._log("warning", f"demote: {node} cannot take over yet, and the time is up")
-        demote.hand_over = None
+        demote.handover = None
         self._step_down(demote.request, now_ms)
         return ""
 
@@ -162,9 +162,9 @@ class AgentRequests:
             self._refuse_handover(request)
             return
         if any(isinstance(action, Release) for action in self._pending):
-            answer(request.reply, OCF_ERR_GENERIC, "a release is under way")
+            send_reply(request.reply, OCF_ERR_GENERIC, "a release is under way")
             return
-        order = self.pipe.order(adopt=request.fields["settings"])
+        order = self.pipe.request(adopt=request.fields["settings"])
         self._pending.append(Adopt(request, now_ms, order))
 
     def _release(self, request: Request, now_ms: int) -> None:
@@ -173,13 +173,13 @@ class AgentRequests:
             self._refuse_handover(request)
             return
         self._log("notice", f"release {request.ordered}")
-        self.orders.enabled = False  # the guardian deletes what Pacemaker has: nothing may be written after that
+        self.guardian.enabled = False  # the guardian deletes what Pacemaker has: nothing may be written after that
         self._step_down(request, now_ms)
         self._pending.append(Release(request, now_ms))
 
     @staticmethod
     def _refuse_handover(request: Request) -> None:
-        answer(request.reply, OCF_ERR_ARGS, "started by Pacemaker, not outside: it cannot be adopted or released")
+        send_reply(request.reply, OCF_ERR_ARGS, "started by Pacemaker, not outside: it cannot be adopted or released")
 
     def _allow_promotion(self, allowed: bool) -> None:
         self.replica.environment = self.replica.environment._replace(adopted=allowed)
@@ -190,16 +190,16 @@ class AgentRequests:
         self._allow_promotion(self.adopted)
         self._log("notice", f"adopted by resource {name}" if name else "released: goes on without Pacemaker")
         if name is None:
-            self.orders.enabled = False
+            self.guardian.enabled = False
         else:
-            self.orders.begin(name)
+            self.guardian.begin(name)
 
     # --- Requests that are answered at once ---
 
     def _monitor(self, request: Request, now_ms: int) -> None:
         if request.fields.get("probe") is True:
             # A probe may find a running primary that Pacemaker did not know. Without a score it would be demoted.
-            self.orders.repeat_score()
+            self.guardian.resend_score()
         settings = request.fields.get("settings")
         if settings is not None:
             # New values mean that Pacemaker forgot a reload, because it computed a new transition in between.
@@ -209,14 +209,14 @@ class AgentRequests:
             elif self._resource_parameters != settings:
                 self.pipe.send(reload=settings)
             self._resource_parameters = settings
-        answer(request.reply, *self.monitor(now_ms), role=self.replica.role)
+        send_reply(request.reply, *self.monitor(now_ms), role=self.replica.role)
 
     def monitor(self, now_ms: int) -> Outcome:
         replica = self.replica
         if not self.adopted:
             return OCF_NOT_RUNNING, Code.NOT_ADOPTED().text
         if replica.deposed:
-            self.orders.on_failure()
+            self.guardian.on_failure()
             return OCF_FAILED_PROMOTED, replica.failure or "another node is primary"
         # A primary that renews its epoch is a candidate for a moment, and still promoted for Pacemaker.
         renewing = replica.candidate is not None and not any(isinstance(action, Promote) for action in self._pending)
@@ -236,21 +236,21 @@ class AgentRequests:
                 nodes = request.fields.get(operation)
                 if isinstance(nodes, list) and nodes and all(type(node) is str for node in nodes):
                     self._log("debug", f"notify: {kind:.20}-{operation:.20} of {', '.join(nodes):.400}")
-        answer(request.reply, OCF_SUCCESS)
+        send_reply(request.reply, OCF_SUCCESS)
 
     def _reload(self, request: Request, now_ms: int) -> None:
         """The guardian checks the parameters, and sends back the settings that follow from them."""
         self._resource_parameters = request.fields["settings"]
         self.pipe.send(reload=self._resource_parameters)
-        answer(request.reply, OCF_SUCCESS)
+        send_reply(request.reply, OCF_SUCCESS)
 
     def _status(self, request: Request, now_ms: int) -> None:
         """Only tests ask this."""
-        answer(request.reply, OCF_SUCCESS, status=summary(self.replica, now_ms))
+        send_reply(request.reply, OCF_SUCCESS, status=summary(self.replica, now_ms))
 
     # --- After every turn ---
 
-    def answer_finished(self, now_ms: int) -> None:
+    def reply_to_finished(self, now_ms: int) -> None:
         self._pending = [action for action in self._pending if not self._answered(action, now_ms)]
 
     def _answered(self, action: PendingAction, now_ms: int) -> bool:
@@ -259,7 +259,7 @@ class AgentRequests:
         outcome = action.outcome(self, late=now_ms >= action.deadline_ms)
         if outcome is None:
             return False
-        answer(action.reply, *outcome)
+        send_reply(action.reply, *outcome)
         return True
 
 
@@ -283,11 +283,11 @@ class Promote(PendingAction):
     """
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
-        role, settled = agent.replica.role, late or agent.orders.score_written
+        role, settled = agent.replica.role, late or agent.guardian.score_written
         if role == Role.PRIMARY and settled:
             return OCF_SUCCESS, ""
         if late or (role == Role.BACKUP and settled):
-            agent.orders.on_failure()
+            agent.guardian.on_failure()
             return OCF_ERR_GENERIC, agent.replica.failure or "not promoted in the time given"
         return None
 
@@ -295,14 +295,14 @@ class Promote(PendingAction):
 class Demote(PendingAction):
     """Waits for the score for the same reason. Before that, it may wait for a successor."""
 
-    def __init__(self, request: Request, now_ms: int, hand_over: HandOver):
+    def __init__(self, request: Request, now_ms: int, hand_over: Handover):
         super().__init__(request, now_ms)
         self.request = request
-        self.hand_over: HandOver | None = hand_over  # None once that wait is over
-        self.step_down_ms = now_ms + int(request.timeout_ms * HAND_OVER_SHARE)
+        self.handover: Handover | None = hand_over  # None once that wait is over
+        self.step_down_ms = now_ms + int(request.timeout_ms * HANDOVER_SHARE)
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
-        demoted = agent.replica.role == Role.BACKUP and agent.orders.score_written
+        demoted = agent.replica.role == Role.BACKUP and agent.guardian.score_written
         return (OCF_SUCCESS, "") if demoted or late else None
 
 
@@ -329,7 +329,7 @@ class Release(PendingAction):
 
     def outcome(self, agent: AgentRequests, late: bool) -> Outcome | None:
         if not self._order and agent.replica.role == Role.BACKUP:
-            self._order = agent.pipe.order(release=True)
+            self._order = agent.pipe.request(release=True)
         if not late and (not self._order or agent.pipe.is_pending(self._order)):
             return None
         if not agent.adopted:
@@ -338,22 +338,22 @@ class Release(PendingAction):
         return OCF_ERR_GENERIC, f"release was not carried out: {why}"
 
 
-def answer(reply: Reply, code: int, reason: str = "", **more: Any) -> None:
+def send_reply(reply: Reply, code: int, reason: str = "", **more: Any) -> None:
     reply(pack({"v": VERSION, "rc": code, "reason": reason, **more}))
 
 
 def _read(frame: bytes, reply: Reply) -> Request:
-    """Raises BadFrame."""
+    """Raises InvalidFrame."""
     found = unpack(frame, FRAME_BYTES_MAX, REQUEST_ITEMS_MAX)
     if not isinstance(found, dict) or found.get("v") != VERSION:
-        raise BadFrame(f"a request is a map with v: {VERSION}; agent and daemon are of different versions")
+        raise InvalidFrame(f"a request is a map with v: {VERSION}; agent and daemon are of different versions")
     timeout_ms = found.get("timeout_ms")
     if type(timeout_ms) is not int or not 0 < timeout_ms <= TIMEOUT_MS_MAX:
-        raise BadFrame(f"timeout_ms must be a whole number from 1 to {TIMEOUT_MS_MAX}")
+        raise InvalidFrame(f"timeout_ms must be a whole number from 1 to {TIMEOUT_MS_MAX}")
     if found.get("action") in ("reload", "adopt") or found.get("settings") is not None:
         settings = found.get("settings")
         if not isinstance(settings, dict) or not all(
             type(name) is str and (value is None or type(value) is str) for name, value in settings.items()
         ):
-            raise BadFrame("settings must be a map of texts")
+            raise InvalidFrame("settings must be a map of texts")
     return Request(found, timeout_ms, reply)

@@ -17,11 +17,11 @@ import zmq
 
 from food import __version__
 from food.conditions.catalog import Code
-from food.core import turn
+from food.core import iteration
 from food.core.environment import Environment
-from food.core.memory_budget import LEAN_BYTES, MemoryBudget
-from food.core.messages import Ack, Ended, Message
-from food.core.quota import in_mib
+from food.core.memory_budget import LOW_MEMORY_BYTES, MemoryBudget
+from food.core.messages import Ack, Goodbye, Message
+from food.core.quota import format_mib
 from food.core.ready import Save, Severity
 from food.core.replica import Replica
 from food.core.replica_state import ReplicaState
@@ -29,27 +29,27 @@ from food.core.state import growth
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import Result, State
 from food.daemon.agent_requests import AgentRequests
-from food.daemon.ceiling import Ceiling
 from food.daemon.clients.requests import ClientRequest, ClientRequests
 from food.daemon.clock import Clock, monotonic_ms
 from food.daemon.compat import guardian_conditions
 from food.daemon.former_store import FormerStore
-from food.daemon.guardian_orders import GuardianOrders
+from food.daemon.guardian_client import GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
+from food.daemon.memory_pressure import MemoryPressure
 from food.daemon.net.dropped_frames import DroppedFrames
 from food.daemon.net.transport import BATCH_MAX, Transport
 from food.daemon.net.wire import LENIENT, decode, encode
-from food.daemon.rounds import Rounds
+from food.daemon.read_rounds import ReadRounds
 from food.daemon.status import keys_text
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.store import Store, quarantine
-from food.daemon.ticks import LIMIT_MS_MIN, Ticks
+from food.daemon.ticks import LIMIT_MS_MIN, TickScheduler
 from food.shared import memory
-from food.shared.codec import BadFrame
+from food.shared.codec import InvalidFrame
 from food.shared.encryption_keys import DaemonKeys
 from food.shared.guardian_packets import Hello, Keys
 from food.shared.logger import Logger
-from food.shared.plurals import counted
+from food.shared.plurals import pluralize
 
 BEAT_EVERY = 16  # requests or answers of clients; each may take a millisecond
 REMIND_MS = 3_000  # well within a donor's SOURCE_IDLE_MS
@@ -60,10 +60,10 @@ CALM_BYTES_MAX = 64 * 1024  # of writing between two measurements. Beyond it, ti
 
 
 class Daemon:
-    """Carries out the core's effects (`Shell` in food/core/turn.py)."""
+    """Carries out the core's effects (`Shell` in food/core/iteration.py)."""
 
-    def __init__(self, pipe: GuardianPipe, hello: Hello, *, lean: bool = False):
-        """`hello` is the guardian's first packet. `lean` is the Store's. Raises StoreBroken, CannotListen."""
+    def __init__(self, pipe: GuardianPipe, hello: Hello, *, low_memory: bool = False):
+        """`hello` is the guardian's first packet. `low_memory` is the Store's. Raises StoreBroken, CannotListen."""
         self._settings = hello["settings"]
         self._node = hello["node"]
         self._addresses = hello["nodes"]  # of the cluster's nodes, and of members that left Corosync
@@ -74,11 +74,11 @@ class Daemon:
         self._dropped = DroppedFrames()
         self._space_checked_ms, self._space_checked_bytes = -SPACE_CHECK_MS, 0
         self._data_dir = Path(self._settings["data_dir"])
-        self._limits, self._ceiling = memory.limits(), Ceiling()
+        self._limits, self._ceiling = memory.limits(), MemoryPressure()
         self._warn_below_history_mib = float("inf")
-        if lean:
+        if low_memory:
             self._logger.warning("the last start did not finish, perhaps for lack of memory: starting without history")
-        self._store = self._open_store(lean)
+        self._store = self._open_store(low_memory)
         self._former = FormerStore(self._settings, bool(hello.get("had_store")))
         address = self._settings.get("address") or self._addresses[self._node]
         run_dir = Path(self._settings["run_dir"])
@@ -94,18 +94,18 @@ class Daemon:
         environment = Environment(
             tuple(sorted(self._addresses)), self._settings["isolation_ms"], log_version=LOG_VERSION
         )
-        environment = environment._replace(way_back=self._former.way_back)
+        environment = environment._replace(recovery_commands=self._former.recovery_commands)
         local = ReplicaState(recovered, secrets.token_hex(8) + LENIENT, environment, self._store.budget)
         self._members = local.log.members  # the list that `_addresses` was made for
         self.replica = Replica(local, now_ms)
-        self._ticks = Ticks(self.replica, now_ms)
-        self._rounds = Rounds(local)
+        self._ticks = TickScheduler(self.replica, now_ms)
+        self._rounds = ReadRounds(local)
         local.feed_watchdog = self._feed_watchdog  # not while it replays the log: that is part of the start
         self._transport.authenticator.is_users_key = lambda key: key in local.state.access.by_key
         external = bool(self._settings.get("external"))
         log = self._logger.log
-        self._orders = GuardianOrders(self.replica, pipe, self._settings["id"], log, now_ms, external=external)
-        self._orders.complaints = guardian_conditions(hello)
+        self._orders = GuardianClient(self.replica, pipe, self._settings["id"], log, now_ms, external=external)
+        self._orders.guardian_conditions = guardian_conditions(hello)
         self._agent_requests = AgentRequests(self.replica, pipe, self._orders, log, external=external)
         self._client_requests = ClientRequests(self.replica, self._transport, self._store, self._dropped)
         self._client_requests.failures = hello.get("failures", 0)
@@ -114,14 +114,14 @@ class Daemon:
         keys, last = len(local.state.rows), local.log.last.index
         self._logger.notice(
             f"up: food {__version__}, store {local.store}, start {local.starts}, epoch {local.promise.number},"
-            f" log to {last}, committed to {local.commit}, {counted(keys, 'key', grouped=False)}, on {address}"
+            f" log to {last}, committed to {local.commit}, {pluralize(keys, 'key', grouped=False)}, on {address}"
         )
         self._report_keys()
 
-    def _open_store(self, lean: bool) -> Store:
+    def _open_store(self, low_memory: bool) -> Store:
         """If the store cannot be trusted, this node starts again as a learner with an empty one."""
         try:
-            return Store(self._data_dir, self._node, self._feed_watchdog, self._budget(), lean=lean)
+            return Store(self._data_dir, self._node, self._feed_watchdog, self._budget(), low_memory=low_memory)
         except StoreCorrupt as error:
             self._quarantine(str(error))
             return Store(self._data_dir, self._node, self._feed_watchdog, self._budget())
@@ -131,11 +131,11 @@ class Daemon:
 
     def _share_memory(self) -> MemoryBudget:
         local = self.replica.local
-        budget = self._budget().beside(growth.size(local.state))
-        if self._orders.lean:
-            budget = budget.when_short()
+        budget = self._budget().for_state_size(growth.size(local.state))
+        if self._orders.low_memory:
+            budget = budget.for_low_memory()
         if self._store.defragmenting:
-            budget = budget.keeping(budget.history, min(budget.kept_log, LEAN_BYTES))
+            budget = budget.with_retention(budget.history, min(budget.kept_log, LOW_MEMORY_BYTES))
         local.budget = self._store.budget = budget
         self._warn_if_history_limited(budget.history // MIB)
         return budget
@@ -172,10 +172,10 @@ class Daemon:
         while not self._stopping:
             ready = transport.wait(self._sleep_s())
             now_ms = self._clock.read()
-            ticks.begin_turn(now_ms)
-            if ticks.calm:  # after its long sleep, a save that is slow must have the watchdog's whole time
+            ticks.begin_iteration(now_ms)
+            if ticks.idle:  # after its long sleep, a save that is slow must have the watchdog's whole time
                 self._feed_watchdog()
-            self._client_requests.begin_turn()
+            self._client_requests.begin_iteration()
             self._receive(ready, now_ms)
             # A loaded daemon has a thousand turns a second, and most need no tick. The agent's actions do not wait.
             ticking = ticks.is_due() or agent_requests.busy or not ready.isdisjoint(urgent)
@@ -189,9 +189,9 @@ class Daemon:
                 self._update_addresses()
             if ticking or self._orders.role != replica.role:
                 self._former.report(replica, self._pipe, self._logger.error)
-                self._client_requests.notify_seekers(now_ms)
-                self._orders.order_changes(now_ms, acting=agent_requests.busy)
-                agent_requests.answer_finished(now_ms)
+                self._client_requests.notify_primary_waiters(now_ms)
+                self._orders.send_changes(now_ms, acting=agent_requests.busy)
+                agent_requests.reply_to_finished(now_ms)
             self._store.checkpoint_if_due()
             if self._store.defragmenting:
                 self._defragment(ticking)
@@ -201,27 +201,27 @@ class Daemon:
                 self._dropped.log(self._logger.warning, transport.authenticator.refused, now_ms)
                 self._client_requests.denials.log(self._logger.warning, now_ms)
                 if agent_requests.busy:
-                    ticks.stir()
-                ticks.ticked()
-        self.say_last_words()
+                    ticks.wake()
+                ticks.on_tick()
+        self.send_goodbye()
 
     def _sleep_s(self) -> float:
-        if self.replica.local.turn.cut_short or self.replica.watches.cut_short:
+        if self.replica.local.iteration.budget_exhausted or self.replica.watches.budget_exhausted:
             return 0
         if self._rounds.held:
             return min(self._ticks.sleep_s, max(0, self._rounds.due_ms - self._clock.now_ms) / 1000)
         return self._ticks.sleep_s
 
     def _finish_turn(self, now_ms: int) -> None:
-        turn.finish_turn(self.replica, self, now_ms)
-        self._client_requests.end_turn()
+        iteration.finish_iteration(self.replica, self, now_ms)
+        self._client_requests.end_iteration()
         if self._rounds.held and now_ms >= self._rounds.due_ms:
             self._spread(self._rounds.held)
 
-    def say_last_words(self) -> None:
+    def send_goodbye(self) -> None:
         """The last message: one of two members may now go on alone."""
-        for node in self.replica.pair.last_words_go_to():
-            self.send(node, Ended(self.replica.local.incarnation))
+        for node in self.replica.pair.goodbye_recipients():
+            self.send(node, Goodbye(self.replica.local.incarnation))
 
     def _receive(self, ready: set[Any], now_ms: int) -> None:
         transport = self._transport
@@ -246,14 +246,14 @@ class Daemon:
         if transport.monitor.descriptor in ready:
             try:
                 frame, reply = transport.monitor.receive()
-            except BadFrame as error:
+            except InvalidFrame as error:
                 self._dropped.count(f"on monitor.sock: {error}")
             else:
                 self._agent_requests.handle(frame, reply, now_ms)
 
     def _receive_from_clients(self, socket: zmq.Socket[bytes], now_ms: int) -> None:
         requests = 0
-        for frames in self._transport.receive(socket, self._transport.unread):
+        for frames in self._transport.receive(socket, self._transport.reply_backlog):
             requests += (handled := self._client_requests.handle(socket, frames, now_ms))
             self._count_handled(handled)
             if requests >= BATCH_MAX:
@@ -267,7 +267,7 @@ class Daemon:
         self._transport.close()
         self._logger.notice("stopped")
 
-    def retire(self, why: str) -> str:
+    def quarantine_store(self, why: str) -> str:
         """Closes the daemon because its store must not vote any more. Returns the reason for the exit."""
         self.close()
         try:
@@ -281,13 +281,13 @@ class Daemon:
     def _step(self, frame: bytes, now_ms: int) -> None:
         try:
             envelope = decode(frame)
-        except BadFrame as error:
+        except InvalidFrame as error:
             self._dropped.count(f"from a peer: {error}")
             return
         members = self.replica.local.log.members
         if members and envelope.cluster and envelope.cluster != members.cluster:
             self._dropped.count(f"from {envelope.sender.node!r:.40}, which belongs to another cluster")
-            self.replica.peers.on_stranger(envelope.sender.node, envelope.cluster, now_ms)
+            self.replica.peers.on_foreign_message(envelope.sender.node, envelope.cluster, now_ms)
             return
         if type(envelope.message) is Ack:
             self._rounds.on_ack(envelope.sender, envelope.message)
@@ -316,10 +316,10 @@ class Daemon:
                 for error in self._apply_settings():
                     self._logger.error(error)
             if "complaints" in packet:
-                self._orders.complaints = guardian_conditions(packet)
+                self._orders.guardian_conditions = guardian_conditions(packet)
             if "unreported" in packet:
                 unreported = Code.PACEMAKER_TOOL_FAILS(detail=packet["unreported"]) if packet["unreported"] else None
-                self.replica.environment = self.replica.environment._replace(unreported=unreported)
+                self.replica.environment = self.replica.environment._replace(cib_update_error=unreported)
             if "expiries" in packet:
                 self._client_requests.expiries = packet["expiries"]
             if "failures" in packet:
@@ -327,9 +327,9 @@ class Daemon:
             if "paused_s" in packet:
                 self.replica.pair.on_pause(packet["paused_s"])
             if "look" in packet:
-                self._orders.on_look(packet["look"], now_ms)
+                self._orders.on_peer_check(packet["look"], now_ms)
             if "survey" in packet:
-                self._orders.on_survey(packet["survey"], now_ms)
+                self._orders.on_cluster_status(packet["survey"], now_ms)
             if "adopted" in packet:
                 self._agent_requests.on_adopted(packet["adopted"])
             if "keys" in packet:
@@ -384,16 +384,16 @@ class Daemon:
         """Every node checks its own disk. A primary with little space left takes only writes that free some."""
         written_bytes = self._store.written_bytes
         more_bytes = written_bytes - self._space_checked_bytes
-        every_ms = SPACE_CHECK_MS if more_bytes or not self._ticks.calm else SPACE_CHECK_IDLE_MS
+        every_ms = SPACE_CHECK_MS if more_bytes or not self._ticks.idle else SPACE_CHECK_IDLE_MS
         if now_ms - self._space_checked_ms < every_ms and more_bytes < SPACE_CHECK_BYTES:
             return
         self._space_checked_ms, self._space_checked_bytes = now_ms, written_bytes
         self._check_memory(now_ms)
         self._share_memory()
         environment, space = self.replica.environment, self._store.measure_space()
-        if self._store.history.complaint:
-            self._logger.warning(self._store.history.complaint)
-            self._store.history.complaint = ""
+        if self._store.history.warning:
+            self._logger.warning(self._store.history.warning)
+            self._store.history.warning = ""
         left, reserve = space.left_bytes // MIB, space.reserve_bytes // MIB
         text = f"{left} MiB are left for {self._data_dir} on {self._node}, {reserve} are reserved"
         if space.low and not environment.no_space:
@@ -404,28 +404,28 @@ class Daemon:
         self.replica.environment = environment._replace(no_space=no_space, sweep_due=self._store.sweep_due)
         self._orders.inodes = Code.FEW_INODES(directory=self._data_dir) if space.few_inodes else None
         if more_bytes > CALM_BYTES_MAX or self._ceiling.size is not None:
-            self._ticks.stir()
+            self._ticks.wake()
 
     def _defragment(self, ticking: bool) -> None:
-        self._ticks.stir()
-        self._store.defragment_some()
+        self._ticks.wake()
+        self._store.defragment_step()
         if ticking and self._store.sweep_due:
             self._share_memory()
             self.replica.environment = self.replica.environment._replace(sweep_due=True)
             self.replica.local.flush_soon()
 
     def _check_memory(self, now_ms: int) -> None:
-        local, left = self.replica.local, self._limits.left(memory.use())
+        local, left = self.replica.local, self._limits.headroom(memory.current_usage())
         self._ceiling.check(local, left, now_ms)
         self._client_requests.memory.memory_left = left
-        self._orders.lean = now_ms < self._ceiling.lean_until_ms
-        before, ceiling = local.environment.ceiling, self._ceiling.size
+        self._orders.low_memory = now_ms < self._ceiling.low_memory_until_ms
+        before, ceiling = local.environment.low_memory_quota, self._ceiling.size
         if ceiling is not None and before is None:
             text = f"{max(0, left) // MIB} of {local.budget.memory // MIB} MiB are left"
-            self._logger.warning(f"short of memory: {text}; the store may not grow beyond {in_mib(ceiling)}")
+            self._logger.warning(f"short of memory: {text}; the store may not grow beyond {format_mib(ceiling)}")
         elif ceiling is None and before is not None:
             self._logger.notice("there is enough memory again")
-        self.replica.environment = local.environment._replace(ceiling=ceiling)
+        self.replica.environment = local.environment._replace(low_memory_quota=ceiling)
 
     # --- Shell: what the core wants done ---
 
@@ -462,16 +462,16 @@ class Daemon:
         if address := self._transport.send(node, self._encode(message)):
             self._logger.warning(f"lost the connection to {node}: using another link, {address}")
 
-    def answer(self, request: object, result: Result) -> None:
+    def reply(self, request: object, result: Result) -> None:
         assert isinstance(request, ClientRequest)  # the core does not know what it passes back
         if result.status == "busy":  # ticks may have to make room, or sort the history
-            self._ticks.stir()
-        self._client_requests.answer(request, result)
+            self._ticks.wake()
+        self._client_requests.reply(request, result)
         self._count_handled()
 
     def log_line(self, severity: Severity, text: str) -> None:
         if severity != "debug":  # the other lines mark a change of state, which may need ticks to go on
-            self._ticks.stir()
+            self._ticks.wake()
         self._logger.log(severity, text)
 
     def _encode(self, message: Message) -> bytes:

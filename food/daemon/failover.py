@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from food.conditions.catalog import Code, Condition
 from food.core import quorum
-from food.core.membership import IN_SYNC_ENTRIES, admission_command
+from food.core.membership import IN_SYNC_ENTRIES, join_command
 from food.core.messages import Member, MemberList
 from food.core.peers import Peer
 from food.core.primary import Primary
 from food.core.replica import Replica
-from food.daemon.food_state import why_writes_wait
+from food.daemon.food_state import write_stall_condition
 
 
-def obstacles(replica: Replica, now_ms: int) -> dict[str, Condition | None] | None:
+def failover_blockers(replica: Replica, now_ms: int) -> dict[str, Condition | None] | None:
     """Return, for each member's node, why its loss would stop writes, or None if food sees no reason.
 
     None if this node is not the primary, or if the cluster is meant to have only one member.
@@ -27,12 +27,12 @@ def obstacles(replica: Replica, now_ms: int) -> dict[str, Condition | None] | No
     if len(members.members) == 1:
         node, away = replica.local.member.node, ", ".join(members.away)
         return {node: Code.BLOCKED_ALONE(node=node, peers=away)}
-    outlook = Outlook(replica, primary, members, now_ms)
-    stuck = replica.standstill.why if replica.standstill.explains else None
+    outlook = FailoverAssessment(replica, primary, members, now_ms)
+    stuck = replica.commit_stall.why if replica.commit_stall.has_specific_cause else None
     return {outlook.name(member): outlook.without(member) or stuck for member in members.members}
 
 
-class Outlook:
+class FailoverAssessment:
     """What the primary of two or more members knows of them at one moment."""
 
     def __init__(self, replica: Replica, primary: Primary, members: MemberList, now_ms: int):
@@ -57,10 +57,10 @@ class Outlook:
         one_of_two = len(rest) == 1
         if one_of_two and (why := missing[0] if missing else self._why_never_alone(*rest)):
             return why
-        if not one_of_two and not quorum.holds(self._members.stores, voting):
+        if not one_of_two and not quorum.has_majority(self._members.stores, voting):
             return Code.BLOCKED_NO_MAJORITY(causes="; ".join(map(str, missing)))
         if lost.store != self._own:  # the primary stays, and of two it must be able to prove the other one's end
-            return self._replica.obstacle(self._now_ms) if one_of_two else None
+            return self._replica.failover_blocker(self._now_ms) if one_of_two else None
         first, *others = dict.fromkeys(_why_no_successor(self._replica.peers.known[store]) for store in voting)
         return first.followed_by(*others) if first and all(others) else None
 
@@ -75,27 +75,27 @@ class Outlook:
             return None
         replica, node = self._replica, self.name(member)
         peer = replica.peers.known.get(member.store)
-        if peer is None or self._now_ms - peer.asked_ms > replica.environment.isolation_ms:
+        if peer is None or self._now_ms - peer.polled_ms > replica.environment.isolation_ms:
             return self._why_silent(node)
         if member.store in replica.peers.not_voting:
             return Code.BLOCKED_DIVERGED(node=node)
-        if not peer.answer.matched and self._primary.behind(member.store) > IN_SYNC_ENTRIES:
+        if not peer.reply.matched and self._primary.lag_entries(member.store) > IN_SYNC_ENTRIES:
             return Code.BLOCKED_CATCHING_UP(node=node)
         return None
 
     def _why_silent(self, node: str) -> Condition:
         replica = self._replica
         if node not in replica.local.nodes:
-            return Code.BLOCKED_DEPARTED(node=node, with_remedy=not why_writes_wait(replica))
+            return Code.BLOCKED_DEPARTED(node=node, with_remedy=not write_stall_condition(replica))
         others = (peer for store, peer in replica.peers.known.items() if store not in self._members.stores)
         if any(peer.member.node == node for peer in others):
-            command = admission_command(self._members, node)
-            return Code.BLOCKED_NEW_STORE(node=node, command=command, with_remedy=not why_writes_wait(replica))
+            command = join_command(self._members, node)
+            return Code.BLOCKED_NEW_STORE(node=node, command=command, with_remedy=not write_stall_condition(replica))
         return Code.BLOCKED_SILENT(node=node)
 
 
 def _why_no_successor(peer: Peer) -> Condition | None:
     """Return why this backup could not replace the primary. An older version sends no obstacle, only its score."""
-    if peer.answer.obstacle:
-        return Condition.parse(peer.answer.obstacle_code, peer.answer.obstacle)
-    return Code.BLOCKED_NO_SCORE(node=peer.member.node) if peer.answer.score is None else None
+    if peer.reply.failover_blocker:
+        return Condition.parse(peer.reply.failover_blocker_code, peer.reply.failover_blocker)
+    return Code.BLOCKED_NO_SCORE(node=peer.member.node) if peer.reply.score is None else None

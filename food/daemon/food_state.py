@@ -15,11 +15,11 @@ from food.core.messages import Member
 from food.core.replica import Replica
 from food.shared.restore_leases import RESTORE_LEASES
 
-TROUBLES_MAX, TEXT_CHARS_MAX = 16, 1_000  # they travel with every answer to another node
+CONDITIONS_MAX, TEXT_CHARS_MAX = 16, 1_000  # they travel with every answer to another node
 AFTER_COMMA = (Code.QUOTA_REACHED, Code.IMPORT_UNFINISHED, Code.NO_SPACE)  # short enough to continue a clause
 
 
-def line(conditions: Sequence[Condition]) -> str:
+def format_food_state(conditions: Sequence[Condition]) -> str:
     """Join conditions into the text of food-state."""
     text = conditions[0].text
     for previous, condition in pairwise(conditions):
@@ -27,14 +27,14 @@ def line(conditions: Sequence[Condition]) -> str:
     return text
 
 
-def troubles(conditions: Sequence[Condition]) -> tuple[Condition, ...]:
+def conditions_for_peers(conditions: Sequence[Condition]) -> tuple[Condition, ...]:
     """Return the conditions that are not OK, cut to the size that other nodes receive."""
     found = [condition for condition in conditions if condition.severity is not Severity.OK]
-    return tuple(Condition(one.code, one.text[:TEXT_CHARS_MAX], one.kind) for one in found[:TROUBLES_MAX])
+    return tuple(Condition(one.code, one.text[:TEXT_CHARS_MAX], one.kind) for one in found[:CONDITIONS_MAX])
 
 
 def summary(replica: Replica, now_ms: int) -> str:
-    return line(core_conditions(replica, now_ms))
+    return format_food_state(core_conditions(replica, now_ms))
 
 
 def core_conditions(replica: Replica, now_ms: int) -> list[Condition]:
@@ -65,7 +65,7 @@ def _role_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
         if replica.environment.unpromoted:
             yield replica.environment.unpromoted
         return
-    if why := why_writes_wait(replica):
+    if why := write_stall_condition(replica):
         yield why
         return
     away, members = [*_away_conditions(replica, now_ms)], len(replica.local.voters)
@@ -79,10 +79,10 @@ def _role_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
     yield from (renamed_condition(replica, former, node, now_ms) for former, node in renamed_members(replica).items())
 
 
-def why_writes_wait(replica: Replica) -> Condition | None:
+def write_stall_condition(replica: Replica) -> Condition | None:
     """Return why this primary acknowledges no writes. If members are silent, its score's reason has the remedy."""
-    standstill, reason = replica.standstill, replica.desired_score.reason
-    return reason if not standstill.explains and reason.kind is Kind.WRITES else standstill.why
+    standstill, reason = replica.commit_stall, replica.desired_score.reason
+    return reason if not standstill.has_specific_cause and reason.kind is Kind.WRITES else standstill.why
 
 
 # --- Members that are away, have left Corosync, or were renamed ---
@@ -99,10 +99,10 @@ def _away_conditions(replica: Replica, now_ms: int) -> Iterator[Condition]:
         peer = next((peer for peer in replica.peers.known.values() if peer.member.node == node), None)
         if node not in replica.local.nodes:
             yield Code.AWAY_MEMBER_DEPARTED(node=node)
-        elif peer and now_ms - peer.asked_ms <= replica.environment.isolation_ms:
+        elif peer and now_ms - peer.polled_ms <= replica.environment.isolation_ms:
             yield Code.MEMBER_AWAY(node=node, state=Code.CATCHING_UP())
         else:
-            yield Code.MEMBER_AWAY(node=node, state=(replica.pair.how_ended(peer) if peer else "") or "away")
+            yield Code.MEMBER_AWAY(node=node, state=(replica.pair.termination_cause(peer) if peer else "") or "away")
 
 
 def departed_members(replica: Replica) -> list[str]:
@@ -127,8 +127,8 @@ def renamed_condition(replica: Replica, former: str, node: str, now_ms: int, *, 
     answering = replica.peers.recent(now_ms, replica.environment.isolation_ms)
     peers = [answering[store] for store in local.voters if store in answering]
     leaders = [local.member.node] if replica.primary else [peer.member.node for peer in peers if peer.accepts_writes]
-    successors = [peer for peer in peers if peer.answer.matched and peer.answer.score]
-    has_successor = bool(successors) if replica.primary else local.listed
+    successors = [peer for peer in peers if peer.reply.matched and peer.reply.score]
+    has_successor = bool(successors) if replica.primary else local.is_voter
     can_work = {*local.voters} <= {local.store, *answering} and (node not in leaders or has_successor)
     first = "move the role away, " if node in leaders else ""
     return Code.MEMBER_RENAMED(node=node, former=former, first=first, with_remedy=with_remedy and can_work)

@@ -1,7 +1,7 @@
 """Whether this node had a store of a founded cluster, and the commands that bring it back.
 
-The guardian remembers that across starts (food/guardian/startup/had_store.py). A store that was set aside shows it,
-too, also where there is no guardian. The core then founds no cluster by itself (food/core/promotion_score.py).
+The guardian remembers that across starts (food/guardian/startup/bootstrap_record.py). A store that was set aside shows
+it, too, also where there is no guardian. The core then founds no cluster by itself (food/core/promotion_score.py).
 """
 
 from __future__ import annotations
@@ -14,28 +14,28 @@ from typing import Any
 from food.conditions.catalog import Code
 from food.core.replica import Replica
 from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.storage.store import last_set_aside
+from food.daemon.storage.store import latest_quarantined
 
 
 class FormerStore:
     def __init__(self, settings: Mapping[str, Any], noted: bool):
         """To be made once the store is open. `noted`: whether the guardian remembers one."""
-        aside = last_set_aside(Path(settings["data_dir"]))
-        self.way_back = way_back(settings, aside) if noted or aside else ""  # for `Environment`
+        aside = latest_quarantined(Path(settings["data_dir"]))
+        self.recovery_commands = recovery_commands(settings, aside) if noted or aside else ""  # for `Environment`
         self._noted = noted
         self._logged = False
 
     def report(self, replica: Replica, pipe: GuardianPipe, log: Callable[[str], None]) -> None:
         """Has the guardian note a store as soon as it holds a log, and logs the commands once."""
-        if not self._noted and (self.way_back or replica.local.log.members):
+        if not self._noted and (self.recovery_commands or replica.local.log.members):
             self._noted = True
             pipe.send(had_store=True)
-        if self.way_back and not self._logged and replica.desired_score.reason.code is Code.ALL_STORES_LOST:
+        if self.recovery_commands and not self._logged and replica.desired_score.reason.code is Code.ALL_STORES_LOST:
             self._logged = True
             log(replica.desired_score.why)
 
 
-def way_back(settings: Mapping[str, Any], aside: Path | None) -> str:
+def recovery_commands(settings: Mapping[str, Any], aside: Path | None) -> str:
     """Files are moved, not directories: data_dir may be a mount point, or hold the old store in a subdirectory.
 
     The new, empty store has to go first: SQLite would apply its write-ahead log to the old database.

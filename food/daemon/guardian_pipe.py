@@ -10,7 +10,7 @@ import json
 import socket
 from typing import Any, Unpack
 
-from food.shared.guardian_packets import Hello, Order, ToDaemon, ToGuardian
+from food.shared.guardian_packets import GuardianRequest, Hello, ToDaemon, ToGuardian
 
 PACKET_BYTES_MAX = 64 * 1024
 HEARTBEAT_MS = 50
@@ -19,7 +19,7 @@ TEXT_CHARS_MAX = 2_000  # so that every packet stays below PACKET_BYTES_MAX
 EXIT_REASON_MS = 500  # how long an exiting daemon waits for a guardian that is slow to read
 
 
-class GuardianGone(Exception):
+class GuardianExited(Exception):
     """The guardian has ended. The daemon must not run without one."""
 
 
@@ -64,13 +64,13 @@ class GuardianPipe:
         except ConnectionError:
             data = b""
         if not data:
-            raise GuardianGone("the guardian is gone")
+            raise GuardianExited("the guardian is gone")
         packet: ToDaemon = json.loads(data)
         return packet
 
     # --- Sending: never waits, except for the reason of an exit ---
 
-    def order(self, **fields: Unpack[Order]) -> int:
+    def request(self, **fields: Unpack[GuardianRequest]) -> int:
         """Sends an order, and returns its number."""
         self._last_order += 1
         self._unconfirmed.add(self._last_order)
@@ -87,7 +87,7 @@ class GuardianPipe:
 
     def send(self, **fields: Unpack[ToGuardian]) -> None:
         if len(self._unsent) >= UNSENT_MAX:
-            raise GuardianGone(f"the guardian left {UNSENT_MAX} packets unread")
+            raise GuardianExited(f"the guardian left {UNSENT_MAX} packets unread")
         self._unsent.append({name: _shortened(value) for name, value in fields.items()})
         self._flush()
 
@@ -111,7 +111,7 @@ class GuardianPipe:
             except (BlockingIOError, TimeoutError):
                 return
             except OSError:
-                raise GuardianGone("the guardian is gone") from None
+                raise GuardianExited("the guardian is gone") from None
             self._unsent.pop(0)
 
 

@@ -9,17 +9,23 @@ from dataclasses import replace
 
 from food import __version__
 from food.conditions.catalog import Code, Condition
-from food.core.membership import admission_command
+from food.core.membership import join_command
 from food.core.messages import Member
 from food.core.peers import Peer
 from food.core.replica import Replica
 from food.core.replica_state import ReplicaState
-from food.core.snapshot import Progress
+from food.core.snapshot import SnapshotProgress
 from food.core.state import growth
-from food.core.state.imports import GIVING_UP
+from food.core.state.imports import ABORTING
 from food.core.state.machine import State
-from food.daemon.failover import obstacles
-from food.daemon.food_state import away_nodes, departed_members, renamed_condition, renamed_members, why_writes_wait
+from food.daemon.failover import failover_blockers
+from food.daemon.food_state import (
+    away_nodes,
+    departed_members,
+    renamed_condition,
+    renamed_members,
+    write_stall_condition,
+)
 from food.daemon.net.transport import Transport
 from food.shared import memory
 from food.shared.encryption_keys import DaemonKeys
@@ -30,8 +36,8 @@ ESTIMATE_AFTER_MS = 1_000  # of a snapshot; before that its speed says little
 
 
 def store_text(local: ReplicaState, condition: str = "") -> str:
-    """Names this process in Pacemaker. One of two members reads it of the other one: `read_process` in
-    food/guardian/keepers/look.py.
+    """Names this process in Pacemaker. One of two members reads it of the other one: `parse_store_attribute` in
+    food/guardian/controllers/peer_check.py.
 
     `condition` is "external" for a process that was started outside Pacemaker, which a stop does not end, or "ended".
     """
@@ -47,8 +53,8 @@ def node_status(replica: Replica, transport: Transport, now_ms: int) -> NodeStat
     """Return the status of this node, the primary and every member. The caller adds the request counters."""
     local, environment, limit = replica.local, replica.environment, replica.quota.limit
     members, state = local.log.members, local.state
-    blockers = obstacles(replica, now_ms) or {}
-    promoting = f"being promoted: {replica.candidate.missing()}" if replica.candidate else ""
+    blockers = failover_blockers(replica, now_ms) or {}
+    promoting = f"being promoted: {replica.candidate.describe_wait()}" if replica.candidate else ""
     reason = replica.desired_score.reason.followed_by(promoting, environment.unpromoted)
     return NodeStatus(
         node=local.member.node,
@@ -72,7 +78,7 @@ def node_status(replica: Replica, transport: Transport, now_ms: int) -> NodeStat
         votes=not replica.divergence.reason,
         member_list=members.number if members else 0,
         member_list_pending=local.members_pending,
-        had_store=None if members else bool(environment.way_back),
+        had_store=None if members else bool(environment.recovery_commands),
         members=tuple(_member(replica, transport, member, now_ms) for member in _nodes(replica)),
         score=replica.desired_score.score,
         why=reason.text,
@@ -86,18 +92,18 @@ def node_status(replica: Replica, transport: Transport, now_ms: int) -> NodeStat
         quota_remedy=limit.remedy,
         full=replica.quota.full,
         no_space=environment.no_space or None,
-        resident_bytes=memory.use().resident,
+        resident_bytes=memory.current_usage().resident,
         memory_limit_bytes=local.budget.memory,
         keys=keys_text(transport.keys),
         plaintext=transport.keys is None,
-        refused=dict(transport.authenticator.lately),
+        refused=dict(transport.authenticator.recent_refusals),
     )
 
 
 def _importing(state: State) -> Importing | None:
     if not state.importing:
         return None
-    return Importing(len(state.rows), state.imported.keys, state.imported.phase == GIVING_UP)
+    return Importing(len(state.rows), state.imported.keys, state.imported.phase == ABORTING)
 
 
 def _primary(replica: Replica, transport: Transport) -> PrimaryAddress | None:
@@ -146,7 +152,7 @@ def _member(replica: Replica, transport: Transport, member: Member, now_ms: int)
     elif away:
         state = Code.PEER_AWAY(state=state)
     elif peer and members and not voting:
-        state = Code.PEER_LEARNER(state=state, command=admission_command(members, node), with_remedy=can_change)
+        state = Code.PEER_LEARNER(state=state, command=join_command(members, node), with_remedy=can_change)
     return replace(
         row,
         node=node,
@@ -165,45 +171,47 @@ def _member(replica: Replica, transport: Transport, member: Member, now_ms: int)
 def _can_change_members(replica: Replica, now_ms: int) -> bool:
     """Return whether `foodctl member add`, `remove` and `replace` could succeed now: they need a working primary."""
     if replica.role == Role.PRIMARY:
-        return not why_writes_wait(replica)
+        return not write_stall_condition(replica)
     return any(peer.accepts_writes for peer in replica.peers.recent(now_ms, replica.environment.isolation_ms).values())
 
 
 def _this_node(replica: Replica, endpoint: str, now_ms: int) -> tuple[MemberStatus, Condition]:
-    local, backup, troubles = replica.local, replica.backup, replica.environment.troubles
+    local, backup, troubles = replica.local, replica.backup, replica.environment.conditions
     row = MemberStatus(
         answers=True,
         endpoint=endpoint,
         role=replica.role,
         epoch=local.promise.number,
         last=local.log.last.index,
-        lag=backup.behind if backup else 0,
+        lag=backup.lag_entries if backup else 0,
         score=replica.desired_score.score,
         since_s=(now_ms - replica.role_since_ms) // 1000,
         troubles=tuple(Trouble(trouble.kind, trouble.text) for trouble in troubles),
         trouble_codes=tuple(trouble.code for trouble in troubles),
     )
-    return row, _with_snapshot(replica.desired_score.reason, backup.received_keys if backup else None, now_ms)
+    return row, _with_snapshot(replica.desired_score.reason, backup.snapshot_progress if backup else None, now_ms)
 
 
 def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus, Condition]:
-    answer = peer.answer
-    age_ms = now_ms - peer.asked_ms
-    sent_keys = replica.donor.sent_keys(peer.member.store)
+    answer = peer.reply
+    age_ms = now_ms - peer.polled_ms
+    sent_keys = replica.donor.snapshot_progress(peer.member.store)
     # Fetches do not count for this age: the last answer may be from before the node restarted.
     recent = age_ms <= replica.environment.isolation_ms
     in_sync = answer.matched and recent and not sent_keys
-    if (fetched_ms := replica.donor.fetched_ms(peer.member.store)) is not None:
+    if (fetched_ms := replica.donor.last_fetch_ms(peer.member.store)) is not None:
         age_ms = min(age_ms, now_ms - fetched_ms)  # on a slow link, our questions wait behind the pieces
     lag = max(0, replica.local.log.last.index - answer.last.index)
     if replica.primary:  # since that answer, thousands of writes may have been acknowledged
-        lag = min(lag, replica.primary.behind(peer.member.store))
+        lag = min(lag, replica.primary.lag_entries(peer.member.store))
     state = _with_snapshot(Code.IN_SYNC() if in_sync else Code.CATCHING_UP(), sent_keys, now_ms)
     if differs := _hash_mismatch(replica, peer.member):
         state = Code.PEER_DIVERGED(entry=differs.entry, there=differs.there, here=differs.here)
     answers = age_ms <= replica.environment.isolation_ms
     if not answers:
-        state = Code.PEER_UNREACHABLE(seconds=age_ms // 1000).followed_by(replica.pair.how_ended(peer), separator=", ")
+        state = Code.PEER_UNREACHABLE(seconds=age_ms // 1000).followed_by(
+            replica.pair.termination_cause(peer), separator=", "
+        )
     row = MemberStatus(answers=answers, epoch=answer.promise.number, last=answer.last.index, lag=lag)
     if recent:  # otherwise its process may have exited, and its role, score and conditions are out of date
         row = replace(
@@ -211,8 +219,8 @@ def _other_node(replica: Replica, peer: Peer, now_ms: int) -> tuple[MemberStatus
             role=answer.role,
             score=answer.score,
             since_s=answer.role_age_ms // 1000,
-            troubles=tuple(Trouble(*trouble) for trouble in answer.troubles),
-            trouble_codes=tuple(map(Code.parse, answer.trouble_codes)),
+            troubles=tuple(Trouble(*trouble) for trouble in answer.conditions),
+            trouble_codes=tuple(map(Code.parse, answer.condition_codes)),
         )
     return row, state
 
@@ -222,7 +230,7 @@ def _hash_mismatch(replica: Replica, member: Member) -> HashMismatch | None:
     return HashMismatch(found.index, f"{found.here:016x}", f"{found.there:016x}") if found else None
 
 
-def _with_snapshot(state: Condition, progress: Progress | None, now_ms: int) -> Condition:
+def _with_snapshot(state: Condition, progress: SnapshotProgress | None, now_ms: int) -> Condition:
     if not progress:
         return state
     keys, total, began_ms = progress

@@ -9,27 +9,27 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from food.core.messages import Ack, Answer, Append, Ask, Digest, Heartbeat, Message, Supports
-from food.core.peers import ASK_MS
+from food.core.messages import Ack, Append, Digest, Heartbeat, Message, Poll, PollReply, SupportedVersion
+from food.core.peers import POLL_INTERVAL_MS
 from food.core.primary import HEARTBEAT_MS
 from food.core.replica import Replica
 
 TICK_MS = 20
-CALM_TICK_MS = ASK_MS
+IDLE_TICK_MS = POLL_INTERVAL_MS
 # Between such ticks it looks whether one is needed: in a turn that happens anyway after the first of these times, and
 # after the second at the latest, which lets a heartbeat come first.
 LOOK_MS, LOOK_MS_MAX = 80, HEARTBEAT_MS + TICK_MS
-CALM_AFTER_MS = 1_000
+IDLE_AFTER_MS = 1_000
 HEARD_MS = 2 * HEARTBEAT_MS
 GONE_MS = 10_000  # a member that is silent for so long may stay away for days
 LIMIT_MS_MIN = 1_000  # with a shorter watchdog_ms or isolation_ms it is never calm
-ROUTINE = frozenset({Ask, Answer, Digest, Supports, Append, Heartbeat, Ack})
+ROUTINE = frozenset({Poll, PollReply, Digest, SupportedVersion, Append, Heartbeat, Ack})
 
 
-class Ticks:
+class TickScheduler:
     def __init__(self, replica: Replica, now_ms: int):
         self.watchdog_ms = LIMIT_MS_MIN
-        self.calm = False  # at the last tick
+        self.idle = False  # at the last tick
         self._replica = replica
         self._began_ms = self._now_ms = self._stirred_ms = self._looked_ms = self._tick_ms = now_ms
         self._ask_ms = self._heartbeat_ms = now_ms  # when the next ones are due; in the past if this node sends none
@@ -42,7 +42,7 @@ class Ticks:
             wake_ms = self._heartbeat_ms
         return max(0, wake_ms - self._now_ms) / 1000
 
-    def begin_turn(self, now_ms: int) -> None:
+    def begin_iteration(self, now_ms: int) -> None:
         self._now_ms = now_ms
 
     def is_due(self) -> bool:
@@ -55,7 +55,7 @@ class Ticks:
         self._looked_ms, primary = now_ms, self._replica.primary
         return not self._is_calm() or (primary is not None and primary.leases.needs_tick(now_ms))
 
-    def stir(self) -> None:
+    def wake(self) -> None:
         """Something has happened that is not routine, and may need ticks to go on."""
         self._stirred_ms = self._now_ms
         self._tick_ms = min(self._tick_ms, self._now_ms + TICK_MS)
@@ -63,37 +63,37 @@ class Ticks:
     def on_message(self, message: Message) -> None:
         """Of this node or of another."""
         if type(message) not in ROUTINE:
-            self.stir()
+            self.wake()
 
     def on_sent(self, message: Message) -> None:
         if type(message) is Heartbeat:
             self._heartbeat_ms = self._now_ms + HEARTBEAT_MS
-        elif type(message) is Ask:
-            self._ask_ms = self._now_ms + ASK_MS
+        elif type(message) is Poll:
+            self._ask_ms = self._now_ms + POLL_INTERVAL_MS
         else:
             self.on_message(message)
 
-    def ticked(self) -> None:
+    def on_tick(self) -> None:
         """At the end of a turn that had a tick."""
-        self.calm, self._looked_ms = self._is_calm(), self._now_ms
-        self._tick_ms = self._now_ms + (CALM_TICK_MS if self.calm else TICK_MS)
+        self.idle, self._looked_ms = self._is_calm(), self._now_ms
+        self._tick_ms = self._now_ms + (IDLE_TICK_MS if self.idle else TICK_MS)
         if self._now_ms < self._ask_ms < self._tick_ms:
             self._tick_ms = self._ask_ms
 
     def _is_calm(self) -> bool:
         replica, now_ms = self._replica, self._now_ms
         limit_ms = min(self.watchdog_ms, replica.environment.isolation_ms)
-        if now_ms - self._stirred_ms < CALM_AFTER_MS or limit_ms < LIMIT_MS_MIN or replica.candidate:
+        if now_ms - self._stirred_ms < IDLE_AFTER_MS or limit_ms < LIMIT_MS_MIN or replica.candidate:
             return False
         if primary := replica.primary:
             others = {*replica.local.voters}.difference(primary.in_sync(now_ms - HEARD_MS))
             return primary.serving and not primary.draining and (not others or self._are_gone(others))
         backup = replica.backup
         if backup is not None and now_ms - backup.received_ms < HEARD_MS:
-            return not backup.behind
+            return not backup.lag_entries
         return self._are_gone(replica.peers.known)
 
     def _are_gone(self, stores: Iterable[str]) -> bool:
         known = self._replica.peers.known
-        heard_ms = max((known[store].asked_ms for store in stores if store in known), default=self._began_ms)
+        heard_ms = max((known[store].polled_ms for store in stores if store in known), default=self._began_ms)
         return self._now_ms - heard_ms >= GONE_MS

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from food.etcd_snapshot import records
-from food.etcd_snapshot.pages import Damaged
+from food.etcd_snapshot.pages import CorruptFile
 from food.etcd_snapshot.records import as_bytes, as_number, fields, pack_fields
 
 BUILT_IN = "shared"  # food's user for the clients' shared key
@@ -77,6 +77,6 @@ def role_of(found: list[records.Field]) -> list[Permission]:
     permissions = []
     for one in (dict(fields(as_bytes(record))) for number, record in found if number == 2):
         if (kind := as_number(one.get(1, 0))) not in (0, 1, 2):
-            raise Damaged("a permission is neither to read nor to write")
+            raise CorruptFile("a permission is neither to read nor to write")
         permissions.append(Permission(kind, as_bytes(one.get(2, b"")), as_bytes(one.get(3, b""))))
     return permissions

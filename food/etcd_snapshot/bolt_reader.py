@@ -13,12 +13,12 @@ from food.etcd_snapshot.pages import (
     BRANCH_ELEMENT,
     BUCKET,
     ELEMENT_BYTES,
-    HEAD,
     IS_BUCKET,
     LEAF,
     LEAF_ELEMENT,
     META_BYTES,
-    Damaged,
+    PAGE_HEADER,
+    CorruptFile,
     Meta,
 )
 
@@ -34,11 +34,11 @@ def newest_meta(read_at: ReadAt) -> Meta:
     """Like bbolt, it takes the other one if one is damaged. Raises Damaged."""
     found = []
     for at in (0, *PAGE_SIZES):
-        meta = Meta.unpack(read_at(at + HEAD.size, META_BYTES))
+        meta = Meta.unpack(read_at(at + PAGE_HEADER.size, META_BYTES))
         if meta and meta.page_bytes in PAGE_SIZES and at in (0, meta.page_bytes):
             found.append(meta)
     if not found:
-        raise Damaged("its first two pages are unreadable")
+        raise CorruptFile("its first two pages are unreadable")
     return max((meta for meta in found if meta.page_bytes == found[0].page_bytes), key=lambda meta: meta.transaction)
 
 
@@ -64,60 +64,60 @@ class Bolt:
 
     def _tree(self, number: int, depth: int) -> Iterator[Element]:
         if depth > DEPTH_MAX:
-            raise Damaged(f"its pages are nested more than {DEPTH_MAX} deep")
+            raise CorruptFile(f"its pages are nested more than {DEPTH_MAX} deep")
         page = self._page(number)
-        _, kind, count, _ = HEAD.unpack_from(page)
+        _, kind, count, _ = PAGE_HEADER.unpack_from(page)
         if kind != BRANCH:
             yield from _leaf(page, number * self._page_bytes)
             return
         elements = _elements(page, count)
         del page
         if not elements:
-            raise Damaged(f"page {number:,} leads nowhere")
+            raise CorruptFile(f"page {number:,} leads nowhere")
         for _, _, child in BRANCH_ELEMENT.iter_unpack(elements):
             yield from self._tree(child, depth + 1)
 
     def _page(self, number: int) -> bytes:
         """With the further pages that belong to it."""
         if not 2 <= number < len(self._seen):
-            raise Damaged(f"it has no page {number:,}")
+            raise CorruptFile(f"it has no page {number:,}")
         at = number * self._page_bytes
         page = self._read_at(at, self._page_bytes)
-        found, _, _, further = HEAD.unpack_from(page)
+        found, _, _, further = PAGE_HEADER.unpack_from(page)
         end, size = number + 1 + further, (1 + further) * self._page_bytes
         if found != number or end > len(self._seen):
-            raise Damaged(f"page {number:,} has a wrong head")
+            raise CorruptFile(f"page {number:,} has a wrong head")
         if size > LEAF_BYTES_MAX:
-            raise Damaged(f"page {number:,} is longer than the limit of {LEAF_BYTES_MAX // 2**20} MiB")
+            raise CorruptFile(f"page {number:,} is longer than the limit of {LEAF_BYTES_MAX // 2**20} MiB")
         if self._seen.find(1, number, end) >= 0:
-            raise Damaged(f"page {number:,} is used twice")
+            raise CorruptFile(f"page {number:,} is used twice")
         self._seen[number:end] = b"\1" * (1 + further)
         return self._read_at(at, size) if further else page
 
 
 def _is_bucket(flags: int, value: bytes) -> bool:
     if flags != IS_BUCKET or len(value) < BUCKET.size:
-        raise Damaged("the list of its buckets is unreadable")
+        raise CorruptFile("the list of its buckets is unreadable")
     return True
 
 
 def _elements(page: bytes, count: int) -> bytes:
-    end = HEAD.size + count * ELEMENT_BYTES
+    end = PAGE_HEADER.size + count * ELEMENT_BYTES
     if end > len(page):
-        raise Damaged("a page has more elements than room")
-    return page[HEAD.size : end]
+        raise CorruptFile("a page has more elements than room")
+    return page[PAGE_HEADER.size : end]
 
 
 def _leaf(page: bytes, position: int) -> Iterator[Element]:
-    _, kind, count, _ = HEAD.unpack_from(page) if len(page) >= HEAD.size else (0, 0, 0, 0)
+    _, kind, count, _ = PAGE_HEADER.unpack_from(page) if len(page) >= PAGE_HEADER.size else (0, 0, 0, 0)
     if kind != LEAF:
-        raise Damaged(f"the page at byte {position:,} is of the wrong kind")
-    at, end = HEAD.size, HEAD.size + count * ELEMENT_BYTES
+        raise CorruptFile(f"the page at byte {position:,} is of the wrong kind")
+    at, end = PAGE_HEADER.size, PAGE_HEADER.size + count * ELEMENT_BYTES
     for flags, distance, key_bytes, value_bytes in LEAF_ELEMENT.iter_unpack(_elements(page, count)):
         start = at + distance
         middle = start + key_bytes
         if start < end or (end := middle + value_bytes) > len(page):
-            raise Damaged(f"the values of the page at byte {position:,} overlap, or end beyond it")
+            raise CorruptFile(f"the values of the page at byte {position:,} overlap, or end beyond it")
         yield flags, page[start:middle], page[middle:end], position + middle
         at += ELEMENT_BYTES
 
@@ -126,6 +126,6 @@ def _ascending(elements: Iterator[Element]) -> Iterator[Element]:
     last = b""
     for element in elements:
         if element[1] <= last:
-            raise Damaged(f"its records are out of order at byte {element[3]:,}")
+            raise CorruptFile(f"its records are out of order at byte {element[3]:,}")
         last = element[1]
         yield element

@@ -16,12 +16,12 @@ from food.etcd_snapshot.pages import (
     ELEMENT_BYTES,
     FORMAT,
     FREE_LIST,
-    HEAD,
     IS_BUCKET,
     LEAF,
     LEAF_ELEMENT,
     MAGIC,
     META,
+    PAGE_HEADER,
     Meta,
 )
 
@@ -52,15 +52,15 @@ def make_pages(buckets: Buckets, fetch: Fetch, count: int) -> Iterator[bytes]:
     """`count` is what `count_pages` has said of equal buckets."""
     for number in (0, 1):
         meta = Meta(MAGIC, FORMAT, PAGE_BYTES, 0, count - 1, 0, FREE_LIST_PAGE, count, transaction=number)
-        yield (HEAD.pack(number, META, 0, 0) + meta.pack()).ljust(PAGE_BYTES, b"\0")
-    yield HEAD.pack(FREE_LIST_PAGE, FREE_LIST, 0, 0).ljust(PAGE_BYTES, b"\0")
+        yield (PAGE_HEADER.pack(number, META, 0, 0) + meta.pack()).ljust(PAGE_BYTES, b"\0")
+    yield PAGE_HEADER.pack(FREE_LIST_PAGE, FREE_LIST, 0, 0).ljust(PAGE_BYTES, b"\0")
     for page in _Plan().pages(buckets):
         yield _made(page, fetch)
     assert (page.number, page.length) == (count - 1, 1), "the last page names the buckets"
 
 
 def _made(page: _Page, fetch: Fetch) -> bytes:
-    elements, data = [HEAD.pack(page.number, page.kind, len(page.items), page.length - 1)], []
+    elements, data = [PAGE_HEADER.pack(page.number, page.kind, len(page.items), page.length - 1)], []
     distance = len(page.items) * ELEMENT_BYTES
     for key, size, value in page.items:
         data.append(key)
@@ -117,16 +117,16 @@ class _Plan:
     def _leaves(self, items: Iterable[Item]) -> Iterator[_Page]:
         """An empty bucket has one, too."""
         leaf: list[Item] = []
-        size = HEAD.size
+        size = PAGE_HEADER.size
         for item in items:
             more = ELEMENT_BYTES + len(item[0]) + item[1]
             if leaf and size + more > PAGE_BYTES:
                 yield self._page(LEAF, leaf, size)
-                leaf, size = [], HEAD.size
+                leaf, size = [], PAGE_HEADER.size
             leaf.append(item)
             size += more
         yield self._page(LEAF, leaf, size)
 
 
 def _size(items: list[Item]) -> int:
-    return HEAD.size + sum(ELEMENT_BYTES + len(key) + size for key, size, _ in items)
+    return PAGE_HEADER.size + sum(ELEMENT_BYTES + len(key) + size for key, size, _ in items)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import NamedTuple
 
-HEAD = Struct("<QHHI")  # of every page: its number, its kind, its elements, further pages that belong to it
+PAGE_HEADER = Struct("<QHHI")  # of every page: its number, its kind, its elements, further pages that belong to it
 LEAF_ELEMENT = Struct("<IIII")  # flags, distance from the element to its key, the key's size, the value's size
 BRANCH_ELEMENT = Struct("<IIQ")  # distance from the element to its key, the key's size, the child's page
 ELEMENT_BYTES = 16
@@ -19,7 +19,7 @@ _META = Struct("<IIIIQQQQQ")
 META_BYTES = _META.size + 8  # with its checksum
 
 
-class Damaged(ValueError):
+class CorruptFile(ValueError):
     """What is wrong with the file, without its name."""
 
 

@@ -17,8 +17,8 @@ from zlib import crc32
 from food.etcd_snapshot import records
 from food.etcd_snapshot.auth import Permission, User, role_of, user_of
 from food.etcd_snapshot.bolt_reader import Bolt, Element, newest_meta
-from food.etcd_snapshot.pages import HASH_BYTES, HEAD, MAGIC, Damaged, Meta
-from food.etcd_snapshot.records import PLACE, Row, as_number, fields
+from food.etcd_snapshot.pages import HASH_BYTES, MAGIC, PAGE_HEADER, CorruptFile, Meta
+from food.etcd_snapshot.records import REVISION_KEY, Row, as_number, fields
 
 FILE_BYTES_MAX = 128 * 1024**3  # etcd advises 8 GiB at most
 INDEX_BYTES_MAX = 4 * 1024**3  # of memory for the keys: about 17 million short ones
@@ -30,17 +30,17 @@ PROGRESS_RECORDS = 4_096
 CHANGED = "it was changed while it was read"
 
 BIG_ENDIAN_MAGIC = MAGIC.to_bytes(4, "big")  # bbolt writes numbers in the byte order of its machine
-_BUCKETS = records.KEYS, records.LEASES, records.MARKS, records.AUTH, records.USERS, records.ROLES, records.FOOD
+_BUCKETS = records.KEYS, records.LEASES, records.META_BUCKET, records.AUTH, records.USERS, records.ROLES, records.FOOD
 _ENTRY = Struct("=QIIqqqq")  # the value's position, size and CRC; revision, created, version, lease
 
 Progress = Callable[[int, int], None]  # done, and all that there is to do
 
 
-class BadSnapshot(ValueError):
+class InvalidSnapshot(ValueError):
     """The file is not a snapshot of etcd, or a damaged one."""
 
 
-class NoHash(BadSnapshot):
+class NoHash(InvalidSnapshot):
     """The file looks whole, but most damage to it would go unnoticed."""
 
 
@@ -61,7 +61,7 @@ class _File:
 
     def exactly(self, at: int, size: int) -> bytes:
         if len(data := self.some(at, size)) != size:
-            raise Damaged(CHANGED)
+            raise CorruptFile(CHANGED)
         return data
 
 
@@ -76,7 +76,7 @@ class Snapshot:
     auth_enabled: bool
     users: dict[bytes, User]
     roles: dict[bytes, list[Permission]]
-    made_s: int | None  # since 1970, if food has written it, or a snapshot from which its etcd was restored
+    created_s: int | None  # since 1970, if food has written it, or a snapshot from which its etcd was restored
     table: bytes  # food's users and roles at that time, packed; or empty
     _file: _File = field(repr=False)
     _index: dict[bytes, bytes] = field(repr=False)  # an _ENTRY for each key
@@ -95,7 +95,7 @@ class Snapshot:
             yield key, size, lease
 
     def rows(self) -> Iterator[Row]:
-        """In the order of keys. Raises BadSnapshot if the file has changed."""
+        """In the order of keys. Raises InvalidSnapshot if the file has changed."""
         for key in self._keys:
             at, size, crc, revision, created, version, lease = _ENTRY.unpack(self._index[key])
             value = self._file.some(at, size)
@@ -104,32 +104,34 @@ class Snapshot:
             yield key, value, revision, created, version, lease
 
 
-def looks_like(beginning: bytes) -> bool:
+def has_snapshot_magic(beginning: bytes) -> bool:
     """Whether a file that begins with these bytes, 20 or more, is meant to be a snapshot."""
-    return beginning[HEAD.size : HEAD.size + 4] in (MAGIC.to_bytes(4, "little"), BIG_ENDIAN_MAGIC)
+    return beginning[PAGE_HEADER.size : PAGE_HEADER.size + 4] in (MAGIC.to_bytes(4, "little"), BIG_ENDIAN_MAGIC)
 
 
 def read(file: IO[bytes], name: str, need_hash: bool = True, progress: Progress | None = None) -> Snapshot:
-    """Checks all of a regular file, from where it stands. Raises BadSnapshot, whose text begins with `name`."""
+    """Checks all of a regular file, from where it stands. Raises InvalidSnapshot, whose text begins with `name`."""
     source = _File(file, name)
-    if not looks_like(source.some(0, HEAD.size + 4)):
-        raise BadSnapshot(f"{name} is not a snapshot of etcd: `etcdctl snapshot save` makes one")
-    if source.some(HEAD.size, 4) == BIG_ENDIAN_MAGIC:
-        raise BadSnapshot(
+    if not has_snapshot_magic(source.some(0, PAGE_HEADER.size + 4)):
+        raise InvalidSnapshot(f"{name} is not a snapshot of etcd: `etcdctl snapshot save` makes one")
+    if source.some(PAGE_HEADER.size, 4) == BIG_ENDIAN_MAGIC:
+        raise InvalidSnapshot(
             f"{name} is a snapshot of etcd from a big-endian machine, such as s390x, and food reads only little-endian"
             " ones: copy the keys to an etcd on a little-endian machine with `etcdctl make-mirror`, and take a snapshot"
             " there"
         )
     if source.size > FILE_BYTES_MAX:
-        raise BadSnapshot(f"{name} is larger than the limit of {FILE_BYTES_MAX // 2**30} GiB: compact and defragment")
+        raise InvalidSnapshot(
+            f"{name} is larger than the limit of {FILE_BYTES_MAX // 2**30} GiB: compact and defragment"
+        )
     try:
         return _read(source, need_hash, progress or (lambda done, total: None))
-    except Damaged as error:
+    except CorruptFile as error:
         raise _damaged(name, str(error)) from None
 
 
-def _damaged(name: str, how: str) -> BadSnapshot:
-    return BadSnapshot(f"{name} is damaged or incomplete: {how}")
+def _damaged(name: str, how: str) -> InvalidSnapshot:
+    return InvalidSnapshot(f"{name} is damaged or incomplete: {how}")
 
 
 def _read(file: _File, need_hash: bool, progress: Progress) -> Snapshot:
@@ -143,22 +145,22 @@ def _read(file: _File, need_hash: bool, progress: Progress) -> Snapshot:
     # Both passes read about the whole file. The second takes longer, but how much depends on the size of the values.
     digest = _digest(file, has_hash, lambda done: progress(done // 10, file.size))
     bolt = Bolt(file.exactly, meta, _BUCKETS)
-    if not {records.KEYS, records.MARKS} <= bolt.buckets.keys():
-        raise BadSnapshot(f"{file.name} is not a snapshot of etcd: it is the bbolt file of another program")
+    if not {records.KEYS, records.META_BUCKET} <= bolt.buckets.keys():
+        raise InvalidSnapshot(f"{file.name} is not a snapshot of etcd: it is the bbolt file of another program")
     leases = _leases(bolt.take(records.LEASES), file.name)
     revision, index = _keys(
         bolt.take(records.KEYS), leases, file.name, lambda done: progress((file.size + 9 * done) // 10, file.size)
     )
-    marks = [_revision(value) for _, key, value, _ in bolt.take(records.MARKS) if key in records.COMPACTED]
+    marks = [_revision(value) for _, key, value, _ in bolt.take(records.META_BUCKET) if key in records.COMPACTED]
     enabled = [value for _, key, value, _ in bolt.take(records.AUTH) if key == records.AUTH_ENABLED]
     if enabled not in ([], [b"\0"], [b"\1"]):
-        raise Damaged("it does not say whether users must log in")
+        raise CorruptFile("it does not say whether users must log in")
     users = {name: user_of(found) for name, found in _named(bolt.take(records.USERS), "users", file.name)}
     roles = {name: role_of(found) for name, found in _named(bolt.take(records.ROLES), "roles", file.name)}
     own = {key: value for _, key, value, _ in bolt.take(records.FOOD) if key in (records.MADE, records.TABLE)}
     made_s = int.from_bytes(own[records.MADE][:8]) if records.MADE in own else None
     if file.stamp_now() != file.stamp:
-        raise Damaged(CHANGED)
+        raise CorruptFile(CHANGED)
     # A compaction removes a deletion even if it is the last change. Then only the marks have the revision.
     revision, auth = max(1, revision, *marks), (enabled == [b"\1"], users, roles)
     return Snapshot(revision, digest, has_hash, leases, *auth, made_s, own.get(records.TABLE, b""), file, index)
@@ -167,9 +169,9 @@ def _read(file: _File, need_hash: bool, progress: Progress) -> Snapshot:
 def _has_hash(size: int, meta: Meta) -> bool:
     """etcd's own file may be longer than its pages, but only by whole ones."""
     if size < meta.pages * meta.page_bytes:
-        raise Damaged(f"it ends after {size:,} of {meta.pages * meta.page_bytes:,} bytes")
+        raise CorruptFile(f"it ends after {size:,} of {meta.pages * meta.page_bytes:,} bytes")
     if size % meta.page_bytes not in (0, HASH_BYTES):
-        raise Damaged("its SHA-256 is cut off, or something was appended")
+        raise CorruptFile("its SHA-256 is cut off, or something was appended")
     return size % meta.page_bytes == HASH_BYTES
 
 
@@ -179,16 +181,16 @@ def _digest(file: _File, has_hash: bool, progress: Callable[[int], None]) -> byt
         digest.update(file.exactly(at, min(READ_BYTES, end - at)))
         progress(at)
     if has_hash and file.exactly(end, HASH_BYTES) != digest.digest():
-        raise Damaged("its SHA-256 does not match")
+        raise CorruptFile("its SHA-256 does not match")
     return digest.digest()
 
 
 def _revision(place: bytes) -> int:
-    if len(place) == PLACE.size:
-        revision, between, _ = PLACE.unpack(place)
+    if len(place) == REVISION_KEY.size:
+        revision, between, _ = REVISION_KEY.unpack(place)
         if revision >= 0 and between == b"_":
             return int(revision)
-    raise Damaged("a revision is unreadable")
+    raise CorruptFile("a revision is unreadable")
 
 
 def _keys(
@@ -198,16 +200,16 @@ def _keys(
     index: dict[bytes, bytes] = {}
     revision = index_bytes = done = 0
     for count, (_, place, record, at) in enumerate(changes):
-        revision = _revision(place[: PLACE.size] if place[PLACE.size :] == records.DELETION else place)
-        key, (start, end), changed, created, version, lease = records.change_of(record)
-        if len(place) > PLACE.size:
+        revision = _revision(place[: REVISION_KEY.size] if place[REVISION_KEY.size :] == records.TOMBSTONE else place)
+        key, (start, end), changed, created, version, lease = records.parse_key_value(record)
+        if len(place) > REVISION_KEY.size:
             if index.pop(key, None):
                 index_bytes -= KEY_BYTES + len(key)
         elif record:  # `snapshot restore --bump-revision` leaves an empty one
             if not (key and 1 <= created <= changed == revision and version >= 1):
-                raise Damaged(f"the change of revision {revision} contradicts itself")
+                raise CorruptFile(f"the change of revision {revision} contradicts itself")
             if key not in index and (index_bytes := index_bytes + KEY_BYTES + len(key)) > INDEX_BYTES_MAX:
-                raise BadSnapshot(
+                raise InvalidSnapshot(
                     f"{name} has too many keys: more than {len(index):,} of them exceed the limit of"
                     f" {INDEX_BYTES_MAX // 2**30} GiB of memory. Delete some in etcd, and compact"
                 )
@@ -227,9 +229,9 @@ def _leases(found: Iterator[Element], name: str) -> dict[int, int]:
         lease = dict(fields(record))
         number = as_number(lease.get(1, 0))
         if not number or key != records.LEASE_NUMBER.pack(number):
-            raise Damaged("a lease has a wrong number")
+            raise CorruptFile("a lease has a wrong number")
         if len(leases) == LEASES_MAX:
-            raise BadSnapshot(f"{name} has more than {LEASES_MAX:,} leases, far more than food takes: revoke some")
+            raise InvalidSnapshot(f"{name} has more than {LEASES_MAX:,} leases, far more than food takes: revoke some")
         leases[number] = as_number(lease.get(2, 0))
     return leases
 
@@ -239,5 +241,5 @@ def _named(found: Iterator[Element], what: str, name: str) -> Iterator[tuple[byt
     for _, key, record, _ in found:
         size += KEY_BYTES + len(key) + len(record)
         if size > AUTH_BYTES_MAX:
-            raise BadSnapshot(f"{name} has more than {AUTH_BYTES_MAX // 2**20} MiB of {what}: delete some in etcd")
+            raise InvalidSnapshot(f"{name} has more than {AUTH_BYTES_MAX // 2**20} MiB of {what}: delete some in etcd")
         yield key, fields(record, AUTH_BYTES_MAX // 16)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from struct import Struct
 
-from food.etcd_snapshot.pages import Damaged
+from food.etcd_snapshot.pages import CorruptFile
 
-KEYS, LEASES, MARKS, AUTH, USERS, ROLES = b"key", b"lease", b"meta", b"auth", b"authUsers", b"authRoles"
+KEYS, LEASES, META_BUCKET, AUTH, USERS, ROLES = b"key", b"lease", b"meta", b"auth", b"authUsers", b"authRoles"
 COMPACTED = b"finishedCompactRev", b"scheduledCompactRev"  # in MARKS
 AUTH_ENABLED, AUTH_REVISION = b"authEnabled", b"authRevision"  # in AUTH
 FOOD, MADE, TABLE = b"food", b"made", b"users"  # a bucket that etcd keeps and ignores, and its records
-PLACE = Struct(">qcq")  # a record's key in KEYS: the revision, "_", and a number within the revision
-DELETION = b"t"  # after a place
+REVISION_KEY = Struct(">qcq")  # a record's key in KEYS: the revision, "_", and a number within the revision
+TOMBSTONE = b"t"  # after a place
 LEASE_NUMBER = Struct(">q")  # a record's key in LEASES
 
 Row = tuple[bytes, bytes, int, int, int, int]  # key, value, revision, created, version, lease
@@ -31,7 +31,7 @@ def _fields(record: bytes, count_max: int) -> list[tuple[int, int | Span]]:
         while at < end:
             tag, number = record[at], record[at + 1]
             if tag > 127 or len(found) == count_max:  # no record has a field beyond the 15th
-                raise Damaged(_NOT_PROTOBUF)
+                raise CorruptFile(_NOT_PROTOBUF)
             at += 2
             if number > 127:
                 number, shift = number & 127, 7
@@ -41,16 +41,16 @@ def _fields(record: bytes, count_max: int) -> list[tuple[int, int | Span]]:
                 number |= byte << shift
                 at += 1
                 if number >> 64:
-                    raise Damaged(_NOT_PROTOBUF)
+                    raise CorruptFile(_NOT_PROTOBUF)
             if tag & 7 == _NUMBER:
                 found.append((tag >> 3, number - (number >> 63 << 64)))
             elif tag & 7 == _BYTES and number <= end - at:
                 found.append((tag >> 3, (at, at + number)))
                 at += number
             else:
-                raise Damaged(_NOT_PROTOBUF)
+                raise CorruptFile(_NOT_PROTOBUF)
     except IndexError:
-        raise Damaged(_NOT_PROTOBUF) from None
+        raise CorruptFile(_NOT_PROTOBUF) from None
     return found
 
 
@@ -62,23 +62,23 @@ def fields(record: bytes, count_max: int = FIELDS_MAX) -> list[Field]:
 
 def as_bytes(value: int | bytes) -> bytes:
     if not isinstance(value, bytes):
-        raise Damaged(_NOT_PROTOBUF)
+        raise CorruptFile(_NOT_PROTOBUF)
     return value
 
 
 def as_number(value: object) -> int:
     if not isinstance(value, int):
-        raise Damaged(_NOT_PROTOBUF)
+        raise CorruptFile(_NOT_PROTOBUF)
     return value
 
 
-def change_of(record: bytes) -> tuple[bytes, Span, int, int, int, int]:
+def parse_key_value(record: bytes) -> tuple[bytes, Span, int, int, int, int]:
     """A KeyValue as a `Row`, but with the value's place. That of a deletion has only the key. Raises Damaged."""
     get = dict(_fields(record, FIELDS_MAX)).get
     key, value, revision, created = get(1, (0, 0)), get(5, (0, 0)), get(3, 0), get(2, 0)
     version, lease = get(4, 0), get(6, 0)
     if type(key) is not tuple or type(value) is not tuple:
-        raise Damaged(_NOT_PROTOBUF)
+        raise CorruptFile(_NOT_PROTOBUF)
     return record[key[0] : key[1]], value, as_number(revision), as_number(created), as_number(version), as_number(lease)
 
 

@@ -50,7 +50,7 @@ class Spool:
         if len(self._places) == RUN_RECORDS:
             self._end_run()
 
-    def places(self) -> Iterator[tuple[int, int, int]]:
+    def sorted_index(self) -> Iterator[tuple[int, int, int]]:
         """Revision, position and size of each record; by revision, and then as they were added."""
         self._end_run()
         self._write()

@@ -17,7 +17,7 @@ import msgpack
 from food.etcd_snapshot import auth, records
 from food.etcd_snapshot.bolt_writer import PAGE_BYTES, Buckets, Item, count_pages, make_pages
 from food.etcd_snapshot.pages import HASH_BYTES
-from food.etcd_snapshot.records import LEASE_NUMBER, PLACE
+from food.etcd_snapshot.records import LEASE_NUMBER, REVISION_KEY
 from food.etcd_snapshot.spool import Spool
 
 CHUNK_BYTES = 256 * 1024
@@ -71,9 +71,9 @@ class Writer:
         yield digest.digest()
 
     def _buckets(self) -> Buckets:
-        mark = PLACE.pack(self.revision, b"_", 0)
+        mark = REVISION_KEY.pack(self.revision, b"_", 0)
         leases = {LEASE_NUMBER.pack(number): records.pack_lease(number, s) for number, s in self.leases.items()}
-        small = self._small | {records.LEASES: leases, records.MARKS: dict.fromkeys(records.COMPACTED, mark)}
+        small = self._small | {records.LEASES: leases, records.META_BUCKET: dict.fromkeys(records.COMPACTED, mark)}
         return {
             **dict.fromkeys(EMPTY_BUCKETS, ()),
             **{name: [(key, len(one), one) for key, one in sorted(found.items())] for name, found in small.items()},
@@ -82,14 +82,14 @@ class Writer:
 
     def _changes(self, mark: bytes) -> Iterator[Item]:
         last = number = 0
-        for revision, at, size in self._spool.places():
+        for revision, at, size in self._spool.sorted_index():
             last, number = revision, number + 1 if revision == last else 0
-            yield PLACE.pack(revision, b"_", number), size, at
+            yield REVISION_KEY.pack(revision, b"_", number), size, at
         # `snapshot status` and --bump-revision look only at the last record. No watcher sees a deletion without a key.
-        yield mark + records.DELETION, 0, b""
+        yield mark + records.TOMBSTONE, 0, b""
 
 
-def filled(
+def writer_from_export(
     revision: int,
     keys: int,
     leases: Iterable[Sequence[int]],

@@ -18,7 +18,7 @@ from typing import Any
 from food.client.errors import FoodError
 from food.client.retry import Outcome, Request
 from food.foodctl.client_pool import ClientPool, PooledClient
-from food.foodctl.interface import interrupted_later
+from food.foodctl.interface import defer_signals
 
 CLIENTS_MAX = 4000
 CLEAN_WAIT_S = 5.0
@@ -26,7 +26,7 @@ ERRORS_SHOWN_MAX = 3
 
 
 @dataclass
-class Figures:
+class BenchResult:
     clients: int
     kind: str
     seconds: float
@@ -49,7 +49,7 @@ class Figures:
         cpu_s: float,
         errors: int,
         error_texts: Sequence[str],
-    ) -> Figures:
+    ) -> BenchResult:
         """`took` holds how many seconds each request took, in any order."""
         times = sorted(took)
         return cls(
@@ -90,7 +90,7 @@ class Stage:
         self.last = [Request("w", "del", (key,)) for key in keys]
         self.clients = [pool.add(self._done) for _ in keys]
 
-    def run(self, seconds: float) -> Figures:
+    def run(self, seconds: float) -> BenchResult:
         self._all(self.first, self.timeout_s)
         if self.first_error:
             raise self.first_error
@@ -98,14 +98,14 @@ class Stage:
         started, cpu = time.monotonic(), time.process_time()
         now = started
         try:
-            with interrupted_later(signal.SIGINT) as came:  # in the middle of a round, answers would get lost
+            with defer_signals(signal.SIGINT) as came:  # in the middle of a round, answers would get lost
                 for client in self.clients:
                     self._submit(client, self.requests[client.number], now, self.timeout_s)
                 while now < started + seconds and not came:
-                    self.pool.round(0.1)
+                    self.pool.run_once(0.1)
                     now = time.monotonic()
             cpu = time.process_time() - cpu
-            return Figures.of(
+            return BenchResult.of(
                 len(self.clients), self.kind, now - started, self.times, cpu, self.errors, self.error_texts
             )
         finally:  # also after Ctrl-C
@@ -129,7 +129,7 @@ class Stage:
     def _wait(self, timeout_s: float) -> None:
         deadline = time.monotonic() + timeout_s + 1
         while self.working and time.monotonic() < deadline:
-            self.pool.round(0.1)
+            self.pool.run_once(0.1)
 
     def _submit(self, client: PooledClient, request: Request, now: float, timeout_s: float) -> None:
         self.working += 1
@@ -155,10 +155,10 @@ def bench(
     value_bytes: int,
     reads: bool,
     timeout_s: float,
-    show: Callable[[Figures], None],
+    show: Callable[[BenchResult], None],
     key_file: str | None = None,
     node_id: str | None = None,
-) -> list[Figures]:
+) -> list[BenchResult]:
     """Runs a stage for each number of clients, and passes its figures to `show` as soon as it ends."""
     results = []
     for count in clients:

@@ -45,7 +45,7 @@ class PooledConnection(Connection):
         self.fd = int(self.socket.FD)
         self.usable_at = time.monotonic()  # when something was last sent
         self.probe_waits = False  # a probe is to be sent as soon as there is a connection
-        self.queued = False  # `round` will look for messages here
+        self.queued = False  # `run_once` will look for messages here
 
 
 class PooledClient:
@@ -74,7 +74,8 @@ class PooledClient:
 
 
 class ClientPool:
-    """How to use it: add clients, submit their first requests, call `round` until all is done, and close the pool."""
+    """How to use it: add clients, submit their first requests, call `run_once` until all is done, and close the
+    pool."""
 
     def __init__(
         self,
@@ -106,7 +107,7 @@ class ClientPool:
         self._epoll.close()
         self._context.destroy(linger=0)
 
-    def round(self, wait_s: float) -> None:
+    def run_once(self, wait_s: float) -> None:
         """Receives messages and sends what is due. Waits at most `wait_s` if there is nothing to do."""
         now = time.monotonic()
         if now >= self._next_tick:
@@ -132,13 +133,13 @@ class ClientPool:
         try:
             connection.send(requester.frame())
         except zmq.Again:
-            requester.unsendable(now)
+            requester.on_unsendable(now)
             if self._must_reopen(connection, now):
                 self._close(connection)
                 client.connections[target] = self._open(target, client)
             return
         connection.usable_at = now
-        requester.sent(target, now)
+        requester.on_sent(target, now)
         # `send` may have consumed the signal that a reply has arrived. epoll would then not wake, so look there anyway.
         self._enqueue(connection)
 
@@ -226,7 +227,7 @@ class ClientPool:
     def _close(self, connection: PooledConnection) -> None:
         self._epoll.unregister(connection.fd)
         del self._by_fd[connection.fd]
-        connection.close()  # if it is queued, `round` skips it
+        connection.close()  # if it is queued, `run_once` skips it
 
 
 def _allow_open_files(count: int) -> None:

@@ -13,24 +13,24 @@ from food import __version__
 from food.client.errors import CompareFailed, FoodError, OutcomeUnknown, Taken, Unavailable
 from food.client.keys import TIMEOUT_S
 from food.client.retry import VALUE_BYTES_MAX
-from food.client.text import escaped
+from food.client.text import escape_line
 from food.foodctl import commands, coordination, users
 from food.foodctl.backups import commands as backup_commands
 from food.foodctl.bench import CLIENTS_MAX
 from food.foodctl.interface import (
     COMPARE,
     INTERRUPTED,
-    NOT_THERE,
+    NOT_FOUND,
     OUTCOME_UNKNOWN,
     REFUSED,
     SWITCHOVER_S,
     UNAVAILABLE,
     USAGE,
-    fail,
+    report_error,
 )
 from food.foodctl.members import WAIT_S
-from food.foodctl.wildcards import warn_of_wildcards
-from food.shared.text_file import size_text
+from food.foodctl.wildcards import warn_about_wildcards
+from food.shared.text_file import format_size
 from food.shared.unpack import NUMBER_MAX
 
 WAIT_S_MAX = 1_000_000  # of a timeout
@@ -128,7 +128,7 @@ check uses the codes of Nagios: 0 ok, 1 warning, 2 critical (or wrong usage), 3 
 
 class Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
-        super().error(escaped(message))  # it quotes what was typed
+        super().error(escape_line(message))  # it quotes what was typed
 
     def _parse_optional(self, arg_string: str) -> Any:
         """A value such as "-w 5" is no option, although it begins like one."""
@@ -140,27 +140,27 @@ def main(argv: Sequence[str] | None = None) -> int:
         sys.stdout.reconfigure(errors="backslashreplace")  # for characters that the locale's encoding lacks
     options = parser().parse_args(argv)
     try:
-        warn_of_wildcards(options)
+        warn_about_wildcards(options)
         code: int = options.run(options)
         sys.stdout.flush()
         return code
     except KeyboardInterrupt:
-        return fail(options, "interrupted", INTERRUPTED)
+        return report_error(options, "interrupted", INTERRUPTED)
     except BrokenPipeError:  # of the output: `warn` lets nobody notice that its own reader has gone
         sys.stderr.close()  # otherwise Python complains when it exits
         return 0
     except CompareFailed as error:
-        return fail(options, str(error), COMPARE, revision=error.revision)
+        return report_error(options, str(error), COMPARE, revision=error.revision)
     except OutcomeUnknown as error:
-        return fail(options, str(error), OUTCOME_UNKNOWN)
+        return report_error(options, str(error), OUTCOME_UNKNOWN)
     except Taken as error:
-        return fail(options, str(error), NOT_THERE)
+        return report_error(options, str(error), NOT_FOUND)
     except Unavailable as error:
-        return fail(options, str(error), UNAVAILABLE)
+        return report_error(options, str(error), UNAVAILABLE)
     except (FoodError, OSError) as error:
-        return fail(options, str(error), REFUSED)
+        return report_error(options, str(error), REFUSED)
     except ValueError as error:  # for example a malformed endpoint
-        return fail(options, str(error), USAGE)
+        return report_error(options, str(error), USAGE)
 
 
 def parser() -> argparse.ArgumentParser:
@@ -186,7 +186,7 @@ def parser() -> argparse.ArgumentParser:
 
     put = command("put", commands.do_put, "Sets a key.")
     put.add_argument("key")
-    put.add_argument("value", help=f"at most {size_text(VALUE_BYTES_MAX)}; - reads it from standard input")
+    put.add_argument("value", help=f"at most {format_size(VALUE_BYTES_MAX)}; - reads it from standard input")
     put.add_argument(
         "--if-revision",
         type=_count,

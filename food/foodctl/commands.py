@@ -17,41 +17,50 @@ import zmq
 
 from food.client.channels import STATUS_WAIT_S
 from food.client.client import Client
-from food.client.endpoints import own_socket
+from food.client.endpoints import local_socket
 from food.client.errors import FoodError, OlderNode, TooLarge
-from food.client.key_file import client_file
-from food.client.keyring import LOCAL_WAIT_MS_MAX, ask
+from food.client.key_file import format_key_file
+from food.client.keyring import LOCAL_WAIT_MS_MAX, request_keys
 from food.client.keys import TIMEOUT_S
 from food.client.listing import Item
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from food.client.status import Status
-from food.client.text import escaped, show
-from food.foodctl.backups.file import named
-from food.foodctl.bench import Figures, bench
+from food.client.text import display_text, escape_line
+from food.foodctl.backups.file import json_field
+from food.foodctl.bench import BenchResult, bench
 from food.foodctl.collect import collect
 from food.foodctl.disk_space import explain_write_errors, require_space
-from food.foodctl.endpoints import PACEMAKER_CIB, is_deleted, whom_to_ask
-from food.foodctl.health import CRITICAL, UNKNOWN, WORDS, Health, judge, probe, summary
+from food.foodctl.endpoints import PACEMAKER_CIB, is_deleted, resolve_endpoints
+from food.foodctl.health import CRITICAL, LEVEL_NAMES, UNKNOWN, Health, evaluate_status, probe, summary
 from food.foodctl.interface import (
-    NOT_THERE,
+    NOT_FOUND,
     REFUSED,
     STANDARD_STREAM,
     UNAVAILABLE,
+    argument_bytes,
     as_json,
-    client_of,
-    fail,
-    say,
+    make_client,
+    print_result,
+    report_error,
     standard_input,
-    typed,
-    write_out,
+    write_private_file,
 )
-from food.foodctl.members import ASK_THE_DOCTOR, WAIT_S, Done, View, change, found_cluster, meaning, survive
+from food.foodctl.members import (
+    DOCTOR_HINT,
+    WAIT_S,
+    Done,
+    MembershipView,
+    bootstrap_cluster,
+    change,
+    describe_fault_tolerance,
+    survive,
+)
 from food.foodctl.messages import warn
-from food.foodctl.status_text import describe, describe_history, describe_members, in_order, table
+from food.foodctl.status_text import describe, describe_history, describe_members, sorted_members, table
 from food.foodctl.users import key_id
-from food.shared.curve import public_of
+from food.shared.curve import public_key_of
 from food.shared.encryption_keys import INSECURE, KEY_BYTES, ClientKeys
-from food.shared.plurals import counted
+from food.shared.plurals import pluralize
 
 if TYPE_CHECKING:
     from food.foodctl.doctor.diagnosis import Diagnosis
@@ -62,14 +71,14 @@ CLEAR = "\x1b[H\x1b[J"
 
 
 def do_put(options: argparse.Namespace) -> int:
-    key = typed(options.key)
-    value = _read_value() if options.value == STANDARD_STREAM else typed(options.value)
-    with client_of(options) as client:
+    key = argument_bytes(options.key)
+    value = _read_value() if options.value == STANDARD_STREAM else argument_bytes(options.value)
+    with make_client(options) as client:
         if options.if_revision is None or options.lease:
             revision = client.put(key, value, lease=options.lease, only_if=options.if_revision)
         else:
             revision = client.cas(key, options.if_revision, value)
-    say(options, f"revision {revision}", {"revision": revision})
+    print_result(options, f"revision {revision}", {"revision": revision})
     return 0
 
 
@@ -83,15 +92,15 @@ def _read_value() -> bytes:
 
 
 def do_get(options: argparse.Namespace) -> int:
-    key = typed(options.key)
+    key = argument_bytes(options.key)
     if options.prefix:
         return _get_prefix(options, key)
-    with client_of(options) as client:
+    with make_client(options) as client:
         row = client.get(key, stale=options.stale, at=options.rev or None)
     if row is None:
-        return fail(options, f"{show(key)}: no such key", NOT_THERE)
+        return report_error(options, f"{display_text(key)}: no such key", NOT_FOUND)
     if options.output == "json":
-        print(json.dumps({**named("value", row.value), "revision": row.revision}))
+        print(json.dumps({**json_field("value", row.value), "revision": row.revision}))
     else:
         sys.stdout.buffer.write(row.value + (b"\n" if sys.stdout.isatty() else b""))
     return 0
@@ -99,10 +108,10 @@ def do_get(options: argparse.Namespace) -> int:
 
 def _get_prefix(options: argparse.Namespace, prefix: bytes) -> int:
     """As etcdctl prints them: a line for each key, and one for its value."""
-    with client_of(options) as client:
+    with make_client(options) as client:
         items = client.items(prefix, stale=options.stale, at=options.rev or None)
         if not (first := next(items, None)):
-            return fail(options, f"{show(prefix)}: no key has this prefix", NOT_THERE)
+            return report_error(options, f"{display_text(prefix)}: no key has this prefix", NOT_FOUND)
         if options.output == "json":
             _print_json_items(chain([first], items), keys_only=False)
         else:
@@ -112,49 +121,49 @@ def _get_prefix(options: argparse.Namespace, prefix: bytes) -> int:
 
 
 def _whole(data: bytes) -> str:
-    return escaped(data.decode("utf-8", "backslashreplace"))
+    return escape_line(data.decode("utf-8", "backslashreplace"))
 
 
 def do_compact(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         client.compact(options.revision)
-    say(options, f"compacted: the oldest revision is {options.revision}", {"revision": options.revision})
+    print_result(options, f"compacted: the oldest revision is {options.revision}", {"revision": options.revision})
     return 0
 
 
 def do_delete(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         if options.prefix:
-            deleted = client.delete_all(typed(options.key))
-            say(options, f"{counted(deleted, 'key', grouped=False)} deleted", {"deleted": deleted})
+            deleted = client.delete_all(argument_bytes(options.key))
+            print_result(options, f"{pluralize(deleted, 'key', grouped=False)} deleted", {"deleted": deleted})
             return 0
-        revision = client.delete(typed(options.key))
-    say(options, f"revision {revision}" if revision else "was absent", {"revision": revision})
+        revision = client.delete(argument_bytes(options.key))
+    print_result(options, f"revision {revision}" if revision else "was absent", {"revision": revision})
     return 0
 
 
 def do_list(options: argparse.Namespace) -> int:
     where = {
-        "prefix": typed(options.prefix),
-        "start": typed(options.start),
-        "end": None if options.end is None else typed(options.end),
+        "prefix": argument_bytes(options.prefix),
+        "start": argument_bytes(options.start),
+        "end": None if options.end is None else argument_bytes(options.end),
         "stale": options.stale,
     }
     if options.count:
         return _print_count(options, where)
     one_more = None if options.limit is None else options.limit + 1  # to see whether the list is cut
-    with client_of(options) as client:
+    with make_client(options) as client:
         items = _items(client, where, one_more, options.keys_only)
         if options.output == "json":
             _print_json_items(islice(items, options.limit), options.keys_only)
         else:
-            _print_items(islice(items, options.limit), options.keys_only, _whole if options.whole else show)
+            _print_items(islice(items, options.limit), options.keys_only, _whole if options.whole else display_text)
         following = next(items, None)
     if following:
         # --from would leave keys out if the end of its key were missing, or anything in it not as it is.
-        key = show(following.key, 4 * KEY_BYTES_MAX)
+        key = display_text(following.key, 4 * KEY_BYTES_MAX)
         remedy = "raise --limit" + (f", or continue with --from {quote(key)}" if key.encode() == following.key else "")
-        warn(f"stopped after {counted(options.limit, 'key', grouped=False)}; {remedy}")
+        warn(f"stopped after {pluralize(options.limit, 'key', grouped=False)}; {remedy}")
     return 0
 
 
@@ -173,12 +182,12 @@ def _items(client: Client, where: dict[str, Any], limit: int | None, keys_only: 
 def _print_count(options: argparse.Namespace, where: dict[str, Any]) -> int:
     if options.keys_only or options.limit is not None:
         raise ValueError("list --count counts all keys: leave out --limit and --keys-only")
-    with client_of(options) as client:
+    with make_client(options) as client:
         try:
             count = client.count(**where)
         except OlderNode:
             count = sum(1 for _ in _items(client, where, None, keys_only=True))
-    say(options, str(count), {"count": count})
+    print_result(options, str(count), {"count": count})
     return 0
 
 
@@ -196,14 +205,14 @@ def _print_json_items(items: Iterable[Item], keys_only: bool) -> None:
     """
     before = "["
     for item in items:
-        value = {} if keys_only else named("value", item.value)
-        print(before + json.dumps({**named("key", item.key), **value, "revision": item.revision}), end="")
+        value = {} if keys_only else json_field("value", item.value)
+        print(before + json.dumps({**json_field("key", item.key), **value, "revision": item.revision}), end="")
         before = ",\n "
     print("[]" if before == "[" else "]")
 
 
 def do_status(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         while options.watch:  # until Ctrl-C, which is not an error here
             try:
                 status = client.status(everybody=True)
@@ -215,9 +224,9 @@ def do_status(options: argparse.Namespace) -> int:
     _show_status(options, status)
     diagnosis = _diagnosis(options) if options.output == "text" else None
     if diagnosis and (causes := diagnosis.causes(status, serves=bool(status.leader))):
-        print("", *(escaped(f"Cause: {cause}") for cause in causes), sep="\n")
+        print("", *(escape_line(f"Cause: {cause}") for cause in causes), sep="\n")
     if status.nodes:
-        return 0 if status.leader else NOT_THERE
+        return 0 if status.leader else NOT_FOUND
     if options.output == "text":
         warn(_nobody(status))
     return UNAVAILABLE
@@ -236,7 +245,7 @@ def _show_status(options: argparse.Namespace, status: Status, *, clear: bool = F
         print(json.dumps(as_json(whole)), flush=True)
         return
     first, *rest = describe(status).split("\n")
-    text = "\n".join([_coloured(first, judge(status).level), *rest])
+    text = "\n".join([_coloured(first, evaluate_status(status).level), *rest])
     print(f"{CLEAR}{time.strftime('%H:%M:%S')}  {text}" if clear else text, flush=True)
 
 
@@ -248,7 +257,7 @@ def _coloured(text: str, level: int) -> str:
 
 
 def do_history(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         promotions = client.history(stale=options.stale)
     if options.output == "json":
         print(json.dumps([promotion._asdict() for promotion in promotions]))
@@ -261,15 +270,15 @@ def do_check(options: argparse.Namespace) -> int:
     options.timeout = options.timeout or CHECK_S
     diagnosis, causes = _diagnosis(options), []
     with diagnosis.overlapping(options.timeout + STATUS_WAIT_S) if diagnosis else nullcontext():
-        health = probe(lambda: client_of(options))
+        health = probe(lambda: make_client(options))
     if health.level == UNKNOWN and not _names_endpoints(options) and is_deleted(options.id):
         health = Health(CRITICAL, "the clone was deleted from Pacemaker: create it again with the same name")
     elif diagnosis and (causes := diagnosis.causes(health.status, serves=health.serves)):
         health = health._replace(text="; ".join([health.text, *map(str, causes)]))
     elif health.level == CRITICAL and health.status and not health.status.nodes:
-        health = health._replace(text=f"{health.text}; {ASK_THE_DOCTOR}")
-    fields = {"level": WORDS[health.level], "text": health.text, **health.figures}
-    say(options, health.line(), fields | ({"causes": [str(cause.code) for cause in causes]} if causes else {}))
+        health = health._replace(text=f"{health.text}; {DOCTOR_HINT}")
+    fields = {"level": LEVEL_NAMES[health.level], "text": health.text, **health.perfdata}
+    print_result(options, health.line(), fields | ({"causes": [str(cause.code) for cause in causes]} if causes else {}))
     return health.level
 
 
@@ -290,18 +299,18 @@ def do_client_key(options: argparse.Namespace) -> int:
     if options.endpoints or options.key_file:
         raise ValueError("client-key asks this machine's own food: leave out --endpoints and --key-file")
     with zmq.Context() as context:
-        keys = ask(context, own_socket(options.id), LOCAL_WAIT_MS_MAX)
+        keys = request_keys(context, local_socket(options.id), LOCAL_WAIT_MS_MAX)
     if keys is None:
-        return fail(options, f"there are no encryption keys: food runs with plaintext={INSECURE}", REFUSED)
+        return report_error(options, f"there are no encryption keys: food runs with plaintext={INSECURE}", REFUSED)
     comment = f"of {options.id or 'food'}, from {os.uname().nodename}"
     if options.user is not None:
         keys = ClientKeys(keys.server, os.urandom(KEY_BYTES))
-        comment = f"ID {key_id(public_of(keys.secret))}, {comment}"
-    text = client_file(keys, comment, options.user or "")
+        comment = f"ID {key_id(public_key_of(keys.secret))}, {comment}"
+    text = format_key_file(keys, comment, options.user or "")
     if options.output == "json" and options.file in (None, STANDARD_STREAM):
         text = json.dumps({"key_file": text}) + "\n"
     if options.user is None:
-        write_out(options.file, text)
+        write_private_file(options.file, text)
     else:
         _add_key(options, keys, text)
     return 0
@@ -309,11 +318,11 @@ def do_client_key(options: argparse.Namespace) -> int:
 
 def _add_key(options: argparse.Namespace, keys: ClientKeys, text: str) -> None:
     """A file that cannot be written must leave no key behind that nobody has."""
-    public = public_of(keys.secret)
-    with client_of(options) as client:
+    public = public_key_of(keys.secret)
+    with make_client(options) as client:
         client.change_users("add_key", options.user, public)
         try:
-            write_out(options.file, text)
+            write_private_file(options.file, text)
         except OSError:
             client.change_users("remove_key", options.user, public)
             raise
@@ -324,7 +333,7 @@ def _add_key(options: argparse.Namespace, keys: ClientKeys, text: str) -> None:
 def do_collect(options: argparse.Namespace) -> int:
     found = {}
     try:
-        with client_of(options) as client:
+        with make_client(options) as client:
             status = client.status(everybody=True)
             found["foodctl status"] = f"{describe(status)}\n\n{json.dumps(as_json(status.answers), indent=1)}"
             found["foodctl history"] = describe_history(client.history(stale=True))
@@ -335,18 +344,18 @@ def do_collect(options: argparse.Namespace) -> int:
         report = json.dumps(found) + "\n"
     else:
         report = "".join(f"=== {title}\n{text.rstrip()}\n\n" for title, text in found.items())
-        report = "\n".join(escaped(line.expandtabs()) for line in report.split("\n"))
+        report = "\n".join(escape_line(line.expandtabs()) for line in report.split("\n"))
     path = None if options.file == STANDARD_STREAM else options.file
     require_space(path, len(report.encode(errors="replace")))
     with explain_write_errors(path or "standard output"):
-        write_out(path, report)
+        write_private_file(path, report)
     if path:
         warn(f"{options.file} contains node names, addresses and logs: read it before you send it")
     return 0
 
 
 def do_bench(options: argparse.Namespace) -> int:
-    def show_figures(figures: Figures) -> None:
+    def show_figures(figures: BenchResult) -> None:
         if options.output == "text":
             if figures.clients == options.clients[0]:
                 print(
@@ -358,7 +367,7 @@ def do_bench(options: argparse.Namespace) -> int:
                 flush=True,
             )
 
-    endpoints, key_file = whom_to_ask(options.endpoints, options.id, options.key_file)
+    endpoints, key_file = resolve_endpoints(options.endpoints, options.id, options.key_file)
     results = bench(
         endpoints,
         options.clients,
@@ -378,14 +387,14 @@ def do_bench(options: argparse.Namespace) -> int:
 
 
 def do_member_list(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         status = client.status()
     node = status.best_informed
     if node is None:
-        return fail(options, f"no node answered: {', '.join(status.answers)}", UNAVAILABLE)
-    view = View.of(node)
+        return report_error(options, f"no node answered: {', '.join(status.answers)}", UNAVAILABLE)
+    view = MembershipView.of(node)
     if options.output == "json":
-        stores = [as_json(member.received) for member in in_order(view)]
+        stores = [as_json(member.received) for member in sorted_members(view)]
         print(json.dumps({"number": view.number, "primary": bool(status.leader), "stores": stores}))
     else:
         print(describe_members(node, view, has_primary=bool(status.leader)))
@@ -393,14 +402,14 @@ def do_member_list(options: argparse.Namespace) -> int:
 
 
 def do_member_change(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         done = change(client, options.op, options.node, options.force, options.timeout or WAIT_S, _progress_line())
     if isinstance(done, Done):
-        say(options, done.text, {"done": done.text})
+        print_result(options, done.text, {"done": done.text})
     else:
         nodes = [node for node, _ in done.members]
-        text = f"member list {done.number}: {', '.join(nodes)}; {meaning(nodes)}"
-        say(options, text, {"number": done.number, "members": [list(member) for member in done.members]})
+        text = f"member list {done.number}: {', '.join(nodes)}; {describe_fault_tolerance(nodes)}"
+        print_result(options, text, {"number": done.number, "members": [list(member) for member in done.members]})
     if options.op == "add" and not options.endpoints:
         _warn_of_short_consensus()
     return 0
@@ -410,29 +419,33 @@ def _warn_of_short_consensus() -> None:
     """Warn if Corosync still has the consensus of the recipe for two nodes. Only root on a node can see that."""
     from xml.etree.ElementTree import ParseError
 
-    from food.foodctl.doctor import consensus, reading  # a dozen modules, which other commands need not load
-    from food.foodctl.doctor.diagnosis import TOOL_S
+    from food.foodctl.doctor import consensus, gather  # a dozen modules, which other commands need not load
+    from food.foodctl.doctor.diagnosis import CLI_TIMEOUT_S
 
     with suppress(FoodError, ParseError):
-        if finding := consensus.too_short(reading.read_cluster(TOOL_S)):
+        if finding := consensus.too_short(gather.read_cluster(CLI_TIMEOUT_S)):
             warn(finding.line())
 
 
 def do_member_bootstrap(options: argparse.Namespace) -> int:
     nodes = sorted(set(options.nodes))
-    with client_of(options) as client:
-        view = found_cluster(client, nodes, options.yes, options.timeout or WAIT_S, _progress_line())
+    with make_client(options) as client:
+        view = bootstrap_cluster(client, nodes, options.yes, options.timeout or WAIT_S, _progress_line())
     voters = sorted(view.voting)
-    text = f"founded: member list {view.number}: {', '.join(voters)}; {meaning(voters)}"
-    say(options, text, {"number": view.number, "members": voters})
+    text = f"founded: member list {view.number}: {', '.join(voters)}; {describe_fault_tolerance(voters)}"
+    print_result(options, text, {"number": view.number, "members": voters})
     return 0
 
 
 def do_member_survive(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         view = survive(client, options.yes, options.timeout or WAIT_S, _progress_line())
     voters = sorted(view.voting)
-    say(options, f"member list {view.number}: {meaning(voters)}", {"number": view.number, "members": voters})
+    print_result(
+        options,
+        f"member list {view.number}: {describe_fault_tolerance(voters)}",
+        {"number": view.number, "members": voters},
+    )
     return 0
 
 

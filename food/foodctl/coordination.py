@@ -19,13 +19,13 @@ from food.client.conditions import Condition, absent
 from food.client.errors import LeaseLost, OutcomeUnknown, Unavailable
 from food.client.leases import Lease, Term
 from food.client.listing import Event, Item
-from food.client.text import show
+from food.client.text import display_text
 from food.client.transaction import Delete, Get, Operation, Put
-from food.foodctl.backups.file import named
-from food.foodctl.interface import COMPARE, client_of, interrupted_later, say, typed
+from food.foodctl.backups.file import json_field
+from food.foodctl.interface import COMPARE, argument_bytes, defer_signals, make_client, print_result
 from food.foodctl.messages import warn
-from food.foodctl.quoting import words
-from food.shared.plurals import counted
+from food.foodctl.quoting import split_arguments
+from food.shared.plurals import pluralize
 
 LOOK_S = 0.2  # at a lock while its command runs
 GRACE_S = 5.0  # for a command to end after SIGTERM
@@ -39,30 +39,30 @@ OPERATION = "an operation is 'put KEY VALUE [LEASE]', 'del KEY' or 'get KEY'"
 
 
 def do_watch(options: argparse.Namespace) -> int:
-    with client_of(options) as client, suppress(KeyboardInterrupt):  # Ctrl-C is the usual end
+    with make_client(options) as client, suppress(KeyboardInterrupt):  # Ctrl-C is the usual end
         events = client.watch(
-            typed(options.prefix),
-            start=typed(options.start),
-            end=None if options.end is None else typed(options.end),
+            argument_bytes(options.prefix),
+            start=argument_bytes(options.start),
+            end=None if options.end is None else argument_bytes(options.end),
             after=options.after,
             cluster=options.cluster,
             exact=options.exact,
         )
         for event in islice(events, options.count):
-            say(options, _told(event), _as_fields(event))
+            print_result(options, _told(event), _as_fields(event))
             sys.stdout.flush()
     return 0
 
 
 def _told(event: Event) -> str:
-    what = "deleted" if event.value is None else f"= {show(event.value)}"
-    return f"{event.revision}  {show(event.key)} {what}"
+    what = "deleted" if event.value is None else f"= {display_text(event.value)}"
+    return f"{event.revision}  {display_text(event.key)} {what}"
 
 
 def _as_fields(event: Event) -> dict[str, Any]:
-    value = {"value": None} if event.value is None else named("value", event.value)
+    value = {"value": None} if event.value is None else json_field("value", event.value)
     where = {"after": event.after, "cluster": event.cluster}
-    return {**named("key", event.key), **value, "revision": event.revision, **where}
+    return {**json_field("key", event.key), **value, "revision": event.revision, **where}
 
 
 # --- txn ---
@@ -71,41 +71,41 @@ def _as_fields(event: Event) -> dict[str, Any]:
 def do_txn(options: argparse.Namespace) -> int:
     when = [_condition(text) for text in options.when]
     then, otherwise = ([_operation(text) for text in texts] for texts in (options.then, options.otherwise))
-    with client_of(options) as client:
+    with make_client(options) as client:
         done = client.txn(when, then, otherwise)
     ran = then if done else otherwise
     answers = [_answer(op, answer) for op, answer in zip(ran, done.answers or [], strict=False)]
     lines = [f"revision {done.revision}; {'the conditions hold' if done else 'a condition does not hold'}"]
     lines += [", ".join(f"{name} {value}" for name, value in answer.items()) for answer in answers]
-    say(options, lines, {"succeeded": bool(done), "revision": done.revision, "answers": answers})
+    print_result(options, lines, {"succeeded": bool(done), "revision": done.revision, "answers": answers})
     return 0 if done else COMPARE
 
 
 def _condition(text: str) -> Condition:
-    match words(text):
+    match split_arguments(text):
         case [key, "absent"]:
-            return absent(typed(key))
+            return absent(argument_bytes(key))
         case [key, "exists"]:
-            return Condition(typed(key), "revision", ">", 0)
+            return Condition(argument_bytes(key), "revision", ">", 0)
         case [key, "value" as target, "=" | "!=" | "<" | ">" as relation, operand]:
-            return Condition(typed(key), cast(Any, target), cast(Any, relation), typed(operand))
+            return Condition(argument_bytes(key), cast(Any, target), cast(Any, relation), argument_bytes(operand))
         case [key, target, "=" | "!=" | "<" | ">" as relation, operand] if (
             target in TARGETS and operand.removeprefix("-" * (target == "lease")).isdecimal()
         ):
-            return Condition(typed(key), cast(Any, target), cast(Any, relation), int(operand))
+            return Condition(argument_bytes(key), cast(Any, target), cast(Any, relation), int(operand))
     raise ValueError(f"--if {text!r}: {CONDITION}")
 
 
 def _operation(text: str) -> Operation:
-    match words(text):
+    match split_arguments(text):
         case ["put", key, value]:
-            return Put(typed(key), typed(value))
+            return Put(argument_bytes(key), argument_bytes(value))
         case ["put", key, value, lease] if lease.removeprefix("-").isdecimal():
-            return Put(typed(key), typed(value), int(lease))
+            return Put(argument_bytes(key), argument_bytes(value), int(lease))
         case ["del", key]:
-            return Delete(typed(key))
+            return Delete(argument_bytes(key))
         case ["get", key]:
-            return Get(typed(key))
+            return Get(argument_bytes(key))
     raise ValueError(f"{text!r}: {OPERATION}")
 
 
@@ -116,50 +116,50 @@ def _answer(op: Operation, answer: Any) -> dict[str, Any]:
         case Delete(), count:
             return {"deleted": count}
         case Get(), Item() as item:
-            return {**named("key", item.key), **named("value", item.value), "revision": item.revision}
-    return {**named("key", cast(bytes, op.key)), "value": None}
+            return {**json_field("key", item.key), **json_field("value", item.value), "revision": item.revision}
+    return {**json_field("key", cast(bytes, op.key)), "value": None}
 
 
 # --- Leases ---
 
 
 def do_lease_grant(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         number = client.grant(options.seconds)
-    say(options, str(number), {"lease": number})
+    print_result(options, str(number), {"lease": number})
     return 0
 
 
 def do_lease_renew(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         ttl_s = client.renew(options.lease)
-    say(options, f"{ttl_s:.15g} s from now", {"ttl_s": ttl_s})
+    print_result(options, f"{ttl_s:.15g} s from now", {"ttl_s": ttl_s})
     return 0
 
 
 def do_lease_revoke(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         revision = client.revoke(options.lease)
-    say(options, f"revision {revision}", {"revision": revision})
+    print_result(options, f"revision {revision}", {"revision": revision})
     return 0
 
 
 def do_lease_show(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         info = client.lease_info(options.lease)
     if info is None:
         raise LeaseLost(f"lease {options.lease} does not exist, or has ended")
-    keys = [show(key) for key in info.keys]
-    say(
+    keys = [display_text(key) for key in info.keys]
+    print_result(
         options,
-        [f"{info.remaining_s:.1f} of {info.ttl_s:.15g} s left; {counted(len(keys), 'key', grouped=False)}", *keys],
-        {"remaining_s": info.remaining_s, "ttl_s": info.ttl_s, "keys": [named("key", key) for key in info.keys]},
+        [f"{info.remaining_s:.1f} of {info.ttl_s:.15g} s left; {pluralize(len(keys), 'key', grouped=False)}", *keys],
+        {"remaining_s": info.remaining_s, "ttl_s": info.ttl_s, "keys": [json_field("key", key) for key in info.keys]},
     )
     return 0
 
 
 def do_lease_list(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         numbers = client.leases()
     if options.output == "json":
         print(json.dumps(numbers))
@@ -173,8 +173,11 @@ def do_lease_list(options: argparse.Namespace) -> int:
 
 def do_lock(options: argparse.Namespace) -> int:
     _refuse_late_options(options)
-    with client_of(options) as client, client.lease(options.ttl) as lease:
-        with _ending_after_sigterm(), client.lock(typed(options.key), lease, _name(options), options.wait) as term:
+    with make_client(options) as client, client.lease(options.ttl) as lease:
+        with (
+            _ending_after_sigterm(),
+            client.lock(argument_bytes(options.key), lease, _name(options), options.wait) as term,
+        ):
             code = _run(options, term, lease)
         if code is None:
             raise LeaseLost(
@@ -186,10 +189,10 @@ def do_lock(options: argparse.Namespace) -> int:
 
 def do_elect(options: argparse.Namespace) -> int:
     _refuse_late_options(options)
-    with client_of(options) as client, client.lease(options.ttl) as lease, _ending_after_sigterm():
+    with make_client(options) as client, client.lease(options.ttl) as lease, _ending_after_sigterm():
         while True:
             try:
-                for term in client.elect(typed(options.key), _name(options), lease):
+                for term in client.elect(argument_bytes(options.key), _name(options), lease):
                     code = _run(options, term, lease)
                     if code is not None:
                         return code
@@ -201,7 +204,7 @@ def do_elect(options: argparse.Namespace) -> int:
 
 
 def _name(options: argparse.Namespace) -> bytes:
-    return typed(options.name or f"{os.uname().nodename}:{os.getpid()}")
+    return argument_bytes(options.name or f"{os.uname().nodename}:{os.getpid()}")
 
 
 def _refuse_late_options(options: argparse.Namespace) -> None:
@@ -215,7 +218,11 @@ def _run(options: argparse.Namespace, term: Term, lease: Lease) -> int | None:
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     if not command:
         try:  # whoever reads this line may interrupt at once
-            say(options, f"{options.key}: held, token {term.token}", {**named("key", term.key), "token": term.token})
+            print_result(
+                options,
+                f"{options.key}: held, token {term.token}",
+                {**json_field("key", term.key), "token": term.token},
+            )
             sys.stdout.flush()
             term.wait()
         except KeyboardInterrupt:
@@ -238,7 +245,7 @@ def _run(options: argparse.Namespace, term: Term, lease: Lease) -> int | None:
 
 def _end(process: subprocess.Popen[bytes], grace_s: float) -> None:
     """Ends the command, unless it has ended. A second Ctrl-C must not free the lock before that."""
-    with interrupted_later(signal.SIGINT, signal.SIGTERM):
+    with defer_signals(signal.SIGINT, signal.SIGTERM):
         family = _family([process.pid]) if process.poll() is None else []
         _send(signal.SIGTERM, family[:1])  # it may need what it has started, to end in order
         others, deadline = family[1:], time.monotonic() + grace_s

@@ -21,7 +21,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any
 
-from food.client.endpoints import PLACE_NOTE, dev_run_dir
+from food.client.endpoints import STORE_LOCATION_FILE, dev_run_dir
 from food.foodctl.mounts import mount_of_descriptor, mount_of_directory
 
 MIB = 1024 * 1024
@@ -160,7 +160,7 @@ def _local_data_directories() -> list[str]:
     """Return the data directories of this machine's stores, or none if any of them cannot be determined."""
     directories = glob.glob(f"{glob.escape(dev_run_dir())}/*/data")  # the link that `food dev` makes
     try:
-        for note in glob.glob(PLACE_NOTE.format("*")):
+        for note in glob.glob(STORE_LOCATION_FILE.format("*")):
             directories.append(str(json.loads(Path(note).read_bytes())["data_dir"]))
     except (OSError, ValueError, LookupError, TypeError):
         return []

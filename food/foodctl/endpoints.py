@@ -12,16 +12,16 @@ import os
 import re
 import socket
 
-from food.client.endpoints import PLACE_NOTE, default_endpoints, listens, split_endpoints
+from food.client.endpoints import STORE_LOCATION_FILE, default_endpoints, is_listening, split_endpoints
 from food.client.errors import Unavailable
-from food.client.key_file import client_file
+from food.client.key_file import format_key_file
 from food.foodctl.messages import warn
 from food.foodctl.parameters import in_effect, is_external, read_clones
 from food.shared.addresses import is_numeric_address
 from food.shared.curve import client_keys
 from food.shared.encryption_keys import INSECURE, derive, read_secret
-from food.shared.ip_version import chosen
-from food.shared.text_file import CONFIG_BYTES_MAX, Unreadable, read_text
+from food.shared.ip_version import preferred_address
+from food.shared.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
 
 COROSYNC_CONF = "/etc/corosync/corosync.conf"
 PACEMAKER_CIB = "/var/lib/pacemaker/cib/cib.xml"
@@ -29,7 +29,7 @@ PORT_DEFAULT = "9999"
 NO_OTHERS = "food is down on this machine, and the other nodes cannot be asked"
 
 
-def whom_to_ask(
+def resolve_endpoints(
     named: str | None, resource: str | None, key_file: str | None, *, quiet: bool = False
 ) -> tuple[list[str], str | None]:
     """The endpoints and the key file. Raises Unavailable, ValueError."""
@@ -37,7 +37,7 @@ def whom_to_ask(
         endpoints = split_endpoints(named) if named else default_endpoints(resource)
         if not endpoints:
             raise ValueError("no endpoint given: name at least one node, as host:port")
-        if named or not endpoints[0].startswith("/") or listens(endpoints[0]):
+        if named or not endpoints[0].startswith("/") or is_listening(endpoints[0]):
             return endpoints, key_file
         down = Unavailable(f"food is down on this machine: nobody listens on {endpoints[0]}")
     except Unavailable as error:
@@ -54,9 +54,9 @@ def is_deleted(resource: str | None) -> bool:
     """Whether food has run on this node, and Pacemaker has no such clone any more. Only root can tell."""
     try:
         clones = read_clones(PACEMAKER_CIB)
-    except Unreadable:
+    except UnreadableFile:
         return False
-    has_run = glob.glob(PLACE_NOTE.format(glob.escape(resource) if resource else "*"))
+    has_run = glob.glob(STORE_LOCATION_FILE.format(glob.escape(resource) if resource else "*"))
     return bool(has_run) and (resource not in clones if resource else not clones)
 
 
@@ -67,7 +67,7 @@ def find(resource: str | None) -> tuple[list[str], str | None]:
     """
     try:
         clones = read_clones(PACEMAKER_CIB)
-    except Unreadable as error:
+    except UnreadableFile as error:
         if error.errno:  # no node of a cluster, or not root
             return [], None
         raise Unavailable(f"{NO_OTHERS}: {PACEMAKER_CIB} cannot be read: {error}") from None
@@ -91,15 +91,15 @@ def find(resource: str | None) -> tuple[list[str], str | None]:
         secret, source = read_secret(parameters.get("key_file"))
     except ValueError as error:
         raise Unavailable(f"{NO_OTHERS}: {error}") from None
-    return endpoints, in_memory(client_file(client_keys(derive(secret, name, source)), "made by foodctl"))
+    return endpoints, memory_file(format_key_file(client_keys(derive(secret, name, source)), "made by foodctl"))
 
 
 def read_addresses(path: str) -> list[str]:
     """The address of each node's first link. The numbers of the links may begin above 0. Raises Unreadable."""
     try:
         text = read_text(path, CONFIG_BYTES_MAX, strict=False)
-    except Unreadable as error:
-        raise Unreadable(f"{path} cannot be read: {error}") from None
+    except UnreadableFile as error:
+        raise UnreadableFile(f"{path} cannot be read: {error}") from None
     found = re.findall(r"^[ \t]*ring(\d)_addr[ \t]*:[ \t]*(\S+)", text, re.M)
     only_ipv6 = bool(re.search(r"^[ \t]*ip_version[ \t]*:[ \t]*ipv6[ \t]*$", text, re.M))
     first = min((link for link, _ in found), default="")
@@ -112,11 +112,11 @@ def for_clients(host: str, only_ipv6: bool) -> str:
         answers = [] if is_numeric_address(host) else socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError:
         return host  # the client says so
-    address = chosen((str(answer[4][0]) for answer in answers), "ipv6" if only_ipv6 else "ipv4-6")
+    address = preferred_address((str(answer[4][0]) for answer in answers), "ipv6" if only_ipv6 else "ipv4-6")
     return address if ":" in address else host
 
 
-def in_memory(text: str) -> str:
+def memory_file(text: str) -> str:
     """A file that only this process has, since a key does not belong on a disk. It is gone when the process ends."""
     if hasattr(os, "memfd_create"):
         descriptor = os.memfd_create("food-key")

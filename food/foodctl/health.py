@@ -14,30 +14,36 @@ from food.client.text import printable
 from food.conditions.catalog import Code
 from food.conditions.entry import Severity
 from food.conditions.refusals import Reason
-from food.foodctl.status_text import failover_obstacles, further_troubles, lack_of_space, members_of, unfinished_import
-from food.shared.x509 import DAY_S, day
+from food.foodctl.status_text import (
+    describe_failover_blockers,
+    describe_quota_warning,
+    members_of,
+    other_conditions,
+    unfinished_import,
+)
+from food.shared.x509 import DAY_S, format_date
 
 OK, WARNING, CRITICAL, UNKNOWN = range(4)  # the exit codes that Nagios and its successors expect
-WORDS = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
+LEVEL_NAMES = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
 READ_KEY = b"foodctl check"  # which need not exist
 # In the order of the line. A new one goes to the end, because some monitoring systems store them by position.
 FIGURES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size", "quota", "certificate_days")
 READY = (Code.IN_SYNC, Code.CATCHING_UP)
-PACEMAKERS_TURN = "Pacemaker has not promoted one yet: crm_mon -A1 shows what it is doing"
+NO_PROMOTION_HINT = "Pacemaker has not promoted one yet: crm_mon -A1 shows what it is doing"
 
 
 class Health(NamedTuple):
     level: int
     text: str
-    figures: Mapping[str, float] = MappingProxyType({})
+    perfdata: Mapping[str, float] = MappingProxyType({})
     status: Status | None = None  # what `probe` judged
     serves: bool = False  # whether a primary answered `probe` and acknowledges writes
 
     def line(self) -> str:
         """One line as monitoring systems want it: the text, and after a | the figures."""
-        text = f"FOOD {WORDS[self.level]} - {self.text.replace('|', '/')}"
-        names = sorted(self.figures, key=FIGURES.index)
-        figures = " ".join(f"{name}={self.figures[name]}" for name in names)
+        text = f"FOOD {LEVEL_NAMES[self.level]} - {self.text.replace('|', '/')}"
+        names = sorted(self.perfdata, key=FIGURES.index)
+        figures = " ".join(f"{name}={self.perfdata[name]}" for name in names)
         return f"{text} | {figures}" if figures else text
 
 
@@ -61,17 +67,17 @@ def probe(connect: Callable[[], Client], *, everybody: bool = False) -> Health:
             status = client.status(everybody=True) if everybody else client.status()
             is_answered = is_importing or not unserved
             serves = is_answered and status.primary is not None and not status.primary.writes_wait
-            health = judge(status)._replace(status=status, serves=serves)
+            health = evaluate_status(status)._replace(status=status, serves=serves)
     except (FoodError, OSError, ValueError) as error:
         return Health(UNKNOWN, str(error))
     if not unserved:
-        return health._replace(figures={**health.figures, "read_s": read_s})
+        return health._replace(perfdata={**health.perfdata, "read_s": read_s})
     if health.level < CRITICAL:
         return health._replace(level=CRITICAL, text=f"{health.text}; but {unserved}")
     return health
 
 
-def judge(status: Status) -> Health:
+def evaluate_status(status: Status) -> Health:
     """What the nodes say. Only a read shows whether the primary really serves."""
     primary = status.primary
     if primary is None:
@@ -91,18 +97,18 @@ def judge(status: Status) -> Health:
     text = "; ".join([text, *(f"{_name(member.node)}: {printable(member.state)}" for member in late + away)])
     text = "; ".join([text, *(f"{_name(node.node)}: {printable(node.no_space)}" for node in full)])
     text = "; ".join([text, *(printable(member.advice) for member in voters if member.advice)])
-    obstacles = failover_obstacles(primary)
-    troubles = (trouble for trouble in further_troubles(status) if trouble not in "; ".join(obstacles))
+    obstacles = describe_failover_blockers(primary)
+    troubles = (trouble for trouble in other_conditions(status) if trouble not in "; ".join(obstacles))
     text = "; ".join([text, *dict.fromkeys(troubles), *obstacles])
     if primary.failover_ready is not None:
         figures["failover_ready"] = int(primary.failover_ready)
     usage, tight = primary.usage, ""
     if usage:
         figures |= {"size": usage.size, "quota": usage.quota}
-        tight = lack_of_space(usage)
+        tight = describe_quota_warning(usage)
         text = "; ".join(filter(None, [text, tight]))
     certificates = _certificates(status, time.time())
-    text, figures = "; ".join(filter(None, [text, certificates.text])), {**figures, **certificates.figures}
+    text, figures = "; ".join(filter(None, [text, certificates.text])), {**figures, **certificates.perfdata}
     text = "; ".join(filter(None, [text, unfinished_import(primary)]))
     critical = any(one.severity is Severity.CRITICAL for one in primary.conditions.get(primary.node or "", ()))
     if critical or primary.no_space or primary.full or primary.importing:
@@ -120,7 +126,7 @@ def _certificates(status: Status, now: float) -> Health:
             if now >= renew:
                 level = max(level, CRITICAL if now >= end else WARNING)
                 verb = "expired" if now >= end else "expires"
-                texts.append(f"{_name(node.node)}: {_name(parameter)} {verb} on {day(end)}")
+                texts.append(f"{_name(node.node)}: {_name(parameter)} {verb} on {format_date(end)}")
     return Health(level, "; ".join(texts), {"certificate_days": int((min(ends) - now) // DAY_S)} if ends else {})
 
 
@@ -128,10 +134,10 @@ def _without_primary(status: Status) -> Health:
     if status.nodes:
         reasons = [f"{_name(node.node)}: {printable(node.why or '?')}" for node in status.nodes.values()]
         told = "; ".join(reasons)
-        reasons += [text for text in further_troubles(status) if text.partition(": ")[2] not in told]
+        reasons += [text for text in other_conditions(status) if text.partition(": ")[2] not in told]
         # Every node could be promoted, and none has found a cause in Pacemaker yet.
         if all(node.why_code in READY and not _has_broken_agent(node) for node in status.nodes.values()):
-            reasons.append(PACEMAKERS_TURN)
+            reasons.append(NO_PROMOTION_HINT)
         return Health(CRITICAL, f"nobody is primary; {'; '.join(reasons)}")
     if status.failed:  # for example a wrong key: that says nothing about food
         return Health(UNKNOWN, "; ".join(f"{endpoint}: {why}" for endpoint, why in status.failed.items()))
@@ -144,7 +150,7 @@ def _has_broken_agent(node: NodeStatus) -> bool:
 
 def summary(status: Status) -> dict[str, Any]:
     """The stable part of the JSON of `foodctl status`, which deploy/handbook/monitoring.md describes."""
-    health, primary = judge(status), status.primary
+    health, primary = evaluate_status(status), status.primary
     usage = status.best_informed.usage if status.best_informed else None
     return {
         "primary": primary.node if primary else None,

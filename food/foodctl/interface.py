@@ -13,22 +13,22 @@ from typing import IO, Any
 
 from food.client.client import Client
 from food.client.keys import TIMEOUT_S
-from food.client.text import escaped, printable, show
-from food.foodctl.endpoints import whom_to_ask
+from food.client.text import display_text, escape_line, printable
+from food.foodctl.endpoints import resolve_endpoints
 from food.foodctl.messages import warn
-from food.shared.codec import abbreviated
+from food.shared.codec import short_repr
 
-NOT_THERE, USAGE, UNAVAILABLE, OUTCOME_UNKNOWN, COMPARE, REFUSED, INTERRUPTED = 1, 2, 3, 4, 5, 6, 130
+NOT_FOUND, USAGE, UNAVAILABLE, OUTCOME_UNKNOWN, COMPARE, REFUSED, INTERRUPTED = 1, 2, 3, 4, 5, 6, 130
 SWITCHOVER_S = 60.0
 STANDARD_STREAM = "-"  # in place of a file or a value
 
 
-def client_of(options: argparse.Namespace) -> Client:
-    endpoints, key_file = whom_to_ask(options.endpoints, options.id, options.key_file)
+def make_client(options: argparse.Namespace) -> Client:
+    endpoints, key_file = resolve_endpoints(options.endpoints, options.id, options.key_file)
     return Client(endpoints, timeout_s=options.timeout or TIMEOUT_S, node_id=options.id, key_file=key_file)
 
 
-def write_out(path: str | None, text: str) -> None:
+def write_private_file(path: str | None, text: str) -> None:
     """To a new file that only its owner can read, or to standard output."""
     if path in (None, STANDARD_STREAM):
         print(text, end="")
@@ -43,13 +43,13 @@ def standard_input() -> IO[bytes]:
     return sys.stdin.buffer
 
 
-def say(options: argparse.Namespace, text: str | list[str], fields: dict[str, Any]) -> None:
+def print_result(options: argparse.Namespace, text: str | list[str], fields: dict[str, Any]) -> None:
     """`text` is one line, or a list of lines. Whatever it quotes cannot add a line, or steer the terminal."""
     lines = [text] if isinstance(text, str) else text
-    print(json.dumps(fields) if options.output == "json" else "\n".join(map(escaped, lines)))
+    print(json.dumps(fields) if options.output == "json" else "\n".join(map(escape_line, lines)))
 
 
-def fail(options: argparse.Namespace, text: str, code: int, **fields: Any) -> int:
+def report_error(options: argparse.Namespace, text: str, code: int, **fields: Any) -> int:
     if options.output == "json":
         print(json.dumps({"error": text, "code": code, **fields}))
     else:
@@ -58,7 +58,7 @@ def fail(options: argparse.Namespace, text: str, code: int, **fields: Any) -> in
 
 
 @contextmanager
-def interrupted_later(*numbers: signal.Signals) -> Iterator[list[int]]:
+def defer_signals(*numbers: signal.Signals) -> Iterator[list[int]]:
     """Ctrl-C, or whichever signals these are, takes effect after the block. The list shows whether one has come."""
     came: list[int] = []
     before = {number: signal.signal(number, lambda caught, _: came.append(caught)) for number in numbers}
@@ -71,7 +71,7 @@ def interrupted_later(*numbers: signal.Signals) -> Iterator[list[int]]:
         raise KeyboardInterrupt
 
 
-def typed(argument: str) -> bytes:
+def argument_bytes(argument: str) -> bytes:
     """The bytes that were typed, even if they are not valid UTF-8."""
     return argument.encode("utf-8", "surrogateescape")
 
@@ -84,4 +84,4 @@ def as_json(value: Any, levels: int = 8) -> Any:
         return [as_json(part, levels - 1) for part in value]
     if value is None or isinstance(value, str | int | float):
         return value
-    return show(value) if isinstance(value, bytes) else abbreviated(value)
+    return display_text(value) if isinstance(value, bytes) else short_repr(value)

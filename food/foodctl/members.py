@@ -29,12 +29,12 @@ IN_SYNC_ENTRIES = 1_000  # a new disk that lacks no more entries than this may r
 ANY_STORE = "any"  # a node that is away is removed whatever store it has; this process may never have heard of one
 SURVIVE = "foodctl member survive on the remaining node, which loses any writes that it lacks"
 STORES_MISSING = (Code.STORE_MISSING, Code.LAST_STORE, Code.LAST_ANSWERING_STORE)
-ASK_THE_DOCTOR = "for the cause, such as a lost quorum, run foodctl doctor as root on a node"
+DOCTOR_HINT = "for the cause, such as a lost quorum, run foodctl doctor as root on a node"
 
 Warn = Callable[[str], None]  # shows progress
 
 
-class View(NamedTuple):
+class MembershipView(NamedTuple):
     """The member list, as one node's status shows it."""
 
     number: int
@@ -46,7 +46,7 @@ class View(NamedTuple):
     silent: tuple[str, ...] = ()  # nodes whose store does not answer
 
     @classmethod
-    def of(cls, node: NodeStatus) -> View:
+    def of(cls, node: NodeStatus) -> MembershipView:
         stores = [member for member in node.members if member.store]
         return cls(
             node.member_list,
@@ -59,7 +59,7 @@ class View(NamedTuple):
         )
 
 
-class Do(NamedTuple):
+class ChangeStep(NamedTuple):
     """Ask the primary for this change."""
 
     op: str
@@ -67,7 +67,7 @@ class Do(NamedTuple):
     store: str
 
 
-class Wait(NamedTuple):
+class WaitStep(NamedTuple):
     """Wait, for the reason in `why`."""
 
     why: str
@@ -79,14 +79,14 @@ class Done(NamedTuple):
     text: str
 
 
-def next_step(op: str, node: str, view: View) -> Do | Wait | Done:
+def next_step(op: str, node: str, view: MembershipView) -> ChangeStep | WaitStep | Done:
     """What to do next for the operator's command `op` (add, remove, replace). Raises Refused."""
     if view.pending:  # it may still be undone
-        return Wait(_not_committed(view))
+        return WaitStep(_not_committed(view))
     member, learner = view.voting.get(node), view.learners.get(node)
     if op == "remove":
         if member := member or view.away.get(node):
-            return Do("remove", node, member.store or ANY_STORE)
+            return ChangeStep("remove", node, member.store or ANY_STORE)
         if meant := _meant(node, view):
             members = ", ".join(map(printable, sorted({*view.voting, *view.away})))
             raise Refused(
@@ -96,24 +96,24 @@ def next_step(op: str, node: str, view: View) -> Do | Wait | Done:
         return Done(f"{node} is not a member")
     if member is None:
         if learner:
-            return Do("add", node, learner.store)
+            return ChangeStep("add", node, learner.store)
         if node not in view.nodes:
             known = ", ".join(map(printable, view.nodes))
             raise Refused(f"there is no node {node}: Corosync knows {known} (a new node appears after a few seconds)")
-        return Wait(f"{node} does not answer: food must run there")
+        return WaitStep(f"{node} does not answer: food must run there")
     if learner is None:
         if op == "replace" and not member.answers:
-            return Wait(f"{node} shows no new store: food must run there, with an empty data directory")
+            return WaitStep(f"{node} shows no new store: food must run there, with an empty data directory")
         return Done(f"{node} is already a member, with its current store")
     if op == "add":
         raise Refused(f"the former store of {node} still counts: foodctl member replace {node}")
     if learner.lag is None or learner.lag > IN_SYNC_ENTRIES:
         # Remove the old store only when the new one can be added right after it: in between there is one member fewer.
-        return Wait(f"{node} is {'?' if learner.lag is None else learner.lag} entries behind")
-    return Do("remove", node, member.store)
+        return WaitStep(f"{node} is {'?' if learner.lag is None else learner.lag} entries behind")
+    return ChangeStep("remove", node, member.store)
 
 
-def _meant(node: str, view: View) -> str:
+def _meant(node: str, view: MembershipView) -> str:
     """The member that the operator may mean by a name that is not in the member list; empty if there is none.
 
     Removing a node that is not a member succeeds, so that the command can be repeated. A slip must not succeed, too.
@@ -136,7 +136,7 @@ def _short(name: str) -> str:
     return name if is_numeric_address(name) else name.casefold().partition(".")[0]
 
 
-def _not_committed(view: View) -> str:
+def _not_committed(view: MembershipView) -> str:
     text = f"member list {view.number} is not committed yet"
     silent = ", ".join(map(printable, view.silent))
     if not silent:
@@ -156,7 +156,7 @@ def _no_primary(status: Status) -> str:
     """Why there is no primary, which alone can change the members, and what brings one back."""
     node = status.best_informed
     if node is None:
-        return f"no node answers: {', '.join(status.answers)}; {ASK_THE_DOCTOR}"
+        return f"no node answers: {', '.join(status.answers)}; {DOCTOR_HINT}"
     text, name = "nobody is primary, and only a primary can change the members", printable(node.node or "?")
     for other, conditions in status.conditions.items():  # a node with a new disk relays what the others say
         if missing := next((one for one in conditions if one.code in STORES_MISSING), None):
@@ -165,7 +165,7 @@ def _no_primary(status: Status) -> str:
     lost = [member.node for member in voters if not member.answers]
     if len(voters) <= 2 or 2 * len(lost) < len(voters):  # one of two may go on alone, and says what it needs for that
         return f"{text}; {name}: {printable(node.why or '?')}; see crm_mon -A1"
-    emptied = View.of(node).learners
+    emptied = MembershipView.of(node).learners
     remedies = [
         f"put the old data directory back on {one}" if one in emptied else f"start food on {one}" for one in lost
     ]
@@ -194,24 +194,24 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn:
     while True:
         status = client.status()
         primary = status.primary
-        view = View.of(primary) if primary else View(0, {}, {}, {})
-        step = next_step(op, node, view) if primary else Wait(_no_primary(status))
+        view = MembershipView.of(primary) if primary else MembershipView(0, {}, {}, {})
+        step = next_step(op, node, view) if primary else WaitStep(_no_primary(status))
         begun = begun or view.pending  # an earlier run of the same command may have appended it
         if isinstance(step, Done):
             if op != "replace" or time.monotonic() >= sure_at:
                 return step
             time.sleep(LOOK_S)
             continue
-        if isinstance(step, Do):
+        if isinstance(step, ChangeStep):
             try:
                 done = client.change_members(view.number, *step, force)
             except (Behind, ListChanged, OutcomeUnknown, Unavailable) as error:
                 begun = begun or error.executed
-                step = Wait(str(error))
+                step = WaitStep(str(error))
             except Silent as error:
                 if step.op != "add" or waiting.over:
                     raise
-                step = Wait(f"{printable(error.node)} does not answer")  # it may be starting at this moment
+                step = WaitStep(f"{printable(error.node)} does not answer")  # it may be starting at this moment
             else:
                 if op == step.op or step.op == "add":
                     return done
@@ -224,7 +224,7 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn:
 # --- The first start ---
 
 
-def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: float, warn: Warn) -> View:
+def bootstrap_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: float, warn: Warn) -> MembershipView:
     """Founds the cluster with these nodes: tells each of them, and waits until Pacemaker promotes one.
 
     `sure` confirms that Corosync's other nodes never had data of this cluster, and that a store which a named node had
@@ -267,7 +267,7 @@ def found_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: floa
 # --- When the other disks are lost for good ---
 
 
-def survive(client: Client, sure: bool, wait_s: float, warn: Warn) -> View:
+def survive(client: Client, sure: bool, wait_s: float, warn: Warn) -> MembershipView:
     """The only node that has data goes on without the others, as a new cluster. Raises FoodError."""
     waiting = Waiting(wait_s, warn)
     status = client.status()
@@ -277,7 +277,7 @@ def survive(client: Client, sure: bool, wait_s: float, warn: Warn) -> View:
     if len(holders) > 1:
         raise Refused(f"several nodes have data: {names}; stop food on all but the one that you want to keep")
     if not with_data:
-        hint = f"run this on {names}, which has data" if names else ASK_THE_DOCTOR
+        hint = f"run this on {names}, which has data" if names else DOCTOR_HINT
         raise Refused(f"no node that has data answers; {hint}")
     if not sure:
         raise Refused(f"writes that {names} lacks will be lost: add --yes if the other disks are gone for good")
@@ -285,7 +285,7 @@ def survive(client: Client, sure: bool, wait_s: float, warn: Warn) -> View:
     warn(f"{names} gives up {', '.join(map(printable, client.survive(endpoint)))}, and waits to be promoted")
     while True:
         if primary := client.status().primary:
-            return View.of(primary)
+            return MembershipView.of(primary)
         remedy = (
             "first make sure that the other nodes are off, then pcs quorum unblock with two nodes, otherwise"
             " pcs quorum expected-votes 1"
@@ -313,9 +313,9 @@ def _endpoints(status: Status) -> dict[str, str]:
     return named | {node.node: endpoint for endpoint, node in status.nodes.items() if node.node}
 
 
-def _founded(status: Status) -> View | None:
+def _founded(status: Status) -> MembershipView | None:
     """The member list, if any node has one."""
-    return next((View.of(node) for node in status.nodes.values() if node.member_list), None)
+    return next((MembershipView.of(node) for node in status.nodes.values() if node.member_list), None)
 
 
 def _known_nodes(status: Status) -> set[str]:
@@ -354,7 +354,7 @@ class Waiting:
         time.sleep(LOOK_S)
 
 
-def meaning(members: Sequence[str]) -> str:
+def describe_fault_tolerance(members: Sequence[str]) -> str:
     """What a member list of this size means for writes."""
     if len(members) == 1:
         return f"{members[0]} is alone: what is written is on one disk only"

@@ -10,7 +10,7 @@ import shlex
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Mapping
 
-from food.shared.text_file import CONFIG_BYTES_MAX, Unreadable, read_bytes, read_text
+from food.shared.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_bytes, read_text
 from food.shared.unit_options import read_options
 
 CIB_BYTES_MAX = 16 * 1024 * 1024
@@ -22,7 +22,7 @@ def read_clones(path: str) -> dict[str, dict[str, str]]:
     try:
         cib = ElementTree.fromstring(read_bytes(path, CIB_BYTES_MAX)[0])
     except ElementTree.ParseError as error:
-        raise Unreadable(f"it is not XML: {error}") from None
+        raise UnreadableFile(f"it is not XML: {error}") from None
     return {
         resource.get("id", ""): {
             pair.get("name", ""): pair.get("value", "") for pair in resource.iterfind("instance_attributes/nvpair")
@@ -57,5 +57,5 @@ def _read_config(path: str) -> dict[str, str]:
     try:
         found = tomllib.loads(read_text(path, CONFIG_BYTES_MAX))
     except (ValueError, RecursionError) as error:
-        raise Unreadable(f"configuration file {path} cannot be read: {error}") from None
+        raise UnreadableFile(f"configuration file {path} cannot be read: {error}") from None
     return {name: str(value) for name, value in found.items() if value != ""}

@@ -16,7 +16,7 @@ NEVER_ESCAPED = "._-/:@"  # nor are letters and digits: no shell needs a backsla
 REMEDY = """quote the whole word, as in: put k '{"a":"b"}' or put k 'C:\\temp' or put k "it's\""""
 
 
-def words(text: str) -> list[str]:
+def split_arguments(text: str) -> list[str]:
     """Raises ValueError."""
     try:
         found = shlex.split(text)

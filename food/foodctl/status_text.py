@@ -12,7 +12,7 @@ from dataclasses import replace
 from food.client.status import MemberStatus, NodeStatus, Promotion, Status, Usage
 from food.client.text import printable
 from food.conditions.entry import Kind
-from food.foodctl.members import View, meaning
+from food.foodctl.members import MembershipView, describe_fault_tolerance
 from food.shared.roles import Role
 
 NAME_CHARS_MAX = 60
@@ -39,7 +39,7 @@ def describe(status: Status) -> str:
         parts.append(table(head, [_member_row(member) for member in members]))
     if unfinished := unfinished_import(status.best_informed):
         parts.append(f"Import: {unfinished}.")
-    parts.append("\n".join(f"{text}." for text in further_troubles(status)))
+    parts.append("\n".join(f"{text}." for text in other_conditions(status)))
     parts.append(_size(status.best_informed))
     parts.append(_failover(status.primary))
     parts.append("\n".join(_unanswered(status)))
@@ -69,18 +69,18 @@ def describe_history(promotions: Sequence[Promotion]) -> str:
     return table(head, rows) if rows else "The node that answered knows of no promotion since the cluster was founded."
 
 
-def describe_members(node: NodeStatus, view: View, has_primary: bool) -> str:
+def describe_members(node: NodeStatus, view: MembershipView, has_primary: bool) -> str:
     """The whole answer to `foodctl member list`. `node` is the one that knows most."""
     if not view.number:
         return f"No member list: the cluster is not founded yet, according to {_name(node.node)}."
     source = "" if has_primary else f", according to {_name(node.node)}; nobody is primary"
     pending = " (not committed yet)" if has_primary and view.pending else ""  # only a primary knows for certain
-    rows = [_voter_row(member) for member in in_order(view)]
-    title = f"Member list {view.number}{pending}{source}: {meaning(list(view.voting))}."
+    rows = [_voter_row(member) for member in sorted_members(view)]
+    title = f"Member list {view.number}{pending}{source}: {describe_fault_tolerance(list(view.voting))}."
     return f"{title}\n\n{table(['NODE', 'STORE', 'VOTES', 'LAG', 'STATE'], rows)}"
 
 
-def in_order(view: View) -> list[MemberStatus]:
+def sorted_members(view: MembershipView) -> list[MemberStatus]:
     silent = [member for node, member in view.away.items() if node not in view.learners]
     stores = [*view.voting.values(), *view.learners.values(), *silent]
     return sorted(stores, key=lambda member: (member.node, member.store))
@@ -128,13 +128,13 @@ def members_of(status: Status) -> list[MemberStatus]:
     return [rows[key] for key in sorted(rows)]
 
 
-def further_troubles(status: Status) -> list[str]:
+def other_conditions(status: Status) -> list[str]:
     """What the nodes' food-state tells, but for what the status has in more detail."""
     primary, asked = status.primary, {node.node for node in status.nodes.values()}
     known = {(node, Kind.SPACE) for node in asked}
     if primary:
         known |= {(primary.node, Kind.IMPORT)}
-        known |= {(primary.node, Kind.QUOTA)} if primary.usage and lack_of_space(primary.usage) else set()
+        known |= {(primary.node, Kind.QUOTA)} if primary.usage and describe_quota_warning(primary.usage) else set()
         amiss = (member.away or member.advice or (member.voting and not member.in_sync) for member in primary.stores)
         known |= {(primary.node, Kind.MEMBERS)} if any(amiss) else set()
     return [
@@ -145,7 +145,7 @@ def further_troubles(status: Status) -> list[str]:
     ]
 
 
-def failover_obstacles(primary: NodeStatus) -> list[str]:
+def describe_failover_blockers(primary: NodeStatus) -> list[str]:
     """One sentence for each reason why the loss of a node would stop writes."""
     nodes: dict[str, list[str]] = {}
     for node, why in primary.failover.items():
@@ -167,7 +167,7 @@ def unfinished_import(node: NodeStatus | None) -> str:
     )
 
 
-def lack_of_space(usage: Usage) -> str:
+def describe_quota_warning(usage: Usage) -> str:
     """What to tell of a store that is full or nearly so; "" if there is room enough."""
     if not usage.full and usage.percent < NEARLY_FULL_PERCENT:
         return ""
@@ -178,7 +178,7 @@ def lack_of_space(usage: Usage) -> str:
 def _size(node: NodeStatus | None) -> str:
     if node is None or node.usage is None:
         return ""
-    return f"Size: {lack_of_space(node.usage) or _share(node.usage)}."
+    return f"Size: {describe_quota_warning(node.usage) or _share(node.usage)}."
 
 
 def _share(usage: Usage) -> str:
@@ -189,7 +189,9 @@ def _share(usage: Usage) -> str:
 def _failover(primary: NodeStatus | None) -> str:
     if primary is None or primary.failover_ready is None:
         return ""
-    lines = failover_obstacles(primary) or ["ready; food sees nothing that would stop writes if one node were lost"]
+    lines = describe_failover_blockers(primary) or [
+        "ready; food sees nothing that would stop writes if one node were lost"
+    ]
     return "\n".join(f"Failover: {line}." for line in lines)
 
 

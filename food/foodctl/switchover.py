@@ -1,7 +1,7 @@
 """`foodctl switchover`: has Pacemaker move the promoted role, by a constraint that lasts as long as the command.
 
 The constraint prefers the target, and bans nobody. So it cannot stand in the way of a failover: a node without a score
-is never promoted (food/guardian/keepers/floor.py).
+is never promoted (food/guardian/controllers/default_score.py).
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ from food.client.client import Client
 from food.client.errors import OutcomeUnknown, Refused, Unavailable
 from food.client.status import MemberStatus, NodeStatus
 from food.conditions.catalog import Code, Condition
-from food.foodctl.doctor import causes, tools
+from food.foodctl.doctor import causes, cli
 from food.foodctl.doctor.cib import Cib, Resource, score
-from food.foodctl.doctor.commands import in_turn
-from food.foodctl.doctor.facts import Facts, resources_of_food
+from food.foodctl.doctor.commands import join_commands
+from food.foodctl.doctor.facts import Facts, food_resources
+from food.foodctl.doctor.gather import from_status, read_cib, read_cluster
 from food.foodctl.doctor.locations import locations
 from food.foodctl.doctor.placement import IN_SYNC, PRIMARY
-from food.foodctl.doctor.reading import from_status, read_cib, read_cluster
 from food.foodctl.doctor.scheduler import Scheduler
-from food.foodctl.interface import SWITCHOVER_S, client_of, say
+from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
 
 CHECK_EVERY_S = 0.1
 # It creates the constraint, and deletes it once its input ends: also if foodctl is killed, at whatever moment.
@@ -52,7 +52,7 @@ def do_switchover(options: argparse.Namespace) -> int:
     cib, wait_s = read_cib(), options.timeout or SWITCHOVER_S
     resource = _resource(cib, options.id)
     options.id, options.timeout = resource.id, None
-    with client_of(options) as client:
+    with make_client(options) as client:
         status = client.status(everybody=True)
         primary, food = status.primary, from_status(resource, status)
         if primary is None or primary.node is None:
@@ -60,7 +60,7 @@ def do_switchover(options: argparse.Namespace) -> int:
             raise Unavailable(f"there is no primary to move: {_joined(found) or 'foodctl status says why'}")
         source = primary.node
         if (options.node or "").lower() == source.lower():
-            say(options, f"{source} is the primary already", {"primary": source, "former": source})
+            print_result(options, f"{source} is the primary already", {"primary": source, "former": source})
             return 0
         if broken := [one for one in status.conditions.get(source, ()) if one.code is Code.AGENT_BROKEN]:
             raise Refused(f"the demote would fail, and Pacemaker would stop food on {source}: {_joined(broken)}")
@@ -73,12 +73,12 @@ def do_switchover(options: argparse.Namespace) -> int:
                 if time.monotonic() > until:
                     raise OutcomeUnknown(f"{target} has not become the primary within {wait_s:g} s: see crm_mon -A1")
                 time.sleep(CHECK_EVERY_S)
-    say(options, f"{target} is the primary, in place of {source}", {"primary": target, "former": source})
+    print_result(options, f"{target} is the primary, in place of {source}", {"primary": target, "former": source})
     return 0
 
 
 def _resource(cib: Cib, name: str | None) -> Resource:
-    clones = [one for one in resources_of_food(cib) if one.promotable]
+    clones = [one for one in food_resources(cib) if one.promotable]
     chosen = [one for one in clones if name is None or name in one.family]
     if len(chosen) != 1:
         raise ValueError(f"name a clone of food with --id; the cluster has {', '.join(c.id for c in clones) or 'none'}")
@@ -142,7 +142,7 @@ def _why_unpromoted(facts: Facts, resource: Resource, primary: NodeStatus, node:
     # Constraints that count against this node, or for another one.
     found = (one for one in locations(facts, resource, *facts.nodes) if one.score)
     if names := sorted({one.id for one in found if (one.score < 0) == (one.node == node)}):
-        remove = in_turn(*(facts.commands.delete("rsc_location", name) for name in names))
+        remove = join_commands(*(facts.commands.delete("rsc_location", name) for name in names))
         return f"{text} because of the constraint {', '.join(names)}; unless you need it, {remove}"
     return f"{text}: foodctl doctor examines the constraints, the clone's limits and the node's health"
 
@@ -180,7 +180,7 @@ def _delete_leftover(cib: Cib, resource: Resource) -> None:
         return
     if found.get("end", "") > _date(0):
         raise Refused(f"another switchover is under way, until {found.get('end')} at the latest: wait for it")
-    tools.run("cibadmin", "--delete", "--scope", "constraints", "--xml-text", _reference(name))
+    cli.run("cibadmin", "--delete", "--scope", "constraints", "--xml-text", _reference(name))
 
 
 @contextmanager
@@ -188,7 +188,7 @@ def _held(constraint: Element) -> Iterator[None]:
     name = constraint.get("id", "")
     # Not as arguments: `pkill -f switchover` must not find the holder.
     texts = {"CONSTRAINT": ElementTree.tostring(constraint, "unicode"), "REFERENCE": _reference(name)}
-    env = tools.environment() | texts
+    env = cli.environment() | texts
     with subprocess.Popen(
         ["sh", "-c", HOLDER], stdin=PIPE, stdout=PIPE, stderr=STDOUT, text=True, env=env, start_new_session=True
     ) as holder:

@@ -10,13 +10,13 @@ from collections.abc import Callable
 from typing import Any
 
 from food.client.errors import Refused
-from food.client.text import show
-from food.client.users import KINDS, ROOT, SHARED, TO_END, Permission, User, Users, end_of_prefix
-from food.foodctl.backups.file import named
-from food.foodctl.interface import STANDARD_STREAM, client_of, say, standard_input, typed
+from food.client.text import display_text
+from food.client.users import KINDS, ROOT, SHARED, TO_END, Permission, User, Users, prefix_range_end
+from food.foodctl.backups.file import json_field
+from food.foodctl.interface import STANDARD_STREAM, argument_bytes, make_client, print_result, standard_input
 from food.foodctl.messages import warn
 from food.shared import passwords
-from food.shared.text_file import Unreadable, decoded, read_bytes
+from food.shared.text_file import UnreadableFile, decode_text, read_bytes
 
 KEY_ID_BYTES = 6
 PASSWORD_FILE_BYTES_MAX = 4 * passwords.PASSWORD_BYTES_MAX + 16  # as UTF-32, with a line end
@@ -98,9 +98,9 @@ def add_parsers(group: Callable[[str, str], Verb]) -> None:
 
 
 def _change(options: argparse.Namespace, change: str, *args: Any) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         client.change_users(change, *args)
-    say(options, "OK", {"done": True})
+    print_result(options, "OK", {"done": True})
     return 0
 
 
@@ -112,12 +112,14 @@ def _name(text: str) -> str:
     try:
         text.encode()
     except UnicodeError:
-        raise ValueError(f"{show(typed(text))} is not UTF-8, as the names of users and roles are") from None
+        raise ValueError(
+            f"{display_text(argument_bytes(text))} is not UTF-8, as the names of users and roles are"
+        ) from None
     return text
 
 
 def _table(options: argparse.Namespace) -> Users:
-    with client_of(options) as client:
+    with make_client(options) as client:
         return client.users()
 
 
@@ -127,7 +129,7 @@ def _table(options: argparse.Namespace) -> Users:
 def do_user_list(options: argparse.Namespace) -> int:
     users = sorted(_table(options).users.items())
     lines = [f"{name}  {', '.join(user.roles)}".rstrip() for name, user in users]
-    say(options, lines, {"users": [_user_fields(*user) for user in users]})
+    print_result(options, lines, {"users": [_user_fields(*user) for user in users]})
     return 0
 
 
@@ -153,7 +155,7 @@ def do_user_show(options: argparse.Namespace) -> int:
         f"keys      {'the shared one' if options.user == SHARED else ', '.join(fields['keys']) or 'none'}",
         *(f"may       {text}" for text in may),
     ]
-    say(options, lines, fields | {"permissions": [*map(_permission_fields, permissions)]})
+    print_result(options, lines, fields | {"permissions": [*map(_permission_fields, permissions)]})
     return 0
 
 
@@ -165,17 +167,22 @@ def do_user_add(options: argparse.Namespace) -> int:
             " For a name with a colon, give --no-password, and then run `foodctl user passwd`"
         )
     password = _password(options)
-    return _change(options, "add_user", options.user, password and passwords.hashed(password))
+    return _change(options, "add_user", options.user, password and passwords.hash_password(password))
 
 
 def do_user_passwd(options: argparse.Namespace) -> int:
     """The same password again, as tools for configuration set it, ends no login. But it replaces etcd's hash."""
     name, password = _name(options.user), _password(options)
     user = _table(options).users.get(name)
-    if password and user and not passwords.is_bcrypt(user.password) and passwords.matches(password, user.password):
-        say(options, "OK", {"done": True})
+    if (
+        password
+        and user
+        and not passwords.is_bcrypt(user.password)
+        and passwords.verify_password(password, user.password)
+    ):
+        print_result(options, "OK", {"done": True})
         return 0
-    return _change(options, "set_password", name, password and passwords.hashed(password))
+    return _change(options, "set_password", name, password and passwords.hash_password(password))
 
 
 def _password(options: argparse.Namespace) -> bytes:
@@ -183,7 +190,7 @@ def _password(options: argparse.Namespace) -> bytes:
     if options.no_password:
         return b""
     password = _read_password(options.password_file) if options.password_file else _ask_password(options.user)
-    if not 0 < len(data := typed(password)) <= passwords.PASSWORD_BYTES_MAX or "\n" in password:
+    if not 0 < len(data := argument_bytes(password)) <= passwords.PASSWORD_BYTES_MAX or "\n" in password:
         raise ValueError(f"a password is one line of 1 to {passwords.PASSWORD_BYTES_MAX} bytes; or give --no-password")
     if password != password.strip():
         warn("the password begins or ends with a blank, which counts: if that is not meant, run foodctl user passwd")
@@ -196,8 +203,8 @@ def _read_password(path: str) -> str:
             data = standard_input().read(PASSWORD_FILE_BYTES_MAX + 1)
         else:
             data = read_bytes(path, PASSWORD_FILE_BYTES_MAX, pipe=True)[0]
-        return decoded(data).rstrip("\n")
-    except Unreadable as error:
+        return decode_text(data).rstrip("\n")
+    except UnreadableFile as error:
         if error.errno == errno.ENOENT and "/" not in path:  # --password is short for --password-file
             raise ValueError(NO_PASSWORD_FILE) from None
         raise ValueError(f"the password cannot be read from {path}: {error}") from None
@@ -209,7 +216,7 @@ def _ask_password(user: str) -> str:
     if not os.isatty(0):
         raise ValueError("there is no terminal to ask for a password: give --password-file or --no-password")
     try:
-        password = getpass(f"Password of {show(typed(user))}: ", sys.stderr)
+        password = getpass(f"Password of {display_text(argument_bytes(user))}: ", sys.stderr)
         if getpass("The same again: ", sys.stderr) == password:
             return password
     except EOFError:
@@ -235,7 +242,7 @@ def do_user_revoke_key(options: argparse.Namespace) -> int:
 
 def do_role_list(options: argparse.Namespace) -> int:
     names = sorted({ROOT, *_table(options).roles})
-    say(options, names, {"roles": names})
+    print_result(options, names, {"roles": names})
     return 0
 
 
@@ -245,7 +252,7 @@ def do_role_show(options: argparse.Namespace) -> int:
         raise Refused(f"there is no role {options.role!r}: foodctl role list shows them")
     permissions = roles[options.role]
     lines = ["everything"] if options.role == ROOT else [*map(_permission_text, permissions)] or ["nothing"]
-    say(options, lines, {"role": options.role, "permissions": [*map(_permission_fields, permissions)]})
+    print_result(options, lines, {"role": options.role, "permissions": [*map(_permission_fields, permissions)]})
     return 0
 
 
@@ -254,19 +261,29 @@ def _permission_text(permission: Permission) -> str:
     key, end, kind = permission
     if (key, end) == (TO_END, TO_END):
         return f"{KINDS[kind]} '' --prefix"
-    how = " --from-key" if end == TO_END else " --prefix" if end == end_of_prefix(key) else f" --to {show(end)}"
-    return f"{KINDS[kind]} {show(key)}{how if end else ''}"
+    how = (
+        " --from-key"
+        if end == TO_END
+        else " --prefix"
+        if end == prefix_range_end(key)
+        else f" --to {display_text(end)}"
+    )
+    return f"{KINDS[kind]} {display_text(key)}{how if end else ''}"
 
 
 def _permission_fields(permission: Permission) -> dict[str, str]:
-    return {"access": KINDS[permission.kind], **named("key", permission.key), **named("range_end", permission[1])}
+    return {
+        "access": KINDS[permission.kind],
+        **json_field("key", permission.key),
+        **json_field("range_end", permission[1]),
+    }
 
 
 def _range(options: argparse.Namespace) -> tuple[bytes, bytes]:
-    key = typed(options.key)
+    key = argument_bytes(options.key)
     if options.to == "" or not (key or options.prefix or options.from_key or options.to):
         raise ValueError("no key is empty: write '' --prefix for all keys")
-    end = end_of_prefix(key) if options.prefix else TO_END if options.from_key else typed(options.to or "")
+    end = prefix_range_end(key) if options.prefix else TO_END if options.from_key else argument_bytes(options.to or "")
     return key or TO_END, end  # which is also the least key
 
 
@@ -275,7 +292,7 @@ def do_role_grant(options: argparse.Namespace) -> int:
     if b"*" in key + end and not options.prefix:  # wildcards.py covers prefixes
         warn("* is not a wildcard: for all keys that begin with KEY, leave the * out and give --prefix")
     elif not end and key.endswith(b"/"):
-        warn(f"this is for the one key {show(key)}: --prefix would be for all keys that begin with KEY")
+        warn(f"this is for the one key {display_text(key)}: --prefix would be for all keys that begin with KEY")
     return _change(options, "grant", _name(options.role), key, end, KINDS.index(options.access))
 
 
@@ -287,14 +304,16 @@ def do_role_revoke(options: argparse.Namespace) -> int:
 
 
 def do_auth_status(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         enabled = client.users_on()
-    say(options, "users are on" if enabled else "users are off: every client may do everything", {"enabled": enabled})
+    print_result(
+        options, "users are on" if enabled else "users are off: every client may do everything", {"enabled": enabled}
+    )
     return 0
 
 
 def do_auth_enable(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         table = client.users()
         if ROOT not in table.users:
             client.change_users("add_user", ROOT, b"")
@@ -303,12 +322,12 @@ def do_auth_enable(options: argparse.Namespace) -> int:
         client.change_users("enable")
     if ROOT in table.users[SHARED].roles:
         warn(SHARED_IS_ROOT)
-    say(options, "users are on", {"enabled": True})
+    print_result(options, "users are on", {"enabled": True})
     return 0
 
 
 def do_auth_disable(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+    with make_client(options) as client:
         client.change_users("disable")
-    say(options, "users are off: every client may do everything", {"enabled": False})
+    print_result(options, "users are off: every client may do everything", {"enabled": False})
     return 0

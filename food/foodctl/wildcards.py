@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import argparse
 
-from food.client.text import show
-from food.foodctl.interface import typed
+from food.client.text import display_text
+from food.foodctl.interface import argument_bytes
 from food.foodctl.messages import warn
 
 
-def warn_of_wildcards(options: argparse.Namespace) -> None:
+def warn_about_wildcards(options: argparse.Namespace) -> None:
     """Warn of each prefix that contains `*`. It is no error, because keys may contain that character."""
     for prefix in _prefixes(options):
         if "*" in prefix:
-            literal, meant = show(typed(prefix)), show(typed(prefix.partition("*")[0])) if prefix[0] != "*" else "''"
+            literal, meant = (
+                display_text(argument_bytes(prefix)),
+                display_text(argument_bytes(prefix.partition("*")[0])) if prefix[0] != "*" else "''",
+            )
             warn(
                 f"* is not a wildcard: the prefix {literal} matches only keys that contain the * itself."
                 f" The prefix {meant} matches whatever follows"

@@ -11,20 +11,20 @@ from importlib.util import find_spec
 from inspect import isasyncgenfunction
 from typing import cast
 
+from food.gateway.backend.connectivity import Connectivity
 from food.gateway.backend.daemons import Cancel, Daemons
 from food.gateway.backend.identity import Identity
-from food.gateway.backend.reach import Reach
 from food.gateway.memory.budget import Budget
-from food.gateway.memory.unfinished import BYTES_MAX as UNFINISHED_BYTES_MAX
-from food.gateway.memory.unfinished import Unfinished
-from food.gateway.proto.errors import NO_LEADER, UNIMPLEMENTED, EtcdError, refuse
-from food.gateway.proto.heads import Head
+from food.gateway.memory.request_buffers import BYTES_MAX as UNFINISHED_BYTES_MAX
+from food.gateway.memory.request_buffers import RequestBuffers
+from food.gateway.proto.errors import NO_LEADER, UNIMPLEMENTED, EtcdError, refuse_if
+from food.gateway.proto.headers import RequestHeaders
 from food.gateway.proto.messages import SCHEMAS, Message, Schema
 from food.gateway.reports import Refusals
 from food.gateway.services import health
 from food.gateway.services.auth.logins import Logins
 from food.gateway.services.auth.service import Auth
-from food.gateway.services.express import Done, Express, Start
+from food.gateway.services.fast_path import Done, FastPath, Start
 from food.gateway.services.kv import Kv
 from food.gateway.services.leases import Leases
 from food.gateway.services.locks import Locks
@@ -50,14 +50,14 @@ INSTEAD = {
 PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}  # by service
 # What a call needs while users are on. The daemons judge most of them, by the keys and leases that they name.
 BY_DAEMONS, ANYBODY, USER, ROOT = "", "anybody", "log in", "administer"
-NEEDS = {
+REQUIRED_ACCESS = {
     **dict.fromkeys(("KV", "Watch", "Lease", "Lock", "Election", "Auth"), BY_DAEMONS),
     **dict.fromkeys(("Cluster/MemberList", "Maintenance/Alarm", "Lease/LeaseTimeToLive"), USER),
     **dict.fromkeys(("Auth/Authenticate", "Maintenance/Status"), ANYBODY),
     **dict.fromkeys(("Maintenance/Hash", "Maintenance/Defragment"), ROOT),
     **dict.fromkeys(("Maintenance/HashKV", "Maintenance/Snapshot"), BY_DAEMONS),
 }
-BOTH_WAYS = ("Watch/Watch", "Lease/LeaseKeepAlive")  # streams of requests, too
+BIDIRECTIONAL = ("Watch/Watch", "Lease/LeaseKeepAlive")  # streams of requests, too
 WAITING = ("Watch/Watch", "Election/Observe", "Election/Campaign", "Lock/Lock")  # for what other clients do
 PAGES_UNFINISHED_BYTES = 4 * 1024 * 1024
 
@@ -68,18 +68,18 @@ class Method:
     response: Schema
     unary: Unary | None = None
     streaming: Streaming | None = None
-    one_request: bool = False  # only its responses are a stream
+    server_streaming: bool = False  # only its responses are a stream
     waits: bool = False
     scope: Callable[[], AbstractAsyncContextManager[None]] = nullcontext  # in which a server runs the stream
-    led: Method | None = None  # the same for a client that needs a leader
-    express: Start | None = None  # tried first, by gRPC
+    leader_variant: Method | None = None  # the same for a client that needs a leader
+    fast_path: Start | None = None  # tried first, by gRPC
     count: Callable[[int, float], None] | None = None  # takes the status code and the seconds of an express call
 
-    def asked_by(self, head: Head) -> Method:
-        return self.led if head.needs_leader and self.led else self
+    def for_request(self, head: RequestHeaders) -> Method:
+        return self.leader_variant if head.needs_leader and self.leader_variant else self
 
 
-async def converted(convert: Callable[[Schema, Message], bytes], schema: Schema, response: Message) -> bytes:
+async def convert_response(convert: Callable[[Schema, Message], bytes], schema: Schema, response: Message) -> bytes:
     """Converts a large answer in a thread: if the loop stood still, the guardian would kill the process."""
     keys = len(response.get("kvs", ()))
     for found in response.get("responses", ()):
@@ -95,14 +95,14 @@ class Services:
     def __init__(self, daemons: Daemons, identity: Identity):
         self.identity = identity
         self.kv = Kv(daemons, identity)
-        self.express = Express(daemons, identity, self.kv)
+        self.fast_path = FastPath(daemons, identity, self.kv)
         self.leases = Leases(daemons, identity)
         self.watches = Watches(daemons, identity)
-        self.locks = Locks(self.kv, self.leases, self.watches, identity.reach)
+        self.locks = Locks(self.kv, self.leases, self.watches, identity.connectivity)
         self.maintenance = Maintenance(daemons, identity)
         self.snapshots = Snapshots(daemons, identity)
         self.budget = Budget(memory.limits(), lambda: identity.status.resident_bytes or 0)
-        self.unfinished = Unfinished(min(UNFINISHED_BYTES_MAX, self.budget.bytes_max))
+        self.request_buffers = RequestBuffers(min(UNFINISHED_BYTES_MAX, self.budget.bytes_max))
         self.refusals = Refusals()
         self.logins = Logins(daemons, identity, self.refusals)
         self.auth = Auth(daemons, identity, self.logins)
@@ -121,14 +121,14 @@ class Api:
 
     def __init__(self, services: Services, url_of: Callable[[str, str], str] | None):
         self.identity = identity = services.identity
-        self.metrics, self.unfinished, self.budget = services.metrics, services.unfinished, services.budget
+        self.metrics, self.request_buffers, self.budget = services.metrics, services.request_buffers, services.budget
         self.begin_call, self.caller = services.logins.begin_call, services.logins.tokens.caller
         self.connections = 0
         kv, leases, watches, locks, auth = services.kv, services.leases, services.watches, services.locks, services.auth
         self.by_path: dict[str, Method] = {}  # gRPC's
         self.by_json_path: dict[str, Method] = {}  # without the /v3/
         if url_of is None:
-            self.unfinished = Unfinished(PAGES_UNFINISHED_BYTES)  # strangers must not use up the others' room
+            self.request_buffers = RequestBuffers(PAGES_UNFINISHED_BYTES)  # strangers must not use up the others' room
             return
         table: dict[str, Handler] = {  # gRPC's name, JSON's path, request, response
             "KV/Range kv/range RangeRequest RangeResponse": kv.range,
@@ -176,43 +176,49 @@ class Api:
             "Election/Observe election/observe LeaderRequest LeaderResponse": locks.observe,
             "Election/Resign election/resign ResignRequest HeaderOnly": locks.resign,
         }
-        express = services.express
+        express = services.fast_path
         starts: dict[str, Start] = {"KV/Range": express.range, "KV/Put": express.put, "KV/Txn": express.txn}
         for line, handler in table.items():
             name, json_path, request, response = line.split()
             package = PACKAGES.get(name.partition("/")[0], "etcdserverpb")
-            method = Method(SCHEMAS[request], SCHEMAS[response], waits=name in WAITING, express=starts.get(name))
-            need = NEEDS[name if name in NEEDS else name.partition("/")[0]]  # a call without a rule fails here
+            method = Method(SCHEMAS[request], SCHEMAS[response], waits=name in WAITING, fast_path=starts.get(name))
+            need = REQUIRED_ACCESS[
+                name if name in REQUIRED_ACCESS else name.partition("/")[0]
+            ]  # a call without a rule fails here
             if isasyncgenfunction(handler):
                 assert need == BY_DAEMONS
-                method.streaming, method.one_request = cast(Streaming, handler), name not in BOTH_WAYS
+                method.streaming, method.server_streaming = cast(Streaming, handler), name not in BIDIRECTIONAL
             else:
                 method.unary = cast(Unary, handler)
                 if need in (USER, ROOT):
                     method.unary = partial(_checked, services.logins, need, method.unary)
                 if self.metrics:
                     method.unary, method.count = self.metrics.counted(name, method.unary), self.metrics.counter(name)
-            method.led = _led(method, identity.reach)
+            method.leader_variant = _led(method, identity.connectivity)
             self.by_path[f"/{package}.{name}"] = self.by_json_path[json_path] = method
         checks = partial(Method, SCHEMAS["HealthCheckRequest"], SCHEMAS["HealthCheckResponse"])  # of load balancers
         self.by_path["/grpc.health.v1.Health/Check"] = checks(partial(health.check, identity))
-        self.by_path["/grpc.health.v1.Health/Watch"] = checks(None, partial(health.watch, identity), one_request=True)
+        self.by_path["/grpc.health.v1.Health/Watch"] = checks(
+            None, partial(health.watch, identity), server_streaming=True
+        )
         for name in ("revoke", "timetolive", "leases"):  # etcd has these twice
             self.by_json_path[f"kv/lease/{name}"] = self.by_json_path[f"lease/{name}"]
 
 
-def _led(method: Method, reach: Reach) -> Method:
+def _led(method: Method, reach: Connectivity) -> Method:
     async def unary(request: Message) -> Message:
         assert method.unary
-        refuse(reach.is_cut_off(method.waits), NO_LEADER)
-        async with reach.with_leader(True) if method.waits else nullcontext():
+        refuse_if(reach.is_isolated(method.waits), NO_LEADER)
+        async with reach.require_leader(True) if method.waits else nullcontext():
             return await method.unary(request)
 
-    def express(request: Message, claim: bytes, done: Done) -> Cancel | None:
-        return method.express(request, claim, done) if method.express and not reach.is_cut_off(False) else None
+    def express(request: Message, credential: bytes, done: Done) -> Cancel | None:
+        return (
+            method.fast_path(request, credential, done) if method.fast_path and not reach.is_isolated(False) else None
+        )
 
-    scope = partial(reach.with_leader, method.waits)
-    return replace(method, unary=method.unary and unary, scope=scope, express=method.express and express)
+    scope = partial(reach.require_leader, method.waits)
+    return replace(method, unary=method.unary and unary, scope=scope, fast_path=method.fast_path and express)
 
 
 async def _checked(logins: Logins, need: str, call: Unary, request: Message) -> Message:
@@ -220,7 +226,7 @@ async def _checked(logins: Logins, need: str, call: Unary, request: Message) -> 
     return await call(request)
 
 
-def missing(path: str) -> EtcdError:
+def unknown_method_error(path: str) -> EtcdError:
     there_is = "food/gateway/README.md lists what does"
     instead = next((text for part, text in INSTEAD.items() if part in path.lower()), there_is)
     return EtcdError(UNIMPLEMENTED, f"food: {path} does not exist: {instead}")

@@ -5,9 +5,9 @@ from __future__ import annotations
 import sys
 import time
 
-TROUBLE = "trouble: "  # is shown in food-state, while it is repeated
-NOTE = "note: "  # is logged
-EXPIRES = "expires: "  # when the certificates do, in seconds since 1970: for `foodctl check`
+WARNING_PREFIX = "trouble: "  # is shown in food-state, while it is repeated
+NOTICE_PREFIX = "note: "  # is logged
+EXPIRES_PREFIX = "expires: "  # when the certificates do, in seconds since 1970: for `foodctl check`
 REASONS = ("user", "origin", "host", "revoked", "login", "handshake", "connections")
 LOG_EVERY_S = 60.0  # for each reason and cause: anybody can cause refusals
 
@@ -28,7 +28,7 @@ class Refusals:
         self.counts[reason] += 1
         if (now := time.monotonic()) >= self._quiet_until.get((reason, cause), 0.0):
             self._quiet_until[reason, cause] = now + LOG_EVERY_S
-            report(NOTE, f"refused a client: {text}")
+            report(NOTICE_PREFIX, f"refused a client: {text}")
 
     def add_handshake(self, address: object, cause: str) -> None:
         host = address[0] if isinstance(address, tuple) else "an unknown address"

@@ -13,7 +13,7 @@ from food.gateway.api import Services
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.listen.listeners import Listeners
-from food.gateway.reports import NOTE, report
+from food.gateway.reports import NOTICE_PREFIX, report
 
 BEAT_S = 1.0
 STDERR = 2
@@ -33,13 +33,13 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 
 async def serve(args: argparse.Namespace) -> None:
     """Runs until one of its tasks fails. Then the process ends, so that clients go on at another node."""
-    allow_open_files()
+    raise_open_file_limit()
     gc.set_threshold(GC_THRESHOLD)
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(live_with_parent(os.getppid(), args.beats))
         daemons = Daemons(args.daemons.split(","))
         listeners, identity = Listeners(args, tasks), Identity(daemons)
-        await identity.known()
+        await identity.wait_for_cluster()
         keep_threads_from_preempting()
         services = Services(daemons, identity)
         if args.progress_s:
@@ -52,10 +52,13 @@ async def serve(args: argparse.Namespace) -> None:
         await listeners.open(services)
         if args.port and args.local == "open":
             who = "whoever reaches it" if args.plaintext else "every local user"
-            report(NOTE, f"port {args.port} is open: {who} can read and write every key; etcd_local=group closes it")
+            report(
+                NOTICE_PREFIX,
+                f"port {args.port} is open: {who} can read and write every key; etcd_local=group closes it",
+            )
 
 
-def allow_open_files() -> None:
+def raise_open_file_limit() -> None:
     """Every connection takes one, and the usual limit of 1024 is too low."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

@@ -19,8 +19,8 @@ from food.client.client import Client
 from food.client.errors import FoodError, Refused, Unavailable
 from food.client.retry import Request
 from food.etcd_snapshot.spool import NoSpace
-from food.etcd_snapshot.writer import Writer, filled
-from food.gateway.proto.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED, UNAVAILABLE, translated
+from food.etcd_snapshot.writer import Writer, writer_from_export
+from food.gateway.proto.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED, UNAVAILABLE, to_etcd_error
 
 TIMEOUT_S = 7.0  # as for the gateway's own requests
 TRIES_MAX = 3  # it begins again if the primary changes
@@ -31,12 +31,12 @@ WITHOUT_PRIMARY = "Without a primary, `foodctl backup --stale --format etcd` sav
 class _UsersClient(Client):
     """A request without a claim would count as root's."""
 
-    def __init__(self, endpoints: Sequence[str], claim: bytes):
+    def __init__(self, endpoints: Sequence[str], credential: bytes):
         super().__init__(endpoints, TIMEOUT_S)
-        self._claim = claim
+        self._claim = credential
 
     def _run(self, request: Request, timeout_s: float | None = None) -> Any:
-        return super()._run(request._replace(claim=self._claim), timeout_s)
+        return super()._run(request._replace(credential=self._claim), timeout_s)
 
 
 def main() -> None:
@@ -61,7 +61,7 @@ def _fetched(client: Client, tries: int = TRIES_MAX) -> Writer:
     try:
         export, users = client.export_with_users(whole=True)
         table = () if users.empty else users.for_loading()
-        return filled(export.revision, export.keys, export.leases, export.pieces, table)
+        return writer_from_export(export.revision, export.keys, export.leases, export.pieces, table)
     except Refused:
         if tries == 1:
             raise
@@ -84,5 +84,5 @@ def _refusal(error: FoodError | NoSpace) -> tuple[int, str]:
         return RESOURCE_EXHAUSTED, f"food: {error}"
     if isinstance(error, Unavailable):
         return FAILED_PRECONDITION, f"food: {error}. {WITHOUT_PRIMARY}"
-    found = translated(error)
+    found = to_etcd_error(error)
     return FAILED_PRECONDITION if found.code == UNAVAILABLE else found.code, found.text

@@ -2,7 +2,7 @@
 
 Begin with guardian.py, the loop. ../GLOSSARY.md explains the words.
 
-decisions (pure)      reconciler, patience, keepers/
+decisions (pure)      reconciler, patience, controllers/
 the cluster's tools   pacemaker, node_state, tool_runner, clearing
 processes             daemon_process, daemon_link, gateway_process, successor, child_task, processes, pauses
 parameters, start-up  __main__, parameters, startup/

@@ -5,9 +5,9 @@ import sys
 from collections.abc import Sequence
 
 from food import __version__
-from food.guardian.clearing import NOT_CLEARED, clear
+from food.guardian.cleanup import NOT_CLEARED, clear_pacemaker_state
 from food.guardian.guardian import Guardian
-from food.guardian.parameters import BadParameter, read_arguments, settle, usage
+from food.guardian.parameters import InvalidParameter, parse_arguments, resolve_parameters, usage
 from food.guardian.processes import environment
 from food.guardian.run_directory import RunDirectory
 from food.guardian.startup.preflight import (
@@ -16,13 +16,13 @@ from food.guardian.startup.preflight import (
     EXIT_INSTALLED,
     EXIT_OK,
     PLAINTEXT_HINT,
-    Refused,
+    StartRefused,
     check_installed,
 )
-from food.guardian.startup.store_place import NotMounted
+from food.guardian.startup.store_location import NotMounted
 from food.guardian.startup.validation import validate
 from food.shared.encryption_keys import KeyMissing, KeyUnusable
-from food.shared.logger import plain
+from food.shared.logger import escape_control_chars
 
 SWITCHES = {"foreground", "check", "clear", "version", "help"}
 
@@ -33,14 +33,14 @@ def main(argv: Sequence[str] | None = None) -> int:
         return EXIT_GENERIC
     argv = sys.argv[1:] if argv is None else argv
     try:
-        given, switches = read_arguments(argv)
+        given, switches = parse_arguments(argv)
         for switch in switches - SWITCHES:
-            raise BadParameter(f"--{plain(switch)} is not an option; --help lists them")
+            raise InvalidParameter(f"--{escape_control_chars(switch)} is not an option; --help lists them")
         if switches & {"version", "help"}:
             print(f"food {__version__}" if "version" in switches else usage())
             return EXIT_OK
         return run(given, switches)
-    except (BadParameter, KeyUnusable) as error:
+    except (InvalidParameter, KeyUnusable) as error:
         if isinstance(error, NotMounted) and "OCF_RESOURCE_INSTANCE" in os.environ:
             print(error.line_for_agent, file=sys.stderr)  # first, because the last line becomes the exit reason
         print(error, file=sys.stderr)
@@ -49,7 +49,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         # Not status 6, which would stop the resource on every node, although it is only this one that lacks a file.
         print(f"{error}, or {PLAINTEXT_HINT}", file=sys.stderr)
         return EXIT_INSTALLED
-    except Refused as refused:
+    except StartRefused as refused:
         print(refused, file=sys.stderr)
         return refused.status
 
@@ -59,9 +59,9 @@ def run(given: dict[str, str], switches: set[str]) -> int:
     os.environ.update(PATH=environment(os.environ)["PATH"])  # posix_spawnp looks for the tools here
     if "clear" in switches:
         # A stop must work with any parameters, so look only at those that it needs.
-        found = settle({name: given[name] for name in ("id", "node", "run_dir") if name in given}, {})
-        if not clear(RunDirectory(str(found["run_dir"])), str(found["id"]), str(found["node"] or "")):
-            raise Refused(EXIT_GENERIC, NOT_CLEARED)
+        found = resolve_parameters({name: given[name] for name in ("id", "node", "run_dir") if name in given}, {})
+        if not clear_pacemaker_state(RunDirectory(str(found["run_dir"])), str(found["id"]), str(found["node"] or "")):
+            raise StartRefused(EXIT_GENERIC, NOT_CLEARED)
         return EXIT_OK
     check_installed()
     if "check" in switches:

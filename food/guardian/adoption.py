@@ -11,7 +11,7 @@ A guardian that finds `adopted` when it starts follows one that was killed. It c
 import os
 from collections.abc import Callable
 
-from food.guardian.clearing import NOT_CLEARED, clear
+from food.guardian.cleanup import NOT_CLEARED, clear_pacemaker_state
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
@@ -25,7 +25,7 @@ class Adoption:
         self._files = files
         self._reconciler = reconciler
         self._log = log
-        self.left_behind = False  # the guardian before this one left something that could not be cleared
+        self.cleanup_pending = False  # the guardian before this one left something that could not be cleared
 
     def clear_predecessor(self, identity: str) -> None:
         """Clears what a killed guardian left in Pacemaker, which would go on promoting this node by that old score."""
@@ -34,10 +34,10 @@ class Adoption:
         self._log("warning", "the guardian before this one was killed: clearing its score and attributes")
         pid = os.fork()  # because the clearing has signal handlers and child processes of its own
         if pid == 0:
-            os._exit(0 if clear(self._files, identity) else 1)
+            os._exit(0 if clear_pacemaker_state(self._files, identity) else 1)
         _, status = os.waitpid(pid, 0)
         if status:
-            self.left_behind = True
+            self.cleanup_pending = True
             self._log("warning", NOT_CLEARED)
         self._files.remove("adopted")
 
@@ -59,11 +59,12 @@ class Adoption:
         if node and node != own:
             return f"this node is {node} in Pacemaker and {own} in Corosync: their names must be the same"
         try:
-            self._files.write_attributes()  # before the adoption, because from then on there may be something to clear
+            # before the adoption, because from then on there may be something to clear
+            self._files.write_attribute_names()
         except OSError as error:
             return f"{error.filename or 'attributes'}: {error.strerror}"
         try:
-            self._files.take_ticket()
+            self._files.consume_ticket()
         except OSError as error:
             return f"the start that asked for it has ended ({error.strerror})"
         self._instance.resource = resource
@@ -74,6 +75,6 @@ class Adoption:
     def release(self) -> None:
         """Called once nothing of this node is left in Pacemaker. The daemon goes on without the resource."""
         self._log("notice", f"released by resource {self._instance.resource}")
-        self._instance.resource, self.left_behind = "", False
-        self._files.forget_attributes()
+        self._instance.resource, self.cleanup_pending = "", False
+        self._files.remove_attribute_names()
         self._files.remove("adopted")

@@ -4,7 +4,7 @@ import os
 import signal
 from collections.abc import Callable
 
-ANSWER_BYTES_MAX = 64 * 1024  # what a pipe holds: the child need not wait for a reader
+RESULT_BYTES_MAX = 64 * 1024  # what a pipe holds: the child need not wait for a reader
 
 
 class ChildTask:
@@ -13,7 +13,7 @@ class ChildTask:
         self._answer = -1
 
     @property
-    def under_way(self) -> bool:
+    def is_running(self) -> bool:
         return self._pid != 0
 
     def start(self, work: Callable[[], str]) -> None:
@@ -31,17 +31,17 @@ class ChildTask:
                 # A child that hangs must not hold the guardian's locks and pipes.
                 os.dup2(writing, 0)
                 os.closerange(1, os.sysconf("SC_OPEN_MAX"))
-                os.write(0, work().encode()[:ANSWER_BYTES_MAX])
+                os.write(0, work().encode()[:RESULT_BYTES_MAX])
             finally:
                 os._exit(0)  # it must never return into the guardian's loop
         os.close(writing)
         self._pid, self._answer = pid, answer
 
-    def ended(self, pid: int) -> str | None:
+    def on_child_exit(self, pid: int) -> str | None:
         """What `work` returned, if this was its process; "" if it was killed."""
         if pid != self._pid:
             return None
-        answer = os.read(self._answer, ANSWER_BYTES_MAX).decode()
+        answer = os.read(self._answer, RESULT_BYTES_MAX).decode()
         os.close(self._answer)
         self._pid, self._answer = 0, -1
         return answer

@@ -8,15 +8,15 @@ from collections.abc import Callable
 from food.conditions.catalog import Condition
 from food.guardian import pacemaker
 from food.guardian.adoption import Adoption
+from food.guardian.controllers.attributes import prefixes
 from food.guardian.daemon_process import PACKET_BYTES_MAX, DaemonProcess
-from food.guardian.keepers.attributes import prefixes
 from food.guardian.pacemaker import Instance
 from food.guardian.pauses import RecentPauses
 from food.guardian.processes import notify_systemd
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
-from food.guardian.startup.had_store import HadStore
-from food.shared.logger import plain
+from food.guardian.startup.bootstrap_record import BootstrapRecord
+from food.shared.logger import escape_control_chars
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ class DaemonLink:
         reconciler: Reconciler,
         files: RunDirectory,
         adoption: Adoption,
-        had_store: HadStore,
+        had_store: BootstrapRecord,
         instance: Instance,
         *,
         identity: str,
@@ -51,7 +51,7 @@ class DaemonLink:
         # As the daemon knows them:
         self.addresses: Addresses = {}  # empty until it was greeted
         self.keys: Keys = None
-        self._complaints: list[Condition] = []
+        self._conditions: list[Condition] = []
         self._expiries: object = None
         self._unreported = ""
 
@@ -60,16 +60,16 @@ class DaemonLink:
     def read(self, now: float) -> None:
         for packet in self._daemon.packets():
             try:
-                self.take_packet(packet, now)
+                self.handle_packet(packet, now)
             except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
                 self._log("error", f"a packet of the daemon's is not understood ({error!r}): {packet[:200]!r}")
 
-    def take_packet(self, packet: bytes, now: float) -> None:
+    def handle_packet(self, packet: bytes, now: float) -> None:
         if len(packet) > PACKET_BYTES_MAX:
             raise ValueError(f"longer than {PACKET_BYTES_MAX} bytes")
         message: ToGuardian = json.loads(packet)
         if "beat" in message:
-            self._reconciler.watchdog.beat(now)
+            self._reconciler.watchdog.on_heartbeat(now)
             if self._external:
                 notify_systemd()
         if "voters" in message:
@@ -80,17 +80,17 @@ class DaemonLink:
         if "role" in message:
             self._reconciler.role_changed(str(message["role"]), now)
         if "exiting" in message:
-            self._reconciler.daemon_exits(str(message["exiting"]))
+            self._reconciler.on_daemon_exiting(str(message["exiting"]))
         if "had_store" in message:
-            self._had_store.known = True
+            self._had_store.had_store = True
         if "reload" in message:
             self._reload(dict(message["reload"]))
         if "monitored" in message and self._would_change(dict(message["monitored"])):
             self._reload(dict(message["monitored"]))
         if "order" in message:
-            self.take_order(message, now)
+            self.handle_request(message, now)
 
-    def take_order(self, message: ToGuardian, now: float) -> None:
+    def handle_request(self, message: ToGuardian, now: float) -> None:
         """Every order is answered, by its number. The daemon is not trusted: it runs as another user."""
         order = message["order"]
         if not isinstance(order, int):
@@ -100,47 +100,50 @@ class DaemonLink:
             score = message["score"]
             if score is not None and not (isinstance(score, int) and abs(score) <= pacemaker.INFINITY):
                 raise ValueError("score is not a number that Pacemaker knows")
-            self._reconciler.order_score(order, score, why, bool(message.get("if_replaceable")), now)
+            self._reconciler.request_score(order, score, why, bool(message.get("if_replaceable")), now)
         elif "attributes" in message:
             self._order_attributes(order, message["attributes"], message.get("will") or {})
-            self.note_attributes(now)
+            self.persist_attribute_names(now)
         elif "look" in message:
-            self._reconciler.order_look(order, plain(str(message["look"])), message.get("began"))
+            self._reconciler.request_peer_check(order, escape_control_chars(str(message["look"])), message.get("began"))
         elif "survey" in message:
-            self._reconciler.order_survey(order)
+            self._reconciler.request_cluster_status(order)
         elif "fail" in message:
             reason = str(message["fail"])
             self._files.write_reason(reason)
-            self._reconciler.order_report(order, reason, now)
+            self._reconciler.request_failure_report(order, reason, now)
         elif "adopt" in message:
             self._adopt(order, message["adopt"])
         elif "release" in message:
-            self._reconciler.order_release(order, now)
+            self._reconciler.request_release(order, now)
         else:
             raise ValueError("an order for nothing")
 
     def _order_attributes(self, order: int, attributes: object, will: object) -> None:
         if not isinstance(attributes, dict) or not isinstance(will, dict):
             raise ValueError("attributes or will is not a map")
-        texts = {plain(name): None if text is None else plain(str(text)) for name, text in attributes.items()}
-        last_texts = {plain(name): plain(str(text)) for name, text in will.items()}
+        texts = {
+            escape_control_chars(name): None if text is None else escape_control_chars(str(text))
+            for name, text in attributes.items()
+        }
+        last_texts = {escape_control_chars(name): escape_control_chars(str(text)) for name, text in will.items()}
         names = texts | last_texts
         if not all(name.startswith(prefixes(self._identity, self._instance.resource)) for name in names):
             raise ValueError("an attribute's name begins with the resource's")
         if texts and (failure := self._files.last_failure):
-            texts[f"{self._instance.resource}-last-failure"] = plain(failure)
-        self._reconciler.order_attributes(order, texts, last_texts)
+            texts[f"{self._instance.resource}-last-failure"] = escape_control_chars(failure)
+        self._reconciler.request_attributes(order, texts, last_texts)
 
-    def note_attributes(self, now: float) -> None:
+    def persist_attribute_names(self, now: float) -> None:
         """Before they are set: the stop that follows a killed guardian deletes only what is noted."""
         attributes = self._reconciler.attributes
         try:
-            self._files.keep_attributes(attributes.names)
+            self._files.add_attribute_names(attributes.names)
         except OSError as error:
             missing = {*attributes.names} - {*self._files.attributes}
-            attributes.not_noted(missing, f"{self._files.file('attributes')}: {error.strerror}", now)
+            attributes.on_persist_failed(missing, f"{self._files.file('attributes')}: {error.strerror}", now)
         else:
-            attributes.noted()
+            attributes.on_names_persisted()
 
     def _adopt(self, order: int, parameters: object) -> None:
         if not isinstance(parameters, dict):
@@ -149,12 +152,12 @@ class DaemonLink:
         if error is None:
             self._reload(parameters)
             self._daemon.send({"adopted": self._instance.resource})
-        self._reconciler.outbox.answer(order, error)
+        self._reconciler.outbox.reply(order, error)
 
     # What the daemon is told
 
-    def greet(self, settings: Settings, keys: Keys, complaints: list[Condition]) -> None:
-        self.addresses, self.keys, self._complaints = self._reconciler.nodes.addresses, keys, complaints
+    def send_hello(self, settings: Settings, keys: Keys, complaints: list[Condition]) -> None:
+        self.addresses, self.keys, self._conditions = self._reconciler.nodes.addresses, keys, complaints
         hello: Hello = {
             "settings": settings,
             "node": self._instance.node,
@@ -163,7 +166,7 @@ class DaemonLink:
             "complaints": [complaint.text for complaint in complaints],
             "complaint_codes": [str(complaint.code) for complaint in complaints],
             "failures": self._files.failures,
-            "had_store": self._had_store.known,
+            "had_store": self._had_store.had_store,
         }
         self._daemon.send({"hello": hello})
 
@@ -178,14 +181,14 @@ class DaemonLink:
         """What the daemon shows to operators, in food-state and to `foodctl`."""
         if not self.addresses:
             return
-        if complaints != self._complaints:
-            self._complaints = complaints
+        if complaints != self._conditions:
+            self._conditions = complaints
             texts, codes = [one.text for one in complaints], [str(one.code) for one in complaints]
             self._daemon.send({"complaints": texts, "complaint_codes": codes})
         if expiries != self._expiries:
             self._expiries = expiries
             self._daemon.send({"expiries": expiries})
-        if (text := self._reconciler.unreported()[:TEXT_CHARS_MAX]) != self._unreported:
+        if (text := self._reconciler.cib_update_error()[:TEXT_CHARS_MAX]) != self._unreported:
             self._unreported = text
             self._daemon.send({"unreported": text})
 
@@ -195,17 +198,17 @@ class DaemonLink:
             packet["keys"] = self.keys = keys
         self._daemon.send(packet)
 
-    def send_answers(self, paused_s: float) -> None:
+    def send_replies(self, paused_s: float) -> None:
         """`paused_s`: for how long the machine has stood still since the last call."""
         outbox = self._reconciler.outbox
-        for order, error in outbox.answers:
+        for order, error in outbox.replies:
             self._daemon.send({"done": order, "error": error})
         # Before any look: what that proves may be newer than writes which the other node has made during the pause.
         if self.addresses:
-            threshold_s = self._reconciler.looks.pause_threshold_s
-            if longest_s := self._pauses.take_reportable(paused_s, threshold_s, check_ended=any(outbox.looks)):
+            threshold_s = self._reconciler.peer_checks.pause_threshold_s
+            if longest_s := self._pauses.take_reportable(paused_s, threshold_s, check_ended=any(outbox.peer_checks)):
                 self._daemon.send({"paused_s": longest_s})
-        for look in outbox.looks:
+        for look in outbox.peer_checks:
             self._daemon.send({"look": look})
-        for survey in self._reconciler.surveys.take_results():
+        for survey in self._reconciler.cluster_status.take_results():
             self._daemon.send({"survey": survey})

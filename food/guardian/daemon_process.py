@@ -30,7 +30,7 @@ def start_daemon(argv: Sequence[str], owner: Owner, pipe: int, lock: int, stderr
     """Runs the daemon and returns its pid."""
 
     def prepare() -> None:
-        locks.sign(lock, os.getpid())
+        locks.write_holder(lock, os.getpid())
         os.set_inheritable(pipe, True)
         os.set_inheritable(lock, True)
         set_oom_score(0)  # it holds the memory, so it is the one to be killed if there is too little
@@ -104,7 +104,7 @@ class DaemonProcess:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self.pid, number)
 
-    def ended(self, status: int) -> None:
+    def on_exit(self, status: int) -> None:
         self.pid, self.exit_status = 0, os.waitstatus_to_exitcode(status)
 
     def close(self) -> None:
@@ -156,7 +156,7 @@ class DaemonProcess:
 
     # Standard error
 
-    def read_errors(self) -> None:
+    def read_stderr(self) -> None:
         for _ in range(ERRORS_A_TURN):
             if self._errors < 0:
                 return

@@ -16,46 +16,46 @@ from collections.abc import Callable, Mapping
 from food.conditions.catalog import Code, Condition
 from food.guardian import locks
 from food.guardian.adoption import Adoption
-from food.guardian.clearing import clear
+from food.guardian.cleanup import clear_pacemaker_state
+from food.guardian.cli_runner import CliRunner
+from food.guardian.controllers.attributes import prefixes
+from food.guardian.crash_reporter import CrashReporter, wait_for_guardian_exit
 from food.guardian.daemon_link import DaemonLink
 from food.guardian.daemon_process import DaemonProcess
 from food.guardian.gateway_process import GatewayProcess
-from food.guardian.keepers.attributes import prefixes
 from food.guardian.pacemaker import Instance
 from food.guardian.parameters import RELOADABLE
-from food.guardian.pauses import Pauses, read_clocks
+from food.guardian.pauses import PauseDetector, read_clocks
 from food.guardian.processes import (
     OOM_NEVER,
     SignalPipe,
     action_timeout_s,
-    describe,
-    ended_children,
+    describe_exit_status,
     package_command,
     python_command,
+    reap_children,
     set_oom_score,
 )
 from food.guardian.reconciler import Reconciler
 from food.guardian.run_directory import RunDirectory
-from food.guardian.startup.had_store import HadStore
-from food.guardian.startup.last_good import LastGood, shortened
+from food.guardian.startup.bootstrap_record import BootstrapRecord
+from food.guardian.startup.last_good import LastGoodParameters, shortened
 from food.guardian.startup.preflight import (
     EXIT_GENERIC,
     EXIT_INSTALLED,
     EXIT_OK,
-    Refused,
-    abandoned,
+    StartRefused,
+    acquire_lock,
+    acquire_shared_lock,
+    is_parent_gone,
     keys_packet,
-    own_directory,
+    make_owned_directory,
     prepare_log,
-    refused_as,
-    share_lock,
-    take_lock,
+    refuse_on_os_error,
 )
 from food.guardian.startup.start_check import StartCheck
-from food.guardian.startup.store_place import note_place, path_of_note
+from food.guardian.startup.store_location import location_file, record_location
 from food.guardian.startup.validation import check_start, gateway_options
-from food.guardian.successor import Successor, wait_for_end
-from food.guardian.tool_runner import ToolRunner
 from food.shared.encryption_keys import INSECURE
 from food.shared.logger import Logger
 
@@ -66,10 +66,11 @@ DAEMON_ENDS_PAUSE_S = 0.005  # between two looks whether the daemon of a killed 
 
 class Guardian:
     def __init__(self, given: Mapping[str, object], foreground: bool) -> None:
-        """`given` are the parameters from the command line. Raises Refused, BadParameter, KeyMissing, KeyUnusable."""
+        """`given` are the parameters from the command line. Raises Refused, InvalidParameter, KeyMissing,
+        KeyUnusable."""
         self.given = given  # with these it was started
         self.arguments = given  # with these it would be started now
-        self.last_good = LastGood(given)
+        self.last_good = LastGoodParameters(given)
         self.start_check = StartCheck(self.last_good)
         choice = self.last_good.start(given)
         self.parameters, self.secret = choice.parameters, choice.secret
@@ -79,12 +80,12 @@ class Guardian:
         self.external = bool(self.parameters["external"])
         self.owner = check_start(self.parameters)
         self.daemon_lock: os.stat_result | None = None  # the file that the daemon holds, until it is found missing
-        self.stop_asked = False
+        self.stop_requested = False
         self.journal: Logger | None = None
         self.files = RunDirectory(str(self.parameters["run_dir"]))
         self.instance = Instance("" if self.external else self.identity, str(self.parameters["node"] or ""))
-        self.had_store = HadStore(path_of_note(self.identity, self.files.path), self.files.path)
-        self.successor = Successor()
+        self.had_store = BootstrapRecord(location_file(self.identity, self.files.path), self.files.path)
+        self.crash_reporter = CrashReporter()
         self.begin_anew()
 
     def begin_anew(self) -> None:
@@ -97,9 +98,9 @@ class Guardian:
             str(self.parameters["address"] or ""),
             external=self.external,
         )
-        self.reconciler.watchdog.allow_start(action_timeout_s())
-        self.pauses = Pauses(read_clocks())
-        self.tools = ToolRunner(self.reconciler, self.poller)
+        self.reconciler.watchdog.set_start_timeout(action_timeout_s())
+        self.pauses = PauseDetector(read_clocks())
+        self.cli_runner = CliRunner(self.reconciler, self.poller)
         self.daemon = DaemonProcess(self.poller, self.log)
         self.gateway = GatewayProcess(self.owner, self.reconciler.outbox, self.log)
         self.adoption = Adoption(self.instance, self.files, self.reconciler, self.log)
@@ -126,37 +127,39 @@ class Guardian:
         """Makes directories, log and locks ready. Raises Refused."""
         if self.owner.uid is not None:
             parent = os.path.dirname(self.files.path)
-            with refused_as(parent):
+            with refuse_on_os_error(parent):
                 os.makedirs(parent, 0o755, exist_ok=True)
-        own_directory(self.files.path, 0o750, self.owner)
-        data_dir, note = str(self.parameters["data_dir"]), path_of_note(self.identity, self.files.path)
-        own_directory(data_dir, 0o700, self.owner)
+        make_owned_directory(self.files.path, 0o750, self.owner)
+        data_dir, note = str(self.parameters["data_dir"]), location_file(self.identity, self.files.path)
+        make_owned_directory(data_dir, 0o700, self.owner)
         prepare_log(self.identity, self.owner)
         self.journal = Logger(self.identity, "guardian", str(self.parameters["log_level"]), foreground=self.foreground)
-        self.had_store.recall(data_dir)
-        if error := note_place(note, data_dir):
+        self.had_store.load(data_dir)
+        if error := record_location(note, data_dir):
             self.log("warning", error)
-        self.lock = take_lock(self.files.file(locks.GUARDIAN_LOCK), "food is already running: {}")
-        if not self.foreground and not self.external and abandoned():
+        self.lock = acquire_lock(self.files.file(locks.GUARDIAN_LOCK), "food is already running: {}")
+        if not self.foreground and not self.external and is_parent_gone():
             # The start was killed. The stop after it may have found this lock free, so food must not come up any more.
-            raise Refused(EXIT_GENERIC, "the start that asked for food has ended")
+            raise StartRefused(EXIT_GENERIC, "the start that asked for food has ended")
         if self.external:
-            locks.sign(self.lock, os.getpid(), "external clearing")  # tells the agent not to expect a daemon yet
+            locks.write_holder(
+                self.lock, os.getpid(), "external clearing"
+            )  # tells the agent not to expect a daemon yet
             self.adoption.clear_predecessor(self.identity)
-        with refused_as(self.files.path):
-            locks.sign(self.lock, os.getpid(), "external" if self.external else "")
+        with refuse_on_os_error(self.files.path):
+            locks.write_holder(self.lock, os.getpid(), "external" if self.external else "")
         for condition in self.refused:
             self.log("error", condition.text)
-        self.recall()  # after the clearing, which waits for the tools' lock
+        self.load_leftover_state()  # after the clearing, which waits for the tools' lock
 
-    def recall(self) -> None:
+    def load_leftover_state(self) -> None:
         """Notes what an earlier guardian may have left in Pacemaker."""
-        self.tools.lock = share_lock(self.files.file(locks.TOOLS_LOCK))
-        self.files.recall_attributes(prefixes(self.identity, self.instance.resource))
-        self.reconciler.attributes.recall(self.files.attributes)
+        self.cli_runner.lock = acquire_shared_lock(self.files.file(locks.TOOLS_LOCK))
+        self.files.load_attribute_names(prefixes(self.identity, self.instance.resource))
+        self.reconciler.attributes.restore_names(self.files.attributes)
 
     def run(self) -> int:
-        return self.work(self.launch)
+        return self.work(self.start_daemon)
 
     def work(self, begin: Callable[[], None]) -> int:
         self.signals = SignalPipe(self.poller)
@@ -164,43 +167,43 @@ class Guardian:
             begin()
             self.detach()
             self.loop()
-        except Refused:
+        except StartRefused:
             raise
         except Exception as error:  # the daemon dies with this process, and nobody else would say why
-            text = f"the guardian failed, please report it: {type(error).__name__}: {error} ({place(error)})"
+            text = f"the guardian failed, please report it: {type(error).__name__}: {error} ({error_location(error)})"
             self.log("error", text)
             self.files.write_reason(text)
             self.reconciler.reason = text
-            self.successor.hand_over(self.handover())
-            raise Refused(EXIT_GENERIC, text) from None
+            self.crash_reporter.send_state(self.handover())
+            raise StartRefused(EXIT_GENERIC, text) from None
         finally:
-            self.tools.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
+            self.cli_runner.kill_all()  # a tool that hangs would act later, perhaps on the next daemon's behalf
         for name in ("moving", "control.sock", "monitor.sock", "client.sock", "gateway.sock"):
             self.files.remove(name)
-        if self.reconciler.withdrawn(time.monotonic()) and not self.adoption.left_behind:
+        if self.reconciler.is_cleared(time.monotonic()) and not self.adoption.cleanup_pending:
             self.files.remove("attributes")
             self.files.remove("adopted")  # last: while it is there, the next guardian looks for something to clear
-        self.successor.dismiss()
+        self.crash_reporter.stop()
         reason = self.reconciler.reason
         self.log("warning" if reason else "notice", "the guardian ends" + (f": {reason}" if reason else ""))
         return self.exit_status()
 
     def exit_status(self) -> int:
-        if self.stop_asked:
+        if self.stop_requested:
             return EXIT_OK
         return EXIT_INSTALLED if self.daemon.exit_status == EXIT_INSTALLED else EXIT_GENERIC
 
-    def launch(self) -> None:
+    def start_daemon(self) -> None:
         """Starts the daemon."""
         set_oom_score(OOM_NEVER)  # also of the successor and the tools, which inherit it
-        self.files.forget_last_daemon()
+        self.files.remove_stale_files()
         held = "another food daemon still runs: {}; stop the resource first"
-        lock = take_lock(self.files.file(locks.DAEMON_LOCK), held)
+        lock = acquire_lock(self.files.file(locks.DAEMON_LOCK), held)
         self.daemon_lock = os.fstat(lock)
         self.daemon.start(self.daemon_command(), self.owner, lock, foreground=self.foreground)
         if not self.external and not self.files.attributes:  # with names, the file is there already
-            with refused_as(self.files.path):
-                self.files.write_attributes()
+            with refuse_on_os_error(self.files.path):
+                self.files.write_attribute_names()
         self.log("info", f"started the daemon as process {self.daemon.pid}, user {self.owner.name}")
 
     def daemon_command(self) -> list[str]:
@@ -239,21 +242,23 @@ class Guardian:
         now = time.monotonic()
         self.act(now)
         while not self.reconciler.stopped(now):
-            awake_at = now + self.reconciler.looks.pause_threshold_s / 4  # a long sleep must not look like a pause
-            timeout_ms = max(0, min(self.reconciler.wake_at(now), self.tools.wake_at(), awake_at) - now) * 1000 + 1
+            awake_at = (
+                now + self.reconciler.peer_checks.pause_threshold_s / 4
+            )  # a long sleep must not look like a pause
+            timeout_ms = max(0, min(self.reconciler.wake_at(now), self.cli_runner.wake_at(), awake_at) - now) * 1000 + 1
             self.poller.poll(timeout_ms)
             late_s = time.monotonic() - now - timeout_ms / 1000
             now = time.monotonic()
             if late_s > OVERSLEPT_S:
-                self.reconciler.watchdog.overslept(late_s, now)
-                self.gateway.overslept(late_s)
+                self.reconciler.watchdog.on_guardian_pause(late_s, now)
+                self.gateway.on_guardian_pause(late_s)
             self.read(now)
-            self.end_if_unseen(now)
+            self.stop_if_lock_file_removed(now)
             self.act(now)
 
-    def end_if_unseen(self, now: float) -> None:
+    def stop_if_lock_file_removed(self, now: float) -> None:
         """Without a lock file, the agent takes food for stopped, but cannot start another: the store is in use."""
-        if self.stop_asked:
+        if self.stop_requested:
             return
         if not self.files.is_same(locks.GUARDIAN_LOCK, os.fstat(self.lock)):
             self.log("error", f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}: ending, to be started again")
@@ -261,44 +266,44 @@ class Guardian:
             self.files.write_reason(f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}")
         elif self.daemon.pid and self.daemon_lock and not self.files.is_same(locks.DAEMON_LOCK, self.daemon_lock):
             self.daemon_lock = None
-            self.reconciler.daemon_exits(f"somebody removed {self.files.file(locks.DAEMON_LOCK)}")
+            self.reconciler.on_daemon_exiting(f"somebody removed {self.files.file(locks.DAEMON_LOCK)}")
             self.daemon.signal(signal.SIGKILL)  # at once: to the agent it is dead, so a demote would not reach it
 
     def read(self, now: float) -> None:
         """Takes everything that has come in. The daemon's packets come first, so that the watchdog knows all beats."""
         self.link.read(now)
-        self.daemon.read_errors()
-        self.tools.read()
-        if self.signals.asked_to_end():
+        self.daemon.read_stderr()
+        self.cli_runner.read()
+        if self.signals.termination_requested():
             self.stop(now)
-        for pid, status in ended_children():
+        for pid, status in reap_children():
             if pid == self.daemon.pid:
                 self.daemon_died(status, now)
             elif pid == self.gateway.pid:
-                self.gateway.ended(status, self.gateway_command(), now)
-            elif error := self.last_good.ended(pid, now):
+                self.gateway.on_exit(status, self.gateway_command(), now)
+            elif error := self.last_good.on_child_exit(pid, now):
                 self.log("warning", error)
-            elif (refused := self.start_check.ended(pid)) is not None:
-                self.refuse(refused)
-            elif self.had_store.ended(pid, now):
+            elif (refused := self.start_check.on_child_exit(pid)) is not None:
+                self.report_invalid_parameters(refused)
+            elif self.had_store.on_child_exit(pid, now):
                 continue
-            elif pid == self.successor.pid:
-                self.successor.ended()
-                self.log("warning", f"the successor is gone ({describe(status)}): starting another")
+            elif pid == self.crash_reporter.pid:
+                self.crash_reporter.on_exit()
+                self.log("warning", f"the successor is gone ({describe_exit_status(status)}): starting another")
             else:
-                self.tools.ended(pid, status, now)
+                self.cli_runner.on_child_exit(pid, status, now)
 
     def act(self, now: float) -> None:
         """Does what the reconciler decides."""
-        self.greet_daemon()
+        self.send_hello()
         self.link.send_addresses()
-        self.gateway.keep(self.gateway_command(), now)
-        self.had_store.keep(now)
-        if self.reconciler.attributes.must_note_again(now):
-            self.link.note_attributes(now)
-        self.link.send_changes(self.complaints(), self.gateway.expiries)
+        self.gateway.reconcile(self.gateway_command(), now)
+        self.had_store.persist_if_due(now)
+        if self.reconciler.attributes.must_retry_persist(now):
+            self.link.persist_attribute_names(now)
+        self.link.send_changes(self.conditions(), self.gateway.expiries)
         if self.reconciler.phase == "up":
-            self.last_good.keep(self.parameters, now)
+            self.last_good.persist(self.parameters, now)
             self.start_check.begin_if_due(self.arguments, self.parameters, self.link.keys, now)
         if self.reconciler.must_kill(now):
             if self.reconciler.phase == "up" and self.reconciler.role == "primary" and self.reconciler.adopted:
@@ -307,54 +312,58 @@ class Guardian:
         if self.reconciler.awaits_role_move() and self.files.has("demoted"):
             self.log("notice", "Pacemaker has demoted the dead daemon")
             self.reconciler.role_moved(now)
-        if self.reconciler.release_ended(now):
+        if self.reconciler.release_completed(now):
             self.adoption.release()
             self.reload({})
             self.daemon.send({"adopted": None})
-        self.reconciler.leave_if_due(now)
-        self.tools.drop(lambda job: self.reconciler.is_obsolete(job, now))
-        self.tools.kill_late(now)
+        self.reconciler.exit_if_due(now)
+        self.cli_runner.cancel(lambda job: self.reconciler.is_obsolete(job, now))
+        self.cli_runner.kill_overdue(now)
         self.run_tools(now)
         self.flush()
         self.provide_for_own_death(now)
 
     def run_tools(self, now: float) -> None:
-        self.reconciler.report.time_of_day_s = time.time() - time.monotonic()
-        while not self.tools.is_full() and (job := self.reconciler.next_job(now)):
+        self.reconciler.failure_report.time_of_day_s = time.time() - time.monotonic()
+        while not self.cli_runner.is_full() and (job := self.reconciler.next_job(now)):
             if job.kind == "get_history":  # a report begins, and may never get through: let a monitor tell, too
                 self.files.remove("moving")
-            self.tools.start(job, now)
+            self.cli_runner.start(job, now)
 
     def flush(self) -> None:
         """Sends and logs what the reconciler has to say."""
         outbox = self.reconciler.outbox
-        paused_s = max(self.pauses.since_last(read_clocks()), self.pauses.by_hardware_clock() if outbox.looks else 0)
-        self.link.send_answers(paused_s)
+        paused_s = max(
+            self.pauses.since_last(read_clocks()), self.pauses.by_hardware_clock() if outbox.peer_checks else 0
+        )
+        self.link.send_replies(paused_s)
         for level, text in outbox.lines:
             self.log(level, text)
-        if outbox.reason and self.reconciler.daemon_lives:
+        if outbox.reason and self.reconciler.daemon_alive:
             self.files.write_reason(outbox.reason)
         if outbox.failures:
             self.files.add_failures(outbox.failures)
-            self.files.write_last_failure(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {self.reconciler.report.why}")
+            self.files.write_last_failure(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {self.reconciler.failure_report.why}")
             self.daemon.send({"failures": self.files.failures})
         outbox.clear()
         self.daemon.flush()
 
     def stop(self, now: float) -> None:
-        if self.stop_asked:
+        if self.stop_requested:
             return
-        self.stop_asked = True
+        self.stop_requested = True
         if self.external and self.reconciler.adopted and self.daemon.pid:
             self.files.write_reason("stopped from outside Pacemaker, while a resource had it")
         self.reconciler.stop(now)
         self.daemon.signal(signal.SIGTERM)
 
     def daemon_died(self, status: int, now: float) -> None:
-        self.daemon.ended(status)
+        self.daemon.on_exit(status)
         self.link.read(now)  # its last packets: role, reason
-        self.daemon.read_errors()
-        self.recover(describe(status) + (f": {self.daemon.last_error}" if self.daemon.last_error else ""), now)
+        self.daemon.read_stderr()
+        self.recover(
+            describe_exit_status(status) + (f": {self.daemon.last_error}" if self.daemon.last_error else ""), now
+        )
 
     def recover(self, text: str, now: float) -> None:
         """Has Pacemaker promote another node and restart the dead daemon."""
@@ -363,25 +372,27 @@ class Guardian:
             self.files.write_moving(now)  # before the reason, because that is what a monitor waits for
         if self.reconciler.reason:
             self.files.write_reason(self.reconciler.reason)
-        if not self.stop_asked:
-            self.tools.drop(lambda job: not self.reconciler.may_outlive_daemon(job))
+        if not self.stop_requested:
+            self.cli_runner.cancel(lambda job: not self.reconciler.may_outlive_daemon(job))
 
     # The guardian's own death
 
     def provide_for_own_death(self, now: float) -> None:
-        if self.reconciler.phase == "up" and not self.successor.pid:
-            if now < self.successor.start_at:
+        if self.reconciler.phase == "up" and not self.crash_reporter.pid:
+            if now < self.crash_reporter.start_at:
                 return
             try:
-                self.successor.start(now, self.take_over)
+                self.crash_reporter.start(now, self.take_over)
             except OSError as error:
                 self.log("warning", f"no successor can be started: {error.strerror}; will be tried again")
-        self.successor.hand_over(self.handover())
+        self.crash_reporter.send_state(self.handover())
 
     def handover(self) -> bytes:
         """What the successor needs to know."""
         reconciler = self.reconciler
-        return json.dumps([reconciler.role, reconciler.reason, reconciler.attributes.will, self.stop_asked]).encode()
+        return json.dumps(
+            [reconciler.role, reconciler.reason, reconciler.attributes.exit_attributes, self.stop_requested]
+        ).encode()
 
     def take_over(self, guardian: socket.socket) -> int:
         """All that the successor does: it waits for the guardian's end, and is the guardian from then on.
@@ -389,53 +400,53 @@ class Guardian:
         With `external`, systemd starts another guardian. Then it only does what should not wait for that one.
         """
         handover = self.handover()
-        os.close(self.tools.lock)  # else this process would seem to be a tool
+        os.close(self.cli_runner.lock)  # else this process would seem to be a tool
         self.daemon.close()
         self.begin_anew()
-        handover = wait_for_end(guardian) or handover
+        handover = wait_for_guardian_exit(guardian) or handover
         if self.external:
-            locks.sign(self.lock, os.getpid(), "external clearing")
+            locks.write_holder(self.lock, os.getpid(), "external clearing")
             if self.files.has("adopted"):
                 self.log("error", "the guardian is gone: clearing its score and attributes")
-                clear(self.files, self.identity)  # if that fails, the next guardian tries again
+                clear_pacemaker_state(self.files, self.identity)  # if that fails, the next guardian tries again
             return EXIT_OK
         return self.work(lambda: self.inherit(handover))
 
     def inherit(self, handover: bytes) -> None:
         """Goes on like a guardian whose daemon has just died. The kernel has killed it, together with its guardian."""
-        locks.sign(self.lock, os.getpid())
+        locks.write_holder(self.lock, os.getpid())
         role, reason, will, stop_asked = json.loads(handover)
         self.log("error", "the guardian is gone: its successor takes over")
         while locks.holder(self.files.file(locks.DAEMON_LOCK)) is not None:
             time.sleep(DAEMON_ENDS_PAUSE_S)
         # A tool of the killed guardian may still set what is deleted now. Then the agent's stop has to clear once more.
-        self.adoption.left_behind = not locks.wait_until_free(self.files.file(locks.TOOLS_LOCK), 0)
-        self.recall()
+        self.adoption.cleanup_pending = not locks.wait_until_free(self.files.file(locks.TOOLS_LOCK), 0)
+        self.load_leftover_state()
         now = time.monotonic()
         self.reconciler.role_changed(role, now)
-        self.reconciler.attributes.will = will
+        self.reconciler.attributes.exit_attributes = will
         if stop_asked:
             self.stop(now)
         self.recover(reason or "its guardian was killed", now)
 
     # What the daemon is told
 
-    def greet_daemon(self) -> None:
+    def send_hello(self) -> None:
         """It gets its first packet as soon as Corosync's nodes are known."""
         addresses = self.reconciler.nodes.addresses
         if self.link.addresses or not addresses or not self.daemon.pid:
             return
         self.files.remove("reason")
         if self.external:  # from now on it reads its store
-            self.reconciler.watchdog.allow_start(UNIT_START_S)
+            self.reconciler.watchdog.set_start_timeout(UNIT_START_S)
         keys, self.secret = keys_packet(self.secret, self.identity), None  # while the daemon still imports its modules
-        self.link.greet(self.parameters, keys, self.complaints())
+        self.link.send_hello(self.parameters, keys, self.conditions())
 
-    def complaints(self) -> list[Condition]:
+    def conditions(self) -> list[Condition]:
         """Wrong parameters, the gateway's trouble, and a node list of Corosync's that a start would refuse."""
         nodes = self.reconciler.nodes
         unfit = Code.START_WOULD_FAIL(detail=nodes.refusal) if nodes.refusal else None
-        return [*self.refused, *filter(None, [self.gateway.trouble, unfit, self.had_store.trouble])]
+        return [*self.refused, *filter(None, [self.gateway.condition, unfit, self.had_store.condition])]
 
     def reloaded(self, changed: dict[str, object]) -> dict[str, str]:
         fallback = self.given if self.external else {}
@@ -451,11 +462,11 @@ class Guardian:
         the command line first. Instead of a wrong value another one holds (last_good.py).
         """
         self.arguments = {**self.given, **self.reloaded(changed)}
-        self.start_check.soon()
+        self.start_check.expedite()
         try:
             choice = self.last_good.choose(self.arguments)
         except ValueError as error:  # it goes on with the old ones
-            self.refuse([Code.START_WOULD_FAIL(detail=shortened(error))])
+            self.report_invalid_parameters([Code.START_WOULD_FAIL(detail=shortened(error))])
             return
         parameters, keys = choice.parameters, keys_packet(choice.secret, self.identity)
         before, self.parameters = self.parameters, parameters
@@ -464,10 +475,10 @@ class Guardian:
             self.journal.set_level(str(parameters["log_level"]))
         changes = [f"{name}={parameters[name]}" for name in RELOADABLE if before[name] != parameters[name]]
         self.log("notice" if changes else "debug", f"parameters reloaded: {', '.join(changes) or 'no change'}")
-        self.refuse([Code.SETTING_REPLACED(detail=text) for text in choice.refused])
+        self.report_invalid_parameters([Code.SETTING_REPLACED(detail=text) for text in choice.refused])
         self.link.send_settings(parameters, keys)
 
-    def refuse(self, conditions: list[Condition]) -> None:
+    def report_invalid_parameters(self, conditions: list[Condition]) -> None:
         """food-state names every wrong parameter, and what holds instead."""
         for condition in conditions:
             if condition not in self.refused:
@@ -475,7 +486,7 @@ class Guardian:
         self.refused = conditions
 
 
-def place(error: BaseException) -> str:
+def error_location(error: BaseException) -> str:
     """The file and line that raised it."""
     trace = error.__traceback__
     while trace and trace.tb_next:

@@ -18,13 +18,13 @@ GUARDIAN_LOCK = "guardian.lock"
 DAEMON_LOCK = "daemon.lock"
 TOOLS_LOCK = "tools.lock"
 # To see whether a lock is held, a process takes it shared for a moment. So try again before you believe it is held.
-TAKE_PATIENCE_S = 0.2
+ACQUIRE_TIMEOUT_S = 0.2
 TAKE_PAUSE_S = 0.01
 TEXT_BYTES_MAX = 32
 SHARED_DESCRIPTOR_MIN = 10  # above the descriptors that a tool gets
 
 
-class Held(Exception):
+class LockHeld(Exception):
     """Another process holds the lock. `pid` is 0 if the file has none inside."""
 
     def __init__(self, path: str, pid: int) -> None:
@@ -32,19 +32,19 @@ class Held(Exception):
         self.pid = pid
 
 
-def take(path: str) -> int:
+def acquire(path: str) -> int:
     """Takes the lock and returns its descriptor. Raises OSError and Held.
 
     Never follows a symbolic link, because the directory may belong to the daemon's user.
     """
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o644)
-    if _lock(descriptor, fcntl.LOCK_EX, TAKE_PATIENCE_S):
+    if _lock(descriptor, fcntl.LOCK_EX, ACQUIRE_TIMEOUT_S):
         if os.fstat(descriptor).st_size:
             _overwrite(descriptor, b"\n")  # the last holder's pid may belong to another process by now
         return descriptor
     pid = _read_pid(descriptor)
     os.close(descriptor)
-    raise Held(path, pid)
+    raise LockHeld(path, pid)
 
 
 def _lock(descriptor: int, how: int, limit_s: float) -> bool:
@@ -58,15 +58,15 @@ def _lock(descriptor: int, how: int, limit_s: float) -> bool:
         time.sleep(TAKE_PAUSE_S)
 
 
-def share(path: str) -> int:
+def acquire_shared(path: str) -> int:
     """Takes the lock shared and returns its descriptor. Raises OSError and Held."""
     found = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o644)
     descriptor: int = fcntl.fcntl(found, fcntl.F_DUPFD_CLOEXEC, SHARED_DESCRIPTOR_MIN)
     os.close(found)
-    if _lock(descriptor, fcntl.LOCK_SH, TAKE_PATIENCE_S):
+    if _lock(descriptor, fcntl.LOCK_SH, ACQUIRE_TIMEOUT_S):
         return descriptor
     os.close(descriptor)
-    raise Held(path, 0)
+    raise LockHeld(path, 0)
 
 
 def wait_until_free(path: str, limit_s: float) -> bool:
@@ -81,7 +81,7 @@ def wait_until_free(path: str, limit_s: float) -> bool:
         os.close(descriptor)
 
 
-def sign(descriptor: int, pid: int, note: str = "") -> None:
+def write_holder(descriptor: int, pid: int, note: str = "") -> None:
     """Writes who holds the lock."""
     _overwrite(descriptor, f"{pid} {note}".rstrip().encode() + b"\n")
 

@@ -1,9 +1,10 @@
-"""The three tools of a look at another node (keepers/look.py): their command lines, and what their answers mean.
+"""The three tools of a look at another node (controllers/peer_check.py): their command lines, and what their answers
+mean.
 
 Pure: builds lists of arguments and reads text; the tool runner runs them.
 """
 
-from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, quoted
+from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, xpath_literal
 from food.shared.pause_threshold import TOTEM_PREFIX, pause_threshold_ms
 
 FENCING_ENABLED = "fencing-enabled", "stonith-enabled"  # a cluster option's names; the newer one counts if both are set
@@ -17,7 +18,7 @@ Elements = list[tuple[str, dict[str, str]]]
 # The fencing history
 
 
-class Fencing:
+class FencingRecord:
     """What is known of a node's fencing."""
 
     __slots__ = ("failed", "succeeded")
@@ -35,7 +36,7 @@ class Fencing:
         self.failed = timed[-1][0] if timed and (not successes or timed[-1][0] > successes[-1][0]) else ""
 
 
-class History:
+class FencingHistory:
     """All attempts to end what runs on a node, which only `off` and `reboot` do."""
 
     __slots__ = ("_events",)
@@ -47,13 +48,13 @@ class History:
             if tag == "fence_event" and fields.get("action") in ("off", "reboot") and "completed" in fields
         ]
 
-    def of(self, node: str) -> Fencing:
+    def of(self, node: str) -> FencingRecord:
         """Raises ValueError, but not for another node's events.
 
         The history has each name as somebody typed it, and Pacemaker ignores the case of ASCII letters.
         """
         name = node.encode().lower()
-        return Fencing([event for event in self._events if event.get("target", "").encode().lower() == name])
+        return FencingRecord([event for event in self._events if event.get("target", "").encode().lower() == name])
 
 
 def get_fencing(instance: Instance, node: str) -> Argv:
@@ -62,13 +63,13 @@ def get_fencing(instance: Instance, node: str) -> Argv:
     return ["stonith_admin", "--history=*", "--verbose", "--output-as=xml"]
 
 
-def read_fencing(status: int, output: str) -> tuple[bool, History | None]:
+def parse_fencing(status: int, output: str) -> tuple[bool, FencingHistory | None]:
     # Not only for the first event: by then, an update of the distribution may have removed the modules.
     import datetime  # noqa: F401
     import zlib  # noqa: F401
 
     try:
-        return (True, History(_elements(output))) if status == EXIT_OK else (False, None)
+        return (True, FencingHistory(_elements(output))) if status == EXIT_OK else (False, None)
     except ValueError:
         return False, None
 
@@ -138,7 +139,7 @@ class NodeState:
         """
         return self._last(resource) == ("stop", "0", "0") or self._probed(resource) == OCF_NOT_RUNNING
 
-    def finds_none(self, resource: str) -> bool:
+    def probe_found_stopped(self, resource: str) -> bool:
         """Whether Pacemaker has looked for the resource there and found none, or has no reason to look for it.
 
         A node that has just joined has no operations at all yet, whatever runs there.
@@ -161,21 +162,21 @@ class NodeState:
 
 def get_node_state(instance: Instance, node: str) -> Argv:
     """Single elements, all of the same moment: a node's whole state has more than a kilobyte for each resource."""
-    state, resource = f"/cib/status/node_state[@uname={quoted(node)}]", instance.resource
+    state, resource = f"/cib/status/node_state[@uname={xpath_literal(node)}]", instance.resource
     options = " or ".join(f"@name='{name}'" for name in (*FENCING_ENABLED, MAINTENANCE))
     paths = (
         state,
-        f"{state}/transient_attributes/*/nvpair[@name={quoted(f'{resource}-store')}]",
-        f"{state}/transient_attributes/*/nvpair[@name={quoted(f'{resource}-ended')}]",
+        f"{state}/transient_attributes/*/nvpair[@name={xpath_literal(f'{resource}-store')}]",
+        f"{state}/transient_attributes/*/nvpair[@name={xpath_literal(f'{resource}-ended')}]",
         f"{state}/lrm",
-        f"{state}/lrm/*/*/lrm_rsc_op[@id={quoted(f'{resource}_last_0')}]",
+        f"{state}/lrm/*/*/lrm_rsc_op[@id={xpath_literal(f'{resource}_last_0')}]",
         f"({state}/lrm/*/*/lrm_rsc_op)[1]",  # whether there is any
         f"/cib/configuration/crm_config/cluster_property_set/nvpair[{options}]",
     )
     return ["cibadmin", "--query", "--no-children", "--xpath", " | ".join(paths)]
 
 
-def read_node_state(status: int, output: str) -> tuple[bool, NodeState | None]:
+def parse_node_state(status: int, output: str) -> tuple[bool, NodeState | None]:
     if status == EXIT_NO_SUCH:
         return True, NodeState([])
     try:
@@ -217,7 +218,7 @@ def get_membership(instance: Instance, node: str) -> Argv:
     return ["corosync-cmapctl", "runtime.members.", TOTEM_PREFIX]
 
 
-def read_membership(status: int, output: str) -> tuple[bool, Membership]:
+def parse_membership(status: int, output: str) -> tuple[bool, Membership]:
     """Reads lines such as `runtime.members.2.join_count (u32) = 1`. A look can do without them."""
     lines = [line.split() for line in output.splitlines()] if status == EXIT_OK else []
     return True, Membership({words[0]: words[3] for words in lines if len(words) == 4})

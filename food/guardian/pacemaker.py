@@ -22,17 +22,18 @@ class Instance:
         self.has_crm_master = True  # deprecated, but still shipped; crm_attribute --promotion does the same
 
 
-def read_change(status: int, output: str) -> tuple[bool, None]:
+def parse_change(status: int, output: str) -> tuple[bool, None]:
     """Like all functions named read_…: (whether the tool did its work, what it found out)."""
     return status == EXIT_OK, None
 
 
-def read_deletion(status: int, output: str) -> tuple[bool, None]:
+def parse_deletion(status: int, output: str) -> tuple[bool, None]:
     return status in (EXIT_OK, EXIT_NO_SUCH), None
 
 
 # The promotion score. Its lifetime is `reboot`. crm_master's default is `forever`, and a score that outlives a
-# reboot promotes a node that knows nothing. Only the floor is permanent, and it promotes nobody (keepers/floor.py).
+# reboot promotes a node that knows nothing. Only the floor is permanent, and it promotes nobody
+# (controllers/default_score.py).
 
 
 def set_score(instance: Instance, score: int) -> Argv:
@@ -60,11 +61,11 @@ def get_score(instance: Instance, node: str = "") -> Argv:
     ]
 
 
-def set_floor(instance: Instance, node: str) -> Argv:
+def set_default_score(instance: Instance, node: str) -> Argv:
     return [*_floor_tool(instance, node), "--update=-INFINITY"]
 
 
-def get_floor(instance: Instance, node: str) -> Argv:
+def get_default_score(instance: Instance, node: str) -> Argv:
     return [*_floor_tool(instance, node), "-G", "-q"]
 
 
@@ -78,7 +79,7 @@ def _score_tool(instance: Instance) -> Argv:
     return ["crm_attribute", f"--promotion={instance.resource}", "-N", instance.node, "-l", "reboot"]
 
 
-def read_score(status: int, output: str) -> tuple[bool, int | None]:
+def parse_score(status: int, output: str) -> tuple[bool, int | None]:
     """None: there is no score."""
     if status == EXIT_NO_SUCH:
         return True, None
@@ -110,7 +111,7 @@ def get_attribute(instance: Instance, name: str) -> Argv:
     return ["crm_attribute", "-N", instance.node, "-n", name, "-l", "reboot", "-G", "-q"]
 
 
-def read_attribute(status: int, output: str) -> tuple[bool, str | None]:
+def parse_attribute(status: int, output: str) -> tuple[bool, str | None]:
     """None: there is no such attribute."""
     if status == EXIT_NO_SUCH:
         return True, None
@@ -129,19 +130,19 @@ def get_history(instance: Instance, since: int) -> Argv:
     """Finds the resource's actions on this node, if Pacemaker takes it for healthy by them. What it knew before the
     node joined is void. A failure counts from `since`, a time of day: an older one may be of an earlier start."""
     resource = instance.resource
-    history = f"//node_state[@uname={quoted(instance.node)}][@join='member']//lrm_resource[@id='{resource}']"
+    history = f"//node_state[@uname={xpath_literal(instance.node)}][@join='member']//lrm_resource[@id='{resource}']"
     # A probe that finds food running is listed as a failure, too.
     failed = f"*[@id='{resource}_last_failure_0'][@last-rc-change >= {since}][@rc-code != 0][@rc-code != 8]"
     stopped = f"*[@id='{resource}_last_0'][@operation='stop' or @rc-code = 7]"
     return ["cibadmin", "--query", "--xpath", f"{history}[not({failed})][not({stopped})]"]
 
 
-def read_history(status: int, output: str) -> tuple[bool, bool]:
+def parse_history(status: int, output: str) -> tuple[bool, bool]:
     """True: a failure would be news."""
     return status in (EXIT_OK, EXIT_NO_SUCH), status == EXIT_OK
 
 
-def quoted(text: str) -> str:
+def xpath_literal(text: str) -> str:
     """XPath has no escapes: a text with both kinds of quotes has to be put together."""
     if "'" not in text:
         return f"'{text}'"

@@ -35,14 +35,14 @@ FACTORS: dict[str, dict[str, float]] = {  # by a parameter's unit, and by one th
 }
 
 
-class BadParameter(ValueError):
+class InvalidParameter(ValueError):
     """Why a parameter cannot be used, in words for the operator."""
 
 
 class Parameter:
     """The declaration of one parameter.
 
-    `check` converts a raw value (text, or a TOML value) and raises BadParameter if it is invalid. `summary` is for
+    `check` converts a raw value (text, or a TOML value) and raises InvalidParameter if it is invalid. `summary` is for
     --help and the OCF shortdesc. `description` is Markdown with links relative to deploy/handbook. Neither repeats the
     default or the range, which are appended.
     """
@@ -106,9 +106,9 @@ class Integer:
         if isinstance(value, bool) or not isinstance(value, int):
             meant = _in_unit(str(raw), self._unit)
             advice = f"; write {meant}" if meant is not None and self._low <= meant <= self._high else ""
-            raise BadParameter(f"{name} is {raw!r}: {rule}{advice}")
+            raise InvalidParameter(f"{name} is {raw!r}: {rule}{advice}")
         if not self._low <= value <= self._high:
-            raise BadParameter(f"{name} is {value}: {rule}")
+            raise InvalidParameter(f"{name} is {value}: {rule}")
         return value
 
 
@@ -128,7 +128,7 @@ class OneOf:
 
     def __call__(self, name: str, raw: object) -> Value:
         if not isinstance(raw, str) or raw.strip().lower() not in self._choices:
-            raise BadParameter(f"{name} is {raw!r}: must be {self.limits}")
+            raise InvalidParameter(f"{name} is {raw!r}: must be {self.limits}")
         return raw.strip().lower()
 
 
@@ -137,35 +137,37 @@ def flag(name: str, raw: object) -> Value:
         return raw
     word = raw.strip().lower() if isinstance(raw, str) else ""
     if word not in YES + NO:
-        raise BadParameter(f"{name} is {raw!r}: must be true or false")
+        raise InvalidParameter(f"{name} is {raw!r}: must be true or false")
     return word in YES
 
 
 def word(name: str, raw: object) -> Value:
     """Text without spaces or control characters."""
     if not isinstance(raw, str) or not raw or not raw.isprintable() or " " in raw:
-        raise BadParameter(f"{name} is {raw!r}: must be text without spaces")
+        raise InvalidParameter(f"{name} is {raw!r}: must be text without spaces")
     return raw
 
 
 def path(name: str, raw: object) -> Value:
     if not isinstance(raw, str) or not raw.startswith("/") or not raw.isprintable():
-        raise BadParameter(f"{name} is {raw!r}: must be an absolute path, one that begins with /")
+        raise InvalidParameter(f"{name} is {raw!r}: must be an absolute path, one that begins with /")
     return raw
 
 
 def identifier(name: str, raw: object) -> Value:
     if not isinstance(raw, str) or not raw or "/" in raw or raw.startswith((".", "-")) or not raw.isprintable():
-        raise BadParameter(f"{name} is {raw!r}: must be a resource's name, without / and not beginning with . or -")
+        raise InvalidParameter(f"{name} is {raw!r}: must be a resource's name, without / and not beginning with . or -")
     if len(raw.encode()) > ID_LIMIT_BYTES:
-        raise BadParameter(f"{name} is {raw!r}: must be at most {ID_LIMIT_BYTES} bytes; use a shorter resource name")
+        raise InvalidParameter(
+            f"{name} is {raw!r}: must be at most {ID_LIMIT_BYTES} bytes; use a shorter resource name"
+        )
     return raw
 
 
 def numeric_address(name: str, raw: object) -> Value:
     found = parse_address(raw.strip()) if isinstance(raw, str) else b""
     if not any(found):  # 0.0.0.0 is refused, too, because peers and clients must be able to connect to this address
-        raise BadParameter(f"{name} is {raw!r}: must be a numeric IPv4 or IPv6 address of this node")
+        raise InvalidParameter(f"{name} is {raw!r}: must be a numeric IPv4 or IPv6 address of this node")
     return str(raw).strip()
 
 
@@ -173,11 +175,11 @@ def numeric_addresses(name: str, raw: object) -> Value:
     """Addresses separated by commas. This node need not have them yet."""
     found = [part.strip() for part in raw.split(",")] if isinstance(raw, str) else []
     if not found or len(found) > ADDRESSES_MAX or not all(map(is_numeric_address, found)):
-        raise BadParameter(
+        raise InvalidParameter(
             f"{name} is {raw!r}: must be 1 to {ADDRESSES_MAX} numeric IPv4 or IPv6 addresses, separated by commas"
         )
     if any(address in UNSPECIFIED for address in found):
-        raise BadParameter(f"{name} is {raw!r}: must be addresses that clients connect to; name each one")
+        raise InvalidParameter(f"{name} is {raw!r}: must be addresses that clients connect to; name each one")
     return ",".join(dict.fromkeys(found))
 
 
@@ -187,7 +189,7 @@ def host_names(name: str, raw: object) -> Value:
     named = all(part.isascii() and part[:1].isalnum() and part.translate(IN_HOST_NAMES).isalnum() for part in found)
     if not named or len(found) > HOSTS_MAX or max(map(len, found)) > HOST_CHARS_MAX:
         limits = f"1 to {HOSTS_MAX} host names without ports or wildcards, separated by commas"
-        raise BadParameter(f"{name} is {raw!r}: must be {limits}")
+        raise InvalidParameter(f"{name} is {raw!r}: must be {limits}")
     return ",".join(dict.fromkeys(found))
 
 
@@ -302,7 +304,7 @@ RELOADABLE = tuple(parameter.name for parameter in PARAMETERS if parameter.reloa
 IN_CONFIG = tuple(parameter.name for parameter in PARAMETERS if CONFIG_FILE in parameter.sources)
 
 
-def read_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
+def parse_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
     """`--name value`, `--name=value` and `--switch`, as (parameters by name, switches). The last value counts."""
     values: dict[str, str] = {}
     switches: set[str] = set()
@@ -311,52 +313,53 @@ def read_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
         name, separator, value = option.partition("=")
         key = name[2:].replace("-", "_")
         if not name.startswith("--") or (key not in BY_NAME and separator):
-            raise BadParameter(f"{option!r} is not an option; --help lists them")
+            raise InvalidParameter(f"{option!r} is not an option; --help lists them")
         if key not in BY_NAME:
             switches.add(key)
             continue
         if not separator:
             following = next(words, None)
             if following is None or following.startswith("--"):
-                raise BadParameter(f"{option} needs a value")
+                raise InvalidParameter(f"{option} needs a value")
             value = following
         values[key] = value
     return values, switches
 
 
-def read_config(text: str) -> dict[str, object]:
-    """The parameters in the configuration file's text. Their names are checked here, and their values in `settle`."""
+def parse_config(text: str) -> dict[str, object]:
+    """The parameters in the configuration file's text. Their names are checked here, and their values in
+    `resolve_parameters`."""
     import tomllib  # takes 10 ms
 
     try:
         found = tomllib.loads(text)
     except RecursionError:
-        raise BadParameter("the configuration file is not TOML that food reads: it is nested too deeply") from None
+        raise InvalidParameter("the configuration file is not TOML that food reads: it is nested too deeply") from None
     except ValueError as error:
         form = 'write lines such as port = 9999 and data_dir = "/srv/food"'
         if "\u00a0" in text:  # as text from a web page has them
             form = "replace the no-break spaces with ordinary ones"
-        raise BadParameter(f"the configuration file is not TOML: {error}; {form}") from None
+        raise InvalidParameter(f"the configuration file is not TOML: {error}; {form}") from None
     for name in found:
         if isinstance(found[name], dict):
-            raise BadParameter(f"the configuration file has a section {name!r}: set the parameters without one")
+            raise InvalidParameter(f"the configuration file has a section {name!r}: set the parameters without one")
         if name not in IN_CONFIG and (meant := name.lower().replace("-", "_")) in IN_CONFIG:
-            raise BadParameter(f"the configuration file sets {name!r}: did you mean {meant}?")
+            raise InvalidParameter(f"the configuration file sets {name!r}: did you mean {meant}?")
         if name not in IN_CONFIG:
-            raise BadParameter(f"the configuration file sets {name!r}: may set only {', '.join(IN_CONFIG)}")
+            raise InvalidParameter(f"the configuration file sets {name!r}: may set only {', '.join(IN_CONFIG)}")
     return found
 
 
-def refuse(parameter: Parameter, error: BadParameter) -> Value:
+def refuse(parameter: Parameter, error: InvalidParameter) -> Value:
     raise error
 
 
-def settle(
+def resolve_parameters(
     arguments: Mapping[str, object],
     config: Mapping[str, object],
-    replace: Callable[[Parameter, BadParameter], Value] = refuse,
+    replace: Callable[[Parameter, InvalidParameter], Value] = refuse,
 ) -> dict[str, Value]:
-    """The value of every parameter. Raises BadParameter, unless `replace` has another value for a wrong one."""
+    """The value of every parameter. Raises InvalidParameter, unless `replace` has another value for a wrong one."""
     settled: dict[str, Value] = {}
     for parameter in BY_NAME.values():
         value = parameter.default
@@ -364,31 +367,33 @@ def settle(
             if source.get(parameter.name) not in (None, ""):
                 try:
                     value = parameter.check(parameter.name, source[parameter.name])
-                except BadParameter as error:
+                except InvalidParameter as error:
                     value = replace(parameter, error)
         settled[parameter.name] = value
     if settled["id"] is None:
-        raise BadParameter("id is missing: give the resource's name with --id")
+        raise InvalidParameter("id is missing: give the resource's name with --id")
     if settled["plaintext"] == INSECURE and settled["key_file"]:
-        both = BadParameter(f"key_file and plaintext={INSECURE} exclude each other: unset one of them")
+        both = InvalidParameter(f"key_file and plaintext={INSECURE} exclude each other: unset one of them")
         settled["plaintext"] = replace(BY_NAME["plaintext"], both)
     certificates = [bool(settled[name]) for name in ("etcd_cert", "etcd_key", "etcd_ca")]
     if any(certificates) and not all(certificates):
-        raise BadParameter("etcd_cert, etcd_key and etcd_ca belong together: set all three, or none")
+        raise InvalidParameter("etcd_cert, etcd_key and etcd_ca belong together: set all three, or none")
     port = int(settled["port"] or 0)
     if settled["etcd_port"] in range(port, port + 3):
-        raise BadParameter(
+        raise InvalidParameter(
             f"etcd_port is {settled['etcd_port']}: food itself uses {port} to {port + 2}; choose another, usually 2379"
         )
     if settled["metrics_port"] and settled["metrics_port"] in (*range(port, port + 3), settled["etcd_port"]):
-        raise BadParameter(f"metrics_port is {settled['metrics_port']}: food uses that port; choose another, say 2381")
+        raise InvalidParameter(
+            f"metrics_port is {settled['metrics_port']}: food uses that port; choose another, say 2381"
+        )
     if not any(certificates) and (settled["etcd_crl"] or settled["etcd_local"] == "certificate"):
         which = "etcd_crl" if settled["etcd_crl"] else "etcd_local=certificate"
-        raise BadParameter(f"{which} needs certificates: set etcd_cert, etcd_key and etcd_ca")
+        raise InvalidParameter(f"{which} needs certificates: set etcd_cert, etcd_key and etcd_ca")
     settled["run_dir"] = settled["run_dir"] or f"/run/food/{settled['id']}"
     settled["data_dir"] = settled["data_dir"] or f"/var/lib/food/{settled['id']}"
     if len((str(settled["run_dir"]) + LONGEST_SOCKET_NAME).encode()) > SOCKET_PATH_LIMIT_BYTES:
-        raise BadParameter(
+        raise InvalidParameter(
             f"run_dir is {settled['run_dir']!r}: too long for a socket's path, which is at most"
             f" {SOCKET_PATH_LIMIT_BYTES} bytes; use a shorter directory or resource name"
         )

@@ -27,7 +27,7 @@ def read_lead() -> float | None:
         return None
 
 
-class Pauses:
+class PauseDetector:
     def __init__(self, clocks: Clocks) -> None:
         self._clocks, self._lead = clocks, read_lead()
 

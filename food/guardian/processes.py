@@ -37,7 +37,7 @@ class SignalPipe:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         poller.register(self._descriptor, select.POLLIN)
 
-    def asked_to_end(self) -> bool:
+    def termination_requested(self) -> bool:
         """Whether SIGTERM or SIGINT came since the last call."""
         with contextlib.suppress(BlockingIOError):
             numbers = os.read(self._descriptor, 4096)
@@ -45,7 +45,7 @@ class SignalPipe:
         return False
 
 
-def ended_children() -> Iterator[tuple[int, int]]:
+def reap_children() -> Iterator[tuple[int, int]]:
     """(pid, wait status) of each child process that has ended."""
     while True:
         try:
@@ -63,7 +63,7 @@ def set_oom_score(score: int) -> None:
         file.write(str(score))
 
 
-def describe(status: int) -> str:
+def describe_exit_status(status: int) -> str:
     """A wait status in words."""
     if os.WIFSIGNALED(status):
         number = os.WTERMSIG(status)

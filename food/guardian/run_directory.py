@@ -17,7 +17,7 @@ import errno
 import os
 from collections.abc import Iterable
 
-from food.guardian.keepers.attributes import ATTRIBUTES_MAX
+from food.guardian.controllers.attributes import ATTRIBUTES_MAX
 from food.guardian.parameters import identifier
 
 REASON_BYTES_MAX = 1000
@@ -52,7 +52,7 @@ class RunDirectory:
         with contextlib.suppress(OSError):
             os.unlink(self.file(name))
 
-    def forget_last_daemon(self) -> None:
+    def remove_stale_files(self) -> None:
         """Raises OSError."""
         for name in LAST_DAEMONS:
             with contextlib.suppress(FileNotFoundError):
@@ -109,35 +109,35 @@ class RunDirectory:
         except ValueError as error:
             raise ValueError(f"{name} in {self.path} is not understood: {error}") from None
 
-    def take_ticket(self) -> None:
+    def consume_ticket(self) -> None:
         """This is the adoption. Raises OSError if the agent has taken the ticket away."""
         os.rename(self.file("adopting"), self.file("adopted"))
 
     # Names of attributes
 
-    def recall_attributes(self, prefixes: tuple[str, ...]) -> None:
+    def load_attribute_names(self, prefixes: tuple[str, ...]) -> None:
         """Reads the names that a killed guardian left, and skips those that are not food's."""
         with contextlib.suppress(OSError):
             lines = self._read("attributes", NAMES_BYTES_MAX).splitlines()
             self.attributes = [line for line in lines if line.startswith(prefixes)][:ATTRIBUTES_MAX]
 
-    def keep_attributes(self, names: Iterable[str]) -> None:
+    def add_attribute_names(self, names: Iterable[str]) -> None:
         """Call this before any of them is set, because a stop deletes only what is noted here. Raises OSError."""
         new = [name for name in names if name not in self.attributes]
         if not new:
             return
         self.attributes += new
         try:
-            self.write_attributes()
+            self.write_attribute_names()
         except OSError:
             del self.attributes[-len(new) :]
             raise
 
-    def write_attributes(self) -> None:
+    def write_attribute_names(self) -> None:
         """Raises OSError."""
         self._replace("attributes", "\n".join(self.attributes).encode())
 
-    def forget_attributes(self) -> None:
+    def remove_attribute_names(self) -> None:
         self.attributes = []
         self.remove("attributes")
 

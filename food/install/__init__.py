@@ -2,7 +2,7 @@
 
 files.py        which file goes where
 agent_bundle.py joins the agent's modules into one file
-agent_front.py  what is put in front of the agent
+agent_launcher.py  what is put in front of the agent
 python.py       whether a Python can run food
 node.py         what else a node needs: the user, the data directory, systemd
 hardening.py    what fapolicyd and firewalld need

@@ -14,13 +14,13 @@ from typing import NamedTuple
 from food import __version__
 from food.install import Refused
 from food.install.agent_bundle import bundle
-from food.install.agent_front import with_front
+from food.install.agent_launcher import with_launcher
 
 HERE = Path(__file__).resolve().parent
 PACKAGE = HERE.parent
 # agent/ and deploy/ lie beside the package in a source tree. A wheel has them in this folder (pyproject.toml).
 SOURCE = HERE if (HERE / "agent").is_dir() else PACKAGE.parent
-CARRIED = (
+PACKAGE_DATA = (
     "agent/food",
     "agent/*.py",
     "deploy/*.conf",
@@ -46,7 +46,7 @@ class Layout(NamedTuple):
 LOCAL = Layout("/usr/local", "/usr/local/lib/food", packaged=False)
 
 
-def places(layout: Layout) -> Iterator[tuple[str, str]]:
+def installed_paths(layout: Layout) -> Iterator[tuple[str, str]]:
     """(path below SOURCE, installed path) of everything but the library and the commands."""
     units, shared = f"{layout.prefix}/lib/systemd/system", f"{layout.prefix}/share"
     for unit in ("food@.service", "food-backup@.service", "food-backup@.timer"):
@@ -65,7 +65,7 @@ def places(layout: Layout) -> Iterator[tuple[str, str]]:
 
 
 def check_complete(layout: Layout) -> None:
-    for name, _ in places(layout):
+    for name, _ in installed_paths(layout):
         if not (SOURCE / name).is_file():
             raise Refused(f"the food in {PACKAGE} lacks {name}: install from a wheel or a checkout")
 
@@ -86,7 +86,7 @@ def put(root: Path, layout: Layout, python: str, version: str) -> None:
     """
     first_line = f"#!{python} -Es\n"
     # Read before the library is replaced, which may be where they come from.
-    texts = {place: (SOURCE / name).read_text("utf-8") for name, place in places(layout)}
+    texts = {place: (SOURCE / name).read_text("utf-8") for name, place in installed_paths(layout)}
     texts[AGENT] = bundle(SOURCE / "agent")
     search = "" if layout.packaged else f'sys.path.insert(0, "{layout.library}")\n'
     contents: dict[Path, tuple[str, int]] = {}  # text and mode
@@ -96,7 +96,7 @@ def put(root: Path, layout: Layout, python: str, version: str) -> None:
     for place, text in texts.items():
         text = text.replace(f"{LOCAL.prefix}/bin/food", f"{layout.prefix}/bin/food")
         if place == AGENT:
-            text = with_front(_assigned(text.partition("\n")[2], "VERSION", version), python)
+            text = with_launcher(_assigned(text.partition("\n")[2], "VERSION", version), python)
         contents[_below(root, place)] = text, 0o755 if place == AGENT else 0o644
     library = _below(root, layout.library)
     # Hidden, or Pacemaker would list the new agent as a second one.
@@ -119,7 +119,9 @@ def put(root: Path, layout: Layout, python: str, version: str) -> None:
 def remove(root: Path, *, shared_with_package: bool) -> None:
     """Remove what `put` writes for LOCAL. The files below /usr/lib have the same paths in a package, and may stay."""
     paths = [
-        place for _, place in reversed([*places(LOCAL)]) if shared_with_package or not place.startswith("/usr/lib/")
+        place
+        for _, place in reversed([*installed_paths(LOCAL)])
+        if shared_with_package or not place.startswith("/usr/lib/")
     ]
     for place in (*paths, *(f"{LOCAL.prefix}/bin/{name}" for name in COMMANDS)):
         _below(root, place).unlink(missing_ok=True)
@@ -138,7 +140,9 @@ def _put_library(library: Path, layout: Layout, python: str, version: str) -> No
     final, fresh, old = library / "food", library / "food.new", library / "food.old"
     copies = {path: path.relative_to(PACKAGE) for path in (*PACKAGE.rglob("*.py"), PACKAGE / "py.typed")}
     if not layout.packaged:  # for `food install --remove`, when the checkout or pip's food is gone
-        copies |= {path: "install" / path.relative_to(SOURCE) for pattern in CARRIED for path in SOURCE.glob(pattern)}
+        copies |= {
+            path: "install" / path.relative_to(SOURCE) for pattern in PACKAGE_DATA for path in SOURCE.glob(pattern)
+        }
     for leftover in (fresh, old):
         _remove_tree(leftover)
     for path, name in copies.items():

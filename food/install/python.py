@@ -27,7 +27,7 @@ for name in sys.argv[1:]:
     except Exception:  # whatever the cause, a module that is not printed counts as missing
         pass
 """
-PRINT_HASH_REFUSAL = "import runpy, sys; print(runpy.run_path(sys.argv[1])['hash_refusal']())"
+PRINT_HASH_REFUSAL = "import runpy, sys; print(runpy.run_path(sys.argv[1])['blake2b_error']())"
 
 
 def find(name: str) -> str:

@@ -10,7 +10,7 @@ import sys
 KNOWN = ((8, b"1", "613c9336f65e5605"), (16, b"", "269af445fca9dd8e1fa16037a00507c6"))
 
 
-def hash_refusal() -> str:
+def blake2b_error() -> str:
     """Why no checksum can be computed on this machine, and the remedy. Empty if they can."""
     try:
         right = all(

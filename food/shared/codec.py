@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 
 import msgpack
 
-from food.shared.unpack import cause_of, unpackb
+from food.shared.unpack import describe_unpack_error, unpackb
 
 FRAME_BYTES_MAX = 2 * 1024 * 1024  # of a request by a client or by the agent, and of its reply
 # The most items in one array or map. msgpack allocates them all as soon as it reads the header, and a frame can nest up
@@ -29,12 +29,12 @@ _SHORT = reprlib.Repr()
 _SHORT.maxlevel = 2
 
 
-class BadFrame(ValueError):
+class InvalidFrame(ValueError):
     """The frame is too large, incomplete, or not the msgpack that food uses."""
 
 
 def pack(value: Any) -> bytes:
-    """Raises BadFrame if msgpack cannot represent the value (an int of more than 64 bits, a set, …)."""
+    """Raises InvalidFrame if msgpack cannot represent the value (an int of more than 64 bits, a set, …)."""
     try:
         packer = _idle_packers.pop()
     except IndexError:  # there are as many as threads have packed at the same time
@@ -42,19 +42,19 @@ def pack(value: Any) -> bytes:
     try:
         packed: bytes = packer.pack(value)
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise BadFrame(f"cannot be packed: {cause_of(error)}") from None
+        raise InvalidFrame(f"cannot be packed: {describe_unpack_error(error)}") from None
     if len(packed) <= PACKER_BYTES_MAX:
         _idle_packers.append(packer)
     return packed
 
 
-def joined(number: int, kind: str | int, parts: Sequence[bytes]) -> bytes:
+def pack_batch(number: int, kind: str | int, parts: Sequence[bytes]) -> bytes:
     """[number, kind, [part…]], of parts that are packed already."""
     return b"".join((pack((number, kind, None))[:-1], b"\xdc", len(parts).to_bytes(2), *parts))
 
 
 def unpack(frame: bytes, limit_bytes: int, items_max: int = ITEMS_MAX) -> Any:
-    """Returns the frame's value. Raises BadFrame if the frame does not hold exactly one.
+    """Returns the frame's value. Raises InvalidFrame if the frame does not hold exactly one.
 
     The value is nil, a bool, int, float, str, bytes, list, or a map whose keys are str or bytes without duplicates.
     Decoding takes at most about 72 times the frame's size in memory: a frame full of empty maps does.
@@ -63,27 +63,29 @@ def unpack(frame: bytes, limit_bytes: int, items_max: int = ITEMS_MAX) -> Any:
 
 
 def unpack_request(frame: bytes) -> Any:
-    """A client's request, which has no maps: checking 2 MiB of empty ones would take seconds. Raises BadFrame."""
+    """A client's request, which has no maps: checking 2 MiB of empty ones would take seconds. Raises InvalidFrame."""
     try:
         return _unpack(frame, FRAME_BYTES_MAX, _REQUEST)
-    except BadFrame as error:
+    except InvalidFrame as error:
         if "max_map_len" in str(error):
-            raise BadFrame("a request is [id, kind, body], without any map") from None
+            raise InvalidFrame("a request is [id, kind, body], without any map") from None
         raise
 
 
 def _unpack(frame: bytes, limit_bytes: int, options: Mapping[str, Any]) -> Any:
     if len(frame) > limit_bytes:
-        raise BadFrame(f"frame of {len(frame)} bytes, the limit is {limit_bytes}")
+        raise InvalidFrame(f"frame of {len(frame)} bytes, the limit is {limit_bytes}")
     try:
         return unpackb(frame, options)
-    except BadFrame:
+    except InvalidFrame:
         raise
     except (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException) as error:
-        raise BadFrame(f"frame of {len(frame)} bytes is not what food speaks: {cause_of(error)}") from None
+        raise InvalidFrame(
+            f"frame of {len(frame)} bytes is not what food speaks: {describe_unpack_error(error)}"
+        ) from None
 
 
-def abbreviated(value: Any, chars_max: int = 40) -> str:
+def short_repr(value: Any, chars_max: int = 40) -> str:
     """A short text for a received value, to be used in an error. Plain `repr` fails on very deeply nested values."""
     return _SHORT.repr(value)[:chars_max]
 
@@ -93,15 +95,15 @@ def _map_without_duplicates(pairs: Iterable[tuple[Any, Any]]) -> dict[Any, Any]:
     items = list(pairs)  # msgpack's pure Python version passes a generator
     found = dict(items)
     if len(found) != len(items):
-        raise BadFrame(f"a map has a key twice among its {len(items)}")
+        raise InvalidFrame(f"a map has a key twice among its {len(items)}")
     if any(type(key) not in (str, bytes) for key in found):  # the pure Python version ignores strict_map_key here
-        raise BadFrame("a map's keys are str or bytes")
+        raise InvalidFrame("a map's keys are str or bytes")
     return found
 
 
 def _refuse_extension(code: int, data: bytes) -> NoReturn:
     # Extensions with content were refused already, by max_ext_len=0. Only empty ones arrive here.
-    raise BadFrame(f"extension type {code}: food uses none")
+    raise InvalidFrame(f"extension type {code}: food uses none")
 
 
 _REQUEST = {"max_array_len": REQUEST_ITEMS_MAX, "max_map_len": 0, "max_ext_len": 0, "ext_hook": _refuse_extension}

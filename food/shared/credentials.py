@@ -21,12 +21,12 @@ def _packed(value: object) -> bytes:
     return packed
 
 
-def of_user(name: str, generation: int = 0) -> bytes:
+def for_user(name: str, generation: int = 0) -> bytes:
     """`generation` is the user's at the login; 0 if a certificate has named the user."""
     return _packed([name, generation]) if len(name.encode(errors="replace")) <= NAME_BYTES_MAX else NOBODY
 
 
-def of_key(secret: bytes) -> bytes:
+def for_key(secret: bytes) -> bytes:
     """For client.sock, which has no CURVE: a client with a key file is the same user at every node."""
     return _packed(secret)
 
@@ -36,5 +36,5 @@ GATEWAY = _packed([])  # as ROOT, and its watches are told when the users have c
 NOBODY = _packed(["", 0])  # a gateway's client that has not said who it is
 
 
-def frame(claim: bytes, proof: bytes = b"") -> bytes:
-    return MAGIC + proof.ljust(PROOF_BYTES, b"\0") + claim
+def frame(credential: bytes, proof: bytes = b"") -> bytes:
+    return MAGIC + proof.ljust(PROOF_BYTES, b"\0") + credential

@@ -14,7 +14,7 @@ from zmq.utils import z85
 
 from food.shared.encryption_keys import ClientKeys, DaemonKeys
 
-EVENTS_A_TURN = 200  # read at most so many at once, so that the caller's loop goes on
+EVENTS_PER_ITERATION = 200  # read at most so many at once, so that the caller's loop goes on
 MISMATCH = int(zmq.PROTOCOL_ERROR_ZMTP_MECHANISM_MISMATCH)
 CRYPTOGRAPHIC = int(zmq.PROTOCOL_ERROR_ZMTP_CRYPTOGRAPHIC)
 FAILED_PROTOCOL, FAILED_OTHERWISE, FAILED_AUTH, SUCCEEDED, ACCEPTED, DISCONNECTED = (
@@ -33,24 +33,24 @@ FAILED = FAILED_PROTOCOL | FAILED_OTHERWISE | FAILED_AUTH
 _monitor_numbers = itertools.count()
 
 
-def public_of(secret: bytes) -> bytes:
+def public_key_of(secret: bytes) -> bytes:
     """The public CURVE key that belongs to a secret one."""
     return z85.decode(zmq.curve_public(z85.encode(secret)))
 
 
 def client_keys(keys: DaemonKeys) -> ClientKeys:
     """What clients get of the daemon's keys."""
-    return ClientKeys(public_of(keys.node), keys.client)
+    return ClientKeys(public_key_of(keys.node), keys.client)
 
 
 def encrypt_connection(socket: zmq.Socket[bytes], keys: ClientKeys) -> None:
     """Call it before `connect`."""
     socket.setsockopt(zmq.CURVE_SERVERKEY, keys.server)
     socket.setsockopt(zmq.CURVE_SECRETKEY, keys.secret)
-    socket.setsockopt(zmq.CURVE_PUBLICKEY, public_of(keys.secret))
+    socket.setsockopt(zmq.CURVE_PUBLICKEY, public_key_of(keys.secret))
 
 
-class Events:
+class SocketMonitor:
     """One socket's events, in order. Their queue has no limit: a full one would block ZeroMQ's I/O thread."""
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], socket: zmq.Socket[bytes], events: int):
@@ -63,8 +63,8 @@ class Events:
         self.socket.connect(name)
 
     def take(self) -> Iterator[tuple[int, int, str]]:
-        """Yields (event, value, endpoint) for what has happened, up to EVENTS_A_TURN."""
-        for _ in range(EVENTS_A_TURN):
+        """Yields (event, value, endpoint) for what has happened, up to EVENTS_PER_ITERATION."""
+        for _ in range(EVENTS_PER_ITERATION):
             try:
                 head, endpoint = self.socket.recv_multipart(zmq.NOBLOCK)
             except zmq.Again:

@@ -14,7 +14,7 @@ TAR, TAR_AT = b"ustar", 257
 PAGES = b"<!doctype html", b"<html", b"<?xml"
 
 
-def other_kind(beginning: bytes, then: str = "") -> str:
+def describe_file_type(beginning: bytes, then: str = "") -> str:
     """What follows "it is", with a remedy; empty if nothing is known. `then`: what to do with a program's output."""
     for magic, program in COMPRESSED.items():
         if beginning.startswith(magic):

@@ -30,7 +30,7 @@ class Report(TypedDict, total=False):
     exiting: str  # the reason
 
 
-class Order(TypedDict, total=False):
+class GuardianRequest(TypedDict, total=False):
     """What is to be done in Pacemaker. Each order is answered, with `done`."""
 
     score: int | None  # with the next two
@@ -46,7 +46,7 @@ class Order(TypedDict, total=False):
     release: bool
 
 
-class ToGuardian(Report, Order, total=False):
+class ToGuardian(Report, GuardianRequest, total=False):
     order: int  # its number
 
 
@@ -64,8 +64,8 @@ class Hello(TypedDict):
     had_store: NotRequired[bool]
 
 
-class Look(TypedDict):
-    """`Look` in food/core/proof.py says what each field means."""
+class PeerCheck(TypedDict):
+    """`PeerCheck` in food/core/proof.py says what each field means."""
 
     node: str
     process: Process | None
@@ -85,8 +85,8 @@ class Look(TypedDict):
     began: Moment | None
 
 
-class Survey(TypedDict):
-    """`Survey` in food/daemon/surveys.py says what each field means."""
+class ClusterStatus(TypedDict):
+    """`ClusterStatus` in food/daemon/cluster_status.py says what each field means."""
 
     clone: str
     managed: bool
@@ -100,8 +100,8 @@ class ToDaemon(TypedDict, total=False):
     hello: Hello  # the first packet
     done: int  # the number of an order; with `error`
     error: str | None
-    look: Look | None  # None: one of Pacemaker's tools failed
-    survey: Survey | None  # the same
+    look: PeerCheck | None  # None: one of Pacemaker's tools failed
+    survey: ClusterStatus | None  # the same
     paused_s: float  # the machine stood still for so long
     settings: Settings
     keys: Keys

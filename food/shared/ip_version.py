@@ -14,7 +14,7 @@ def family_of(address: str) -> int:
     return 0 if not found or found.startswith(MAPPED) else 4 if len(found) == 4 else 6
 
 
-def chosen(addresses: Iterable[str], ip_version: str) -> str:
+def preferred_address(addresses: Iterable[str], ip_version: str) -> str:
     """The first address of the preferred family, in the resolver's order. Empty if none is allowed."""
     families = FAMILIES[ip_version]
     allowed = (address for address in addresses if family_of(address) in families)

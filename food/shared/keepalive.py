@@ -10,7 +10,7 @@ from __future__ import annotations
 import zmq
 
 
-def notice_dead_connections(socket: zmq.Socket[bytes], within_ms: int) -> None:
+def enable_keepalive(socket: zmq.Socket[bytes], within_ms: int) -> None:
     """Call it before `bind` or `connect`. The kernel counts in seconds: 1,500 ms are 2 s on an idle connection."""
     socket.setsockopt(zmq.TCP_KEEPALIVE, 1)
     socket.setsockopt(zmq.TCP_KEEPALIVE_IDLE, 1)

@@ -77,7 +77,7 @@ class Logger:
         priority = PRIORITIES[level]
         if priority > self.level:
             return
-        line = plain((self.prefix + text).replace("\n", " ")).encode()[:LINE_LIMIT_BYTES]
+        line = escape_control_chars((self.prefix + text).replace("\n", " ")).encode()[:LINE_LIMIT_BYTES]
         try:
             if self._socket is not None:
                 self._socket.send(self._datagram(priority, line))
@@ -113,6 +113,6 @@ class Logger:
             self._file = -1
 
 
-def plain(text: str) -> str:
+def escape_control_chars(text: str) -> str:
     """Escapes control characters: log lines quote other programs, and a terminal must not obey those."""
     return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)

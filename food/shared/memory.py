@@ -18,7 +18,7 @@ UNUSED_ADDRESS_BYTES = 160 * 1024 * 1024
 LIMIT_FILES = {"cgroup2": ("memory.max", "memory.high"), "cgroup": ("memory.limit_in_bytes",)}
 
 
-class Use(NamedTuple):
+class MemoryUsage(NamedTuple):
     """This process's memory in bytes, as each kind of limit counts it."""
 
     resident: int
@@ -38,14 +38,14 @@ class Limits(NamedTuple):
         """The least of them: what `MemoryBudget` shares out."""
         return max(0, min(self.resident, self.data, self.addresses - UNUSED_ADDRESS_BYTES))
 
-    def left(self, used: Use) -> int:
+    def headroom(self, used: MemoryUsage) -> int:
         """By how much the process can grow before it meets one of them."""
         return min(self.resident - used.resident, self.data - used.data, self.addresses - used.addresses)
 
 
-def use() -> Use:
+def current_usage() -> MemoryUsage:
     addresses, resident, _, _, _, data, *_ = (int(n) * mmap.PAGESIZE for n in (PROC / "statm").read_text().split())
-    return Use(resident, data, addresses)
+    return MemoryUsage(resident, data, addresses)
 
 
 def limits() -> Limits:

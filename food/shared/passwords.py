@@ -34,7 +34,7 @@ def _derived(method: bytes, password: bytes, salt: bytes) -> bytes:
     return hashlib.scrypt(password, salt=salt, n=2**14, r=8, p=1, dklen=HASH_BYTES)
 
 
-def hashed(password: bytes) -> bytes:
+def hash_password(password: bytes) -> bytes:
     salt = os.urandom(SALT_BYTES).hex().encode()
     try:
         method, digest = SCRYPT, _derived(SCRYPT, password, salt)
@@ -44,7 +44,7 @@ def hashed(password: bytes) -> bytes:
 
 
 def is_bcrypt(stored: bytes) -> bool:
-    """Whether it is a hash of bcrypt that `matches` can check in good time."""
+    """Whether it is a hash of bcrypt that `verify_password` can check in good time."""
     found = BCRYPT.fullmatch(stored)
     return found is not None and BCRYPT_COST_MIN <= int(found[1]) <= BCRYPT_COST_MAX
 
@@ -73,7 +73,7 @@ def _matches_bcrypt(password: bytes, stored: bytes) -> bool:
     raise OSError("a password from etcd needs a libcrypt with bcrypt: install libxcrypt, or set the password again")
 
 
-def matches(password: bytes, stored: bytes) -> bool:
+def verify_password(password: bytes, stored: bytes) -> bool:
     """Takes its time even without a hash, so that nobody can tell which users exist. Raises OSError."""
     if is_bcrypt(stored):
         return _matches_bcrypt(password, stored)
@@ -81,5 +81,5 @@ def matches(password: bytes, stored: bytes) -> bool:
         method, salt, digest = stored.rsplit(b"$", 2)
         return hmac.compare_digest(_derived(method, password, salt).hex().encode(), digest)
     except ValueError:
-        hashed(password)
+        hash_password(password)
         return False

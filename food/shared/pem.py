@@ -9,8 +9,8 @@ import codecs
 import re
 from collections.abc import Iterator
 
-from food.shared.file_kinds import other_kind
-from food.shared.text_file import Unreadable, encoding_of, read_bytes
+from food.shared.file_kinds import describe_file_type
+from food.shared.text_file import UnreadableFile, encoding_of, read_bytes
 
 FILE_BYTES_MAX = 4 * 1024 * 1024  # a distribution's whole list of authorities has a twentieth of that
 CERTIFICATE, PRIVATE_KEY = "CERTIFICATE", "PRIVATE KEY"
@@ -27,23 +27,23 @@ def read_pem(path: str, kind: str) -> bytes:
     data, _ = read_bytes(path, FILE_BYTES_MAX)
     labels = [label.decode() for label in re.findall(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----", data)]
     if kind == PRIVATE_KEY and ("ENCRYPTED PRIVATE KEY" in labels or b"Proc-Type: 4,ENCRYPTED" in data):
-        raise Unreadable("the key has a passphrase: remove that with openssl pkey -in FILE -out NEW")
+        raise UnreadableFile("the key has a passphrase: remove that with openssl pkey -in FILE -out NEW")
     if kind == CERTIFICATE and PKCS7.search(data):  # whatever its label says
-        raise Unreadable("it is PKCS #7: convert it with openssl pkcs7 -print_certs -in FILE")
+        raise UnreadableFile("it is PKCS #7: convert it with openssl pkcs7 -print_certs -in FILE")
     if any(re.fullmatch(LABELS[kind], label.encode()) for label in labels):
         if blocks := b"".join(_canonical_blocks(data, kind)):
             return blocks
-        raise Unreadable(f"its every {kind.lower()} is commented out: remove the # signs")
+        raise UnreadableFile(f"its every {kind.lower()} is commented out: remove the # signs")
     if labels:
-        raise Unreadable(f"it has no {kind.lower()} in PEM format, only {', '.join(dict.fromkeys(labels))}")
-    if other := other_kind(data):
-        raise Unreadable(f"it is {other}")
+        raise UnreadableFile(f"it has no {kind.lower()} in PEM format, only {', '.join(dict.fromkeys(labels))}")
+    if other := describe_file_type(data):
+        raise UnreadableFile(f"it is {other}")
     if encoding_of(data) in ("utf-16", "utf-32") or b"-\0-\0-\0" in data:
-        raise Unreadable("it is UTF-16 or UTF-32 text: save it as UTF-8")
+        raise UnreadableFile("it is UTF-16 or UTF-32 text: save it as UTF-8")
     if data.startswith(DER_SEQUENCE):
         command = "x509" if kind == CERTIFICATE else "pkey"
-        raise Unreadable(f"it is DER or PKCS#12: convert it to PEM, as with openssl {command} -inform der -in FILE")
-    raise Unreadable(f"it has no {kind.lower()} in PEM format")
+        raise UnreadableFile(f"it is DER or PKCS#12: convert it to PEM, as with openssl {command} -inform der -in FILE")
+    raise UnreadableFile(f"it has no {kind.lower()} in PEM format")
 
 
 def find_hidden_block(data: bytes, label: str) -> int | None:
@@ -64,7 +64,7 @@ def _canonical_blocks(data: bytes, kind: str) -> Iterator[bytes]:
         return "line " + str(data.count(b"\n", 0, offset) + 1)
 
     if (offset := find_hidden_block(data, kind)) is not None:
-        raise Unreadable(f"{line(offset)} is cut off, or is DER or UTF-16: join only whole PEM files in UTF-8")
+        raise UnreadableFile(f"{line(offset)} is cut off, or is DER or UTF-16: join only whole PEM files in UTF-8")
     parsed, is_commented = 0, False
     for marker in re.finditer(rb"(BEGIN|END) %b(?! ?[A-Z])" % LABELS[kind], data):
         start, begins = marker.start(), marker[1] == b"BEGIN"
@@ -78,9 +78,9 @@ def _canonical_blocks(data: bytes, kind: str) -> Iterator[bytes]:
             parsed, is_commented = marker.end() + len(b"-----"), False
             continue
         if not begins:
-            raise Unreadable(f"{line(start)} ends a {kind.lower()} that has no BEGIN line: copy it again")
+            raise UnreadableFile(f"{line(start)} ends a {kind.lower()} that has no BEGIN line: copy it again")
         if END_LINE.split(before)[-1].lstrip(BLANK) != b"-----":  # it may be joined to a block of another kind
-            raise Unreadable(
+            raise UnreadableFile(
                 f"{line(start)} has text before BEGIN, or not five hyphens: correct it, or begin it with #"
             )
         block = BLOCK.match(data, start)
@@ -89,7 +89,7 @@ def _canonical_blocks(data: bytes, kind: str) -> Iterator[bytes]:
                 raise ValueError("no END line, or a character outside base64")
             content = base64.b64encode(base64.b64decode(b"".join(block[2].split()), validate=True))
         except ValueError:
-            raise Unreadable(f"the {kind.lower()} at {line(start)} is cut off or damaged: copy it again") from None
+            raise UnreadableFile(f"the {kind.lower()} at {line(start)} is cut off or damaged: copy it again") from None
         parsed, is_commented = block.end(), False
         lines = b"\n".join(re.findall(rb".{1,64}", content))
         yield b"-----BEGIN %b-----\n%b\n-----END %b-----\n" % (block[1], lines, block[1])

@@ -9,13 +9,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
-Answer = TypeVar("Answer")
+ReplyT = TypeVar("ReplyT")
 
 Row = list[Any]  # a list, because thousands are in one answer
 ROW_KEY, ROW_VALUE, ROW_REVISION, ROW_CREATED, ROW_VERSION, ROW_LEASE = range(6)
 Page = tuple[list[Row], bytes | None, int]  # rows, the next page's first key, and the revision that they are of
-Got = tuple[bytes, int, int, int, int] | Literal[False] | None  # a row without its key; False if large, None if absent
-Gets = tuple[int, list[Got]]  # the store's revision, and each key's row
+GetResult = (
+    tuple[bytes, int, int, int, int] | Literal[False] | None
+)  # a row without its key; False if large, None if absent
+GetsResult = tuple[int, list[GetResult]]  # the store's revision, and each key's row
 Lease = tuple[int, int, list[bytes]]  # its remaining and its full time in ms, and its keys
 Hash = tuple[int, int, int]  # the store's revision, the hash of its keys, and up to where it is compacted
 ChangesHash = tuple[int, int]  # up to which revision, and the hash of the changes
@@ -23,15 +25,15 @@ UsersStatus = tuple[bool, int]  # whether users are on, and their revision
 Password = tuple[bytes, int]  # its hash, and the user's generation
 Login = tuple[bool, Password | None]  # whether users are on; None if there is no such user
 Txn = tuple[int, bool, list[Any] | None]  # the revision, whether the compares held, and the answers if still known
-Watched = tuple[str, int, Sequence[Any]]  # the cluster, a revision, and all events up to it
+WatchResult = tuple[str, int, Sequence[Any]]  # the cluster, a revision, and all events up to it
 
 
-class Query(NamedTuple, Generic[Answer]):
+class Query(NamedTuple, Generic[ReplyT]):
     op: str
     args: tuple[Any, ...] = ()
 
 
-class Command(NamedTuple, Generic[Answer]):
+class Command(NamedTuple, Generic[ReplyT]):
     """It goes through the log. Unless it says otherwise, its answer is the store's revision."""
 
     op: str
@@ -39,7 +41,7 @@ class Command(NamedTuple, Generic[Answer]):
 
 
 class Watch(NamedTuple):
-    """Answered with `Watched`, and after that the hash of the users if there ever were any."""
+    """Answered with `WatchResult`, and after that the hash of the users if there ever were any."""
 
     cluster: str
     start: bytes
@@ -56,7 +58,7 @@ def rows(start: bytes, end: bytes | None, limit: int, keys_only: bool, revision:
     return Query("rows", (start, end, limit, keys_only, revision))
 
 
-def gets(keys: list[bytes]) -> Query[Gets]:
+def gets(keys: list[bytes]) -> Query[GetsResult]:
     return Query("gets", (*keys,))
 
 
@@ -65,15 +67,15 @@ def count(start: bytes, end: bytes | None, revision: int = 0) -> Query[int]:
     return Query("count", (start, end, revision) if revision else (start, end))
 
 
-NEWEST = rows(b"", b"", 1, True, 0)  # an empty range: the answer has only the store's revision
+CURRENT_REVISION = rows(b"", b"", 1, True, 0)  # an empty range: the answer has only the store's revision
 
 
-def with_newest(page: Query[Page]) -> Query[tuple[Page, Page]]:
-    return _together(page, NEWEST)
+def with_revision(page: Query[Page]) -> Query[tuple[Page, Page]]:
+    return _together(page, CURRENT_REVISION)
 
 
-def with_count_and_newest(page: Query[Page], counted: Query[int]) -> Query[tuple[Page, int, Page]]:
-    return _together(page, counted, NEWEST)
+def with_count_and_revision(page: Query[Page], counted: Query[int]) -> Query[tuple[Page, int, Page]]:
+    return _together(page, counted, CURRENT_REVISION)
 
 
 def keys_at(versions: Sequence[tuple[bytes, int]]) -> Query[list[Page]]:
@@ -95,7 +97,7 @@ def renew(number: int) -> Query[int]:
     return Query("renew", (number,))
 
 
-def may(*need: str | bytes | None) -> Query[bool]:
+def authorize(*need: str | bytes | None) -> Query[bool]:
     """Refused unless the caller may "log in", "administer", or "read" a range. Says whether users are on."""
     return Query("may", need)
 
@@ -113,20 +115,20 @@ def read_txn(compares: Sequence[Any], then: Sequence[Any], otherwise: Sequence[A
     return Query("txn", (compares, then, otherwise))
 
 
-def token_ends(table: bytes) -> Query[bytes]:
+def token_expiries(table: bytes) -> Query[bytes]:
     """The daemon merges the table into its own, and answers with that."""
     return Query("tokens", (table,))
 
 
 LEASES: Query[list[int]] = Query("leases")
-LEASES_BY_END: Query[list[int]] = Query("leases", ("by end",))
+LEASES_BY_EXPIRY: Query[list[int]] = Query("leases", ("by end",))
 USERS: Query[list[Any]] = Query("auth")  # food/client/users.py reads it
 USERS_STATUS: Query[UsersStatus] = Query("auth", ("status",))
 HASH: Query[Hash] = Query("hash")
 PROMOTIONS: Query[list[Any]] = Query("history")  # food/client/status.py reads it
 BEGIN_DEFRAGMENTING: Query[bool] = Query("defragment", ("begin",))  # whether it is under way, as the next one
 DEFRAGMENTING: Query[bool] = Query("defragment")
-WATCH_BEGINS = b"", None  # in place of a Watch: answered at once, without events
+WATCH_START = b"", None  # in place of a Watch: answered at once, without events
 
 
 # --- Commands ---

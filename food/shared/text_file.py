@@ -9,7 +9,7 @@ import os
 import stat
 
 # UTF-32's little-endian mark begins with UTF-16's, so it comes first.
-MARKS = (
+BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
@@ -20,7 +20,7 @@ CONFIG_BYTES_MAX = 1024 * 1024  # of a configuration file: food's, the unit's, o
 SAVE_AS_UTF8 = "save it as UTF-8"
 
 
-class Unreadable(ValueError):
+class UnreadableFile(ValueError):
     """Why a file cannot be read. The caller adds what the file is for, and its name."""
 
     def __init__(self, text: str, number: int | None = None) -> None:
@@ -29,8 +29,8 @@ class Unreadable(ValueError):
 
 
 def read_text(path: str, bytes_max: int, *, strict: bool = True) -> str:
-    """The file's text, with LF as its line end. `strict` is that of `decoded`. Raises Unreadable."""
-    return decoded(read_bytes(path, bytes_max)[0], strict=strict)
+    """The file's text, with LF as its line end. `strict` is that of `decode_text`. Raises Unreadable."""
+    return decode_text(read_bytes(path, bytes_max)[0], strict=strict)
 
 
 def read_bytes(path: str, bytes_max: int, *, pipe: bool = False) -> tuple[bytes, os.stat_result]:
@@ -40,12 +40,12 @@ def read_bytes(path: str, bytes_max: int, *, pipe: bool = False) -> tuple[bytes,
         with open(path, "rb", opener=None if pipe else _without_waiting) as file:
             status = os.fstat(file.fileno())
             if stat.S_ISFIFO(status.st_mode) and not pipe:
-                raise Unreadable("it is a pipe: use a regular file")
+                raise UnreadableFile("it is a pipe: use a regular file")
             data = file.read(bytes_max + 1) or b""
     except OSError as error:
-        raise Unreadable(error.strerror or str(error), error.errno) from None
+        raise UnreadableFile(error.strerror or str(error), error.errno) from None
     if len(data) > bytes_max:
-        raise Unreadable(f"it is larger than the limit of {size_text(bytes_max)}: is it the right file?")
+        raise UnreadableFile(f"it is larger than the limit of {format_size(bytes_max)}: is it the right file?")
     return data, status
 
 
@@ -55,10 +55,10 @@ def _without_waiting(path: str, flags: int) -> int:
 
 def encoding_of(beginning: bytes) -> str:
     """The name of the codec for a file that begins with these bytes. That codec drops the byte order mark."""
-    return next((name for mark, name in MARKS if beginning.startswith(mark)), "utf-8")
+    return next((name for mark, name in BYTE_ORDER_MARKS if beginning.startswith(mark)), "utf-8")
 
 
-def decoded(data: bytes, *, strict: bool = True) -> str:
+def decode_text(data: bytes, *, strict: bool = True) -> str:
     """Raises Unreadable. Not `strict`: only ASCII matters in this file, so a comment may have any encoding."""
     encoding = encoding_of(data)
     try:
@@ -66,12 +66,12 @@ def decoded(data: bytes, *, strict: bool = True) -> str:
     except UnicodeDecodeError as error:
         line = error.object[: error.start].decode(encoding, "replace").count("\n") + 1
         name = encoding.removesuffix("-sig").upper()
-        raise Unreadable(f"line {line} is not {name} text: {SAVE_AS_UTF8}") from None
+        raise UnreadableFile(f"line {line} is not {name} text: {SAVE_AS_UTF8}") from None
     if "\0" in text:
-        raise Unreadable(f"it is binary, or UTF-16 without a byte order mark: if it is text, {SAVE_AS_UTF8}")
+        raise UnreadableFile(f"it is binary, or UTF-16 without a byte order mark: if it is text, {SAVE_AS_UTF8}")
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def size_text(size: int) -> str:
+def format_size(size: int) -> str:
     """A limit as the manual states it."""
     return f"{size / 2**20:g} MiB" if size >= 2**20 else f"{size / 2**10:g} KiB"

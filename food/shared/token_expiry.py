@@ -15,7 +15,7 @@ DIGEST_BYTES = 12
 ENTRY = Struct(f">{DIGEST_BYTES}sQ")
 
 
-class TokenEnds(dict[bytes, int]):
+class TokenExpiries(dict[bytes, int]):
     """By a token's digest, in seconds since 1970."""
 
     def merge(self, packed: object, now: float) -> None:

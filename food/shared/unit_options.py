@@ -8,7 +8,7 @@ import errno
 import re
 from collections.abc import Collection, Iterator
 
-from food.shared.text_file import CONFIG_BYTES_MAX, SAVE_AS_UTF8, Unreadable, encoding_of, read_bytes
+from food.shared.text_file import CONFIG_BYTES_MAX, SAVE_AS_UTF8, UnreadableFile, encoding_of, read_bytes
 
 PATH = "/etc/default/food@{}"
 VARIABLE = "FOOD_OPTIONS"
@@ -29,10 +29,12 @@ def read_options(resource: str, parameters: Collection[str] = ()) -> str:
     for line, name, value in read_statements(PATH.format(resource)):
         if name == VARIABLE and value is not None:
             if re.search(r"#\s", value):
-                raise Unreadable(f"line {line}: systemd passes the comment on as an option; give it a line of its own")
+                raise UnreadableFile(
+                    f"line {line}: systemd passes the comment on as an option; give it a line of its own"
+                )
             options = value
         elif remedy := _remedy(name, value, parameters):
-            raise Unreadable(f"line {line} has no effect: {remedy}")
+            raise UnreadableFile(f"line {line} has no effect: {remedy}")
     return options
 
 
@@ -43,12 +45,12 @@ def read_statements(path: str) -> list[tuple[int, str, str | None]]:
     """
     try:
         data, _ = read_bytes(path, CONFIG_BYTES_MAX)
-    except Unreadable as error:
+    except UnreadableFile as error:
         if error.errno == errno.ENOENT:
             return []
         raise
     if b"\0" in data or encoding_of(data) not in ("utf-8", "utf-8-sig"):
-        raise Unreadable(f"systemd cannot read UTF-16 or binary files: {SAVE_AS_UTF8}")
+        raise UnreadableFile(f"systemd cannot read UTF-16 or binary files: {SAVE_AS_UTF8}")
     return [*_statements(data.decode(errors="replace").replace("\r\n", "\n").replace("\r", "\n"))]
 
 

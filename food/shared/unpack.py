@@ -45,7 +45,7 @@ def unpackb(data: bytes, options: Mapping[str, Any]) -> Any:
         raise
 
 
-def unpacked(data: bytes, items_max: int) -> Any:
+def unpack_one(data: bytes, items_max: int) -> Any:
     """The one value in `data`. Its arrays and maps have at most `items_max` items. Raises ValueError."""
     try:
         return unpackb(data, _limits(items_max))
@@ -53,7 +53,7 @@ def unpacked(data: bytes, items_max: int) -> Any:
         raise _refusal(error) from None
 
 
-def unpacked_all(data: bytes, items_max: int) -> Iterator[Any]:
+def unpack_all(data: bytes, items_max: int) -> Iterator[Any]:
     """The values in `data`, one after another. Raises ValueError."""
     try:
         probe = _probe(data)  # with every version: iterating over an Unpacker ends silently where the bytes are cut off
@@ -72,10 +72,10 @@ _REFUSALS = (ValueError, TypeError, OverflowError, RecursionError, msgpack.Unpac
 
 
 def _refusal(error: Exception) -> ValueError:
-    return ValueError(cause_of(error))
+    return ValueError(describe_unpack_error(error))
 
 
-def cause_of(error: Exception) -> str:
+def describe_unpack_error(error: Exception) -> str:
     """msgpack's StackError and FormatError have no text."""
     if isinstance(error, msgpack.StackError | RecursionError):
         return "it is nested too deeply"
@@ -98,11 +98,11 @@ def _count_leak(data: bytes) -> None:
     _leaked_bytes += LEVELS_MAX * LEVEL_BYTES + ITEM_BYTES * len(data)
 
 
-def is_whole(value: Any) -> TypeGuard[int]:
+def is_uint63(value: Any) -> TypeGuard[int]:
     """Whether `value` is a whole number that the store can keep. A bool is none."""
     return type(value) is int and 0 <= value <= NUMBER_MAX
 
 
-def is_signed(value: Any) -> TypeGuard[int]:
-    """As `is_whole`, but it may be below 0, as a lease's number may."""
+def is_int64(value: Any) -> TypeGuard[int]:
+    """As `is_uint63`, but it may be below 0, as a lease's number may."""
     return type(value) is int and -NUMBER_MAX - 1 <= value <= NUMBER_MAX

@@ -27,12 +27,12 @@ def certificates(pem: bytes) -> list[bytes]:
         raise ValueError("it is damaged") from None
 
 
-def ends(pem: bytes) -> list[float]:
+def expiry_times(pem: bytes) -> list[float]:
     """For each certificate in a PEM file, in seconds since 1970. Raises ValueError."""
-    return [end for _, end in validities(pem)]
+    return [end for _, end in validity_periods(pem)]
 
 
-def validities(pem: bytes) -> list[tuple[float, float]]:
+def validity_periods(pem: bytes) -> list[tuple[float, float]]:
     """The same, with the time at which each begins."""
     found = certificates(pem)
     if not found:
@@ -43,13 +43,13 @@ def validities(pem: bytes) -> list[tuple[float, float]]:
         raise ValueError("it is damaged") from None
 
 
-def end_of_file(parameter: str, found: Sequence[float], now: float) -> float:
+def effective_expiry(parameter: str, found: Sequence[float], now: float) -> float:
     """A chain needs all its certificates. But an authority that has expired may stand beside its successor."""
     valid = [end for end in found if end > now]
     return min(valid) if valid and parameter == "etcd_ca" else min(found)
 
 
-def day(end: float) -> str:
+def format_date(end: float) -> str:
     return datetime.fromtimestamp(end, UTC).strftime("%Y-%m-%d %H:%M UTC")
 
 

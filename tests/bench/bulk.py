@@ -26,7 +26,7 @@ from bench.scale import Writers, percentile_ms, puts, value_of
 from support.daemons import Cluster, client, level, report
 from support.waiting import eventually
 
-from food.foodctl.backups.file import About, Writer
+from food.foodctl.backups.file import BackupHeader, Writer
 from food.foodctl.backups.save import check
 
 PORT = 19_970
@@ -38,7 +38,7 @@ PIECE_KEYS = 1_000
 
 def make_backup(path: Path, keys: int, value_bytes: int) -> None:
     with open(path, "wb") as file:
-        writer = Writer(file, About(keys, keys, datetime.now(UTC).isoformat(timespec="seconds")))
+        writer = Writer(file, BackupHeader(keys, keys, datetime.now(UTC).isoformat(timespec="seconds")))
         for first in range(0, keys, PIECE_KEYS):
             numbers = range(first, min(keys, first + PIECE_KEYS))
             writer.add([(b"bulk/%012d" % number, value_of(number, value_bytes), number + 1) for number in numbers])

@@ -17,7 +17,7 @@ from typing import Any
 
 from bench.systems import BenchError
 from lab import Lab, layout, packages
-from lab.inside import Inside
+from lab.host_process import Inside
 
 WRITER = Path(__file__).with_name("etcd_writer.py")
 CLIENT_PORT, PEER_PORT = 2379, 2380

@@ -33,7 +33,7 @@ sys.path[:0] = [str(ROOT), str(ROOT / "tests")]
 
 from bench.go_headers import GoHeaders
 
-from food.foodctl.bench import Figures
+from food.foodctl.bench import BenchResult
 
 ANSWER_TIMEOUT_S = 10.0
 RECEIVE_BYTES = 65536
@@ -212,7 +212,7 @@ class Load:
             self.clients[connection.fileno()] = Client(connection, write, read if self.reads else write)
             self.epoll.register(connection, select.EPOLLIN)
 
-    def run(self, seconds: float) -> Figures:
+    def run(self, seconds: float) -> BenchResult:
         for client in self.clients.values():
             client.socket.send(next(client.write.frames))
         self._collect(first=True)
@@ -223,7 +223,9 @@ class Load:
             client.socket.send(next(client.request.frames))
         now = self._measure(started + seconds, took)
         cpu = time.process_time() - cpu
-        figures = Figures.of(len(self.clients), "reads" if self.reads else "writes", now - started, took, cpu, 0, ())
+        figures = BenchResult.of(
+            len(self.clients), "reads" if self.reads else "writes", now - started, took, cpu, 0, ()
+        )
         self._collect(first=False)
         return figures
 

@@ -16,7 +16,7 @@ from bench.systems import BenchError
 from cluster import recipes
 from cluster.operations import Cluster, Load, judge
 from cluster.pairs import LEADS, times_logged, wait_served
-from lab import Lab, floors, layout
+from lab import Lab, baselines, layout
 from lab.clone import RESOURCE
 from support.history import write_gap_ms
 
@@ -194,7 +194,7 @@ class Run(Cluster):
     def pacemaker_alone(self) -> None:
         """Stop food, and repeat the events with an agent that does nothing."""
         self.operator("pcs", "resource", "disable", self.clone)
-        floors.create(self.lab, FLOOR)
+        baselines.create(self.lab, FLOOR)
         self.operator("pcs", "resource", "meta", FLOOR, "priority=1")  # for the fencing delay, if there is one
         for _ in range(self.plan.rounds):
             self._floor_move()
@@ -226,11 +226,11 @@ class Run(Cluster):
 
     def _wait_floor_idle(self) -> str:
         time.sleep(QUIET_S)  # during the transition delay, Pacemaker still looks idle
-        self.wait(lambda: self.idle() and floors.promoted_node(self.lab, FLOOR), f"an idle {FLOOR}")
-        return floors.promoted_node(self.lab, FLOOR) or ""
+        self.wait(lambda: self.idle() and baselines.promoted_node(self.lab, FLOOR), f"an idle {FLOOR}")
+        return baselines.promoted_node(self.lab, FLOOR) or ""
 
-    def _time_floor(self, trigger: Callable[[], object]) -> floors.Floor:
-        return floors.time_promotion(self.lab, FLOOR, self.hosts, trigger)
+    def _time_floor(self, trigger: Callable[[], object]) -> baselines.Baseline:
+        return baselines.time_promotion(self.lab, FLOOR, self.hosts, trigger)
 
     # --- The quorum device ---
 

@@ -34,8 +34,8 @@ from food.client.client import Client
 from food.client.retry import Outcome, Request
 from food.core.messages import Position
 from food.core.ready import Save
-from food.core.snapshot import Piece, Snapshot
-from food.core.state.rows import Draft, Numbers
+from food.core.snapshot import SnapshotHeader, StagedChunk
+from food.core.state.rows import StateBuilder, StateMetadata
 from food.daemon.storage.store import Store
 from food.foodctl.client_pool import ClientPool, PooledClient
 
@@ -87,7 +87,7 @@ class Writers:
             now = time.monotonic()
             while self._due and self._due[0][0] <= now and not self._ended:
                 self._submit(self._due.pop(0)[1], now)
-            self._pool.round(0.001 if self._pause_s else 0.1)
+            self._pool.run_once(0.001 if self._pause_s else 0.1)
         self._pool.close()
 
     def _submit(self, client: PooledClient, now: float) -> None:
@@ -171,16 +171,18 @@ def fill_disks(cluster: Cluster, keys: int, value_bytes: int, nodes: Sequence[st
             assert members
             at = Position(found.log.last.epoch, found.log.last.index + keys)
             commit = found.commit
-            store.save(Save(staged=[Piece(at, 0, [], [])], commit=commit))
-            draft, numbers, piece = Draft(), iter(range(keys)), 0
+            store.save(Save(staged=[StagedChunk(at, 0, [], [])], commit=commit))
+            draft, numbers, piece = StateBuilder(), iter(range(keys)), 0
             while stride := list(islice(numbers, PIECE_ROWS)):
                 piece += 1
                 rows = [(key_of(number), value_of(number, value_bytes), number + 1) for number in stride]
                 for row in rows:
                     draft.add(*row)
-                store.save(Save(staged=[Piece(at, piece, [], rows)], commit=commit))
+                store.save(Save(staged=[StagedChunk(at, piece, [], rows)], commit=commit))
                 store.checkpoint_if_due()
-            store.save(Save(snapshot=Snapshot(at, members, Numbers(keys, draft.hash), 0, keys), commit=at.index))
+            store.save(
+                Save(snapshot=SnapshotHeader(at, members, StateMetadata(keys, draft.hash), 0, keys), commit=at.index)
+            )
     say(f"{keys:,} keys of {value_bytes:,} bytes on {len(nodes)} disks in {time.monotonic() - began:.0f} s")
 
 

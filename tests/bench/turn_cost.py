@@ -20,14 +20,14 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT)]
 
-from food.core import turn as driver
+from food.core import iteration as driver
 from food.core.environment import Environment
 from food.core.messages import Message
 from food.core.ready import Save
 from food.core.replica import Replica
 from food.core.replica_state import ReplicaState
 from food.core.state.callers import NODE, ROOT, Caller
-from food.core.state.commands import LOG_VERSION, SESSIONS_BY_CLUSTER
+from food.core.state.commands import CLUSTER_SESSIONS_VERSION, LOG_VERSION
 from food.core.state.machine import Result
 from food.daemon.__main__ import GC_THRESHOLD
 from food.daemon.net.wire import decode, encode
@@ -68,7 +68,7 @@ class Node:
         if now_ms >= self.next_ms:
             self.next_ms = now_ms + TICK_MS
             self.replica.tick(now_ms)
-        driver.finish_turn(self.replica, self, now_ms)
+        driver.finish_iteration(self.replica, self, now_ms)
         self.store.checkpoint_if_due()
         self.spent_s += time.process_time() - began
 
@@ -85,7 +85,7 @@ class Node:
     def send(self, node: str, message: Message) -> None:
         self.sent.append((node, self._frame(message)))
 
-    def answer(self, whose: object, result: Result) -> None:
+    def reply(self, whose: object, result: Result) -> None:
         assert result.status == 0, result
         pack([whose, *result])
         self.session = result.value
@@ -103,7 +103,7 @@ class Trio:
         for _ in range(100):
             self.deliver()
         self.primary.replica.promote(self.now_ms, self.now_ms + 10_000)
-        while self.primary.replica.local.state.log_version < SESSIONS_BY_CLUSTER:
+        while self.primary.replica.local.state.log_version < CLUSTER_SESSIONS_VERSION:
             self.deliver()
 
     def turn_users_on(self) -> None:

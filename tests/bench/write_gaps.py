@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.systems import BenchError
-from lab import Lab, demo, floors
+from lab import Lab, baselines, demo
 from lab.clone import COMMAND_S
 
 FLOOR = "floor"  # the resource with the agent that does nothing
@@ -27,10 +27,10 @@ def measure(plan: Plan, directory: Path) -> dict[str, Any]:
     """`food_ms` and `pacemaker_ms`: by event, a figure for each time. `picture` is SVG."""
     with Lab(f"figures{os.getpid()}", plan.nodes, token_ms=plan.token_ms, install=True) as lab:
         run = demo.Demo(lab, directory, plan.watch_s)
-        floors.create(lab, FLOOR)
+        baselines.create(lab, FLOOR)
         pacemaker_ms = {}
         for name, times in Counter(plan.events).items():
-            if floor := floors.FLOORS.get(name):
+            if floor := baselines.BASELINES.get(name):
                 pacemaker_ms[name] = [demo.own_share(name, floor(lab, FLOOR)) for _ in range(times)]
                 run.say(f"Pacemaker alone, {name}: {pacemaker_ms[name]} ms")
         lab.run(lab.nodes[0], ["pcs", "resource", "delete", FLOOR], timeout_s=COMMAND_S)

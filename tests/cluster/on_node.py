@@ -15,9 +15,9 @@ from food.client import retry
 from food.client.client import Client
 from food.client.errors import OutcomeUnknown
 from food.client.retry import VALUE_BYTES_MAX
-from food.core.messages import Ask, Member, incarnation
+from food.core.messages import Member, Poll, incarnation
 from food.daemon.net import wire
-from food.shared.curve import encrypt_connection, public_of
+from food.shared.curve import encrypt_connection, public_key_of
 from food.shared.encryption_keys import ClientKeys, derive, read_secret
 
 GIVES_UP_S = 1.0
@@ -64,9 +64,9 @@ def ask(endpoint: str, resource: str, cluster: str, node: str, store: str, start
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.setsockopt(zmq.IMMEDIATE, 1)  # so that the send fails if no connection is accepted
         dealer.setsockopt(zmq.SNDTIMEO, SEND_MS)
-        encrypt_connection(dealer, ClientKeys(public_of(key), key))
+        encrypt_connection(dealer, ClientKeys(public_key_of(key), key))
         dealer.connect(f"tcp://{endpoint}")
-        dealer.send(wire.encode(cluster, Member(node, store), Ask(incarnation(int(start), "late"), 1)))
+        dealer.send(wire.encode(cluster, Member(node, store), Poll(incarnation(int(start), "late"), 1)))
 
 
 if __name__ == "__main__":

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from cluster.operations import RESOURCE, Cluster
 from lab import Lab
-from lab.inside import Inside
+from lab.host_process import Inside
 from support import units
 from support.waiting import eventually
 

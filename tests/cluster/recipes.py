@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from cluster.operations import WAIT_S, Cluster
-from lab import Lab, LabError, floors, layout
+from lab import Lab, LabError, baselines, layout
 
 RECIPES = layout.REPOSITORY / "deploy" / "recipes"
 VIP_WRITTEN = "192.0.2.100"  # the example in the recipes
@@ -113,8 +113,10 @@ def undisturbed(cluster: Cluster) -> tuple[object, ...]:
 
 def move_role(lab: Lab, resource: str, node: str) -> None:
     """Promote a clone on `node`, and leave no constraint behind. This takes seconds less than `pcs resource move`."""
-    if floors.promoted_node(lab, resource) != node:
+    if baselines.promoted_node(lab, resource) != node:
         command = ["crm_resource", "--resource", f"{resource}-clone"]
         lab.run(node, [*command, "--move", "--promoted", "--node", node])
-        lab.wait(lambda: floors.promoted_node(lab, resource, node) == node, WAIT_S, f"{resource}'s promotion on {node}")
+        lab.wait(
+            lambda: baselines.promoted_node(lab, resource, node) == node, WAIT_S, f"{resource}'s promotion on {node}"
+        )
         lab.run(node, [*command, "--clear"])

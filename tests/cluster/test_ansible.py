@@ -14,7 +14,7 @@ from cluster.playbooks import NEWEST, OLDEST, PLAYBOOKS, Ansible, programs
 from cluster.upgrading import install, versions
 from lab import Lab, layout
 from lab.cluster import ENVIRONMENT
-from lab.seed import FENCE_DEVICE
+from lab.initial_files import FENCE_DEVICE
 from support import wheel
 from support.bundle import SYSTEM_VERSION, build
 from support.marks import only_long

@@ -18,7 +18,7 @@ from cluster.pairs import other, times_logged, wait_served
 from lab import Lab
 from support.marks import only_long
 
-from food.guardian.keepers.failure_report import ROLE_MOVE_LIMIT_S
+from food.guardian.controllers.failure_report import ROLE_MOVE_LIMIT_S
 
 pytestmark = [pytest.mark.cluster, only_long]
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from cluster import recipes
 from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
-from lab import Lab, seed
+from lab import Lab, initial_files
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
@@ -38,7 +38,7 @@ def test_crmsh_alone(by_crmsh: Cluster, tmp_path: Path) -> None:
     for command in recipes.crmsh("two-nodes.crm", tmp_path):
         cluster.operator("sh", "-ec", command)
     assert "priority=1" in cluster.operator("crm", "configure", "show", RESOURCE)
-    assert ":1s" in cluster.operator("crm", "resource", "param", seed.FENCE_DEVICE, "show", "pcmk_delay_base")
+    assert ":1s" in cluster.operator("crm", "resource", "param", initial_files.FENCE_DEVICE, "show", "pcmk_delay_base")
     for command in recipes.crmsh("vip.crm", tmp_path):
         cluster.operator("sh", "-ec", command)
     recipes.wait_vip(cluster)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 from cluster.operations import RESOURCE, Cluster, assert_clean
-from lab import Lab, floors
+from lab import Lab, baselines
 from support.marks import only_long, only_release
 
 pytestmark = pytest.mark.cluster
@@ -43,12 +43,12 @@ def test_an_old_primary_that_nobody_fenced(unfenced: Cluster, policy: str) -> No
             cut = time.monotonic()
             cluster.say(f"{old} is cut off from {' and '.join(rest)}, Corosync too; no-quorum-policy is {policy}")
             cluster.wait(
-                lambda: floors.promoted_node(cluster.lab, RESOURCE, rest[0]) in rest, "a primary among the others"
+                lambda: baselines.promoted_node(cluster.lab, RESOURCE, rest[0]) in rest, "a primary among the others"
             )
             promoted = time.monotonic()
-            new = floors.promoted_node(cluster.lab, RESOURCE, rest[0])
+            new = baselines.promoted_node(cluster.lab, RESOURCE, rest[0])
             cluster.wait(lambda: outside.acknowledged(promoted) > ACKS, "writes of the majority")
-            believed = floors.promoted_node(cluster.lab, RESOURCE, old)
+            believed = baselines.promoted_node(cluster.lab, RESOURCE, old)
             cluster.say(f"promoted by the others' books: {new}; by {old}'s: {believed or 'nobody'}")
             asked = cluster.lab.run(old, ["foodctl", "--timeout", "2", "get", f"{outside.name}/first"], check=False)
             cluster.say(f"a linearizable read on {old}: exit code {asked.returncode}: {asked.stderr.strip()}")

@@ -13,7 +13,7 @@ import pytest
 from cluster import doctor, recipes
 from cluster.operations import CLONE, RESOURCE, Cluster, assert_clean
 from cluster.pairs import victim_and_survivor, wait_served
-from lab import Lab, layout, seed
+from lab import Lab, initial_files, layout
 from support.certificates import issue
 from support.marks import only_long, only_release
 from support.misconfigurations import CASES, filled_in
@@ -50,7 +50,7 @@ def test_two_nodes_lack_only_what_their_recipe_sets(two_nodes: Cluster) -> None:
     finding = the_finding(two_nodes, "danger no-fencing-delay")
     *settings, tie = finding.command.split(" && ")
     assert settings == recipes.shell("two-nodes.pcs.sh")[:-1]
-    assert tie == f"pcs stonith update {seed.FENCE_DEVICE} pcmk_delay_base=n1:1s"
+    assert tie == f"pcs stonith update {initial_files.FENCE_DEVICE} pcmk_delay_base=n1:1s"
     try:
         two_nodes.operator("sh", "-ec", finding.command)
         doctor.assert_silent(two_nodes)
@@ -60,7 +60,9 @@ def test_two_nodes_lack_only_what_their_recipe_sets(two_nodes: Cluster) -> None:
     finally:
         two_nodes.operator("crm_attribute", "--name=priority-fencing-delay", "--delete")
         two_nodes.operator("crm_resource", "--resource", RESOURCE, "--meta", "--delete-parameter=priority")
-        two_nodes.operator("crm_resource", "--resource", seed.FENCE_DEVICE, "--delete-parameter=pcmk_delay_base")
+        two_nodes.operator(
+            "crm_resource", "--resource", initial_files.FENCE_DEVICE, "--delete-parameter=pcmk_delay_base"
+        )
 
 
 @pytest.fixture(scope="module")
@@ -95,7 +97,7 @@ def test_the_printed_command_mends_the_cluster(by_recipes: Cluster, name: str) -
 @only_long
 def test_the_fencer_is_asked_about_a_device_without_a_host_list(by_recipes: Cluster) -> None:
     """The map gives n2 a name that the device does not list."""
-    update = ("pcs", "stonith", "update", seed.FENCE_DEVICE)
+    update = ("pcs", "stonith", "update", initial_files.FENCE_DEVICE)
     try:
         by_recipes.operator(*update, "pcmk_host_list=", "pcmk_host_check=dynamic-list")
         assert_mended(by_recipes)

@@ -15,15 +15,15 @@ from xml.etree import ElementTree
 
 import pytest
 from cluster import recipes
-from lab import layout, packages, seed
+from lab import initial_files, layout, packages
 from support.marks import only_release
 from support.misconfigurations import CASES, RECORDED, facts_of, filled_in, recorded
 from support.paths import AGENT
 from support.scratch import in_scratch
 
 from food.foodctl.doctor import fence_agents
+from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.finding import NOTE, Finding
-from food.foodctl.doctor.judging import judge
 
 pytestmark = [pytest.mark.cluster, pytest.mark.doctor, only_release]
 
@@ -57,7 +57,9 @@ class Files:
         if nodes not in self.after_recipes:
             lines = recipes.shell("food.pcs.sh") + (recipes.shell("two-nodes.pcs.sh") if nodes == 2 else [])
             # Without a feature set, pcs makes patches of an old format, and cannot apply them.
-            empty = seed.cib_xml(layout.Settings("lab", nodes)).replace("<cib ", '<cib crm_feature_set="3.16.1" ')
+            empty = initial_files.cib_xml(layout.Settings("lab", nodes)).replace(
+                "<cib ", '<cib crm_feature_set="3.16.1" '
+            )
             self.after_recipes[nodes] = self.run(empty, " && ".join(lines))
         return self.run(self.after_recipes[nodes], CASES[name].typed)
 
@@ -71,7 +73,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
 
 
 def examined(cib: str, nodes: int, has_pcs: bool = True) -> list[Finding]:
-    return judge(dataclasses.replace(facts_of(ElementTree.fromstring(cib), nodes, forecast=True), has_pcs=has_pcs))
+    return run_checks(dataclasses.replace(facts_of(ElementTree.fromstring(cib), nodes, forecast=True), has_pcs=has_pcs))
 
 
 def record(name: str, cib: str) -> None:
@@ -93,7 +95,7 @@ def test_the_printed_commands_mend_what_pcs_has_made(files: Files, name: str) ->
     if os.environ.get("FOOD_RECORD") == "yes":
         record(name, cib)
     else:
-        assert found == judge(facts_of(recorded(name), case.nodes, forecast=True))
+        assert found == run_checks(facts_of(recorded(name), case.nodes, forecast=True))
     for has_pcs in (True, False):
         assert_mended(files, cib, case.nodes, has_pcs)
 

@@ -14,13 +14,13 @@ from lab import Lab
 from lab.demo import broken_fencing
 from support.marks import only_long
 
-from food.daemon.surveys import SURVEY_MS
+from food.daemon.cluster_status import INTERVAL_MS
 
 NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
 
 pytestmark = pytest.mark.cluster
 
-SEVERAL_SURVEYS_S = 6 * SURVEY_MS / 1000
+SEVERAL_SURVEYS_S = 6 * INTERVAL_MS / 1000
 
 
 @pytest.fixture

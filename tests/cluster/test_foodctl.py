@@ -6,7 +6,7 @@ import json
 
 import pytest
 from cluster.operations import CLONE, PACEMAKER_LOG, RESOURCE, Cluster
-from lab import seed
+from lab import initial_files
 from support.marks import only_long
 
 pytestmark = pytest.mark.cluster
@@ -50,13 +50,19 @@ def test_a_bug_report_has_the_logs_and_no_secret(settled: Cluster) -> None:
     node, password = settled.primary(), "do-not-tell-this-food-password"
     settled.operator("foodctl", "put", "a-secret-key", password)
     settled.operator(
-        "crm_resource", "--resource", seed.FENCE_DEVICE, "--set-parameter", "passwd", "--parameter-value", password
+        "crm_resource",
+        "--resource",
+        initial_files.FENCE_DEVICE,
+        "--set-parameter",
+        "passwd",
+        "--parameter-value",
+        password,
     )
     try:
         report = json.loads(settled.lab.run(node, ["foodctl", "--output", "json", "collect"], timeout_s=120).stdout)
         text = settled.lab.run(node, ["foodctl", "collect"], timeout_s=120).stdout
     finally:
-        settled.operator("crm_resource", "--resource", seed.FENCE_DEVICE, "--delete-parameter", "passwd")
+        settled.operator("crm_resource", "--resource", initial_files.FENCE_DEVICE, "--delete-parameter", "passwd")
     assert password in settled.lab.path(node, PACEMAKER_LOG).read_text(errors="replace"), "Pacemaker does not log it"
     for title, part in report.items():
         print(f"{title}: {len(part)} characters")

@@ -25,7 +25,7 @@ from cluster.recipes import VIP, assert_sane
 from lab import Lab, layout
 from support.kubernetes_api import NO_ANSWER, Refused, collection, named, versions
 from support.kubernetes_programs import API_SERVER
-from support.waiting import PATIENCE_S
+from support.waiting import HANG_TIMEOUT_S
 
 pytestmark = [
     pytest.mark.cluster,
@@ -124,7 +124,7 @@ def waiter_gets_its_turn(plane: ControlPlane, node: str) -> Iterator[None]:
     yield
     assert call.poll() is None
     plane.etcdctl(node, f"lease revoke {holder:x}")
-    assert json.loads(call.communicate(timeout=PATIENCE_S)[0]).get("key") == b64encode(b"q/%x" % waiter).decode()
+    assert json.loads(call.communicate(timeout=HANG_TIMEOUT_S)[0]).get("key") == b64encode(b"q/%x" % waiter).decode()
     plane.etcdctl(node, f"lease revoke {waiter:x}")
 
 

@@ -41,7 +41,9 @@ def test_a_wheel_on_another_python_than_the_systems(readable_path):
         pytest.skip("needs micromamba, or FOOD_OTHER_PYTHON=PATH")
     sdist, built, said = wheel.build(readable_path)
     assert "deprecat" not in said.lower(), said
-    carried = {str(path.relative_to(files.SOURCE)) for pattern in files.CARRIED for path in files.SOURCE.glob(pattern)}
+    carried = {
+        str(path.relative_to(files.SOURCE)) for pattern in files.PACKAGE_DATA for path in files.SOURCE.glob(pattern)
+    }
     with tarfile.open(sdist) as source, zipfile.ZipFile(built) as archive:
         assert {f"food-{__version__}/{name}" for name in carried} <= {*source.getnames()}
         assert {f"food/install/{name}" for name in carried} <= {*archive.namelist()}

@@ -32,7 +32,7 @@ from cluster.pairs import (
     victim_and_survivor,
     wait_served,
 )
-from lab import packages, seed
+from lab import initial_files, packages
 from lab.demo import FENCE_DEVICE, broken_fencing
 from support.long import SEED, size
 from support.marks import only_long, only_release
@@ -543,7 +543,7 @@ def test_the_primary_wins_the_fence_race(loaded: tuple[Cluster, Load]) -> None:
     finally:
         cluster.operator("crm_attribute", "--name=priority-fencing-delay", "--delete")
         cluster.operator("crm_resource", "--resource", RESOURCE, "--meta", "--delete-parameter=priority")
-        cluster.operator("crm_resource", "--resource", seed.FENCE_DEVICE, "--delete-parameter=pcmk_delay_base")
+        cluster.operator("crm_resource", "--resource", initial_files.FENCE_DEVICE, "--delete-parameter=pcmk_delay_base")
 
 
 # --- Both die, or the one that was alone ---

@@ -6,12 +6,12 @@ from pathlib import Path
 import msgpack
 import zmq
 from support.real_node import ADDRESS, RealNode
-from support.waiting import PATIENCE_S
+from support.waiting import HANG_TIMEOUT_S
 from zmq.utils import z85
 
 SAMPLES = Path(__file__).parent / "samples"
 FIRST, SECOND, THIRD = SAMPLES / "979db28", SAMPLES / "6071b96", SAMPLES / "5bac40c"  # the releases
-ANSWER_MS = int(PATIENCE_S * 1000)
+ANSWER_MS = int(HANG_TIMEOUT_S * 1000)
 
 
 class SampleNode(RealNode):

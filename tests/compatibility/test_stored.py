@@ -17,9 +17,9 @@ from food.core.state.commands import LOG_VERSION
 from food.daemon.storage.store import FORMATS_READ, Store
 from food.foodctl.backups.file import KINDS
 from food.foodctl.command_line import main as foodctl
-from food.guardian.parameters import BadParameter
-from food.guardian.startup import last_good, store_place
-from food.guardian.startup.had_store import HadStore
+from food.guardian.parameters import InvalidParameter
+from food.guardian.startup import last_good, store_location
+from food.guardian.startup.bootstrap_record import BootstrapRecord
 
 PORT = 21_350
 EXPECTED = {path.parent.name: json.loads(path.read_text()) for path in sorted(SAMPLES.glob("*/expected.json"))}
@@ -146,16 +146,16 @@ def test_a_snapshot_for_etcd_is_restored_and_a_users_key_file_reads_it(node):
 @pytest.mark.quick
 def test_the_note_that_a_node_had_a_store_is_read(tmp_path):
     shutil.copy(THIRD / "food.founded", tmp_path)
-    had_store = HadStore(str(tmp_path / "food.place"), str(tmp_path))
-    had_store.recall(str(tmp_path))
-    assert had_store.known and last_good.read(str(tmp_path / "food.founded"))["founded"] is True
+    had_store = BootstrapRecord(str(tmp_path / "food.place"), str(tmp_path))
+    had_store.load(str(tmp_path))
+    assert had_store.had_store and last_good.read(str(tmp_path / "food.founded"))["founded"] is True
 
 
 @pytest.mark.quick
 def test_the_note_of_the_stores_place_keeps_food_from_beginning_elsewhere(tmp_path, monkeypatch):
     note = str(shutil.copyfile(SECOND / "food.place", tmp_path / "food.place"))
     assert last_good.read(note)["data_dir"] == "/var/lib/food/food"
-    monkeypatch.setattr(store_place, "_written_at", lambda directory: 1e9 * (directory == "/var/lib/food/food"))
-    store_place.check_place(note, "/var/lib/food/food")
-    with pytest.raises(BadParameter, match="/var/lib/food/food has the one used last"):
-        store_place.check_place(note, str(tmp_path))
+    monkeypatch.setattr(store_location, "_written_at", lambda directory: 1e9 * (directory == "/var/lib/food/food"))
+    store_location.check_location(note, "/var/lib/food/food")
+    with pytest.raises(InvalidParameter, match="/var/lib/food/food has the one used last"):
+        store_location.check_location(note, str(tmp_path))

@@ -31,12 +31,12 @@ from typing import Any, NamedTuple, cast
 import msgpack
 import zmq
 from simulator.node import Node
-from simulator.world import OLD_LOGS, Simulation
+from simulator.simulation import OLD_LOGS, Simulation
 from support.blank import blank
 from support.etcd_snapshots import SAMPLES, sample_bytes
 
 from food.client import key_file, keyring
-from food.client.discovery import PrimaryFinder, address
+from food.client.discovery import PrimaryFinder, zmq_address
 from food.client.endpoints import split_endpoints
 from food.client.errors import Refused
 from food.client.retry import Request, Requester
@@ -44,47 +44,47 @@ from food.client.status import Status, parse
 from food.core.environment import Environment
 from food.core.fetcher import Fetcher
 from food.core.log import pack_members, unpack_members
-from food.core.messages import Answer, Chunk, Entry, Epoch, Kind, Member, MemberList, Message, Position
+from food.core.messages import Chunk, Entry, Epoch, Kind, Member, MemberList, Message, PollReply, Position
 from food.core.promotions import Promotion, pack_promotion, with_barrier
 from food.core.replica import Replica, StoreUnusable
 from food.core.replica_state import LogTooNew, ReplicaState
-from food.core.snapshot import Source
-from food.core.state.commands import LOG_VERSION, BadCommand, decode
+from food.core.snapshot import SnapshotSender
+from food.core.state.commands import LOG_VERSION, InvalidCommand, decode
 from food.core.state.machine import IMPORT, Session, State
 from food.core.watches import WAIT_MS
 from food.daemon.agent_requests import AgentRequests
 from food.daemon.clients.requests import ClientRequests
 from food.daemon.daemon import Daemon
-from food.daemon.guardian_orders import GuardianOrders
+from food.daemon.guardian_client import GuardianClient
 from food.daemon.latency import Latency
 from food.daemon.net import wire
 from food.daemon.net.dropped_frames import DroppedFrames
-from food.daemon.net.unread import Unread
-from food.daemon.rounds import Rounds
+from food.daemon.net.reply_backlog import ReplyBacklog
+from food.daemon.read_rounds import ReadRounds
 from food.daemon.storage import sqlite_wal
 from food.daemon.storage.database import checksum
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.store import Store
-from food.daemon.ticks import Ticks
+from food.daemon.ticks import TickScheduler
 from food.etcd_snapshot import pages as bolt_pages
 from food.etcd_snapshot import reader as snapshot_reader
 from food.foodctl import members as member
 from food.foodctl.command_line import parser as foodctl_parser
 from food.foodctl.status_text import describe
 from food.gateway.api import Method
-from food.gateway.memory.unfinished import Unfinished
+from food.gateway.memory.request_buffers import RequestBuffers
 from food.gateway.proto import messages
-from food.gateway.proto.messages import SCHEMAS, BadMessage
+from food.gateway.proto.messages import SCHEMAS, InvalidMessage
 from food.gateway.transport import frames
 from food.gateway.transport.header_blocks import literal
 from food.gateway.transport.http1 import Http1
 from food.gateway.transport.http2 import Http2
-from food.gateway.transport.json_api import messages_of
+from food.gateway.transport.json_api import parse_body
 from food.gateway.transport.peer import Peer
 from food.guardian import pacemaker
 from food.guardian import parameters as settings
+from food.guardian.controllers.attributes import ATTRIBUTES_MAX
 from food.guardian.guardian import Guardian
-from food.guardian.keepers.attributes import ATTRIBUTES_MAX
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 from food.shared import codec, encryption_keys
@@ -155,11 +155,11 @@ def text(data: bytes) -> str:
 def codec_(data: bytes) -> bool:
     try:
         value = codec.unpack(data, codec.FRAME_BYTES_MAX)
-    except codec.BadFrame as error:
+    except codec.InvalidFrame as error:
         return refused(error)
     try:
         again = codec.pack(value)
-    except codec.BadFrame as error:
+    except codec.InvalidFrame as error:
         return refused(error)  # it is nested too deeply to be packed
     assert codec.pack(codec.unpack(again, len(again))) == again
     return True
@@ -196,7 +196,7 @@ def recorded() -> list[bytes]:
 def wire_(data: bytes) -> bool:
     try:
         envelope = wire.decode(data)
-    except codec.BadFrame as error:
+    except codec.InvalidFrame as error:
         return refused(error)
     assert wire.decode(wire.encode(*envelope)) == envelope
     return True
@@ -232,7 +232,7 @@ def command(data: bytes) -> bool:
         state.apply(index, pack([0, 0, 0, *op]))
     try:
         state.check(data)
-    except BadCommand as error:
+    except InvalidCommand as error:
         return refused(error)
     assert list(decode(pack(_flat(decode(data))))) == list(decode(data))
     result = state.apply(5, data)  # a command that was checked can be applied
@@ -302,7 +302,7 @@ def _pieces() -> list[bytes]:
     state = State()
     for index in range(1, 7):
         state.apply(index, pack([0, 0, 0, *(["put", b"k%d" % index, b"v" * index] if index > 2 else ["open"])]))
-    source = Source(Position(EPOCH, 9), LIST, state.open_view())
+    source = SnapshotSender(Position(EPOCH, 9), LIST, state.open_view())
     chunks = [source.chunk(EPOCH, number) for number in (0, 1)]
     return [pack([chunk.data for chunk in chunks if chunk])]
 
@@ -362,9 +362,9 @@ class _Shell:
     def __init__(self) -> None:
         local = _local()
         replica = Replica(local, NOW_MS)
-        replica.peers.ask(NOW_MS)
+        replica.peers.poll(NOW_MS)
         for one in ALL[1:]:
-            said = Answer(
+            said = PollReply(
                 local.incarnation,
                 1,
                 local.promise,
@@ -380,7 +380,7 @@ class _Shell:
                 one.store,
                 None,
             )
-            replica.peers.on_answer(one, said._replace(nodes=local.nodes))
+            replica.peers.on_poll_reply(one, said._replace(nodes=local.nodes))
         local.take_ready(NOW_MS)
         self.answers: list[tuple[Any, Any]] = []
         self.daemon = Daemon.__new__(Daemon)
@@ -389,20 +389,20 @@ class _Shell:
         transport: Any = SimpleNamespace(
             local_clients=self.socket,
             keys=None,
-            unread=Unread(1 << 40),
-            authenticator=SimpleNamespace(lately={}),
+            reply_backlog=ReplyBacklog(1 << 40),
+            authenticator=SimpleNamespace(recent_refusals={}),
             endpoint="10.0.0.1:10001",
             client_endpoint=lambda node: None,
         )
         vars(self.daemon).update(
             replica=replica,
             _member=ALL[0],
-            _rounds=Rounds(local),
+            _rounds=ReadRounds(local),
             _dropped=self.dropped,
-            _ticks=Ticks(replica, NOW_MS),
+            _ticks=TickScheduler(replica, NOW_MS),
         )
         self.requests = ClientRequests(replica, transport, SimpleNamespace(saves=Latency()), self.dropped)
-        vars(self.requests).update(answer=lambda request, result: self.answers.append((request, result)))
+        vars(self.requests).update(reply=lambda request, result: self.answers.append((request, result)))
 
 
 def _requests() -> list[bytes]:
@@ -428,8 +428,8 @@ def clients(data: bytes) -> bool:
     """A client's request to a backup. It gets one answer, at once or at the end of the turn."""
     shell = _Shell()
     shell.requests.handle(shell.socket, [b"route", data], NOW_MS)
-    shell.daemon.replica.watches.answer_due(NOW_MS + WAIT_MS, NOW_MS + WAIT_MS)
-    answers = shell.answers + shell.daemon.replica.local.outbox.ready.answers
+    shell.daemon.replica.watches.send_due_replies(NOW_MS + WAIT_MS, NOW_MS + WAIT_MS)
+    answers = shell.answers + shell.daemon.replica.local.outbox.ready.replies
     assert len(answers) == 1, f"{len(answers)} answers"
     request, result = answers[0]
     assert request[:2] == (shell.socket, [b"route"])
@@ -443,7 +443,7 @@ def clients(data: bytes) -> bool:
 class _NoPipe:
     """A guardian that never confirms an order in time."""
 
-    def order(self, **what: Any) -> int:
+    def request(self, **what: Any) -> int:
         json.dumps(what)
         return 1
 
@@ -478,15 +478,15 @@ def control(data: bytes) -> bool:
     def log(level: str, line: str) -> None:
         lines.append(line)
 
-    orders = GuardianOrders(replica, pipe, "food", log, NOW_MS, external=external)
+    orders = GuardianClient(replica, pipe, "food", log, NOW_MS, external=external)
     own = AgentRequests(replica, pipe, orders, log, external=external)
     replies: list[bytes] = []
     own.handle(data, replies.append, NOW_MS)
     for now_ms in (NOW_MS + 20, NOW_MS + 700_000):
         replica.tick(now_ms)
         replica.ready(now_ms)
-        orders.order_changes(now_ms, acting=own.busy)
-        own.answer_finished(now_ms)
+        orders.send_changes(now_ms, acting=own.busy)
+        own.reply_to_finished(now_ms)
     assert len(replies) == 1, f"{len(replies)} answers"
     found = codec.unpack(replies[0], codec.FRAME_BYTES_MAX)
     for line in (*lines, found["reason"] or "none"):
@@ -532,7 +532,7 @@ class _OneGuardian:
             job = reconciler.next_job(now + step)
             if job:
                 argvs.append(reconciler.command(job))
-                reconciler.done(job, 1, "", "failed", now + step)
+                reconciler.on_job_done(job, 1, "", "failed", now + step)
         return argvs
 
 
@@ -563,7 +563,7 @@ def guardian(data: bytes) -> bool:
         for word in argv:
             assert b"\0" not in os.fsencode(word), f"cannot be run: {argv}"
     assert len(one.guardian.files.attributes) <= ATTRIBUTES_MAX, "the number of names has no bound"
-    one.guardian.files.write_attributes()
+    one.guardian.files.write_attribute_names()
     assert all(isinstance(line, str) for line in one.lines)
     return not any("not understood" in line for line in one.lines)
 
@@ -579,12 +579,12 @@ def pacemaker_(data: bytes) -> bool:
     """The output of Pacemaker's and Corosync's tools."""
     output = data.decode(errors="replace")
     for status in (0, 1, 105):
-        answered, score = pacemaker.read_score(status, output)
+        answered, score = pacemaker.parse_score(status, output)
         assert score is None or (answered and type(score) is int)
-        pacemaker.read_attribute(status, output)
+        pacemaker.parse_attribute(status, output)
     reconciler = Reconciler(0.0, 1500, Instance("food"))
     while job := reconciler.next_job(0.0):  # Corosync's node list, then the addresses of its host names
-        reconciler.done(job, 0, output, "", 0.0)
+        reconciler.on_job_done(job, 0, output, "", 0.0)
     assert all(reconciler.nodes.addresses.values())
     return True
 
@@ -604,23 +604,23 @@ def arguments(data: bytes) -> bool:
     except ValueError:
         return False
     try:
-        raw, _ = settings.read_arguments(words)
-        settled = settings.settle(raw, {})
-    except settings.BadParameter as error:
+        raw, _ = settings.parse_arguments(words)
+        settled = settings.resolve_parameters(raw, {})
+    except settings.InvalidParameter as error:
         assert str(error)
         return False
     for name in ("port", "watchdog_ms", "isolation_ms"):
         assert not raw.get(name) or settled[name] == int(raw[name]), f"{name} is not what was said"
-    assert settings.settle({k: v for k, v in settled.items() if v is not None}, {}) == settled
+    assert settings.resolve_parameters({k: v for k, v in settled.items() if v is not None}, {}) == settled
     return True
 
 
 @decoder(b'port = 9999\ndegraded = true\nlog_level = "debug"\n', b"watchdog_ms = 300 # short\n", b"")
 def config(data: bytes) -> bool:
     try:
-        found = settings.read_config(data.decode())
-        settings.settle({"id": "food"}, found)
-    except (settings.BadParameter, UnicodeDecodeError) as error:  # its caller adds the file's name
+        found = settings.parse_config(data.decode())
+        settings.resolve_parameters({"id": "food"}, found)
+    except (settings.InvalidParameter, UnicodeDecodeError) as error:  # its caller adds the file's name
         assert str(error)
         return False
     return True
@@ -629,13 +629,13 @@ def config(data: bytes) -> bool:
 CLIENT_KEYS = encryption_keys.ClientKeys(bytes(range(32)), bytes(range(32, 64)))
 
 
-@decoder(key_file.client_file(CLIENT_KEYS, "of food").encode())
+@decoder(key_file.format_key_file(CLIENT_KEYS, "of food").encode())
 def client_key(data: bytes) -> bool:
     descriptor = os.memfd_create("client-key")
     try:
         os.write(descriptor, data)
         os.fchmod(descriptor, 0o600)
-        found = key_file.read_client_file(f"/proc/self/fd/{descriptor}")
+        found = key_file.read_key_file(f"/proc/self/fd/{descriptor}")
     except encryption_keys.KeyUnusable as error:
         return refused(error)
     finally:
@@ -648,8 +648,8 @@ def client_key(data: bytes) -> bool:
 def given_key(data: bytes) -> bool:
     """A daemon's reply to a request for the clients' key."""
     try:
-        found = keyring.given(data)
-    except codec.BadFrame as error:
+        found = keyring.parse_keys_reply(data)
+    except codec.InvalidFrame as error:
         return refused(error)
     assert found is None or len(found.server) == len(found.secret) == 32
     return True
@@ -805,21 +805,21 @@ def replies(data: bytes) -> bool:
     for number, frame in enumerate(parts(data)[:50]):
         now = number / 10
         if requester.busy and (target := requester.due(now)):
-            address(target)
+            zmq_address(target)
             requester.frame()
-            requester.sent(target, now)
+            requester.on_sent(target, now)
         outcome = requester.receive("10.0.0.1:10001", frame, now)
         if outcome and outcome.error:
             refused(outcome.error)
     refused(directory.describe(9.0))
     if (late := requester.expire(20.0)) and late.error:
         refused(late.error)
-    infos = directory.answered(0.0)
+    infos = directory.replies_since(0.0)
     leader = next(iter(infos), None)
     status = Status(leader, {**dict.fromkeys(directory.endpoints), **infos})
     shown = describe(status)
     assert not any(c != "\n" and not c.isprintable() for c in shown), "control characters for the terminal"
-    view = member.View.of(parse(infos.get(leader or "", {})))
+    view = member.MembershipView.of(parse(infos.get(leader or "", {})))
     for op in ("add", "remove", "replace"):
         for node in {"n2", *view.voting, *view.learners}:
             try:
@@ -842,7 +842,7 @@ def endpoints(data: bytes) -> bool:
         with _context().socket(zmq.DEALER) as dealer:
             dealer.setsockopt(zmq.LINGER, 0)
             dealer.setsockopt(zmq.IPV6, 1)
-            dealer.connect(address(endpoint))
+            dealer.connect(zmq_address(endpoint))
     return True
 
 
@@ -891,7 +891,7 @@ def _snapshot_pages() -> list[bytes]:
 def _bolt_file(pages: list[bytes]) -> bytes:
     """With the checksums that a hostile file would have right, too."""
     file = bytearray(b"".join(page[:PAGE_BYTES].ljust(PAGE_BYTES, b"\0") for page in pages[:PAGES_MAX]))
-    for at in range(bolt_pages.HEAD.size, min(len(file), 2 * PAGE_BYTES), PAGE_BYTES):
+    for at in range(bolt_pages.PAGE_HEADER.size, min(len(file), 2 * PAGE_BYTES), PAGE_BYTES):
         meta = bolt_pages.Meta(*struct.unpack_from("<IIIIQQQQQ", file, at))
         file[at : at + bolt_pages.META_BYTES] = meta.pack()
     return bytes(file)
@@ -905,7 +905,7 @@ def etcd_snapshot(data: bytes) -> bool:
         file.seek(0)
         try:
             found = snapshot_reader.read(file, "etcd.db", need_hash=False)
-        except snapshot_reader.BadSnapshot as error:
+        except snapshot_reader.InvalidSnapshot as error:
             return refused(error)
         rows = list(found.rows())
     assert [(row[0], len(row[1]), row[5]) for row in rows] == list(found.sizes())
@@ -966,7 +966,7 @@ def _heard(kind: type[Http1 | Http2], data: bytes) -> _Client:
         identity = SimpleNamespace(status=parse(None))
         calls = {"by_json_path": METHODS, "begin_call": lambda token, name: None}
         calls["by_path"] = {f"/{name}": method for name, method in METHODS.items()}
-        api = SimpleNamespace(**calls, metrics=None, identity=identity, unfinished=Unfinished())
+        api = SimpleNamespace(**calls, metrics=None, identity=identity, request_buffers=RequestBuffers())
         connection = kind(cast(Any, client), cast(Any, api), Peer(loopback=True))
         connection.receive(data[: len(data) // 2])
         if not client.closed:
@@ -1037,8 +1037,8 @@ def etcd_json(data: bytes) -> bool:
     """The body of a request. What is accepted is also a message of gRPC's."""
     for schema in REQUESTS:
         try:
-            found = messages_of(Method(schema, schema, streaming=_watch), data)
-        except BadMessage as error:
+            found = parse_body(Method(schema, schema, streaming=_watch), data)
+        except InvalidMessage as error:
             return refused(error)
         for message in found:
             messages.decode(schema, messages.encode(schema, message))
@@ -1050,7 +1050,7 @@ def _etcd_requests() -> list[bytes]:
     return [
         messages.encode(schema, one)
         for schema, body in bodies
-        for one in messages_of(Method(schema, schema, streaming=_watch), body)
+        for one in parse_body(Method(schema, schema, streaming=_watch), body)
     ]
 
 
@@ -1061,7 +1061,7 @@ def protobuf(data: bytes) -> bool:
     for schema in REQUESTS:
         try:
             message = messages.decode(schema, data)
-        except BadMessage as error:
+        except InvalidMessage as error:
             refused(error)
             continue
         again = messages.encode(schema, message)

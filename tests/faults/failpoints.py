@@ -68,8 +68,8 @@ STORE, DAEMON, TRANSPORT = (
 )
 DATABASE, SEGMENTS = "food.daemon.storage.database:Database.", "food.daemon.storage.segments:Segments."
 STAGING = "food.daemon.storage.staging:Staging."
-GUARDIAN, TOOL = "food.guardian.guardian:Guardian.", "food.guardian.tool_runner:Tool.__init__"
-TOOL_ENDED, CHILD = "food.guardian.reconciler:Reconciler.done", "food.guardian.daemon_process:DaemonProcess."
+GUARDIAN, TOOL = "food.guardian.guardian:Guardian.", "food.guardian.cli_runner:CliProcess.__init__"
+TOOL_ENDED, CHILD = "food.guardian.reconciler:Reconciler.on_job_done", "food.guardian.daemon_process:DaemonProcess."
 ADOPTION, LINK = "food.guardian.adoption:Adoption.", "food.guardian.daemon_link:DaemonLink."
 RUN_DIR, PIPE = "food.guardian.run_directory:RunDirectory.", "food.daemon.guardian_pipe:GuardianPipe."
 IO, BUSY, FULL = "sqlite SQLITE_IOERR", "sqlite SQLITE_BUSY", "sqlite SQLITE_FULL"
@@ -86,7 +86,7 @@ POINTS = [
         ("backup-commit", DATABASE + "execute", "write at backup", "'COMMIT'"),
         ("count", "food.core.replica:Replica.saved", "write at primary"),
         ("acknowledge", DAEMON + "send", "write at backup", "Ack"),
-        ("answer", DAEMON + "answer", "write at primary", "Result"),
+        ("answer", DAEMON + "reply", "write at primary", "Result"),
         ("segments", SEGMENTS + "append", "write at primary"),
         ("sweep", SEGMENTS + "_sweep", "write at primary"),
         ("session-rows", DATABASE + "replace_rows", "write at backup", "'sessions'"),
@@ -118,10 +118,10 @@ POINTS = [
         ("promise", STORE + "_put", "promote", "'promise'"),
         ("seal", DAEMON + "send", "promote", r"Seal\("),
         ("sealed", DAEMON + "send", "promote another", r"Sealed\("),
-        ("score-order", PIPE + "order", "promote", "'score': 1000"),
-        ("promoted", "food.daemon.agent_requests:answer", "promote"),
+        ("score-order", PIPE + "request", "promote", "'score': 1000"),
+        ("promoted", "food.daemon.agent_requests:send_reply", "promote"),
         ("demote", "food.core.replica:Replica.demote", "demote"),
-        ("demoted", "food.daemon.agent_requests:answer", "demote"),
+        ("demoted", "food.daemon.agent_requests:send_reply", "demote"),
     ),
     # --- Snapshots ---
     *_sides(
@@ -131,7 +131,7 @@ POINTS = [
         ("rename-table", DATABASE + "execute", "fall behind", "staged_sessions RENAME TO sessions"),
         ("tidy", DATABASE + "execute", "fall behind", "DROP TABLE discarded"),
         ("discard-half", STAGING + "_discard_table", "start with half a snapshot", "staged_segments"),
-        ("donate", "food.core.snapshot:Source.chunk", "let another fall behind"),
+        ("donate", "food.core.snapshot:SnapshotSender.chunk", "let another fall behind"),
     ),
     # --- A store that is set aside; members; parameters; keys ---
     *_sides(
@@ -148,14 +148,14 @@ POINTS = [
     # --- The guardian ---
     *_sides(
         "guardian",
-        ("run-directory", "food.guardian.guardian:own_directory", "start"),
+        ("run-directory", "food.guardian.guardian:make_owned_directory", "start"),
         ("key", "food.shared.encryption_keys:read_secret", "start"),
         ("reload-key", "food.shared.encryption_keys:read_secret", "reload"),
-        ("lock", "food.guardian.locks:take", "start", "guardian.lock"),
-        ("sign", "food.guardian.locks:sign", "start"),
-        ("daemon-lock", "food.guardian.locks:take", "start", "daemon.lock"),
+        ("lock", "food.guardian.locks:acquire", "start", "guardian.lock"),
+        ("sign", "food.guardian.locks:write_holder", "start"),
+        ("daemon-lock", "food.guardian.locks:acquire", "start", "daemon.lock"),
         ("fork", "food.guardian.daemon_process:start_daemon", "start"),
-        ("attribute-names", RUN_DIR + "write_attributes", "start"),
+        ("attribute-names", RUN_DIR + "write_attribute_names", "start"),
         ("detach", GUARDIAN + "detach", "start"),
         ("node-list", TOOL, "start", "corosync-cmapctl"),
         ("greet", CHILD + "send", "start", "'hello'"),
@@ -203,18 +203,18 @@ POINTS = [
     Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "after", "both"),
     Point("daemon", "acknowledge", DAEMON + "send", "write at backup", "Ack", "after", "both"),
     Point("daemon", "promise", STORE + "_put", "promote", "'promise'", "after", "both"),
-    Point("daemon", "score-order", PIPE + "order", "promote", "'score': 1000", "after", "both"),
-    Point("daemon", "demoted", "food.daemon.agent_requests:answer", "demote", "", "after", "both"),
+    Point("daemon", "score-order", PIPE + "request", "promote", "'score': 1000", "after", "both"),
+    Point("daemon", "demoted", "food.daemon.agent_requests:send_reply", "demote", "", "after", "both"),
     Point("daemon", "install", STORE + "_install", "fall behind", "", "after", "both"),
     Point("daemon", "close-store", STORE + "close", "stop", "", "after", "both"),
     Point("daemon", "publish", DAEMON + "publish", "write at primary", "Append", "after", "all"),
     Point("daemon", "commit", DATABASE + "execute", "write at primary", "'COMMIT'", "before", "all"),
     Point("daemon", "acknowledge", DAEMON + "send", "write at backup", "Ack", "after", "all"),
     Point("daemon", "backup-commit", DATABASE + "execute", "write at backup", "'COMMIT'", "before", "all"),
-    Point("daemon", "answer", DAEMON + "answer", "write at primary", "Result", "after", "all"),
+    Point("daemon", "answer", DAEMON + "reply", "write at primary", "Result", "after", "all"),
     Point("daemon", "compact", DATABASE + "execute", "write at primary", "AND last <=", "after", "all"),
     Point("daemon", "promise", STORE + "_put", "promote", "'promise'", "before", "all"),
-    Point("daemon", "promoted", "food.daemon.agent_requests:answer", "promote", "", "after", "all"),
+    Point("daemon", "promoted", "food.daemon.agent_requests:send_reply", "promote", "", "after", "all"),
     # --- Calls that fail ---
     Point("daemon", "begin", DATABASE + "execute", "write at primary", "BEGIN", "before", BUSY, "saving failed"),
     Point("daemon", "log-row", STORE + "_append", "write at primary", "", "before", FULL, "saving failed"),
@@ -249,14 +249,14 @@ POINTS = [
     Point(
         "guardian",
         "successor",
-        "food.guardian.successor:Successor.start",
+        "food.guardian.crash_reporter:CrashReporter.start",
         "start",
         "",
         "before",
         "os EAGAIN",
         "no successor can be started",
     ),
-    Point("guardian", "names", RUN_DIR + "write_attributes", "start", "", "before", "os ENOSPC", "No space left"),
+    Point("guardian", "names", RUN_DIR + "write_attribute_names", "start", "", "before", "os ENOSPC", "No space left"),
     Point(
         "guardian",
         "reason",
@@ -269,7 +269,7 @@ POINTS = [
     ),
     Point("guardian", "spawn", "os:posix_spawnp", "promote", "crm_master", "before", "os EAGAIN"),
     Point("guardian", "pipe", TOOL, "promote", "crm_master", "before", "os EMFILE", "tried again"),
-    Point("guardian", "note", RUN_DIR + "write_attributes", "start", "", "before", "os ENOSPC", "No space", 2),
+    Point("guardian", "note", RUN_DIR + "write_attribute_names", "start", "", "before", "os ENOSPC", "No space", 2),
     Point("guardian", "hear", LINK + "read", "reload", "", "before", "os EIO", "the guardian failed"),
     Point("guardian", "daemon-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "daemon.lock cannot", 3),
     Point("guardian", "tools-lock", "fcntl:flock", "start", "", "before", "os ENOLCK", "tools.lock cannot", 2),
@@ -282,7 +282,7 @@ EXTERNAL = [
     *_sides(
         "guardian",
         ("adopt", "os:rename", "adopt", "adopting"),
-        ("adopted-names", RUN_DIR + "write_attributes", "adopt"),
+        ("adopted-names", RUN_DIR + "write_attribute_names", "adopt"),
         ("release-score", TOOL, "release", "crm_master.*'-D'"),
         ("released", ADOPTION + "release", "release"),
         ("forget", RUN_DIR + "remove", "release", "'adopted'"),
@@ -297,7 +297,7 @@ EXTERNAL = [
 STEPS = [
     Point("daemon", "lose-append", DAEMON + "publish", "", "Append", "before", "skip"),
     Point("daemon", "first-part", "zmq:Socket.send", "", ", 3, {", "after", "pass"),
-    Point("daemon", "half-snapshot", STORE + "save", "", r"staged=\[Piece.*snapshot=None", "after"),
+    Point("daemon", "half-snapshot", STORE + "save", "", r"staged=\[StagedChunk.*snapshot=None", "after"),
 ]
 BY_NAME = {point.name: point for point in POINTS + EXTERNAL + STEPS}
 assert len(BY_NAME) == len(POINTS + EXTERNAL + STEPS), "two points of one name"

@@ -19,7 +19,7 @@ from unittest import mock
 
 from faults.failpoints import BY_NAME, Point, arm
 from support.paths import ROOT
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
 from food.foodctl.members import change
@@ -240,7 +240,7 @@ def _kill_the_guardian(clone: Clone, point: Point, at: int) -> Provoked:
     assert clone.primary
     guardian = clone.primary.pid(locks.GUARDIAN_LOCK)
     assert guardian
-    eventually("a successor", clone.primary.successors)
+    eventually("a successor", clone.primary.crash_reporters)
     arm(clone.primary.directory, (point, at))
     os.kill(guardian, signal.SIGKILL)
     return clone.primary, None
@@ -260,7 +260,7 @@ def _stopped(node: Node, point: Point, at: int) -> Provoked:
 
 def _change(client: Client, op: str, node: Node) -> None:
     with mock.patch("food.foodctl.members.LOOK_S", LOOK_S):
-        change(client, op, node.name, op != "replace", PATIENCE_S, lambda _: None)
+        change(client, op, node.name, op != "replace", HANG_TIMEOUT_S, lambda _: None)
 
 
 def _demoted(clone: Clone) -> Node:
@@ -297,7 +297,7 @@ def _members_changed(clone: Clone, hurt: Node | None, point: Point, at: int) -> 
     eventually("the point, or the command's end", lambda: hurt.hit or command.poll() is not None)
 
     def restore() -> None:
-        command.wait(PATIENCE_S)
+        command.wait(HANG_TIMEOUT_S)
         with clone.client() as client:
             for op in ("remove", "add") if point.process == "foodctl" else ("add",):
                 _change(client, op, leaver)

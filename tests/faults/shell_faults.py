@@ -40,9 +40,9 @@ FAULTS = (
     Fault(
         name="vanished_store_is_forgotten",
         promise="If all stores vanish, food waits instead of serving an empty cluster (README.md).",
-        path="food/guardian/startup/had_store.py",
-        right="self.known = lost or any(founded.values())",
-        wrong="self.known = lost and any(founded.values())",
+        path="food/guardian/startup/bootstrap_record.py",
+        right="self.had_store = lost or any(founded.values())",
+        wrong="self.had_store = lost and any(founded.values())",
     ),
     Fault(
         name="every_local_user_is_admitted",

@@ -21,7 +21,7 @@ import pytest
 import zmq
 from support.daemons import Cluster, Node
 from support.marks import only_long
-from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
 from food.client.errors import TooLarge
@@ -53,7 +53,7 @@ class Served:
         self.epoch = self.n1.request("status")["status"]
 
     def client(self) -> Client:
-        return Client([str(self.n1.run_dir / "client.sock")], timeout_s=PATIENCE_S)
+        return Client([str(self.n1.run_dir / "client.sock")], timeout_s=HANG_TIMEOUT_S)
 
     def log(self) -> str:
         return self.log_file.read_text(errors="replace")
@@ -210,10 +210,10 @@ def test_a_wrong_request_is_answered_in_words(served: Served, row: Frame) -> Non
         client.send(row.frame)
         if row.code is None:
             client.send(pack([8, "i", None]))  # each time a new connection
-            assert client.poll(PATIENCE_MS)
+            assert client.poll(HANG_TIMEOUT_MS)
             assert unpack(client.recv(), 1 << 24)[0] == 8
         else:
-            assert client.poll(PATIENCE_MS), "no answer"
+            assert client.poll(HANG_TIMEOUT_MS), "no answer"
             answer = unpack(client.recv(), 1 << 24)
             assert answer[1] == row.code, answer
             assert row.words in (answer[2]["text"] if row.words else "")
@@ -225,7 +225,7 @@ def test_a_request_is_answered_along_a_short_route_and_dropped_with_a_long_one(s
     with dealer(served.n1.run_dir / "client.sock") as client:
         client.send_multipart([*route, pack([6, "i", None])])
         client.send_multipart([b"part"] * 15 + [pack([7, "i", None])])
-        assert client.poll(PATIENCE_MS)
+        assert client.poll(HANG_TIMEOUT_MS)
         parts = client.recv_multipart()
         assert parts[:-1] == [b"part"] * 15 and unpack(parts[-1], 1 << 24)[0] == 7
     served.check()
@@ -259,7 +259,7 @@ CONTROL = (
 def test_a_wrong_request_to_the_agents_socket_is_refused_in_words(served: Served, row: Frame) -> None:
     with dealer(served.n1.run_dir / "control.sock") as agent:
         agent.send_multipart([b"", row.frame])
-        assert agent.poll(PATIENCE_MS), "no answer"
+        assert agent.poll(HANG_TIMEOUT_MS), "no answer"
         answer = unpack(agent.recv_multipart()[-1], 1 << 24)
         assert answer["rc"] == row.code and row.words in answer["reason"]
     served.check()
@@ -354,7 +354,7 @@ PORTS = {"log": 0, "peers": 1, "clients": 2}
 
 
 def connect(node: Node, offset: int) -> socket.socket:
-    return socket.create_connection((node.address, PORT + offset), timeout=PATIENCE_S)
+    return socket.create_connection((node.address, PORT + offset), timeout=HANG_TIMEOUT_S)
 
 
 @pytest.mark.parametrize("port", PORTS)
@@ -422,7 +422,7 @@ def test_a_thousand_clients_write_and_disappear(served: Served) -> None:
                 one.send(command(0, 0, 0, "put", b"client %d" % number, b"v"))
                 clients.append(one)
             for one in clients:
-                assert one.poll(PATIENCE_MS)
+                assert one.poll(HANG_TIMEOUT_MS)
                 one.close()  # half of the answers are never read
     eventually(f"{before} descriptors, as before", lambda: served.descriptors() <= before + 2)
     with served.client() as client:

@@ -31,7 +31,7 @@ from support.daemons import Cluster, on_disk
 from support.paths import AGENT, ROOT
 from support.real_node import ADDRESS, NODES, PORT, RealNode
 from support.tables import one_of_each_kind
-from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
 from food.client.errors import NoSpace, OutcomeUnknown, Unavailable
@@ -291,7 +291,7 @@ class Place(NamedTuple):
     make: Fault
     code: int
     words: str
-    limit_ms: int = PATIENCE_MS  # less where the start waits for all of it
+    limit_ms: int = HANG_TIMEOUT_MS  # less where the start waits for all of it
 
 
 @contextlib.contextmanager
@@ -310,7 +310,7 @@ def with_parameters(**parameters: str) -> Fault:
 
 @contextlib.contextmanager
 def nodes_listed(node: RealNode, text: str, **parameters: str) -> Iterator[dict[str, str]]:
-    with replaced(node.tools.directory / "nodelist", lambda path: path.write_text(text)):
+    with replaced(node.cli.directory / "nodelist", lambda path: path.write_text(text)):
         yield {f"OCF_RESKEY_{name}": value for name, value in parameters.items()}
 
 
@@ -372,7 +372,7 @@ def data(how: Callable[[Path], object], name: str = ".") -> Fault:
 
 
 def tool(name: str, how: Callable[[Path], object]) -> Fault:
-    return lambda node: replaced(node.tools.directory / name, how)
+    return lambda node: replaced(node.cli.directory / name, how)
 
 
 def run(name: str, how: Callable[[Path], object]) -> Fault:
@@ -409,9 +409,7 @@ PLACES = (
     Place("Corosync's list is empty", lambda n: nodes_listed(n, ""), GENERIC, "no usable node list from Cor", 8_000),
     Place(
         "Corosync does not run",
-        lambda n: replaced(
-            n.tools.directory / "fail.corosync-cmapctl", lambda p: p.write_text("Cannot connect to CMAP")
-        ),
+        lambda n: replaced(n.cli.directory / "fail.corosync-cmapctl", lambda p: p.write_text("Cannot connect to CMAP")),
         GENERIC,
         "corosync-cmapctl: Cannot connect to CMAP",
         8_000,
@@ -544,7 +542,7 @@ def test_a_disk_that_fills_stops_writes_before_it_is_full_and_deletes_go_on(node
             with pytest.raises(NoSpace):
                 client.cas(b"0", 2, b"smaller, but who knows")
             assert node("monitor") == PROMOTED
-            attribute = node.tools.directory / "attribute.food-state"
+            attribute = node.cli.directory / "attribute.food-state"
             eventually("crm_mon shows it", lambda: attribute.exists() and ", no space" in attribute.read_text())
             assert "MiB are left for" in node.report()["self"]["no_space"]
             for number in range(written):
@@ -737,7 +735,7 @@ def test_what_a_crash_leaves_in_the_write_ahead_log_does_no_harm(node: RealNode,
 def three(directory: Path) -> Iterator[Cluster]:
     with Cluster(3, PORT + 10, environment={"FOOD_LOG_DIRECTORY": str(directory)}) as cluster:
         cluster.promote("n1")
-        with Client(cluster.endpoints, PATIENCE_S) as client:
+        with Client(cluster.endpoints, HANG_TIMEOUT_S) as client:
             client.put(b"ours", b"v")
         yield cluster
 
@@ -759,7 +757,7 @@ def test_a_store_of_another_cluster_never_leads_this_one(tmp_path: Path, seed: P
         eventually("the others say so", lambda: "'n3', which belongs to another cluster" in log.read_text())
         assert n1.request("demote")["rc"] == OK
         cluster.promote("n2")
-        with Client(cluster.endpoints, PATIENCE_S) as client:
+        with Client(cluster.endpoints, HANG_TIMEOUT_S) as client:
             assert client.get(b"ours") and not client.get(b"key 1")
             assert client.put(b"ours", b"w")
 
@@ -783,7 +781,7 @@ def test_only_one_of_two_copies_of_a_store_goes_on(tmp_path: Path) -> None:
         words = "learner: this store is not in member list 1"
         eventually("it is a learner", lambda: words in loser.request("status")["status"])
         assert loser.score is None
-        with Client(cluster.endpoints, PATIENCE_S) as client:
+        with Client(cluster.endpoints, HANG_TIMEOUT_S) as client:
             assert client.get(b"ours") and client.put(b"ours", b"w")
 
 
@@ -810,14 +808,14 @@ TOOLS = (
 @pytest.mark.parametrize("row", one_of_each_kind(TOOLS, lambda row: row[0], "crm_master fails", "attrd_updater fails"))
 def test_food_works_while_a_tool_of_pacemaker_fails_and_tries_it_again(node: RealNode, row: tuple[str, ...]) -> None:
     _, file, text, words = row
-    with replaced(node.tools.directory / file, lambda path: path.write_text(text)):
+    with replaced(node.cli.directory / file, lambda path: path.write_text(text)):
         node.up()
         assert node("monitor") == PROMOTED
         with node.client() as client:
             assert client.put(b"k", b"v")
         eventually("the failure is logged", lambda: words in node.log)
     eventually("it works again", lambda: "works again after" in node.log)
-    eventually("the score", lambda: node.tools.score == "1000")
+    eventually("the score", lambda: node.cli.score == "1000")
     assert node("stop") == OK
     left_nothing(node)
 
@@ -877,7 +875,7 @@ def test_wall_clock_time_decides_nothing() -> None:
     """It can be set back or forward. food only shows it: in logs, backups, `foodctl history` and names of quarantined
     stores. The guardian takes a jump of it for a possible pause, which only makes food more careful."""
     found, in_doctor = set(), ("x509.py", "locations.py")
-    in_backups = "save.py", "file.py", "series.py", "etcd_save.py"
+    in_backups = "save.py", "file.py", "rotation.py", "etcd_save.py"
     for path in [*(ROOT / "food").rglob("*.py"), AGENT, *AGENT.parent.glob("*.py")]:
         for part in ast.walk(ast.parse(path.read_text())):
             if isinstance(part, ast.Attribute) and part.attr in ("time", "time_ns", "strftime", "localtime", "gmtime"):
@@ -896,22 +894,22 @@ def test_wall_clock_time_decides_nothing() -> None:
         ("guardian.py", "time.strftime"),  # in the attribute food-last-failure
         ("guardian.py", "time.time"),  # to compare with Pacemaker's times: a jump can only repeat or spare a report
         ("pauses.py", "time.time"),
-        ("call_times.py", "time.time"),  # Prometheus shows when a series began
+        ("call_metrics.py", "time.time"),  # Prometheus shows when a series began
         ("feed.py", "asyncio.get_running_loop().time"),  # which is monotonic
         ("etcd_import.py", "time.time"),  # how far an import raises the revision, beyond a fixed least
         ("restore_steps.py", "time.time"),  # the same for a restore, as the next one
         ("writer.py", "time.time"),
-        ("series.py", "datetime.fromtimestamp(about.made_s, UTC).strftime"),  # in a backup's name
+        ("rotation.py", "datetime.fromtimestamp(about.created_s, UTC).strftime"),  # in a backup's name
         ("alarm.py", "time.time"),  # to warn of an overdue backup, as the next one
         ("start_check.py", "time.time"),
-        ("reach.py", "asyncio.get_running_loop().time"),
+        ("connectivity.py", "asyncio.get_running_loop().time"),
         ("locks.py", "asyncio.get_running_loop().time"),
         ("budget.py", "call.task.get_loop().time"),
         ("responses.py", "time.time"),  # HTTP's header Date
         ("switchover.py", "time.time"),  # the end of its constraint, as the next two
         ("switchover.py", "time.gmtime"),
         ("switchover.py", "time.strftime"),
-        ("reading.py", "time.time"),  # for `foodctl doctor`
+        ("gather.py", "time.time"),  # for `foodctl doctor`
         ("health.py", "time.time"),  # to warn of a certificate's end, as the next two
         ("listeners.py", "time.time"),
         ("tokens.py", "time.time"),  # a login's end, which every gateway must be able to check; so the next two

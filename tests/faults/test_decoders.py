@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from support.long import size
 
 from food.shared import codec
-from food.shared.codec import ITEMS_MAX, BadFrame
+from food.shared.codec import ITEMS_MAX, InvalidFrame
 
 pytestmark = pytest.mark.modules
 
@@ -104,10 +104,10 @@ def test_an_array_and_a_map_have_a_bound() -> None:
     nils = b"\xdd" + ITEMS_MAX.to_bytes(4, "big") + b"\xc0" * ITEMS_MAX
     assert len(codec.unpack(nils, 1 << 20)) == ITEMS_MAX
     more = b"\xdd" + (ITEMS_MAX + 1).to_bytes(4, "big") + b"\xc0" * (ITEMS_MAX + 1)
-    with pytest.raises(BadFrame, match=f"{ITEMS_MAX + 1} exceeds max_array_len"):
+    with pytest.raises(InvalidFrame, match=f"{ITEMS_MAX + 1} exceeds max_array_len"):
         codec.unpack(more, 1 << 20)
     pairs = b"\xdf" + (11).to_bytes(4, "big") + b"".join(pack(f"key {n}") + b"\xc0" for n in range(11))
-    with pytest.raises(BadFrame, match="11 exceeds max_map_len"):
+    with pytest.raises(InvalidFrame, match="11 exceeds max_map_len"):
         codec.unpack(pairs, 1 << 20, 10)
     assert len(codec.unpack(pairs, 1 << 20, 11)) == 11
 

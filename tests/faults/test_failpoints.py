@@ -135,7 +135,7 @@ def test_a_point_outside_pacemaker(unit: ExternalNode, point: Point) -> None:
         unit("start" if point.provoke == "adopt" else "stop")
     eventually(f"{point.name} is passed", (unit.directory / "hit").exists)
     assert unit("stop") == 0, unit.errors
-    assert unit.tools.score is None, "a score is left"
+    assert unit.cli.score is None, "a score is left"
     unit.promoted()
     with unit.client() as client:
         row = client.get(b"before")

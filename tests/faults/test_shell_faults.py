@@ -12,11 +12,11 @@ from support.paths import ROOT
 
 FOUND_BY = {
     "score_outlives_daemon": "unit/guardian/test_reconciler.py",
-    "failed_fencing_is_proof": "unit/guardian/keepers/test_look.py",
-    "pause_goes_unnoticed": "unit/guardian/keepers/test_look.py",
-    "vanished_store_is_forgotten": "unit/guardian/startup/test_had_store.py",
+    "failed_fencing_is_proof": "unit/guardian/controllers/test_peer_check.py",
+    "pause_goes_unnoticed": "unit/guardian/controllers/test_peer_check.py",
+    "vanished_store_is_forgotten": "unit/guardian/startup/test_bootstrap_record.py",
     "every_local_user_is_admitted": "unit/gateway/listen/test_admission.py",
-    "watch_skips_compacted_change": "unit/gateway/services/watch/test_worlds.py",
+    "watch_skips_compacted_change": "unit/gateway/services/watch/test_scenarios.py",
     "joined_reads_are_stale": "unit/gateway/backend/test_batched_gets.py",
     "check_passes_without_a_read": "unit/foodctl/test_health.py",
     "restore_overwrites_a_key": "unit/foodctl/backups/test_restore.py",

@@ -30,7 +30,7 @@ from unit.daemon.storage import test_database, test_segments, test_sqlite_wal, t
 from food.core.log import pack_members
 from food.core.messages import Position
 from food.core.ready import Save
-from food.core.snapshot import Piece
+from food.core.snapshot import StagedChunk
 from food.daemon.storage import sqlite_wal, store
 from food.daemon.storage.database import Database
 from food.daemon.storage.errors import StoreBroken
@@ -58,7 +58,7 @@ def went_on_after_a_failed_save(original: Any, self: Store, save: Save) -> None:
         original(self, save)
 
 
-def snapshot_installed_while_it_arrives(original: Any, self: Staging, piece: Piece) -> None:
+def snapshot_installed_while_it_arrives(original: Any, self: Staging, piece: StagedChunk) -> None:
     original(self, piece)
     state = Segments(self._db)
     state.recover()

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from lab import floors
+from lab import baselines
 from lab.cluster import Lab
 from lab.errors import LabError
 
@@ -83,7 +83,7 @@ class Operator:
         return {"FOOD_KEY_FILE": str(path)}
 
     def primary(self) -> str:
-        node = floors.promoted_node(self.lab, self.resource)
+        node = baselines.promoted_node(self.lab, self.resource)
         if node is None:
             raise LabError("no node is promoted")
         return node
@@ -126,7 +126,7 @@ class Operator:
         states = {node: state.removesuffix(", at its quota") for node, state in self._states(tree).items()}
         whole = f"{len(self.hosts)} of {len(self.hosts)} in sync"
         # Pacemaker says who the primary is: a dead one's last words claim the role, and all in sync, until it restarts.
-        promoted = None if tree is None else floors.promoted_in(tree, self.resource)
+        promoted = None if tree is None else baselines.promoted_in(tree, self.resource)
         primary = states.get(promoted or "", "")
         others = [state for node, state in states.items() if node != promoted]
         return (

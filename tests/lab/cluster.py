@@ -14,13 +14,13 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from support.waiting import PATIENCE_S, GaveUp, eventually
+from support.waiting import HANG_TIMEOUT_S, GaveUp, eventually
 
-from lab import layers, layout, ownership, packages, seed
+from lab import initial_files, layers, layout, ownership, packages
 from lab.errors import LabError
-from lab.inside import Inside, argv_inside
+from lab.host_process import Inside, argv_inside
+from lab.initial_files import FENCE_DEVICE
 from lab.layout import Settings
-from lab.seed import FENCE_DEVICE
 
 ONLINE_TIMEOUT_S = 120.0
 REST, REST_S_MAX = 3, 0.4  # after a look in vain, so many times its length: most looks start programs
@@ -267,7 +267,7 @@ class Lab:
 
     def list_nodes(self, *nodes: str) -> None:
         """Give Corosync another node list, on every node: what `pcs cluster node add` and `remove` write and reload."""
-        conf = seed.corosync_conf(self.settings, nodes)
+        conf = initial_files.corosync_conf(self.settings, nodes)
         powered = self._powered()
         for node in self.nodes:
             if node in powered:
@@ -285,13 +285,17 @@ class Lab:
             raise LabError(f"{', '.join(powered)} must be off to be renamed")
         for node, name in names.items():
             layout.write(self.path(node, "/etc/hostname"), name + "\n")
-            layout.write(self.path(node, layout.COROSYNC_CONF), seed.corosync_conf(self.settings, [*names], names))
+            layout.write(
+                self.path(node, layout.COROSYNC_CONF), initial_files.corosync_conf(self.settings, [*names], names)
+            )
 
     def status(self) -> dict[str, Any]:
         """What is on: {"nodes": {"n1": {"on", "pid", "boots", "cuts"}}, "client": pid, "warden": pid}."""
         return self._request("status")
 
-    def wait(self, predicate: Callable[[], object], timeout_s: float = PATIENCE_S, what: str = "the condition") -> None:
+    def wait(
+        self, predicate: Callable[[], object], timeout_s: float = HANG_TIMEOUT_S, what: str = "the condition"
+    ) -> None:
         """`eventually`, with progress lines and a LabError."""
         started = told = time.monotonic()
 
@@ -376,7 +380,7 @@ class Lab:
         # In a mount namespace of its own, because it mounts the nodes' small disks.
         private = ["unshare", "--mount"] if self.settings.disk_mib else []
         self._warden = subprocess.Popen(
-            [*private, sys.executable, "-m", "lab.warden", str(self.directory)],
+            [*private, sys.executable, "-m", "lab.supervisor", str(self.directory)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

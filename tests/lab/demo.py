@@ -21,7 +21,7 @@ from typing import Any
 
 from support import load
 
-from lab import floors, packages, plot
+from lab import baselines, packages, plot
 from lab.clone import CLIENT_PORT, CLONE, RESOURCE, SETTLE_S, Operator
 from lab.cluster import Lab
 from lab.errors import LabError
@@ -44,7 +44,7 @@ EVENTS = ("move", "kill", "stop", "links_cut", "power_off", "all_off")
 # Two nodes: the other one goes on alone. With only food's links cut nobody can, so that event shows nothing.
 EVENTS_OF_TWO = ("move", "kill", "power_off", "backup_off", "fence_fails", "fence_race", "all_off")
 ONLY_TWO = {"fence_fails", "fence_race"}
-# Which of Pacemaker's own floors an event is compared with (tests/lab/floors.py).
+# Which of Pacemaker's own floors an event is compared with (tests/lab/baselines.py).
 FLOOR_OF = {
     "move": "move",
     "kill": "kill",
@@ -137,7 +137,7 @@ class Demo(Operator):
         heal = getattr(self, f"_{name}")(old)
         event = self.events[-1]
         time.sleep(max(0.0, event.at + self.watch_s - time.monotonic()))
-        self.lab.wait(lambda: floors.promoted_node(self.lab, RESOURCE), SETTLE_S, "a primary")
+        self.lab.wait(lambda: baselines.promoted_node(self.lab, RESOURCE), SETTLE_S, "a primary")
         event.watched_s = time.monotonic() - event.at  # a slow pcs may move the role only after watch_s
         if heal:
             heal()
@@ -218,7 +218,7 @@ class Demo(Operator):
     def _switch_on(self, node: str) -> None:
         self.lab.wait_fenced(node)
         # Until the fencing, crm_mon showed the dead node as promoted.
-        self.lab.wait(lambda: floors.promoted_node(self.lab, RESOURCE), SETTLE_S, "a primary")
+        self.lab.wait(lambda: baselines.promoted_node(self.lab, RESOURCE), SETTLE_S, "a primary")
         primary, pid = self.primary(), self.daemon(self.primary())
         self.lab.start(node)
         self.say(f"{node} is switched on again")
@@ -358,14 +358,14 @@ def measure_floors(demo: Demo, events: Sequence[str], rounds: int) -> dict[str, 
     """How long Pacemaker itself needs for the same events, in the same lab with an agent that does nothing."""
     lab, names = demo.lab, {FLOOR_OF[event] for event in events if event in FLOOR_OF}
     demo.say("measuring Pacemaker's own share with ocf:pacemaker:Stateful")
-    measured = floors.measure_all(lab, rounds=rounds, names=names)
-    for line in floors.table(measured).splitlines():
+    measured = baselines.measure_all(lab, rounds=rounds, names=names)
+    for line in baselines.table(measured).splitlines():
         demo.say(line)
     lab.run(lab.nodes[0], ["pcs", "resource", "delete", "floor"], timeout_s=90)
     return {name: statistics.median_high(own_share(name, one) for one in found) for name, found in measured.items()}
 
 
-def own_share(name: str, floor: floors.Floor) -> int:
+def own_share(name: str, floor: baselines.Baseline) -> int:
     """Milliseconds. For a move the program pcs has to start first, so Pacemaker's time begins with its first action."""
     return floor.actions_ms if name == "move" else floor.ms
 

@@ -15,9 +15,9 @@ import sys
 import time
 from pathlib import Path
 
-from lab import layout, network, seed
+from lab import initial_files, layout, network
 from lab.errors import LabError
-from lab.inside import child_of
+from lab.host_process import child_of
 from lab.layout import Settings
 
 BOOT_TIMEOUT_S = 20.0
@@ -130,7 +130,7 @@ class Host:
 
     def _write_disk(self, settings: Settings) -> None:
         self.disk.mkdir(parents=True)
-        seed.write_node_disk(self.disk, self.name, settings, self._lab / "install")
+        initial_files.write_node_disk(self.disk, self.name, settings, self._lab / "install")
         overlays = []
         for top in filter(os.path.isdir, (f"/{top}" for top in layout.OVERLAYS)):
             upper, work = self.disk / top[1:], self.disk / "work" / top[1:]

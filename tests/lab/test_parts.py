@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from lab import LabError, faults, floors, install, layout, ownership, packages, seed, warden
+from lab import LabError, baselines, faults, initial_files, install, layout, ownership, packages, supervisor
 from lab.faults import Cut
 from lab.layout import Settings
 
@@ -65,19 +65,19 @@ def test_a_pid_file_names_one_process_for_ever(tmp_path: Path) -> None:
 
 
 def test_corosync_conf_has_one_directive_a_line() -> None:
-    text = seed.corosync_conf(Settings("a", 2, token_ms=700), ["n1", "n2"])
+    text = initial_files.corosync_conf(Settings("a", 2, token_ms=700), ["n1", "n2"])
     for line in map(str.strip, text.splitlines()):
         assert line.endswith("{") or line == "}" or line.count(": ") == 1
     assert "  token: 700\n" in text
     assert "  token_coefficient: 0\n" in text
     assert "  two_node: 1\n" in text
-    assert "    ring1_addr: 10.78.0.2\n" in seed.corosync_conf(Settings("a", 2, links=2), ["n1", "n2"])
-    assert "two_node" not in seed.corosync_conf(Settings("a", 3), ["n1", "n2", "n3"])
+    assert "    ring1_addr: 10.78.0.2\n" in initial_files.corosync_conf(Settings("a", 2, links=2), ["n1", "n2"])
+    assert "two_node" not in initial_files.corosync_conf(Settings("a", 3), ["n1", "n2", "n3"])
 
 
 @pytest.mark.parametrize("fencing", [True, False])
 def test_the_seeded_cib_is_xml_with_its_properties(fencing: bool) -> None:
-    cib = ElementTree.fromstring(seed.cib_xml(Settings("a", 3, fencing, properties={"x": '"<&'})))
+    cib = ElementTree.fromstring(initial_files.cib_xml(Settings("a", 3, fencing, properties={"x": '"<&'})))
     properties = {pair.get("name"): pair.get("value") for pair in cib.iter("nvpair")}
     assert properties["dc-deadtime"] == "1s"
     assert properties["stonith-enabled"] == str(fencing).lower()
@@ -86,7 +86,7 @@ def test_the_seeded_cib_is_xml_with_its_properties(fencing: bool) -> None:
 
 
 def test_every_host_finds_every_other_by_name() -> None:
-    lines = [line.split() for line in seed.hosts(Settings("a", 3)).splitlines()]
+    lines = [line.split() for line in initial_files.hosts(Settings("a", 3)).splitlines()]
     names = {name: address for address, name in lines}
     assert {"n1", "n2", "n3", layout.CLIENT} <= names.keys()
     assert names["n2"] == layout.address_of("n2")
@@ -124,7 +124,7 @@ def ask(request: bytes) -> dict[str, Any]:
     ours, theirs = socket.socketpair()
     with ours:
         ours.sendall(request)
-        warden.answer(theirs, {"add": lambda a, b: {"sum": a + b}})
+        supervisor.answer(theirs, {"add": lambda a, b: {"sum": a + b}})
         with ours.makefile() as stream:
             reply: dict[str, Any] = json.loads(stream.readline())
     return reply
@@ -172,7 +172,7 @@ def test_the_fence_agent_asks_and_reports(
             heard.append(json.loads(stream.readline()))
             connection.sendall(json.dumps(reply).encode() + b"\n")
 
-    with warden.listen(tmp_path / "fence.sock") as listener:
+    with supervisor.listen(tmp_path / "fence.sock") as listener:
         server = threading.Thread(target=serve, args=(listener,))
         server.start()
         assert agent.main() == code
@@ -220,13 +220,13 @@ def test_the_record_of_actions_is_read_in_order(tmp_path: Path) -> None:
         nodes = ("n1", "n2")
 
         def path(self, node: str, inside: str) -> Path:
-            assert inside == floors.ACTIONS_LOG
+            assert inside == baselines.ACTIONS_LOG
             return tmp_path / node
 
     (tmp_path / "n1").write_text("floor promote begin 20\nfloor promote end 30 0\nother start begin 1\n")
     (tmp_path / "n2").write_text("floor pre-promote begin 10\ntorn\n")
     lab: Any = Recorded()
-    found = [(event.node, event.action, event.edge, event.code) for event in floors.events(lab, "floor", 10)]
+    found = [(event.node, event.action, event.edge, event.code) for event in baselines.events(lab, "floor", 10)]
     assert found == [
         ("n2", "pre-promote", "begin", None),
         ("n1", "promote", "begin", None),

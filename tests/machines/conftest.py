@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from lab import LabError
-from machines.playing import Machines
+from machines.scenarios import Machines
 
 FIGURES: list[str] = []
 

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from lab import LabError, layout
 from machines import image
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 STORE_SIZE = "320M"  # XFS takes no less than 300
 FENCE_PORTS_FROM = 4440  # as in guest/usr/sbin/fence_hypervisor
@@ -96,7 +96,7 @@ class Machine:
         """Commands of QEMU's monitor. Returns the last one's result."""
         for command in commands:
             self._monitor.sendall(json.dumps({"execute": command}).encode())
-            answer = self._answers.get(timeout=PATIENCE_S)
+            answer = self._answers.get(timeout=HANG_TIMEOUT_S)
             if "error" in answer:
                 raise LabError(f"{self.node}: {command}: {answer['error']}")
         return answer["return"]

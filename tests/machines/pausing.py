@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import time
 
-from machines.playing import FENCED, Machines
+from machines.scenarios import FENCED, Machines
 
 VALUE = "written alone"
 
@@ -15,12 +15,12 @@ def outlive(cluster: Machines, paused: str, other: str) -> float:
     room, began = cluster.lab, time.monotonic()
     cluster.operator("foodctl", "put", "pause", "before")
     room.machines[paused].order("stop")
-    room.wait_said(FENCED, began, other)
+    room.wait_for_journal(FENCED, began, other)
     cluster.operator("foodctl", "--timeout", "120", "put", "pause", VALUE, node=other)
     room.kill(other)
     resumed = time.monotonic()
     room.machines[paused].order("cont")
-    room.wait_said(FENCED, resumed, paused)
+    room.wait_for_journal(FENCED, resumed, paused)
     return resumed
 
 

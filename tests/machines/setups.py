@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from cluster import recipes
-from machines.playing import Machines
-from machines.room import Room
+from machines.scenarios import Machines
+from machines.vm_lab import VmLab
 
 RELEASE = "5bac40c"
 SHARED_DISK = "/dev/vdc"
@@ -19,7 +19,7 @@ TOKEN_MS, WATCHDOG_S = 5_000, 15
 CROWDED = "isolation_ms=10000 watchdog_ms=30000"
 
 
-def start_cluster(room: Room, *services: str) -> None:
+def start_cluster(room: VmLab, *services: str) -> None:
     """`pcs cluster setup` would hand these files out through pcsd, which takes minutes to start here."""
     conf, nodes = "/etc/corosync/corosync.conf", [f"{node} addr={room.address(node)}" for node in room.nodes]
     setup = f"pcs cluster setup machines {' '.join(nodes)} totem token={TOKEN_MS} --corosync_conf {conf} --overwrite"
@@ -32,13 +32,13 @@ def start_cluster(room: Room, *services: str) -> None:
     room.wait_online()
 
 
-def configure_sbd(room: Room, **settings: object) -> None:
+def configure_sbd(room: VmLab, **settings: object) -> None:
     lines = "".join(f"SBD_{name}={value}\n" for name, value in {"WATCHDOG_TIMEOUT": WATCHDOG_S, **settings}.items())
     for node in room.nodes:
         room.sh(node, "cat >>/etc/default/sbd", input=lines)
 
 
-def with_food(room: Room, *commands: str) -> Machines:
+def with_food(room: VmLab, *commands: str) -> Machines:
     cluster = Machines(room)
     for command in commands:
         cluster.operator("sh", "-ec", command)
@@ -54,14 +54,14 @@ def recipe_for_two() -> list[str]:
 
 @contextlib.contextmanager
 def two_with_power_fencing(directory: Path, commit: str = "") -> Iterator[Machines]:
-    with Room(directory, 2, commit) as room:
+    with VmLab(directory, 2, commit) as room:
         start_cluster(room)
         yield with_food(room, "pcs stonith create power fence_hypervisor pcmk_host_list='n1 n2'", *recipe_for_two())
 
 
 @contextlib.contextmanager
 def two_with_a_shared_disk(directory: Path) -> Iterator[Machines]:
-    with Room(directory, 2) as room:
+    with VmLab(directory, 2) as room:
         room.sh("n1", f"sbd -d {SHARED_DISK} -1 {WATCHDOG_S} -4 {2 * WATCHDOG_S} create")
         configure_sbd(room, DEVICE=SHARED_DISK, DELAY_START="yes")
         start_cluster(room, "sbd")
@@ -72,7 +72,7 @@ def two_with_a_shared_disk(directory: Path) -> Iterator[Machines]:
 
 @contextlib.contextmanager
 def two_and_a_small_third(directory: Path) -> Iterator[Machines]:
-    with Room(directory, 3) as room:
+    with VmLab(directory, 3) as room:
         configure_sbd(room)
         start_cluster(room, "sbd")
         third = (line.replace("=10s", f"={2 * WATCHDOG_S}s") for line in recipes.shell("third-machine.pcs.sh"))

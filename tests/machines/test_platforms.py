@@ -9,8 +9,8 @@ import subprocess
 import pytest
 from lab import layout
 from machines import image
-from machines.playing import DOCTOR_S
-from machines.room import Room
+from machines.scenarios import DOCTOR_S
+from machines.vm_lab import VmLab
 from support.paths import ROOT
 
 NODE = "n1"
@@ -66,7 +66,7 @@ FINDINGS = {"fapolicyd", "firewall", "sbd-ignored-file", "sbd-no-start-delay"}
 
 @pytest.fixture
 def room(tmp_path):
-    with Room(tmp_path, 2, absent=["n2"]) as found:
+    with VmLab(tmp_path, 2, absent=["n2"]) as found:
         yield found
 
 
@@ -77,7 +77,7 @@ def harden(room):
     subprocess.run(room.argv(NODE, ["sh", "-c", "mkdir checkout && tar -xC checkout"]), input=checkout, check=True)
     for script in ("dpkg --remove food", VIRTUAL_ENVIRONMENT, FIREWALLD, FAPOLICYD, SBD_IN_THE_OTHER_FILE):
         room.sh(NODE, script)
-    room.wait_said("Starting to listen for events", 0, NODE)
+    room.wait_for_journal("Starting to listen for events", 0, NODE)
 
 
 def trust(room, command, module):

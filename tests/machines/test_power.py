@@ -4,7 +4,7 @@ import time
 
 import pytest
 from machines import pausing
-from machines.playing import FENCED, FENCING, GONE, RESET
+from machines.scenarios import FENCED, FENCING, GONE, RESET
 from machines.setups import two_with_power_fencing
 
 from food.daemon.ticks import GONE_MS
@@ -22,7 +22,7 @@ def shut_down(cluster, verb, *nodes):
     began = time.monotonic()
     for node in nodes:
         cluster.lab.run(node, ["systemctl", verb], check=False)  # ssh may end first
-    return max(cluster.lab.wait_said(GONE, began, node).at for node in nodes)
+    return max(cluster.lab.wait_for_journal(GONE, began, node).at for node in nodes)
 
 
 def panic(cluster, *nodes):
@@ -30,7 +30,7 @@ def panic(cluster, *nodes):
     for node in nodes:
         cluster.lab.sh(node, PANIC)
     for node in nodes:
-        cluster.lab.wait_said("Kernel panic", began, node)
+        cluster.lab.wait_for_journal("Kernel panic", began, node)
 
 
 def crash(cluster, how, *nodes):
@@ -50,8 +50,8 @@ def test_one_is_shut_down(cluster, figure, verb, role):
         began = time.monotonic()
         gone = shut_down(cluster, verb, node)
         if role == "primary":  # Pacemaker lets a node go once it is stopped there, and promotes meanwhile
-            assert cluster.lab.wait_said("role: primary -> backup", began, node).at < gone
-            leads = cluster.lab.wait_said("role: candidate -> primary", began, other).at
+            assert cluster.lab.wait_for_journal("role: primary -> backup", began, node).at < gone
+            leads = cluster.lab.wait_for_journal("role: candidate -> primary", began, other).at
             figure("the other one leads before it has gone", gone - leads)
         cluster.wait_written(load, gone)
         figure("no write", load.gap_ms(began) / 1000)
@@ -76,7 +76,9 @@ def test_both_are_switched_off_and_only_one_starts(cluster):
         gone = shut_down(cluster, "poweroff", last)
         cluster.lab.start(last)
         cluster.lab.wait_booted(last)
-        cluster.lab.wait_said("pacemaker-controld.*(Fencing and resource management disabled|S_IDLE)", gone, last)
+        cluster.lab.wait_for_journal(
+            "pacemaker-controld.*(Fencing and resource management disabled|S_IDLE)", gone, last
+        )
         assert not load.acknowledged(gone)
         cluster.operator("pcs", "quorum", "unblock", "--force", node=last)
         cluster.wait_written(load, gone)
@@ -90,11 +92,11 @@ def test_one_crashes(cluster, figure, how, role):
     with cluster.writing(writers=5, rate=5) as load:
         began = time.monotonic()
         crash(cluster, how, node)
-        reported = cluster.lab.wait_said(FENCED, began).at
+        reported = cluster.lab.wait_for_journal(FENCED, began).at
         written = cluster.wait_written(load, reported)
         figure("until the report of the fencing", reported - began)
         figure("from there until a write", written - reported)
-    assert {line.node for line in cluster.lab.said(RESET, began)} == {node}
+    assert {line.node for line in cluster.lab.journal_matches(RESET, began)} == {node}
 
 
 @pytest.mark.parametrize("how", ["reset", "panic"])
@@ -124,10 +126,12 @@ def test_the_oom_killer_strikes_on_the_primary(cluster, victim):
     with cluster.writing():
         began = time.monotonic()
         cluster.lab.sh(primary, f"echo 1000 >/proc/{pid}/oom_score_adj; echo f >/proc/sysrq-trigger")
-        cluster.lab.wait_said(f"Out of memory: Killed process {pid} ", began, primary)
+        cluster.lab.wait_for_journal(f"Out of memory: Killed process {pid} ", began, primary)
         cluster.wait_primary_not(primary)
     if victim == "daemon":
-        assert not cluster.lab.said(FENCING, began) and not cluster.lab.said("Stopping pacemaker", began)
+        assert not cluster.lab.journal_matches(FENCING, began) and not cluster.lab.journal_matches(
+            "Stopping pacemaker", began
+        )
 
 
 @pytest.mark.parametrize("node", ["n1", "n2"], ids=["ext4", "xfs"])
@@ -138,10 +142,10 @@ def test_a_disk_fills_up(cluster, node):
     with cluster.writing("--shared"):
         began = time.monotonic()
         cluster.lab.sh(node, fill)
-        cluster.lab.wait_said("(?i)food.*(no space|disk is full)", began, node)
+        cluster.lab.wait_for_journal("(?i)food.*(no space|disk is full)", began, node)
         cluster.wait(lambda: cluster.lab.run(node, ["foodctl", "check"], check=False).returncode, "a warning")
         cluster.lab.sh(node, f"rm {STORE}/filler")
-    assert not cluster.lab.said(FENCING, began)
+    assert not cluster.lab.journal_matches(FENCING, began)
 
 
 def test_the_store_turns_read_only(cluster):
@@ -151,9 +155,9 @@ def test_the_store_turns_read_only(cluster):
         cluster.lab.sh("n1", f"mount -o remount,errors=remount-ro {STORE}; echo 1 >/sys/fs/ext4/vdb/trigger_fs_error")
         cluster.wait_alone("n2")
         cluster.wait_written(load, time.monotonic())
-        cluster.lab.wait_said("start failed: .*see dmesg", began, "n1")
+        cluster.lab.wait_for_journal("start failed: .*see dmesg", began, "n1")
         shut_down(cluster, "reboot", "n1")
-    assert not cluster.lab.said(FENCING, began)
+    assert not cluster.lab.journal_matches(FENCING, began)
 
 
 def test_the_store_is_mounted_late(cluster):
@@ -161,11 +165,11 @@ def test_the_store_is_mounted_late(cluster):
     with cluster.writing():
         cluster.lab.sh(backup, "touch /etc/store-comes-late")
         gone = shut_down(cluster, "reboot", backup)
-        cluster.lab.wait_said("Result of start operation for food", gone, backup)
+        cluster.lab.wait_for_journal("Result of start operation for food", gone, backup)
         cluster.lab.wait_booted(backup)
         assert not cluster.lab.sh(backup, f"find {STORE} -type f"), "a second store"
         cluster.lab.sh(backup, f"rm /etc/store-comes-late; mount /dev/vdb {STORE}")
-    assert not cluster.lab.said(FENCING, gone)
+    assert not cluster.lab.journal_matches(FENCING, gone)
 
 
 def tool_s(cluster, node):

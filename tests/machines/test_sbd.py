@@ -5,7 +5,7 @@ import os
 import time
 
 import pytest
-from machines.playing import DOCTOR_S, FENCED, RESET
+from machines.scenarios import DOCTOR_S, FENCED, RESET
 from machines.setups import two_with_a_shared_disk
 
 SETUP = two_with_a_shared_disk
@@ -20,10 +20,10 @@ def test_the_primary_wins_the_fence_race(cluster):
     primary, backup = cluster.roles()
     with cluster.writing() as load:
         began = time.monotonic()
-        cluster.lab.part(primary, backup)
-        cluster.wait_written(load, cluster.lab.wait_said(FENCED, began, primary).at)
+        cluster.lab.partition(primary, backup)
+        cluster.wait_written(load, cluster.lab.wait_for_journal(FENCED, began, primary).at)
         cluster.lab.heal()
-    assert {line.node for line in cluster.lab.said(RESET, began)} == {backup}
+    assert {line.node for line in cluster.lab.journal_matches(RESET, began)} == {backup}
 
 
 def test_the_primary_fences_itself(cluster, figure):
@@ -31,10 +31,10 @@ def test_the_primary_fences_itself(cluster, figure):
     with cluster.writing() as load:
         began = time.monotonic()
         cluster.lab.sh(primary, "pkill -STOP -x sbd")
-        cluster.lab.wait_said("emulator: WATCHDOG", began, primary)
-        reported = cluster.lab.wait_said(FENCED, began, backup).at
+        cluster.lab.wait_for_journal("emulator: WATCHDOG", began, primary)
+        reported = cluster.lab.wait_for_journal(FENCED, began, backup).at
         figure("from the report of the fencing until a write", cluster.wait_written(load, reported) - reported)
-    assert {line.node for line in cluster.lab.said(RESET, began)} == {primary}
+    assert {line.node for line in cluster.lab.journal_matches(RESET, began)} == {primary}
 
 
 @pytest.mark.parametrize("number", range(1, POWER_CUTS + 1))
@@ -47,8 +47,8 @@ def test_the_primary_loses_power(cluster, figure, number):
     with cluster.writing(writers=1, rate=5) as load:
         began = time.monotonic()
         cluster.lab.kill(primary)
-        cluster.wait_written(load, cluster.lab.wait_said(FENCED, began, backup).at)
+        cluster.wait_written(load, cluster.lab.wait_for_journal(FENCED, began, backup).at)
         gap_s = load.gap_ms(began) / 1000
         figure(f"{primary} lost, the doctor estimates {estimate['seconds']:.1f} s, write gap", gap_s)
         cluster.lab.start(primary)
-    assert {line.node for line in cluster.lab.said(RESET, began)} == {primary}
+    assert {line.node for line in cluster.lab.journal_matches(RESET, began)} == {primary}

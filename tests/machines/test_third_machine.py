@@ -3,7 +3,7 @@
 import time
 
 import pytest
-from machines.playing import FENCED, PROMOTED, RESET
+from machines.scenarios import FENCED, PROMOTED, RESET
 from machines.setups import two_and_a_small_third
 
 SETUP = two_and_a_small_third
@@ -27,7 +27,7 @@ def test_a_third_that_stands_still_holds_up_no_write(cluster, figure):
     figure("writes", usual, "a second")
     figure("while the third stands still", meanwhile, "a second")
     assert meanwhile > usual / 2
-    assert not cluster.lab.said(PROMOTED, began)
+    assert not cluster.lab.journal_matches(PROMOTED, began)
 
 
 @pytest.mark.parametrize("role", ["primary", "backup", "third"])
@@ -36,11 +36,11 @@ def test_one_is_reset(cluster, figure, role):
     with cluster.writing() as load:
         began = time.monotonic()
         cluster.lab.reset(node)
-        reported = cluster.lab.wait_said(FENCED, began).at
+        reported = cluster.lab.wait_for_journal(FENCED, began).at
         figure("from the report of the fencing until a write", cluster.wait_written(load, reported) - reported)
         figure("no write", load.gap_ms(began) / 1000)
-    assert {line.node for line in cluster.lab.said(RESET, began)} == {node}
-    assert not cluster.lab.said(PROMOTED, 0, THIRD)
+    assert {line.node for line in cluster.lab.journal_matches(RESET, began)} == {node}
+    assert not cluster.lab.journal_matches(PROMOTED, 0, THIRD)
 
 
 def test_the_primary_dies_while_only_it_and_the_third_have_the_newest_writes(cluster):
@@ -56,7 +56,7 @@ def test_the_primary_dies_while_only_it_and_the_third_have_the_newest_writes(clu
         cluster.wait_written(load, died)
         assert cluster.wait_primary_not(primary) == backup
         cluster.lab.start(primary)
-    assert not cluster.lab.said(PROMOTED, 0, THIRD)
+    assert not cluster.lab.journal_matches(PROMOTED, 0, THIRD)
 
 
 def test_the_last_node_resets_itself_and_serves_once_a_second_one_is_back(cluster):
@@ -64,7 +64,7 @@ def test_the_last_node_resets_itself_and_serves_once_a_second_one_is_back(cluste
     with cluster.writing() as load:
         began = time.monotonic()
         cluster.lab.kill(other, THIRD)
-        cluster.lab.wait_said(RESET, began, last)
+        cluster.lab.wait_for_journal(RESET, began, last)
         cluster.lab.start(other)
         cluster.wait_written(load, time.monotonic())
         cluster.lab.start(THIRD)

@@ -24,7 +24,7 @@ import pytest
 from support.agent_node import HOUR, PYTHON, AgentNode
 from support.marks import only_long
 from support.paths import AGENT, SUPPORT
-from support.waiting import HOUR_S, PATIENCE_MS, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, HOUR_S, eventually
 
 from agent import command_line, ocf, parameters, processes, workarounds
 from food.guardian import locks
@@ -90,7 +90,7 @@ def test_a_guardian_whose_start_was_killed_does_not_come_up(node: AgentNode) -> 
     os.close(reading)  # the agent's end
     with subprocess.Popen(words, env=node.environment, stderr=writing) as guardian:
         os.close(writing)
-        assert guardian.wait(PATIENCE_S)
+        assert guardian.wait(HANG_TIMEOUT_S)
     assert node.pid(locks.GUARDIAN_LOCK) is None and node.pid(locks.DAEMON_LOCK) is None
     assert not (node.run_dir / "attributes").exists()
 
@@ -115,10 +115,10 @@ def test_monitor_of_a_killed_daemon_says_why(node: AgentNode) -> None:
 
 def test_a_monitor_does_not_fail_a_dead_primary_whose_role_is_being_moved(node: AgentNode) -> None:
     """After a failed monitor, Pacemaker would restart it first and promote another node only then."""
-    node.set_constants({"keepers.failure_report.ROLE_MOVE_LIMIT_S": HOUR_S})
+    node.set_constants({"controllers.failure_report.ROLE_MOVE_LIMIT_S": HOUR_S})
     node.count_waits()
     assert node("start", OCF_RESKEY_watchdog_ms="1000") == 0
-    node.say(node.tools.n2_could_go_on())
+    node.say(node.cli.n2_could_go_on())
     node.take_role("primary")
     node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
     recurring = {"OCF_RESKEY_CRM_meta_interval": "10000"}
@@ -127,7 +127,7 @@ def test_a_monitor_does_not_fail_a_dead_primary_whose_role_is_being_moved(node: 
     assert node("monitor") == 7, "a probe"
     assert node("demote") == 0
     assert node("monitor", **recurring) == 7, "no other node has a score, so there is no promote to wait for"
-    cib, hangs = node.tools.directory / "output.cibadmin", node.tools.directory / "hang.cibadmin"
+    cib, hangs = node.cli.directory / "output.cibadmin", node.cli.directory / "hang.cibadmin"
     cib.write_text('<nvpair name="master-food" value="100"/>')
     assert node("monitor", **recurring) == 0, "a throttled Pacemaker has not begun the promote yet"
     cib.write_text('<nvpair name="master-food" value="100"/> <lrm_rsc_op operation="promote"/>')
@@ -178,7 +178,7 @@ def test_a_monitor_fails_a_dead_primary_whose_role_did_not_move(node: AgentNode)
     assert node("start") == 0
     node.take_role("primary")
     node.kill(locks.DAEMON_LOCK)
-    eventually("it is reported", lambda: node.tools.calls("crm_resource --fail"))
+    eventually("it is reported", lambda: node.cli.calls("crm_resource --fail"))
     assert node("monitor", OCF_RESKEY_CRM_meta_interval="10000") == 7
     assert "killed by signal 9" in node.reason
 
@@ -210,7 +210,7 @@ def test_a_start_gives_a_slow_daemon_more_time_with_each_request(node: AgentNode
     with subprocess.Popen([*node.program, "start"], env=node.environment) as start:
         eventually("a request", given_ms)
         node.replies()
-        assert start.wait(PATIENCE_S) == 0
+        assert start.wait(HANG_TIMEOUT_S) == 0
     assert given_ms()[-1] >= 2 * given_ms()[0]
 
 
@@ -232,7 +232,7 @@ def test_a_start_whose_daemon_stands_still_starts_another(node: AgentNode) -> No
     """After a start that failed, Pacemaker would start no food on this node until an operator's cleanup."""
     node.run_dir.mkdir(parents=True)
     node.replies(monitor=None)
-    node.say(node.tools.n2_could_go_on(), {"role": "backup"})
+    node.say(node.cli.n2_could_go_on(), {"role": "backup"})
 
     def stop_the_first() -> None:
         eventually("a request", lambda: (node.run_dir / "control.sock").exists() and node.asked("monitor"))
@@ -290,35 +290,35 @@ def test_stop_kills_what_does_not_end(node: AgentNode) -> None:
 def test_stop_removes_the_score_that_a_killed_guardian_left(node: AgentNode) -> None:
     assert node("start") == 0
     node.say({"order": 1, "score": 100, "why": "test"})
-    eventually("score", lambda: node.tools.score == "100")
+    eventually("score", lambda: node.cli.score == "100")
     node.kill(locks.GUARDIAN_LOCK)
     eventually("daemon gone", lambda: node.pid(locks.DAEMON_LOCK) is None)
     assert node("monitor") == 7 and "killed?" in node.reason
     assert node("stop") == 0
-    assert node.tools.score is None
+    assert node.cli.score is None
 
 
 @pytest.mark.parametrize("healed", [True, False])
 def test_a_stop_tries_again_what_could_not_be_cleared_and_says_what_may_be_left(node: AgentNode, healed: bool) -> None:
     assert node("start") == 0
     node.say({"order": 1, "score": 100, "why": "test"})
-    eventually("score", lambda: node.tools.score == "100")
+    eventually("score", lambda: node.cli.score == "100")
     node.kill(locks.GUARDIAN_LOCK)
-    broken = node.tools.directory / "fail.crm_master"
+    broken = node.cli.directory / "fail.crm_master"
     broken.write_text("attrd does not answer")
 
     def heal() -> None:
-        eventually("a second try", lambda: len(node.tools.calls("crm_master", "-D")) > before + 1)
+        eventually("a second try", lambda: len(node.cli.calls("crm_master", "-D")) > before + 1)
         broken.unlink()
 
-    before = len(node.tools.calls("crm_master", "-D"))
+    before = len(node.cli.calls("crm_master", "-D"))
     if healed:
         threading.Thread(target=heal).start()
     node.count_waits()
     timeout_s = 60 if healed else 3
     assert node("stop", OCF_RESKEY_CRM_meta_timeout=f"{timeout_s}000") == 0
     assert node.waited_s < timeout_s
-    assert (node.tools.score is None) == healed
+    assert (node.cli.score is None) == healed
     assert ("score and attributes may be left" in node.errors) != healed
 
 
@@ -352,7 +352,7 @@ def test_promote_notices_a_death_before_its_budget_ends(node: AgentNode) -> None
     process = subprocess.Popen(argv, env=node.environment | HOUR, stderr=subprocess.PIPE, text=True)
     eventually("asked", lambda: node.asked("promote"))
     node.kill(locks.DAEMON_LOCK)
-    assert process.wait(PATIENCE_S) == 7
+    assert process.wait(HANG_TIMEOUT_S) == 7
     assert process.stderr is not None
     assert "killed by signal 9" in process.stderr.read()
     process.stderr.close()
@@ -433,7 +433,7 @@ def test_requests_are_those_of_the_golden_file(node: AgentNode) -> None:
         assert node(action, **environment) == 0
         frames = eventually("asked", lambda a=action, b=before: node.asked(a.split("-")[0])[b:])
         request = msgpack.unpackb(frames[0])
-        assert 0 < request["timeout_ms"] <= PATIENCE_MS - 1_000
+        assert 0 < request["timeout_ms"] <= HANG_TIMEOUT_MS - 1_000
         found[name] = {"request": request | {"timeout_ms": 1000}}
         found[name]["hex"] = msgpack.packb(found[name]["request"]).hex()
     golden = json.loads(GOLDEN.read_text()) if GOLDEN.exists() else {}
@@ -467,7 +467,7 @@ def test_the_reasons_prefix_is_pacemakers(node: AgentNode) -> None:
 def test_an_unexpected_error_is_exit_code_1_with_a_reason(node: AgentNode) -> None:
     deep = node.directory / ("x" * 100)
     (deep / "food").mkdir(parents=True)
-    lock = locks.take(str(deep / "food" / locks.DAEMON_LOCK))  # the path is too long for a socket
+    lock = locks.acquire(str(deep / "food" / locks.DAEMON_LOCK))  # the path is too long for a socket
     assert node("monitor", FOOD_RUN_DIR=str(deep)) == 1
     os.close(lock)
     assert "agent, monitor: ZMQError" in node.reason

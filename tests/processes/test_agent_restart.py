@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from support.agent_node import AgentNode
 from support.marks import only_long
-from support.waiting import HOUR_S, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
 from food.guardian import locks
 
@@ -44,16 +44,16 @@ def wait_restarted(node: AgentNode) -> None:
 def test_a_demote_restarts_in_order_and_the_store_has_the_time_of_a_start_to_load(node: AgentNode) -> None:
     old = node.pid(locks.GUARDIAN_LOCK)
     node.say({"order": 1, "score": 100, "why": "test"})
-    eventually("score", lambda: node.tools.score == "100")
+    eventually("score", lambda: node.cli.score == "100")
     (node.run_dir / "loading").touch()
     assert node("demote", **NEW) == 0
-    assert node.pid(locks.GUARDIAN_LOCK) != old and node.tools.score is None, "or Pacemaker would promote it now"
+    assert node.pid(locks.GUARDIAN_LOCK) != old and node.cli.score is None, "or Pacemaker would promote it now"
     eventually("the new guardian", lambda: "9400" in of_guardian(node, "cmdline"))
     assert f"OCF_RESKEY_CRM_meta_timeout={START_MS}" in of_guardian(node, "environ")
     assert node("monitor", **MONITOR) == node("monitor", **NEW) == node("demote", **NEW) == 0
     with subprocess.Popen([*node.program, "promote"], env=node.environment | NEW) as promote:
         (node.run_dir / "loading").unlink()
-        assert promote.wait(PATIENCE_S) == 0
+        assert promote.wait(HANG_TIMEOUT_S) == 0
     wait_restarted(node)
 
 
@@ -71,9 +71,9 @@ def test_a_demote_whose_time_is_used_up_kills_nothing(node: AgentNode) -> None:
 
 def test_a_monitor_restarts_a_backup_unless_it_is_unmanaged_and_fails_a_primary(node: AgentNode) -> None:
     """Pacemaker compares no parameters of an instance whose last action was a demote."""
-    (node.tools.directory / "output.crm_resource").write_text("false\n")
+    (node.cli.directory / "output.crm_resource").write_text("false\n")
     assert node("monitor", **MONITOR) == 0 and "9300" in of_guardian(node, "cmdline") and not node.pid("restart.lock")
-    (node.tools.directory / "output.crm_resource").unlink()
+    (node.cli.directory / "output.crm_resource").unlink()
     node.replies(monitor={"v": 1, "rc": 8, "reason": ""})
     assert node("monitor", **MONITOR) == 1 and "it still runs with --port 9300" in node.reason
     assert node("monitor", **MONITOR | {"OCF_RESKEY_port": "9300"}, OCF_RESKEY_watchdog_ms="2000") == 8, "reloadable"

@@ -47,19 +47,19 @@ def test_a_monitor_gets_the_role_from_the_daemon_and_role_changes_fail(node):
     assert node("monitor", OCF_RESKEY_CRM_meta_on_node="") == 0 and not reports_fault(node), "not the cluster's agent"
     assert node("monitor") == node("monitor", **MONITOR) == 0
     eventually("the condition", lambda: reports_fault(node))
-    eventually("no score, because a promote would fail", lambda: node.tools.score is None)
+    eventually("no score, because a promote would fail", lambda: node.cli.score is None)
     assert node("promote") == 1 and "cannot use pyzmq and msgpack" in node.reason and "switch back" in node.reason
 
     node.program = working
     assert node("monitor", **MONITOR) == 0
-    eventually("the score", lambda: node.tools.score and not reports_fault(node))
+    eventually("the score", lambda: node.cli.score and not reports_fault(node))
     assert node("promote") == 0
 
     switch_python(node)
     assert node("monitor", **MONITOR) == 8
     eventually("the condition", lambda: reports_fault(node))
     assert node("demote") == 1, "the daemon has not confirmed it"
-    assert node("monitor", **MONITOR) == 8 and node.tools.score == "1000"
+    assert node("monitor", **MONITOR) == 8 and node.cli.score == "1000"
     assert node("stop") == 0
     assert node("demote") == 0 and node("monitor") == 7
     eventually("no process is left", lambda: not node.processes())

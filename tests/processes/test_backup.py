@@ -19,7 +19,7 @@ from support.waiting import eventually
 
 from food.client.client import Client
 from food.client.transaction import Put
-from food.foodctl.backups.file import About
+from food.foodctl.backups.file import BackupHeader
 from food.foodctl.backups.save import check
 from food.foodctl.command_line import main
 
@@ -32,7 +32,7 @@ def foodctl(node: Node, *words: str) -> int:
     return main(["--endpoints", node.endpoint, "--timeout", "60", *words])
 
 
-def content(file: Path) -> tuple[About, dict[bytes, tuple[bytes, int]]]:
+def content(file: Path) -> tuple[BackupHeader, dict[bytes, tuple[bytes, int]]]:
     with open(file, "rb") as data:
         about = check(data, file.name)
     rows = [json.loads(line) for line in file.read_text().splitlines()[1:-1]]

@@ -21,7 +21,7 @@ from support.daemons import Cluster
 from support.gateways import ETCDCTL_ENVIRONMENT, Gateway, gateways
 from support.marks import only_long, only_release
 from support.paths import ROOT
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 ETCD = "127.0.2.1:23792"
 PEER = "http://127.0.2.1:23793"
@@ -295,7 +295,7 @@ class Side:
         """By JSON, with the certificate of `client`."""
         tls = ssl.create_default_context(cafile=self.certificates / "ca.pem")
         tls.load_cert_chain(self.certificates / "client.pem", self.certificates / "client.key")
-        with closing(http.client.HTTPSConnection(self.with_tls, timeout=PATIENCE_S, context=tls)) as connection:
+        with closing(http.client.HTTPSConnection(self.with_tls, timeout=HANG_TIMEOUT_S, context=tls)) as connection:
             connection.request(verb, path, body)
             response = connection.getresponse()
             return response.status, response.read().decode()

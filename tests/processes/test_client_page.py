@@ -12,7 +12,7 @@ from typing import Any
 import zmq
 from support.daemons import Cluster, client, lead, report
 from support.paths import ROOT
-from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.shared.codec import pack, unpack
 
@@ -41,7 +41,7 @@ def test_the_exchange_is_what_daemons_answer(cluster: Cluster) -> None:
             if request[1] == "w" and request[2][0] == shown:
                 request[2][0] = session
             socket.send(frame_of(request))
-            assert socket.poll(PATIENCE_MS), f"no answer to {request}"
+            assert socket.poll(HANG_TIMEOUT_MS), f"no answer to {request}"
             answer = unpack(socket.recv(), 1 << 20)
             if not session:
                 session, answer[2] = answer[2], shown
@@ -119,7 +119,7 @@ def test_the_settings_are_always_new(cluster: Cluster) -> None:
 def test_the_work_is_done_once(cluster: Cluster) -> None:
     jobs = [f"letter {number}" for number in range(10)]
     with Program(cluster, PROGRAMS[3], *jobs) as adding:
-        assert adding.process.wait(PATIENCE_S) == 0
+        assert adding.process.wait(HANG_TIMEOUT_S) == 0
     with Program(cluster, PROGRAMS[3]) as one, Program(cluster, PROGRAMS[3]) as other, client(cluster) as food:
         eventually("no job is left", lambda: food.count("mail/") == 0)
         assert sorted((one.rest() + other.rest()).splitlines()) == [f"sending {job}" for job in jobs]

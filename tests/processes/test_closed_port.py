@@ -19,7 +19,7 @@ from support.paths import ROOT
 from support.real_node import ADDRESS, RealNode
 from support.waiting import eventually
 
-from food.foodctl.health import OK, judge
+from food.foodctl.health import OK, evaluate_status
 
 PORT, METRICS = 23_795, 23_796
 PUT = ("put", "lamp", "on")
@@ -68,8 +68,8 @@ def test_nobody_is_refused(local, tmp_path):
                     assert curl(place, user="nobody").startswith("curl: (")
             assert node.report()["revision"] == revision
         with node.client() as client:
-            eventually("the ends", lambda: judge(client.status()).figures.get("certificate_days") == 1)
-            assert judge(client.status()).level == OK
+            eventually("the ends", lambda: evaluate_status(client.status()).perfdata.get("certificate_days") == 1)
+            assert evaluate_status(client.status()).level == OK
         assert "is open" not in node.log
 
 

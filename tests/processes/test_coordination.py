@@ -20,7 +20,7 @@ import pytest
 from support.daemons import Cluster, client, lead, level
 from support.marks import only_long
 from support.paths import ROOT
-from support.waiting import HOUR_S, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
 from food import Client, Compacted, CompareFailed, Delete, Get, LeaseLost, Put, Taken, absent, aio
 from food.client.listing import Row
@@ -66,7 +66,7 @@ def test_a_watch_a_lease_and_an_election_go_on_through_a_failover(cluster: Clust
             food.put("job/last", str(number), only_if=term)
             if number == WRITES // 2:
                 fail_over(cluster)
-        watching.join(PATIENCE_S)
+        watching.join(HANG_TIMEOUT_S)
         assert seen == [str(number) for number in range(WRITES)], "each change once, in order"
         assert term.held and lease.held
     with client(cluster, "n2", "n3") as food:
@@ -77,7 +77,7 @@ def test_a_watch_a_lease_and_an_election_go_on_through_a_failover(cluster: Clust
 @on_three_nodes
 def test_the_same_with_asyncio(cluster: Cluster) -> None:
     async def main() -> None:
-        async with aio.Client(cluster.endpoints, PATIENCE_S) as food, food.lease(ttl_s=600) as lease:
+        async with aio.Client(cluster.endpoints, HANG_TIMEOUT_S) as food, food.lease(ttl_s=600) as lease:
             _, revision = await food.snapshot("job/")
 
             async def watch() -> list[str]:
@@ -185,7 +185,7 @@ def test_who_deletes_the_leaders_key_ends_the_term(cluster: Cluster) -> None:
         terms = iter(food.elect("leader", "host1", lease))
         first = next(terms)
         food.delete("leader")
-        assert not first.wait(PATIENCE_S)
+        assert not first.wait(HANG_TIMEOUT_S)
         assert next(terms).token > first.token
 
 
@@ -273,7 +273,7 @@ def foodctl(cluster: Cluster, *words: str) -> subprocess.Popen[str]:
 def test_foodctl_runs_a_command_while_it_has_the_lock(cluster: Cluster) -> None:
     command = ["sh", "-c", "echo begin $FOOD_TOKEN; sleep 0.3; echo end; exit 7"]
     running = [foodctl(cluster, "lock", "--ttl", "600", "backup", "--", *command) for _ in range(3)]
-    outputs = [process.communicate(timeout=PATIENCE_S) for process in running]
+    outputs = [process.communicate(timeout=HANG_TIMEOUT_S) for process in running]
     assert [process.returncode for process in running] == [7, 7, 7], outputs
     assert len({out for out, _ in outputs}) == 3, "each has a token of its own"
     with client(cluster) as food:
@@ -288,10 +288,10 @@ def test_foodctl_frees_the_lock_when_it_is_ended_and_its_command_does_not_outliv
             pid = int(holder.stdout.readline())
             if number == signal.SIGTERM:
                 taken = foodctl(cluster, "--output", "json", "lock", "--wait", "0", "backup", "true")
-                out, _ = taken.communicate(timeout=PATIENCE_S)
+                out, _ = taken.communicate(timeout=HANG_TIMEOUT_S)
                 assert taken.returncode == 1 and "backup is taken by" in json.loads(out)["error"]
             holder.send_signal(number)
-            holder.communicate(timeout=PATIENCE_S)
+            holder.communicate(timeout=HANG_TIMEOUT_S)
             eventually("the command ends", lambda pid=pid: not os.path.exists(f"/proc/{pid}"))
             eventually("the lock is free", lambda: food.get("backup") is None)
 
@@ -305,7 +305,7 @@ def test_without_a_command_ctrl_c_is_the_usual_end(cluster: Cluster) -> None:
         assert shown["key"] == "backup" and watcher.stdout.readline().startswith(f"{shown['token']}  backup = ")
         for process in (holder, watcher):
             process.send_signal(signal.SIGINT)
-            assert (process.communicate(timeout=PATIENCE_S)[1], process.returncode) == ("", 0)
+            assert (process.communicate(timeout=HANG_TIMEOUT_S)[1], process.returncode) == ("", 0)
         assert food.get("backup") is None
 
 
@@ -319,7 +319,7 @@ def test_foodctl_elect_runs_the_command_again_after_a_lost_term(cluster: Cluster
         assert process.stdout.readline() == "up\n"
         assert eventually("the key", lambda: food.get("mailer")).text == "host1"
         process.send_signal(signal.SIGTERM)
-        assert "no longer elected" in process.communicate(timeout=PATIENCE_S)[1]
+        assert "no longer elected" in process.communicate(timeout=HANG_TIMEOUT_S)[1]
 
 
 def said(capsys: pytest.CaptureFixture[str], cluster: Cluster, *words: str, code: int = 0) -> Any:
@@ -358,5 +358,5 @@ def test_foodctl_txn_lease_and_watch(cluster: Cluster, capsys: pytest.CaptureFix
     assert "has ended" in said(capsys, cluster, "lease", "show", str(number), code=6)["error"]
     for wrong in (["--if", "lamp is on"], ["--then", "drop lamp"]):
         assert main(["txn", *wrong]) == 2
-    with Client(cluster.endpoints, PATIENCE_S) as food:
+    with Client(cluster.endpoints, HANG_TIMEOUT_S) as food:
         assert food.get("lamp") is None

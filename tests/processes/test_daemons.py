@@ -26,7 +26,7 @@ from support.long import SEED
 from support.marks import only_long
 from support.paths import ROOT, SUPPORT
 from support.tampering import tamper
-from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.errors import CompareFailed, FoodError
 from food.client.listing import Item, Row
@@ -136,7 +136,7 @@ def test_a_stopped_primary_neither_acknowledges_nor_serves_old_reads(cluster: Cl
             new = writer.put(b"key", b"new")
             n1.kill(signal.SIGCONT)
             answers: list[Any] = []
-            while len(answers) < 36 and asking.poll(PATIENCE_MS):
+            while len(answers) < 36 and asking.poll(HANG_TIMEOUT_MS):
                 answers.append(unpack(asking.recv(), 1000))
             assert len(answers) == 36
             assert {status for _, status, _ in answers} <= {"not_primary", "unknown", "no_quorum"}
@@ -151,7 +151,7 @@ def test_a_stopped_primary_neither_acknowledges_nor_serves_old_reads(cluster: Cl
 
 def test_a_primary_that_is_cut_off_neither_acknowledges_nor_serves_old_reads() -> None:
     """It does not know yet that there is another one."""
-    with Cluster(3, PORT, program=[str(SUPPORT / "cut_daemon.py")]) as cluster:
+    with Cluster(3, PORT, program=[str(SUPPORT / "partitioned_daemon.py")]) as cluster:
         cluster.promote("n1")
         n1 = cluster["n1"]
         with client(cluster) as writer:
@@ -166,7 +166,7 @@ def test_a_primary_that_is_cut_off_neither_acknowledges_nor_serves_old_reads() -
             write = [2, "w", pack([0, 0, 0, "put", b"key", b"lost"])]
             assert (ask(n1, write, within_ms=500) or [2, "nothing"])[1] in ("nothing", "unknown", "not_primary")
             assert (ask(n1, [3, "r", ["get", b"key"]]) or [3, "nothing"])[1] == "no_quorum"
-            eventually("n1 offers its role", lambda: any(order.get("if_replaceable") for order in n1.orders))
+            eventually("n1 offers its role", lambda: any(order.get("if_replaceable") for order in n1.guardian_requests))
             cut.unlink()
             eventually("n1 notices", lambda: n1.request("monitor")["rc"] == 9)
             assert n1.request("demote")["rc"] == 0
@@ -177,8 +177,8 @@ def test_a_primary_that_is_cut_off_neither_acknowledges_nor_serves_old_reads() -
 def test_a_deposed_primary_whose_role_stays_is_reported_as_failed(cluster: Cluster) -> None:
     cluster.promote("n2")  # as if Pacemaker's demote of n1 had been lost
     n1 = cluster["n1"]
-    eventually("n1 reports itself", lambda: any("fail" in order for order in n1.orders))
-    failure = next(order["fail"] for order in n1.orders if "fail" in order)
+    eventually("n1 reports itself", lambda: any("fail" in order for order in n1.guardian_requests))
+    failure = next(order["fail"] for order in n1.guardian_requests if "fail" in order)
     assert "superseded by n2" in failure
     assert n1.request("monitor")["rc"] == 9
 
@@ -258,7 +258,7 @@ def test_a_backup_killed_while_it_receives_a_snapshot_keeps_its_former_state() -
 
 
 def remembers(store: str, starts: int, found: Recovered) -> bool:
-    return store in found.remembers and found.remembers[store][0] == starts
+    return store in found.known_starts and found.known_starts[store][0] == starts
 
 
 def test_a_rolled_back_store_is_quarantined(cluster: Cluster) -> None:
@@ -276,7 +276,7 @@ def test_a_rolled_back_store_is_quarantined(cluster: Cluster) -> None:
     n3.data_dir.with_name("copy").rename(n3.data_dir)
     n3.start()
     assert n3.process
-    assert n3.process.wait(PATIENCE_S) == 1
+    assert n3.process.wait(HANG_TIMEOUT_S) == 1
     eventually("its reason", lambda: n3.exiting)
     assert "rolled back or copied" in (n3.exiting or "")
     n3.start()
@@ -297,7 +297,7 @@ def test_a_store_whose_state_was_tampered_with_is_outvoted(cluster: Cluster) -> 
         tamper(n3.data_dir / "food.db", b"key", b"wrong")
         n3.start()
         assert n3.process
-        assert n3.process.wait(PATIENCE_S) == 1
+        assert n3.process.wait(HANG_TIMEOUT_S) == 1
         eventually("its reason", lambda: n3.exiting)
         assert (n3.exiting or "").startswith("the state differs from that of n1, n2 at entry "), n3.exiting
         n3.start()
@@ -349,7 +349,7 @@ def test_a_daemon_ends_with_its_guardian(cluster: Cluster) -> None:
         node = cluster[name]
         assert node.process and node._pipe
         node._pipe.shutdown(socket.SHUT_RDWR)
-        assert node.process.wait(PATIENCE_S) == 1
+        assert node.process.wait(HANG_TIMEOUT_S) == 1
 
 
 def test_sigterm_ends_it_in_order(cluster: Cluster) -> None:
@@ -363,7 +363,7 @@ def test_sigterm_ends_it_in_order(cluster: Cluster) -> None:
 
 def test_python_without_assertions_is_refused() -> None:
     argv = [sys.executable, "-O", "-m", "food.daemon", "--guardian-fd", "3", "--lock-fd", "4"]
-    run = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_S)
+    run = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=HANG_TIMEOUT_S)
     assert run.returncode == 1 and "do not run it under python -O" in run.stderr
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from support.paths import ROOT
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Client, NoSpace, Unavailable
 from food.dev import main
@@ -38,7 +38,7 @@ def ended(process: subprocess.Popen[str]) -> Iterator[subprocess.Popen[str]]:
         yield process
     finally:
         process.terminate()
-        process.communicate(timeout=PATIENCE_S)
+        process.communicate(timeout=HANG_TIMEOUT_S)
 
 
 def processor_s(pid: int) -> float:
@@ -54,7 +54,7 @@ def test_clients_find_it_and_the_data_stays(tmp_path: Path) -> None:
         assert process.stdout
         assert process.stdout.readline() == (f"food dev: one node, data in {tmp_path}/data. Try: foodctl put lamp on\n")
         assert processor_s(process.pid) < 1, "on a machine that is not busy, it must be up in a second"
-        with Client(timeout_s=PATIENCE_S) as food:
+        with Client(timeout_s=HANG_TIMEOUT_S) as food:
             food.put("lamp", "on")
             with food.lease(ttl_s=600) as lease, food.lock("lock", lease) as term:
                 food.put("fenced", "x", only_if=term)
@@ -65,7 +65,7 @@ def test_clients_find_it_and_the_data_stays(tmp_path: Path) -> None:
         Client()
     with dev(tmp_path / "data") as process:
         assert process.stdout and process.stdout.readline()
-        with Client(timeout_s=PATIENCE_S) as food:
+        with Client(timeout_s=HANG_TIMEOUT_S) as food:
             row = food.get("lamp")
             assert row and row.text == "on"
 
@@ -79,7 +79,7 @@ def test_clients_of_etcd_are_served_as_well(tmp_path: Path) -> None:
             return subprocess.run(argv, capture_output=True, text=True, env=os.environ | {"ETCDCTL_API": "3"}).stdout
 
         eventually("etcdctl writes", lambda: put() == "OK\n")
-        with Client(timeout_s=PATIENCE_S) as food:
+        with Client(timeout_s=HANG_TIMEOUT_S) as food:
             row = food.get("lamp")
             assert row and row.text == "on"
 
@@ -93,7 +93,7 @@ def test_it_ends_with_an_error_if_the_etcd_port_cannot_be_served(tmp_path, monke
         assert "--etcd-port 23793: Address already in use: choose another port" in capsys.readouterr().err
         _, gateway = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
         os.kill(int(gateway), signal.SIGKILL)
-        assert process.wait(PATIENCE_S) == 1 and "the gateway has ended" in process.stderr.read()
+        assert process.wait(HANG_TIMEOUT_S) == 1 and "the gateway has ended" in process.stderr.read()
     monkeypatch.setitem(sys.modules, "hpack", None)
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "third"))
     assert main([str(tmp_path / "data"), "--etcd-port", "23793"]) == 1
@@ -131,7 +131,7 @@ def test_a_store_above_its_quota_opens_and_can_be_emptied(tmp_path: Path) -> Non
     for quota_mib in ("2", "1"):
         with dev(tmp_path / "data", "--quota-mib", quota_mib) as process:
             assert process.stdout and process.stdout.readline()
-            with Client(timeout_s=PATIENCE_S) as food:
+            with Client(timeout_s=HANG_TIMEOUT_S) as food:
                 if quota_mib == "2":
                     assert food.put("a", value) and food.put("b", value)
                 with pytest.raises(NoSpace, match=f"its quota is {quota_mib}.0 MiB, set by quota_mib"):

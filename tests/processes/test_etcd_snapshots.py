@@ -23,11 +23,11 @@ from support.long import size
 from support.marks import only_long, only_release
 from support.memory import Growth, mib
 from support.paths import ROOT
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Put
 from food.etcd_snapshot.reader import read
-from food.gateway.services.snapshots import AT_ONCE_MAX, UNREAD_S_MAX
+from food.gateway.services.snapshots import CONCURRENT_MAX, UNREAD_S_MAX
 
 ETCD, PEER = "127.0.2.1:23792", "http://127.0.2.1:23793"
 MEMBER = "--name=n1", "--data-dir=etcd", f"--initial-cluster=n1={PEER}", f"--initial-advertise-peer-urls={PEER}"
@@ -222,7 +222,7 @@ def test_clients_that_do_not_read_take_little_and_leave_nothing(alone, tmp_path)
     _, gateway = alone
     growth = Growth(gateway.process.pid)
     with unread_snapshot(gateway) as first, unread_snapshot(gateway):
-        assert len(makers(gateway)) == AT_ONCE_MAX
+        assert len(makers(gateway)) == CONCURRENT_MAX
         assert "making 2 snapshots already" in gateway.call("maintenance/snapshot")["message"]
         assert "header" in gateway.call("kv/put", key=b"k")
         os.kill(int(makers(gateway)[0]), signal.SIGKILL)
@@ -246,7 +246,7 @@ def is_running(pid):
 def test_a_client_that_never_reads_loses_its_place(alone):
     _, gateway = alone
     with unread_snapshot(gateway) as first, unread_snapshot(gateway):
-        eventually("the processes end", lambda: not makers(gateway), UNREAD_S_MAX + PATIENCE_S)
+        eventually("the processes end", lambda: not makers(gateway), UNREAD_S_MAX + HANG_TIMEOUT_S)
         with unread_snapshot(gateway):
             *_, last = first
     assert "its client read nothing" in json.loads(last)["error"]["message"]

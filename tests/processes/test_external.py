@@ -15,7 +15,7 @@ from support.agent_node import PYTHON, AgentNode
 from support.external_node import UNIT, ExternalNode
 from support.marks import only_long
 from support.paths import AGENT
-from support.waiting import HOUR_S, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
 from food.guardian import locks
 
@@ -50,7 +50,7 @@ def test_start_waits_for_a_unit_that_is_being_started(node: ExternalNode) -> Non
     process = subprocess.Popen([*PYTHON, str(AGENT), "start"], env=node.environment)
     time.sleep(0.5)
     node.enable()
-    assert process.wait(PATIENCE_S) == 0
+    assert process.wait(HANG_TIMEOUT_S) == 0
     assert node("monitor") == 0
 
 
@@ -62,8 +62,8 @@ def test_before_it_is_adopted_it_tells_pacemaker_nothing(unit: ExternalNode) -> 
     before = unit.pid(locks.DAEMON_LOCK)
     unit.kill(locks.DAEMON_LOCK)
     unit.up(before)
-    assert not unit.tools.calls("crm_master") and not unit.tools.calls("attrd_updater")
-    assert not unit.tools.calls("crm_resource")
+    assert not unit.cli.calls("crm_master") and not unit.cli.calls("attrd_updater")
+    assert not unit.cli.calls("crm_resource")
 
 
 def test_it_is_adopted_released_and_adopted_again(unit: ExternalNode) -> None:
@@ -72,17 +72,17 @@ def test_it_is_adopted_released_and_adopted_again(unit: ExternalNode) -> None:
     assert unit("monitor", **RECURRING) == 8
     with unit.client() as client:
         client.put(b"k", b"v")
-    eventually("attributes", lambda: unit.tools.calls("attrd_updater", "food-state", "-U"))
+    eventually("attributes", lambda: unit.cli.calls("attrd_updater", "food-state", "-U"))
     assert unit("stop") == 0, "without a demote before it"
-    assert unit.tools.score is None and unit.tools.calls("attrd_updater", "food-state", "-D")
+    assert unit.cli.score is None and unit.cli.calls("attrd_updater", "food-state", "-D")
     assert unit("monitor") == 7 and unit("stop") == 0
     assert unit.pids() == pids, "the daemon goes on"
     with unit.client() as client:
         row = client.get(b"k", stale=True)
         assert row and row.value == b"v"
-    calls = len(unit.tools.calls())
+    calls = len(unit.cli.calls())
     time.sleep(3)
-    assert all("cmapctl" in call for call in unit.tools.calls()[calls:]), "a released daemon tells Pacemaker nothing"
+    assert all("cmapctl" in call for call in unit.cli.calls()[calls:]), "a released daemon tells Pacemaker nothing"
     unit.promoted()
     assert unit("start") == 0 and unit("monitor") == 0, "a second start succeeds, and demotes"
     assert unit.pids() == pids
@@ -96,9 +96,9 @@ def test_an_adopted_daemon_has_the_resources_reloadable_parameters(node: Externa
     assert node("start", OCF_RESKEY_watchdog_ms="500000") == 0, node.errors
     assert node("reload-agent", **live) == 0 and not node.reason, node.reason
     before = node.pid(locks.DAEMON_LOCK)
-    eventually("a score", lambda: node.tools.score)
+    eventually("a score", lambda: node.cli.score)
     node.kill(locks.DAEMON_LOCK, signal.SIGSTOP)
-    eventually("the mark, after half of watchdog_ms", lambda: (node.tools.score or "").endswith("9"))
+    eventually("the mark, after half of watchdog_ms", lambda: (node.cli.score or "").endswith("9"))
     eventually("killed", lambda: node.pid(locks.DAEMON_LOCK) != before)  # there is no other node
     assert node("stop", **live) == 0
     node.up(before)
@@ -114,12 +114,12 @@ def test_an_adopted_daemon_has_the_resources_reloadable_parameters(node: Externa
 
 
 def test_a_dead_primarys_role_moves_and_the_next_start_adopts_its_successor(node: ExternalNode) -> None:
-    node.set_constants({"keepers.failure_report.ROLE_MOVE_LIMIT_S": HOUR_S, "reconciler.LEAVE_S": HOUR_S})
+    node.set_constants({"controllers.failure_report.ROLE_MOVE_LIMIT_S": HOUR_S, "reconciler.EXIT_DELAY_S": HOUR_S})
     node.enable()
     node.promoted()
     guardian, daemon = node.pids()
     node.kill(locks.DAEMON_LOCK)
-    eventually("the score is gone", lambda: node.tools.score is None)
+    eventually("the score is gone", lambda: node.cli.score is None)
     assert node("monitor", **RECURRING) == 8, "the role is being moved"
     assert node("demote") == 0
     assert node("monitor", **RECURRING) == 7
@@ -127,14 +127,14 @@ def test_a_dead_primarys_role_moves_and_the_next_start_adopts_its_successor(node
     assert node.pid(locks.GUARDIAN_LOCK) != guardian, "the stop ends it, so that the unit starts another"
     assert node("start") == 0, node.errors
     assert node.pid(locks.DAEMON_LOCK) != daemon and node("monitor") == 0
-    assert not node.tools.calls("--fail")
+    assert not node.cli.calls("--fail")
 
 
 def test_a_dead_backup_is_reported_and_a_start_without_a_stop_adopts_its_successor(unit: ExternalNode) -> None:
     assert unit("start") == 0
     before = unit.pids()
     unit.kill(locks.DAEMON_LOCK)
-    eventually("reported", lambda: unit.tools.calls("crm_resource --fail --resource food --node n1"))
+    eventually("reported", lambda: unit.cli.calls("crm_resource --fail --resource food --node n1"))
     assert unit("start") == 0, unit.errors
     assert not set(before) & set(unit.pids())
 
@@ -150,18 +150,18 @@ def test_a_suspended_daemon_does_not_delay_a_stop(node: ExternalNode) -> None:
     assert node("stop", OCF_RESKEY_CRM_meta_timeout="6000") == 0
     assert node.waited_s < 6
     node.up(before)
-    assert node("monitor") == 7 and node.tools.score is None
+    assert node("monitor") == 7 and node.cli.score is None
 
 
 def test_a_killed_guardians_score_is_gone_before_the_unit_starts_another(unit: ExternalNode) -> None:
     """Pacemaker promotes another node only then, so writes wait for it."""
     unit.promoted()
-    before, successors = unit.pids(), eventually("a successor", unit.successors)
+    before, successors = unit.pids(), eventually("a successor", unit.crash_reporters)
     guardian = before[0]
     assert guardian
     unit.hold(True)
     os.kill(guardian, signal.SIGKILL)
-    eventually("the score is gone", lambda: unit.tools.score is None)
+    eventually("the score is gone", lambda: unit.cli.score is None)
     assert unit.pid(locks.GUARDIAN_LOCK) in (None, *successors)
     unit.hold(False)
     unit.up(*before)
@@ -175,7 +175,7 @@ def test_a_start_waits_for_a_guardian_that_still_clears_up(unit: ExternalNode) -
     """Pacemaker starts the instance at once, without a stop. The new guardian first removes the score, and only then
     starts its daemon."""
     unit.promoted()
-    slow = unit.tools.directory / "slow.crm_master"
+    slow = unit.cli.directory / "slow.crm_master"
     slow.touch()
     guardian = unit.pid(locks.GUARDIAN_LOCK)
     assert guardian
@@ -187,10 +187,10 @@ def test_a_start_waits_for_a_guardian_that_still_clears_up(unit: ExternalNode) -
 def test_a_stop_removes_the_score_before_the_unit_starts_another_guardian(unit: ExternalNode) -> None:
     unit.promoted()
     unit.disable(signal.SIGKILL)
-    assert unit.tools.score == "1000"
+    assert unit.cli.score == "1000"
     assert unit("monitor") == 7 and "killed?" in unit.reason
     assert unit("stop") == 0
-    assert unit.tools.score is None
+    assert unit.cli.score is None
     unit.enable()
     assert unit("monitor") == 7
 
@@ -200,9 +200,9 @@ def test_a_reboot_forgets_the_adoption(unit: ExternalNode) -> None:
     unit.promoted()
     unit.disable(signal.SIGKILL)
     shutil.rmtree(unit.run_dir)
-    (unit.tools.directory / "score").unlink()
+    (unit.cli.directory / "score").unlink()
     unit.enable()
-    assert unit("monitor") == 7 and unit.tools.score is None
+    assert unit("monitor") == 7 and unit.cli.score is None
     unit.promoted()
 
 
@@ -218,7 +218,7 @@ def test_the_request_of_a_killed_start_does_not_count_after_a_stop(unit: Externa
     assert unit("stop") == 0
     unit.kill(locks.GUARDIAN_LOCK, signal.SIGCONT)
     time.sleep(1)
-    assert unit("monitor") == 7 and unit.tools.score is None
+    assert unit("monitor") == 7 and unit.cli.score is None
     assert not (unit.run_dir / "adopted").exists()
     assert unit("start") == 0, unit.errors
 
@@ -226,7 +226,7 @@ def test_the_request_of_a_killed_start_does_not_count_after_a_stop(unit: Externa
 def test_a_unit_that_is_stopped_under_a_resource_takes_its_score_away(unit: ExternalNode) -> None:
     unit.promoted()
     unit.disable()
-    assert unit.tools.score is None
+    assert unit.cli.score is None
     assert unit("monitor", **RECURRING) == 7 and "stopped from outside Pacemaker" in unit.reason
     assert unit("stop") == 0
 
@@ -289,7 +289,7 @@ def test_a_key_file_that_is_set_at_a_running_resource_is_named_before_the_next_s
     unit.promoted()
     before = unit.pids()
     assert unit("reload-agent", OCF_RESKEY_key_file="/secret") == 0
-    attribute = unit.tools.directory / "attribute.food-state"
+    attribute = unit.cli.directory / "attribute.food-state"
     text = "key_file is set and external is true"
     eventually("food-state says so", lambda: attribute.exists() and text in attribute.read_text())
     assert "food would not start again" in attribute.read_text()

@@ -21,10 +21,10 @@ import pytest
 from support.daemons import Cluster, ask, client, report
 from support.marks import only_long
 from support.paths import ROOT, SUPPORT
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
-from food.client.endpoints import listens
+from food.client.endpoints import is_listening
 from food.client.errors import Unavailable
 from food.foodctl import commands, endpoints
 from food.foodctl.command_line import main, parser
@@ -118,9 +118,9 @@ def test_the_socket_of_a_daemon_that_died_is_noticed(tmp_path: Path) -> None:
     with Cluster(1, PORT) as cluster:
         path = str(cluster["n1"].run_dir / "client.sock")
         cluster.promote("n1")
-        assert listens(path)
+        assert is_listening(path)
         cluster["n1"].kill()
-        assert os.path.exists(path) and not listens(path)
+        assert os.path.exists(path) and not is_listening(path)
 
 
 # --- --output json ---
@@ -183,7 +183,7 @@ def test_every_command_prints_json(
 ) -> None:
     known = {name for name, command in MANUAL["commands"](parser()) if not MANUAL["below"](command)}
     assert ASKED.keys() == known - {"doctor", "switchover"}  # which need Pacemaker: tests/cluster reads their JSON
-    monkeypatch.setattr(commands, "own_socket", lambda _: str(cluster["n1"].run_dir / "client.sock"))
+    monkeypatch.setattr(commands, "local_socket", lambda _: str(cluster["n1"].run_dir / "client.sock"))
     given = {"file": tmp_path / "backup"}
     for name, words in ASKED.items():
         endpoints = [] if name == "client-key" else ["--endpoints", ",".join(cluster.endpoints)]
@@ -330,7 +330,7 @@ def test_status_is_watched_until_ctrl_c(cluster: Cluster, terminal: bool) -> Non
             assert data, "foodctl has ended"
             seen += data
         process.send_signal(signal.SIGINT)
-        assert (process.communicate(timeout=PATIENCE_S)[1], process.returncode) == (b"", 0)
+        assert (process.communicate(timeout=HANG_TIMEOUT_S)[1], process.returncode) == (b"", 0)
     finally:
         process.kill()
         process.communicate()

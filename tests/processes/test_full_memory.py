@@ -14,7 +14,7 @@ from support.waiting import eventually
 from food import NoSpace, Put
 from food.core.memory_budget import MIB, MemoryBudget
 from food.core.state.growth import KEY_BYTES
-from food.foodctl.health import CRITICAL, WARNING, judge
+from food.foodctl.health import CRITICAL, WARNING, evaluate_status
 
 PORT, WRITERS = 19_310, 3
 FILLING_S = 600
@@ -81,7 +81,7 @@ def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
 
     def check():
         time.sleep(0.2)  # the daemons have enough to do
-        return judge(food.status())
+        return evaluate_status(food.status())
 
     budget, killed, peak = MemoryBudget.of(memory_mib * MIB), [], 0
     cluster = Cluster(3, PORT, ("-c", LIMITED.format(budget.memory)))
@@ -102,7 +102,7 @@ def test_writers_that_never_stop_kill_no_daemon(memory_mib, value_bytes):
             assert f"its quota is {budget.quota // MIB}.0 MiB, set by the memory of n" in writers.refused[0][1]
             cluster["n3"].start()
             killed.clear()
-            until("n3 has caught up", lambda: check().figures.get("in_sync") == 3)
+            until("n3 has caught up", lambda: check().perfdata.get("in_sync") == 3)
             until("it is critical", lambda: (found := check()).level == CRITICAL and "FULL" in found.text)
             full = len(writers.acknowledged)
             assert full == budget.quota // writers.batch_bytes == food.count() // writers.keys

@@ -20,7 +20,7 @@ from support.gateways import ETCDCTL_ENVIRONMENT, PORT, Endpoint, Follower, Gate
 from support.marks import only_long
 from support.paths import ROOT
 from support.real_node import ADDRESS, RealNode
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 ELSEWHERE = "192.0.2.1"  # an address that is not loopback, so clients need a certificate
 
@@ -42,7 +42,7 @@ def etcdctl(endpoint: str, *arguments: str, given: str = "", status: int = 0) ->
     environment = os.environ | ETCDCTL_ENVIRONMENT
     argv = ["etcdctl", f"--endpoints={endpoint}", *arguments]
     done = subprocess.run(
-        argv, input=given, capture_output=True, text=True, timeout=2 * PATIENCE_S, env=environment, check=False
+        argv, input=given, capture_output=True, text=True, timeout=2 * HANG_TIMEOUT_S, env=environment, check=False
     )
     assert done.returncode == status, done
     return done.stdout if status == 0 else done.stderr
@@ -102,7 +102,7 @@ assert [member.name for member in client.members] == ["n1", "n2", "n3"]
 
 def test_python_etcd3_is_a_client_of_food(nodes: dict[str, Gateway]) -> None:
     argv = ["/usr/bin/python3", "-c", PYTHON_ETCD3, nodes["n2"].endpoint]
-    done = subprocess.run(argv, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=HANG_TIMEOUT_S, check=False)
     assert done.returncode == 0, done.stderr
 
 

@@ -21,7 +21,7 @@ from support.gateways import Endpoint, Follower, Gateway, gateways, text
 from support.long import size
 from support.marks import only_long
 from support.memory import mib
-from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 FAILOVERS = size(0, 12, 50)
 WRITES_BETWEEN = 50
@@ -136,7 +136,7 @@ def key(number: int) -> bytes:
 def watch(gateway: Endpoint, numbers: Sequence[int]) -> list[socket.socket]:
     """Each watcher has a connection of its own, as programs on many machines have."""
     host, _, port = gateway.endpoint.partition(":")
-    opened = [socket.create_connection((host, int(port)), timeout=PATIENCE_S) for _ in numbers]
+    opened = [socket.create_connection((host, int(port)), timeout=HANG_TIMEOUT_S) for _ in numbers]
     for connection, number in zip(opened, numbers, strict=True):
         body = json.dumps({"create_request": {"key": b64encode(key(number)).decode()}}).encode()
         connection.sendall(b"POST /v3/watch HTTP/1.1\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
@@ -171,7 +171,7 @@ def test_ten_thousand_idle_watchers_take_bounded_memory_and_leave_the_role_alone
         assert not poll.poll(0), "a watcher heard something"
         number = WATCHERS // 2
         assert "header" in gateway.call("kv/put", key=key(number), value=b"x")
-        assert [found for found, _ in poll.poll(PATIENCE_MS)] == [watchers[number].fileno()]
+        assert [found for found, _ in poll.poll(HANG_TIMEOUT_MS)] == [watchers[number].fileno()]
         after, idle = report(node), mib(pid)
         assert (after["role"], after["epoch"]) == (before["role"], before["epoch"]) and before["role"] == "primary"
         assert idle < min(MEMORY_MIB_MAX, 1.2 * opened), (opened, idle)

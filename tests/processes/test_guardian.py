@@ -17,13 +17,13 @@ from typing import Any
 import pytest
 from faults.disk import shim
 from support.agent_node import setting
-from support.fake_tools import FakeTools, write_secret
+from support.fake_cli import FakeCli, write_secret
 from support.marks import only_long
 from support.paths import ROOT, SUPPORT
-from support.waiting import HOUR_S, PATIENCE_S, ended, eventually
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, ended, eventually
 
 from food.guardian import locks
-from food.guardian.gateway_process import BEATS_S_MAX
+from food.guardian.gateway_process import HEARTBEAT_TIMEOUT_S
 from food.shared.encryption_keys import INSECURE, derive
 
 DAEMON = SUPPORT / "fake_daemon.py"
@@ -33,7 +33,7 @@ class Guarded:
     """A guardian's directory, and the guardian."""
 
     def __init__(self, directory: Path) -> None:
-        self.tools = FakeTools(directory / "tools")
+        self.tools = FakeCli(directory / "tools")
         self.run_dir = directory / "run"
         self.arguments = ["--id", "food", "--run-dir", str(self.run_dir), "--data-dir", str(directory / "data")]
         self.secret = write_secret(directory / "secret")
@@ -96,7 +96,7 @@ class Guarded:
     def stop(self) -> int:
         assert self.process is not None
         self.process.terminate()
-        return self.process.wait(PATIENCE_S)
+        return self.process.wait(HANG_TIMEOUT_S)
 
     def close(self) -> None:
         if self.process is not None:
@@ -130,7 +130,7 @@ def test_own_address_replaces_only_this_nodes(guarded: Guarded) -> None:
 
 
 def test_the_daemon_is_told_a_changed_node_list(guarded: Guarded) -> None:
-    guarded.constants["keepers.corosync.READ_AGAIN_S"] = 0.2
+    guarded.constants["controllers.corosync.READ_AGAIN_S"] = 0.2
     guarded.up()
     nodes = guarded.tools.directory / "nodelist"
     more = "nodelist.node.2.name (str) = n3\nnodelist.node.2.ring0_addr (str) = 10.0.0.3\n"
@@ -169,7 +169,7 @@ def test_a_daemon_that_is_being_stopped_is_not_adopted(guarded: Guarded) -> None
 
 
 def test_a_killed_primary_loses_its_score_before_it_is_reported(guarded: Guarded) -> None:
-    guarded.constants["keepers.failure_report.ROLE_MOVE_LIMIT_S"] = HOUR_S
+    guarded.constants["controllers.failure_report.ROLE_MOVE_LIMIT_S"] = HOUR_S
     guarded.up("primary", 1000)
     os.kill(guarded.daemon_pid, signal.SIGKILL)
     eventually("score gone", lambda: guarded.tools.score is None)
@@ -194,8 +194,8 @@ def test_a_killed_primary_is_reported_after_another_has_had_time_to_be_promoted(
 
 
 def test_a_killed_backup_is_reported_at_once(guarded: Guarded) -> None:
-    limits = "ROLE_MOVE_LIMIT_S", "CANDIDATE_PATIENCE_S"
-    guarded.constants = {f"keepers.failure_report.{name}": HOUR_S for name in limits}
+    limits = "ROLE_MOVE_LIMIT_S", "CANDIDATE_DELAY_S"
+    guarded.constants = {f"controllers.failure_report.{name}": HOUR_S for name in limits}
     guarded.up()
     os.kill(guarded.daemon_pid, signal.SIGKILL)
     eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"))
@@ -231,7 +231,9 @@ def test_the_will_is_written_although_no_attribute_was_yet(guarded: Guarded) -> 
 
 
 def test_a_suspended_daemon_is_killed_and_the_reason_says_why(guarded: Guarded) -> None:
-    guarded.constants["keepers.stall.PATIENCE_S"] = HOUR_S  # which is for a daemon that no other can replace
+    guarded.constants["controllers.stall.EXTENDED_TIMEOUT_S"] = (
+        HOUR_S  # which is for a daemon that no other can replace
+    )
     guarded.up("backup", 100, "--watchdog-ms", "500")
     os.kill(guarded.daemon_pid, signal.SIGSTOP)
     eventually("failure", lambda: guarded.tools.calls("crm_resource --fail"))
@@ -239,7 +241,7 @@ def test_a_suspended_daemon_is_killed_and_the_reason_says_why(guarded: Guarded) 
 
 
 def test_a_suspended_daemon_is_spared_while_the_other_one_stands_still_too(guarded: Guarded) -> None:
-    guarded.constants["keepers.stall.PATIENCE_S"] = HOUR_S
+    guarded.constants["controllers.stall.EXTENDED_TIMEOUT_S"] = HOUR_S
     guarded.up("primary", 1000, "--watchdog-ms", "500")
     (guarded.tools.directory / "score.n2").write_text("99\n")
     pid = guarded.daemon_pid
@@ -275,7 +277,7 @@ def test_attributes_that_cannot_be_noted_are_set_once_they_can(guarded: Guarded)
 
 
 def test_a_hanging_tool_holds_nothing_up(guarded: Guarded) -> None:
-    guarded.constants["patience.USUAL_S"] = HOUR_S
+    guarded.constants["adaptive_timeout.BASE_TIMEOUT_S"] = HOUR_S
     guarded.up("primary", 1000, "--watchdog-ms", "500")
     (guarded.tools.directory / "hang.attrd_updater").touch()
     guarded.say({"order": 2, "attributes": {"food-state": "primary"}})
@@ -320,7 +322,7 @@ def test_what_a_killed_guardian_left_is_cleared(guarded: Guarded) -> None:
     eventually("attribute", lambda: guarded.tools.calls("attrd_updater", "food-state", "-U"))
     guarded.close()
     assert guarded.tools.score == "100"
-    assert guarded.start("--clear", "--node", "n1", "--port", "nonsense").wait(PATIENCE_S) == 0
+    assert guarded.start("--clear", "--node", "n1", "--port", "nonsense").wait(HANG_TIMEOUT_S) == 0
     assert guarded.tools.score is None
     assert guarded.tools.calls("attrd_updater", "food-state", "-D")
     assert not (guarded.run_dir / "attributes").exists()
@@ -331,12 +333,12 @@ def test_what_is_not_there_counts_as_cleared(guarded: Guarded) -> None:
         (guarded.tools.bin / tool).write_text("#!/bin/sh\nexit 105\n")
     guarded.run_dir.mkdir()
     (guarded.run_dir / "attributes").write_text("food-state")
-    assert guarded.start("--clear", "--node", "n1").wait(PATIENCE_S) == 0
+    assert guarded.start("--clear", "--node", "n1").wait(HANG_TIMEOUT_S) == 0
     assert not (guarded.run_dir / "attributes").exists()
 
 
 def test_a_tool_that_outlives_its_guardian_does_not_undo_the_clearing(guarded: Guarded) -> None:
-    guarded.constants["clearing.ORPHANS_LIMIT_S"] = HOUR_S
+    guarded.constants["cleanup.ORPHANS_LIMIT_S"] = HOUR_S
     slow = guarded.tools.directory / "slow.crm_master"
     guarded.up()
     slow.touch()
@@ -344,7 +346,7 @@ def test_a_tool_that_outlives_its_guardian_does_not_undo_the_clearing(guarded: G
     eventually("the tool at work", lambda: guarded.tools.calls("crm_master", "-v 20"))
     guarded.close()
     slow.unlink()
-    assert guarded.start("--clear", "--node", "n1").wait(PATIENCE_S) == 0
+    assert guarded.start("--clear", "--node", "n1").wait(HANG_TIMEOUT_S) == 0
     time.sleep(1.4)
     assert guarded.tools.score is None
 
@@ -359,20 +361,20 @@ def test_what_could_not_be_cleared_is_cleared_by_the_next_attempt(guarded: Guard
     broken.write_text("attrd does not answer")
     assert guarded.process
     guarded.process.terminate()
-    assert guarded.process.wait(PATIENCE_S) == 0
+    assert guarded.process.wait(HANG_TIMEOUT_S) == 0
     guarded.close()
     assert (guarded.run_dir / "attributes").read_text() == "food-state"
-    assert guarded.start("--clear", "--node", "n1").wait(PATIENCE_S) == 1
+    assert guarded.start("--clear", "--node", "n1").wait(HANG_TIMEOUT_S) == 1
     guarded.close()
     assert (guarded.run_dir / "attributes").exists()
     broken.unlink()
-    assert guarded.start("--clear", "--node", "n1").wait(PATIENCE_S) == 0
+    assert guarded.start("--clear", "--node", "n1").wait(HANG_TIMEOUT_S) == 0
     assert guarded.tools.calls("attrd_updater", "food-state", "-D")
     assert not (guarded.run_dir / "attributes").exists()
 
 
 def test_a_daemon_that_does_not_come_up_ends_the_guardian_with_its_reason(guarded: Guarded) -> None:
-    assert guarded.start(FAKE_DAEMON="dies").wait(PATIENCE_S) == 1
+    assert guarded.start(FAKE_DAEMON="dies").wait(HANG_TIMEOUT_S) == 1
     assert "made of cheese" in guarded.reason
     assert not guarded.tools.calls("--fail")
 
@@ -513,7 +515,7 @@ def test_a_key_file_that_is_not_safe_is_refused(
 ) -> None:
     wrong_secret(guarded, fault)
     refused = guarded.start(*switch)
-    assert refused.wait(PATIENCE_S) == 2
+    assert refused.wait(HANG_TIMEOUT_S) == 2
     assert refused.stderr
     text = refused.stderr.read()
     assert words in text and str(guarded.secret) in text
@@ -545,7 +547,7 @@ def test_malformed_packets_do_no_harm(guarded: Guarded) -> None:
 def test_a_second_guardian_is_refused(guarded: Guarded, tmp_path: Path) -> None:
     guarded.up()
     second = Guarded(tmp_path)
-    assert second.start().wait(PATIENCE_S) == 1
+    assert second.start().wait(HANG_TIMEOUT_S) == 1
     assert second.process is not None and second.process.stderr is not None
     assert "already running" in second.process.stderr.read()
     second.process.stderr.close()
@@ -581,11 +583,11 @@ def test_other_files_in_the_place_of_its_own_do_no_harm(guarded: Guarded) -> Non
     guarded.run_dir.mkdir(parents=True, exist_ok=True)
     for name in ("attributes", "adopting", "adopted"):
         os.mkfifo(guarded.run_dir / name)
-    assert guarded.start("--clear", "--node", "n1").wait(PATIENCE_S) == 0
+    assert guarded.start("--clear", "--node", "n1").wait(HANG_TIMEOUT_S) == 0
     guarded.close()
     attributes = guarded.run_dir / "attributes"
     attributes.write_bytes(b"\xff\nfood-state\nsomebody-elses")
-    assert guarded.start("--clear", "--node", "n1").wait(PATIENCE_S) == 0
+    assert guarded.start("--clear", "--node", "n1").wait(HANG_TIMEOUT_S) == 0
     assert guarded.tools.calls("attrd_updater", "food-state", "-D")
     assert not guarded.tools.calls("somebody")
 
@@ -618,7 +620,7 @@ def complaints(guarded: Guarded) -> str:
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=only_long)])
 def test_a_gateway_that_dies_or_stands_still_is_started_again(guarded: Guarded, number: int) -> None:
-    assert BEATS_S_MAX < 5, "food/gateway/README.md promises that its streams end by then"
+    assert HEARTBEAT_TIMEOUT_S < 5, "food/gateway/README.md promises that its streams end by then"
     guarded.up("backup", 100, "--etcd-port", "23799")
     first = eventually("a gateway", lambda: looping_gateway(guarded))
     time.sleep(1.5)  # now it has told the guardian so

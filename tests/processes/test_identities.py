@@ -8,22 +8,22 @@ from contextlib import closing
 import pytest
 import zmq
 from support.daemons import Cluster, level
-from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.channels import Channels, Settings
 from food.client.errors import PermissionDenied, Refused, Unavailable
-from food.client.key_file import client_file
+from food.client.key_file import format_key_file
 from food.client.retry import Request
 from food.shared import credentials
 from food.shared.codec import pack, unpack
-from food.shared.curve import client_keys, encrypt_connection, public_of
+from food.shared.curve import client_keys, encrypt_connection, public_key_of
 from food.shared.encryption_keys import ClientKeys
 
 PORT = 21_700
 ALICE = b"a" * 32
 CHANGES = (
     ("add_user", "root", b""), ("grant_role", "root", "root"), ("add_user", "alice", b""), ("add_role", "app"),
-    ("add_key", "alice", public_of(ALICE)), ("grant", "app", b"app/", b"app0", 2), ("grant_role", "alice", "app"),
+    ("add_key", "alice", public_key_of(ALICE)), ("grant", "app", b"app/", b"app0", 2), ("grant_role", "alice", "app"),
     ("enable",), ("revoke_role", "shared", "root"),
 )  # fmt: skip
 
@@ -32,15 +32,15 @@ class Caller:
     def __init__(self, endpoints, key_file=None):
         self.channels = Channels(Settings(endpoints, None, key_file and str(key_file)))
 
-    def __call__(self, kind, op, *args, claim=None, timeout_s=PATIENCE_S):
-        return self.channels.run(Request(kind, op, args, claim=claim), timeout_s)
+    def __call__(self, kind, op, *args, credential=None, timeout_s=HANG_TIMEOUT_S):
+        return self.channels.run(Request(kind, op, args, credential=credential), timeout_s)
 
-    def may(self, key, claim=None):
+    def may(self, key, credential=None):
         """The reason of a refusal, or True. Writes, reads and watches must agree."""
         found = set()
         for request in (("w", "put", key, b""), ("r", "get", key), ("s", "get", key), ("e", "", key, key + b"\0")):
             try:
-                self(*request, claim=claim)
+                self(*request, credential=credential)
                 found.add(True)
             except PermissionDenied as error:
                 found.add(error.reason)
@@ -58,7 +58,7 @@ def socket_of(node):
 def key_file(cluster, secret):
     path = cluster.directory / f"{secret.hex()}.key"
     path.touch(0o600)
-    path.write_text(client_file(ClientKeys(client_keys(cluster.keys).server, secret), "a test"))
+    path.write_text(format_key_file(ClientKeys(client_keys(cluster.keys).server, secret), "a test"))
     return path
 
 
@@ -87,8 +87,8 @@ def cluster():
 def test_root_on_any_node_gets_in_and_may_speak_for_others(cluster, node):
     with closing(Caller([socket_of(cluster[node])])) as root:
         assert root.may(b"secret") is True and root.may(b"secret", credentials.GATEWAY) is True
-        assert [root.may(key, credentials.of_user("alice")) for key in (b"app/k", b"secret")] == [True, "permission"]
-        assert root.may(b"app/k", credentials.of_user("alice", 1)) == "old_login"
+        assert [root.may(key, credentials.for_user("alice")) for key in (b"app/k", b"secret")] == [True, "permission"]
+        assert root.may(b"app/k", credentials.for_user("alice", 1)) == "old_login"
         assert root.may(b"app/k", credentials.NOBODY) == "no_user"
 
 
@@ -106,14 +106,14 @@ def test_a_key_is_the_same_user_by_every_way(cluster, way):
 def test_a_claim_without_the_proof_gains_nothing(cluster):
     shared = Caller(cluster.endpoints, cluster.key_file)
     with closing(shared), closing(Caller(cluster.endpoints, key_file(cluster, ALICE))) as alice:
-        for claim in (
+        for credential in (
             credentials.ROOT,
             credentials.GATEWAY,
-            credentials.of_user("root"),
-            credentials.of_key(cluster.keys.node),
+            credentials.for_user("root"),
+            credentials.for_key(cluster.keys.node),
             b"\xc1",
         ):
-            assert (shared.may(b"app/k", claim), alice.may(b"secret", claim)) == ("no_user", "permission")
+            assert (shared.may(b"app/k", credential), alice.may(b"secret", credential)) == ("no_user", "permission")
 
 
 AS_ANOTHER_USER = """
@@ -141,10 +141,10 @@ def test_the_group_at_the_socket_is_the_user_shared(cluster):
 def test_a_withdrawn_key_stops_working_on_an_open_connection(cluster):
     secret = b"b" * 32
     with closing(Caller([socket_of(cluster["n1"])])) as root:
-        root("w", "auth", "add_key", ["alice", public_of(secret)])
+        root("w", "auth", "add_key", ["alice", public_key_of(secret)])
         with closing(Caller(cluster.endpoints, key_file(cluster, secret))) as bob:
             assert bob.may(b"app/k") is True
-            root("w", "auth", "remove_key", ["alice", public_of(secret)])
+            root("w", "auth", "remove_key", ["alice", public_key_of(secret)])
             level(cluster)
             assert bob.may(b"app/k") == "permission"
             root("w", "auth", "disable", [])
@@ -168,5 +168,5 @@ def test_a_users_key_opens_no_port_of_the_nodes(cluster):
         encrypt_connection(log, ClientKeys(client_keys(cluster.keys).server, ALICE))
         with log.get_monitor_socket(zmq.EVENT_HANDSHAKE_FAILED_AUTH) as events:
             log.connect(f"tcp://{cluster['n1'].address}:{PORT}")
-            assert events.poll(PATIENCE_MS)
+            assert events.poll(HANG_TIMEOUT_MS)
             log.disable_monitor()

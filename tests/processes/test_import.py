@@ -17,7 +17,7 @@ from support.imports import content, shown
 from support.marks import only_long, only_release
 from support.older_versions import install, source_tree
 from support.paths import ROOT, SUPPORT
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
 from food.client.errors import Refused, Unavailable
@@ -33,7 +33,7 @@ PIECES = 10
 STEPS = 1 + 1 + PIECES + 1  # begin, the leases, the rows, end
 
 
-def foodctl(cluster, *words, timeout_s=PATIENCE_S):
+def foodctl(cluster, *words, timeout_s=HANG_TIMEOUT_S):
     return main(["--endpoints", ",".join(cluster.endpoints), "--timeout", str(timeout_s), *map(str, words)])
 
 
@@ -79,7 +79,7 @@ def interrupt():
 @pytest.fixture
 def wanted(tmp_path, monkeypatch):
     """In tmp_path / "etcd.db"."""
-    monkeypatch.setattr(etcd_import, "PIECE_ITEMS", 100)
+    monkeypatch.setattr(etcd_import, "CHUNK_ITEMS", 100)
     made = content(0, keys=100 * PIECES)
     made.save(tmp_path / "etcd.db")
     return made

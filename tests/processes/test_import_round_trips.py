@@ -15,7 +15,7 @@ from support.etcd_snapshots import expected_rows, sample
 from support.gateways import Gateway
 from support.long import SEED, size
 from support.marks import only_long
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.foodctl.command_line import main
 
@@ -40,7 +40,7 @@ class Station:
         self.endpoint, self.daemon, self.token, self.login = endpoint, daemon, "", []
 
     def ask(self, path, **fields):
-        with closing(http.client.HTTPConnection(self.endpoint, timeout=PATIENCE_S)) as connection:
+        with closing(http.client.HTTPConnection(self.endpoint, timeout=HANG_TIMEOUT_S)) as connection:
             body = json.dumps(fields, default=lambda data: b64encode(data).decode())
             connection.request("POST", f"/v3/{path}", body, {"Authorization": self.token} if self.token else {})
             return json.loads(connection.getresponse().read())

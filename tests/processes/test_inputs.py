@@ -40,8 +40,8 @@ def test_an_endless_input_is_refused_with_its_limit(command):
 def test_a_backup_may_be_larger_than_the_memory():
     program = """
 import sys
-from food.foodctl.backups.file import About, Writer
-writer = Writer(sys.stdout.buffer, About(1, 300, "2026-01-01T00:00:00+00:00"))
+from food.foodctl.backups.file import BackupHeader, Writer
+writer = Writer(sys.stdout.buffer, BackupHeader(1, 300, "2026-01-01T00:00:00+00:00"))
 for number in range(300):
     writer.add([(b"%d" % number, b"x" * 2**20, 1)])
 writer.finish()
@@ -52,9 +52,9 @@ writer.finish()
 
 BY_NAME = """
 import zmq
-from support.standin import StandIn
+from support.fake_cluster import FakeCluster
 from food.foodctl.command_line import main
-cluster = StandIn(1)
+cluster = FakeCluster(1)
 cluster._sockets[0].setsockopt(zmq.IPV6, 1)
 six, four = cluster._sockets[0].bind_to_random_port("tcp://[fd00::1]"), cluster.endpoints[0].split(":")[1]
 with cluster:

@@ -14,7 +14,7 @@ from unittest import mock
 import pytest
 from support.daemons import Cluster, report
 from support.gateways import gateways
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
@@ -37,7 +37,7 @@ class Login:
 
     @contextmanager
     def open(self, path, **fields):
-        connection = http.client.HTTPConnection(self.gateway.endpoint, timeout=PATIENCE_S)
+        connection = http.client.HTTPConnection(self.gateway.endpoint, timeout=HANG_TIMEOUT_S)
         body = json.dumps(fields, default=lambda data: b64encode(data).decode())
         connection.request("POST", f"/v3/{path}", body, {"Authorization": self.token} if self.token else {})
         with closing(connection), connection.getresponse() as response:
@@ -141,13 +141,13 @@ def test_a_tokens_end_that_one_gateway_has_put_off_reaches_the_others(world):
     async def used_elsewhere():
         daemons = Daemons([f"{cluster['n2'].run_dir}/client.sock", cluster["n1"].endpoint, cluster["n3"].endpoint])
         identity, elsewhere = Identity(daemons), Tokens()
-        await identity.known()
+        await identity.wait_for_cluster()
         elsewhere.use_secret(await daemons.secret(), identity.cluster)
         with mock.patch("time.time", return_value=time.time() - 400):
             idle, busy = (elsewhere.issue(name, 0) for name in ("root", "alice"))
         with mock.patch("time.time", return_value=time.time() - 200):
             assert elsewhere.caller(busy, None).name
-        while not await daemons.exchange_token_ends(elsewhere.ends.pack()):
+        while not await daemons.exchange_token_expiries(elsewhere.expiries.pack()):
             pass
         await daemons._channels.close()
         return idle, busy

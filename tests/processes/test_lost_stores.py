@@ -16,7 +16,7 @@ from support.daemons import Cluster, client, report
 from support.marks import only_long
 from support.paths import ROOT
 from support.real_node import RealNode
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Client
 from food.foodctl.command_line import main as foodctl
@@ -49,7 +49,7 @@ def restart_and_wait(node: RealNode) -> str:
     """Returns what food says."""
     assert node("stop") == OK and node("start") == OK, node.errors
     eventually("food says that it waits", lambda: WAITS in node.log)
-    assert node.tools.score is None
+    assert node.cli.score is None
     return str(node.report()["self"]["why"])
 
 
@@ -78,7 +78,7 @@ def test_a_founding_needs_the_command_and_its_yes(node: RealNode, capsys: pytest
 
     def ready() -> str | None:
         assert foodctl([*here, "--timeout", "0.5", *words, "--yes"]) in (3, 4), "nobody has promoted it yet"
-        return node.tools.score
+        return node.cli.score
 
     eventually("it is ready", ready)
     assert node("promote") == OK, node.errors
@@ -135,7 +135,7 @@ def test_food_dev_waits_after_a_damaged_store(tmp_path: Path, monkeypatch: pytes
             said = dev.stdout.readline()
             assert "not founding" in said and "/why first" in said and "pcs" not in said
             assert foodctl([*commands(said)[1].split()[1:], "--yes"]) == 0
-            with Client(timeout_s=PATIENCE_S) as food:
+            with Client(timeout_s=HANG_TIMEOUT_S) as food:
                 assert food.put("lamp", "on")
         finally:
             dev.terminate()

@@ -16,9 +16,9 @@ from support.marks import only_long
 from support.paths import ROOT
 from support.waiting import eventually
 
-from food.core.membership import ANSWERING_MS
+from food.core.membership import RESPONSIVE_MS
 from food.foodctl.command_line import main
-from food.foodctl.members import meaning
+from food.foodctl.members import describe_fault_tolerance
 
 PORT = 19_960
 ALL = {f"n{i}": f"127.0.1.{i}" for i in range(1, 5)}
@@ -128,7 +128,7 @@ def test_two_of_three_found_and_the_third_is_added(capsys: pytest.CaptureFixture
         eventually("it is ready", lambda: main(words) == 4 and "ready for the first start" in capsys.readouterr().err)
         cluster.promote("n1")
         foodctl(cluster, "found", "n1", "n2")  # again: done already
-        assert capsys.readouterr().out == f"founded: member list 1: n1, n2; {meaning(['n1', 'n2'])}\n"
+        assert capsys.readouterr().out == f"founded: member list 1: n1, n2; {describe_fault_tolerance(['n1', 'n2'])}\n"
         foodctl(cluster, "found", "n1", code=6)
         assert "already founded: member list 1 is n1, n2" in capsys.readouterr().err
         refused = ask(n1, [0, "m", ["found", ["n1"]]])
@@ -137,7 +137,7 @@ def test_two_of_three_found_and_the_third_is_added(capsys: pytest.CaptureFixture
         eventually("it is a learner", lambda: "foodctl member add n3" in why(n3))
         n2.kill(signal.SIGSTOP)  # as if it were just starting
         eventually("n1 misses n2", lambda: "n2 is silent" in why(n1))
-        time.sleep(ANSWERING_MS / 1000)
+        time.sleep(RESPONSIVE_MS / 1000)
         argv = [
             sys.executable,
             "-m",
@@ -170,7 +170,7 @@ def test_the_survivor_of_two_goes_on_alone(capsys: pytest.CaptureFixture[str]) -
         n1, n2 = cluster
         cluster.promote("n2")
         eventually("n1 is shown in Pacemaker", lambda: n1.shown()["process"])
-        eventually("n2 asks whether n1 runs", lambda: [order for order in n2.orders if "look" in order])
+        eventually("n2 asks whether n1 runs", lambda: [order for order in n2.guardian_requests if "look" in order])
         eventually("n2 has seen that n1 runs", lambda: _either_could_go_on(cluster))
         n1.kill()
         assert main(["--endpoints", n2.endpoint, "--timeout", "60", "put", "k", "v"]) == 0
@@ -194,7 +194,7 @@ def test_a_lost_disk_of_two_is_replaced_under_load(capsys: pytest.CaptureFixture
             eventually("n2 has seen that n1 runs", lambda: _either_could_go_on(cluster))
             n1.kill(signal.SIGSTOP)
             eventually("n2 misses n1", lambda: "writes wait: n1 is silent" in why(n2))
-            time.sleep(ANSWERING_MS / 1000)
+            time.sleep(RESPONSIVE_MS / 1000)
 
             def refused() -> bool:
                 assert main(["--endpoints", n2.endpoint, "--timeout", "2", "member", "replace", "n1"]) == 3

@@ -17,12 +17,12 @@ from functools import partial
 from random import Random
 
 import pytest
-from support import call_endings, certificates, memory_probe
-from support.call_endings import DATA_KEYS, HELD_LOCK, HOLDER_LEASE, LEASE, MISSING_LEASE, VALUE
+from support import call_outcomes, certificates, memory_probe
+from support.call_outcomes import DATA_KEYS, HELD_LOCK, HOLDER_LEASE, LEASE, MISSING_LEASE, VALUE
 from support.daemons import Cluster, client, lead
 from support.gateways import Gateway
 from support.long import SEED, size
-from support.waiting import HOUR_S, PATIENCE_S, GaveUp, eventually
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, GaveUp, eventually
 
 from food import Client, FoodError, Put, aio
 
@@ -34,8 +34,10 @@ SHORT_TIMEOUT_S = 0.3
 # Run in each gateway before it starts: short timeouts and the smallest memory budget, so that calls fail in those ways.
 TIGHT_LIMITS = (
     "from food.gateway.memory import budget; budget.PART = 2**40; "
-    "from food.gateway.backend import daemons, reach; from food.gateway.services.watch import history; "
-    f"daemons.TIMEOUT_S = history.FOLLOW_S = {SHORT_TIMEOUT_S}; reach.OUTAGE_S_MAX = reach.CUT_OFF_S = 0"
+    "from food.gateway.backend import connectivity, daemons; "
+    " from food.gateway.services.watch import history; "
+    f"daemons.TIMEOUT_S = history.FOLLOW_S = {SHORT_TIMEOUT_S}; "
+    "connectivity.OUTAGE_S_MAX = connectivity.CUT_OFF_S = 0"
 )
 # The event loop, and whether the gateway uses TLS.
 VARIANTS = [("uvloop", False), ("asyncio", True), ("asyncio", False), ("uvloop", True)]
@@ -80,7 +82,7 @@ class System:
         self._stack.enter_context(closing(gateway))
 
         def connect(identity="client"):
-            connection = socket.create_connection((gateway.address, port), PATIENCE_S)
+            connection = socket.create_connection((gateway.address, port), HANG_TIMEOUT_S)
             if not has_tls or not identity:
                 return connection
             context = ssl.create_default_context(cafile=self._directory / "ca.pem")
@@ -98,7 +100,7 @@ class System:
     def inject(self, fault):
         """Deny all calls for a moment, or take the primary away and promote a node again."""
         if fault == "authentication":
-            with Client([f"{self.primary.run_dir}/client.sock"], timeout_s=PATIENCE_S) as food:
+            with Client([f"{self.primary.run_dir}/client.sock"], timeout_s=HANG_TIMEOUT_S) as food:
                 for change in "enable", "disable":
                     time.sleep(0.05)  # so that calls begin before, and while, it is enabled
                     food.change_users(change)
@@ -151,10 +153,10 @@ def test_gateway_and_daemons_free_ended_calls(system, seed):
     pid, connect = system.gateway(VARIANTS[seed % len(VARIANTS)])
     measure = partial(memory_probe.query, pid)
     baseline_bytes = memory_probe.query(pid, "reset").allocated_bytes
-    calls, fault = [call_endings.draw_call(random) for _ in range(CALLS)], random.choice([*FAULTS, "authentication"])
+    calls, fault = [call_outcomes.draw_call(random) for _ in range(CALLS)], random.choice([*FAULTS, "authentication"])
     print(fault, *calls, sep="\n")
     with ThreadPoolExecutor(CALLS) as threads, ExitStack() as still_open:
-        results = threads.map(partial(call_endings.perform, connect=connect), calls)
+        results = threads.map(partial(call_outcomes.perform, connect=connect), calls)
         system.inject(fault)
         for identity in None, "stranger", "client":
             abandon_connection(connect, identity, random.choice([b"", b"PR", b"\x16\x03\x01\x02\x00", b"POST /v3"]))
@@ -197,7 +199,7 @@ TIMEOUTS_S = 0.0, 0.002, SHORT_TIMEOUT_S, SHORT_TIMEOUT_S
 
 
 def use_blocking_client(endpoints, random, check):
-    with Client(endpoints, timeout_s=PATIENCE_S) as food, food.lease() as lease:
+    with Client(endpoints, timeout_s=HANG_TIMEOUT_S) as food, food.lease() as lease:
         for operation in random.sample(OPERATIONS, len(OPERATIONS)):
             food.timeout_s = random.choice(TIMEOUTS_S)
             with suppress(FoodError), ExitStack() as stack:
@@ -207,7 +209,7 @@ def use_blocking_client(endpoints, random, check):
                 elif hasattr(result, "__enter__"):
                     stack.enter_context(result)
             result = None
-        food.timeout_s = PATIENCE_S
+        food.timeout_s = HANG_TIMEOUT_S
         check()
 
 
@@ -223,10 +225,10 @@ async def use_asyncio_client(endpoints, random, check):
                 else:
                     await (anext(result) if hasattr(result, "__anext__") else result)
 
-    async with aio.Client(endpoints, timeout_s=PATIENCE_S) as food, food.lease() as lease:
+    async with aio.Client(endpoints, timeout_s=HANG_TIMEOUT_S) as food, food.lease() as lease:
         delays_s = 0, 0.002, 0.02, SHORT_TIMEOUT_S
         await asyncio.gather(*(perform(operation, random.choice(delays_s)) for operation in OPERATIONS))
-        food.timeout_s = PATIENCE_S
+        food.timeout_s = HANG_TIMEOUT_S
         await asyncio.to_thread(check)
         unfinished = [asyncio.create_task(perform(operation, 0.02)) for operation in random.sample(OPERATIONS, 4)]
         await asyncio.sleep(0)

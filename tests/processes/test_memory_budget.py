@@ -16,13 +16,13 @@ from support.gateways import Gateway
 from support.long import SEED, size
 from support.marks import only_long, only_release
 from support.memory import MIB, limited, mib
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import NoSpace, Put
 from food.client.retry import Request
 from food.foodctl.client_pool import ClientPool
 
-pytestmark = only_long  # the plain run has test_full_memory.py and test_unread.py
+pytestmark = only_long  # the plain run has test_full_memory.py and test_reply_backlog.py
 
 PORT = 19_340
 WRITERS, RANGES, MIXES = 500, 50, size(0, 2, 20)
@@ -75,7 +75,7 @@ def by_json(door, path, **fields):
 
 def by_grpc(door, path, *fields):
     with closing(grpc.Connection(door.endpoint)) as connection:
-        connection.socket.settimeout(PATIENCE_S)
+        connection.socket.settimeout(HANG_TIMEOUT_S)
         try:
             connection.call(path, grpc.encode(*fields))
         except BenchError as error:
@@ -89,9 +89,9 @@ def own_clients_write(cluster, count, value=VALUE):
     with closing(ClientPool(cluster.endpoints, count)) as pool:
         for number in range(count):
             writer = pool.add(lambda _, outcome, now: outcomes.append(outcome.error))
-            writer.submit(Request("w", "put", (b"k%d" % (number % 40), value)), time.monotonic(), 10 * PATIENCE_S)
+            writer.submit(Request("w", "put", (b"k%d" % (number % 40), value)), time.monotonic(), 10 * HANG_TIMEOUT_S)
         while len(outcomes) < count and all(node.alive for node in cluster):
-            pool.round(0.1)
+            pool.run_once(0.1)
     assert [error for error in outcomes if error and not isinstance(error, NoSpace)] == []
 
 

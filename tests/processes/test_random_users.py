@@ -16,16 +16,16 @@ from simulator.model_users import Users
 from support.daemons import Cluster
 from support.gateways import gateways
 from support.long import SEED, size
-from support.waiting import PATIENCE_S
+from support.waiting import HANG_TIMEOUT_S
 
 from food.client.channels import Channels, Settings
 from food.client.errors import FoodError, OutcomeUnknown, PermissionDenied, Unavailable
-from food.client.key_file import client_file
+from food.client.key_file import format_key_file
 from food.client.retry import Request
 from food.core.state.commands import OPS
-from food.gateway.api import NEEDS
+from food.gateway.api import REQUIRED_ACCESS
 from food.shared import passwords
-from food.shared.curve import client_keys, public_of
+from food.shared.curve import client_keys, public_key_of
 from food.shared.encryption_keys import ClientKeys
 
 PORT = 21_730
@@ -42,17 +42,17 @@ def one(key):
 class World:
     def __init__(self, cluster, gateway, stack):
         self.rng, self.model, self.endpoint = Random(1 + SEED), Users(), gateway.endpoint
-        self.http = stack.enter_context(closing(http.client.HTTPConnection(self.endpoint, timeout=PATIENCE_S)))
+        self.http = stack.enter_context(closing(http.client.HTTPConnection(self.endpoint, timeout=HANG_TIMEOUT_S)))
         socket = f"ipc://{cluster['n1'].run_dir}/client.sock"
         self.doors = {None: stack.enter_context(closing(Channels(Settings([socket], None, None))))}
-        stored = passwords.hashed(b"")
+        stored = passwords.hash_password(b"")
         for name in ("root", *USERS):
             self.change("add_user", name, stored)
         for name in USERS:
             secret, path = name.encode().ljust(32), cluster.directory / f"{name}.key"
             path.touch(0o600)
-            path.write_text(client_file(ClientKeys(client_keys(cluster.keys).server, secret), name))
-            self.root("w", "auth", "add_key", [name, public_of(secret)])
+            path.write_text(format_key_file(ClientKeys(client_keys(cluster.keys).server, secret), name))
+            self.root("w", "auth", "add_key", [name, public_key_of(secret)])
             self.doors[name] = stack.enter_context(closing(Channels(Settings(cluster.endpoints, None, str(path)))))
         self.change("grant_role", "root", "root")
         self.change("enable")
@@ -62,7 +62,7 @@ class World:
         self.tokens = {name: self.post("", "auth/authenticate", {"name": name})["token"] for name in USERS}
 
     def root(self, kind, op, *args):
-        return self.doors[None].run(Request(kind, op, args), PATIENCE_S)
+        return self.doors[None].run(Request(kind, op, args), HANG_TIMEOUT_S)
 
     def change(self, change, *args):
         if changed := self.model.changed(change, [*args]):
@@ -174,13 +174,13 @@ class World:
             "members": lambda: (("m", "survive"), only_root),
         }
 
-    def ask_own(self, user, request):
+    def query_local(self, user, request):
         """Returns whether it was allowed."""
         kind, op, *args = request
         try:
-            found = self.doors[user].run(Request(kind, op, (*args,)), PATIENCE_S)
+            found = self.doors[user].run(Request(kind, op, (*args,)), HANG_TIMEOUT_S)
             for number in (1, 2) if op == "export" else ():  # to its end, or it would keep others out
-                self.doors[user].run(Request("r", "export", (found[0], number)), PATIENCE_S)
+                self.doors[user].run(Request("r", "export", (found[0], number)), HANG_TIMEOUT_S)
         except PermissionDenied:
             return False
         except (OutcomeUnknown, Unavailable):
@@ -269,7 +269,7 @@ def test_both_doors_allow_what_the_model_allows():
             user, requests = world.rng.choice(USERS), world.etcd_requests() if number % 2 else world.own_requests()
             name = world.rng.choice([*requests, *(name for name in requests for _ in range(4) if "txn" in name)])
             request, needs = requests[name]()
-            allowed = world.ask_etcd(user, name, request) if number % 2 else world.ask_own(user, request)
+            allowed = world.ask_etcd(user, name, request) if number % 2 else world.query_local(user, request)
             assert allowed == world.may(user, needs), (number, user, name, request, world.model.to_wire())
             before, world.revision = world.revision, world.root("s", "rows", b"", b"", 1, True, 0)[2]
             # A lock joins its queue before it reads it, and leaves it again.
@@ -277,7 +277,7 @@ def test_both_doors_allow_what_the_model_allows():
             seen[name, allowed] += 1
         names = {*world.own_requests()}, {*world.etcd_requests()}
     assert names[0] >= {*OPS} - {"open", "close"}, "a command has no case here; those two come with every session"
-    services = {name.partition("/")[0].lower() for name in NEEDS}
+    services = {name.partition("/")[0].lower() for name in REQUIRED_ACCESS}
     assert services == {name.partition("/")[0] for name in names[1]}, "a service has no case here"
     assert all(seen[name, allowed] for name in ("txn", "kv/txn", "watch", "lease/revoke") for allowed in (True, False))
     print(f"{REQUESTS} requests, of which {sum(count for (_, allowed), count in seen.items() if allowed)} were allowed")

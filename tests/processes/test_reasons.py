@@ -68,11 +68,11 @@ def test_a_lock_file_that_was_removed_is_named(node, lock):
 
 
 def test_after_the_restart_an_attribute_says_when_and_why_food_failed(real):
-    state, failure = (real.tools.directory / f"attribute.food-{name}" for name in ("state", "last-failure"))
+    state, failure = (real.cli.directory / f"attribute.food-{name}" for name in ("state", "last-failure"))
     assert real("start") == 0
     eventually("the attributes", state.exists)
     real.kill(locks.DAEMON_LOCK)
-    eventually("the report", lambda: real.tools.calls("crm_resource --fail"))
+    eventually("the report", lambda: real.cli.calls("crm_resource --fail"))
     assert not failure.exists(), "it would abort the transition that recovers food"
     assert real("stop") == 0 and real("start") == 0
     text = eventually("the reason", lambda: failure.exists() and failure.read_text())
@@ -112,4 +112,4 @@ def test_a_full_run_directory(on_a_small_run):
     assert node("demote") == 0
     eventually("a failed monitor", lambda: node("monitor", **RECURRING) == 7)
     assert "is full, so the reason is only in food's log" in node.reason
-    assert node("stop") == 0 and node.tools.score is None
+    assert node("stop") == 0 and node.cli.score is None

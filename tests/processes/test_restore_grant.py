@@ -14,11 +14,11 @@ from support.gateways import Gateway
 from support.marks import only_long
 from support.older_versions import install, source_tree
 from support.paths import ROOT
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Client
 from food.client.users import NO_USERS, Permission, User, Users
-from food.foodctl.backups.file import About, Writer
+from food.foodctl.backups.file import BackupHeader, Writer
 from food.shared import passwords
 from food.shared.restore_leases import RESTORE_LEASES
 
@@ -30,7 +30,7 @@ USERS = Users(
     True,
     {
         "root": User(b"", ["root"], []),
-        "guest": User(passwords.hashed(b"secret"), ["app"], []),
+        "guest": User(passwords.hash_password(b"secret"), ["app"], []),
         "shared": User(b"", [], []),
     },
     {"app": [Permission(b"app/", b"app0", 2)]},
@@ -57,7 +57,7 @@ class Site:
     def __init__(self, cluster, root, trees, directory):
         self.cluster, self.root, self.trees, self.file = cluster, root, trees, directory / "closed.backup"
         with self.file.open("wb") as file:
-            writer = Writer(file, About(7, KEYS, "2026-01-01T00:00:00+00:00"), USERS)
+            writer = Writer(file, BackupHeader(7, KEYS, "2026-01-01T00:00:00+00:00"), USERS)
             writer.add([(b"%04d" % number, b"v", 7) for number in range(KEYS)])
             writer.finish()
 
@@ -67,7 +67,7 @@ class Site:
         where = [f"{node.run_dir}/client.sock"] if on_node else [node.endpoint, "--key-file", self.cluster.key_file]
         argv = [sys.executable, "-P", "-c", FOODCTL, "killed" if code == KILLED else "whole", "--endpoints", *where]
         environment = os.environ | {"PYTHONPATH": str(self.trees[version])}
-        argv += ["--timeout", PATIENCE_S, *words]
+        argv += ["--timeout", HANG_TIMEOUT_S, *words]
         done = subprocess.run([*map(str, argv)], env=environment, capture_output=True, text=True, check=False)
         assert done.returncode == code, done.stderr
         return done.stderr
@@ -89,7 +89,7 @@ def site_of(trees, tmp_path):
         with cluster:
             cluster.promote("n1")
             del os.environ["FOOD_KEY_FILE"]  # the cluster has set it, and puts back what was there
-            with Client([f"{cluster['n1'].run_dir}/client.sock"], PATIENCE_S) as root:
+            with Client([f"{cluster['n1'].run_dir}/client.sock"], HANG_TIMEOUT_S) as root:
                 assert root.users() == NO_USERS
                 yield Site(cluster, root, trees, tmp_path)
 
@@ -179,6 +179,6 @@ def test_only_giving_up_ends_a_restore_that_holds_the_grant(site_of):
 
 def post(gateway, token, path, fields):
     """Call the gateway as a user who has logged in, and return the response's body."""
-    with closing(HTTPConnection(gateway.endpoint, timeout=PATIENCE_S)) as connection:
+    with closing(HTTPConnection(gateway.endpoint, timeout=HANG_TIMEOUT_S)) as connection:
         connection.request("POST", f"/v3/{path}", json.dumps(fields), {"Authorization": token})
         return connection.getresponse().read().decode()

@@ -15,11 +15,11 @@ import pytest
 from support.daemons import Cluster
 from support.marks import only_long
 from support.paths import ROOT
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
 from food.client.errors import Unavailable
-from food.client.key_file import client_file
+from food.client.key_file import format_key_file
 from food.client.listing import Row
 from food.shared.curve import client_keys
 from food.shared.encryption_keys import ClientKeys, derive
@@ -63,7 +63,7 @@ def test_nothing_readable_goes_over_the_wire(plaintext: bool) -> None:
     """Without encryption the same search finds key and value, which shows that it works."""
     with Wiretap() as tap, Cluster(3, PORT, plaintext=plaintext) as cluster:
         cluster.promote("n1")
-        with Client(cluster.endpoints, PATIENCE_S) as client:
+        with Client(cluster.endpoints, HANG_TIMEOUT_S) as client:
             for number in range(20):
                 client.put(KEY + b"/%d" % number, VALUE)
             assert len(client.range(KEY)) == 20 and client.get(KEY + b"/7")
@@ -74,7 +74,7 @@ def test_nothing_readable_goes_over_the_wire(plaintext: bool) -> None:
 
 def write_key(path: Path, keys: ClientKeys) -> Path:
     path.touch(0o600)
-    path.write_text(client_file(keys, "of the test"))
+    path.write_text(format_key_file(keys, "of the test"))
     return path
 
 
@@ -115,7 +115,7 @@ def test_a_client_without_the_right_key_is_told_so(
 
         # Who hangs up first is a matter of luck: tried again, every endpoint gives the reason.
         eventually(f"every endpoint says {words}", told)
-    with Client([str(cluster["n1"].run_dir / "client.sock")], PATIENCE_S) as client:
+    with Client([str(cluster["n1"].run_dir / "client.sock")], HANG_TIMEOUT_S) as client:
         (own, *_) = (answer["self"] for answer in client.status().answers.values() if answer)
         assert sum(own["refused"].values()) > 0
         assert client.get(KEY) is None
@@ -125,7 +125,7 @@ def test_a_local_client_needs_no_file_to_reach_the_primary_elsewhere(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("FOOD_KEY_FILE")
-    with Client([str(cluster["n2"].run_dir / "client.sock")], timeout_s=PATIENCE_S) as client:
+    with Client([str(cluster["n2"].run_dir / "client.sock")], timeout_s=HANG_TIMEOUT_S) as client:
         revision = client.put(KEY, VALUE)
         assert client.get(KEY) == Row(VALUE, revision)
 
@@ -134,7 +134,7 @@ def foodctl(*words: str, **environment: str) -> subprocess.CompletedProcess[str]
     argv = [sys.executable, "-m", "food.foodctl", *words]
     env = {name: value for name, value in os.environ.items() if name != "FOOD_KEY_FILE"}
     return subprocess.run(
-        argv, env={**env, **environment}, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_S
+        argv, env={**env, **environment}, cwd=ROOT, capture_output=True, text=True, timeout=HANG_TIMEOUT_S
     )
 
 
@@ -186,7 +186,7 @@ def test_keys_change_under_a_writer_without_a_change_of_role(cluster: Cluster) -
     """The guardians' part is played here; the file of a client elsewhere is replaced while it writes."""
     fresh = derive(bytes(range(64)), "food", "the other file")
     before = [node.process.pid for node in cluster if node.process]
-    with Client(cluster.endpoints, timeout_s=PATIENCE_S) as client:
+    with Client(cluster.endpoints, timeout_s=HANG_TIMEOUT_S) as client:
         count, end = writing(client)
         eventually("writes", lambda: count() > 50)
         for node in cluster:
@@ -201,8 +201,8 @@ def test_keys_change_under_a_writer_without_a_change_of_role(cluster: Cluster) -
     assert {answer["self"]["keys"] for answer in answers} == {f"keys {fresh.name} from the other file"}
     assert [node.request("monitor")["rc"] for node in cluster] == [8, 0, 0], "the role stays where it was"
     assert [node.process.pid for node in cluster if node.process] == before
-    assert not any("fail" in order for node in cluster for order in node.orders)
-    with Client(cluster.endpoints, PATIENCE_S) as again:
+    assert not any("fail" in order for node in cluster for order in node.guardian_requests)
+    with Client(cluster.endpoints, HANG_TIMEOUT_S) as again:
         row = again.get(b"counter")
         assert row and int(row.value) == count() - 1
 
@@ -215,7 +215,7 @@ def test_a_node_that_missed_the_change_is_alone_and_comes_back_with_the_key(clus
     for name in ("n1", "n2"):
         cluster[name].send(settings=cluster[name].settings, keys=fresh.packet())
     write_key(cluster.key_file, client_keys(fresh))
-    with Client(cluster.endpoints[:2], PATIENCE_S) as client:
+    with Client(cluster.endpoints[:2], HANG_TIMEOUT_S) as client:
         client.put(KEY, VALUE)
         n3.kill(signal.SIGCONT)
         eventually("n3 notices", lambda: "isolated" in n3.request("status")["status"])

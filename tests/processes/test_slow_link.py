@@ -1,7 +1,7 @@
 """A node catches up over 10 Mbit/s with 50 ms of delay each way, while a client writes.
 
 A busy machine stalls the link, too, so repetitions and alarms are figures here. unit/core/test_donor.py and
-test_pace.py judge them in virtual time.
+test_throttle.py judge them in virtual time.
 """
 
 import os
@@ -11,8 +11,8 @@ import time
 import pytest
 from support.daemons import Cluster, client, level, report
 from support.marks import only_long, only_release
-from support.narrow_link import NarrowLink
-from support.waiting import PATIENCE_S, eventually
+from support.throttled_link import NarrowLink
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Put
 from food.client.retry import VALUE_BYTES_MAX
@@ -60,7 +60,7 @@ def test_a_catch_up_over_a_slow_link_ends(by, keys, value_bytes, tmp_path):
             states.append(n3_seen_by(cluster["n1"])["state"])
             return states[-1] == "in sync"
 
-        eventually("n3 catches up", caught_up, 3 * PATIENCE_S)
+        eventually("n3 catches up", caught_up, 3 * HANG_TIMEOUT_S)
         took_s, share = time.monotonic() - began, (link.outward.carried_bytes - carried_bytes) / (keys * value_bytes)
         level(cluster)
         log = (tmp_path / "food.log").read_text()[logged:]

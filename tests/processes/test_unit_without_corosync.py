@@ -19,7 +19,7 @@ def test_the_start_fails_soon_and_food_comes_by_itself_with_corosync(tmp_path: P
     """A start that has failed no longer holds up the boot."""
     node = ExternalNode(tmp_path)
     try:
-        down = node.tools.directory / "fail.corosync-cmapctl"
+        down = node.cli.directory / "fail.corosync-cmapctl"
         down.write_text("Failed to initialize the cmap API. Error CS_ERR_LIBRARY\n")
         with pytest.raises(AssertionError, match=r"food@food\.service failed because the control process exited"):
             node.enable()

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from support.daemons import Cluster, level, report
 from support.paths import ROOT
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food import Client, PermissionDenied
 from food.foodctl import commands
@@ -33,10 +33,10 @@ class Root:
     def __init__(self, cluster, capsys, monkeypatch):
         self.cluster, self.node, self.capsys = cluster, "n2", capsys
         os.environ.pop("FOOD_KEY_FILE", None)  # the cluster has set it, and puts back what was there
-        monkeypatch.setattr(commands, "own_socket", lambda _: self.socket)
-        monkeypatch.setattr("food.foodctl.interface.whom_to_ask", self.whom_to_ask)
-        monkeypatch.setattr(commands, "whom_to_ask", self.whom_to_ask)
-        monkeypatch.setattr("food.foodctl.backups.commands.whom_to_ask", self.whom_to_ask)
+        monkeypatch.setattr(commands, "local_socket", lambda _: self.socket)
+        monkeypatch.setattr("food.foodctl.interface.resolve_endpoints", self.whom_to_ask)
+        monkeypatch.setattr(commands, "resolve_endpoints", self.whom_to_ask)
+        monkeypatch.setattr("food.foodctl.backups.commands.resolve_endpoints", self.whom_to_ask)
 
     @property
     def socket(self):
@@ -52,7 +52,7 @@ class Root:
         return (shown.out + shown.err).strip() if code is not None else found == 0
 
     def table(self):
-        with Client([self.socket], PATIENCE_S) as client:
+        with Client([self.socket], HANG_TIMEOUT_S) as client:
             return client.users(stale=True)
 
 
@@ -100,9 +100,9 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
         assert root(f"{shared} auth status") == "users are on"
         level(cluster)
         table = root.table()
-        assert passwords.matches("sésame".encode(), table.users["alice"].password)
+        assert passwords.verify_password("sésame".encode(), table.users["alice"].password)
 
-        with Client(cluster.endpoints, key_file=str(key), timeout_s=PATIENCE_S) as alice:
+        with Client(cluster.endpoints, key_file=str(key), timeout_s=HANG_TIMEOUT_S) as alice:
             alice.put("app/k", "1")
             cluster["n3"].kill(signal.SIGTERM)
             shutil.rmtree(cluster["n3"].data_dir)
@@ -123,7 +123,7 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
 
             root(f"client-key --user alice {other_key}")
             with (
-                Client(cluster.endpoints, key_file=str(other_key), timeout_s=PATIENCE_S) as other,
+                Client(cluster.endpoints, key_file=str(other_key), timeout_s=HANG_TIMEOUT_S) as other,
                 ThreadPoolExecutor() as pool,
             ):
                 watch = other.watch("app/", after=other.put("app/k", "2"))
@@ -131,7 +131,7 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
                 root(f"user revoke-key alice {other_key.read_text().split('ID ')[1][:12]}")
                 alice.put("app/k", "after the withdrawal")
                 with pytest.raises(PermissionDenied, match="withdrawn"):
-                    waiting.result(PATIENCE_S)
+                    waiting.result(HANG_TIMEOUT_S)
         root(f"backup {backup}")
         assert "food backup 2" in backup.read_text() and "sésame" not in backup.read_text()
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.fake_tools import write_secret
+from support.fake_cli import write_secret
 from support.marks import only_long
 from support.real_node import ADDRESS, RealNode
 from support.waiting import HOUR_S, eventually
@@ -35,7 +35,7 @@ def parameters(**values: str) -> dict[str, str]:
 
 def state(node: RealNode) -> str:
     """The node attribute food-state."""
-    path = node.tools.directory / "attribute.food-state"
+    path = node.cli.directory / "attribute.food-state"
     return path.read_text().strip() if path.exists() else ""
 
 
@@ -44,7 +44,7 @@ def lose_power(node: RealNode) -> None:
         with contextlib.suppress(ProcessLookupError):  # a daemon dies with its guardian
             os.kill(pid, signal.SIGKILL)
     eventually("all are dead", lambda: not node.processes())
-    (node.tools.directory / "attribute.food-state").unlink()
+    (node.cli.directory / "attribute.food-state").unlink()
 
 
 def test_what_food_state_says_after_an_update_is_what_holds_after_the_next_start(node: RealNode) -> None:

@@ -19,8 +19,8 @@ from support.long import SEED, size
 from support.marks import only_long
 from support.misconfigurations import facts_of
 
+from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.finding import DANGER, Finding
-from food.foodctl.doctor.judging import judge
 
 TRANSITIONS_MAX = 5
 OPTIONS, CLONE, MONITOR = ".//cluster_property_set", ".//clone/meta_attributes", ".//op[@role='Promoted']"
@@ -134,7 +134,7 @@ def dangers(cluster: Scheduler) -> list[Finding]:
         ET.fromstring(pair("port", "1"))
     )
     facts = facts_of(root, len(cluster.nodes), forecast=True, members=cluster.nodes)
-    found = judge(dataclasses.replace(facts, has_pcs=False))
+    found = run_checks(dataclasses.replace(facts, has_pcs=False))
     return [one for one in found if one.level == DANGER and one.name != "no-fencing-delay"]
 
 

@@ -7,7 +7,7 @@ import xml.etree.ElementTree as ET
 import pytest
 from scores.scheduler import SAVED
 
-from food.guardian.pacemaker import Instance, get_history, read_history
+from food.guardian.pacemaker import Instance, get_history, parse_history
 
 DIED = 1_800_000_000
 
@@ -32,4 +32,4 @@ def test_a_death_is_reported_only_while_pacemaker_takes_food_for_healthy(entry, 
     cib.write(tmp_path / "cib.xml")
     environment = {**os.environ, "CIB_file": str(tmp_path / "cib.xml")}
     done = subprocess.run(get_history(Instance("food", "n2"), DIED), env=environment, capture_output=True, check=False)
-    assert read_history(done.returncode, "") == (True, news)
+    assert parse_history(done.returncode, "") == (True, news)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from support.paths import ROOT
-from support.waiting import PATIENCE_S
+from support.waiting import HANG_TIMEOUT_S
 
 from food.foodctl import switchover
 from food.foodctl.doctor.cib import Cib
@@ -35,7 +35,7 @@ def test_pacemaker_accepts_all_xml(tmp_path, schema):
     def run(*commands):
         for command in commands:
             environment = os.environ | {"CIB_file": str(path)}
-            done = subprocess.run(command, shell=True, env=environment, capture_output=True, timeout=PATIENCE_S)
+            done = subprocess.run(command, shell=True, env=environment, capture_output=True, timeout=HANG_TIMEOUT_S)
             assert done.returncode == 0, (command, done.stderr[-200:])
         return Cib(ET.parse(path).getroot())
 

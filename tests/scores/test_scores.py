@@ -14,15 +14,15 @@ from typing import Any, NamedTuple
 from unittest.mock import patch
 
 import pytest
-from scores.pacemaker_world import World
+from scores.pacemaker_model import World
 from support.marks import only_long
 
 from food.core import promotion_score, quorum, replica
 from food.core.promotion_score import SCORE_IN_SYNC, DesiredScore
 from food.core.replica import Replica
 from food.guardian import pacemaker
-from food.guardian.keepers.base import Job
-from food.guardian.keepers.floor import FloorKeeper
+from food.guardian.controllers.base import Job
+from food.guardian.controllers.default_score import DefaultScoreController
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 
@@ -380,7 +380,7 @@ def test_what_pacemaker_does(name: str, tmp_path: Path) -> None:
 
 
 @only_long
-@patch.object(FloorKeeper, "jobs", lambda self, now: ())
+@patch.object(DefaultScoreController, "jobs", lambda self, now: ())
 def test_without_its_floor_a_preferred_node_without_a_score_moves_the_role_to_and_fro(tmp_path: Path) -> None:
     """A positive preference puts such a node above the healthy primary."""
     world = World(3, tmp_path)
@@ -420,7 +420,7 @@ def score_0_instead_of_deleted() -> Iterator[None]:
 
 @contextmanager
 def no_floor() -> Iterator[None]:
-    with patch.object(FloorKeeper, "jobs", lambda self, now: ()):
+    with patch.object(DefaultScoreController, "jobs", lambda self, now: ()):
         yield
 
 
@@ -436,7 +436,7 @@ def failure_injected_first() -> Iterator[None]:
     def at_once(self: Reconciler, text: str, now: float) -> None:
         died(self, text, now)
         if self.phase == "dead":
-            self.report.at = now
+            self.failure_report.at = now
 
     with patch.object(Reconciler, "_due_jobs", failure_first), patch.object(Reconciler, "daemon_died", at_once):
         yield
@@ -444,40 +444,40 @@ def failure_injected_first() -> Iterator[None]:
 
 @contextmanager
 def stop_does_not_cancel_a_failure() -> Iterator[None]:
-    jobs, withdraw = Reconciler._due_jobs, Reconciler._withdraw
+    jobs, withdraw = Reconciler._due_jobs, Reconciler._clear
 
     def keeping(self: Reconciler, now: float, limit_s: float = 0.0) -> None:
-        pending = self.report.at
+        pending = self.failure_report.at
         withdraw(self, now)
-        self.report.at = pending and 0.0
+        self.failure_report.at = pending and 0.0
 
     def failing(self: Reconciler, now: float) -> Iterator[Job]:
-        if self.phase == "stopping" and self.report.at is not None:
+        if self.phase == "stopping" and self.failure_report.at is not None:
             yield Job("fail", why="pending")
         yield from jobs(self, now)
 
-    with patch.object(Reconciler, "_withdraw", keeping), patch.object(Reconciler, "_due_jobs", failing):
+    with patch.object(Reconciler, "_clear", keeping), patch.object(Reconciler, "_due_jobs", failing):
         yield
 
 
 @contextmanager
 def stop_leaves_its_score() -> Iterator[None]:
     def leaving(self: Reconciler, now: float, limit_s: float = 0.0) -> None:
-        self.report.withdraw()
-        self.score.desired = self.score.believed
+        self.failure_report.clear()
+        self.score.desired = self.score.observed
 
-    with patch.object(Reconciler, "_withdraw", leaving):
+    with patch.object(Reconciler, "_clear", leaving):
         yield
 
 
 @contextmanager
 def score_given_up_though_nobody_else_shows_one() -> Iterator[None]:
-    order = Reconciler.order_score
+    order = Reconciler.request_score
 
     def at_once(self: Reconciler, number: int, score: int | None, why: str, if_replaceable: bool, now: float) -> None:
         order(self, number, score, why, False, now)
 
-    with patch.object(Reconciler, "order_score", at_once):
+    with patch.object(Reconciler, "request_score", at_once):
         yield
 
 
@@ -521,7 +521,7 @@ def cut_off_keeps_its_score() -> AbstractContextManager[None]:
 
 @contextmanager
 def a_primary_of_two_gives_its_role_to_who_is_gone() -> Iterator[None]:
-    with patch.object(replica, "quorum", SimpleNamespace(holds=quorum.holds, majority=lambda stores: 0)):
+    with patch.object(replica, "quorum", SimpleNamespace(holds=quorum.has_majority, majority=lambda stores: 0)):
         yield
 
 

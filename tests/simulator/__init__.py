@@ -1,5 +1,5 @@
 """A simulated world around the shipped core: network, disks, clients, and a hostile cluster manager.
 
 One seed is one world. Everything random comes from the seed's generator, so a seed replays exactly. To begin, read
-world.py for chance and stage.py for scripts.
+simulation.py for chance and scripted.py for scripts.
 """

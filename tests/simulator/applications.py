@@ -15,13 +15,13 @@ from food.core.state.machine import Result
 from simulator.node import TICK_MS, Frame, Node
 
 if TYPE_CHECKING:
-    from simulator.world import Simulation
+    from simulator.simulation import Simulation
 
 WATCHED: list[list[bytes | None]] = [[b"", None], [b"a", b"c"], [b"t", b"u"], [b"l", None], [b"a", b"a\0"]]
 KEYS = [b"t1", b"t2", b"t3"]  # which only transactions write
 READ = [b"a", b"ab", b"b"]  # which clients read and write as well
 STEP_MS = 80
-PATIENCE_MS = 1_300  # then an answer is lost
+TIMEOUT_MS = 1_300  # then an answer is lost
 TTL_MS = 1_000
 LEASES_END_WITHIN_TICKS = 60
 TOLD_WITHIN_TICKS = 120
@@ -61,7 +61,7 @@ class Asker:
             self.world.after(delay, node.take, Frame(self.waits_for, None, None, kind="application"))
 
     def step(self) -> None:
-        if self.waits_for and self.world.now - self.asked_ms > PATIENCE_MS:
+        if self.waits_for and self.world.now - self.asked_ms > TIMEOUT_MS:
             self.waits_for, self.target = None, self.rng.choice(self.world.names)
         if self.waits_for is None:
             self.go_on()

@@ -23,17 +23,17 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from food.core.membership import ANSWERING_MS
+from food.core.membership import RESPONSIVE_MS
 from food.core.messages import MemberList
 from food.core.quorum import majority
 from simulator.clock import SPEEDS
 from simulator.node import TICK_MS, Node
 
 if TYPE_CHECKING:
-    from simulator.world import Simulation
+    from simulator.simulation import Simulation
 
 # A node whose disk was lost counts as answering for this long, at most.
-MISSED_MS = int(ANSWERING_MS / min(SPEEDS)) + TICK_MS
+MISSED_MS = int(RESPONSIVE_MS / min(SPEEDS)) + TICK_MS
 
 
 class Budget:
@@ -55,7 +55,7 @@ class Budget:
     def may_roll_back(self, node: Node) -> bool:
         """To its image. Every other node must remember a later start than that."""
         store, starts, image = node.disk.member.store, node.disk.starts, node.image
-        others = [other.disk.remembers.get(store, (0, ""))[0] for other in self._world.nodes if other is not node]
+        others = [other.disk.known_starts.get(store, (0, ""))[0] for other in self._world.nodes if other is not node]
         if image is None or image.starts >= starts or not others or min(others) < starts:
             return False
         # The only member of a list leads once the other nodes are down, and then nobody could tell it.

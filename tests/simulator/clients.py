@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgpack
 
-from food.core.state.commands import SINCE
+from food.core.state.commands import MIN_LOG_VERSION
 from food.core.state.machine import Result
 from simulator.applications import Asked
 from simulator.invariants import Violation
 from simulator.model import Version
 from simulator.node import Frame, Node
-from simulator.operators import Order
+from simulator.operators import OperatorRequest
 
 if TYPE_CHECKING:
-    from simulator.world import Simulation
+    from simulator.simulation import Simulation
 
 KEYS = [b"a", b"ab", b"b", b"c", b"d"]
 RETRY_MS = 250  # until a session is asked for again
@@ -267,7 +267,7 @@ class Client:
                 if write.unknown == UNKNOWN_MAX:
                     self.world.count("result lost")
                     self._leave()
-            case "refused" if write.op[0] in SINCE:
+            case "refused" if write.op[0] in MIN_LOG_VERSION:
                 pass  # by a former primary, which has missed that the log's version was raised: try again as usual
             case other:
                 raise Violation(f"answer {other}: {result.value}")
@@ -289,7 +289,7 @@ class Clients:
 
     def answered(self, node: Node, request: object, result: Result) -> None:
         """An answer leaves `node`. It is checked here, whether or not it arrives."""
-        if isinstance(request, Order):
+        if isinstance(request, OperatorRequest):
             self.world.operators.answered(node, request, result)
             return
         if isinstance(request, Asked):

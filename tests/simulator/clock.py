@@ -1,6 +1,6 @@
 """A node's monotonic clock. It has its own zero and speed, leaps forward, and agrees with no other node's.
 
-food/daemon/clock.py's Clock counts a pause as TURN_MS_MAX at most. Leaps are longer here, and speeds differ more
+food/daemon/clock.py's Clock counts a pause as ITERATION_MS_MAX at most. Leaps are longer here, and speeds differ more
 than on any machine.
 """
 

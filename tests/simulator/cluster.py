@@ -11,12 +11,12 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple
 
-from food.core.proof import Look, Process
-from simulator.lies import Lie
+from food.core.proof import PeerCheck, ProcessId
+from simulator.false_fencing import FalseFencing
 
 if TYPE_CHECKING:
     from simulator.node import Node
-    from simulator.world import Simulation
+    from simulator.simulation import Simulation
 
 LATE_MS = 400  # mostly; a fact takes this long at most until it is written, and until an observer has it
 VERY_LATE_MS = 2_500
@@ -28,15 +28,15 @@ SLOW_TOOL_MS = 6_000  # at most, which is longer than the core waits before it r
 class Status(NamedTuple):
     """A node's part of the status section."""
 
-    process: Process | None = None
+    process: ProcessId | None = None
     ended: bool = False
     stopped: bool = True
     off: bool = False
     left: bool = False
     operation: tuple[int, int] | None = (0, 1)
-    former: Process | None = None
+    former: ProcessId | None = None
 
-    def after(self, what: str, process: Process | None, operation: tuple[int, int]) -> Status:
+    def after(self, what: str, process: ProcessId | None, operation: tuple[int, int]) -> Status:
         if what == "ended":  # its guardian says so, beside the name of the process
             return self._replace(ended=True, former=process or self.former)
         if what == "left":  # Pacemaker was stopped in maintenance mode, and food lives
@@ -53,10 +53,10 @@ class Picture:
     def __init__(self) -> None:
         self.statuses = [Status()]  # all that it has had: a saved file may hold any of them
         self.pushed = 0, Status()  # until when an old one is shown instead
-        self.facts: list[tuple[int, str, Process | None, tuple[int, int]]] = []  # in order, with when they arrive
+        self.facts: list[tuple[int, str, ProcessId | None, tuple[int, int]]] = []  # in order, with when they arrive
         self.fencings = [(0, LONG_AGO)]  # (when they arrive, which)
 
-    def add(self, arrives_ms: int, what: str, process: Process | None, operation: tuple[int, int]) -> None:
+    def add(self, arrives_ms: int, what: str, process: ProcessId | None, operation: tuple[int, int]) -> None:
         earlier_ms = self.facts[-1][0] if self.facts else 0
         self.facts.append((max(arrives_ms, earlier_ms), what, process, operation))
 
@@ -77,13 +77,15 @@ class Cluster:
         self._pictures: dict[tuple[str, str], Picture] = {}  # by observer and node
         self.answers = True  # False: whoever uses this class answers the looks itself
         self._fencings = 0
-        self._looking: dict[str, Callable[[Look | None], None]] = {}  # by observer: answers its look that is under way
-        self._running: dict[str, Process] = {}  # by node: whose end has not been told yet
+        self._looking: dict[
+            str, Callable[[PeerCheck | None], None]
+        ] = {}  # by observer: answers its look that is under way
+        self._running: dict[str, ProcessId] = {}  # by node: whose end has not been told yet
         self._calls: dict[str, int] = {}  # by node: the number of its last operation since it booted
         self._lost: set[str] = set()  # nodes that are not in Corosync
         self._joins: dict[str, int] = {}
-        self._was_lost: set[tuple[str, Process]] = set()  # processes whose node Corosync has lost while they ran
-        self.lies: list[Lie] = []
+        self._was_lost: set[tuple[str, ProcessId]] = set()  # processes whose node Corosync has lost while they ran
+        self.lies: list[FalseFencing] = []
 
     def _picture(self, observer: str, name: str) -> Picture:
         return self._pictures.setdefault((observer, name), Picture())
@@ -91,7 +93,7 @@ class Cluster:
     def _others(self, name: str) -> list[Picture]:
         return [self._picture(other, name) for other in self._world.names if other != name]
 
-    def _tell(self, name: str, what: str, process: Process | None = None) -> None:
+    def _tell(self, name: str, what: str, process: ProcessId | None = None) -> None:
         now_ms = self._world.now
         self._calls[name] = self._calls.get(name, 0) + 1
         for picture in self._others(name):
@@ -107,7 +109,7 @@ class Cluster:
         self.on_end(node.name, stopped=True)  # Pacemaker stops what is dead before it starts it again
         self.join(node.name)
         self._looking.pop(node.name, None)
-        process = Process(node.disk.member.store, node.disk.starts)
+        process = ProcessId(node.disk.member.store, node.disk.starts)
         self._running[node.name] = process
         self._world.after(self._delay_ms(), self._name, node.name, process)
         for other in self._world.names:  # its fencing history is empty, and learns the old events again
@@ -131,7 +133,7 @@ class Cluster:
         if name in self._running:
             self._name(name, self._running[name])
 
-    def _name(self, name: str, process: Process) -> None:
+    def _name(self, name: str, process: ProcessId) -> None:
         """The guardian has written the process's name into an attribute of its node."""
         if self._running.get(name) != process or not self._world.node(name).up or self._world.node(name).frozen:
             return
@@ -144,7 +146,7 @@ class Cluster:
     def stop_pacemaker(self, name: str) -> None:
         self._maintain(name, self._running[name])
 
-    def _maintain(self, name: str, process: Process) -> None:
+    def _maintain(self, name: str, process: ProcessId) -> None:
         """Pacemaker is stopped there for a while, in maintenance mode."""
         if self._running.get(name) != process or self._world.node(name).frozen or not self._world.chaos:
             return
@@ -159,7 +161,7 @@ class Cluster:
         if name in self._running:
             self._world.after(self._delay_ms(), self._end, name, self._running[name])
 
-    def _end(self, name: str, process: Process) -> None:
+    def _end(self, name: str, process: ProcessId) -> None:
         if self._running.get(name) == process:
             if self._rng.random() < 0.3:
                 self._tell(name, "ended", process if process.start % 2 else None)  # only a backup's proof stays
@@ -167,7 +169,7 @@ class Cluster:
             else:
                 self._confirm(name, process)
 
-    def _confirm(self, name: str, process: Process) -> None:
+    def _confirm(self, name: str, process: ProcessId) -> None:
         if self._running.get(name) == process:
             self.on_end(name, stopped=self._rng.random() < 0.5)
 
@@ -191,9 +193,9 @@ class Cluster:
             picture.fencings.append((self._world.now + self._delay_ms(), self._fencings))
         return self._fencings
 
-    def lie(self, node: Node) -> Lie:
+    def lie(self, node: Node) -> FalseFencing:
         """The node is reported as fenced, and its process lives."""
-        self.lies.append(Lie(node, self._report_fencing(node.name)))
+        self.lies.append(FalseFencing(node, self._report_fencing(node.name)))
         return self.lies[-1]
 
     def push_old_status(self, name: str, for_ms: int) -> None:
@@ -220,12 +222,12 @@ class Cluster:
 
     # --- Looks ---
 
-    def look_if_due(self, observer: Node) -> None:
-        name = self.answers and observer.running.pair.node_to_look_at(observer.now)
+    def peer_check_if_due(self, observer: Node) -> None:
+        name = self.answers and observer.running.pair.node_to_check(observer.now)
         if name and observer.name not in self._looking:
-            self.look(observer, name)
+            self.peer_check(observer, name)
 
-    def look(self, observer: Node, name: str) -> None:
+    def peer_check(self, observer: Node, name: str) -> None:
         """Reads the fencing history now, the node's state a little later, and answers later still."""
         picture, incarnation, now_ms = self._picture(observer.name, name), observer.incarnation, self._world.now
         began = observer.running.pair.moment(observer.now)
@@ -233,19 +235,19 @@ class Cluster:
         def read_state(fenced: tuple[int, ...]) -> None:
             status, lost = picture.status(self._world.now), name in self._lost
             absent = status.process is None and (status.stopped or status.off)
-            found = Look(name, status.process, status.ended, status.stopped, status.off, absent, fenced)
+            found = PeerCheck(name, status.process, status.ended, status.stopped, status.off, absent, fenced)
             found = found._replace(operation=status.operation, left=status.left, former=status.former, began=began)
             found = found._replace(lost=lost, joins=self._joins.get(name, 0))
             fails = self._world.chaos and self._rng.random() < 0.1
             self._world.after(self._tool_ms(), answer, None if fails else found)
 
-        def answer(found: Look | None) -> None:
+        def answer(found: PeerCheck | None) -> None:
             if self._looking.get(observer.name) is answer and observer.incarnation == incarnation:
                 del self._looking[observer.name]
                 found = None if observer.frozen or observer.unaware else found  # the guardian tells of a pause first
                 for lie in self.lies if found else ():
-                    lie.on_look(observer, found)
-                observer.running.pair.on_look(found, observer.now)
+                    lie.on_peer_check(observer, found)
+                observer.running.pair.on_peer_check(found, observer.now)
                 observer.poke()
 
         self._looking[observer.name] = answer

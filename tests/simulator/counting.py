@@ -15,7 +15,7 @@ from simulator.invariants import Violation
 from simulator.limits import LARGE, Limits
 from simulator.node import TICK_MS
 from simulator.profiles import Profile
-from simulator.world import CONVERGE_WITHIN_TICKS, SERVE_WITHIN_TICKS, Simulation
+from simulator.simulation import CONVERGE_WITHIN_TICKS, SERVE_WITHIN_TICKS, Simulation
 
 CLIENTS = 64
 SHARED = (b"shared 1", b"shared 2")  # each is shared by every eighth client; the others have their own

@@ -15,36 +15,37 @@ from food.core import promotion_score, quorum, replica
 from food.core.backup import Backup
 from food.core.candidate import Candidate
 from food.core.divergence import Divergence
+from food.core.iteration import Shell
 from food.core.log import Log, pack_members
-from food.core.membership import Change
+from food.core.membership import MembershipChange
 from food.core.messages import (
     START,
     Ack,
-    Answer,
     Chunk,
     Entry,
     Epoch,
     Fetch,
     FetchChunk,
+    FetchReply,
     Heartbeat,
     Kind,
     Member,
     MemberList,
     Message,
+    PollReply,
     Position,
-    Range,
     Sealed,
     Verdict,
 )
 from food.core.pair import ABSENT_MS, Pair
 from food.core.peers import Peer, Peers
-from food.core.primary import Primary, Read
+from food.core.primary import PendingRead, Primary
 from food.core.promotion_score import SCORE_IN_SYNC, DesiredScore
-from food.core.proof import End, Look, Past, Process, Proofs
+from food.core.proof import Baseline, PeerCheck, ProcessId, Termination, TerminationProofs
 from food.core.ready import Ready, Save
 from food.core.replica import Replica, StoreUnusable
 from food.core.replica_state import Recovered, ReplicaState
-from food.core.snapshot import Piece
+from food.core.snapshot import StagedChunk
 from food.core.state import machine as state_machine
 from food.core.state import transaction
 from food.core.state.commands import decode
@@ -52,7 +53,6 @@ from food.core.state.leases import Countdown, LeaseClock
 from food.core.state.machine import Result, Session, State
 from food.core.state.recent_changes import RecentChanges
 from food.core.state.rows import Row
-from food.core.turn import Shell
 from food.core.watches import Watches
 from simulator import node as sim_node
 from simulator.disk import Disk
@@ -154,10 +154,10 @@ def introduced_before_it_was_checked(original: Any, self: Replica, sender: Membe
 
 @defect(Replica, "_may_vote_for")
 def unlisted_store_votes_at_once(original: Any, self: Replica, sender: Member) -> bool:
-    return not self.local.listed or bool(original(self, sender))
+    return not self.local.is_voter or bool(original(self, sender))
 
 
-@defect(quorum, "holds")
+@defect(quorum, "has_majority")
 def pairs_that_merely_add_up(original: Any, stores: Collection[str], present: Collection[str]) -> bool:
     """Two of four may seal, because three hold what is committed."""
     return sum(store in present for store in stores) >= len(stores) - quorum.majority(stores) + 1
@@ -180,7 +180,7 @@ def acks_of_other_epochs_counted(original: Any, self: Replica, sender: Member, m
 
 @defect(Replica, "_on_fetched")
 def answers_of_other_epochs_taken(
-    original: Any, self: Replica, sender: Member, message: Range | Chunk, now_ms: int
+    original: Any, self: Replica, sender: Member, message: FetchReply | Chunk, now_ms: int
 ) -> None:
     original(self, sender, message._replace(epoch=self.local.promise), now_ms)
 
@@ -257,7 +257,7 @@ def unlisted_candidate_leads(original: Any, self: Candidate, now_ms: int) -> Non
     own, members = self._local, self._local.log.members
     if members and own.store not in members.stores and own.store in self._sealed:
         counted = {s for s, sealed in self._sealed.items() if s == own.store or sealed.last <= own.log.last}
-        self.won = quorum.holds(members.stores, counted)
+        self.won = quorum.has_majority(members.stores, counted)
     if not self.won:
         original(self, now_ms)
 
@@ -268,14 +268,14 @@ def founded_with_a_node_missing() -> list[Any]:
 
     def enough(original: Any, self: Candidate, stores: set[str], now_ms: int) -> bool:
         here = {self._members[store].node for store in stores}
-        if self._local.log.members is None and quorum.holds(self._local.nodes, here):
-            self._local.founding.named = tuple(sorted(here))
+        if self._local.log.members is None and quorum.has_majority(self._local.nodes, here):
+            self._local.bootstrap.operator_nodes = tuple(sorted(here))
         return bool(original(self, stores, now_ms))
 
     def found(original: Any, self: Candidate, *args: Any) -> None:
         here = {self._members[store].node for store in self._sealed}
-        if quorum.holds(self._local.nodes, here):
-            nodes = self._local.founding.named = tuple(sorted(here))
+        if quorum.has_majority(self._local.nodes, here):
+            nodes = self._local.bootstrap.operator_nodes = tuple(sorted(here))
             self._sealed = {store: sealed._replace(nodes=nodes) for store, sealed in self._sealed.items()}
         original(self, *args)
 
@@ -289,7 +289,7 @@ def founded_although_a_log_is_there() -> list[Any]:
             message = message._replace(last=START)
         original(self, sender, message, now_ms)
 
-    return [replaced(Candidate, "on_answer", blank), replaced(Candidate, "on_sealed", blank)]
+    return [replaced(Candidate, "on_poll_reply", blank), replaced(Candidate, "on_sealed", blank)]
 
 
 @defect(Candidate, "_found_cluster")
@@ -308,11 +308,11 @@ def donor_not_awaited(original: Any, self: Candidate, now_ms: int) -> None:
 @defect(Primary, "maybe_commit")
 def old_epochs_entries_counted(original: Any, self: Primary) -> None:
     own = self._local
-    agreed = quorum.reached(own.voters, {**self._matched, own.store: self._saved})
+    agreed = quorum.majority_value(own.voters, {**self._matched, own.store: self._saved})
     if agreed > own.commit:
         for index, result in own.advance(agreed):
             if (request := self.pending.pop(index, None)) is not None:
-                own.outbox.ready.answers.append((request, result))
+                own.outbox.ready.replies.append((request, result))
 
 
 @defect(Candidate, "_count")
@@ -322,7 +322,7 @@ def adopted_list_not_counted(original: Any, self: Candidate, now_ms: int) -> Non
     first: MemberList | None = vars(self).setdefault("list at first", members)
     if members and first and self._local.store in self._sealed and self._local.store in members.stores:
         counted = {s for s, sealed in self._sealed.items() if sealed.last <= self._local.log.last}
-        if quorum.holds(first.stores, counted):
+        if quorum.has_majority(first.stores, counted):
             self.won = True
             return
     original(self, now_ms)
@@ -418,7 +418,7 @@ def counted_before_its_own_save(original: Any, self: Primary, kind: Any, data: b
     return index
 
 
-@defect(sim_node, "finish_turn")
+@defect(sim_node, "finish_iteration")
 def acknowledged_before_the_save(original: Any, own: Replica, shell: Shell, now_ms: int) -> None:
     ready: Ready = own.ready(now_ms)
     for message in ready.publish:
@@ -430,8 +430,8 @@ def acknowledged_before_the_save(original: Any, own: Replica, shell: Shell, now_
         own.saved(now_ms)
     for message in ready.publish_saved:
         shell.publish(message)
-    for request, result in ready.answers:
-        shell.answer(request, result)
+    for request, result in ready.replies:
+        shell.reply(request, result)
     original(own, shell, now_ms)
 
 
@@ -441,12 +441,12 @@ def replayed_past_the_commit(original: Any, self: ReplicaState, recovered: Recov
 
 
 @defect(ReplicaState, "stage")
-def sessions_outside_the_snapshot(original: Any, self: ReplicaState, piece: Piece) -> None:
+def sessions_outside_the_snapshot(original: Any, self: ReplicaState, piece: StagedChunk) -> None:
     original(self, piece._replace(records=[]))
 
 
 @defect(ReplicaState, "stage")
-def pieces_of_snapshots_mixed(original: Any, self: ReplicaState, piece: Piece) -> None:
+def pieces_of_snapshots_mixed(original: Any, self: ReplicaState, piece: StagedChunk) -> None:
     if piece.number == 0 and self._staged:
         self._staged = (piece.at, 0)  # the staged pieces of another snapshot stay
     else:
@@ -490,7 +490,7 @@ def half_installed_snapshot(original: Any, self: Disk, save: Save) -> None:
         self.rows.update({row[0]: Row.of(*row) for row in piece.rows})
 
 
-@defect(sim_node, "finish_turn")
+@defect(sim_node, "finish_iteration")
 def went_on_after_a_failed_save(original: Any, own: Replica, shell: Any, now_ms: int) -> None:
     """The process survives a failed save. It publishes and acknowledges what no disk holds."""
 
@@ -517,7 +517,7 @@ def corosync_says_who_votes() -> list[Any]:
         def holds(original: Any, stores: Collection[str], present: Collection[str]) -> bool:
             return bool(original(self._local.voters, present))
 
-        with replaced(quorum, "holds", holds):
+        with replaced(quorum, "has_majority", holds):
             original(self, now_ms)
 
     return [replaced(ReplicaState, "voters", voters), replaced(Candidate, "_count", count)]
@@ -562,7 +562,7 @@ def two_stores_changed_at_once() -> list[Any]:
 def a_node_votes_whatever_its_disk(original: Any, self: Replica, sender: Member, message: Any, now_ms: int) -> None:
     """A member is a node: its new disk counts as the lost one."""
     members = self.local.log.members
-    if members and isinstance(message, Sealed | Ack | Answer):
+    if members and isinstance(message, Sealed | Ack | PollReply):
         sender = next((member for member in members.members if member.node == sender.node), sender)
     original(self, sender, message, now_ms)
 
@@ -586,8 +586,8 @@ def list_that_cannot_commit(original: Any, *args: Any) -> None:
     return None
 
 
-@defect(replica, "next_list")
-def old_look_at_the_list(original: Any, change: Change, own: ReplicaState, *args: Any) -> Any:
+@defect(replica, "next_membership")
+def old_look_at_the_list(original: Any, change: MembershipChange, own: ReplicaState, *args: Any) -> Any:
     assert own.log.members
     return original(change._replace(number=own.log.members.number), own, *args)
 
@@ -598,13 +598,13 @@ def list_answered_at_its_append(
 ) -> str | None:
     refused: str | None = original(self, members, request)
     if request is not None and refused is None:
-        self._local.outbox.ready.answers.append((self.pending.pop(self._local.log.last.index), Result(0, members)))
+        self._local.outbox.ready.replies.append((self.pending.pop(self._local.log.last.index), Result(0, members)))
     return refused
 
 
 @defect(Candidate, "_found_cluster")
 def founders_not_compared(original: Any, self: Candidate) -> None:
-    nodes = self._local.founding.nodes
+    nodes = self._local.bootstrap.nodes
     self._sealed = {store: sealed._replace(nodes=nodes) for store, sealed in self._sealed.items()}
     original(self)
 
@@ -617,7 +617,7 @@ def read_joins_a_round_in_flight(
     original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, caller: bytes
 ) -> None:
     if self._reads_sent:
-        self._reads_sent[-1][1].append(Read(request, op, args, now_ms, caller))
+        self._reads_sent[-1][1].append(PendingRead(request, op, args, now_ms, caller))
     else:
         original(self, request, op, args, now_ms, caller)
 
@@ -627,7 +627,7 @@ def read_without_a_round(
     original: Any, self: Primary, request: object, op: Any, args: Any, now_ms: int, *_: Any
 ) -> None:
     if self.serving:
-        self._local.outbox.ready.answers.append((request, self._local.state.query(op, args)))
+        self._local.outbox.ready.replies.append((request, self._local.state.query(op, args)))
 
 
 @defect(Primary, "propose")
@@ -636,11 +636,11 @@ def demoted_and_still_writing(original: Any, self: Primary, *args: Any) -> None:
         original(self, *args)
 
 
-@defect(Primary, "end")
+@defect(Primary, "step_down")
 def reads_answered_at_the_end(original: Any, self: Primary) -> None:
     for reads in [reads for _, reads in self._reads_sent] + [self._reads_next]:
         for read in reads:
-            self._local.outbox.ready.answers.append((read.request, self._local.state.query(read.op, read.args)))
+            self._local.outbox.ready.replies.append((read.request, self._local.state.query(read.op, read.args)))
     self._reads_sent.clear()
     self._reads_next = []
     original(self)
@@ -677,7 +677,7 @@ def revision_rises_with_every_entry(original: Any, self: State, index: int) -> N
     self.revision += 1
 
 
-@defect(Primary, "end")
+@defect(Primary, "step_down")
 def certainly_not_done_says_who_cannot_know(original: Any, self: Primary) -> None:
     """When a leadership ends, clients are told that their writes in flight were refused."""
     for request in self.pending.values():
@@ -815,7 +815,7 @@ def renewed_without_a_round(
 ) -> None:
     if op == "renew" and self.serving:
         self.leases.on_renewal(args[0], now_ms)
-        self._local.outbox.answer(request, self._query(Read(request, op, args, now_ms, caller), now_ms))
+        self._local.outbox.reply(request, self._query(PendingRead(request, op, args, now_ms, caller), now_ms))
     else:
         original(self, request, op, args, now_ms, caller)
 
@@ -837,7 +837,7 @@ def a_watch_misses_the_first_change(original: Any, self: RecentChanges, revision
 def changes_are_told_twice(original: Any, self: Watches, keys: Any, found: Any) -> None:
     """A node that was behind its client tells it what it knows already."""
     for watch in [*self._waiting[keys]]:
-        self._answer(watch, self._result(found, self._local.state.revision, watch.before))
+        self._reply(watch, self._result(found, self._local.state.revision, watch.before))
 
 
 @defect(Watches, "_result")
@@ -860,7 +860,7 @@ def a_snapshot_hides_what_it_skipped(original: Any, self: State, *args: Any) -> 
     self.recent.since = 0
 
 
-@defect(RecentChanges, "forget")
+@defect(RecentChanges, "discard_through")
 def compaction_forgets_too_much(original: Any, self: RecentChanges, revision: int) -> None:
     original(self, revision + 5)
 
@@ -872,12 +872,12 @@ def a_watch_runs_ahead(original: Any, self: Watches, watch: Any) -> None:
     original(self, watch)
 
 
-@defect(Watches, "answer_due")
+@defect(Watches, "send_due_replies")
 def cut_off_and_still_watched(original: Any, self: Watches, now_ms: int, level_ms: int) -> None:
     original(self, now_ms, now_ms)
 
 
-@defect(Watches, "_answer")
+@defect(Watches, "_reply")
 def watches_tell_nothing(original: Any, self: Watches, watch: Any, result: Result) -> None:
     """Each answer says that nothing has changed up to the revision that the client knows."""
     original(self, watch, Result(0, [self._cluster, watch.after, []]) if result.status == 0 else result)
@@ -910,7 +910,7 @@ def a_watch_is_judged_only_at_its_beginning(original: Any, self: Watches, caller
 
 @defect(State, "_execute_as")
 def writes_are_not_judged(original: Any, self: State, rights: Any, *args: Any) -> Any:
-    return original(self, rights._replace(free=True), *args)
+    return original(self, rights._replace(unrestricted=True), *args)
 
 
 # --- The log's version ---
@@ -940,12 +940,12 @@ def an_empty_store_stays_at_revision_0(original: Any, self: State, index: int, v
 # --- Two members ---
 
 
-@defect(Pair, "how_ended")
+@defect(Pair, "termination_cause")
 def alone_without_proof(original: Any, self: Pair, peer: Peer) -> str:
     return "fenced"
 
 
-@defect(Pair, "other")
+@defect(Pair, "paired_peer")
 def alone_without_a_pair(original: Any, self: Pair) -> Peer | None:
     """The node that answered this process last counts as paired with it."""
     members = self._local.committed_members
@@ -958,14 +958,14 @@ def alone_without_a_pair(original: Any, self: Pair) -> Peer | None:
 def paired_under_different_lists(original: Any, self: Pair) -> None:
     """Which list the other one has does not matter."""
     members = self._local.committed_members
-    with changed_answers(self, list_number=members.number if members else 0):
+    with changed_answers(self, membership_number=members.number if members else 0):
         original(self)
 
 
 @contextmanager
 def changed_answers(pair: Pair, **fields: Any) -> Iterator[None]:
     known = pair._peers.known
-    pair._peers.known = {s: peer._replace(answer=peer.answer._replace(**fields)) for s, peer in known.items()}
+    pair._peers.known = {s: peer._replace(reply=peer.reply._replace(**fields)) for s, peer in known.items()}
     try:
         yield
     finally:
@@ -1011,18 +1011,18 @@ def a_late_question_counts_as_the_latest(original: Any, self: Peers, sender: Mem
     original(self, sender, incarnation)
 
 
-@defect(Peers, "on_answer")
-def answers_to_a_former_process_count(original: Any, self: Peers, sender: Member, answer: Answer) -> Any:
+@defect(Peers, "on_poll_reply")
+def answers_to_a_former_process_count(original: Any, self: Peers, sender: Member, answer: PollReply) -> Any:
     return original(self, sender, answer._replace(incarnation=self._local.incarnation, round=self.round))
 
 
 def take_for_fenced(pair, peer):
-    end = End("fenced", pair._peers.round, pair._peers.round, own_word=False)
-    pair._proofs.prove(peer.member.node, Process(peer.member.store, peer.answer.starts), end)
+    end = Termination("fenced", pair._peers.round, pair._peers.round, own_word=False)
+    pair._proofs.prove(peer.member.node, ProcessId(peer.member.store, peer.reply.starts), end)
 
 
-@defect(Pair, "on_look")
-def an_end_without_a_beginning(original: Any, self: Pair, look: Look | None, now_ms: int) -> None:
+@defect(Pair, "on_peer_check")
+def an_end_without_a_beginning(original: Any, self: Pair, look: PeerCheck | None, now_ms: int) -> None:
     """An end counts for the process that answered last, whether it was shown running or not."""
     original(self, look, now_ms)
     if look and (look.stopped or look.off):
@@ -1031,25 +1031,25 @@ def an_end_without_a_beginning(original: Any, self: Pair, look: Look | None, now
                 take_for_fenced(self, peer)
 
 
-@defect(Pair, "on_look")
-def a_node_that_left_counts_as_fenced(original: Any, self: Pair, look: Look | None, now_ms: int) -> None:
+@defect(Pair, "on_peer_check")
+def a_node_that_left_counts_as_fenced(original: Any, self: Pair, look: PeerCheck | None, now_ms: int) -> None:
     """Pacemaker may have been stopped there in maintenance mode, with food alive."""
     original(self, look, now_ms)
-    peer = self.other()
+    peer = self.paired_peer()
     if look and peer and self._seen_running(peer) and look.process is None and not look.absent:
         take_for_fenced(self, peer)
 
 
-@defect(Pair, "on_look")
-def a_newer_fencing_is_proof_enough(original: Any, self: Pair, look: Look | None, now_ms: int) -> None:
+@defect(Pair, "on_peer_check")
+def a_newer_fencing_is_proof_enough(original: Any, self: Pair, look: PeerCheck | None, now_ms: int) -> None:
     """A node that has just booted learns of old fencings late, so they seem to be new."""
     original(self, look._replace(off=True, lost=True) if look else None, now_ms)
 
 
-@defect(Pair, "on_look")
-def the_end_of_another_node_counts(original: Any, self: Pair, look: Look | None, now_ms: int) -> None:
+@defect(Pair, "on_peer_check")
+def the_end_of_another_node_counts(original: Any, self: Pair, look: PeerCheck | None, now_ms: int) -> None:
     """Which node was looked at does not matter."""
-    peer = self.other()
+    peer = self.paired_peer()
     original(self, look._replace(node=peer.member.node) if look and peer else look, now_ms)
 
 
@@ -1062,7 +1062,7 @@ def alone_in_memory_only(original: Any, self: ReplicaState, now_ms: int) -> Read
     return ready
 
 
-@defect(Primary, "go_on_with")
+@defect(Primary, "force_membership")
 def alone_without_a_new_list(original: Any, self: Primary, alone: MemberList) -> None:
     """The primary counts its own disk for both."""
     for store in self._local.voters:
@@ -1073,7 +1073,7 @@ def alone_without_a_new_list(original: Any, self: Primary, alone: MemberList) ->
 @defect(Replica, "_become_candidate")
 def alone_in_the_former_primarys_epoch(original: Any, self: Replica, now_ms: int) -> None:
     """A backup goes on alone without an epoch of its own."""
-    alone = self.pair.list_without_other(now_ms)
+    alone = self.pair.membership_without_peer(now_ms)
     if alone is None:
         original(self, now_ms)
         return
@@ -1081,12 +1081,12 @@ def alone_in_the_former_primarys_epoch(original: Any, self: Replica, now_ms: int
     self.primary.begin(alone)
 
 
-@defect(Pair, "waits_for")
+@defect(Pair, "leadership_blocker")
 def a_list_of_one_leads_at_once(original: Any, self: Pair, since_ms: int) -> str:
     return ""
 
 
-@defect(ReplicaState, "needed_besides")
+@defect(ReplicaState, "extra_quorum_stores")
 def the_former_two_are_not_asked(original: Any, self: ReplicaState) -> tuple[str, ...]:
     return ()
 
@@ -1094,9 +1094,9 @@ def the_former_two_are_not_asked(original: Any, self: ReplicaState) -> tuple[str
 @defect(Replica, "_list_before_return")
 def taken_back_at_any_time(original: Any, self: Replica, primary: Primary, now_ms: int) -> MemberList | None:
     """Also after the list with which the member returned was committed."""
-    log, (index, since_ms) = self.local.log, primary.taken_in
+    log, (index, since_ms) = self.local.log, primary.rejoin_index
     assert log.members is not None
-    if index != log.members_index or now_ms - since_ms < 200 or now_ms - primary.contact_ms(now_ms) < 200:
+    if index != log.members_index or now_ms - since_ms < 200 or now_ms - primary.quorum_contact_ms(now_ms) < 200:
         return None
     return log.members._replace(
         number=log.members.number + 1,
@@ -1108,25 +1108,25 @@ def taken_back_at_any_time(original: Any, self: Replica, primary: Primary, now_m
 # --- Two members: false reports ---
 
 
-@defect(Proofs, "on_answer")
+@defect(TerminationProofs, "on_poll_reply")
 def a_false_proof_is_kept(original, self, node, process, answered_round):
     """Although the process has answered since."""
     if how := original(self, node, process, answered_round):
-        self.prove(node, process, End(how, answered_round, answered_round, own_word=False))
+        self.prove(node, process, Termination(how, answered_round, answered_round, own_word=False))
     return ""
 
 
-@defect(Proofs, "_note")
+@defect(TerminationProofs, "_note")
 def a_refuted_report_proves_again(original, self, record, seen, round_):
     """An answer voids the proof, but not what it was made of."""
 
 
-@defect(Past, "including")
+@defect(Baseline, "including")
 def a_cleaned_history_forgets_what_was_refuted(original, self, later):
     return later
 
 
-@defect(Peers, "on_answer")
+@defect(Peers, "on_poll_reply")
 def a_store_that_answers_stays_replaced(original, self, sender, answer):
     self._replaced_round.clear()
     return original(self, sender, answer)
@@ -1134,16 +1134,16 @@ def a_store_that_answers_stays_replaced(original, self, sender, answer):
 
 @defect(Pair, "verdict_on")
 def who_was_left_behind_is_not_told(original, self, sender, ask):
-    return Verdict.RUNS
+    return Verdict.RUNNING
 
 
 @defect(Pair, "verdict_on")
 def an_unused_proof_is_not_told(original, self, sender, ask):
     verdict = original(self, sender, ask)
-    return Verdict.RUNS if verdict == Verdict.ENDED else verdict
+    return Verdict.RUNNING if verdict == Verdict.TERMINATED else verdict
 
 
-@defect(Pair, "last_words_go_to")
+@defect(Pair, "goodbye_recipients")
 def last_words_to_who_was_left_behind(original, self):
     return self._local.peers()
 
@@ -1159,32 +1159,32 @@ def an_answer_from_before_the_pause_pairs_again(original, self, why):
     self._doubted_round = 0
 
 
-@defect(Past, "has_later_operation")
+@defect(Baseline, "has_later_operation")
 def any_stop_counts(original, self, look):
     return True
 
 
-@defect(Past, "has_later_operation")
+@defect(Baseline, "has_later_operation")
 def another_operation_is_enough(original, self, look):
     return look.operation != self.operation
 
 
-@defect(Past, "has_later_operation")
+@defect(Baseline, "has_later_operation")
 def a_greater_call_is_a_later_operation(original, self, look):
     return look.operation is not None and look.operation[1] > self.operation[1]
 
 
-@defect(Past, "was_lost_since")
+@defect(Baseline, "was_lost_since")
 def fenced_although_it_never_left_corosync(original, self, look):
     return True
 
 
-@defect(Past, "was_lost_since")
+@defect(Baseline, "was_lost_since")
 def not_fenced_once_its_corosync_is_back(original, self, look):
     return look.lost
 
 
-@defect(Past, "has_new_fencing")
+@defect(Baseline, "has_new_fencing")
 def any_fencing_counts(original, self, look):
     return bool(look.fenced)
 
@@ -1197,18 +1197,18 @@ def who_wrote_alone_follows_the_other_one(original, self, sender):
 # --- Two members: slow looks, and proofs that need no silence ---
 
 
-@defect(Proofs, "on_look")
+@defect(TerminationProofs, "on_peer_check")
 def a_look_is_dated_by_its_end(original, self, look, round_):
     original(self, look._replace(began=None), round_)
 
 
-@defect(Proofs, "on_look")
+@defect(TerminationProofs, "on_peer_check")
 def a_look_is_dated_by_its_beginning(original, self, look, round_):
     """An answer from before a fencing erases it, and it is never new again."""
     original(self, look, look.began.round if look.began else round_)
 
 
-@defect(Pair, "on_look")
+@defect(Pair, "on_peer_check")
 def an_absence_is_dated_by_its_arrival(original, self, look, now_ms):
     original(self, look._replace(began=look.began._replace(ms=now_ms)) if look and look.began else look, now_ms)
 
@@ -1218,11 +1218,11 @@ def a_slow_look_is_always_too_old(original, self, now_ms):
     return now_ms - ABSENT_MS
 
 
-@defect(Proofs, "has_own_word")
+@defect(TerminationProofs, "has_said_goodbye")
 def every_proof_skips_the_silence(original, self, node, process):
     return True
 
 
-@defect(Proofs, "on_look")
+@defect(TerminationProofs, "on_peer_check")
 def a_former_death_counts_for_the_next_process(original, self, look, round_):
     original(self, look._replace(ended=True) if look.former else look, round_)

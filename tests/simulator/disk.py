@@ -7,10 +7,10 @@ from food.core.memory_budget import LARGE
 from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.ready import Save
 from food.core.replica_state import Recovered
-from food.core.snapshot import Piece
+from food.core.snapshot import StagedChunk
 from food.core.state.machine import State
-from food.core.state.recent_changes import Saved, Unsaved
-from food.core.state.rows import Draft, Numbers, Row
+from food.core.state.recent_changes import SavedHistory, UnsavedHistory
+from food.core.state.rows import Row, StateBuilder, StateMetadata
 
 
 class Disk:
@@ -23,12 +23,12 @@ class Disk:
         self.base_members: MemberList | None = None
         self.entries: list[Entry] = []
         self.commit = 0
-        self.remembers: dict[str, tuple[int, str]] = {}
-        self.applied, self.numbers = 0, Numbers(0, 0)
+        self.known_starts: dict[str, tuple[int, str]] = {}
+        self.applied, self.numbers = 0, StateMetadata(0, 0)
         self.rows: dict[bytes, Row] = {}
         self.records: dict[int, bytes] = {}  # sessions, and leases under negative numbers
-        self.staged: list[Piece] = []  # pieces of a snapshot that is not complete
-        self.history: list[Saved] = []  # oldest first
+        self.staged: list[StagedChunk] = []  # pieces of a snapshot that is not complete
+        self.history: list[SavedHistory] = []  # oldest first
         self.marks: list[int | None] = []  # for each part: up to which revision the history is whole there
 
     @property
@@ -58,7 +58,7 @@ class Disk:
         entry = self.entry(index)
         return Position(entry.epoch, index) if entry else None
 
-    def staged_after(self, save: Save) -> list[Piece]:
+    def staged_after(self, save: Save) -> list[StagedChunk]:
         """The staged pieces after this save."""
         staged = self.staged
         for piece in save.staged:
@@ -85,7 +85,7 @@ class Disk:
             self.entries.append(entry)
         if save.promise:
             self.promise = save.promise
-        self.remembers.update(save.remembers)
+        self.known_starts.update(save.known_starts)
         if save.changes:
             changes = save.changes
             self.applied, self.numbers = changes.applied, changes.numbers
@@ -103,7 +103,7 @@ class Disk:
             self._compact(*save.compact)
         self.commit = save.commit
 
-    def save_history(self, unsaved: Unsaved) -> None:
+    def save_history(self, unsaved: UnsavedHistory) -> None:
         """Before the transaction, so a node may die in between."""
         if not unsaved.follows:
             self.history, self.marks = [], []
@@ -112,7 +112,7 @@ class Disk:
             last = self.history[-1]
             since = max(last.since, self.marks[-1] or 0, last.changes[-1][0] if last.changes else 0)
         changes = [(revision, key, before and bytes(before)) for revision, key, _, before in unsaved.changes]
-        self.history.append(Saved(since, changes, unsaved.jumps))
+        self.history.append(SavedHistory(since, changes, unsaved.jumps))
         self.marks.append(unsaved.revision)
         while len(self.history) > 1 and self.history[1].since <= unsaved.since:
             del self.history[0], self.marks[0]
@@ -133,7 +133,7 @@ class Disk:
 
     def state(self) -> State:
         """What the tables hold."""
-        state, draft = State(), Draft()
+        state, draft = State(), StateBuilder()
         for key, row in self.rows.items():
             draft.add(key, *row.stored)
         draft.records = {number: self.records[number] for number in sorted(self.records)}
@@ -150,11 +150,11 @@ class Disk:
         state.recent.resize(history_bytes)
         state.recent.restore(reversed(self.history), state.rows, state.compacted)
         log = Log(self.base, self.base_members, self.entries)
-        return Recovered(self.member, self.starts, self.promise, log, self.commit, state, dict(self.remembers))
+        return Recovered(self.member, self.starts, self.promise, log, self.commit, state, dict(self.known_starts))
 
 
-def drafted(pieces: list[Piece]) -> Draft:
-    draft = Draft()
+def drafted(pieces: list[StagedChunk]) -> StateBuilder:
+    draft = StateBuilder()
     for piece in pieces:
         draft.records.update(piece.records)
         for row in piece.rows:

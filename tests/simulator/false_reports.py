@@ -2,19 +2,19 @@
 
 from unittest.mock import patch
 
-from food.core.messages import Answer
+from food.core.messages import PollReply
 from simulator import invariants
 from simulator.invariants import Invariants
-from simulator.stage import Stage, paired
+from simulator.scripted import ScriptedSimulation, paired
 
 
-def reported(stage: Stage, observer: str, name: str, *fenced: int) -> None:
+def reported(stage: ScriptedSimulation, observer: str, name: str, *fenced: int) -> None:
     """Pacemaker and Corosync show a node as fenced."""
-    look = stage.look(name)._replace(off=True, absent=True, lost=True, fenced=fenced)
-    stage.node(observer).running.pair.on_look(look, stage.now)
+    look = stage.peer_check(name)._replace(off=True, absent=True, lost=True, fenced=fenced)
+    stage.node(observer).running.pair.on_peer_check(look, stage.now)
 
 
-def left_behind() -> Stage:
+def left_behind() -> ScriptedSimulation:
     """n2 was frozen and reported as fenced, and n1 has written alone."""
     stage = paired()
     stage.promote("n2")
@@ -23,13 +23,13 @@ def left_behind() -> Stage:
     lie = stage.cluster.lie(stage.node("n2"))
     stage.run(1_000, "n1")
     stage.fencings = 2
-    look = stage.look("n2")._replace(off=True, absent=True, lost=True)
-    lie.on_look(stage.node("n1"), look)
-    stage.node("n1").running.pair.on_look(look, stage.now)
+    look = stage.peer_check("n2")._replace(off=True, absent=True, lost=True)
+    lie.on_peer_check(stage.node("n1"), look)
+    stage.node("n1").running.pair.on_peer_check(look, stage.now)
     stage.promote("n1", "n1")
     stage.propose("n1", b"alone")
     stage.run(100, "n1")
-    assert stage.answer_to(b"alone") == 0
+    assert stage.write_status(b"alone") == 0
     return stage
 
 
@@ -39,16 +39,16 @@ def both_have_written_alone() -> None:
         stage = paired()
         for name, other in (("n1", "n2"), ("n2", "n1")):
             stage.run(1_000, name)
-            stage.show_end(name, other)
+            stage.show_terminated(name, other)
             stage.run(100, name)
             stage.promote(name, name)
             stage.propose(name, name.encode())
             stage.run(100, name)
-            assert stage.answer_to(name.encode()) == 0
+            assert stage.write_status(name.encode()) == 0
         for _ in range(20):  # what n2 publishes arrives first
             stage.tick()
             while stage.wire:
-                stage.drop(kind=Answer)
+                stage.drop(kind=PollReply)
                 for wired in stage.wire[:1]:
                     stage.deliver(wired)
         stage.run(2_000)

@@ -14,7 +14,7 @@ from simulator.node import CRASH_POINTS, Node
 from simulator.sequences import Sequences
 
 if TYPE_CHECKING:
-    from simulator.world import Simulation
+    from simulator.simulation import Simulation
 
 PUB_ROOM = (0, 0, 3, 30)  # messages that a publisher still queues for a subscriber that does not read
 LEAP_MS_MAX = 3_000

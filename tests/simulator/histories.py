@@ -12,7 +12,7 @@ from simulator.limits import Limits
 
 if TYPE_CHECKING:
     from simulator.node import Node
-    from simulator.world import Simulation
+    from simulator.simulation import Simulation
 
 SMALL_BYTES = 24_000
 SURE_CHANGES = 40  # that a small history holds in any case

@@ -18,7 +18,7 @@ from simulator.limits import SMALL, bounded
 from simulator.model import Model
 from simulator.node import Frame
 from simulator.rules import Rule
-from simulator.stage import Stage, founded
+from simulator.scripted import ScriptedSimulation, bootstrapped
 
 NO_PART_SHOWN = Rule("nobody sees a part of an import", "food/core/state/imports.py")
 WATCHER_TOLD = Rule("a watcher is told that an import has changed its keys", "food/core/state/imports.py")
@@ -51,7 +51,7 @@ class Importer:
             ["import_end", self.name],
         ]
 
-    def go_on(self, stage: Stage, node: str) -> None:
+    def go_on(self, stage: ScriptedSimulation, node: str) -> None:
         result = stage.result(self.waits)
         if self.left and result is None and self.rng.random() < 0.8:
             return
@@ -63,7 +63,7 @@ class Importer:
 class World:
     def __init__(self, seed: int) -> None:
         self.rng = rng = Random(seed)
-        self.stage = founded(rng.choice([1, 3, 3, 5]), LOG_VERSION)
+        self.stage = bootstrapped(rng.choice([1, 3, 3, 5]), LOG_VERSION)
         self.model: Model = self.stage.watch.model
         self.model.keeps_served = True
         self.stage.send("n1", "open")
@@ -124,19 +124,19 @@ class World:
         self.stage.send(node.name, "txn", [], [["del", *ALL]], [])
         for at, number in enumerate([*self.model.leases], seq + 1):  # without a session, only a primary ends leases
             node.take(Frame("revoke", msgpack.packb([self.session, at, at - 1, "revoke", number]), None))
-            node.turn()
+            node.run_iteration()
 
     def read(self) -> None:
         node, query = self.stage.node(self.rng.choice(self.stage.names)), [["rows", *ALL, 99, False, 0], ["leases"]]
         node.running.read_stale("read", "together", query)
-        node.turn()
+        node.run_iteration()
 
     def watch(self) -> None:
         node = self.stage.node(self.rng.choice(self.stage.names))
         if self.view and not self.watching:
             self.watching = object()
             node.running.watch(self.watching, [self.model.cluster, *ALL, self.view[0]], node.now)
-            node.turn()
+            node.run_iteration()
 
     def judge(self) -> None:
         answers = self.stage.answers

@@ -11,12 +11,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgpack
 
 from food.core.log import Log, unpack_members
-from food.core.membership import Change
+from food.core.membership import MembershipChange
 from food.core.messages import (
     NO_EPOCH,
     START,
     Ack,
-    Answer,
     Append,
     Entry,
     Epoch,
@@ -25,6 +24,7 @@ from food.core.messages import (
     Member,
     MemberList,
     Message,
+    PollReply,
     Position,
     Seal,
     Sealed,
@@ -35,7 +35,7 @@ from food.core.ready import Save
 from food.core.state.machine import Result, State
 from simulator import rules
 from simulator.disk import drafted
-from simulator.lies import BeyondAnyRule
+from simulator.false_fencing import BeyondAnyRule
 from simulator.model import ABSENT, Model, Version, fingerprint
 from simulator.model_users import unwrapped
 from simulator.rules import Rule
@@ -43,7 +43,7 @@ from simulator.rules import Rule
 if TYPE_CHECKING:
     from simulator.applications import Asked
     from simulator.node import Node
-    from simulator.world import Simulation
+    from simulator.simulation import Simulation
 
 
 class Violation(AssertionError):
@@ -168,7 +168,7 @@ class Invariants:
         must(local.promise >= self._promise[node.name], rules.PROMISE_RISES)
         self._promise[node.name] = local.promise
 
-    def on_turned(self, node: Node) -> None:
+    def on_iteration_end(self, node: Node) -> None:
         """The turn is over: memory and disk must agree, and each role's invariants hold."""
         replica, local, disk = node.running, node.running.local, node.disk
         must(disk.promise == local.promise, rules.PROMISE_DURABLE)
@@ -240,8 +240,8 @@ class Invariants:
             must(message.matched <= disk.last.index, rules.ACK_DURABLE, message.matched)
             if held:
                 must(self._in_log_of(message.epoch, held), rules.ACK_MATCHED, message.matched)
-        elif isinstance(message, Answer):
-            self._answered.add((disk.member.store, message.list_number, message.incarnation))
+        elif isinstance(message, PollReply):
+            self._answered.add((disk.member.store, message.membership_number, message.incarnation))
 
     # --- Rules ---
 
@@ -314,11 +314,11 @@ class Invariants:
             must(self._former[old].stores == (node.disk.member.store,), rules.TAKEN_BACK, index)
             return
         self._world.count("went alone" if self._world.chaos else "went alone, tested")
-        paired = node.running.pair.other()
+        paired = node.running.pair.paired_peer()
         must(paired is not None and paired.member == left, rules.ALONE_AFTER_THE_END, index)
         assert paired is not None
         other = self._world.node(left.node)
-        lives = other.up and other.disk.member == left and other.disk.starts == paired.answer.starts
+        lives = other.up and other.disk.member == left and other.disk.starts == paired.reply.starts
         self._goes_on_without(node, other, lives or self._may_be_paired(left, node, old), index)
 
     def _goes_on_without(self, node: Node, other: Node, lives: bool, index: int) -> None:
@@ -517,7 +517,7 @@ class Invariants:
         for member in old.members:
             other = self._world.node(member.node)
             ended = not other.up or other.disk.member != member or member.store in self.gone
-            excused = node.running.local.excused == (old.number, member.store)
+            excused = node.running.local.quorum_exemption == (old.number, member.store)
             rightly_excused = excused and not self._may_be_paired(member, node, old)
             must(member.store in held or ended or rightly_excused, rules.BOTH_OLD, entry.index)
 
@@ -644,7 +644,7 @@ class Invariants:
         """Changes up to this revision may be gone there."""
         return max(self._known_from[node.name], self.model.compacted, self._world.histories.outgrown())
 
-    def on_list_answer(self, node: Node, change: Change, answered: MemberList) -> None:
+    def on_list_answer(self, node: Node, change: MembershipChange, answered: MemberList) -> None:
         """An operator is told that a change is done. The list that says so must be committed."""
         self._progress(node)
         newest = next(entry for entry in reversed(self.ledger) if entry.kind == Kind.MEMBERS)

@@ -7,13 +7,13 @@ from contextlib import AbstractContextManager, contextmanager
 from types import ModuleType
 from typing import NamedTuple
 
-from food.core import donor, pace, primary, replica_state, snapshot, turn_budget, watches
+from food.core import donor, iteration_budget, primary, replica_state, snapshot, throttle, watches
 from food.core.state import machine as state
 
 SMALL = {
     (replica_state, "FLUSH_ENTRIES"): 6,
     (replica_state, "FLUSH_MS"): 200,
-    (turn_budget, "WORK_MAX"): 6,
+    (iteration_budget, "WORK_MAX"): 6,
     (replica_state, "KEEP_ENTRIES"): 8,
     (replica_state, "KEEP_BYTES"): 2_000,
     (replica_state, "KEEP_FOR_READER_BYTES"): 60_000,
@@ -21,9 +21,9 @@ SMALL = {
     (replica_state, "HASH_EVERY_ENTRIES"): 4,
     (snapshot, "CHUNK_BYTES_MAX"): 250,
     (donor, "RANGE_BYTES_MAX"): 40,
-    (pace, "BYTES_PER_MS"): 200,
-    (pace, "BURST_BYTES"): 1_000,
-    (pace, "SPEEDUP_MAX"): 1,  # a catch-up takes long, so that faults hit it
+    (throttle, "BYTES_PER_MS"): 200,
+    (throttle, "BURST_BYTES"): 1_000,
+    (throttle, "SPEEDUP_MAX"): 1,  # a catch-up takes long, so that faults hit it
     (primary, "APPEND_BYTES_MAX"): 120,
     (state, "SESSIONS_MAX"): 4,
     (state, "SESSION_RESULTS_MAX"): 3,

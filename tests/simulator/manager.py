@@ -13,7 +13,7 @@ from food.core.promotion_score import DesiredScore
 from simulator.node import Node
 
 if TYPE_CHECKING:
-    from simulator.world import Simulation
+    from simulator.simulation import Simulation
 
 DRAIN_MS = 200
 LATE_MS = 1_500  # how late an order may come

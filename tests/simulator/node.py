@@ -1,4 +1,5 @@
-"""One node: the real Replica and finish_turn with a simulated shell, which can crash at several points of a turn."""
+"""One node: the real Replica and finish_iteration with a simulated shell, which can crash at several points of a
+turn."""
 
 from __future__ import annotations
 
@@ -6,22 +7,22 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from food.core.environment import Environment
-from food.core.membership import Change
+from food.core.iteration import finish_iteration
+from food.core.membership import MembershipChange
 from food.core.memory_budget import LARGE
-from food.core.messages import Answer, Ended, Member, Message
-from food.core.pair import TakenForEnded
+from food.core.messages import Goodbye, Member, Message, PollReply
+from food.core.pair import DeclaredDead
 from food.core.ready import Save
 from food.core.replica import Replica, StoreUnusable
 from food.core.replica_state import LogTooNew, ReplicaState
 from food.core.state.machine import Result, State
-from food.core.turn import finish_turn
 from food.daemon.net.wire import LENIENT
 from simulator.clock import Clock
 from simulator.disk import Disk
 from simulator.model import LIST_KEYS
 
 if TYPE_CHECKING:
-    from simulator.world import Simulation
+    from simulator.simulation import Simulation
 
 ISOLATION_MS = 1_000
 TICK_MS = 50
@@ -41,7 +42,7 @@ class Frame(NamedTuple):
     request: Any
     command: bytes | None
     key: bytes | None  # or the first one of a list
-    change: Change | None = None
+    change: MembershipChange | None = None
     names: tuple[str, ...] = ()
     kind: str = "get"  # of read
 
@@ -119,8 +120,8 @@ class Node:
     def stop(self) -> None:
         """The process ends in order, and says so."""
         if self.replica and not self.frozen:
-            for name in self.replica.pair.last_words_go_to():
-                self.world.carry(self, name, Ended(self.replica.local.incarnation))
+            for name in self.replica.pair.goodbye_recipients():
+                self.world.carry(self, name, Goodbye(self.replica.local.incarnation))
         self.crash()
 
     def crash(self) -> None:
@@ -216,9 +217,9 @@ class Node:
             self.world.after(self.paused_until_ms - now, self._turn, incarnation)
             return
         self._due = False
-        self.turn()
+        self.run_iteration()
 
-    def turn(self) -> None:
+    def run_iteration(self) -> None:
         """Step with everything that has arrived, tick if it is time, and finish the turn."""
         replica, now, inbox = self.running, self.now, self.inbox
         self.inbox = []
@@ -228,24 +229,24 @@ class Node:
                 if isinstance(item, Frame):
                     self._request(replica, item, now)
                     continue
-                if self.world.cluster.lies and isinstance(item[1], Answer):
+                if self.world.cluster.lies and isinstance(item[1], PollReply):
                     for lie in self.world.cluster.lies:
-                        lie.on_answer(self, item[0], item[1])
+                        lie.on_poll_reply(self, item[0], item[1])
                 replica.step(item[0], item[1], now)
             if self.world.now >= self._tick_due_ms:
                 self._tick_due_ms = self.world.now + TICK_MS
                 self.change_environment(no_space=NO_SPACE if self.world.now < self.short_until_ms else "")
                 replica.tick(now)
-                self.world.cluster.look_if_due(self)
+                self.world.cluster.peer_check_if_due(self)
             self.world.watch.on_stepped(self)
-            finish_turn(replica, self, now)
+            finish_iteration(replica, self, now)
         except StoreUnusable as error:
             self.world.watch.on_unusable(self, str(error))
             self.world.count("rollback recognised")
             self.wipe()
             self.start()
             return
-        except TakenForEnded:
+        except DeclaredDead:
             self.world.count("told that it was left behind")
             self.crash()
             self.world.after(self.world.mostly_short(1_000), self.start)
@@ -261,7 +262,7 @@ class Node:
             self.crash()
             self.world.after(self.world.mostly_short(2_000), self.start)
             return
-        self.world.watch.on_turned(self)
+        self.world.watch.on_iteration_end(self)
 
     def _request(self, replica: Replica, request: Frame, now: int) -> None:
         if request.kind == "application":
@@ -269,7 +270,7 @@ class Node:
         elif request.change is not None:
             replica.change_members(request.request, request.change, now)
         elif request.names:
-            replica.found_cluster(request.request, list(request.names))
+            replica.bootstrap_cluster(request.request, list(request.names))
         elif request.command is not None:
             self.propose(self, request.request, request.command)
         elif request.kind == "stale":
@@ -314,7 +315,7 @@ class Node:
         self.world.watch.on_send(self, message)
         self.world.carry(self, node, message)
 
-    def answer(self, request: object, result: Result) -> None:
+    def reply(self, request: object, result: Result) -> None:
         if self.armed:
             self._point("answer")
         self.world.clients.answered(self, request, result)

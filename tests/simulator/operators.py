@@ -10,24 +10,24 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from food.core.membership import Change
+from food.core.membership import MembershipChange
 from food.core.messages import Member, MemberList
 from food.core.state.machine import Result
 from simulator.invariants import Violation
 from simulator.node import Frame, Node
 
 if TYPE_CHECKING:
-    from simulator.world import Simulation
+    from simulator.simulation import Simulation
 
 TELL_MS = 300
 DELAY_MS = 400  # of a repeated request
 KNOWN = (0, "busy", "refused", "list_changed", "behind", "not_primary", "unknown")
 
 
-class Order(NamedTuple):
+class OperatorRequest(NamedTuple):
     """An operator's request, by which its answer is recognised."""
 
-    change: Change | None
+    change: MembershipChange | None
     names: tuple[str, ...] = ()
 
 
@@ -53,27 +53,29 @@ class Operators:
         current = rng.choice(lists)
         here = [node.disk.member for node in world.nodes]
         if rng.random() < 0.5:
-            change = Change(current.number, "add", rng.choice(here), rng.random() < 0.2)
+            change = MembershipChange(current.number, "add", rng.choice(here), rng.random() < 0.2)
         else:
             away = [member for member in here if member.node in current.away]
-            change = Change(current.number, "remove", rng.choice((*current.members, *away)), rng.random() < 0.2)
+            change = MembershipChange(
+                current.number, "remove", rng.choice((*current.members, *away)), rng.random() < 0.2
+            )
         self.send(change, rng.randrange(10))
         if rng.random() < 0.3:
             self.send(change, rng.randrange(DELAY_MS))
 
-    def send(self, change: Change, delay_ms: int) -> None:
+    def send(self, change: MembershipChange, delay_ms: int) -> None:
         self.asked.add((change.number, change.op, change.member))
         world = self.world
         leaders = [node for node in world.nodes if node.replica and node.replica.primary]
         target = world.rng.choice(leaders if leaders and world.rng.random() < 0.8 else world.nodes)
         world.after(delay_ms, self._arrive, target, change)
 
-    def _arrive(self, target: Node, change: Change) -> None:
+    def _arrive(self, target: Node, change: MembershipChange) -> None:
         if self.world.budget.may_change_members():
             self.world.count("member command")
-            target.take(Frame(Order(change), None, None, change=change))
+            target.take(Frame(OperatorRequest(change), None, None, change=change))
 
-    def answered(self, node: Node, order: Order, result: Result) -> None:
+    def answered(self, node: Node, order: OperatorRequest, result: Result) -> None:
         if result.status not in KNOWN:
             raise Violation(f"an operator is answered {result}")
         if result.status == 0 and order.change:
@@ -89,7 +91,7 @@ class Operators:
         if world.watch.lists or any(node.disk.starts for node in others):
             return
         node = world.node(rng.choice(self.founders))
-        node.take(Frame(Order(None, self.founders), None, None, names=self.founders))
+        node.take(Frame(OperatorRequest(None, self.founders), None, None, names=self.founders))
         world.after(rng.randrange(TELL_MS), self._tell)
 
     def may_start(self, node: Node) -> bool:
@@ -100,7 +102,7 @@ class Operators:
 
     # --- After the faults: every node becomes a member again ---
 
-    def mend(self) -> bool:
+    def repair(self) -> bool:
         """One step of `foodctl member replace` and `add`. Returns True once every node's store votes."""
         world = self.world
         primaries = [node for node in world.nodes if node.up and node.running.role == "primary"]
@@ -113,16 +115,16 @@ class Operators:
             self.send(change, 0)
         return change is None and world.watch.members == current
 
-    def found_all(self) -> None:
+    def bootstrap_all(self) -> None:
         """All nodes are there and found the cluster together."""
         names = tuple(self.world.names)
         for node in self.world.nodes:
-            node.take(Frame(Order(None, names), None, None, names=names))
+            node.take(Frame(OperatorRequest(None, names), None, None, names=names))
 
-    def _mending(self, current: MemberList) -> Change | None:
+    def _mending(self, current: MemberList) -> MembershipChange | None:
         here = [node.disk.member for node in self.world.nodes]
         gone: list[Member] = [member for member in current.members if member not in here]
         new = [member for member in here if member not in current.members]
         if gone:
-            return Change(current.number, "remove", gone[0], False)
-        return Change(current.number, "add", new[0], False) if new else None
+            return MembershipChange(current.number, "remove", gone[0], False)
+        return MembershipChange(current.number, "add", new[0], False) if new else None

@@ -19,12 +19,12 @@ from simulator.rules import Rule
 
 if TYPE_CHECKING:
     from simulator.node import Node
-    from simulator.world import Simulation
+    from simulator.simulation import Simulation
 
 WITHIN_QUOTA = Rule("no primary lets the store grow beyond its quota and the reserve", "Q1, Q2")
 REFUSED_IS_NOT_DONE = Rule("a write that may be in the log is not refused for lack of space", "Q3")
 
-FIRST_SEED, ONE_IN = 100, 5  # the seeds of tests/simulator/shown.py are lower
+FIRST_SEED, ONE_IN = 100, 5  # the seeds of tests/simulator/defect_seeds.py are lower
 RAISE_MS, RAISE_BYTES = 400, 330
 
 
@@ -48,7 +48,7 @@ class Quotas:
         self._world.after(RAISE_MS, self._raise)
 
     def _give(self, node: Node, quota: int, set_quota: int | None = None) -> None:
-        node.budget = node.budget._replace(default_quota=quota, set_quota=set_quota)
+        node.budget = node.budget._replace(default_quota=quota, configured_quota=set_quota)
         if node.replica:
             local = node.replica.local
             local.budget = node.budget._replace(history=local.budget.history)
@@ -61,11 +61,11 @@ class Quotas:
 
     def _propose(self, node: Node, request: object, command: bytes, *caller: bytes) -> None:
         replica, local = node.running, node.running.local
-        answered, last = len(local.outbox.ready.answers), local.log.last
+        answered, last = len(local.outbox.ready.replies), local.log.last
         replica.propose(request, command, *caller)
         if replica.primary:
             self._highest[replica.primary.epoch] = node.budget.quota
-        if [result.status for _, result in local.outbox.ready.answers[answered:]] != ["no_space"]:
+        if [result.status for _, result in local.outbox.ready.replies[answered:]] != ["no_space"]:
             return
         if not local.environment.no_space:
             self._world.count("store full")
@@ -89,6 +89,6 @@ class Quotas:
             elif entry.kind == Kind.VERSION:
                 state.raise_log_version(entry.index, int(entry.data))
             elif entry.kind == Kind.MEMBERS:
-                state.number_sessions_for(msgpack.unpackb(entry.data)[1])
+                state.set_session_base(msgpack.unpackb(entry.data)[1])
         for node in self._world.nodes:
             self._give(node, LARGE.quota, LARGE.quota)

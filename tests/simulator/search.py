@@ -1,4 +1,4 @@
-"""Looks for a seed that shows each seeded defect, and writes the table in tests/simulator/shown.py."""
+"""Looks for a seed that shows each seeded defect, and writes the table in tests/simulator/defect_seeds.py."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from multiprocessing import Pool
 from multiprocessing.pool import Pool as PoolType
 from pathlib import Path
 
+from simulator.defect_seeds import SHOWN, Shown, scripted
 from simulator.defects import DEFECTS
 from simulator.profiles import BY_NAME
-from simulator.shown import SHOWN, Shown, scripted
-from simulator.world import counted
+from simulator.simulation import counted
 
-TABLE = Path(__file__).with_name("shown.py")
+TABLE = Path(__file__).with_name("defect_seeds.py")
 BEGIN = "SHOWN: dict[str, Shown] = {"
 RULE_CHARACTERS_MAX = 55
 SEEDS_MAX = 1_000

@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING
 
-from food.core.membership import Change
-from food.core.messages import Ack, Answer, Ask, MemberList
+from food.core.membership import MembershipChange
+from food.core.messages import Ack, MemberList, Poll, PollReply
 from simulator.node import Node
 
 if TYPE_CHECKING:
-    from simulator.world import Simulation
+    from simulator.simulation import Simulation
 
 Steps = Iterator[int]  # yields how many milliseconds to wait
 POLL_MS = 10
-PATIENCE_MS = 2_500  # another fault may have come in between, and then the awaited moment never comes
+TIMEOUT_MS = 2_500  # another fault may have come in between, and then the awaited moment never comes
 OFF_MS = 3_000  # long enough for the other member to go on alone
 
 
@@ -52,14 +52,14 @@ class Sequences:
             if members is None:
                 continue
             if len(members.members) > 2:  # the node that is removed stays, as a learner
-                world.operators.send(Change(members.number, "remove", rng.choice(members.members), False), 0)
+                world.operators.send(MembershipChange(members.number, "remove", rng.choice(members.members), False), 0)
             elif two := self._paired(members):
                 yield from rng.choice(sequences)(*two)
 
     def _paired(self, members: MemberList) -> tuple[Node, Node] | None:
         """The primary and its backup, if each of them could go on without the other one."""
         nodes = [self._world.node(member.node) for member in members.members]
-        if len(nodes) != 2 or not all(node.up and node.running.pair.take_over_possible() for node in nodes):
+        if len(nodes) != 2 or not all(node.up and node.running.pair.can_take_over() for node in nodes):
             return None
         backup, primary = sorted(nodes, key=lambda node: node.running.role == "primary")
         return (primary, backup) if primary.running.role == "primary" else None
@@ -71,9 +71,11 @@ class Sequences:
         world, rng = self._world, self._rng
         members = primary.running.local.log.members
         assert members is not None
-        changes = [Change(members.number, "remove", backup.disk.member, False)]
+        changes = [MembershipChange(members.number, "remove", backup.disk.member, False)]
         changes += [
-            Change(members.number, "add", n.disk.member, False) for n in world.nodes if n not in (primary, backup)
+            MembershipChange(members.number, "add", n.disk.member, False)
+            for n in world.nodes
+            if n not in (primary, backup)
         ]
         world.network.isolate(backup.name, world.names, True, rng.random() < 0.7)
         world.operators.send(rng.choice(changes), rng.randrange(300))
@@ -87,17 +89,17 @@ class Sequences:
         """The new process's questions arrive, its answers do not, and the former one's questions come behind them."""
         network, rng = self._world.network, self._rng
         node = rng.choice((primary, backup))
-        network.hold(node.name, Ask)
+        network.hold(node.name, Poll)
         yield rng.randrange(500)
-        late = network.release(node.name, Ask)
-        network.hold(node.name, Answer)
+        late = network.release(node.name, Poll)
+        network.hold(node.name, PollReply)
         self._world.count("restart half heard")
         rng.choice((node.stop, node.crash))()
         self._world.after(rng.randrange(300), node.start)
         for held in late:
             self._world.after(rng.randrange(1_500), self._world.node(held.target).take, held.item)
         yield rng.randrange(OFF_MS)
-        network.release(node.name, Answer)
+        network.release(node.name, PollReply)
 
     def _pacemaker_stops_beside_a_cut_link(self, primary: Node, backup: Node) -> Steps:
         """A node seems to be gone in every way, but food runs there."""
@@ -112,9 +114,9 @@ class Sequences:
         """The node that returns lacks what was written alone. It may hear nothing but answers to its former process."""
         world, network, rng = self._world, self._world.network, self._rng
         away, survivor = rng.sample((primary, backup), 2)
-        network.hold(survivor.name, Answer)
+        network.hold(survivor.name, PollReply)
         yield rng.randrange(400)
-        late = network.release(survivor.name, Answer)
+        late = network.release(survivor.name, PollReply)
         if not (yield from self._outlive(survivor, away)):
             return
         hears = rng.choice(("everything", "answers", "old answers"))
@@ -225,7 +227,7 @@ class Sequences:
 
     def _outlive(self, survivor: Node, away: Node) -> Generator[int, None, bool]:
         """Switches a node off. Returns whether the other one has gone on alone, and has had time to write."""
-        self._switch_off(away, PATIENCE_MS + 200)
+        self._switch_off(away, TIMEOUT_MS + 200)
         alone = yield from self._until(lambda: _voters(survivor) == 1)
         yield self._rng.randrange(200)
         return alone
@@ -235,7 +237,7 @@ class Sequences:
         self._world.after(off_ms, node.start)
 
     def _until(self, reached: Callable[[], bool], poll_ms: int = POLL_MS) -> Generator[int, None, bool]:
-        for _ in range(PATIENCE_MS // poll_ms):
+        for _ in range(TIMEOUT_MS // poll_ms):
             if reached():
                 return True
             yield poll_ms

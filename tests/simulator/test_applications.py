@@ -12,23 +12,23 @@ from food.core import watches
 from food.core.messages import Ack, Heartbeat
 from simulator.defects import DEFECTS
 from simulator.limits import limited
-from simulator.stage import Stage, founded
+from simulator.scripted import ScriptedSimulation, bootstrapped
 
 TTL_MS = 1_000
 
 
-def status(stage: Stage, request: str) -> Any:
+def status(stage: ScriptedSimulation, request: str) -> Any:
     result = stage.result(request)
     return result and result.status
 
 
-def events(stage: Stage, name: str, after: int, first: bytes = b"", end: bytes | None = None) -> Any:
+def events(stage: ScriptedSimulation, name: str, after: int, first: bytes = b"", end: bytes | None = None) -> Any:
     """What that node answers at once to a watch: None if it waits, or the status, or the revision and the events."""
     replica, request = stage.node(name).running, f"watch {len(stage.log)} {len(stage.answers)}"
     members = replica.local.log.members
     assert members
     replica.watch(request, [members.cluster, first, end, after], stage.node(name).now)
-    stage.turn(name)
+    stage.run_iteration(name)
     result = stage.result(request)
     return result and (result.status or (result.value[1], [event[:3] for event in result.value[2]]))
 
@@ -38,7 +38,7 @@ def events(stage: Stage, name: str, after: int, first: bytes = b"", end: bytes |
 
 def lease_ends_everywhere() -> None:
     """K1: when a lease's time is over its keys are deleted, by an entry of the log."""
-    stage = founded(3, log_version=2)
+    stage = bootstrapped(3, log_version=2)
     stage.send("n1", "grant", 7, TTL_MS)
     stage.send("n1", "txn", [], [["put", b"lock", b"me", 7]], [])
     stage.run(TTL_MS - 100)
@@ -50,7 +50,7 @@ def lease_ends_everywhere() -> None:
 
 def lease_is_kept() -> None:
     """K2: each renewal gives the full time."""
-    stage = founded(3, log_version=2)
+    stage = bootstrapped(3, log_version=2)
     stage.send("n1", "grant", 7, TTL_MS)
     for _ in range(3):
         stage.run(800)
@@ -61,7 +61,7 @@ def lease_is_kept() -> None:
 
 def new_primary_gives_full_time() -> None:
     """K2: it does not know what the former one has promised."""
-    stage = founded(3, log_version=2)
+    stage = bootstrapped(3, log_version=2)
     stage.send("n1", "grant", 7, 2 * TTL_MS)
     stage.run(1_500)
     stage.demote("n1")
@@ -74,7 +74,7 @@ def new_primary_gives_full_time() -> None:
 
 def replaced_primary_renews_nothing() -> None:
     """K3: it does not know that another one counts the time."""
-    stage = founded(3, log_version=2)
+    stage = bootstrapped(3, log_version=2)
     stage.send("n1", "grant", 7, TTL_MS)
     stage.run(200)
     stage.promote("n2", "n2", "n3")
@@ -86,22 +86,22 @@ def replaced_primary_renews_nothing() -> None:
 
 def ended_lease_takes_no_renewal() -> None:
     """K4: the revoke is in the log and not committed yet, and the renewal's round is confirmed first."""
-    stage = founded(3, log_version=2)
+    stage = bootstrapped(3, log_version=2)
     stage.send("n1", "grant", 7, TTL_MS)
     stage.run(200)
     for _ in range(TTL_MS // 50):
         stage.tick("n1")
         stage.drop()
     late = stage.read("n1", "renew", 7)
-    stage.pass_on("n1", "n2", Heartbeat)
-    stage.pass_on("n2", "n1", Ack)
+    stage.deliver_next("n1", "n2", Heartbeat)
+    stage.deliver_next("n2", "n1", Ack)
     assert 7 in stage.node("n1").running.local.state.leases and stage.result(late) == (0, 0)
 
 
 def snapshot_carries_leases() -> None:
     """S2: a node that has missed much gets them with their keys."""
     with limited(small=True):
-        stage = founded(3, log_version=2)
+        stage = bootstrapped(3, log_version=2)
         stage.node("n3").crash()
         stage.send("n1", "grant", 7, 60 * TTL_MS)
         stage.send("n1", "txn", [], [["put", b"lock", b"me", 7]], [])
@@ -117,9 +117,9 @@ def snapshot_carries_leases() -> None:
 # --- Watches and older revisions ---
 
 
-def written() -> Stage:
+def written() -> ScriptedSimulation:
     """Revisions 2 to 5: b, then a and c together, then b deleted, then a."""
-    stage = founded(3, log_version=2)
+    stage = bootstrapped(3, log_version=2)
     stage.send("n1", "put", b"b", b"1")
     stage.send("n1", "txn", [], [["put", b"c", b"2", 0], ["put", b"a", b"2", 0]], [])
     stage.send("n1", "del", b"b")
@@ -197,7 +197,7 @@ def history_outlives_a_restart() -> None:
 
 def full_history_says_what_it_lacks() -> None:
     """W2: the oldest changes go."""
-    stage = founded(3, log_version=2)
+    stage = bootstrapped(3, log_version=2)
     local = stage.node("n3").running.local
     local.budget = local.budget._replace(history=600)
     stage.run(100)
@@ -253,7 +253,7 @@ def cut_off_node_ends_its_watches() -> None:
 
 def version_waits_for_the_last_member() -> None:
     """V1: and for those that may come back with an older food."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.update("n2", 2)
     stage.update("n1", 2)
     stage.promote("n1")
@@ -266,7 +266,7 @@ def version_waits_for_the_last_member() -> None:
 
 def rows_stay_as_they_were_written() -> None:
     """V2: a node that starts again has the same hash as the others."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"old")
     stage.run(1_500)
     for name in ("n3", "n2", "n1"):
@@ -280,7 +280,7 @@ def rows_stay_as_they_were_written() -> None:
 
 def first_write_is_behind_an_empty_store() -> None:
     """V2: whoever reads an empty store, and then watches, misses nothing."""
-    stage = founded(3, log_version=2)
+    stage = bootstrapped(3, log_version=2)
     assert stage.node("n2").running.local.state.revision == 1
     stage.propose("n1", b"first")
     stage.run(200)

@@ -11,15 +11,15 @@ import pytest
 
 from food.core.messages import (
     Ack,
-    Answer,
     Append,
-    Ask,
     Chunk,
     Epoch,
     Fetch,
     FetchChunk,
+    FetchReply,
     Heartbeat,
-    Range,
+    Poll,
+    PollReply,
     Refused,
     Seal,
     Sealed,
@@ -28,14 +28,14 @@ from simulator.defects import DEFECTS
 from simulator.invariants import Violation
 from simulator.limits import limited
 from simulator.node import Frame
-from simulator.stage import Stage, founded
+from simulator.scripted import ScriptedSimulation, bootstrapped
 
 pytestmark = pytest.mark.core  # they reach branches that no test of a single module does
 
 
 def heartbeat_over_an_old_tail() -> None:
     """L2: with a new epoch matched begins anew, so an old tail as long as the new log is not acknowledged."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"never committed")
     stage.drop()
     stage.node("n1").crash()
@@ -44,17 +44,17 @@ def heartbeat_over_an_old_tail() -> None:
     stage.start("n1")
     stage.drop()
     stage.tick("n2", ms=200)
-    stage.pass_on("n2", "n1", Heartbeat)
-    assert stage.pass_on("n1", "n2", Ack).matched == 1
+    stage.deliver_next("n2", "n1", Heartbeat)
+    assert stage.deliver_next("n1", "n2", Ack).matched == 1
     stage.run(500)
     assert stage.values("n1") == ["list", "barrier"]
 
 
 def commit_over_an_old_tail() -> None:
     """L2: a backup commits only what is matched, not all that it holds."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
-    stage.pass_on("n1", "n2", Append)
+    stage.deliver_next("n1", "n2", Append)
     stage.drop()
     for value in (b"old 3", b"old 4"):
         stage.propose("n1", value)
@@ -63,14 +63,14 @@ def commit_over_an_old_tail() -> None:
     stage.promote("n2", "n2", "n3")
     stage.propose("n2", b"new 4")
     stage.flow("n2", "n3")
-    assert stage.answer_to(b"new 4") == 0
+    assert stage.write_status(b"new 4") == 0
     stage.start("n1")
     stage.drop()
     with limited(small=True):  # one entry a Range
         stage.tick("n2", ms=200)
-        stage.pass_on("n2", "n1", Heartbeat)
-        stage.pass_on("n1", "n2", Fetch)
-        stage.pass_on("n2", "n1", Range)
+        stage.deliver_next("n2", "n1", Heartbeat)
+        stage.deliver_next("n1", "n2", Fetch)
+        stage.deliver_next("n2", "n1", FetchReply)
         assert stage.node("n1").running.local.commit == 2
         stage.run(500)
     assert stage.values("n1") == ["list", b"a", "barrier", b"new 4"]
@@ -78,11 +78,11 @@ def commit_over_an_old_tail() -> None:
 
 def restart_in_the_own_epoch() -> None:
     """E4: a primary that restarts is a backup, because it may have published what it never saved."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").armed = "save"
     stage.propose("n1", b"published, never saved")
     assert not stage.node("n1").up
-    stage.pass_on("n1", "n2", Append)
+    stage.deliver_next("n1", "n2", Append)
     stage.drop()
     stage.start("n1")
     assert stage.role("n1") == "backup"
@@ -92,52 +92,52 @@ def restart_in_the_own_epoch() -> None:
     assert backup
     assert backup.matched == 2
     backup._fetcher.request(1, stage.now)
-    stage.turn("n2")
-    stage.pass_on("n2", "n1", Fetch)
-    assert not [wired for wired in stage.wire if isinstance(wired.message, Range)]
+    stage.run_iteration("n2")
+    stage.deliver_next("n2", "n1", Fetch)
+    assert not [wired for wired in stage.wire if isinstance(wired.message, FetchReply)]
 
 
 def one_number_two_candidates() -> None:
     """E2: a number is promised once. The other candidate is refused, and retries with a higher one."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.demote("n1")
     stage.drop()
     for name in ("n1", "n2"):
         stage.node(name).running.promote(stage.now, stage.now + 5_000)
-        stage.turn(name)
-    stage.flow_only_questions()
-    assert stage.pass_on("n1", "n3", Seal).epoch.number == 2
-    assert stage.pass_on("n2", "n3", Seal).epoch.number == 2
-    assert stage.pass_on("n3", "n1", Sealed).epoch.candidate == "n1.1"
-    assert stage.pass_on("n3", "n2", Refused).promise.candidate == "n1.1"
+        stage.run_iteration(name)
+    stage.flow_only_polls()
+    assert stage.deliver_next("n1", "n3", Seal).epoch.number == 2
+    assert stage.deliver_next("n2", "n3", Seal).epoch.number == 2
+    assert stage.deliver_next("n3", "n1", Sealed).epoch.candidate == "n1.1"
+    assert stage.deliver_next("n3", "n2", Refused).promise.candidate == "n1.1"
     stage.run(500)
     assert sorted(stage.role(name) for name in stage.names) == ["backup", "backup", "primary"]
 
 
 def two_halves_of_four() -> None:
     """E3: two of four are no majority, neither for sealing nor for committing."""
-    stage = founded(4)
+    stage = bootstrapped(4)
     stage.propose("n1", b"a")
     stage.flow()
     stage.propose("n1", b"b")
     stage.flow("n1", "n2")
     stage.promote("n3", "n3", "n4")
     stage.run(500, "n3", "n4")
-    assert stage.answer_to(b"a") == 0
-    assert stage.answer_to(b"b") is None
+    assert stage.write_status(b"a") == 0
+    assert stage.write_status(b"b") is None
     assert stage.role("n3") == "candidate"
 
 
 def donor_dies() -> None:
     """P3: a donor's seal counts only once its log is here."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.flow("n1", "n2")
-    assert stage.answer_to(b"a") == 0
+    assert stage.write_status(b"a") == 0
     stage.node("n1").crash()
     stage.drop()
     stage.node("n3").running.promote(stage.now, stage.now + 10_000)
-    stage.turn("n3")
+    stage.run_iteration("n3")
     stage.flow_until("n3", "n2", Fetch)
     stage.node("n2").crash()
     stage.drop()
@@ -151,14 +151,14 @@ def donor_dies() -> None:
 
 def majority_of_a_list_that_is_gone() -> None:
     """P4: the seals are counted again in the adopted log's member list."""
-    stage = founded(5)
+    stage = bootstrapped(5)
     assert stage.change("n1", "n1.1", "n2.1", "n3.1", "n4.1") is None
     stage.flow("n1", "n2", "n3")
     assert stage.change("n1", "n1.1", "n2.1", "n3.1") is None
     stage.flow("n1", "n2")
     stage.propose("n1", b"a")
     stage.flow("n1", "n2")
-    assert stage.answer_to(b"a") == 0
+    assert stage.write_status(b"a") == 0
     # n3, n4 and n5 are a majority of the list that n4 knows, but not of the one that it adopts from n3.
     stage.promote("n4", "n3", "n4", "n5")
     stage.run(500, "n3", "n4", "n5")
@@ -169,26 +169,26 @@ def majority_of_a_list_that_is_gone() -> None:
 
 def two_lists_at_once() -> None:
     """M4: a list is appended only when the former one is committed."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     assert stage.change("n1", "n1.1", "n2.1") is None
     refused = stage.change("n1", "n1.1")
     stage.propose("n1", b"a")
     stage.drop()
     stage.promote("n2", "n2", "n3")
     assert refused
-    assert stage.answer_to(b"a") is None
+    assert stage.write_status(b"a") is None
     assert stage.role("n2") == "primary"
 
 
 def list_before_the_barrier() -> None:
     """M4: a list is appended only when this epoch's barrier is committed (the erratum of Raft's dissertation)."""
-    stage = founded(5)
+    stage = bootstrapped(5)
     assert stage.change("n1", "n1.1", "n2.1", "n3.1", "n4.1") is None
     stage.run(300)
     assert stage.change("n1", "n1.1", "n2.1", "n3.1", "n4.1", "n5.1") is None
     stage.flow("n1", "n5")
     stage.node("n2").running.promote(stage.now, stage.now + 9_000)
-    stage.turn("n2")
+    stage.run_iteration("n2")
     stage.flow_until("n2", "n4", Append, "n2", "n3", "n4")
     stage.drop()
     refused = stage.change("n2", "n2.1", "n3.1", "n4.1")
@@ -203,31 +203,31 @@ def list_before_the_barrier() -> None:
     stage.promote("n1", "n1", "n4", "n5")
     stage.run(300, "n1", "n4", "n5")
     assert refused
-    assert stage.answer_to(b"a") is None or stage.answer_to(b"a") != 0
+    assert stage.write_status(b"a") is None or stage.write_status(b"a") != 0
     assert stage.role("n1") == "primary"
 
 
 def figure_8() -> None:
     """L4: only entries of the own epoch are counted (Raft, figure 8)."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"x")
     stage.node("n1").crash()
     stage.drop()
     stage.node("n3").running.promote(stage.now, stage.now + 5_000)
-    stage.turn("n3")
+    stage.run_iteration("n3")
     stage.flow_until("n3", "n2", Append, "n2", "n3")
     stage.node("n3").crash()
     stage.drop()
     stage.start("n1")
     stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-    stage.turn("n1")
+    stage.run_iteration("n1")
     with limited(small=True):  # one entry a Range
         stage.flow_until("n1", "n2", Append, "n1", "n2")
-        stage.pass_on("n1", "n2", Append)
-        stage.pass_on("n2", "n1", Fetch)
-        stage.pass_on("n1", "n2", Range)
+        stage.deliver_next("n1", "n2", Append)
+        stage.deliver_next("n2", "n1", Fetch)
+        stage.deliver_next("n1", "n2", FetchReply)
         assert stage.values("n2") == ["list", b"x"]
-        assert stage.pass_on("n2", "n1", Ack).matched == 2
+        assert stage.deliver_next("n2", "n1", Ack).matched == 2
     counted = stage.node("n1").running.local.commit
     stage.node("n1").crash()
     stage.drop()
@@ -240,24 +240,24 @@ def figure_8() -> None:
 
 def read_joins_only_a_round_not_yet_sent() -> None:
     """C3: an echo that was sent before the read came does not show who is primary now."""
-    stage = founded(3)
-    first = stage.ask("n1")
-    stage.pass_on("n1", "n2", Heartbeat)
-    echo = stage.take_off("n2", "n1", Ack)
+    stage = bootstrapped(3)
+    first = stage.read_key("n1")
+    stage.deliver_next("n1", "n2", Heartbeat)
+    echo = stage.intercept("n2", "n1", Ack)
     stage.drop()
     stage.promote("n3", "n2", "n3")
     stage.propose("n3", b"newer")
     stage.flow("n2", "n3")
-    assert stage.answer_to(b"newer") == 0
-    second = stage.ask("n1")
-    stage.late(echo)
-    assert stage.read_answer(first) is not None  # it began before the newer write, so either may come first
-    assert stage.read_answer(second) is None
+    assert stage.write_status(b"newer") == 0
+    second = stage.read_key("n1")
+    stage.deliver_late(echo)
+    assert stage.read_result(first) is not None  # it began before the newer write, so either may come first
+    assert stage.read_result(second) is None
 
 
 def replay_ends_at_the_saved_commit() -> None:
     """L6: after a restart the state is replayed up to the saved commit index, never past it."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.flow("n1", "n2")
     stage.propose("n1", b"b")
@@ -271,28 +271,28 @@ def replay_ends_at_the_saved_commit() -> None:
 
 def acknowledged_only_when_saved() -> None:
     """L5: nothing but a primary's own entries leaves a node before its save."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.node("n2").armed = "saved"
-    stage.pass_on("n1", "n2", Append)
+    stage.deliver_next("n1", "n2", Append)
     assert not stage.node("n2").up
     assert stage.node("n2").disk.last.index == 2
     assert not [wired for wired in stage.wire if isinstance(wired.message, Ack)]
     stage.node("n3").armed = "save"
-    stage.pass_on("n1", "n3", Append)
+    stage.deliver_next("n1", "n3", Append)
     assert stage.node("n3").disk.last.index == 1
     assert not [wired for wired in stage.wire if isinstance(wired.message, Ack)]
 
 
 def rolled_back_store() -> None:
     """M8: a store does not vote if a peer remembers a start that it does not know."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n2").image = stage.node("n2").disk.copy()
     stage.restart("n2")
     stage.run(1_000)
     stage.propose("n1", b"a")
     stage.flow("n1", "n2")
-    assert stage.answer_to(b"a") == 0
+    assert stage.write_status(b"a") == 0
     stage.node("n1").crash()
     stage.node("n2").roll_back()
     stage.start("n2")
@@ -304,13 +304,13 @@ def rolled_back_store() -> None:
 
 def copy_that_was_started_more_often() -> None:
     """M8: a store first hears what a peer remembers of it. Its own word would replace the memory of the true one."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n2").image = stage.node("n2").disk.copy()
     stage.restart("n2")
     stage.run(1_000)
     stage.propose("n1", b"a")
     stage.flow("n1", "n2")
-    assert stage.answer_to(b"a") == 0
+    assert stage.write_status(b"a") == 0
     stage.node("n1").crash()
     stage.node("n2").roll_back()
     stage.node("n2").start()
@@ -318,8 +318,8 @@ def copy_that_was_started_more_often() -> None:
     stage.node("n2").start()
     stage.drop()
     stage.tick("n3", ms=300)
-    stage.pass_on("n3", "n2", Ask)
-    stage.pass_on("n2", "n3", Answer)
+    stage.deliver_next("n3", "n2", Poll)
+    stage.deliver_next("n2", "n3", PollReply)
     stage.run(500, "n2", "n3")
     stage.promote("n3", "n2", "n3")
     stage.run(800, "n2", "n3")
@@ -329,7 +329,7 @@ def copy_that_was_started_more_often() -> None:
 
 def rolled_back_to_before_it_was_a_member() -> None:
     """M8: a store missing from its own member list may be in a newer one, so it asks before it votes as well."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     assert stage.change("n1", "n1.1", "n2.1") is None
     stage.run(500)
     stage.node("n3").image = stage.node("n3").disk.copy()
@@ -339,7 +339,7 @@ def rolled_back_to_before_it_was_a_member() -> None:
     stage.run(500)
     stage.propose("n1", b"a")
     stage.flow("n1", "n3")
-    assert stage.answer_to(b"a") == 0
+    assert stage.write_status(b"a") == 0
     stage.node("n1").crash()
     stage.node("n3").roll_back()
     stage.node("n3").start()
@@ -353,16 +353,16 @@ def rolled_back_to_before_it_was_a_member() -> None:
 
 def two_foundings() -> None:
     """M7: the founding nodes must all have the same list of founding nodes."""
-    stage = Stage(5)
+    stage = ScriptedSimulation(5)
     for name in ("n1", "n2"):
-        stage.tell(name, "n1", "n2", "n3")
+        stage.set_bootstrap_nodes(name, "n1", "n2", "n3")
     for name in ("n3", "n4", "n5"):
-        stage.tell(name, "n3", "n4", "n5")
+        stage.set_bootstrap_nodes(name, "n3", "n4", "n5")
     stage.run(500, "n1", "n2", "n3")
     stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-    stage.turn("n1")
+    stage.run_iteration("n1")
     while wired := next(
-        (w for w in stage.wire if w.target == "n2" or isinstance(w.message, Ask | Answer | Seal)), None
+        (w for w in stage.wire if w.target == "n2" or isinstance(w.message, Poll | PollReply | Seal)), None
     ):
         stage.deliver(wired)
         while to_n1 := next((w for w in stage.wire if w.target == "n1"), None):
@@ -372,16 +372,16 @@ def two_foundings() -> None:
     for name in ("n1", "n2"):
         stage.node(name).crash()
     stage.restart("n3")
-    stage.tell("n3", "n3", "n4", "n5")
+    stage.set_bootstrap_nodes("n3", "n3", "n4", "n5")
     stage.run(1_000, "n3", "n4", "n5")
     stage.promote("n4", "n3", "n4", "n5")
     assert stage.role("n4") == "primary"
-    assert stage.answer_to(b"a") != 0
+    assert stage.write_status(b"a") != 0
 
 
 def log_of_a_newer_epoch_is_better() -> None:
     """P2: the best log has the greatest last epoch, even if another log is longer."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     for value in (b"old 2", b"old 3", b"old 4"):
         stage.propose("n1", value)
     stage.drop()
@@ -389,7 +389,7 @@ def log_of_a_newer_epoch_is_better() -> None:
     stage.promote("n2", "n2", "n3")
     stage.propose("n2", b"new 3")
     stage.flow("n2", "n3")
-    assert stage.answer_to(b"new 3") == 0
+    assert stage.write_status(b"new 3") == 0
     stage.node("n2").crash()
     stage.start("n1")
     stage.promote("n1", "n1", "n3")
@@ -399,39 +399,39 @@ def log_of_a_newer_epoch_is_better() -> None:
 
 def ack_of_a_former_epoch() -> None:
     """E7: an Ack belongs to one epoch. The same primary may have another log by now."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").armed = "save"
     for value in (b"old 2", b"old 3"):
         stage.node("n1").take(Frame(value, msgpack.packb([0, 0, 0, "put", b"k", value]), None))
-    stage.node("n1").turn()
-    while stage.waits("n1", "n2", Append):
-        stage.pass_on("n1", "n2", Append)
+    stage.node("n1").run_iteration()
+    while stage.is_in_flight("n1", "n2", Append):
+        stage.deliver_next("n1", "n2", Append)
     acks = []
-    while stage.waits("n2", "n1", Ack):
-        acks.append(stage.take_off("n2", "n1", Ack))
+    while stage.is_in_flight("n2", "n1", Ack):
+        acks.append(stage.intercept("n2", "n1", Ack))
     assert Ack(Epoch(1, "n1.1"), 3, 0) in [wired.message for wired in acks]
     stage.drop()
     stage.start("n1")
     stage.promote("n3", "n1", "n3")
     stage.demote("n3")
     stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-    stage.turn("n1")
+    stage.run_iteration("n1")
     stage.flow_until("n1", "n3", Append, "n1", "n3")
     assert stage.values("n1") == ["list", "barrier", "barrier"]
     for wired in acks:
-        stage.late(wired)
+        stage.deliver_late(wired)
     assert stage.role("n1") == "candidate"
 
 
 def answer_of_a_former_epoch() -> None:
     """E7: so does an answer to Fetch. Its entries may have been replaced since."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"old 2")
     stage.drop()
     stage.tick("n1", ms=200)
-    stage.pass_on("n1", "n2", Heartbeat)
-    stage.pass_on("n2", "n1", Fetch)
-    late = stage.take_off("n1", "n2", Range)
+    stage.deliver_next("n1", "n2", Heartbeat)
+    stage.deliver_next("n2", "n1", Fetch)
+    late = stage.intercept("n1", "n2", FetchReply)
     stage.drop()
     stage.node("n1").crash()
     stage.promote("n2", "n2", "n3")
@@ -441,8 +441,8 @@ def answer_of_a_former_epoch() -> None:
     stage.start("n2")
     stage.promote("n1", "n1", "n3")
     stage.tick("n1", ms=200)
-    stage.pass_on("n1", "n2", Heartbeat)
-    stage.late(late)
+    stage.deliver_next("n1", "n2", Heartbeat)
+    stage.deliver_late(late)
     stage.run(500)
     assert stage.values("n2") == ["list", "barrier", "barrier"]
 
@@ -450,7 +450,7 @@ def answer_of_a_former_epoch() -> None:
 def own_promise_first() -> None:
     """E1: a candidate counts itself once its promise is durable. Otherwise it could take the same epoch after a
     restart."""
-    stage = Stage(1)
+    stage = ScriptedSimulation(1)
     stage.run(500)
     stage.node("n1").armed = "save"
     stage.promote("n1")
@@ -462,7 +462,7 @@ def own_promise_first() -> None:
 
 def late_answer_of_a_primary_that_restarted() -> None:
     """L3, E4: a late answer to Fetch cannot cut what is matched, and a primary that restarted sends no entries."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"old 2")
     stage.drop()
     stage.node("n1").crash()
@@ -470,20 +470,20 @@ def late_answer_of_a_primary_that_restarted() -> None:
     assert stage.values("n3") == ["list", "barrier"]
     stage.start("n1")
     stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-    stage.turn("n1")
-    stage.flow_until("n2", "n1", Range, "n1", "n2")
+    stage.run_iteration("n1")
+    stage.flow_until("n2", "n1", FetchReply, "n1", "n2")
     stage.node("n1").armed = "save"  # n1 publishes its barrier before it has saved the adopted log
-    stage.pass_on("n2", "n1", Range)
-    stage.pass_on("n1", "n3", Append)
+    stage.deliver_next("n2", "n1", FetchReply)
+    stage.deliver_next("n1", "n3", Append)
     stage.drop()
     stage.start("n1")
     backup = stage.node("n3").running.backup
     assert backup and backup.matched == 3
     backup._fetcher.request(1, stage.now)
-    stage.turn("n3")
-    stage.pass_on("n3", "n1", Fetch)
-    if given := stage.waits("n1", "n3", Range):
-        stage.pass_on("n1", "n3", Range)
+    stage.run_iteration("n3")
+    stage.deliver_next("n3", "n1", Fetch)
+    if given := stage.is_in_flight("n1", "n3", FetchReply):
+        stage.deliver_next("n1", "n3", FetchReply)
     assert not given
     assert stage.values("n3") == ["list", "barrier", "barrier"]
 
@@ -491,20 +491,20 @@ def late_answer_of_a_primary_that_restarted() -> None:
 def what_stands_behind_a_snapshot() -> None:
     """S1: the entries that continue a snapshot are kept, because they were acknowledged."""
     with limited(small=True):
-        stage = founded(3)
+        stage = bootstrapped(3)
         for number in range(25):
             stage.propose("n1", b"%d" % number)
         for _ in range(20):  # they were published before any of them was committed
-            stage.pass_on("n1", "n3", Append)
-        while stage.waits("n3", "n1", Ack):
-            stage.pass_on("n3", "n1", Ack)
+            stage.deliver_next("n1", "n3", Append)
+        while stage.is_in_flight("n3", "n1", Ack):
+            stage.deliver_next("n3", "n1", Ack)
         stage.tick("n1", ms=300)
         stage.tick("n1", ms=300)
         for _ in range(5):
-            stage.pass_on("n1", "n3", Append)
-        while stage.waits("n3", "n1", Ack):
-            stage.pass_on("n3", "n1", Ack)
-        assert stage.answer_to(b"24") == 0
+            stage.deliver_next("n1", "n3", Append)
+        while stage.is_in_flight("n3", "n1", Ack):
+            stage.deliver_next("n3", "n1", Ack)
+        assert stage.write_status(b"24") == 0
         stage.drop()
         assert stage.node("n3").running.local.commit == 1
         stage.node("n1").crash()
@@ -512,11 +512,11 @@ def what_stands_behind_a_snapshot() -> None:
         local = stage.node("n1").running.local
         assert local.log.base.index > 1 and local.commit < local.log.last.index == 26
         stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-        stage.turn("n1")
+        stage.run_iteration("n1")
         stage.flow_until("n1", "n2", Append, "n1", "n2")
         stage.drop()
         stage.tick("n1", ms=200)
-        stage.pass_on("n1", "n3", Heartbeat)
+        stage.deliver_next("n1", "n3", Heartbeat)
         stage.drop(kind=Append)
         stage.flow_until("n1", "n3", Chunk, "n1", "n3")
         stage.run(1_000, "n1", "n3")
@@ -526,7 +526,7 @@ def what_stands_behind_a_snapshot() -> None:
 
 def candidate_that_was_removed() -> None:
     """P4: a candidate that is not in the adopted log's member list fails."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     assert stage.change("n1", "n1.1", "n2.1") is None
     stage.flow("n1", "n2")
     stage.restart("n1")
@@ -538,7 +538,7 @@ def candidate_that_was_removed() -> None:
 
 def list_that_was_cut() -> None:
     """M2: a list is undone if its entry is cut."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     assert stage.change("n1", "n1.1", "n2.1") is None
     stage.node("n1").crash()
     stage.drop()
@@ -555,7 +555,7 @@ def list_that_was_cut() -> None:
 
 def new_disk_of_a_member() -> None:
     """M3: a list differs by one store, so a new disk is added only after the old one was removed."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n3").wipe()
     stage.node("n3").start()
     stage.run(2_000)
@@ -565,13 +565,13 @@ def new_disk_of_a_member() -> None:
     assert answer and answer.status == "refused"
 
 
-def written_by_a_newer_primary() -> Stage:
+def written_by_a_newer_primary() -> ScriptedSimulation:
     """n2 leads and has acknowledged a write, and n1 does not know it yet."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.promote("n2", "n2", "n3")
     stage.propose("n2", b"newer")
     stage.flow("n2", "n3")
-    assert stage.answer_to(b"newer") == 0
+    assert stage.write_status(b"newer") == 0
     assert stage.role("n1") == "primary"
     return stage
 
@@ -579,25 +579,25 @@ def written_by_a_newer_primary() -> Stage:
 def read_at_a_deposed_primary() -> None:
     """C3: a read waits for a round that a majority, still promised to this epoch, echoes."""
     stage = written_by_a_newer_primary()
-    asked = stage.ask("n1")
-    assert stage.read_answer(asked) is None
+    asked = stage.read_key("n1")
+    assert stage.read_result(asked) is None
 
 
 def read_when_a_leadership_ends() -> None:
     """C3: reads that still wait for their round are not answered from the state."""
     stage = written_by_a_newer_primary()
-    asked = stage.ask("n1")
+    asked = stage.read_key("n1")
     stage.drop()
     stage.tick("n2", ms=200)
-    stage.pass_on("n2", "n1", Heartbeat)
-    answer = stage.read_answer(asked)
+    stage.deliver_next("n2", "n1", Heartbeat)
+    answer = stage.read_result(asked)
     assert stage.role("n1") == "backup"
     assert answer and answer.status == "not_primary"
 
 
 def list_that_nobody_could_commit() -> None:
     """M9: a list is made only if a majority of it answers, because it rules from its append."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n3").crash()
     stage.run(2_000, "n1", "n2")
     answer = stage.result(stage.command("n1", "remove", "n2.1"))
@@ -606,7 +606,7 @@ def list_that_nobody_could_commit() -> None:
 
 def command_of_somebody_who_looked_before() -> None:
     """M9: a change is made only to the list that the operator saw."""
-    stage = founded(4)
+    stage = bootstrapped(4)
     stage.run(500)
     assert stage.result(stage.command("n1", "remove", "n4.1")) is None
     stage.run(500)
@@ -632,7 +632,7 @@ def deposed_primary_says_so() -> None:
 
 def promotion_that_gets_nowhere() -> None:
     """P6: every wait has a bound, and a failed promote names the members that it missed."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").crash()
     stage.node("n2").crash()
     stage.node("n3").running.promote(stage.now, stage.now + 1_000)
@@ -643,7 +643,7 @@ def promotion_that_gets_nowhere() -> None:
 
 def learner_is_no_candidate() -> None:
     """M6: a learner has no score."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n3").wipe()
     stage.node("n3").start()
     stage.run(3_000)
@@ -653,18 +653,18 @@ def learner_is_no_candidate() -> None:
 
 def demoted_primary_takes_no_more() -> None:
     """A demote stops new writes, and waits for those in flight."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"in flight")
     stage.node("n1").running.demote(stage.now, 500)
     stage.propose("n1", b"late")
     stage.run(1_000)
-    assert stage.answer_to(b"in flight") == 0
-    assert stage.answer_to(b"late") == "not_primary"
+    assert stage.write_status(b"in flight") == 0
+    assert stage.write_status(b"late") == "not_primary"
 
 
 def isolated_candidate_outbids_nobody() -> None:
     """P1: a candidate asks before it seals, so an isolated one promises nothing."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n3").running.promote(stage.now, stage.now + 5_000)
     stage.run(500, "n3")
     stage.demote("n3")
@@ -675,17 +675,17 @@ def isolated_candidate_outbids_nobody() -> None:
 
 def gap_at_the_tail() -> None:
     """L7: published entries may be lost. Heartbeats show it, and the backups fetch them."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.drop(kind=Append)
     stage.run(500)
-    assert stage.answer_to(b"a") == 0
+    assert stage.write_status(b"a") == 0
     assert stage.values("n2") == stage.values("n3") == ["list", b"a"]
 
 
 def session_that_nobody_opened() -> None:
     """C2: a command of an unknown session is refused and not executed."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").take(Frame("request", msgpack.packb([99, 1, 0, "put", b"k", b"v"]), None))
     stage.run(500)
     answer = stage.result("request")
@@ -695,14 +695,14 @@ def session_that_nobody_opened() -> None:
 
 def write_in_flight_when_a_leadership_ends() -> None:
     """C4: when a leadership ends, the outcome of a write in flight is unknown."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
-    stage.pass_on("n1", "n2", Append)
+    stage.deliver_next("n1", "n2", Append)
     stage.drop()
     stage.promote("n2", "n2", "n3")
     stage.run(500)
     assert stage.values("n1") == ["list", b"a", "barrier"]
-    assert stage.answer_to(b"a") == "unknown"
+    assert stage.write_status(b"a") == "unknown"
 
 
 RULES: tuple[tuple[Callable[[], None], str], ...] = (
@@ -772,10 +772,10 @@ def test_the_promise_is_kept_by_the_rule(script: Callable[[], None], defect: str
 
 def test_corosync_does_not_change_who_votes() -> None:
     """M1: a node that was removed from Corosync counts until an entry says otherwise."""
-    stage = founded(5)
+    stage = bootstrapped(5)
     stage.propose("n1", b"a")
     stage.flow("n1", "n2", "n3")
-    assert stage.answer_to(b"a") == 0
+    assert stage.write_status(b"a") == 0
     for name in ("n3", "n4", "n5"):
         stage.node(name).change_environment(nodes=("n3", "n4", "n5"))
     stage.promote("n4", "n4", "n5")
@@ -788,7 +788,7 @@ def test_corosync_does_not_change_who_votes() -> None:
 
 def test_pieces_of_two_snapshots_never_mix() -> None:
     with limited(small=True):
-        stage = Stage(3)
+        stage = ScriptedSimulation(3)
         stage.run(1_000)
         stage.promote("n1", "n1", "n2", "n3")
         for number in range(40):
@@ -797,7 +797,7 @@ def test_pieces_of_two_snapshots_never_mix() -> None:
         assert stage.node("n1").running.local.log.base.index > 1
         stage.drop()
         stage.tick("n1", ms=200)
-        stage.pass_on("n1", "n3", Heartbeat)
+        stage.deliver_next("n1", "n3", Heartbeat)
         stage.flow_until("n3", "n1", FetchChunk, "n1", "n3")
         stage.drop()
         # While the first snapshot is on its way more is written, and its primary restarts.

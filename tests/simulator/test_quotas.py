@@ -6,7 +6,7 @@ from support.marks import only_long
 from food.core.admission import Admission
 from food.core.state.growth import size
 from simulator.quotas import REFUSED_IS_NOT_DONE, WITHIN_QUOTA, has_quota
-from simulator.world import run
+from simulator.simulation import run
 
 SEEDS_MAX = 2_000
 

@@ -12,9 +12,9 @@ from support.long import SEED, size
 
 from food.client.status import parse
 from food.conditions.catalog import Code
-from food.foodctl.health import judge, summary
+from food.foodctl.health import evaluate_status, summary
 from food.gateway.services import metrics
-from simulator.shell.world import World
+from simulator.shell.simulation import ShellSimulation
 
 TEXT_FIELDS = {"text", "state", "why"}
 
@@ -26,13 +26,13 @@ def without_texts(value):
 
 
 def metric_values(status):
-    families = [metrics.troubles(status), metrics.conditions(status), *metrics.failover_obstacles(status)]
+    families = [metrics.legacy_conditions(status), metrics.conditions(status), *metrics.failover_blockers(status)]
     samples = [(one.name, without_texts(one.labels), one.value) for family in families for one in family.samples]
     gauges = {name: value for name, (_, value) in metrics.gauges(status, []).items()}
     return samples, gauges
 
 
-class RecordedWorld(World):
+class RecordedWorld(ShellSimulation):
     """Records once a second everything that a program could decide by."""
 
     def __init__(self, seed):
@@ -41,11 +41,11 @@ class RecordedWorld(World):
 
     def check_food_states(self):
         status = self._status()
-        health = judge(status)
+        health = evaluate_status(status)
         scores = {node.name: node.running.desired_score.score for node in self.stage.nodes if node.up}
         roles = {name: state.role for name, state in self.cib.items()}
         nodes = [metric_values(parse(answer)) for answer in status.answers.values()]
-        self.observations.append((health.level, health.figures, without_texts(summary(status)), scores, roles, nodes))
+        self.observations.append((health.level, health.perfdata, without_texts(summary(status)), scores, roles, nodes))
         self.texts.append(health.text)
 
 

@@ -1,16 +1,16 @@
-"""Guardian and daemon against tools that are slow, fail or hang. simulator/shell/world.py has the oracle."""
+"""Guardian and daemon against tools that are slow, fail or hang. simulator/shell/simulation.py has the oracle."""
 
 import pytest
 from support.long import SEED, size
 from support.marks import only_long
 
+from food.core.commit_stall import CommitStall
 from food.core.pair import ABSENT_MS, Pair
-from food.core.standstill import Standstill
-from food.daemon import guardian_orders
-from food.guardian import patience
-from food.guardian.keepers.look import LookKeeper
+from food.daemon import guardian_client
+from food.guardian import adaptive_timeout
+from food.guardian.controllers.peer_check import PeerCheckController
 from food.guardian.reconciler import Reconciler
-from simulator.shell.world import World, play
+from simulator.shell.simulation import ShellSimulation, play
 
 WORLDS, BATCH = size(8, 160, 2_000), 8
 WORLDS_MAX = 200  # until a defect shows
@@ -23,33 +23,33 @@ def test_no_world_breaks_a_rule(first):
 
 
 def test_a_monitor_finds_a_dead_primary_whose_tools_fail():
-    world = World(0)
+    world = ShellSimulation(0)
     world.tell(world.dead_primary_without_tools())
     assert any(failure.startswith("monitor") for failure in world.pacemaker.failures)
 
 
 def test_a_primary_whose_large_packets_are_lost_is_not_promoted_again():
-    world = next(world for world in map(World, range(WORLDS_MAX)) if len(world.names) == 3)
+    world = next(world for world in map(ShellSimulation, range(WORLDS_MAX)) if len(world.names) == 3)
     world.tell(world.wrong_mtu())
     first, second = (line.split()[1] for line in world.lines if line.endswith("PROMOTE"))
     assert first != second
 
 
-def anew(keeper, *order, original=LookKeeper.order):
-    keeper.forget()
+def anew(keeper, *order, original=PeerCheckController.request):
+    keeper.reset()
     original(keeper, *order)
 
 
 DEFECTS = {
-    "a tool's limit is fixed": (patience, "TIMES", 0),
-    "a stop does not wait for slow tools": (patience.Patience, "withdrawal_s", 0.0),
-    "each order begins a look anew": (LookKeeper, "order", anew),
+    "a tool's limit is fixed": (adaptive_timeout, "TIMES", 0),
+    "a stop does not wait for slow tools": (adaptive_timeout.AdaptiveTimeout, "cleanup_timeout_s", 0.0),
+    "each order begins a look anew": (PeerCheckController, "request", anew),
     "a slow look is too old for a score": (Pair, "absent_since", lambda _, now_ms: now_ms - ABSENT_MS),
-    "a promote does not wait for its look": (Pair, "awaits_look", lambda *_: False),
-    "commits are not watched": (Standstill, "_judge", lambda *_: None),
-    "the role is not offered": (Standstill, "_has_successor", lambda *_: False),
+    "a promote does not wait for its look": (Pair, "awaits_peer_check", lambda *_: False),
+    "commits are not watched": (CommitStall, "_judge", lambda *_: None),
+    "the role is not offered": (CommitStall, "_has_successor", lambda *_: False),
     "a tool delays the deletion of a dead daemon's score": (Reconciler, "may_outlive_daemon", lambda *_: True),
-    "a text bypasses the check": (guardian_orders, "troubles", lambda parts: ()),
+    "a text bypasses the check": (guardian_client, "troubles", lambda parts: ()),
 }
 
 

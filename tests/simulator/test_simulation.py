@@ -18,16 +18,16 @@ from support.marks import only_long
 from food.core import replica
 from simulator import invariants
 from simulator.counting import Counting
+from simulator.defect_seeds import SHOWN, scripted
 from simulator.defects import DEFECTS
 from simulator.invariants import Violation
 from simulator.profiles import BY_NAME
 from simulator.rules import RULES
 from simulator.search import broken_by
-from simulator.shown import SHOWN, scripted
+from simulator.seed_runs import holding, never_met
+from simulator.simulation import OLD_LOGS, counted, run
 from simulator.trace import USEFUL_LINES
 from simulator.watching import Watching
-from simulator.world import OLD_LOGS, counted, run
-from simulator.worlds import holding, never_met
 
 USUAL_SEEDS = range(0, 280, 7)  # spread, because a seed's range decides on applications, users and quotas
 FURTHER_WORLDS, BATCH = size(0, 1_200, 4_000), 100
@@ -92,7 +92,7 @@ def test_what_broke_is_explained() -> None:
         outcome = run(seed, trace=True)
     assert outcome.broken and "[L2]" in outcome.broken and outcome.broken in outcome.useful[-1]
     assert 10 <= len(outcome.useful) <= USEFUL_LINES < len(outcome.trace)
-    assert not any("Ask" in line for line in outcome.useful)
+    assert not any("Poll" in line for line in outcome.useful)
 
 
 def test_every_rule_is_checked_and_its_source_exists() -> None:
@@ -177,7 +177,7 @@ REPLAY = """
 import sys
 sys.path[:0] = sys.argv[1:3]
 from hashlib import blake2b
-from simulator.world import run
+from simulator.simulation import run
 for seed in (3, 11, 70, 78):
     print(blake2b("\\n".join(run(seed, trace=True).trace).encode()).hexdigest())
 """

@@ -12,14 +12,14 @@ import pytest
 from support.long import SEED, size
 from support.marks import only_long
 
-from food.core.messages import Ack, Answer, Ask, Member
-from food.core.proof import Look, Process
+from food.core.messages import Ack, Member, Poll, PollReply
+from food.core.proof import PeerCheck, ProcessId
 from simulator.defects import DEFECTS
+from simulator.false_fencing import BeyondAnyRule
 from simulator.false_reports import both_have_written_alone, left_behind, reported
-from simulator.lies import BeyondAnyRule
 from simulator.profiles import PAIR, SLOW
-from simulator.stage import Stage, founded, paired
-from simulator.worlds import holding, never_met
+from simulator.scripted import ScriptedSimulation, bootstrapped, paired
+from simulator.seed_runs import holding, never_met
 
 USUAL_SEEDS = range(0, 280, 7)  # a quarter of the worlds have a third node, which comes and goes as a member
 FURTHER_WORLDS, BATCH = size(0, 800, 1_400), 100
@@ -50,8 +50,8 @@ def test_the_rare_faults_occur() -> None:
     assert not never_met(RARE, range(RARE_SEEDS_MAX), PAIR)
 
 
-def stopped(node: str, operation: tuple[int, int] = (2, 1)) -> Look:
-    return Look(node, None, False, True, False, True, operation=operation)
+def stopped(node: str, operation: tuple[int, int] = (2, 1)) -> PeerCheck:
+    return PeerCheck(node, None, False, True, False, True, operation=operation)
 
 
 def a_former_answer_of_a_process_that_restarted() -> None:
@@ -61,11 +61,11 @@ def a_former_answer_of_a_process_that_restarted() -> None:
     stage.node("n1").start()
     stage.node("n1").running.promote(stage.now, stage.now + 5_000)
     stage.show("n1", "n2")
-    stage.show_end("n2", "n1", "stopped")
+    stage.show_terminated("n2", "n1", "stopped")
     for _ in range(30):
         stage.tick()
         while stage.wire:
-            stage.drop("n1", "n2", Answer)
+            stage.drop("n1", "n2", PollReply)
             for wired in stage.wire[:1]:
                 stage.deliver(wired)
     assert stage.role("n1") == "primary"
@@ -79,18 +79,18 @@ def a_former_answer_of_a_process_that_restarted() -> None:
 def a_late_question_of_a_former_process() -> None:
     """T3: n2 has an answer of n1's former process only. The next one asks, and then an old question arrives."""
     stage = paired()
-    while not stage.waits("n1", "n2", Ask):
+    while not stage.is_in_flight("n1", "n2", Poll):
         stage.drop()
         stage.tick("n1")
-    late = stage.take_off("n1", "n2", Ask)
+    late = stage.intercept("n1", "n2", Poll)
     stage.drop()
     stage.node("n1").crash()
     stage.node("n1").start()
     stage.tick("n1")
-    stage.pass_on("n1", "n2", Ask)
-    stage.late(late)
+    stage.deliver_next("n1", "n2", Poll)
+    stage.deliver_late(late)
     stage.drop()
-    stage.show_end("n2", "n1", "stopped")  # the former process
+    stage.show_terminated("n2", "n1", "stopped")  # the former process
     stage.run(1_000, "n2")
     stage.promote("n2", "n2")
     stage.run(500, "n2")
@@ -100,19 +100,19 @@ def a_late_question_of_a_former_process() -> None:
 def a_late_answer_to_a_former_process() -> None:
     """T1: n1 had answered n2's former process, and has written alone since. Then n1 dies."""
     stage = paired()
-    while not stage.waits("n2", "n1", Ask):
+    while not stage.is_in_flight("n2", "n1", Poll):
         stage.tick("n2")
-    stage.pass_on("n2", "n1", Ask)
-    late = stage.take_off("n1", "n2", Answer)
+    stage.deliver_next("n2", "n1", Poll)
+    late = stage.intercept("n1", "n2", PollReply)
     stage.drop()
     stage.power_off("n2", "n1")
     stage.propose("n1", b"alone")
     stage.run(100, "n1")
-    assert stage.answer_to(b"alone") == 0
+    assert stage.write_status(b"alone") == 0
     stage.node("n2").start()
     stage.tick("n2")
     stage.drop()
-    stage.late(late)
+    stage.deliver_late(late)
     stage.show("n2", "n1")
     stage.tick("n2")
     stage.drop()
@@ -127,7 +127,7 @@ def node_that_returns_lacks_what_was_written() -> None:
     stage.power_off("n2", "n1")
     stage.propose("n1", b"alone")
     stage.run(100, "n1")
-    assert stage.answer_to(b"alone") == 0
+    assert stage.write_status(b"alone") == 0
     stage.start("n2")
     stage.drop()
     stage.show("n2", "n1")
@@ -140,7 +140,9 @@ def pacemaker_stopped_in_maintenance_mode() -> None:
     """T2: the node left the cluster, and food goes on there."""
     stage = paired()
     for _ in range(20):
-        stage.node("n2").running.pair.on_look(Look("n1", None, False, False, False, False), stage.node("n2").now)
+        stage.node("n2").running.pair.on_peer_check(
+            PeerCheck("n1", None, False, False, False, False), stage.node("n2").now
+        )
         stage.run(50, "n2")
     stage.promote("n2", "n2")
     stage.run(500, "n2")
@@ -149,7 +151,7 @@ def pacemaker_stopped_in_maintenance_mode() -> None:
 def another_node_was_stopped() -> None:
     """T2: Corosync knows a third node, which is no member. A look at that one says nothing of n2."""
     stage = paired()
-    stage.node("n1").running.pair.on_look(stopped("n3"), stage.now)
+    stage.node("n1").running.pair.on_peer_check(stopped("n3"), stage.now)
     stage.run(3_000, "n1")
 
 
@@ -163,7 +165,7 @@ def disk_restored_from_the_time_alone() -> None:
     stage.promote("n2", "n2")
     stage.propose("n2", b"later")
     stage.run(100, "n2")
-    assert stage.answer_to(b"later") == 0
+    assert stage.write_status(b"later") == 0
     stage.node("n1").disk = image
     stage.watch.gone["n1.1"] = None
     stage.node("n1").start()
@@ -196,7 +198,7 @@ def the_list_of_the_return_is_taken_back() -> None:
     assert stage.node("n2").running.local.voters == ("n1.1", "n2.1")
     stage.propose("n1", b"alone")
     stage.run(1_500, "n1")
-    assert stage.answer_to(b"alone") == 0
+    assert stage.write_status(b"alone") == 0
     stage.power_off("n1", "n2")
     stage.promote("n2", "n2")
     stage.run(500, "n2")
@@ -204,12 +206,12 @@ def the_list_of_the_return_is_taken_back() -> None:
 
 def an_older_stop_is_shown_late() -> None:
     """T2: food was stopped on n1, and a new process has spoken before n2 sees that stop in Pacemaker."""
-    stage = founded(2)
+    stage = bootstrapped(2)
     stage.restart("n1")
     stage.promote("n1")
     stage.run(1_000)
     for _ in range(20):
-        stage.node("n2").running.pair.on_look(stopped("n1"), stage.node("n2").now)
+        stage.node("n2").running.pair.on_peer_check(stopped("n1"), stage.node("n2").now)
         stage.run(50, "n2")
     stage.promote("n2", "n2")
     stage.run(500, "n2")
@@ -222,17 +224,17 @@ def one_of_two_is_removed_while_it_is_cut_off() -> None:
     stage.drop()
     stage.propose("n1", b"new")
     stage.run(500, "n1")
-    assert stage.answer_to(b"new") is None
+    assert stage.write_status(b"new") is None
 
 
 # --- False reports. No Lie excuses what follows from them here ---
 
 
-def assert_n2_waits(stage: Stage) -> None:
+def assert_n2_waits(stage: ScriptedSimulation) -> None:
     stage.drop()
     stage.run(1_000, "n2")
     if stage.node("n2").up:
-        stage.show_end("n2", "n1")
+        stage.show_terminated("n2", "n1")
         stage.promote("n2", "n2")
         stage.run(500, "n2")
     assert ("n2.1",) not in [members.stores for members in stage.watch.lists[2]]
@@ -262,8 +264,8 @@ def another_store_answers_once_from_that_node() -> None:
     """T8: somebody has tried food with another data directory on a clone of n2's machine. n2 answers afterwards."""
     stage = paired()
     n1 = stage.node("n1")
-    answer = n1.running.peers.known["n2.1"].answer._replace(round=n1.running.peers.ask(stage.now + 1))
-    n1.running.step(Member("n2", "other"), answer._replace(remembers=None), stage.now)
+    answer = n1.running.peers.known["n2.1"].reply._replace(round=n1.running.peers.poll(stage.now + 1))
+    n1.running.step(Member("n2", "other"), answer._replace(known_start=None), stage.now)
     stage.run(500)
     stage.run(1_500, "n1")
 
@@ -272,8 +274,8 @@ def resumed_and_answered_before_the_other_one_dies() -> None:
     """T10: n2's clocks stood still with it. It gets one answer of n1, and nothing of what n1 wrote."""
     stage = left_behind()
     stage.tick("n2", ms=300)
-    stage.pass_on("n2", "n1", Ask)
-    stage.pass_on("n1", "n2", Answer)
+    stage.deliver_next("n2", "n1", Poll)
+    stage.deliver_next("n1", "n2", PollReply)
     stage.node("n1").crash()
     assert_n2_waits(stage)
 
@@ -286,10 +288,10 @@ def answered_before_the_other_one_acts_on_its_proof() -> None:
     reported(stage, "n1", "n2", 7)
     stage.drop()
     stage.tick("n2", ms=300)
-    stage.pass_on("n2", "n1", Ask)
-    stage.pass_on("n1", "n2", Answer)
+    stage.deliver_next("n2", "n1", Poll)
+    stage.deliver_next("n1", "n2", PollReply)
     stage.tick("n2")
-    assert stage.node("n2").running.pair.other() is None
+    assert stage.node("n2").running.pair.paired_peer() is None
 
 
 def resumed_after_the_other_one_has_died() -> None:
@@ -316,7 +318,7 @@ def an_old_stop_is_pushed() -> None:
     """T2: n2 has booted since, and Pacemaker has begun anew to number its calls there."""
     stage = paired()
     stage.run(1_000, "n1")
-    stage.node("n1").running.pair.on_look(stopped("n2", (0, 99)), stage.now)
+    stage.node("n1").running.pair.on_peer_check(stopped("n2", (0, 99)), stage.now)
     stage.run(500, "n1")
 
 
@@ -340,8 +342,8 @@ def test_a_node_that_is_frozen_with_its_clocks_is_beyond_any_rule() -> None:
 # --- Slow looks, and proofs that need no silence ---
 
 
-def fenced(stage: Stage, name: str) -> Look:
-    return stage.look(name)._replace(off=True, absent=True, lost=True, fenced=(7,))
+def fenced(stage: ScriptedSimulation, name: str) -> PeerCheck:
+    return stage.peer_check(name)._replace(off=True, absent=True, lost=True, fenced=(7,))
 
 
 def an_answer_while_a_false_report_is_on_its_way() -> None:
@@ -351,7 +353,7 @@ def an_answer_while_a_false_report_is_on_its_way() -> None:
     look = fenced(stage, "n2")._replace(began=pair.moment(stage.now))
     stage.run(500)
     stage.run(1_000, "n1")
-    pair.on_look(look, stage.now)
+    pair.on_peer_check(look, stage.now)
     stage.run(500, "n1")
 
 
@@ -360,20 +362,20 @@ def a_fencing_during_a_look() -> None:
     stage = paired()
     pair = stage.node("n1").running.pair
     began = pair.moment(stage.now)
-    while not stage.waits("n1", "n2", Ask):
+    while not stage.is_in_flight("n1", "n2", Poll):
         stage.tick("n1")
-    stage.pass_on("n1", "n2", Ask)
-    late = stage.take_off("n2", "n1", Answer)
+    stage.deliver_next("n1", "n2", Poll)
+    late = stage.intercept("n2", "n1", PollReply)
     stage.node("n2").crash()
     stage.run(1_000, "n1")
-    pair.on_look(fenced(stage, "n2")._replace(began=began), stage.now)
-    stage.late(late)
-    pair.on_look(fenced(stage, "n2"), stage.now)
+    pair.on_peer_check(fenced(stage, "n2")._replace(began=began), stage.now)
+    stage.deliver_late(late)
+    pair.on_peer_check(fenced(stage, "n2"), stage.now)
     stage.run(500, "n1")
     assert stage.node("n1").running.local.voters == ("n1.1",)
 
 
-def restarted_alone() -> Stage:
+def restarted_alone() -> ScriptedSimulation:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.restart("n1")
@@ -387,7 +389,7 @@ def a_promote_during_a_look() -> None:
     look = fenced(stage, "n2")._replace(began=pair.moment(stage.now))
     stage.run(500, "n1")
     stage.promote("n1", "n1")
-    pair.on_look(look, stage.now)
+    pair.on_peer_check(look, stage.now)
     stage.run(2_000, "n1")
     assert stage.role("n1") == "candidate"
 
@@ -403,7 +405,7 @@ def a_survivor_restarts_beside_slow_tools() -> None:
         for _ in range(24):
             stage.run(1_000, "n1")
             scores |= {replica.desired_score.score} if looks else set()
-        replica.pair.on_look(look, stage.now)
+        replica.pair.on_peer_check(look, stage.now)
     stage.run(200, "n1")
     assert None not in scores and stage.role("n1") == "primary"
 
@@ -419,26 +421,26 @@ def a_false_report_while_foods_link_is_up() -> None:
 def a_death_that_is_shown_beside_the_next_process() -> None:
     """T2: n2's guardian has noted a death, and the next daemon has not deleted that yet. Then the links are cut."""
     stage = paired()
-    former = Process("n2.1", stage.node("n2").disk.starts)
+    former = ProcessId("n2.1", stage.node("n2").disk.starts)
     stage.restart("n2")
     stage.run(1_000)
-    look = stage.look("n2")._replace(process=former._replace(start=former.start + 1), former=former)
+    look = stage.peer_check("n2")._replace(process=former._replace(start=former.start + 1), former=former)
     stage.run(1_000, "n1")
-    stage.node("n1").running.pair.on_look(look, stage.now)
+    stage.node("n1").running.pair.on_peer_check(look, stage.now)
     stage.run(500, "n1")
 
 
 @pytest.mark.parametrize("word", ["last message", "ended", "former"])
 def test_after_the_own_word_of_its_end_no_silence_is_awaited(word: str) -> None:
     stage = paired()
-    process = Process("n2.1", stage.node("n2").disk.starts)
+    process = ProcessId("n2.1", stage.node("n2").disk.starts)
     if word == "last message":
         stage.node("n2").stop()
         stage.flow()
     else:
         stage.node("n2").crash()
         told = {"former": process} if word == "former" else {"process": process, "ended": True}
-        stage.node("n1").running.pair.on_look(stage.look("n2")._replace(**told), stage.now)
+        stage.node("n1").running.pair.on_peer_check(stage.peer_check("n2")._replace(**told), stage.now)
     stage.tick("n1")
     assert stage.node("n1").running.local.voters == ("n1.1",)
 

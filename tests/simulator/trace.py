@@ -4,7 +4,20 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from food.core.messages import Ack, Answer, Append, Ask, Digest, Entry, Epoch, Heartbeat, Kind, Message, Position, Range
+from food.core.messages import (
+    Ack,
+    Append,
+    Digest,
+    Entry,
+    Epoch,
+    FetchReply,
+    Heartbeat,
+    Kind,
+    Message,
+    Poll,
+    PollReply,
+    Position,
+)
 
 LINES_MAX = 500_000
 USEFUL_MS = 3_000  # before the end, in which events of all nodes are selected
@@ -72,9 +85,9 @@ def _concerns(line: Line, node: str, index: int | None, since_ms: int) -> bool:
     match line.message:
         case None:
             return line.at_ms >= since_ms
-        case Ask() | Answer() | Digest():
+        case Poll() | PollReply() | Digest():
             return False
-        case Append() | Range() as append if index is not None:
+        case Append() | FetchReply() as append if index is not None:
             return append.prev.index <= index <= append.prev.index + len(append.entries)
         case Ack() as ack if index is not None:
             return ack.matched == index and line.at_ms >= since_ms

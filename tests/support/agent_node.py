@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
-from support.fake_tools import FakeTools, write_secret
+from support.fake_cli import FakeCli, write_secret
 from support.paths import AGENT, ROOT, SUPPORT
-from support.waiting import HOUR_S, PATIENCE_MS, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, HOUR_S, eventually
 
 from food.guardian import locks
 
@@ -39,11 +39,11 @@ class AgentNode:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.tools = FakeTools(directory / "tools")
+        self.cli = FakeCli(directory / "tools")
         self.run_dir = directory / "run" / "food"
         self.set_constants({})
         self.environment = {
-            **self.tools.environment(),
+            **self.cli.environment(),
             "FOOD_COMMAND": str(directory / "food"),
             "FOOD_RUN_DIR": str(directory / "run"),
             "FAKE_DAEMON": "agent",
@@ -52,7 +52,7 @@ class AgentNode:
             "OCF_RESKEY_user": pwd.getpwuid(os.geteuid()).pw_name,
             "OCF_RESKEY_key_file": str(write_secret(directory / "secret")),
             "OCF_RESKEY_daemon": str(SUPPORT / "fake_daemon.py"),
-            "OCF_RESKEY_CRM_meta_timeout": str(PATIENCE_MS),
+            "OCF_RESKEY_CRM_meta_timeout": str(HANG_TIMEOUT_MS),
             "OCF_RESKEY_CRM_meta_on_node": "n1",
             "OCF_RESKEY_CRM_meta_promoted_max": "1",
         }
@@ -83,7 +83,7 @@ class AgentNode:
             capture_output=True,
             text=True,
             check=False,
-            timeout=2 * PATIENCE_S,
+            timeout=2 * HANG_TIMEOUT_S,
         )
         self.output, self.errors = done.stdout, done.stderr
         return done.returncode
@@ -127,7 +127,7 @@ class AgentNode:
         if number == signal.SIGKILL:
             eventually("it is dead", lambda: self.pid(lock) is None)
 
-    def successors(self) -> set[int]:
+    def crash_reporters(self) -> set[int]:
         """The processes that wait for the guardian's end."""
         guardian = self.pid(locks.GUARDIAN_LOCK)
         found: set[int] = set()

@@ -33,13 +33,13 @@ from typing import NamedTuple
 
 from support.paths import ROOT
 from support.real_node import PORT, RealNode
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.errors import FoodError
-from food.foodctl.backups import etcd_save, series  # noqa: F401  # loaded once, instead of in every forked command
+from food.foodctl.backups import etcd_save, rotation  # noqa: F401  # loaded once, instead of in every forked command
 from food.foodctl.backups.save import check
 from food.foodctl.command_line import main as foodctl
-from food.shared.backup_note import read_backup_note
+from food.shared.backup_status import read_backup_status
 
 MIB = 1024 * 1024
 STORE_DISK, SHARE, LINK, SCRATCH = Path("/mnt/var"), Path("/mnt/a share"), Path("/mnt/link"), Path("/mnt/scratch")
@@ -107,7 +107,7 @@ class Command:
                 if stdin is not None:
                     os.dup2(stdin, 0)
                     sys.stdin = open(0)  # noqa: SIM115  # the inherited object has cached whether it is seekable
-                code = foodctl([*map(str, ("--timeout", PATIENCE_S, *words))])
+                code = foodctl([*map(str, ("--timeout", HANG_TIMEOUT_S, *words))])
             except SystemExit as error:
                 code = error.code
             except BaseException:  # the forked child must never return into pytest
@@ -181,7 +181,7 @@ class Node:
 
     def require_alarm(self, is_expected, why):
         """Compare the clone's note with the expectation, and then wait until `foodctl check` agrees with it."""
-        note = read_backup_note(f"/etc/food/{self.clone}.backup-note")
+        note = read_backup_status(f"/etc/food/{self.clone}.backup-note")
         require(note, "no alarm" if is_expected else "no note", why)
         require((note[1] <= time.time()) == is_expected, "no alarm" if is_expected else "false alarm", f"{why}; {note}")
 

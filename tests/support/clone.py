@@ -23,16 +23,16 @@ from typing import Self, TextIO, cast
 from faults.failpoints import Point
 from faults.provocations import LAUNCHER, PROVOCATIONS, WRITING
 from support.agent_node import AgentNode
-from support.fake_tools import FakeTools, write_secret
+from support.fake_cli import FakeCli, write_secret
 from support.load import Final, Report, _parser, check, read_history
 from support.load import Load as Writers
 from support.paths import ROOT
 from support.real_node import RealNode
-from support.waiting import HOUR_S, PATIENCE_MS, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, HOUR_S, eventually
 
 from food.client.client import Client
 from food.client.errors import FoodError
-from food.client.key_file import client_file
+from food.client.key_file import format_key_file
 from food.guardian import locks
 from food.shared.curve import client_keys
 from food.shared.encryption_keys import KeyUnusable, derive
@@ -57,10 +57,10 @@ def launched(node: AgentNode) -> list[str]:
 class Node(RealNode):
     """Its agent, guardian and daemon have failpoints. The stand-ins for Pacemaker's tools are the same on all nodes."""
 
-    def __init__(self, directory: Path, name: str, address: str, tools: FakeTools):
+    def __init__(self, directory: Path, name: str, address: str, tools: FakeCli):
         directory.mkdir()
         super().__init__(directory, address)
-        self.name, self.address, self.tools = name, address, tools
+        self.name, self.address, self.cli = name, address, tools
         self.endpoint = f"{address}:{PORT + 2}"
         self.program = launched(self)
         self.environment |= {
@@ -79,7 +79,7 @@ class Node(RealNode):
     @property
     def score(self) -> int | None:
         """The promotion score in Pacemaker's configuration."""
-        path = self.tools.directory / ("score" if self.name == "n1" else f"score.{self.name}")
+        path = self.cli.directory / ("score" if self.name == "n1" else f"score.{self.name}")
         with contextlib.suppress(FileNotFoundError, ValueError):
             return int(path.read_text())
         return None
@@ -146,7 +146,7 @@ class Load:
 
     def end(self) -> Report:
         self._writers.stop = True
-        self._thread.join(2 * PATIENCE_S)
+        self._thread.join(2 * HANG_TIMEOUT_S)
         assert self.complete, "the load came to no end"
         self.out.close()
         self.history, final = read_history(self.out.path)
@@ -194,7 +194,7 @@ class Clone:
         self.directory = Path(self._temporary.name)
         self.key_file = self.directory / "client-key"
         self.key_file.touch(0o600)
-        tools = FakeTools(self.directory / "tools")
+        tools = FakeCli(self.directory / "tools")
         self.nodes = {
             name: Node(self.directory / name, name, f"127.0.4.{number}", tools) for number, name in enumerate(NODES, 1)
         }
@@ -235,17 +235,17 @@ class Clone:
         secret = os.urandom(64)
         for node in self:
             write_secret(Path(node.environment["OCF_RESKEY_key_file"]), secret)
-        self.key_file.write_text(client_file(client_keys(derive(secret, "food", "")), "of the test"))
+        self.key_file.write_text(format_key_file(client_keys(derive(secret, "food", "")), "of the test"))
 
     def client(self, node: Node | None = None) -> Client:
         endpoints = [str(node.run_dir / "client.sock")] if node else [node.endpoint for node in self]
-        return Client(endpoints, timeout_s=PATIENCE_S, key_file=str(self.key_file))
+        return Client(endpoints, timeout_s=HANG_TIMEOUT_S, key_file=str(self.key_file))
 
     # --- What Pacemaker does ---
 
     def start(self, node: Node) -> None:
         """Must succeed at once, whatever an earlier death has left behind."""
-        status = node("start", OCF_RESKEY_CRM_meta_timeout=str(PATIENCE_MS))
+        status = node("start", OCF_RESKEY_CRM_meta_timeout=str(HANG_TIMEOUT_MS))
         assert status == 0, f"{node.name} does not start: {node.errors}"
         self.tally.starts += 1
 
@@ -391,7 +391,7 @@ class Clone:
         eventually("every backup may lead", lambda: all(node.score is not None for node in self))
         for node in self:
             pids = {node.pid(locks.GUARDIAN_LOCK), node.pid(locks.DAEMON_LOCK)}
-            eventually(f"no orphan on {node.name}", lambda n=node, p=pids: n.own_processes() == p | n.successors())
+            eventually(f"no orphan on {node.name}", lambda n=node, p=pids: n.own_processes() == p | n.crash_reporters())
 
     def finish(self) -> None:
         """Every acknowledged write must be there. Then all nodes stop, and must leave nothing behind."""

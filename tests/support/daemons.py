@@ -23,14 +23,14 @@ from typing import Any, Self
 
 import zmq
 from support.paths import ROOT
-from support.waiting import PATIENCE_MS, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_MS, HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
-from food.client.key_file import client_file
+from food.client.key_file import format_key_file
 from food.core.replica_state import Recovered
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.store import Store
-from food.guardian.keepers.look import read_process
+from food.guardian.controllers.peer_check import parse_store_attribute
 from food.shared.codec import pack, unpack
 from food.shared.curve import client_keys, encrypt_connection
 from food.shared.encryption_keys import ClientKeys, derive
@@ -39,12 +39,13 @@ SLICE_MS = 100  # between two looks whether a daemon that was asked still lives
 
 
 # What a look has beyond the fields that older versions know.
-NEWER_LOOK = {"fenced": [], "operation": [1, 1], "joins": None, "former": None, "began": None}
-NEWER_LOOK |= dict.fromkeys(("lost", "left", "maintenance"), False)
+NEWER_PEER_CHECK_FIELDS = {"fenced": [], "operation": [1, 1], "joins": None, "former": None, "began": None}
+NEWER_PEER_CHECK_FIELDS |= dict.fromkeys(("lost", "left", "maintenance"), False)
 
 
 class Node:
-    """One daemon, and its guardian's part: `orders` are those that the daemon gave; each is confirmed at once."""
+    """One daemon, and its guardian's part: `guardian_requests` are those that the daemon gave; each is confirmed at
+    once."""
 
     def __init__(self, cluster: Cluster, name: str, address: str):
         self.cluster, self.name, self.address = cluster, name, address
@@ -54,9 +55,9 @@ class Node:
         self.data_dir.mkdir(parents=True)
         self.program: Sequence[str] | None = None  # instead of the cluster's, from its next start on
         self.environment: dict[str, str] = {}
-        self.newer_look = NEWER_LOOK  # less if it runs an older food
+        self.newer_peer_check_fields = NEWER_PEER_CHECK_FIELDS  # less if it runs an older food
         self.process: subprocess.Popen[bytes] | None = None
-        self.orders: list[dict[str, Any]] = []
+        self.guardian_requests: list[dict[str, Any]] = []
         self.score: int | None = None
         self.why = ""
         self.exiting: str | None = None
@@ -106,14 +107,14 @@ class Node:
                 if self.on_packet:
                     self.on_packet(packet)
                 if "order" in packet:
-                    self.orders.append(packet)
+                    self.guardian_requests.append(packet)
                     if "score" in packet:
                         self.score, self.why = packet["score"], packet["why"]
                     if "attributes" in packet:
                         self.store_shown = packet["attributes"].get("food-store", self.store_shown)
                     pipe.send(json.dumps({"done": packet["order"], "error": None}).encode())
                     if "look" in packet:
-                        look = self.cluster[packet["look"]].shown() | self.newer_look
+                        look = self.cluster[packet["look"]].shown() | self.newer_peer_check_fields
                         pipe.send(json.dumps({"look": look}).encode())
                 if "reload" in packet:  # a real guardian checks them first
                     for name, value in packet["reload"].items():
@@ -124,7 +125,7 @@ class Node:
 
     def shown(self) -> dict[str, Any]:
         """What Pacemaker shows of this node. Its guardian writes that, and knows when the daemon ends."""
-        process, _ = read_process(self.store_shown)
+        process, _ = parse_store_attribute(self.store_shown)
         what = {"process": process, "ended": process is not None and not self.alive}
         what |= dict.fromkeys(("stopped", "off", "absent", "fencing_disabled"), False)
         return {"node": self.name, "fenced": "", "fencing_failed": "", **what}
@@ -134,13 +135,13 @@ class Node:
         assert self._pipe
         self._pipe.send(json.dumps(packet).encode())
 
-    def request(self, action: str, timeout_ms: int = PATIENCE_MS, **more: Any) -> dict[str, Any]:
+    def request(self, action: str, timeout_ms: int = HANG_TIMEOUT_MS, **more: Any) -> dict[str, Any]:
         """Asks the daemon as the agent does, and gives it so much time. Raises TimeoutError."""
         with zmq.Context() as context, context.socket(zmq.REQ) as req:
             req.setsockopt(zmq.LINGER, 0)
             req.connect(f"ipc://{self.run_dir}/control.sock")
             req.send(pack({"v": 1, "action": action, "timeout_ms": timeout_ms, **more}))
-            if not self.answers(req, timeout_ms + PATIENCE_MS):
+            if not self.answers(req, timeout_ms + HANG_TIMEOUT_MS):
                 raise TimeoutError(f"{self.name} did not answer {action}")
             found: dict[str, Any] = unpack(req.recv(), 1 << 20)
             return found
@@ -208,7 +209,7 @@ class Cluster:
         self.key_file = self.directory / "client-key"
         if self.keys:
             self.key_file.touch(0o600)
-            self.key_file.write_text(client_file(client_keys(self.keys), "of the test"))
+            self.key_file.write_text(format_key_file(client_keys(self.keys), "of the test"))
         self._key_file_before: str | None = None
         self.nodes = {name: Node(self, name, address) for name, address in self.addresses.items()}
 
@@ -248,7 +249,7 @@ class Cluster:
     def endpoints(self) -> list[str]:
         return [node.endpoint for node in self]
 
-    def promote(self, name: str, within_s: float = PATIENCE_S) -> None:
+    def promote(self, name: str, within_s: float = HANG_TIMEOUT_S) -> None:
         """Waits for the node's score, as Pacemaker would, then promotes it."""
         eventually(f"a score for {name}", lambda: self[name].score is not None, within_s)
         answer = self[name].request("promote")
@@ -256,7 +257,7 @@ class Cluster:
 
 
 @contextlib.contextmanager
-def client(cluster: Cluster, *names: str, timeout_s: float = PATIENCE_S) -> Iterator[Client]:
+def client(cluster: Cluster, *names: str, timeout_s: float = HANG_TIMEOUT_S) -> Iterator[Client]:
     endpoints = [cluster[name].endpoint for name in names] or cluster.endpoints
     with Client(endpoints, timeout_s=timeout_s) as opened:
         yield opened
@@ -268,7 +269,7 @@ def report(node: Node) -> dict[str, Any]:
     return answer[2] if answer else {}
 
 
-def ask(node: Node, request: list[Any], within_ms: int = PATIENCE_MS) -> Any:
+def ask(node: Node, request: list[Any], within_ms: int = HANG_TIMEOUT_MS) -> Any:
     """Sends one request to this node only. Returns the reply, or None."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.setsockopt(zmq.LINGER, 0)
@@ -277,7 +278,7 @@ def ask(node: Node, request: list[Any], within_ms: int = PATIENCE_MS) -> Any:
         return unpack(dealer.recv(), 1 << 22) if node.answers(dealer, within_ms) else None
 
 
-def lead(cluster: Cluster, within_s: float = PATIENCE_S) -> Node:
+def lead(cluster: Cluster, within_s: float = HANG_TIMEOUT_S) -> Node:
     """Promotes the node with the best score, as Pacemaker does, until a promote succeeds."""
 
     def promoted() -> Node | None:
@@ -295,7 +296,7 @@ def lead(cluster: Cluster, within_s: float = PATIENCE_S) -> Node:
     return found
 
 
-def level(cluster: Cluster, *names: str, within_s: float = PATIENCE_S) -> None:
+def level(cluster: Cluster, *names: str, within_s: float = HANG_TIMEOUT_S) -> None:
     """Waits until these nodes have applied the same state."""
 
     def same() -> bool:

@@ -21,7 +21,7 @@ async def compare(daemons: Daemons, seed: int, operations: int, express: bool) -
     expected = list[Any]()
     model = Etcd(compacted=0, keeps_last_deletions=True, strict=True)
     identity = Identity(daemons)
-    await identity.known()
+    await identity.wait_for_cluster()
     services, created = Services(daemons, identity), asyncio.Event()
     gateway = Gateway(Api(services, lambda node, address: address), express)
     everything = {"key": plain(b"\0"), "range_end": plain(TO_END), "prev_kv": True}

@@ -75,16 +75,16 @@ class Gateway:
         """`express`: calls take that way if they can, as by gRPC."""
         self._api, self._express = api, express
         self.answers: list[bytes] = []  # as protobuf
-        self.expressed = Counter[str]()
+        self.fast_path_calls = Counter[str]()
 
     async def call(self, path: str, **fields: Any) -> Message:
         method = self._api.by_json_path[path]
         assert method.unary
         try:
             request, found = from_json(method.request, fields), None
-            if self._express and method.express:
-                found = await expressed(method, request)
-                self.expressed[path] += found is not None
+            if self._express and method.fast_path:
+                found = await via_fast_path(method, request)
+                self.fast_path_calls[path] += found is not None
             if isinstance(found, errors.EtcdError):
                 raise found
             found = found or await method.unary(request)
@@ -115,10 +115,10 @@ class Gateway:
             told += [(read_row(e["kv"]), read_row(e["prev_kv"]) if "prev_kv" in e else None) for e in events]
 
 
-async def expressed(method, request):
+async def via_fast_path(method, request):
     answer = asyncio.get_running_loop().create_future()
     with suppress(errors.EtcdError):  # the ordinary way says what is wrong
-        if method.express(request, CALLER.get().claim, answer.set_result):
+        if method.fast_path(request, CALLER.get().credential, answer.set_result):
             return await answer
     return None
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from support.agent_node import AgentNode
 from support.paths import ROOT
 from support.units import Manager
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.client.client import Client
 from food.guardian import locks
@@ -53,7 +53,7 @@ class ExternalNode(AgentNode):
         self.environment["OCF_RESKEY_external"] = "true"
         values = {"local_node_pos (u32)": 0, "node.0.name (str)": "n1", "node.0.ring0_addr (str)": ADDRESS}
         nodes = "".join(f"nodelist.{name} = {value}\n" for name, value in values.items())
-        (self.tools.directory / "nodelist").write_text(nodes)
+        (self.cli.directory / "nodelist").write_text(nodes)
         user = pwd.getpwuid(os.geteuid()).pw_name
         self.options = f"--run-dir {self.run_dir} --data-dir {directory}/data --user {user} --port {PORT}"
         self.options += f" --key-file {secret}"
@@ -92,7 +92,7 @@ class ExternalNode(AgentNode):
             with contextlib.suppress(ProcessLookupError):  # it may end by itself at this moment
                 if number == signal.SIGKILL:
                     os.kill(guardian, signal.SIGSTOP)  # else it starts another successor
-                    for successor in self.successors():
+                    for successor in self.crash_reporters():
                         os.kill(successor, number)
                 os.kill(guardian, number)
         eventually("the end", lambda: not self.pid(locks.GUARDIAN_LOCK) and not self.pid(locks.DAEMON_LOCK))
@@ -109,11 +109,11 @@ class ExternalNode(AgentNode):
 
     def promoted(self) -> None:
         assert self("start") == 0, self.errors
-        eventually("a score", lambda: self.tools.score is not None)
+        eventually("a score", lambda: self.cli.score is not None)
         assert self("promote") == 0, self.errors
-        eventually("the primary's score", lambda: self.tools.score == "1000")
+        eventually("the primary's score", lambda: self.cli.score == "1000")
 
     @contextlib.contextmanager
     def client(self) -> Iterator[Client]:
-        with Client([str(self.run_dir / "client.sock")], timeout_s=PATIENCE_S) as client:
+        with Client([str(self.run_dir / "client.sock")], timeout_s=HANG_TIMEOUT_S) as client:
             yield client

@@ -18,7 +18,7 @@ from typing import Any
 
 from support.daemons import Cluster, Node
 from support.paths import ROOT
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 PORT = 23_791
 RETRY_S = 0.1
@@ -46,7 +46,7 @@ class Endpoint:
         return self._ask("POST", f"/v3/{path}", json.dumps(body))[1]
 
     def _ask(self, verb: str, path: str, body: str | None) -> tuple[int, Any]:
-        connection = http.client.HTTPConnection(self.endpoint, timeout=PATIENCE_S)
+        connection = http.client.HTTPConnection(self.endpoint, timeout=HANG_TIMEOUT_S)
         try:
             connection.request(verb, path, body)
             response = connection.getresponse()
@@ -58,7 +58,7 @@ class Endpoint:
     def watch(self, **fields: Any) -> Iterator[Any]:
         """Every response of a watch, until the stream ends."""
         body = {name: b64encode(value).decode() if type(value) is bytes else value for name, value in fields.items()}
-        connection = http.client.HTTPConnection(self.endpoint, timeout=PATIENCE_S)
+        connection = http.client.HTTPConnection(self.endpoint, timeout=HANG_TIMEOUT_S)
         connection.request("POST", "/v3/watch", json.dumps({"create_request": body}))
         response = connection.getresponse()
         try:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from food.guardian.keepers.base import Job
+from food.guardian.controllers.base import Job
 from food.guardian.pacemaker import EXIT_NO_SUCH, Instance
 from food.guardian.reconciler import Reconciler
 
@@ -15,13 +15,13 @@ class Guardians:
     def __init__(self, nodes: int, voters: int = 0, watchdog_ms: int = 1500) -> None:
         self.now = 0.0
         self.names = [f"n{number}" for number in range(1, nodes + 1)]
-        self.tool_s = 0.03  # how long a tool takes
+        self.cli_s = 0.03  # how long a tool takes
         self.lag_s = 0.02  # until the CIB shows a score
         self.failing: set[str] = set()  # kinds of jobs, or "KIND NAME"
         self.hanging: set[str] = set()  # kinds of jobs
         self.scores: dict[str, int | None] = {}
-        self.overview = "<pacemaker-result/>"  # what crm_mon prints
-        self.floors: dict[str, str] = {}
+        self.crm_mon_output = "<pacemaker-result/>"  # what crm_mon prints
+        self.default_scores: dict[str, str] = {}
         self.attributes: dict[tuple[str, str], str] = {}
         self.jobs: list[tuple[float, str, str]] = []  # when, on which node, which
         self.killed: dict[str, float] = {}
@@ -35,7 +35,7 @@ class Guardians:
             needed = 1 if len(members) == 2 and name in members else len(members) // 2 + 1
             reconciler.members_changed(others, needed, [])
             reconciler.role_changed("primary" if name == "n1" else "backup", 0.0)
-            reconciler.order_score(1, 1000 if name == "n1" else 100 if name in members else None, "", False, 0.0)
+            reconciler.request_score(1, 1000 if name == "n1" else 100 if name in members else None, "", False, 0.0)
 
     def stall(self, seconds: float, *names: str) -> None:
         self._stalls |= dict.fromkeys(names, self.now + seconds)
@@ -60,19 +60,19 @@ class Guardians:
 
     def _turn(self, name: str, reconciler: Reconciler) -> None:
         if name not in self.killed and self.now >= self._stalls.get(name, 0.0):
-            reconciler.watchdog.beat(self.now)
+            reconciler.watchdog.on_heartbeat(self.now)
         if reconciler.must_kill(self.now):
             self.killed[name] = self.now
         while job := reconciler.next_job(self.now):
             self.jobs.append((self.now, name, repr(job)[4:-1]))
-            self._tools.append((self.now + (3.0 if job.kind in self.hanging else self.tool_s), name, job))
+            self._tools.append((self.now + (3.0 if job.kind in self.hanging else self.cli_s), name, job))
 
     def _end(self, name: str, job: Job) -> None:
         if {job.kind, f"{job.kind} {job.name}"} & (self.failing | self.hanging):
-            self.of[name].done(job, 1, "", "tool: broken", self.now)
+            self.of[name].on_job_done(job, 1, "", "tool: broken", self.now)
             return
         found = self._carry_out(name, job)
-        self.of[name].done(job, EXIT_NO_SUCH if found is None else 0, f"{found}\n", "", self.now)
+        self.of[name].on_job_done(job, EXIT_NO_SUCH if found is None else 0, f"{found}\n", "", self.now)
 
     def _carry_out(self, name: str, job: Job) -> object:
         match job.kind:
@@ -82,15 +82,15 @@ class Guardians:
             case "get_score" | "get_mark" | "get_other_score":
                 return self.scores.get(job.name or name)
             case "get_bans" | "get_other_ban":
-                return self.overview
-            case "get_floor":
-                return self.floors.get(job.name)
+                return self.crm_mon_output
+            case "get_default_score":
+                return self.default_scores.get(job.name)
             case "get_attribute":
                 return self.attributes.get((name, job.name))
             case "set_score" | "delete_score":
                 self._writes.append((self.now + self.lag_s, name, None if job.value is None else int(job.value)))
-            case "set_floor":
-                self.floors[job.name] = "-INFINITY"
+            case "set_default_score":
+                self.default_scores[job.name] = "-INFINITY"
             case "set_attribute":
                 self.attributes[name, job.name] = str(job.value)
             case "delete_attribute":

@@ -7,10 +7,10 @@ import functools
 from types import SimpleNamespace
 
 from hpack import Decoder, Encoder
-from support.waiting import PATIENCE_S
+from support.waiting import HANG_TIMEOUT_S
 
 from food.gateway.api import Method
-from food.gateway.memory.unfinished import Unfinished
+from food.gateway.memory.request_buffers import RequestBuffers
 from food.gateway.proto.errors import NO_KEY, EtcdError
 from food.gateway.proto.messages import SCHEMAS
 from food.gateway.transport import frames
@@ -32,8 +32,10 @@ def prefixed(message, compressed=0):
 def api_of(methods, shared=None):
     """Each method is /NAME for gRPC, and /v3/NAME for JSON."""
     by_path = {f"/{name}": method for name, method in methods.items()}
-    unfinished = shared or Unfinished()
-    return SimpleNamespace(by_path=by_path, by_json_path=methods, unfinished=unfinished, begin_call=lambda *_: None)
+    unfinished = shared or RequestBuffers()
+    return SimpleNamespace(
+        by_path=by_path, by_json_path=methods, request_buffers=unfinished, begin_call=lambda *_: None
+    )
 
 
 class Socket:
@@ -95,7 +97,7 @@ class Wire(Socket):
         """(type, stream, payload) of each frame since the last call; headers as a dict."""
         found, at = [], 0
         while at < len(self.sent):
-            high, low, kind, _, stream = frames.HEAD.unpack_from(self.sent, at)
+            high, low, kind, _, stream = frames.FRAME_HEADER.unpack_from(self.sent, at)
             end = at + 9 + (high << 8 | low)
             payload = bytes(self.sent[at + 9 : end])
             found.append((kind, stream, dict(self.decoder.decode(payload)) if kind == frames.HEADERS else payload))
@@ -106,7 +108,7 @@ class Wire(Socket):
     async def answer(self, last="grpc-status"):
         """Waits for this header. Returns all headers until then, and the DATA as "body"."""
         found = {"body": b""}
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             while last not in found:
                 await asyncio.sleep(0)
                 for kind, _, payload in self.take():

@@ -31,7 +31,7 @@ def visit(client: Callable[[int], Any], **options: Any) -> Any:
     async def run() -> Any:
         daemons = StateDaemons().as_daemons()
         identity = Identity(daemons)
-        await identity.known()
+        await identity.wait_for_cluster()
         async with asyncio.TaskGroup() as tasks:
             servers, services = Listeners(argparse.Namespace(**given), tasks), Services(daemons, identity)
             await servers.open(services)

@@ -347,7 +347,7 @@ class Load:
             self._round(0.01)
 
     def _round(self, wait_s: float) -> None:
-        self.pool.round(max(0.0, wait_s))
+        self.pool.run_once(max(0.0, wait_s))
         now = time.monotonic()
         if now - self._flushed >= FLUSH_EVERY_S:
             self._flushed = now

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 from support.daemons import Cluster
 from support.paths import SUPPORT
-from support.waiting import HOUR_S, PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, HOUR_S, eventually
 
 
 class Load:
@@ -38,7 +38,7 @@ class Load:
             "--rate",
             "100",
             "--timeout",
-            str(PATIENCE_S),
+            str(HANG_TIMEOUT_S),
         ]
         self.process = subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
         eventually("the load begins", lambda: self.out.exists() and self.out.stat().st_size > 0)
@@ -64,7 +64,7 @@ class Load:
         """Ends it, once it has gone on after all that happened."""
         self.goes_on()
         self.process.send_signal(signal.SIGTERM)
-        output, _ = self.process.communicate(timeout=2 * PATIENCE_S)
+        output, _ = self.process.communicate(timeout=2 * HANG_TIMEOUT_S)
         assert self.process.returncode in (0, 1), f"load.py ended with {self.process.returncode}"
         found = json.loads(output)
         faults = ("lost", "duplicated", "stale_reads", "phantom", "out_of_order")

@@ -18,7 +18,7 @@ from xml.etree import ElementTree
 
 from food.foodctl.doctor import scheduler
 from food.foodctl.doctor.cib import Cib
-from food.foodctl.doctor.facts import Facts, Food, resources_of_food
+from food.foodctl.doctor.facts import Facts, FoodResource, food_resources
 
 RECORDED = Path(__file__).with_suffix(".xml")
 VERSION = "0.2.0"
@@ -242,10 +242,10 @@ def facts_of(
     names, read = [f"n{number}" for number in range(1, nodes + 1)], Cib(cib)
     keys = {f"nodelist.node.{place}.name": name for place, name in enumerate(names)} | {"nodelist.local_node_pos": "0"}
     keys |= {f"quorum.{key}": value for key, value in ({"two_node": str(int(nodes == 2))} | quorum).items()}
-    foods = [Food(resource, dict.fromkeys(names, VERSION), members) for resource in resources_of_food(read)]
+    foods = [FoodResource(resource, dict.fromkeys(names, VERSION), members) for resource in food_resources(read)]
     facts = Facts(read, keys, foods, time.time(), VERSION)
     if forecast:
-        facts = scheduler.ask(facts)
+        facts = scheduler.add_forecast(facts)
         assert facts.forecast
         return facts
     with tempfile.TemporaryDirectory() as directory:

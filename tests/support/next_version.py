@@ -27,7 +27,7 @@ def with_replace() -> Iterator[None]:
 
     with ExitStack() as stack:
         stack.enter_context(patch.dict(commands.OPS, replace=[bytes, bytes]))
-        stack.enter_context(patch.dict(commands.SINCE, replace=NEXT))
+        stack.enter_context(patch.dict(commands.MIN_LOG_VERSION, replace=NEXT))
         stack.enter_context(patch.object(State, "_execute_other", execute))
         yield
 

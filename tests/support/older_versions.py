@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from support.daemons import NEWER_LOOK, Node
+from support.daemons import NEWER_PEER_CHECK_FIELDS, Node
 from support.paths import ROOT
 
 
@@ -35,4 +35,6 @@ def install(node: Node, tree: Path) -> None:
     node.environment = {"PYTHONPATH": str(tree)}
     proof = tree / "food" / "core" / "proof.py"
     fields = proof.read_text() if proof.exists() else ""
-    node.newer_look = {name: value for name, value in NEWER_LOOK.items() if f"\n    {name}: " in fields}
+    node.newer_peer_check_fields = {
+        name: value for name, value in NEWER_PEER_CHECK_FIELDS.items() if f"\n    {name}: " in fields
+    }

@@ -61,7 +61,9 @@ class Outages(StateDaemons):
         try:
             answer = await super().write(op, *args)
         finally:
-            patient = hasattr(daemons, "UNTIL_KNOWN") and daemons.UNTIL_KNOWN.get()  # releases run here, too
+            patient = (
+                hasattr(daemons, "RETRY_UNTIL_KNOWN") and daemons.RETRY_UNTIL_KNOWN.get()
+            )  # releases run here, too
             await self._served_within(None if patient else daemons.TIMEOUT_S, EtcdError(*TIMED_OUT))
         return [*answer[:2], None] if op == "txn" and len(pack(answer[2])) > RESULT_BYTES_MAX else answer
 
@@ -99,7 +101,7 @@ def in_virtual_time(members, test):
     async def run():
         state = Outages(members)
         identity = Identity(state.as_daemons())
-        await identity.known()
+        await identity.wait_for_cluster()
         services = Services(state.as_daemons(), identity)
         tasks = [asyncio.create_task(work) for work in (identity.run(), services.watches.run())]
         async with asyncio.timeout(100_000):

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from support.agent_node import AgentNode
-from support.waiting import PATIENCE_S
+from support.waiting import HANG_TIMEOUT_S
 
 from food.client.client import Client
 
@@ -29,12 +29,12 @@ class RealNode(AgentNode):
         self.data_dir = directory / "data"
         self.log_dir = directory / "log"
         self.log_dir.mkdir()
-        (self.tools.directory / "nodelist").write_text(NODES.format(address))
+        (self.cli.directory / "nodelist").write_text(NODES.format(address))
         for name in ("FAKE_DAEMON", "OCF_RESKEY_daemon"):
             del self.environment[name]
         self.environment |= {"OCF_RESKEY_port": str(PORT), "FOOD_LOG_DIRECTORY": str(self.log_dir)}
 
-    def client(self, timeout_s: float = PATIENCE_S) -> Client:
+    def client(self, timeout_s: float = HANG_TIMEOUT_S) -> Client:
         return Client([str(self.run_dir / "client.sock")], timeout_s=timeout_s)
 
     def up(self, **environment: str) -> None:

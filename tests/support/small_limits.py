@@ -6,11 +6,11 @@ import os
 import sys
 
 import food.core.backup
-import food.core.pace
 import food.core.replica
 import food.core.replica_state
 import food.core.snapshot
 import food.core.state.exports
+import food.core.throttle
 import food.daemon.storage.database
 from food.daemon.__main__ import main
 
@@ -20,8 +20,8 @@ food.core.replica_state.KEEP_ENTRIES = 40
 food.core.snapshot.CHUNK_BYTES_MAX = 2_000
 food.daemon.storage.database.CHECKPOINT_BYTES = 256 * 1024
 if pace := os.environ.get("PACE_BYTES_PER_MS"):
-    food.core.pace.BYTES_PER_MS, food.core.pace.SPEEDUP_MAX = int(pace), 1
-    food.core.pace.BURST_BYTES = food.core.snapshot.CHUNK_BYTES_MAX  # so each piece must be waited for
+    food.core.throttle.BYTES_PER_MS, food.core.throttle.SPEEDUP_MAX = int(pace), 1
+    food.core.throttle.BURST_BYTES = food.core.snapshot.CHUNK_BYTES_MAX  # so each piece must be waited for
 if idle := os.environ.get("EXPORT_IDLE_MS"):
     food.core.state.exports.IDLE_MS = int(idle)
 

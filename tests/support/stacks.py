@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from lab import packages
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 ETCD = os.environ.get("FOOD_ETCD", "etcd")  # Debian 13 has 3.5, and Debian 12 has 3.4
 GRPC_JS = "@grpc/grpc-js@1.14"
-WAIT_S = int(PATIENCE_S)
+WAIT_S = int(HANG_TIMEOUT_S)
 
 
 class Route(NamedTuple):

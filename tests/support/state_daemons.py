@@ -8,21 +8,21 @@ from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any, cast
 
-from support.waiting import PATIENCE_S
+from support.waiting import HANG_TIMEOUT_S
 
-from food.client.errors import error_of
+from food.client.errors import error_from_reply
 from food.client.retry import Outcome
 from food.client.status import NodeStatus, parse
 from food.core.memory_budget import LARGE
-from food.core.state.commands import LOG_VERSION, BadCommand
+from food.core.state.commands import LOG_VERSION, InvalidCommand
 from food.core.state.leases import LeaseClock
 from food.core.state.machine import Result, State
 from food.core.watches import Watches
 from food.gateway.api import Services
-from food.gateway.backend.caller import Caller, asking_as
+from food.gateway.backend.caller import Caller, acting_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
-from food.gateway.proto.errors import EtcdError, translated
+from food.gateway.proto.errors import EtcdError, to_etcd_error
 from food.shared.codec import pack, unpack
 
 CLUSTER = "c"
@@ -36,8 +36,8 @@ class StateDaemons:
         self.leases = LeaseClock(self.state.leases)
         members, environment = SimpleNamespace(cluster=CLUSTER), SimpleNamespace(isolation_ms=1_000)
         local = SimpleNamespace(log=SimpleNamespace(members=members), state=self.state, environment=environment)
-        local.outbox = SimpleNamespace(answer=self._answer)
-        local.refusal = lambda *_: None  # nobody makes users here
+        local.outbox = SimpleNamespace(reply=self._answer)
+        local.check_read_access = lambda *_: None  # nobody makes users here
         local.budget = LARGE
         self._watches = Watches(cast(Any, local))
 
@@ -52,7 +52,7 @@ class StateDaemons:
         command = pack([0, 0, 0, op, *args])
         try:
             self.state.check(command)
-        except BadCommand as error:
+        except InvalidCommand as error:
             raise refusal(error.code, error.fields) from None
         result = self._value(self.state.apply(self.state.applied + 1, command))
         self._turn()
@@ -65,7 +65,7 @@ class StateDaemons:
         if op == "lease":
             return self.leases.describe(args[0], now_ms(), now_ms())
         if (op, args) == ("leases", ("by end",)):
-            return self.leases.by_end(now_ms())
+            return self.leases.ids_by_expiry(now_ms())
         _, *sent = unpack(pack([op, *args]), 1 << 24)
         return self._value(self.state.query(op, sent))
 
@@ -81,10 +81,10 @@ class StateDaemons:
             except EtcdError as error:
                 done(Outcome(None, error))
 
-        with asking_as(Caller(request.claim)):
+        with acting_as(Caller(request.credential)):
             return asyncio.create_task(run()).cancel
 
-    ask, ask_of_users, execute = Daemons.ask, Daemons.ask_of_users, Daemons.execute
+    query, query_auth, execute = Daemons.query, Daemons.query_auth, Daemons.execute
 
     async def status(self) -> NodeStatus:
         node = {"node": "n1", "voting": True, "answers": True, "role": "primary", "endpoint": "127.0.0.1:1"}
@@ -101,7 +101,7 @@ class StateDaemons:
         self._turn()
         status, value = await answer
         if status != 0:
-            raise error_of(status, value["text"], value, "here")
+            raise error_from_reply(status, value["text"], value, "here")
         return value[1], value[2]
 
     async def run(self) -> None:
@@ -112,7 +112,7 @@ class StateDaemons:
             self._turn()
 
     def _turn(self) -> None:
-        self._watches.answer_due(now_ms(), now_ms())
+        self._watches.send_due_replies(now_ms(), now_ms())
 
     def _answer(self, request: asyncio.Future[Result], result: Result) -> None:
         if not request.done():
@@ -125,7 +125,7 @@ class StateDaemons:
 
 
 def refusal(code: str | int, fields: dict[str, Any]) -> EtcdError:
-    return translated(error_of(code, fields["text"], fields, "here"))
+    return to_etcd_error(error_from_reply(code, fields["text"], fields, "here"))
 
 
 def now_ms() -> int:
@@ -138,10 +138,10 @@ def served(test: Callable[[Services, StateDaemons], Awaitable[None]]) -> Callabl
     async def run() -> None:
         state = StateDaemons()
         identity = Identity(state.as_daemons())
-        await identity.known()
+        await identity.wait_for_cluster()
         services = Services(state.as_daemons(), identity)
         follower = asyncio.create_task(services.watches.run())
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             await test(services, state)
         follower.cancel()
 

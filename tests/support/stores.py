@@ -16,7 +16,7 @@ from food.core.log import Log, pack_members
 from food.core.messages import Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.ready import Save
 from food.core.replica_state import Recovered
-from food.core.snapshot import Piece, Snapshot
+from food.core.snapshot import SnapshotHeader, StagedChunk
 from food.core.state.machine import State
 from food.daemon.storage.errors import StoreCorrupt
 from food.daemon.storage.store import Store
@@ -29,7 +29,7 @@ def put_entries(first: int, count: int, epoch: Epoch = ONE) -> list[Entry]:
     return [Entry(i, epoch, Kind.COMMAND, put(b"k%d" % i, b"v%d" % i)) for i in range(first, first + count)]
 
 
-def founding() -> Entry:
+def bootstrap_entry() -> Entry:
     return Entry(1, ONE, Kind.MEMBERS, pack_members(MEMBERS))
 
 
@@ -53,19 +53,19 @@ def applied(count: int) -> tuple[State, Save]:
     """A founded log of `count` entries in one Save, with the state after it."""
     state = State()
     state.skip(1)
-    log = [founding(), *put_entries(2, count - 1)]
+    log = [bootstrap_entry(), *put_entries(2, count - 1)]
     for entry in log[1:]:
         state.apply(entry.index, entry.data)
     return state, Save(entries=log, promise=ONE, changes=state.take_changes(), commit=count)
 
 
-def staged(state: State, at: Position, commit: int = 0) -> tuple[list[Save], Snapshot]:
+def staged(state: State, at: Position, commit: int = 0) -> tuple[list[Save], SnapshotHeader]:
     """Saves that stage `state`, three keys each, and the snapshot that installs it."""
     records = [*state.pack_records().items()]
     rows = [(key, *row.stored) for key, row in sorted(state.rows.items())]
-    pieces = [Piece(at, 0, [], []), Piece(at, 1, records, [])]
-    pieces += [Piece(at, number, [], rows[3 * number - 6 :][:3]) for number in range(2, len(rows) // 3 + 3)]
-    snapshot = Snapshot(at, MEMBERS, state.numbers, len(records), len(rows))
+    pieces = [StagedChunk(at, 0, [], []), StagedChunk(at, 1, records, [])]
+    pieces += [StagedChunk(at, number, [], rows[3 * number - 6 :][:3]) for number in range(2, len(rows) // 3 + 3)]
+    snapshot = SnapshotHeader(at, MEMBERS, state.numbers, len(records), len(rows))
     return [Save(staged=[piece], commit=commit) for piece in pieces], snapshot
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.fake_cluster import FakeCluster
 from support.load import (
     LAST_LOOK,
     Final,
@@ -24,8 +25,7 @@ from support.load import (
     read_history,
     write_gap_ms,
 )
-from support.standin import StandIn
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.core.state.commands import LOG_VERSION
 from food.core.state.rows import Row
@@ -245,7 +245,7 @@ def test_write_gap_is_the_worst_writers() -> None:
 # --- The load itself ---
 
 
-def run(cluster: StandIn, path: Path, during: Callable[[Load], None], **more: Any) -> dict[str, Any]:
+def run(cluster: FakeCluster, path: Path, during: Callable[[Load], None], **more: Any) -> dict[str, Any]:
     """The verdict on a load that lasts until `during` returns."""
 
     def direct(load: Load) -> None:
@@ -261,7 +261,7 @@ def run(cluster: StandIn, path: Path, during: Callable[[Load], None], **more: An
         writers=3,
         readers=2,
         rate=200.0,
-        timeout=PATIENCE_S,
+        timeout=HANG_TIMEOUT_S,
         contenders=12,
         contender_rate=40.0,
         keys=5,
@@ -309,7 +309,7 @@ def test_a_correct_cluster_passes(tmp_path: Path) -> None:
             wait_for_writes(path, 100)
         eventually("100 reads", lambda: path.read_text().count('["r"') > 100)
 
-    with StandIn() as cluster:
+    with FakeCluster() as cluster:
         report = run(cluster, path, trouble)
     assert report["acknowledged"] > 300
     assert report["reads"] > 100
@@ -327,7 +327,7 @@ def test_unknown_writes_are_settled(tmp_path: Path) -> None:
         cluster.faults.clear()
         wait_for_writes(path, 50)
 
-    with StandIn() as cluster:
+    with FakeCluster() as cluster:
         report = run(cluster, path, lose, timeout=0.3)
     assert report["unknown"] > 0
     assert report["problems"] == []
@@ -340,14 +340,14 @@ def test_a_cluster_that_executes_retries_again_is_caught(tmp_path: Path) -> None
         eventually("the last fault", lambda: not cluster.faults)
         wait_for_writes(tmp_path / "load", 100)
 
-    with StandIn() as cluster:
+    with FakeCluster() as cluster:
         cluster.amnesia = True
         report = run(cluster, tmp_path / "load", lose_answers)
     assert report["duplicated"] > 0
     assert report["lost"] == 0
 
 
-def between_two_requests(cluster: StandIn, change: Callable[[], None]) -> None:
+def between_two_requests(cluster: FakeCluster, change: Callable[[], None]) -> None:
     """Changes the state in the stand-in's own thread."""
     execute = cluster._execute
 
@@ -370,7 +370,7 @@ def test_a_cluster_that_loses_writes_is_caught(tmp_path: Path) -> None:
         wait_for_writes(tmp_path / "load", 50)
         between_two_requests(cluster, forget)
 
-    with StandIn() as cluster:
+    with FakeCluster() as cluster:
         report = run(cluster, tmp_path / "load", lose)
     assert report["lost"] == 5
 
@@ -385,7 +385,7 @@ def test_a_cluster_with_stale_reads_is_caught(tmp_path: Path) -> None:
         turn = load.writers[1].turn
         eventually("its writer has read it", lambda: load.writers[1].turn > turn)
 
-    with StandIn() as cluster:
+    with FakeCluster() as cluster:
         report = run(cluster, path, go_back)
     assert report["stale_reads"] > 0
     assert report["lost"] > 0, "its compare found an older revision"
@@ -397,7 +397,7 @@ def test_it_may_start_before_the_cluster_and_be_ended_early(tmp_path: Path) -> N
         cluster.promote(0)
         wait_for_writes(tmp_path / "load", 50)
 
-    with StandIn() as cluster:
+    with FakeCluster() as cluster:
         cluster.primary = None
         report = run(cluster, tmp_path / "load", serve)
     assert report["acknowledged"] > 50
@@ -412,7 +412,7 @@ def test_the_program(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeyp
         load.stop = load.writers[0].turn > 20
 
     monkeypatch.setattr(Load, "record", record_and_stop)
-    with StandIn() as cluster:
+    with FakeCluster() as cluster:
         endpoints = ",".join(cluster.endpoints)
         assert main(["--endpoints", endpoints, "--seconds", "3600", "--out", path, "--writers", "1"]) == 0
     report = json.loads(capsys.readouterr().out)

@@ -13,7 +13,7 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 PROGRAM = "/lib/systemd/systemd"
 TARGETS = ("basic.target", "shutdown.target", "exit.target", "systemd-exit.service")
@@ -72,7 +72,7 @@ class Manager:
 
     def _systemctl(self, *words: str) -> subprocess.CompletedProcess[str]:
         argv = ["systemctl", "--user", *words]
-        return subprocess.run(argv, env=self.environment, capture_output=True, text=True, timeout=2 * PATIENCE_S)
+        return subprocess.run(argv, env=self.environment, capture_output=True, text=True, timeout=2 * HANG_TIMEOUT_S)
 
     def __call__(self, *words: str) -> None:
         done = self._systemctl(*words)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import selectors
 
-from support.waiting import PATIENCE_S
+from support.waiting import HANG_TIMEOUT_S
 
 
 class Clock(selectors.SelectSelector):
@@ -40,6 +40,6 @@ async def settled():
 
 async def until(found):
     """As `eventually`, while the other tasks go on."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(HANG_TIMEOUT_S):
         while not found():
             await asyncio.sleep(0.001)

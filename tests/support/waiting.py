@@ -11,8 +11,8 @@ from support.processor_time import ProcessorTime
 
 LOOK_S = 0.01
 LOOK_S_MAX = 0.1  # a condition that takes long is looked at less often, which leaves the processors to it
-PATIENCE_S = 60.0  # also for the timeouts of sockets, clients and subprocesses that are not meant to run out
-PATIENCE_MS = 60_000
+HANG_TIMEOUT_S = 60.0  # also for the timeouts of sockets, clients and subprocesses that are not meant to run out
+HANG_TIMEOUT_MS = 60_000
 HOUR_S = 3_600  # for the wrong path: if it is taken, the test runs out of patience
 
 
@@ -20,7 +20,7 @@ class GaveUp(AssertionError):
     """What was waited for has not come."""
 
 
-def eventually(what: str, found: Callable[[], Any], limit_s: float = PATIENCE_S) -> Any:
+def eventually(what: str, found: Callable[[], Any], limit_s: float = HANG_TIMEOUT_S) -> Any:
     """Waits until found() returns something true, and returns that. Pass `limit_s` only to wait longer.
 
     Time in which processes had to wait for a processor lengthens the limit, at most to twice as much.
@@ -37,7 +37,7 @@ def eventually(what: str, found: Callable[[], Any], limit_s: float = PATIENCE_S)
 
 def wait(condition: Callable[[], Any], within_s: float, what: str) -> None:
     """`eventually` as scripts outside this repository call it."""
-    eventually(what, condition, max(within_s, PATIENCE_S))
+    eventually(what, condition, max(within_s, HANG_TIMEOUT_S))
 
 
 def ended(pid: int) -> Callable[[], bool]:

@@ -15,7 +15,7 @@ from support.etcd_model import Delete, Etcd, Put, Txn
 from support.virtual_time import now
 
 from food.client.discovery import PrimaryFinder
-from food.client.errors import Unavailable, error_of
+from food.client.errors import Unavailable, error_from_reply
 from food.client.retry import Requester
 from food.client.status import parse
 from food.core import messages
@@ -24,7 +24,7 @@ from food.core.log import pack_members, pack_version
 from food.core.memory_budget import LARGE
 from food.core.messages import Entry, Epoch, Kind, MemberList
 from food.core.replica_state import LOST_REVISIONS, ReplicaState
-from food.core.snapshot import Assembly, Source
+from food.core.snapshot import SnapshotReceiver, SnapshotSender
 from food.core.state.commands import LOG_VERSION
 from food.core.watches import NOT_FOLLOWING
 from food.core.watches import Watches as CoreWatches
@@ -119,10 +119,10 @@ class Member:
         self.trouble, self.well_since = "", now()
         leader = self.cluster.leader
         if by_snapshot and leader.commit > self.local.commit:
-            source = Source(leader.log.last, leader.log.members, leader.state.open_view())
-            assembly = Assembly(source.at, source.chunk(EPOCH, 0).data)
+            source = SnapshotSender(leader.log.last, leader.log.members, leader.state.open_view())
+            assembly = SnapshotReceiver(source.at, source.chunk(EPOCH, 0).data)
             self.local.stage(assembly.begin())
-            while not source.ended:
+            while not source.finished:
                 self.local.stage(assembly.add(source.chunk(EPOCH, assembly.next)))
             self.local.install(assembly.snapshot, assembly.finish())
         self.turn(leader.commit)
@@ -151,13 +151,13 @@ class Member:
             local.append(self.cluster.log[local.log.last.index : commit])
             local.advance(commit)
         local.tick(now_ms())
-        self.watches.answer_due(now_ms(), -FRAME_BYTES_MAX if self.trouble else now_ms())
+        self.watches.send_due_replies(now_ms(), -FRAME_BYTES_MAX if self.trouble else now_ms())
         self.cluster.forgotten = max(self.cluster.forgotten, local.state.recent.since, local.state.compacted)
         ready = local.take_ready(now_ms())
         if ready.save:
             self.store.save(ready.save)
-            self.store.history.remove_some()
-        for reply, result in ready.answers:
+            self.store.history.prune_step()
+        for reply, result in ready.replies:
             reply(result)
 
     def receive(self, kind, body, reply):
@@ -200,9 +200,9 @@ class Channels:
     def _send(self, requester, target, replies):
         member, later = self._cluster.members[target], asyncio.get_running_loop().call_later
         if not member.store:
-            return requester.unsendable(now())
+            return requester.on_unsendable(now())
         attempt, kind, body = unpack(requester.frame(), FRAME_BYTES_MAX)
-        requester.sent(target, now())
+        requester.on_sent(target, now())
 
         def reply(result):
             later(self._delay_s(), replies.put_nowait, (target, pack([attempt, *result])))
@@ -221,7 +221,7 @@ class Channels:
             status, value = primary.local.query(request.op, [*request.args])
         await asyncio.sleep(self._delay_s())
         if status:
-            raise error_of(status, value["text"], value, primary.name)
+            raise error_from_reply(status, value["text"], value, primary.name)
         return unpack(pack(value), FRAME_BYTES_MAX)
 
     def _delay_s(self):
@@ -254,7 +254,7 @@ class Gateway:
         while True:
             daemons = NodeDaemons(self._cluster, self._own)
             identity = Identity(daemons)
-            await identity.known()
+            await identity.wait_for_cluster()
             self.watches = Watches(daemons, identity)
             try:
                 async with asyncio.TaskGroup() as tasks:

@@ -171,7 +171,7 @@ def _live(module: str, mutant: Mutant | None, seeds: int) -> int:
         if ended != pytest.ExitCode.OK:
             return BROKEN
     sys.path.insert(0, str(tests))
-    from simulator.world import run
+    from simulator.simulation import run
 
     return BY_SIMULATOR if any(run(seed).broken for seed in range(seeds)) else SURVIVED
 

@@ -12,7 +12,7 @@ import pytest
 from support.paths import AGENT, ROOT
 
 from food import __version__
-from food.install import agent_front, files
+from food.install import agent_launcher, files
 from food.install.agent_bundle import bundle
 from food.install.command import main
 
@@ -34,9 +34,11 @@ def test_the_wheel_has_every_package_and_all_that_the_installer_needs():
     packages = {".".join(path.parent.relative_to(ROOT).parts) for path in ROOT.glob("food/**/__init__.py")}
     assert {*setuptools["packages"]} == packages | {"food.install.agent", "food.install.deploy"}
     data = setuptools["package-data"]
-    assert [f"{top}/{name}" for top in ("agent", "deploy") for name in data[f"food.install.{top}"]] == [*files.CARRIED]
-    carried = {str(path.relative_to(ROOT)) for pattern in files.CARRIED for path in ROOT.glob(pattern)}
-    placed = {name for name, _ in files.places(files.Layout("/usr", "", packaged=True))}
+    assert [f"{top}/{name}" for top in ("agent", "deploy") for name in data[f"food.install.{top}"]] == [
+        *files.PACKAGE_DATA
+    ]
+    carried = {str(path.relative_to(ROOT)) for pattern in files.PACKAGE_DATA for path in ROOT.glob(pattern)}
+    placed = {name for name, _ in files.installed_paths(files.Layout("/usr", "", packaged=True))}
     assert carried == placed | {"deploy/debian/food.postrm", *(f"agent/{path.name}" for path in AGENT_MODULES)}
 
 
@@ -123,7 +125,7 @@ def test_the_agents_modules_can_share_one_namespace():
 
 
 def test_each_workaround_names_its_versions_and_an_existing_test():
-    text = "".join(path.read_text() for path in (*AGENT_MODULES, ROOT / "food/install/agent_front.py"))
+    text = "".join(path.read_text() for path in (*AGENT_MODULES, ROOT / "food/install/agent_launcher.py"))
     references = re.findall(r"Versions: .+\n[ #]*Test: (?:(\w+) in )?(?:tests/cluster/)?(\S+)", text)
     assert len(references) == text.count("Versions:") == text.count("Test:") >= 7
     for test, file in references:
@@ -151,7 +153,9 @@ exec(sys.argv[0]) if flags == "-Ic" else runpy.run_path(sys.argv[0], run_name="_
 )
 def test_another_python_monitors_and_stops_if_the_installed_one_cannot(tmp_path, monkeypatch, python, start_reason):
     (tmp_path / "python3.12").symlink_to(sys.executable)
-    monkeypatch.setattr(agent_front, "SPARE_PYTHONS", (f"{tmp_path}/python3.[2-9][0-9]", f"{tmp_path}/python3.1[1-9]"))
+    monkeypatch.setattr(
+        agent_launcher, "SPARE_PYTHONS", (f"{tmp_path}/python3.[2-9][0-9]", f"{tmp_path}/python3.1[1-9]")
+    )
     if python:
         (tmp_path / "python3").write_text(python)
         (tmp_path / "python3").chmod(0o755)

@@ -11,7 +11,7 @@ import pytest
 from support.paths import ROOT
 
 from food.gateway.listen.tls import context
-from food.guardian.parameters import settle
+from food.guardian.parameters import resolve_parameters
 
 RECIPES = ROOT / "deploy" / "recipes"
 KUBEADM = (RECIPES / "kubeadm.yaml").read_text()
@@ -23,7 +23,7 @@ PAUSE_S = 3 + 3.6 + 5 + 20 + 10
 
 def parameters():
     (line,) = re.findall(r"^pcs resource update food (.*)", (RECIPES / "kubernetes.pcs.sh").read_text(), re.M)
-    return settle({"id": "food", **dict(re.findall(r"(\w+)=(\S+)", line))}, {})
+    return resolve_parameters({"id": "food", **dict(re.findall(r"(\w+)=(\S+)", line))}, {})
 
 
 @pytest.fixture

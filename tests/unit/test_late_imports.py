@@ -11,7 +11,7 @@ from support.daemons import Cluster
 from support.gateways import ETCDCTL_ENVIRONMENT, Gateway
 from support.older_versions import install, source_tree
 from support.paths import ROOT
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 PORT = 19_290
 # These choose what a process is going to be, and import that before it begins its work.
@@ -52,7 +52,7 @@ def test_a_gateway_takes_its_first_grpc_connection_after_its_files_are_gone(clus
     try:
         eventually("a healthy gateway", gateway.ready)
         shutil.rmtree(tmp_path / "food")
-        with socket.create_connection(tuple(gateway.endpoint.split(":")), PATIENCE_S) as connection:
+        with socket.create_connection(tuple(gateway.endpoint.split(":")), HANG_TIMEOUT_S) as connection:
             connection.sendall(PREFACE_AND_SETTINGS)
             assert connection.recv(4, socket.MSG_PEEK)[3:] == bytes([SETTINGS])
         assert gateway.get("/metrics")[0] == 200

@@ -346,7 +346,7 @@ def messages() -> frozenset[str]:
             return str(value.value)
         inner = value.value if isinstance(value, ast.FormattedValue) else value
         match inner:
-            case ast.Call(ast.Name("counted"), [_, ast.Constant(noun)]):
+            case ast.Call(ast.Name("pluralize"), [_, ast.Constant(noun)]):
                 return f"\0 {noun}s"
         name = inner.id if isinstance(inner, ast.Name) else inner.attr if isinstance(inner, ast.Attribute) else ""
         return constants.get(name, "\0")

@@ -8,7 +8,7 @@ import sys
 import pytest
 from support.paths import AGENT, ROOT
 
-from food.foodctl.endpoints import in_memory
+from food.foodctl.endpoints import memory_file
 from food.install.agent_bundle import bundle
 
 pytestmark = pytest.mark.quick
@@ -78,7 +78,7 @@ def test_elsewhere_food_can_be_imported_and_says_that_it_needs_linux(platform):
 
 def test_foodctl_keeps_a_key_in_memory_on_a_python_without_memfd_create(monkeypatch):
     monkeypatch.delattr(os, "memfd_create", raising=False)
-    path = in_memory("a key")
+    path = memory_file("a key")
     with open(path) as file:
         state = os.fstat(file.fileno())
         assert (file.read(), state.st_mode & 0o777, state.st_nlink) == ("a key", 0o600, 0)

@@ -15,19 +15,19 @@ from typing import Any, NamedTuple
 
 from food.conditions.refusals import Reason
 from food.core.state import callers, users
-from food.core.state.commands import KEY_BYTES_MAX, TOGETHER_MAX, BadCommand, are_gets
+from food.core.state.commands import BATCHED_QUERIES_MAX, KEY_BYTES_MAX, InvalidCommand, is_valid_gets
 from food.core.state.leases import Lease
-from food.core.state.transaction import check_form, span
+from food.core.state.transaction import check_structure, span
 from food.core.state.users import READ, WRITE, Table
 
 CACHED_MAX = 10_000  # callers
 KEY_CHARS_MAX = 120  # in a refusal
 ANYBODY, USER, ROOT, LEASE_READ, LEASE_WRITE = 10, 11, 12, 13, 14  # what is needed, besides READ and WRITE
 
-Need = tuple[int, Any, Any]  # READ or WRITE, from and to; of a lease, its number or None for all
+Requirement = tuple[int, Any, Any]  # READ or WRITE, from and to; of a lease, its number or None for all
 Refusal = tuple[str, dict[str, str]]  # an answer's status and value
-ONLY_ROOT: list[Need] = [(ROOT, None, None)]
-ANY_USER: list[Need] = [(USER, None, None)]
+ONLY_ROOT: list[Requirement] = [(ROOT, None, None)]
+ANY_USER: list[Requirement] = [(USER, None, None)]
 
 
 class Ranges(NamedTuple):
@@ -62,7 +62,7 @@ class Rights(NamedTuple):
 
     sender: bytes
     user: str = ""
-    free: bool = False  # it has the role root, or users are off
+    unrestricted: bool = False  # it has the role root, or users are off
     ranges: tuple[Ranges, ...] = ()  # by READ and WRITE
     refusal: Refusal | None = None  # it is no user
 
@@ -72,13 +72,13 @@ def _denied(reason: Reason, text: str) -> Refusal:
 
 
 NO_USER = _denied(Reason.NO_USER, "users are on, and this request names none: log in, or use a key")
-OLD_LOGIN = _denied(Reason.OLD_LOGIN, "the user has been deleted, or has got another password: log in again")
+STALE_LOGIN = _denied(Reason.OLD_LOGIN, "the user has been deleted, or has got another password: log in again")
 WITHDRAWN = _denied(Reason.PERMISSION, "this key has been withdrawn: foodctl client-key --user makes another one")
-OTHERS_SESSION = _denied(Reason.PERMISSION, "this session is another client's")
+FOREIGN_SESSION = _denied(Reason.PERMISSION, "this session is another client's")
 ASK_AGAIN: Refusal = "busy", {"text": "users have just been turned on: ask again"}
 
 
-class Access:
+class AccessControl:
     """Judges by one table."""
 
     def __init__(self, table: Table, packed: bytes | None = None):
@@ -99,7 +99,7 @@ class Access:
         if found is None:
             if len(self._rights) >= CACHED_MAX:
                 self._rights.clear()
-            found = self._rights[caller] = self._work_out(*callers.parts_of(caller))
+            found = self._rights[caller] = self._work_out(*callers.parse_caller(caller))
         return found
 
     def _work_out(self, sender: bytes, name: str | None, generation: int) -> Rights:
@@ -111,20 +111,20 @@ class Access:
         elif sender == callers.SHARED:
             name = users.SHARED
         if not table.enabled or (sender == callers.NODE and name is None):
-            return Rights(sender, name or "", free=True)
+            return Rights(sender, name or "", unrestricted=True)
         if not name:
             return Rights(sender, refusal=NO_USER if sender else ASK_AGAIN)
         # No certificate may stand for the built-in user, who has the role root without anybody's grant.
         user = None if name == users.SHARED and sender != callers.SHARED else table.users.get(name)
         if generation and (user is None or user.generation != generation):
-            return Rights(sender, refusal=OLD_LOGIN)
+            return Rights(sender, refusal=STALE_LOGIN)
         if user is None:
             return Rights(sender, refusal=_denied(Reason.PERMISSION, f"there is no user {name!r}"))
         granted = [one for role in user.roles for one in table.roles.get(role, ())]
         ranges = tuple(Ranges.of(one for one in granted if one.kind != other) for other in (WRITE, READ))
         return Rights(sender, name, users.ROOT in user.roles, ranges)
 
-    def refusal(self, rights: Rights, needs: Iterable[Need], leases: Mapping[int, Lease]) -> Refusal | None:
+    def check(self, rights: Rights, needs: Iterable[Requirement], leases: Mapping[int, Lease]) -> Refusal | None:
         """Call it unless `rights.free`."""
         for kind, first, end in needs:
             if kind == ANYBODY:
@@ -168,7 +168,7 @@ def _range_text(first: bytes, end: bytes | None) -> str:
 # --- The rules ---
 
 
-def of_command(op: str, args: Sequence[Any], sender: bytes) -> Iterable[Need]:
+def command_requirements(op: str, args: Sequence[Any], sender: bytes) -> Iterable[Requirement]:
     """What a checked command needs."""
     if op in ("put", "del"):
         return ((WRITE, args[0], args[0] + b"\0"),)
@@ -184,7 +184,7 @@ def of_command(op: str, args: Sequence[Any], sender: bytes) -> Iterable[Need]:
     return ANY_USER if op in ("open", "grant") else ONLY_ROOT
 
 
-def _of_transaction(compares: Sequence[Any], *branches: Sequence[Any]) -> Iterator[Need]:
+def _of_transaction(compares: Sequence[Any], *branches: Sequence[Any]) -> Iterator[Requirement]:
     """Of both branches, at any depth."""
     for compare in compares:
         yield READ, *span(compare[3:])
@@ -203,7 +203,7 @@ def _of_transaction(compares: Sequence[Any], *branches: Sequence[Any]) -> Iterat
             assert name == "refuse", f"no rule for {name}"
 
 
-def harmless(op: str, args: Sequence[Any]) -> list[Any]:
+def as_refused_txn(op: str, args: Sequence[Any]) -> list[Any]:
     """The arguments of a transaction that needs the same as this put, cas or txn, and that never changes anything."""
     if op == "txn":
         inner = _without_values(["txn", *args])
@@ -218,12 +218,12 @@ def _without_values(op: Sequence[Any]) -> Sequence[Any]:
     return ["put", op[1], b"", op[3]] if op[0] == "put" else op
 
 
-def of_query(op: object, args: Sequence[Any]) -> Iterable[Need]:
+def query_requirements(op: object, args: Sequence[Any]) -> Iterable[Requirement]:
     """What a read needs. Its arguments have not been checked."""
     match op, args:
         case "get", [bytes(key)]:
             return [(READ, key, key + b"\0")]
-        case "gets", keys if are_gets(keys):
+        case "gets", keys if is_valid_gets(keys):
             return [(READ, key, key + b"\0") for key in keys]
         case "scan" | "rows" | "count" | "export", [bytes(first), None | bytes() as end, *_]:
             return [(READ, first, end)]
@@ -231,16 +231,16 @@ def of_query(op: object, args: Sequence[Any]) -> Iterable[Need]:
             return [(READ, prefix, prefix.ljust(KEY_BYTES_MAX + 1, b"\xff"))]
         case "may", ["read" | "write" as right, bytes(first), None | bytes() as end]:
             return [(READ if right == "read" else WRITE, first, end)]
-        case "together", queries if len(queries) <= TOGETHER_MAX and all(
+        case "together", queries if len(queries) <= BATCHED_QUERIES_MAX and all(
             type(query) is list and query and query[0] != op for query in queries
         ):
-            return [*ANY_USER, *chain.from_iterable(of_query(query[0], query[1:]) for query in queries)]
+            return [*ANY_USER, *chain.from_iterable(query_requirements(query[0], query[1:]) for query in queries)]
         case "txn", _:
             try:
-                check_form(args)
-            except BadCommand:  # the answer says what is wrong, and nothing else
+                check_structure(args)
+            except InvalidCommand:  # the answer says what is wrong, and nothing else
                 return ANY_USER
-            return of_command("txn", args, b"")
+            return command_requirements("txn", args, b"")
         case "leases", [] | ["by end"]:
             return [(LEASE_READ, None, None)]
         case "lease" | "renew", [int(number)]:

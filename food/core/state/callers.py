@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgpack
 
-MARK = 0xC1  # no msgpack value begins with this byte, so no client's command does
+CALLER_MARKER = 0xC1  # no msgpack value begins with this byte, so no client's command does
 NAME_BYTES_MAX = 128
 # Senders besides the public keys of users. A session belongs to its sender.
 NODE = b"node"  # root on a node, or a gateway
@@ -25,7 +25,7 @@ class Caller(bytes):
         """
         assert sender == NODE or user is None
         packed = msgpack.packb([sender, user, generation])
-        return cls(bytes((MARK, len(packed))) + packed)
+        return cls(bytes((CALLER_MARKER, len(packed))) + packed)
 
 
 ROOT = Caller.of(NODE)
@@ -34,13 +34,13 @@ ANONYMOUS = Caller.of(STRANGER)
 UNKNOWN = Caller.of(b"")  # the daemon has not looked, because nobody had made a user when the request came
 
 
-def parts_of(caller: bytes) -> tuple[bytes, str | None, int]:
+def parse_caller(caller: bytes) -> tuple[bytes, str | None, int]:
     """The arguments of `Caller.of`."""
     sender, user, generation = msgpack.unpackb(caller[2:])
     return sender, user, generation
 
 
-def split(entry: bytes) -> tuple[bytes, bytes]:
+def split_caller(entry: bytes) -> tuple[bytes, bytes]:
     """The caller and the command. There is no caller in older entries, and in those of the primary itself."""
-    at = 2 + entry[1] if entry[0] == MARK else 0
+    at = 2 + entry[1] if entry[0] == CALLER_MARKER else 0
     return entry[:at], entry[at:]

@@ -23,7 +23,7 @@ class Change(NamedTuple):
 PlainChange = tuple[int, bytes, Row | None, Row | None]
 
 
-class Index(NamedTuple):
+class KeyIndex(NamedTuple):
     """What some changes did, in the order of keys."""
 
     keys: list[bytes]
@@ -32,7 +32,7 @@ class Index(NamedTuple):
     deleted: list[bytes]
 
     @classmethod
-    def of(cls, changes: list[PlainChange]) -> Index:
+    def of(cls, changes: list[PlainChange]) -> KeyIndex:
         first = {key: before for _, key, _, before in reversed(changes)}
         keys = sorted(first)
         created = sorted([key for _, key, _, before in changes if before is None])
@@ -41,10 +41,10 @@ class Index(NamedTuple):
 
     def growth(self, start: bytes, end: bytes | None) -> int:
         """How many more keys a range has after the changes than before."""
-        return len(between(self.created, start, end)) - len(between(self.deleted, start, end))
+        return len(index_range(self.created, start, end)) - len(index_range(self.deleted, start, end))
 
 
-def between(keys: list[bytes], start: bytes, end: bytes | None) -> range:
+def index_range(keys: list[bytes], start: bytes, end: bytes | None) -> range:
     """Where the keys from `start` on and before `end` are in a sorted list."""
     first = bisect_left(keys, start)
     return range(first, len(keys) if end is None else bisect_left(keys, end, first))
@@ -59,7 +59,7 @@ class Block:
         self.changes = changes
         self.bytes = size
         self.saved = saved  # so many of the changes were handed to the store
-        self.index: Index | None = None  # only of a block that is full
+        self.index: KeyIndex | None = None  # only of a block that is full
 
     @property
     def first(self) -> int:

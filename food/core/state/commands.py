@@ -14,8 +14,8 @@ from typing import Any
 import msgpack
 
 from food.conditions.refusals import Reason
-from food.core.state.callers import split
-from food.shared.unpack import unpacked
+from food.core.state.callers import split_caller
+from food.shared.unpack import unpack_one
 
 KEY_BYTES_MAX = 1024
 VALUE_BYTES_MAX = 1536 * 1024  # as in etcd. Only the primary checks it, so it is no part of the log's version
@@ -24,17 +24,25 @@ RAISED_REVISION_MAX = 2**62  # leaves as many for writes
 TTL_MS_MIN, TTL_MS_MAX = 1_000, 10**13  # of a lease
 SCAN_MAX = 10_000  # keys in one page
 GETS_MAX, GETS_VALUE_BYTES_MAX = 128, 16 * 1024  # keys in the query `gets`, and of each value that it shows
-TOGETHER_MAX = 4  # queries in one request, which all see the same state
+BATCHED_QUERIES_MAX = 4  # queries in one request, which all see the same state
 
 # The newest version that this food can apply. Whatever changes the effect of a command needs a newer one, even another
 # value of a limit that `State.apply` checks: else nodes of two versions of food come to different states.
 LOG_VERSION = 4
 # The primary raises the log to this version only for a command that needs it. Until then a node can go back.
-ON_DEMAND = 4
-SESSIONS_BY_CLUSTER = 3  # from this version on, a session's number depends on the cluster, too
+ON_DEMAND_VERSION = 4
+CLUSTER_SESSIONS_VERSION = 3  # from this version on, a session's number depends on the cluster, too
 IMPORT_OPS = ("import_begin", "import_rows", "import_end", "import_give_up")  # food/core/state/imports.py
 # The others are as old as version 1.
-SINCE = {"txn": 2, "grant": 2, "revoke": 2, "compact": 2, "raise": 2, "auth": 4, **dict.fromkeys(IMPORT_OPS, 4)}
+MIN_LOG_VERSION = {
+    "txn": 2,
+    "grant": 2,
+    "revoke": 2,
+    "compact": 2,
+    "raise": 2,
+    "auth": 4,
+    **dict.fromkeys(IMPORT_OPS, 4),
+}
 # The table of users has its own bound.
 NEED_NO_SPACE = ("open", "close", "del", "revoke", "compact", "raise", "auth", "import_end", "import_give_up")
 
@@ -61,7 +69,7 @@ OPS: dict[str, list[type]] = {
 _SHAPES: dict[str, list[type]] = {op: [int, int, int, str, *types] for op, types in OPS.items()}
 
 
-class BadCommand(ValueError):
+class InvalidCommand(ValueError):
     """A command that is refused, and changes nothing. `code` is the answer's status.
 
     `reason` distinguishes the causes that share a code. Released clients and gateways match some of the texts instead;
@@ -74,22 +82,22 @@ class BadCommand(ValueError):
         self.fields = {"text": text, "reason": reason} if reason else {"text": text}  # the answer's value
 
 
-class NeedsVersion(BadCommand):
-    """A sound command for which the log must first be raised to ON_DEMAND."""
+class NeedsVersion(InvalidCommand):
+    """A sound command for which the log must first be raised to ON_DEMAND_VERSION."""
 
     def __init__(self, what: str):
         super().__init__("refused", f"{what} need food 0.2.0 or newer on every member")
 
 
 def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
-    """Splits a command into session, seq, done, op, args. Raises BadCommand, saying what is wrong."""
+    """Splits a command into session, seq, done, op, args. Raises InvalidCommand, saying what is wrong."""
     try:
-        parts = unpacked(command, PARTS_MAX)
+        parts = unpack_one(command, PARTS_MAX)
     except ValueError as error:
         if "max_array_len" in str(error):  # msgpack has no class for that
             text = f"a list in the command has more than {PARTS_MAX} items: split the transaction"
-            raise BadCommand("too_large", text) from None
-        raise BadCommand("bad_request", f"the command is not msgpack: {error}") from None
+            raise InvalidCommand("too_large", text) from None
+        raise InvalidCommand("bad_request", f"the command is not msgpack: {error}") from None
     # Nearly every command is well formed, and this finds that out faster than the `match` below.
     if (
         type(parts) is list
@@ -104,18 +112,18 @@ def decode(command: bytes) -> tuple[int, int, int, str, list[Any]]:
             if [*map(type, args)] == OPS[op]:
                 return int(session), int(seq), int(done), op, args
             expected = ", ".join(kind.__name__ for kind in OPS[op]) or "no arguments"
-            raise BadCommand("bad_request", f"{op} takes {expected}")
+            raise InvalidCommand("bad_request", f"{op} takes {expected}")
     text = f"a command is [session, seq, done, op, args…], op one of {', '.join(OPS)}"
-    raise BadCommand("bad_request", text, Reason.UNKNOWN_OPERATION)
+    raise InvalidCommand("bad_request", text, Reason.UNKNOWN_OPERATION)
 
 
 def decode_committed(command: bytes) -> tuple[int, int, int, str, list[Any]]:
     """As `decode`, and faster: the primary checked the command before it entered the log. Skips its caller."""
-    parts = msgpack.unpackb(split(command)[1])
+    parts = msgpack.unpackb(split_caller(command)[1])
     return parts[0], parts[1], parts[2], parts[3], parts[4:]
 
 
-def are_gets(keys: Sequence[Any]) -> bool:
+def is_valid_gets(keys: Sequence[Any]) -> bool:
     """The arguments of the query `gets`."""
     return len(keys) <= GETS_MAX and {*map(type, keys)} == {bytes}
 
@@ -123,13 +131,13 @@ def are_gets(keys: Sequence[Any]) -> bool:
 def check_key(key: bytes) -> None:
     if not 1 <= len(key) <= KEY_BYTES_MAX:
         code, reason = ("too_large", Reason.KEY_SIZE) if key else ("bad_request", None)
-        raise BadCommand(code, f"key of {len(key)} bytes: a key has 1 to {KEY_BYTES_MAX}", reason)
+        raise InvalidCommand(code, f"key of {len(key)} bytes: a key has 1 to {KEY_BYTES_MAX}", reason)
 
 
 def check_value(value: bytes) -> None:
     if len(value) > VALUE_BYTES_MAX:
         text = f"value of {len(value)} bytes: a value has at most {VALUE_BYTES_MAX}; split it"
-        raise BadCommand("too_large", text, Reason.VALUE_SIZE)
+        raise InvalidCommand("too_large", text, Reason.VALUE_SIZE)
 
 
 def needs_space(op: str, args: list[Any]) -> bool:
@@ -142,7 +150,7 @@ def has_put(branches: Sequence[Any]) -> bool:
     return any(op[0] == "put" or (op[0] == "txn" and has_put(op[2:])) for branch in branches for op in branch)
 
 
-def revocation(lease: int) -> bytes:
+def revoke_command(lease: int) -> bytes:
     """The command with which a primary ends a lease."""
     command: bytes = msgpack.packb([0, 0, 0, "revoke", lease])
     return command

@@ -61,7 +61,7 @@ def of_import(args: Sequence[Any]) -> int:
     return int(data_bytes + KEY_BYTES * keys + LEASE_BYTES * leases)
 
 
-def at_most(op: str, args: Sequence[Any]) -> int:
+def upper_bound(op: str, args: Sequence[Any]) -> int:
     """By how much a command can raise the size of any state. Quick, because it looks up no key."""
     if op == "put":
         return KEY_BYTES + len(args[0]) + len(args[1])
@@ -69,7 +69,7 @@ def at_most(op: str, args: Sequence[Any]) -> int:
         most = 0
         for part in chain(args[1], args[2]):  # as `puts`, which takes five times as long
             if part[0] == "txn":
-                most += at_most("txn", part[1:])
+                most += upper_bound("txn", part[1:])
             elif part[0] == "put" and part[2] is not None:
                 most += KEY_BYTES + len(part[1]) + len(part[2])
         return most

@@ -27,14 +27,14 @@ import msgpack
 from sortedcontainers import SortedList
 
 from food.conditions.refusals import Reason
-from food.core.state.access import Access
+from food.core.state.access import AccessControl
 from food.core.state.commands import (
     IMPORT_OPS,
-    ON_DEMAND,
+    ON_DEMAND_VERSION,
     RAISED_REVISION_MAX,
     TTL_MS_MAX,
     TTL_MS_MIN,
-    BadCommand,
+    InvalidCommand,
     NeedsVersion,
     check_key,
     check_value,
@@ -44,16 +44,16 @@ from food.core.state.result import Result
 from food.core.state.rows import HASH_BYTES, Row
 from food.core.state.transaction import CHANGED_KEYS_MAX, LEASE_KEYS_MAX
 from food.core.state.users import Table
-from food.shared.unpack import is_signed, is_whole, unpacked
+from food.shared.unpack import is_int64, is_uint63, unpack_one
 
-BEGIN, ROWS, END, GIVE_UP = IMPORT_OPS
-NOT_UNDER_WAY, FILLING, GIVING_UP = range(3)
+BEGIN, ROWS, END, ABORT = IMPORT_OPS
+INACTIVE, FILLING, ABORTING = range(3)
 NAME_CHARS_MAX = 128
 ITEMS_MAX = 4_000  # leases, and rows, in one command: about 30 ms on every node
 ROW_TYPES = [bytes, bytes, int, int, int, int]
 KEYLESS_READS = ("may", "auth", "history")  # these go on during an import
 
-UNDER_WAY = Result(
+IMPORT_IN_PROGRESS = Result(
     "refused",
     {
         "text": "an import from an etcd snapshot is unfinished: wait for foodctl restore, run it again if it was"
@@ -66,7 +66,7 @@ UNDER_WAY = Result(
 class Import(NamedTuple):
     """The import that is under way, or the last one."""
 
-    phase: int = NOT_UNDER_WAY
+    phase: int = INACTIVE
     since: int = 0  # whoever knows an older revision knows other keys: food/core/watches.py
     name: str = ""  # the importer's for this content; "" after giving up
     keys: int = 0
@@ -82,9 +82,9 @@ class Import(NamedTuple):
     @classmethod
     def unpack(cls, data: bytes) -> Import:
         """Raises ValueError."""
-        match unpacked(data, len(cls._fields)):
+        match unpack_one(data, len(cls._fields)):
             case [0 | 1 | 2 as phase, since, str(name), keys, leases, size, revision, bytes(users)] if all(
-                map(is_whole, (phase, since, keys, leases, size, revision))
+                map(is_uint63, (phase, since, keys, leases, size, revision))
             ):
                 return cls(phase, since, name, keys, leases, size, revision, users)
         raise ValueError("not an import")
@@ -109,26 +109,26 @@ class State(Protocol):
     rows: dict[bytes, Row]
     keys: SortedList
     leases: dict[int, Lease]
-    access: Access
+    access: AccessControl
     imported: Import
 
-    def note_import(self, imported: Import) -> None:
+    def record_import(self, imported: Import) -> None:
         """Replaces the record."""
 
     def begin_history(self, since: int) -> None:
         """Forgets all changes."""
 
-    def note_empty(self) -> None:
+    def mark_emptied(self) -> None:
         """The store may drop all rows that it has."""
 
-    def place(self, key: bytes, row: Row | None) -> None:
+    def load_row(self, key: bytes, row: Row | None) -> None:
         """Adds a row or takes it away, without a revision or an event."""
 
-    def place_lease(self, number: int, lease: Lease | None) -> None:
+    def load_lease(self, number: int, lease: Lease | None) -> None:
         """Adds a lease or takes it away."""
 
     def change_users(self, index: int, change: str, args: list[Any]) -> None:
-        """Raises BadCommand."""
+        """Raises InvalidCommand."""
 
     bytes: int  # last, because it hides the type
 
@@ -137,12 +137,13 @@ class State(Protocol):
 
 
 def check(state: State, op: str, args: Sequence[Any]) -> None:
-    """Raises BadCommand. An import that would be refused must not raise the log's version: that bars the way back."""
+    """Raises InvalidCommand. An import that would be refused must not raise the log's version: that bars the way
+    back."""
     if op == BEGIN:
         _check_announcement(*args)
     elif op == ROWS:
         _check_items(*args[1:])
-    if state.log_version < ON_DEMAND:
+    if state.log_version < ON_DEMAND_VERSION:
         if op != BEGIN:
             raise _none_under_way()
         _require_empty(state, args[0])
@@ -150,45 +151,47 @@ def check(state: State, op: str, args: Sequence[Any]) -> None:
 
 
 def _check_announcement(name: str, keys: int, leases: int, size: int, revision: int, users: bytes) -> None:
-    if not 0 < len(name) <= NAME_CHARS_MAX or not all(map(is_whole, (keys, leases, size))):
-        raise BadCommand(
+    if not 0 < len(name) <= NAME_CHARS_MAX or not all(map(is_uint63, (keys, leases, size))):
+        raise InvalidCommand(
             "bad_request", f"an import has a name of 1 to {NAME_CHARS_MAX} characters, and no count below 0"
         )
     if not 0 < revision <= RAISED_REVISION_MAX:
-        raise BadCommand("bad_request", f"an import can raise the revision to {RAISED_REVISION_MAX} at most")
+        raise InvalidCommand("bad_request", f"an import can raise the revision to {RAISED_REVISION_MAX} at most")
     if leases > LEASES_MAX:
-        raise BadCommand("too_large", f"{leases} leases: a store has at most {LEASES_MAX}")
+        raise InvalidCommand("too_large", f"{leases} leases: a store has at most {LEASES_MAX}")
     if users:  # with the longest numbers that the table may have at the end
-        Table(revision=RAISED_REVISION_MAX).changed(RAISED_REVISION_MAX, "load", [users])
+        Table(revision=RAISED_REVISION_MAX).with_change(RAISED_REVISION_MAX, "load", [users])
 
 
 def _check_items(leases: bytes, rows: bytes) -> None:
     for lease in _listed(leases):
         match lease:
-            case [number, int(ttl_ms)] if is_signed(number) and number and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
+            case [number, int(ttl_ms)] if is_int64(number) and number and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX:
                 continue
         text = f"a lease is [number, ttl_ms], with a number other than 0, and {TTL_MS_MIN} to {TTL_MS_MAX} ms to live"
-        raise BadCommand("bad_request", text)
+        raise InvalidCommand("bad_request", text)
     for row in _listed(rows):
         if type(row) is not list or [*map(type, row)] != ROW_TYPES:
-            raise BadCommand("bad_request", "a row is [key, value, revision, created, version, lease]")
+            raise InvalidCommand("bad_request", "a row is [key, value, revision, created, version, lease]")
         key, value, revision, created, version, number = row
         check_key(key)
         check_value(value)
-        if not (0 < created <= revision and version > 0 and is_whole(version) and is_signed(number)):
+        if not (0 < created <= revision and version > 0 and is_uint63(version) and is_int64(number)):
             text = (
                 f"key {key!r:.80}: its revisions and its version count from 1, and it is created before it is changed"
             )
-            raise BadCommand("bad_request", text)
+            raise InvalidCommand("bad_request", text)
 
 
 def _listed(packed: bytes) -> list[Any]:
     try:
-        found = unpacked(packed, ITEMS_MAX)
+        found = unpack_one(packed, ITEMS_MAX)
     except ValueError:
         found = None
     if type(found) is not list:
-        raise BadCommand("bad_request", f"{ROWS} takes two packed lists of at most {ITEMS_MAX} items: leases, and rows")
+        raise InvalidCommand(
+            "bad_request", f"{ROWS} takes two packed lists of at most {ITEMS_MAX} items: leases, and rows"
+        )
     return found
 
 
@@ -201,7 +204,7 @@ def allows(under_way: Import, op: str) -> bool:
 
 
 def run(state: State, index: int, op: str, args: Sequence[Any]) -> int:
-    """Raises BadCommand, and has changed nothing then."""
+    """Raises InvalidCommand, and has changed nothing then."""
     if op == BEGIN:
         return _begin(state, Import(FILLING, state.revision, *args))
     if op == ROWS:
@@ -219,12 +222,12 @@ def _begin(state: State, announced: Import) -> int:
         announced = announced._replace(revision=max(announced.revision, former.revision))  # its rows are below that
     else:
         _require_empty(state, announced.name)
-    if announced.users and state.access.table.has_own:
+    if announced.users and state.access.table.is_customized:
         raise _refusal(Reason.HAS_USERS, "the cluster has users or roles of its own: restore with --no-users")
     if not former.phase:
         state.begin_history(state.revision)  # its changes would not fit the rows that come
-        state.note_empty()
-    state.note_import(announced)
+        state.mark_emptied()
+    state.record_import(announced)
     return len(state.rows)
 
 
@@ -240,17 +243,19 @@ def _add(state: State, name: str, leases: Iterable[list[int]], rows: Iterable[li
         or state.bytes + sum(len(row[0]) + len(row[1]) for row in new_rows.values()) > announced.size
         or any(row[2] >= announced.revision for row in new_rows.values())
     ):
-        raise BadCommand("bad_request", "the import has more keys, leases or bytes, or later revisions, than announced")
+        raise InvalidCommand(
+            "bad_request", "the import has more keys, leases or bytes, or later revisions, than announced"
+        )
     for number, added in Counter(row[5] for row in new_rows.values() if row[5]).items():
         lease = state.leases.get(number)
         if lease is None and number not in new_leases:
-            raise BadCommand("no_lease", f"lease {number} must be imported before its keys")
+            raise InvalidCommand("no_lease", f"lease {number} must be imported before its keys")
         if added + len(lease.keys if lease else ()) > LEASE_KEYS_MAX:
-            raise BadCommand("too_large", f"a lease holds at most {LEASE_KEYS_MAX} keys")
+            raise InvalidCommand("too_large", f"a lease holds at most {LEASE_KEYS_MAX} keys")
     for number, ttl_ms in new_leases.items():
-        state.place_lease(number, Lease(ttl_ms))
+        state.load_lease(number, Lease(ttl_ms))
     for key, row in new_rows.items():
-        state.place(key, Row.of(*row))
+        state.load_row(key, Row.of(*row))
     return len(state.rows)
 
 
@@ -262,13 +267,13 @@ def _end(state: State, index: int, name: str) -> int:
         text = f"the import has {len(state.rows)} of {announced.keys} keys, and {len(state.leases)} of"
         raise _refusal(Reason.INCOMPLETE, f"{text} {announced.leases} leases: run foodctl restore again")
     if announced.users:
-        assert not state.access.table.has_own, "users were changed during an import that brings its own"
+        assert not state.access.table.is_customized, "users were changed during an import that brings its own"
         state.change_users(index, "load", [announced.users])
     # Clients of etcd watch from the very revision at which they read. So the one before counts, and nobody has seen it.
     state.revision = state.compacted = max(announced.revision, state.revision + 2)
     since = state.revision - 1
     state.begin_history(since)
-    state.note_import(announced._replace(phase=NOT_UNDER_WAY, since=since, revision=state.revision, users=b""))
+    state.record_import(announced._replace(phase=INACTIVE, since=since, revision=state.revision, users=b""))
     return state.revision
 
 
@@ -277,14 +282,14 @@ def _give_up(state: State) -> int:
     if not state.imported.phase:
         raise _none_under_way()
     for key in [*islice(state.keys.irange(b"", None, inclusive=(True, False)), CHANGED_KEYS_MAX)]:
-        state.place(key, None)
+        state.load_row(key, None)
     if left := len(state.rows):
-        state.note_import(state.imported._replace(phase=GIVING_UP, users=b""))
+        state.record_import(state.imported._replace(phase=ABORTING, users=b""))
         return left
     for number in [*state.leases]:
-        state.place_lease(number, None)
-    state.note_empty()
-    state.note_import(Import(since=state.imported.since))
+        state.load_lease(number, None)
+    state.mark_emptied()
+    state.record_import(Import(since=state.imported.since))
     return 0
 
 
@@ -309,16 +314,16 @@ def _require_filling(state: State, name: str) -> None:
     _require_unfinished(state, name)
     if not state.imported.phase:
         raise _none_under_way()
-    if state.imported.phase == GIVING_UP:
+    if state.imported.phase == ABORTING:
         raise _refusal(Reason.GIVING_UP, "an import is being given up: finish that with foodctl restore --give-up")
     if name != state.imported.name:
         text = "the import of another snapshot, or with another --without, is unfinished"
         raise _refusal(Reason.OTHER_IMPORT, f"{text}: run that command again, or foodctl restore --give-up")
 
 
-def _none_under_way() -> BadCommand:
+def _none_under_way() -> InvalidCommand:
     return _refusal(Reason.NO_IMPORT, "no import is under way")
 
 
-def _refusal(reason: Reason, text: str) -> BadCommand:
-    return BadCommand("refused", text, reason)
+def _refusal(reason: Reason, text: str) -> InvalidCommand:
+    return InvalidCommand("refused", text, reason)

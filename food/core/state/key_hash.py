@@ -10,21 +10,21 @@ from functools import reduce
 from operator import xor
 from typing import Any, Protocol
 
-from food.core.state import past
-from food.core.state.access import Access
+from food.core.state import historical_reads
+from food.core.state.access import AccessControl
 from food.core.state.imports import Import
 from food.core.state.leases import Lease
 from food.core.state.result import Result
 from food.shared import queries
-from food.shared.unpack import is_whole
+from food.shared.unpack import is_uint63
 
 CHANGES_MAX = 5_000  # in one part, and the rest of the last one's revision
 
 
-class State(past.State, Protocol):
+class State(historical_reads.State, Protocol):
     hash: int
     leases: dict[int, Lease]
-    access: Access
+    access: AccessControl
     imported: Import
 
 
@@ -36,8 +36,10 @@ def query(state: State, args: list[Any]) -> Result:
             of_keys = reduce(xor, others, state.hash ^ state.access.hash ^ state.imported.hash)
             answer: queries.Hash = state.revision, of_keys, state.compacted
             return Result(0, answer)
-        case [after, to] if is_whole(after) and is_whole(to):
-            refusal = past.refusal(state, max(after, to)) or past.refusal(state, after)
+        case [after, to] if is_uint63(after) and is_uint63(to):
+            refusal = historical_reads.check_revision(state, max(after, to)) or historical_reads.check_revision(
+                state, after
+            )
             return refusal or Result(0, _changes(state, after, to))
     return Result("bad_request", {"text": "hash takes nothing, or two revisions"})
 

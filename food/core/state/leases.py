@@ -17,18 +17,18 @@ from operator import attrgetter
 
 import msgpack
 
-from food.core.environment import TURN_MS_MAX
+from food.core.environment import ITERATION_MS_MAX
 from food.core.state.rows import HASH_BYTES
 from food.shared import queries
-from food.shared.unpack import is_signed, is_whole, unpacked
+from food.shared.unpack import is_int64, is_uint63, unpack_one
 
 LEASES_MAX = 16_000  # one answer lists them all
-ENDS = attrgetter("ends_ms")
-LOOK_MS = 100  # how often the primary looks for leases that have ended
+ENDS = attrgetter("expires_ms")
+EXPIRY_CHECK_MS = 100  # how often the primary looks for leases that have ended
 LEASES_PER_MS = 100  # it looks at all of them, so with more than 10,000 leases it looks more rarely
 # One look ends leases with about so many keys, because every node deletes them in one turn. Besides its keys, a lease
 # counts as LEASE_KEYS more.
-ENDED_KEYS_MAX, LEASE_KEYS = 10_000, 10
+EXPIRED_KEYS_MAX, LEASE_KEYS = 10_000, 10
 
 
 @dataclass(slots=True)
@@ -57,14 +57,14 @@ def pack_record(leases: Mapping[int, Lease], record: int) -> bytes | None:
 
 def unpack_record(record: int, data: bytes) -> dict[int, int]:
     """The times to live, by lease. Raises ValueError."""
-    match unpacked(data, 2):
+    match unpack_one(data, 2):
         case [None, below]:
             found = {record: below}
         case [above, below]:
             found = {-record: above, record: below}
         case above:
             found = {-record: above}
-    if not all(is_signed(number) and is_whole(ttl_ms) for number, ttl_ms in found.items()):
+    if not all(is_int64(number) and is_uint63(ttl_ms) for number, ttl_ms in found.items()):
         raise ValueError("not a lease")
     return found
 
@@ -74,7 +74,7 @@ class Countdown:
     """How long a lease has, by this primary's clock."""
 
     lease: Lease
-    ends_ms: int
+    expires_ms: int
     revoked: bool = False  # a revoke is in the log
 
 
@@ -101,17 +101,17 @@ class LeaseClock:
         """
         if self._look_ms is not None and now_ms < self._look_ms:
             return []
-        self._look_ms = now_ms + max(LOOK_MS, len(self._leases) // LEASES_PER_MS)
+        self._look_ms = now_ms + max(EXPIRY_CHECK_MS, len(self._leases) // LEASES_PER_MS)
         for number in self._countdowns.keys() - self._leases.keys():
             del self._countdowns[number]
         ended, keys = list[int](), 0
         for number, lease in self._leases.items():
             countdown = self._countdowns[number] = self._countdown(number, lease, now_ms)
             if (
-                countdown.ends_ms <= now_ms
+                countdown.expires_ms <= now_ms
                 and not countdown.revoked
                 and number not in granting
-                and keys < ENDED_KEYS_MAX
+                and keys < EXPIRED_KEYS_MAX
             ):
                 countdown.revoked = True
                 ended.append(number)
@@ -132,7 +132,7 @@ class LeaseClock:
         """
         if lease := self._leases.get(number):
             countdown = self._countdowns[number] = self._countdown(number, lease, now_ms)
-            countdown.ends_ms = now_ms + TURN_MS_MAX + lease.ttl_ms
+            countdown.expires_ms = now_ms + ITERATION_MS_MAX + lease.ttl_ms
 
     def renewed(self, number: int, asked_ms: int, now_ms: int) -> int:
         """The answer to a renewal: the time that the lease has from the question on, or 0 if it is over.
@@ -141,11 +141,11 @@ class LeaseClock:
         """
         lease = self._leases.get(number)
         countdown = lease and self._countdown(number, lease, asked_ms)
-        return countdown.lease.ttl_ms if countdown and not countdown.revoked and countdown.ends_ms > now_ms else 0
+        return countdown.lease.ttl_ms if countdown and not countdown.revoked and countdown.expires_ms > now_ms else 0
 
-    def by_end(self, now_ms: int) -> list[int]:
+    def ids_by_expiry(self, now_ms: int) -> list[int]:
         """The leases' numbers, with the one that ends first in front."""
-        return sorted(self._leases, key=lambda number: self._countdown(number, self._leases[number], now_ms).ends_ms)
+        return sorted(self._leases, key=lambda number: self._countdown(number, self._leases[number], now_ms).expires_ms)
 
     def describe(self, number: int, asked_ms: int, now_ms: int) -> queries.Lease | None:
         """None if it is over."""
@@ -153,5 +153,5 @@ class LeaseClock:
         if not ttl_ms:
             return None
         lease = self._leases[number]
-        remaining_ms = min(ttl_ms, self._countdown(number, lease, asked_ms).ends_ms - asked_ms)
+        remaining_ms = min(ttl_ms, self._countdown(number, lease, asked_ms).expires_ms - asked_ms)
         return remaining_ms, ttl_ms, sorted(lease.keys)

@@ -9,7 +9,7 @@ transaction.py     several operations under one revision
 leases.py          keys that are deleted once their holder is no longer heard from
 rows.py            what belongs to a key
 recent_changes.py  the history, for watches and for readers of an older revision
-past.py            the keys as they were at such a revision
+historical_reads.py            the keys as they were at such a revision
 users.py           users and roles
 access.py          who may do what
 imports.py         another store's keys, with their revisions
@@ -29,28 +29,28 @@ import msgpack
 from sortedcontainers import SortedList
 
 from food.conditions.refusals import Reason
-from food.core.state import access, imports, key_hash, past, transaction, users
-from food.core.state.access import Access, Rights
-from food.core.state.callers import MARK, NODE
+from food.core.state import access, historical_reads, imports, key_hash, transaction, users
+from food.core.state.access import AccessControl, Rights
+from food.core.state.callers import CALLER_MARKER, NODE
 from food.core.state.commands import (
+    BATCHED_QUERIES_MAX,
+    CLUSTER_SESSIONS_VERSION,
     GETS_VALUE_BYTES_MAX,
     IMPORT_OPS,
     KEY_BYTES_MAX,
-    ON_DEMAND,
+    MIN_LOG_VERSION,
+    ON_DEMAND_VERSION,
     PARTS_MAX,
     RAISED_REVISION_MAX,
     SCAN_MAX,
-    SESSIONS_BY_CLUSTER,
-    SINCE,
-    TOGETHER_MAX,
     TTL_MS_MAX,
     TTL_MS_MIN,
-    BadCommand,
+    InvalidCommand,
     NeedsVersion,
-    are_gets,
     check_key,
     check_value,
     decode,
+    is_valid_gets,
 )
 from food.core.state.imports import NO_IMPORT, Import
 from food.core.state.leases import LEASES_MAX, Lease, pack_record, record_of, unpack_record
@@ -60,16 +60,16 @@ from food.core.state.rows import (
     HASH_OF_ROW,
     NUMBERS_OF_ROW,
     VALUE_AT,
-    Draft,
-    Numbers,
     Records,
     Row,
+    StateBuilder,
+    StateMetadata,
     View,
     first_rows,
     rows_to_wire,
 )
 from food.shared import queries
-from food.shared.unpack import NUMBER_MAX, is_signed, is_whole, new, unpacked
+from food.shared.unpack import NUMBER_MAX, is_int64, is_uint63, new, unpack_one
 
 SESSIONS_MAX = 10_000
 SESSION_RESULTS_MAX = 256
@@ -98,8 +98,8 @@ class Session:
     @classmethod
     def unpack(cls, data: bytes) -> Session:
         """Raises ValueError."""
-        match unpacked(data, max(SESSION_RESULTS_MAX, PARTS_MAX)):
-            case [seq, used, [*rows], *owner] if is_whole(seq) and is_whole(used) and [*map(type, owner)] in OWNER:
+        match unpack_one(data, max(SESSION_RESULTS_MAX, PARTS_MAX)):
+            case [seq, used, [*rows], *owner] if is_uint63(seq) and is_uint63(used) and [*map(type, owner)] in OWNER:
                 return cls(seq, used, dict(map(_result, rows)), *owner)
         raise ValueError("not a session")
 
@@ -107,11 +107,11 @@ class Session:
 def _result(row: Any) -> tuple[int, Result]:
     """A result as `State.apply` returns it."""
     match row:
-        case [number, 0, None | int() as value] if is_whole(number):
+        case [number, 0, None | int() as value] if is_uint63(number):
             return number, Result(0, value)
-        case [number, 0, [int(), bool(), None | [*_]] as value] if is_whole(number):  # a transaction's
+        case [number, 0, [int(), bool(), None | [*_]] as value] if is_uint63(number):  # a transaction's
             return number, Result(0, value)
-        case [number, str(status), {"text": str()} as fields] if is_whole(number) and _is_flat(fields):
+        case [number, str(status), {"text": str()} as fields] if is_uint63(number) and _is_flat(fields):
             return number, Result(status, fields)
     raise ValueError("not a session: a result is [seq, status, value]")
 
@@ -128,7 +128,7 @@ class Changes(NamedTuple):
     """
 
     applied: int
-    numbers: Numbers
+    numbers: StateMetadata
     rows: dict[bytes, Row | None]
     records: dict[int, bytes | None]  # as in `Records`
     live: Mapping[bytes, Row]
@@ -152,9 +152,9 @@ class State:
         self.bytes = 0
         self.keys = SortedList()
         self.sessions: dict[int, Session] = {}  # least recently used first
-        self.session_base = 0  # see `number_sessions_for`
+        self.session_base = 0  # see `set_session_base`
         self.leases: dict[int, Lease] = {}
-        self.access = Access(users.Table())
+        self.access = AccessControl(users.Table())
         self.imported = NO_IMPORT
         self.importing = False  # as `imported` says: every request looks at it
         self.recent = RecentChanges(0)
@@ -168,13 +168,13 @@ class State:
         self._emptied = False
 
     @property
-    def numbers(self) -> Numbers:
-        return Numbers(self.revision, self.hash, self.log_version, self.compacted)
+    def numbers(self) -> StateMetadata:
+        return StateMetadata(self.revision, self.hash, self.log_version, self.compacted)
 
     # --- Commands ---
 
     def check(self, command: bytes) -> tuple[str, list[Any]]:
-        """Raises BadCommand if the command must not enter the log. Says nothing about its outcome.
+        """Raises InvalidCommand if the command must not enter the log. Says nothing about its outcome.
 
         Returns the operation and its arguments.
         """
@@ -187,30 +187,32 @@ class State:
             self._check_auth(*args)
         elif op in IMPORT_OPS:
             imports.check(self, op, args)
-        elif SINCE.get(op, 1) > self.log_version:
-            raise BadCommand("refused", f"{op} is possible once every member runs a food that knows it: update them")
+        elif MIN_LOG_VERSION.get(op, 1) > self.log_version:
+            raise InvalidCommand(
+                "refused", f"{op} is possible once every member runs a food that knows it: update them"
+            )
         elif op == "txn":
             transaction.check(self, args)
         elif op == "grant":
             self._check_grant(*args)
         elif op == "raise" and not 0 <= args[0] <= RAISED_REVISION_MAX:
-            raise BadCommand("bad_request", f"a revision can be raised to {RAISED_REVISION_MAX} at most")
+            raise InvalidCommand("bad_request", f"a revision can be raised to {RAISED_REVISION_MAX} at most")
         if session and not (0 <= done < seq):
-            raise BadCommand("bad_request", f"seq {seq} with done {done}: seq counts from 1, done stays below it")
+            raise InvalidCommand("bad_request", f"seq {seq} with done {done}: seq counts from 1, done stays below it")
         return op, args
 
     def _check_grant(self, number: int, ttl_ms: int) -> None:
-        if not (number and is_signed(number) and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX):
+        if not (number and is_int64(number) and TTL_MS_MIN <= ttl_ms <= TTL_MS_MAX):
             text = f"a lease has a signed 64-bit number other than 0, and {TTL_MS_MIN} to {TTL_MS_MAX} ms to live"
-            raise BadCommand("bad_request", text)
-        if number < 0 and self.log_version < ON_DEMAND:
+            raise InvalidCommand("bad_request", text)
+        if number < 0 and self.log_version < ON_DEMAND_VERSION:
             raise NeedsVersion("leases with a number below 0")
 
     def _check_auth(self, change: str, args: list[Any]) -> None:
         users.check(change, args)
-        if self.log_version < ON_DEMAND:  # a command that would change nothing must not bar the way back
-            if self.access.table.changed(0, change, args) is self.access.table:
-                raise BadCommand("refused", "there are no users, so nothing has changed", Reason.NO_USERS)
+        if self.log_version < ON_DEMAND_VERSION:  # a command that would change nothing must not bar the way back
+            if self.access.table.with_change(0, change, args) is self.access.table:
+                raise InvalidCommand("refused", "there are no users, so nothing has changed", Reason.NO_USERS)
             raise NeedsVersion("users and roles")
 
     def apply(self, index: int, command: bytes) -> Result:
@@ -218,7 +220,7 @@ class State:
         assert index > self.applied, f"entry {index} applied twice, or out of order after {self.applied}"
         self.applied = index
         rights = None
-        if command[0] == MARK:  # `split`, written out: every write comes here
+        if command[0] == CALLER_MARKER:  # `split`, written out: every write comes here
             at = 2 + command[1]
             rights, command = self.access.rights(command[:at]), command[at:]
         number, seq, done, op, *args = msgpack.unpackb(command)
@@ -258,7 +260,7 @@ class State:
         # Etcd's clients read an empty store at revision 1, and then watch from 2 on. So the first write must get 2.
         self.revision = max(self.revision, 1)
 
-    def number_sessions_for(self, cluster: str) -> None:
+    def set_session_base(self, cluster: str) -> None:
         """New sessions get numbers that no other cluster gives out.
 
         An equal index belongs to another entry in another cluster. If sessions had the index alone for a number, a
@@ -270,38 +272,40 @@ class State:
 
     def _may_take(self, rights: Rights) -> bool:
         """Whether the caller may use a session that another sender has opened."""
-        return rights.free or rights.sender == NODE
+        return rights.unrestricted or rights.sender == NODE
 
     def _execute_as(self, rights: Rights, index: int, op: str, args: list[Any]) -> Result:
         if op == "put" and rights.ranges and rights.ranges[users.WRITE].cover(args[0], args[0] + b"\0"):
             if self.importing:
-                return imports.UNDER_WAY
+                return imports.IMPORT_IN_PROGRESS
             self.put(args[0], args[1])  # the commonest command, by its rule in `access.of_command`
             return Result(0, self._finish())
-        if not rights.free and (refusal := self._refusal(rights, access.of_command(op, args, rights.sender))):
+        if not rights.unrestricted and (
+            refusal := self._refusal(rights, access.command_requirements(op, args, rights.sender))
+        ):
             return refusal
         closed = self.sessions.get(args[0]) if op == "close" else None
         if closed and closed.owner not in (b"", rights.sender) and not self._may_take(rights):
-            return Result(*access.OTHERS_SESSION)
+            return Result(*access.FOREIGN_SESSION)
         result = self._execute(index, op, args)
         if op == "open":
             self.sessions[result.value].owner = rights.sender
         return result
 
-    def refusal(self, caller: bytes, needs: Iterable[access.Need]) -> Result | None:
+    def check_access(self, caller: bytes, needs: Iterable[access.Requirement]) -> Result | None:
         """None if the caller may do what needs this."""
         rights = self.access.rights(caller)
-        return None if rights.free else self._refusal(rights, needs)
+        return None if rights.unrestricted else self._refusal(rights, needs)
 
-    def _refusal(self, rights: Rights, needs: Iterable[access.Need]) -> Result | None:
-        found = self.access.refusal(rights, needs, self.leases)
+    def _refusal(self, rights: Rights, needs: Iterable[access.Requirement]) -> Result | None:
+        found = self.access.check(rights, needs, self.leases)
         self.work, self.access.work = self.work + self.access.work, 0
         return Result(*found) if found else None
 
     def _execute(self, index: int, op: str, args: list[Any]) -> Result:
         # Refused here, and not before the log: a write that is repeated may have been executed before the import.
         if self.importing and not imports.allows(self.imported, op):
-            return imports.UNDER_WAY
+            return imports.IMPORT_IN_PROGRESS
         if op == "put":
             self.put(args[0], args[1])
             return new(Result, (0, self._finish()))
@@ -311,7 +315,7 @@ class State:
                 revision = self.put(*put[2:])
                 return new(Result, (0, [self._finish(), True, [revision]]))
             return self._execute_other(index, op, args)
-        except BadCommand as error:
+        except InvalidCommand as error:
             assert not self._has_written, "a command that is refused changes nothing"
             return Result(error.code, error.fields)
 
@@ -355,7 +359,7 @@ class State:
             case "open", []:
                 if len(self.sessions) >= SESSIONS_MAX:
                     self._drop_session(next(iter(self.sessions)))
-                number = self.session_base + index if self.log_version >= SESSIONS_BY_CLUSTER else index
+                number = self.session_base + index if self.log_version >= CLUSTER_SESSIONS_VERSION else index
                 self.sessions[number] = Session(used=index)
                 self._changed_records.add(number)
                 return Result(0, number)
@@ -368,9 +372,9 @@ class State:
     def change_users(self, index: int, change: str, args: list[Any]) -> None:
         former = self.access
         self.work += len(former.packed or b"") // TABLE_BYTES_A_WORK
-        table = former.table.changed(index, change, args)
+        table = former.table.with_change(index, change, args)
         if table is not former.table:
-            self.access = Access(table, table.pack())
+            self.access = AccessControl(table, table.pack())
             self.hash ^= former.hash ^ self.access.hash
             self._changed_records.add(USERS)
 
@@ -430,7 +434,7 @@ class State:
     def _note_change(self, key: bytes, old: Row | None, row: Row | None) -> None:
         """Tells views, the store and watches. It comes before the change, because views keep the row as it is."""
         for view in self.views:
-            view.keep(key)
+            view.preserve_row(key)
         self._changed_rows[key] = row
         self.recent.add(self.revision + 1, key, row, old)
         self.work += 1 + (len(row or old or b"") >> 10)
@@ -440,7 +444,7 @@ class State:
         """Tells those that `_note_change` tells."""
         for view in self.views:
             for key in rows:
-                view.keep(key)
+                view.preserve_row(key)
         self._changed_rows.update(rows)
         note, revision = self.recent.add, self.revision + 1
         for key, row in rows.items():
@@ -455,7 +459,7 @@ class State:
 
     # --- For imports.py, whose `State` says what these do ---
 
-    def note_import(self, imported: Import) -> None:
+    def record_import(self, imported: Import) -> None:
         self.hash ^= self.imported.hash ^ imported.hash
         self.imported, self.importing = imported, bool(imported.phase)
         self._changed_records.add(IMPORT)
@@ -463,11 +467,11 @@ class State:
     def begin_history(self, since: int) -> None:
         self.recent = RecentChanges(since, self.recent.bytes_max)
 
-    def note_empty(self) -> None:
+    def mark_emptied(self) -> None:
         assert not self.rows
         self._emptied = True
 
-    def place(self, key: bytes, row: Row | None) -> None:
+    def load_row(self, key: bytes, row: Row | None) -> None:
         assert self.importing and (key in self.rows) == (row is None)
         self._note_placed(key, row)
         if row is None:
@@ -487,10 +491,10 @@ class State:
     def _note_placed(self, key: bytes, row: Row | None) -> None:
         """As `_note_change`, but watches hear nothing."""
         for view in self.views:
-            view.keep(key)
+            view.preserve_row(key)
         self._changed_rows[key] = row
 
-    def place_lease(self, number: int, lease: Lease | None) -> None:
+    def load_lease(self, number: int, lease: Lease | None) -> None:
         if lease is None:
             lease = self.leases.pop(number)
         else:
@@ -502,19 +506,19 @@ class State:
     # --- Leases and compaction ---
 
     def check_lease(self, number: int, puts: int) -> None:
-        """Raises BadCommand unless the lease is there, and may get so many more keys."""
+        """Raises InvalidCommand unless the lease is there, and may get so many more keys."""
         lease = self.leases.get(number)
         if lease is None:
-            raise BadCommand("no_lease", f"lease {number} does not exist, or has ended")
+            raise InvalidCommand("no_lease", f"lease {number} does not exist, or has ended")
         if len(lease.keys) + puts > transaction.LEASE_KEYS_MAX:
-            raise BadCommand("too_large", f"a lease holds at most {transaction.LEASE_KEYS_MAX} keys")
+            raise InvalidCommand("too_large", f"a lease holds at most {transaction.LEASE_KEYS_MAX} keys")
 
     def _grant(self, number: int, ttl_ms: int) -> Result:
         if number in self.leases:
             return Result("lease_exists", {"text": f"lease {number} exists already"})
         if len(self.leases) >= LEASES_MAX:
             return Result("too_large", {"text": f"there are {LEASES_MAX} leases already: revoke some"})
-        self.place_lease(number, Lease(ttl_ms))
+        self.load_lease(number, Lease(ttl_ms))
         return Result(0, ttl_ms)
 
     def _revoke(self, number: int) -> Result:
@@ -522,7 +526,7 @@ class State:
         self.check_lease(number, 0)
         for key in sorted(self.leases[number].keys):
             self.delete(key)
-        self.place_lease(number, None)
+        self.load_lease(number, None)
         return Result(0, self._finish())
 
     def _compact(self, revision: int) -> Result:
@@ -534,7 +538,7 @@ class State:
                 "compacted", {"text": f"compacted up to {self.compacted} already", "revision": self.compacted}
             )
         self.compacted = revision
-        self.recent.forget(revision - 1)
+        self.recent.discard_through(revision - 1)
         return Result(0, self.revision)
 
     # --- Readers ---
@@ -547,19 +551,19 @@ class State:
                 self.work += 1 + (row.size >> 10 if row else 0)
                 self.read_bytes += row.size if row else 0
                 return Result(0, [row.value, row.revision] if row else None)
-            case "gets", keys if are_gets(keys):
+            case "gets", keys if is_valid_gets(keys):
                 return Result(0, self._gets(keys))
             case "scan", [bytes(start), None | bytes() as end, int(limit), bool(keys_only)] if limit > 0:
                 rows, following = self.page(start, end, limit, keys_only)
                 return Result(0, ([row[:3] for row in rows], following))
             case "rows", [bytes(start), None | bytes() as end, int(limit), bool(keys_only), revision] if (
-                limit > 0 and is_whole(revision)
+                limit > 0 and is_uint63(revision)
             ):
-                return past.rows_at(self, revision or self.revision, start, end, limit, keys_only)
+                return historical_reads.rows_at(self, revision or self.revision, start, end, limit, keys_only)
             case "count", [bytes(start), None | bytes() as end]:
                 return Result(0, self.count(start, end))
-            case "count", [bytes(start), None | bytes() as end, revision] if is_whole(revision):
-                return past.count_at(self, revision or self.revision, start, end)
+            case "count", [bytes(start), None | bytes() as end, revision] if is_uint63(revision):
+                return historical_reads.count_at(self, revision or self.revision, start, end)
             case "txn", _:
                 return self._read_txn(args)
             case "hash", _:
@@ -579,7 +583,7 @@ class State:
             case "auth", []:
                 self.work += len(self.access.packed or b"") // TABLE_BYTES_A_WORK
                 return Result(0, self.access.table.to_wire())
-            case "together", [*several] if len(several) <= TOGETHER_MAX and all(map(_is_single, several)):
+            case "together", [*several] if len(several) <= BATCHED_QUERIES_MAX and all(map(_is_single, several)):
                 results = [self.query(query[0], query[1:]) for query in several]
                 refused = next((result for result in results if result.status != 0), None)
                 return refused or Result(0, [result.value for result in results])
@@ -588,12 +592,12 @@ class State:
                 return Result(0, [row[:3] for row in self.page(prefix, end, limit, False)[0]])
         text = (
             "a query is get [key], scan [from, to, limit, keys only] with a limit above 0, rows with a revision,"
-            f" count [from, to], leases, or up to {TOGETHER_MAX} of them together"
+            f" count [from, to], leases, or up to {BATCHED_QUERIES_MAX} of them together"
         )
         return Result("bad_request", {"text": text, "reason": Reason.UNKNOWN_OPERATION})
 
-    def _gets(self, keys: list[bytes]) -> queries.Gets:
-        found: list[queries.Got] = []
+    def _gets(self, keys: list[bytes]) -> queries.GetsResult:
+        found: list[queries.GetResult] = []
         size = 0
         for row in map(self.rows.get, keys):
             if row and len(row) <= VALUE_AT + GETS_VALUE_BYTES_MAX:
@@ -609,13 +613,13 @@ class State:
     def _read_txn(self, args: list[Any]) -> Result:
         """A transaction that cannot write is answered as the command would be, without a place in the log."""
         try:
-            transaction.check_form(args)
-            if not transaction.only_reads(args[1:]):
-                raise BadCommand("bad_request", "a transaction with put or del is a command: send it as a write")
+            transaction.check_structure(args)
+            if not transaction.is_read_only(args[1:]):
+                raise InvalidCommand("bad_request", "a transaction with put or del is a command: send it as a write")
             self.work += transaction.check_compares(self, *args)
             chosen = transaction.choose(self, *args)
             transaction.check_chosen(self, chosen)
-        except BadCommand as error:
+        except InvalidCommand as error:
             return Result(error.code, error.fields)
         return _txn_result((self.revision, chosen.succeeded, transaction.run(self, chosen)))
 
@@ -643,7 +647,7 @@ class State:
         self.read_bytes += size
         return found, next(keys, None)
 
-    def begin_another_history(self, revisions: int) -> None:
+    def skip_revisions(self, revisions: int) -> None:
         """Passes over revisions that a lost store may have given out. It may have given earlier ones to other changes,
         too, so nobody may go on from any of them."""
         self.revision += revisions
@@ -662,14 +666,14 @@ class State:
         self.views.append(view)
         return view
 
-    def restore(self, applied: int, numbers: Numbers, draft: Draft) -> None:
+    def restore(self, applied: int, numbers: StateMetadata, draft: StateBuilder) -> None:
         """Replaces everything. Takes the draft's rows over. Raises ValueError if the hash does not fit them."""
         records = sorted(draft.records.items())
         times = (item for record, data in records if record < 0 for item in unpack_record(record, data).items())
         leases = {number: Lease(ttl_ms, draft.leased.pop(number, set())) for number, ttl_ms in times}
         imported = Import.unpack(draft.records[IMPORT]) if IMPORT in draft.records else NO_IMPORT
         packed = draft.records.get(USERS)
-        judge = Access(users.Table() if packed is None else users.Table.unpack(packed), packed)
+        judge = AccessControl(users.Table() if packed is None else users.Table.unpack(packed), packed)
         found = draft.hash ^ judge.hash ^ imported.hash
         found = reduce(xor, (lease.hash(number) for number, lease in leases.items()), found)
         if found != numbers.hash:

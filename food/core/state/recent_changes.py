@@ -19,7 +19,7 @@ from struct import Struct
 from typing import NamedTuple
 
 from food.core.memory_budget import LARGE
-from food.core.state.change_block import CHANGE_BYTES, Block, Change, Index, PlainChange
+from food.core.state.change_block import CHANGE_BYTES, Block, Change, KeyIndex, PlainChange
 from food.core.state.rows import HASH_BYTES, Row
 
 BLOCK_BYTES_MAX = 1024 * 1024
@@ -31,35 +31,35 @@ REVISION, LAST = itemgetter(0), attrgetter("last")
 REVISION_OF_ROW = Struct(f">{HASH_BYTES}xQ").unpack_from
 
 
-class Jump(NamedTuple):
+class RevisionJump(NamedTuple):
     """The state's revision went from one to the other in a single step."""
 
     start: int
     end: int
 
 
-class Unsaved(NamedTuple):
+class UnsavedHistory(NamedTuple):
     """What the store lacks of the history."""
 
     since: int  # the store may forget what changed up to here
     follows: bool  # whether this goes on where the last one ended. If not, all that the store has is void
     changes: list[PlainChange]
-    jumps: list[Jump]
+    jumps: list[RevisionJump]
     revision: int | None  # up to which the store then has everything; None if more is to come
 
 
-class Saved(NamedTuple):
+class SavedHistory(NamedTuple):
     """A part of the history, as the store gives it back. It and the later parts have all that is after `since`."""
 
     since: int
     changes: Sequence[tuple[int, bytes, bytes | None]]  # revision, key, the row before; oldest first
-    jumps: list[Jump]
+    jumps: list[RevisionJump]
 
 
 class RecentChanges:
     def __init__(self, revision: int, bytes_max: int = LARGE.history):
         self.since = revision
-        self.jumps: deque[Jump] = deque()
+        self.jumps: deque[RevisionJump] = deque()
         self._full: list[Block] = []  # oldest first
         self._full_bytes = 0
         self._open = Block([])
@@ -93,7 +93,7 @@ class RecentChanges:
             while self._is_too_large() and self._full_bytes > enough:
                 self._drop()
 
-    def forget(self, revision: int) -> None:
+    def discard_through(self, revision: int) -> None:
         """Nobody is told any more what changed up to this revision. Ticks free the memory."""
         self.since = max(self.since, revision)
 
@@ -111,7 +111,7 @@ class RecentChanges:
         """Other changes of the oldest block's last revision may stay for a while, but nobody is served from them."""
         block = self._full.pop(0)
         self._full_bytes -= block.bytes
-        self.forget(block.last)
+        self.discard_through(block.last)
         if self._unsaved and self._unsaved[0] is block:
             self._unsaved.popleft()
             self._saved = None
@@ -130,12 +130,12 @@ class RecentChanges:
     # --- Revisions that were passed over ---
 
     def jump(self, start: int, end: int) -> None:
-        if end - start > 2:  # else `passed_over` knows no revision
-            self.jumps.append(Jump(start, end))
+        if end - start > 2:  # else `jump_containing` knows no revision
+            self.jumps.append(RevisionJump(start, end))
         if len(self.jumps) > JUMPS_MAX:
-            self.forget(self.jumps.popleft().end - 1)
+            self.discard_through(self.jumps.popleft().end - 1)
 
-    def passed_over(self, revision: int) -> Jump | None:
+    def jump_containing(self, revision: int) -> RevisionJump | None:
         """Who names a revision that this cluster never had has it from another one, and knows other keys.
 
         The one before a jump's end counts as real: clients of etcd watch from the revision at which they read.
@@ -145,7 +145,7 @@ class RecentChanges:
 
     # --- The state at an older revision ---
 
-    def indexes(self, revision: int, start: bytes, end: bytes | None) -> list[Index] | None:
+    def indexes(self, revision: int, start: bytes, end: bytes | None) -> list[KeyIndex] | None:
         """Of all that changed in a range after this revision, oldest first; they may have other keys, too.
 
         None if there is too much to be sorted now. Ticks go on with that: ask again.
@@ -159,7 +159,7 @@ class RecentChanges:
                 found.append(block.index)
             else:
                 later = block.changes[bisect_right(block.changes, revision, key=REVISION) :]
-                found.append(Index.of([one for one in later if start <= one[1] and (end is None or one[1] < end)]))
+                found.append(KeyIndex.of([one for one in later if start <= one[1] and (end is None or one[1] < end)]))
                 self.work += len(later) // 8 + len(found[-1].keys)
         self.work += len(found)
         return found
@@ -173,14 +173,14 @@ class RecentChanges:
             if block.index is None:
                 if left <= 0:
                     return False
-                block.index = Index.of(block.changes)
+                block.index = KeyIndex.of(block.changes)
                 left -= len(block.changes)
                 self.work += len(block.changes)
         return True
 
     # --- The store ---
 
-    def take_unsaved(self, revision: int, bytes_max: int) -> Unsaved:
+    def take_unsaved(self, revision: int, bytes_max: int) -> UnsavedHistory:
         """`revision` is the state's. What is beyond about `bytes_max` is left for the next call."""
         saved, changes, size = self._saved, list[PlainChange](), 0
         since = max(self.since, self._skipped)
@@ -190,11 +190,11 @@ class RecentChanges:
             size += block.bytes
         if self._unsaved:
             self._saved = since if saved is None else saved
-            return Unsaved(since, saved is not None, changes, [], None)
+            return UnsavedHistory(since, saved is not None, changes, [], None)
         changes += self._open.changes[self._open.saved :]
         self._open.saved, self._saved = len(self._open.changes), revision
         jumps = [jump for jump in self.jumps if jump.end > (saved or 0)]
-        return Unsaved(since, saved is not None, changes, jumps, revision)
+        return UnsavedHistory(since, saved is not None, changes, jumps, revision)
 
     def skip_unsaved(self) -> None:
         """The store does not get the full blocks that it lacks, so its history begins after them."""
@@ -202,14 +202,14 @@ class RecentChanges:
             self._skipped, self._saved = self._unsaved[-1].last, None
             self._unsaved.clear()
 
-    def restore(self, parts: Iterable[Saved], rows: Mapping[bytes, Row], compacted: int) -> None:
+    def restore(self, parts: Iterable[SavedHistory], rows: Mapping[bytes, Row], compacted: int) -> None:
         """Fills an empty history. `parts` lead back from the state with these rows, newest first, without a gap.
 
         A change's row is the next one's row before, or the state's. Raises ValueError, and changes nothing, if the
         revisions in those rows are not the changes'.
         """
         assert not self.size and not self.jumps, "this history has begun already"
-        blocks, jumps, since, size = list[Block](), list[Jump](), None, 0
+        blocks, jumps, since, size = list[Block](), list[RevisionJump](), None, 0
         earlier: dict[bytes, Row | None] = {}
         for part in parts:
             since = part.since
@@ -230,7 +230,9 @@ class RecentChanges:
         for jump in sorted({*jumps}):
             self.jump(*jump)
 
-    def _rebuilt(self, part: Saved, rows: Mapping[bytes, Row], earlier: dict[bytes, Row | None]) -> Iterator[Block]:
+    def _rebuilt(
+        self, part: SavedHistory, rows: Mapping[bytes, Row], earlier: dict[bytes, Row | None]
+    ) -> Iterator[Block]:
         """Newest first. `earlier` has the rows as they were after this part, where `rows` has others."""
         changes, size, most = list[PlainChange](), 0, self._block_bytes
         for revision, key, data in reversed(part.changes):  # a million times in a start, so it calls no Python

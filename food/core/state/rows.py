@@ -79,7 +79,7 @@ class Row(bytes):
     def value(self) -> bytes:
         return self[VALUE_AT:]
 
-    def head(self, size: int) -> bytes:
+    def value_prefix(self, size: int) -> bytes:
         """The value's first bytes, without copying the others."""
         return self[VALUE_AT : VALUE_AT + size]
 
@@ -140,7 +140,7 @@ def rows_to_wire(
     return found, size
 
 
-class Draft:
+class StateBuilder:
     """A state that is put together a few rows at a time, so that no step takes long. Fastest in the order of keys."""
 
     def __init__(self) -> None:
@@ -161,7 +161,7 @@ class Draft:
         self.added += 1
 
 
-class Numbers(NamedTuple):
+class StateMetadata(NamedTuple):
     """What the state is besides its rows, sessions and leases."""
 
     revision: int
@@ -178,7 +178,7 @@ class Viewed(Protocol):
     views: list[View]
 
     @property
-    def numbers(self) -> Numbers:
+    def numbers(self) -> StateMetadata:
         """What there is besides rows, sessions and leases."""
 
     def pack_records(self) -> Records:
@@ -203,7 +203,7 @@ class View:
         self._mean_bytes = 0  # of the rows that were taken last
         self.is_export = not records
         self.kept_bytes = 0
-        self.given_up = False  # it must not be read any more
+        self.aborted = False  # it must not be read any more
         self._views = state.views
         self._keys, self._rows = state.keys, state.rows
         self._next, self._end = start, end  # the keys between these were not read out yet
@@ -211,7 +211,7 @@ class View:
         self._kept_keys = SortedList()  # of the rows in `_kept`: they may be deleted from `_keys` by now
 
     @property
-    def read_out(self) -> bool:
+    def exhausted(self) -> bool:
         """Whether all its keys were taken."""
         return not self._left
 
@@ -223,12 +223,12 @@ class View:
         self._records, self._kept, self._rows, self.kept_bytes = {}, {}, {}, 0
         self._keys = self._kept_keys = SortedList()
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Closes it against its reader's will."""
         self.close()
-        self.given_up = True
+        self.aborted = True
 
-    def keep(self, key: bytes) -> None:
+    def preserve_row(self, key: bytes) -> None:
         """`key` is about to change."""
         if key >= self._next and (self._end is None or key < self._end) and key not in self._kept:
             row = self._kept[key] = self._rows.get(key)
@@ -256,7 +256,7 @@ class View:
 
         It ends with the key that takes the size to `bytes_max`, or earlier. No line here runs for each key.
         """
-        assert self._left and not self.given_up, "there is nothing to take"
+        assert self._left and not self.aborted, "there is nothing to take"
         assert bytes_max > 0 and row_bytes >= VALUE_AT, "sizes must rise from key to key"
         keys = self._stride(min(VIEW_STRIDE_KEYS, bytes_max // max(self._mean_bytes, row_bytes) + 1))
         rows = [*map(self._rows.get, keys)]

@@ -30,12 +30,12 @@ from food.core.state.commands import (
     PARTS_MAX,
     SCAN_MAX,
     VALUE_BYTES_MAX,
-    BadCommand,
+    InvalidCommand,
     check_key,
     check_value,
 )
 from food.core.state.rows import Row
-from food.shared.unpack import is_signed, is_whole
+from food.shared.unpack import is_int64, is_uint63
 
 OPS_MAX = 1_000  # of all lists together
 CHANGED_KEYS_MAX = 10_000  # by one command; more would keep every node busy for longer than its watchdog waits
@@ -72,7 +72,7 @@ class State(Protocol):
         """Rows, and the next key if there are more. `page_bytes`: bytes, if it may have more than other pages."""
 
     def check_lease(self, number: int, puts: int) -> None:
-        """Raises BadCommand unless the lease may get so many more keys."""
+        """Raises InvalidCommand unless the lease may get so many more keys."""
 
 
 Span = tuple[bytes, bytes | None]  # from this key on, and before that one; None: up to the last key
@@ -85,7 +85,7 @@ def span(keys: Sequence[bytes | None]) -> Span:
     return first, keys[1] if len(keys) == 2 else first + b"\0"
 
 
-def holds(covering: Span, key: bytes) -> bool:
+def span_contains(covering: Span, key: bytes) -> bool:
     first, end = covering
     return first <= key and (end is None or key < end)
 
@@ -118,7 +118,7 @@ def guarded_put(args: Sequence[Any]) -> GuardedPut | None:
 
 
 def may_run(state: State, put: GuardedPut) -> bool:
-    """Whether its compare holds. Raises BadCommand if its lease is in the way then."""
+    """Whether its compare holds. Raises InvalidCommand if its lease is in the way then."""
     target, operand, key, _, lease = put
     row = state.rows.get(key)
     if (getattr(row, target) if row else 0) != operand:
@@ -139,28 +139,28 @@ class Written(NamedTuple):
 
 
 def check(state: State, args: Sequence[Any]) -> None:
-    """Raises BadCommand if the transaction is malformed, writes a key twice, or keeps too large values."""
+    """Raises InvalidCommand if the transaction is malformed, writes a key twice, or keeps too large values."""
     if guarded_put(args):
         return
-    check_form(args)
+    check_structure(args)
     for branch in args[1:]:
         _written(branch)
     kept = _kept_bytes(state, args[1:])
     if kept > KEPT_BYTES_MAX:
         text = f"the transaction would write {kept} bytes of values anew, the limit is {KEPT_BYTES_MAX}: split it"
-        raise BadCommand("too_large", text, Reason.KEPT_SIZE)
+        raise InvalidCommand("too_large", text, Reason.KEPT_SIZE)
 
 
-def check_form(args: Sequence[Any]) -> None:
-    """Raises BadCommand."""
+def check_structure(args: Sequence[Any]) -> None:
+    """Raises InvalidCommand."""
     count = _check_lists(args, PARTS_MAX)
     if count > OPS_MAX:
-        raise BadCommand("too_large", f"{count} operations and compares: a transaction has at most {OPS_MAX}")
+        raise InvalidCommand("too_large", f"{count} operations and compares: a transaction has at most {OPS_MAX}")
 
 
-def only_reads(branches: Sequence[Any]) -> bool:
+def is_read_only(branches: Sequence[Any]) -> bool:
     """Of a transaction that is well formed."""
-    return all(only_reads(op[2:]) if op[0] == "txn" else op[0] in ("get", "refuse") for op in chain(*branches))
+    return all(is_read_only(op[2:]) if op[0] == "txn" else op[0] in ("get", "refuse") for op in chain(*branches))
 
 
 def _kept_bytes(state: State, branches: Sequence[Any]) -> int:
@@ -184,11 +184,11 @@ def _check_lists(args: Sequence[Any], left: int) -> int:
             longest = max(map(len, args))
             if longest > left:
                 nested = "" if left == PARTS_MAX else f": nested transactions share {PARTS_MAX} with the outer ones"
-                raise BadCommand("too_large", f"{longest} operations in a list where {left} are possible{nested}")
+                raise InvalidCommand("too_large", f"{longest} operations in a list where {left} are possible{nested}")
             for compare in compares:
                 _check_compare(compare)
             return sum(map(len, args)) + sum(_check_op(op, left - longest) for op in then + otherwise)
-    raise BadCommand("bad_request", "a transaction has three lists: compares, then, else")
+    raise InvalidCommand("bad_request", "a transaction has three lists: compares, then, else")
 
 
 def _check_compare(compare: Any) -> None:
@@ -196,24 +196,28 @@ def _check_compare(compare: Any) -> None:
         case ["value", str(relation), bytes(), *keys] if relation in RELATIONS:
             return _check_keys(keys)
         case [str(target), str(relation), operand, *keys] if (
-            target in NUMBERS and relation in RELATIONS and (is_signed if target == "lease" else is_whole)(operand)
+            target in NUMBERS and relation in RELATIONS and (is_int64 if target == "lease" else is_uint63)(operand)
         ):
             return _check_keys(keys)
-    raise BadCommand("bad_request", "a compare is [target, relation, operand, key], or with from and to instead of key")
+    raise InvalidCommand(
+        "bad_request", "a compare is [target, relation, operand, key], or with from and to instead of key"
+    )
 
 
 def _check_op(op: Any, left: int) -> int:
     match op:
-        case ["put", bytes(key), value, lease] if lease is None or is_signed(lease):
+        case ["put", bytes(key), value, lease] if lease is None or is_int64(lease):
             check_key(key)
             if value is not None and type(value) is not bytes:
-                raise BadCommand("bad_request", "put takes bytes as the value, or nil to keep the one that is there")
+                raise InvalidCommand(
+                    "bad_request", "put takes bytes as the value, or nil to keep the one that is there"
+                )
             check_value(value or b"")
             return 0
         case ["del", *keys]:
             _check_keys(keys)
             return 0
-        case ["get", first, end, limit, bool()] if is_whole(limit) and limit:
+        case ["get", first, end, limit, bool()] if is_uint63(limit) and limit:
             _check_keys([first, end])
             return 0
         case ["get", bytes(key)]:
@@ -223,7 +227,7 @@ def _check_op(op: Any, left: int) -> int:
             return _check_lists(args, left)
         case ["refuse", str(text)] if len(text) <= TEXT_CHARS_MAX:
             return 0
-    raise BadCommand("bad_request", "an operation is put, del, get, txn or refuse, with its arguments")
+    raise InvalidCommand("bad_request", "an operation is put, del, get, txn or refuse, with its arguments")
 
 
 def _check_keys(keys: Sequence[Any]) -> None:
@@ -232,11 +236,11 @@ def _check_keys(keys: Sequence[Any]) -> None:
             return check_key(key)
         case [bytes(), end] if end is None or type(end) is bytes:
             return None
-    raise BadCommand("bad_request", "keys are given as key, or as from and to, all of them bytes")
+    raise InvalidCommand("bad_request", "keys are given as key, or as from and to, all of them bytes")
 
 
 def _written(ops: Sequence[Any]) -> Written:
-    """Raises BadCommand if a key is put twice, or put and deleted: which of the two should remain?"""
+    """Raises InvalidCommand if a key is put twice, or put and deleted: which of the two should remain?"""
     puts: set[bytes] = set()
     deletions: list[Span] = []
     for op in ops:
@@ -254,10 +258,10 @@ def _written(ops: Sequence[Any]) -> Written:
             case _:
                 continue
         twice = next(iter(puts & more.puts), None)
-        twice = twice or next((key for key in puts for d in more.deletions if holds(d, key)), None)
-        twice = twice or next((key for key in more.puts for d in deletions if holds(d, key)), None)
+        twice = twice or next((key for key in puts for d in more.deletions if span_contains(d, key)), None)
+        twice = twice or next((key for key in more.puts for d in deletions if span_contains(d, key)), None)
         if twice is not None:
-            raise BadCommand(
+            raise InvalidCommand(
                 "bad_request", f"key {twice!r:.80} is written twice in one transaction", Reason.DUPLICATE_KEY
             )
         puts |= more.puts
@@ -283,11 +287,11 @@ class Chosen(NamedTuple):
 
 
 def check_compares(state: State, compares: Sequence[Any], *branches: Sequence[Any]) -> int:
-    """Returns how many keys are compared, nested transactions included. Raises BadCommand if there are too many."""
+    """Returns how many keys are compared, nested transactions included. Raises InvalidCommand if there are too many."""
     keys = sum(state.count(*span(compare[3:])) if len(compare) == 5 else 1 for compare in compares)
     keys += sum(check_compares(state, *op[1:]) for branch in branches for op in branch if op[0] == "txn")
     if keys > COMPARED_KEYS_MAX:
-        raise BadCommand("too_large", f"compares of {keys} keys, the limit is {COMPARED_KEYS_MAX}")
+        raise InvalidCommand("too_large", f"compares of {keys} keys, the limit is {COMPARED_KEYS_MAX}")
     return keys
 
 
@@ -305,7 +309,7 @@ def _is_true(state: State, compare: Sequence[Any]) -> bool:
         found = True
         row = state.rows[key]
         # One byte more than the operand decides. To copy thousands of large values would take seconds.
-        if not related(row.head(len(operand) + 1) if target == "value" else getattr(row, target), operand):
+        if not related(row.value_prefix(len(operand) + 1) if target == "value" else getattr(row, target), operand):
             return False
     return found or (target != "value" and related(0, operand))
 
@@ -328,7 +332,7 @@ def creations(state: State, chosen: Chosen) -> dict[bytes, bytes]:
 
 
 def check_chosen(state: State, chosen: Chosen) -> None:
-    """Raises BadCommand if an operation lacks its key or its lease, or refuses, or if too much would change or be
+    """Raises InvalidCommand if an operation lacks its key or its lease, or refuses, or if too much would change or be
     read."""
     changed = put_bytes = 0
     refusals = []
@@ -338,7 +342,7 @@ def check_chosen(state: State, chosen: Chosen) -> None:
         if op[0] == "put":
             _, key, value, lease = op
             if (value is None or lease is None) and key not in state.rows:
-                raise BadCommand("no_key", f"there is no key {key!r:.80} whose value or lease could be kept")
+                raise InvalidCommand("no_key", f"there is no key {key!r:.80} whose value or lease could be kept")
             if lease:
                 row = state.rows.get(key)
                 leased[lease] = leased.get(lease, 0) + (row is None or row.lease != lease)
@@ -352,10 +356,10 @@ def check_chosen(state: State, chosen: Chosen) -> None:
         else:
             refusals.append(op[1])
     if refusals:
-        raise BadCommand("refused", refusals[0])
+        raise InvalidCommand("refused", refusals[0])
     if changed > CHANGED_KEYS_MAX:
         text = f"the transaction would change {changed} keys, the limit is {CHANGED_KEYS_MAX}: do it in parts"
-        raise BadCommand("too_large", text, Reason.CHANGED_KEYS)
+        raise InvalidCommand("too_large", text, Reason.CHANGED_KEYS)
     _check_reads(state, gets, put_bytes)
 
 
@@ -370,7 +374,7 @@ def _check_reads(state: State, gets: Sequence[Any], put_bytes: int) -> None:
                 break
         if left < 0:
             text = f"the transaction would read more than {READ_BYTES_MAX} bytes: read the keys afterwards"
-            raise BadCommand("too_large", text)
+            raise InvalidCommand("too_large", text)
 
 
 def run(state: State, chosen: Chosen) -> list[Any]:

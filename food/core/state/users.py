@@ -17,9 +17,9 @@ import msgpack
 
 from food.conditions.refusals import Reason
 from food.core.state.callers import NAME_BYTES_MAX
-from food.core.state.commands import KEY_BYTES_MAX, BadCommand
+from food.core.state.commands import KEY_BYTES_MAX, InvalidCommand
 from food.core.state.rows import HASH_BYTES
-from food.shared.unpack import is_whole, unpacked
+from food.shared.unpack import is_uint63, unpack_one
 
 TABLE_BYTES_MAX = 512 * 1024  # each change copies all of it. Thousands of users fit
 ITEMS_MAX = 16_000  # in one of its lists: clients take no longer ones
@@ -72,7 +72,7 @@ class Table:
     roles: dict[str, list[Permission]] = field(default_factory=dict)
 
     @property
-    def has_own(self) -> bool:
+    def is_customized(self) -> bool:
         """Whether it has anything that a new cluster's has not."""
         return self != Table(revision=self.revision)
 
@@ -88,8 +88,8 @@ class Table:
     @classmethod
     def unpack(cls, data: bytes) -> Table:
         """Raises ValueError."""
-        match unpacked(data, ITEMS_MAX):
-            case [bool(enabled), revision, [*users], [*roles]] if is_whole(revision):
+        match unpack_one(data, ITEMS_MAX):
+            case [bool(enabled), revision, [*users], [*roles]] if is_uint63(revision):
                 table = cls(enabled, revision)
                 for role in roles:
                     table._take_role(role)
@@ -110,7 +110,7 @@ class Table:
     def _take_user(self, user: Any) -> None:
         match user:
             case [str(name), bytes(password), generation, [*roles], [*keys]] if (
-                is_whole(generation)
+                is_uint63(generation)
                 and all(type(role) is str and (role == ROOT or role in self.roles) for role in roles)
                 and _fits(keys, [bytes] * len(keys))
             ):
@@ -123,8 +123,8 @@ class Table:
     def _keys(self) -> int:
         return sum(len(user.keys) for user in self.users.values())
 
-    def changed(self, index: int, change: str, args: Sequence[Any]) -> Table:
-        """The table after the entry `index`. Raises BadCommand."""
+    def with_change(self, index: int, change: str, args: Sequence[Any]) -> Table:
+        """The table after the entry `index`. Raises InvalidCommand."""
         table = Table.unpack(self.pack())
         getattr(table, f"_{change}")(index, *args)
         if table == self:
@@ -134,7 +134,7 @@ class Table:
         lists += [part for user in table.users.values() for part in (user.roles, user.keys)]
         if len(table.pack()) > TABLE_BYTES_MAX or max(map(len, lists)) > ITEMS_MAX:
             text = f"users and roles may take {TABLE_BYTES_MAX} bytes, and a list {ITEMS_MAX} items: delete some"
-            raise BadCommand("too_large", text)
+            raise InvalidCommand("too_large", text)
         return table
 
     # --- The changes ---
@@ -217,7 +217,7 @@ class Table:
         try:
             loaded = Table.unpack(data)
         except ValueError as error:
-            raise BadCommand("bad_request", f"the users and roles cannot be loaded: {error!s:.200}") from None
+            raise InvalidCommand("bad_request", f"the users and roles cannot be loaded: {error!s:.200}") from None
         self.enabled, self.users, self.roles = loaded.enabled, loaded.users, loaded.roles
         for name, user in self.users.items():
             user.generation = 0 if name == SHARED else index
@@ -250,46 +250,46 @@ def hash_of(packed: bytes | None) -> int:
 
 
 def check(change: str, args: Sequence[Any]) -> None:
-    """Raises BadCommand if it is malformed."""
+    """Raises InvalidCommand if it is malformed."""
     if change not in CHANGES:
-        raise BadCommand("bad_request", f"auth takes one of {', '.join(CHANGES)}, and a list of arguments")
+        raise InvalidCommand("bad_request", f"auth takes one of {', '.join(CHANGES)}, and a list of arguments")
     if not _fits(args, CHANGES[change]):
         expected = ", ".join(kind.__name__ for kind in CHANGES[change]) or "no arguments"
-        raise BadCommand("bad_request", f"{change} takes {expected}")
+        raise InvalidCommand("bad_request", f"{change} takes {expected}")
 
 
 def _fits(values: Any, types: list[type]) -> bool:
     return type(values) is list and [*map(type, values)] == types
 
 
-def _refusal(reason: Reason, text: str) -> BadCommand:
-    return BadCommand("refused", text, reason)
+def _refusal(reason: Reason, text: str) -> InvalidCommand:
+    return InvalidCommand("refused", text, reason)
 
 
 def _name(name: str, what: str) -> str:
     if not 1 <= (size := len(name.encode())) <= NAME_BYTES_MAX:
         text = f"a {what}'s name has 1 to {NAME_BYTES_MAX} bytes, not {size}"
         empty = Reason.EMPTY_USER if what == "user" else Reason.EMPTY_ROLE
-        raise BadCommand("bad_request", text, None if name else empty)
+        raise InvalidCommand("bad_request", text, None if name else empty)
     return name
 
 
 def _password(password: bytes) -> bytes:
     if len(password) > PASSWORD_BYTES_MAX:
-        raise BadCommand("bad_request", f"a password's hash has at most {PASSWORD_BYTES_MAX} bytes")
+        raise InvalidCommand("bad_request", f"a password's hash has at most {PASSWORD_BYTES_MAX} bytes")
     return password
 
 
 def _public_key(key: bytes) -> bytes:
     if len(key) != PUBLIC_KEY_BYTES:
-        raise BadCommand("bad_request", f"a public key has {PUBLIC_KEY_BYTES} bytes")
+        raise InvalidCommand("bad_request", f"a public key has {PUBLIC_KEY_BYTES} bytes")
     return key
 
 
 def _permission(key: bytes, range_end: bytes, kind: int) -> Permission:
     if not key or not (range_end in (b"", TO_END) or key < range_end) or kind not in (READ, WRITE, READ_WRITE):
         text = "a permission is to read, to write or both, for a key or for a range that is not empty"
-        raise BadCommand("bad_request", text, Reason.BAD_PERMISSION)
+        raise InvalidCommand("bad_request", text, Reason.BAD_PERMISSION)
     if max(len(key), len(range_end)) > KEY_BYTES_MAX + 1:
-        raise BadCommand("too_large", f"the bounds of a permission have at most {KEY_BYTES_MAX + 1} bytes")
+        raise InvalidCommand("too_large", f"the bounds of a permission have at most {KEY_BYTES_MAX + 1} bytes")
     return Permission(key, range_end, kind)

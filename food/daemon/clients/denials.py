@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from food.daemon.compat import denial_without_remedy
-from food.shared.plurals import counted
+from food.shared.plurals import pluralize
 
 LOG_EVERY_MS = 10_000
 KINDS_MAX = 20
@@ -28,5 +28,5 @@ class Denials:
         if self._counts and now_ms - self._logged_ms >= LOG_EVERY_MS:
             self._logged_ms = now_ms
             for what, count in self._counts.most_common():
-                warn(f"denied {counted(count, 'request', grouped=False)}: {what}")
+                warn(f"denied {pluralize(count, 'request', grouped=False)}: {what}")
             self._counts.clear()

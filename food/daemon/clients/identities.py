@@ -13,10 +13,10 @@ import zmq
 from food.core.state import callers
 from food.core.state.callers import Caller
 from food.shared import credentials
-from food.shared.codec import BadFrame, unpack
-from food.shared.curve import public_of
+from food.shared.codec import InvalidFrame, unpack
+from food.shared.curve import public_key_of
 from food.shared.encryption_keys import KEY_BYTES, SALT, DaemonKeys, hkdf
-from food.shared.unpack import is_whole
+from food.shared.unpack import is_uint63
 
 KNOWN_MAX = 10_000
 CLAIM_BYTES_MAX = 255
@@ -29,12 +29,12 @@ class Identities:
     def __init__(self, keys: DaemonKeys | None):
         self.keys = keys
         self.proof = hkdf(keys.node, SALT, b"food 1 proof", credentials.PROOF_BYTES) if keys else b""
-        self._own = {public_of(keys.node): callers.NODE, public_of(keys.client): callers.SHARED} if keys else {}
+        self._own = {public_key_of(keys.node): callers.NODE, public_key_of(keys.client): callers.SHARED} if keys else {}
         self._known: dict[tuple[bool, str, bytes], Caller] = {}
 
-    def caller(self, local: bool, origin: zmq.Frame | None, claim: bytes) -> Caller:
-        """`origin` is a frame of the request; None at gateway.sock. `claim` is the whole frame, or empty."""
-        sender = local, ROOTS_ADDRESS if origin is None else self._peer(local, origin), claim
+    def caller(self, local: bool, origin: zmq.Frame | None, credential: bytes) -> Caller:
+        """`origin` is a frame of the request; None at gateway.sock. `credential` is the whole frame, or empty."""
+        sender = local, ROOTS_ADDRESS if origin is None else self._peer(local, origin), credential
         found = self._known.get(sender)
         if found is None:
             if len(self._known) >= KNOWN_MAX:
@@ -53,12 +53,12 @@ class Identities:
         except zmq.ZMQError:
             return ""
 
-    def _work_out(self, local: bool, peer: str, claim: bytes) -> Caller:
+    def _work_out(self, local: bool, peer: str, credential: bytes) -> Caller:
         trusted = local and _is_trusted(peer)
-        if claim:
-            proof, value = claim[len(credentials.MAGIC) :][: credentials.PROOF_BYTES], _value(claim)
+        if credential:
+            proof, value = credential[len(credentials.MAGIC) :][: credentials.PROOF_BYTES], _value(credential)
             if type(value) is bytes and len(value) == KEY_BYTES and local:
-                return self._of_key(public_of(value))
+                return self._of_key(public_key_of(value))
             if trusted or compare_digest(proof, self.proof or b"none"):
                 return _claimed(value)
             # A gateway must never count as its own key. A user's key must, or a claim would undo its withdrawal.
@@ -80,10 +80,10 @@ def _is_trusted(address: str) -> bool:
     return False
 
 
-def _value(claim: bytes) -> object:
+def _value(credential: bytes) -> object:
     try:
-        return unpack(claim[len(credentials.MAGIC) + credentials.PROOF_BYTES :], CLAIM_BYTES_MAX, 2)
-    except BadFrame:
+        return unpack(credential[len(credentials.MAGIC) + credentials.PROOF_BYTES :], CLAIM_BYTES_MAX, 2)
+    except InvalidFrame:
         return False
 
 
@@ -93,6 +93,6 @@ def _claimed(value: object) -> Caller:
             return callers.ROOT
         case []:
             return callers.GATEWAY
-        case [str(name), int(generation)] if is_whole(generation) and len(name.encode()) <= callers.NAME_BYTES_MAX:
+        case [str(name), int(generation)] if is_uint63(generation) and len(name.encode()) <= callers.NAME_BYTES_MAX:
             return Caller.of(callers.NODE, name, generation)
     return callers.ANONYMOUS

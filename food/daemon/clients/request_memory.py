@@ -16,7 +16,7 @@ UNAPPLIED_FREE_BYTES = 64 * 1024  # small writes, of which some are always under
 COPIES = 8  # of a write are in memory on its way to the disk, the other nodes and the state
 
 
-class Promise(NamedTuple):
+class Reservation(NamedTuple):
     client: object
     size: int
     until_ms: int
@@ -25,12 +25,12 @@ class Promise(NamedTuple):
 class RequestMemory:
     def __init__(self, bytes_max: int):
         self._bytes_max = bytes_max
-        self.promises: list[Promise] = []
+        self.reservations: list[Reservation] = []
         self.memory_left = COPIES * bytes_max  # by how much the process can still grow
 
-    def ask(self, client: object, size: int, now_ms: int, unapplied: int = 0) -> bool:
+    def try_reserve(self, client: object, size: int, now_ms: int, unapplied: int = 0) -> bool:
         """Whether the client may send a command of this size now. `unapplied`: bytes of the commands in the log."""
-        self.promises = promises = [promise for promise in self.promises if promise.until_ms > now_ms]
+        self.reservations = promises = [promise for promise in self.reservations if promise.until_ms > now_ms]
         taken, most = sum(promise.size for promise in promises), min(self._bytes_max, self.memory_left // COPIES)
         is_alone = not taken and unapplied <= UNAPPLIED_FREE_BYTES
         if (
@@ -39,12 +39,12 @@ class RequestMemory:
             or not (is_alone or taken + unapplied + size <= most)
         ):
             return False
-        promises.append(Promise(client, size, now_ms + KEPT_MS))
+        promises.append(Reservation(client, size, now_ms + KEPT_MS))
         return True
 
     def on_command(self, client: object, size: int) -> None:
         """From here on it counts as unapplied."""
-        for at, promise in enumerate(self.promises):
+        for at, promise in enumerate(self.reservations):
             if promise.client is client and promise.size == size:
-                del self.promises[at]
+                del self.reservations[at]
                 return

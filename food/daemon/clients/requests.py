@@ -6,8 +6,9 @@ when it can, in any order, and passes the request back with each answer.
 A batch is [id, "b", [request…]]. Its parts are handled as if each had come alone, but small answers that follow one
 another share the message [id, 0, [answer…]].
 
-A client that has too much unread (unread.py) is told "busy", which promises that nothing was executed. So a read's
-answer can be replaced by it at the last moment, whereas a write must reserve room for its answer before it is taken.
+A client that has too much unread (reply_backlog.py) is told "busy", which promises that nothing was executed. So a
+read's answer can be replaced by it at the last moment, whereas a write must reserve room for its answer before it is
+taken.
 """
 
 from __future__ import annotations
@@ -23,25 +24,25 @@ from food.core.membership import parse
 from food.core.messages import MemberList
 from food.core.replica import Replica
 from food.core.state import callers
-from food.core.state.commands import ON_DEMAND
+from food.core.state.commands import ON_DEMAND_VERSION
 from food.core.state.machine import Result
-from food.daemon.clients.answer_size import expected_bytes
 from food.daemon.clients.denials import Denials
 from food.daemon.clients.identities import Identities
+from food.daemon.clients.reply_size import expected_bytes
 from food.daemon.clients.request_memory import RequestMemory
 from food.daemon.compat import add_denial_detail
 from food.daemon.latency import Latency
 from food.daemon.net.dropped_frames import DroppedFrames
+from food.daemon.net.reply_backlog import ClientBacklog
 from food.daemon.net.transport import ClientSocket, Transport
-from food.daemon.net.unread import Reader
 from food.daemon.status import node_status
 from food.daemon.storage.store import Store
-from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, BadFrame, joined, pack, unpack_request
+from food.shared.codec import BATCH_BYTES, BATCH_PARTS_MAX, InvalidFrame, pack, pack_batch, unpack_request
 from food.shared.credentials import MAGIC
 from food.shared.curve import client_keys
 from food.shared.roles import Role
 from food.shared.schema import to_wire
-from food.shared.token_expiry import TokenEnds
+from food.shared.token_expiry import TokenExpiries
 from food.shared.unpack import new
 
 WRONG_FORM = (
@@ -65,7 +66,7 @@ class ClientRequest(NamedTuple):
     id: int
     kind: str = ""
     received_s: float = 0.0
-    reader: Reader | None = None
+    reader: ClientBacklog | None = None
     caller: bytes = callers.UNKNOWN
     reserved: int = 0  # bytes, until it is answered
     batch: ClientRequest | None = None  # of which it is a part
@@ -78,12 +79,12 @@ class ClientRequests:
     def __init__(self, replica: Replica, transport: Transport, store: Store, dropped: DroppedFrames):
         self._replica = replica
         self._transport = transport
-        self._unread = transport.unread
+        self._unread = transport.reply_backlog
         self._identities = Identities(transport.keys)
         self.denials = Denials()
-        self._token_ends = TokenEnds()
+        self._token_ends = TokenExpiries()
         self._store = store
-        self.memory = RequestMemory(replica.local.budget.answers)
+        self.memory = RequestMemory(replica.local.budget.replies)
         self._dropped = dropped
         self._answered = {"w": Latency(), "r": Latency()}  # by kind, without what was refused
         self._received_s = self._answering_s = 0.0
@@ -104,7 +105,7 @@ class ClientRequests:
             "k": self._give_keys,
         }
 
-    def begin_turn(self) -> None:
+    def begin_iteration(self) -> None:
         """All requests of a turn arrive at one time and all answers leave at one: reading it for each would be slow."""
         self._received_s, self._answering_s = time.monotonic(), 0.0
 
@@ -115,17 +116,17 @@ class ClientRequests:
             self._dropped.count("from a client: a request with too many parts, or too large ones, in front")
             return 1
         reader = self._unread.reader(socket, route[0])
-        claim = route.pop() if len(route) > 1 and route[-1].startswith(MAGIC) else b""
+        credential = route.pop() if len(route) > 1 and route[-1].startswith(MAGIC) else b""
         caller = callers.UNKNOWN  # finding out takes a twentieth of a write's time
-        if self._replica.local.state.log_version >= ON_DEMAND:
+        if self._replica.local.state.log_version >= ON_DEMAND_VERSION:
             origin = None if type(socket) is sockets.socket else reader.origin
             local = origin is None or socket is self._transport.local_clients
-            caller = self._current_identities().caller(local, origin, claim)
+            caller = self._current_identities().caller(local, origin, credential)
         try:
             found = unpack_request(frames[-1])
             if not _is_request(found):
-                raise BadFrame("a request is [id, kind, body]")
-        except BadFrame as error:
+                raise InvalidFrame("a request is [id, kind, body]")
+        except InvalidFrame as error:
             self._refuse(ClientRequest(socket, route, 0, reader=reader), error)
             return 1
         number, kind, body = found
@@ -151,22 +152,22 @@ class ClientRequests:
         try:
             handler = handlers.get(kind) if type(kind) is str else None
             if handler is None:
-                raise BadFrame(WRONG_FORM)
+                raise InvalidFrame(WRONG_FORM)
             if kind == "w":
                 size = expected_bytes(self._replica.local.state, body) if type(body) is bytes else 0
             if size <= SMALL_BYTES or not (kind == "w" or kind in REPEATABLE):
                 return handler(request, body, now_ms)
             assert request.reader
-            if not self._unread.has_room(request.reader, size):
-                return self.answer(request, UNREAD)
+            if not self._unread.has_capacity(request.reader, size):
+                return self.reply(request, UNREAD)
             handler(request._replace(reserved=size), body, now_ms)
             return self._unread.reserve(request.reader, size)
-        except BadFrame as error:
+        except InvalidFrame as error:
             return self._refuse(request, error)
 
-    def _refuse(self, request: ClientRequest, error: BadFrame) -> None:
+    def _refuse(self, request: ClientRequest, error: InvalidFrame) -> None:
         self._dropped.count(f"from a client: {error}")
-        self.answer(request, Result("bad_request", {"text": str(error)}))
+        self.reply(request, Result("bad_request", {"text": str(error)}))
 
     def _current_identities(self) -> Identities:
         if self._identities.keys is not self._transport.keys:
@@ -175,8 +176,8 @@ class ClientRequests:
 
     def _write(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         if type(body) is not bytes:
-            raise BadFrame(WRONG_FORM)
-        if self.memory.promises:
+            raise InvalidFrame(WRONG_FORM)
+        if self.memory.reservations:
             self.memory.on_command(request.reader, len(body))
         self._replica.propose(request, body, request.caller)
 
@@ -188,37 +189,37 @@ class ClientRequests:
         op, *args = _nonempty_list(body)
         if op == "tokens" and len(args) == 1 and request.caller == callers.GATEWAY:  # no part of the replicated state
             self._token_ends.merge(args[0], time.time())
-            self.answer(request, Result(0, self._token_ends.pack()))
+            self.reply(request, Result(0, self._token_ends.pack()))
         elif op == "defragment":
-            self.answer(request, self._defragment(request.caller, begins=args == ["begin"]))
+            self.reply(request, self._defragment(request.caller, begins=args == ["begin"]))
         else:
             self._replica.read_stale(request, op, args, request.caller)
 
     def _defragment(self, caller: bytes, begins: bool) -> Result:
         """The answer says whether it is still under way."""
-        if refusal := self._replica.local.refusal(caller, "may", ["administer"]):
+        if refusal := self._replica.local.check_read_access(caller, "may", ["administer"]):
             return refusal
         if begins:
             self._store.begin_defragmenting()
-        why = self._store.not_defragmented
+        why = self._store.defragment_error
         return Result("refused", {"text": why}) if why else Result(0, self._store.defragmenting > 0)
 
     def _watch(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         self._replica.watch(request, _nonempty_list(body), now_ms, request.caller)
 
     def _change_members(self, request: ClientRequest, body: Any, now_ms: int) -> None:
-        if refusal := self._replica.local.refusal(request.caller, "may", ["administer"]):
-            self.answer(request, refusal)
+        if refusal := self._replica.local.check_read_access(request.caller, "may", ["administer"]):
+            self.reply(request, refusal)
             return
         match body:
             case ["found", [*names]] if names and all(type(name) is str for name in names):
-                self._replica.found_cluster(request, names)
+                self._replica.bootstrap_cluster(request, names)
             case ["survive"]:
                 self._replica.survive(request, now_ms)
             case [*fields] if change := parse(fields):
                 self._replica.change_members(request, change, now_ms)
             case _:
-                raise BadFrame(WRONG_FORM)
+                raise InvalidFrame(WRONG_FORM)
 
     def _report_status(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         if type(body) is int and body > SEEKING:
@@ -226,7 +227,7 @@ class ClientRequests:
         if body == SEEKING and self._replica.role != Role.PRIMARY:
             self._seekers.append((now_ms, request))
         self._turns_status = self._turns_status or self._status(now_ms)  # clients that wait ask ten times a second
-        return self.answer(request, self._turns_status)
+        return self.reply(request, self._turns_status)
 
     def _grant_memory(self, request: ClientRequest, size: int, now_ms: int) -> None:
         """For a command of this size. An older daemon answers with its status, which clients take for a yes."""
@@ -236,17 +237,17 @@ class ClientRequests:
         if self._applied_bytes is None:  # once in a turn: hundreds may ask while thousands of entries wait
             waiting = log.between(applied, log.last.index)
             self._applied_bytes = log.appended_bytes - sum(len(entry.data) for entry in waiting)
-        fits = self.memory.ask(request.reader, size, now_ms, log.appended_bytes - self._applied_bytes)
-        return self.answer(request, Result(0, None) if fits else NO_MEMORY)
+        fits = self.memory.try_reserve(request.reader, size, now_ms, log.appended_bytes - self._applied_bytes)
+        return self.reply(request, Result(0, None) if fits else NO_MEMORY)
 
-    def notify_seekers(self, now_ms: int) -> None:
+    def notify_primary_waiters(self, now_ms: int) -> None:
         """Call it every tick, and when the role has changed."""
         while self._seekers and now_ms - self._seekers[0][0] > SEEKING_MS:
             self._seekers.popleft()
         if self._seekers and self._replica.role == Role.PRIMARY:
             status = self._status(now_ms)
             while self._seekers:
-                self.answer(self._seekers.popleft()[1], status)
+                self.reply(self._seekers.popleft()[1], status)
 
     def _status(self, now_ms: int) -> Result:
         saves, writes, reads = self._store.saves, self._answered["w"], self._answered["r"]
@@ -266,15 +267,15 @@ class ClientRequests:
     def _give_keys(self, request: ClientRequest, body: Any, now_ms: int) -> None:
         """Only local clients get the keys, which make them the same user at other nodes as they are here."""
         if request.socket is not self._transport.local_clients:
-            raise BadFrame("keys are given on a node's own client.sock only")
+            raise InvalidFrame("keys are given on a node's own client.sock only")
         keys = self._transport.keys
         found = client_keys(keys) if keys else None
         given = found and {"server": found.server, "secret": found.secret}
         if given and request.reader and self._current_identities().is_trusted(request.reader.origin):
             given["proof"] = self._identities.proof
-        self.answer(request, Result(0, given))
+        self.reply(request, Result(0, given))
 
-    def answer(self, request: ClientRequest, result: Result) -> None:
+    def reply(self, request: ClientRequest, result: Result) -> None:
         status, value = result
         if isinstance(value, MemberList):
             value = value[:3]  # clients read a list of three: number, cluster, members
@@ -287,9 +288,9 @@ class ClientRequests:
         if reader and request.reserved:
             self._unread.reserve(reader, -request.reserved)
         if reader and status == 0 and len(frame) > SMALL_BYTES:
-            if request.kind in REPEATABLE and not self._unread.has_room(reader, len(frame)):
-                return self.answer(request._replace(reserved=0), UNREAD)
-            if request.kind == "w" and len(frame) > request.reserved and self._unread.is_overdrawn(reader):
+            if request.kind in REPEATABLE and not self._unread.has_capacity(reader, len(frame)):
+                return self.reply(request._replace(reserved=0), UNREAD)
+            if request.kind == "w" and len(frame) > request.reserved and self._unread.is_over_limit(reader):
                 frame = pack([request.id, 0, [*value[:2], None]])  # a transaction, as it is answered when repeated
         if status == 0 and (answered := self._answered.get(request.kind)):
             self._answering_s = self._answering_s or time.monotonic()
@@ -309,13 +310,13 @@ class ClientRequests:
         self._joined.append(frame)
         self._joined_bytes += len(frame)
 
-    def end_turn(self) -> None:
+    def end_iteration(self) -> None:
         self._turns_status = self._applied_bytes = None
         self._send_joined()
 
     def _send_joined(self) -> None:
         if batch := self._joining:
-            self._send(batch, joined(batch.id, 0, self._joined))
+            self._send(batch, pack_batch(batch.id, 0, self._joined))
             self._joining, self._joined, self._joined_bytes = None, [], 0
 
     def _send(self, request: ClientRequest, frame: bytes) -> bool:
@@ -336,5 +337,5 @@ def _is_request(value: Any) -> bool:
 
 def _nonempty_list(body: Any) -> list[Any]:
     if type(body) is not list or not body:
-        raise BadFrame(WRONG_FORM)
+        raise InvalidFrame(WRONG_FORM)
     return body

@@ -22,22 +22,22 @@ from food.shared.curve import (
     ACCEPTED,
     CRYPTOGRAPHIC,
     DISCONNECTED,
-    EVENTS_A_TURN,
+    EVENTS_PER_ITERATION,
     FAILED,
     FAILED_AUTH,
     FAILED_OTHERWISE,
     FAILED_PROTOCOL,
     MISMATCH,
     SUCCEEDED,
-    Events,
-    public_of,
+    SocketMonitor,
+    public_key_of,
 )
 from food.shared.encryption_keys import DaemonKeys
 
 ZAP_ENDPOINT = "inproc://zeromq.zap.01"  # fixed by RFC 27
 PEERS, CLIENTS = b"peers", b"clients"  # ZAP domains: a request names that of the port
 KINDS_MAX = 40
-LATELY_S, LATELY_MAX = 600.0, 1_000
+RECENT_S, RECENT_MAX = 600.0, 1_000
 UNKNOWN = "an unknown address"
 
 Admits = Callable[[str, int], bool]  # a new connection, by its address and by how many are open
@@ -90,7 +90,7 @@ class Listener:
 
 
 class Authenticator:
-    """`refused` counts refusals until somebody empties it; `lately` are those of the last ten minutes."""
+    """`refused` counts refusals until somebody empties it; `recent_refusals` are those of the last ten minutes."""
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]]):
         self.refused: Counter[str] = Counter()
@@ -100,7 +100,7 @@ class Authenticator:
         self._admitted: Mapping[bytes, Set[bytes]] = {}  # public keys by ZAP domain
         self._client_key = b""
         self.is_users_key: Callable[[bytes], bool] = lambda _: False  # the daemon replaces it
-        self.listeners: dict[zmq.Socket[bytes], tuple[Events, Listener]] = {}  # by the socket of their events
+        self.listeners: dict[zmq.Socket[bytes], tuple[SocketMonitor, Listener]] = {}  # by the socket of their events
         self.zap = context.socket(zmq.ROUTER)
         self.zap.setsockopt(zmq.LINGER, 0)
         self.zap.bind(ZAP_ENDPOINT)
@@ -110,14 +110,14 @@ class Authenticator:
         if keys is None:
             self._admitted = {}
             return
-        node, self._client_key = public_of(keys.node), public_of(keys.client)
+        node, self._client_key = public_key_of(keys.node), public_key_of(keys.client)
         self._admitted = {PEERS: {node}, CLIENTS: {node, self._client_key}}
 
     def watch(
         self, socket: zmq.Socket[bytes], port: str, encrypted: bool, admits: Admits | None = None, number: int = 0
     ) -> zmq.Socket[bytes]:
         """Counts refusals at a listening socket, from before its bind. Returns the socket that must be polled."""
-        events = Events(self._context, socket, ACCEPTED | SUCCEEDED | FAILED | DISCONNECTED)
+        events = SocketMonitor(self._context, socket, ACCEPTED | SUCCEEDED | FAILED | DISCONNECTED)
         self.listeners[events.socket] = events, Listener(port, encrypted, admits, number)
         return events.socket
 
@@ -141,7 +141,7 @@ class Authenticator:
         return own
 
     def _answer_requests(self) -> None:
-        for _ in range(EVENTS_A_TURN):
+        for _ in range(EVENTS_PER_ITERATION):
             try:
                 frames = self.zap.recv_multipart(zmq.NOBLOCK)
             except zmq.Again:
@@ -160,9 +160,9 @@ class Authenticator:
             self.zap.send_multipart([route, empty, version, request, status, text, user_id, b""], zmq.NOBLOCK)
 
     @property
-    def lately(self) -> Counter[str]:
+    def recent_refusals(self) -> Counter[str]:
         """By reason. An old refusal is no news, and must not hide a new one."""
-        while self._lately and self._lately[0][0] < time.monotonic() - LATELY_S:
+        while self._lately and self._lately[0][0] < time.monotonic() - RECENT_S:
             self._forget_oldest()
         return +self._lately_by_reason
 
@@ -171,7 +171,7 @@ class Authenticator:
         self._lately_by_reason[reason] -= 1
 
     def _count(self, reason: str, where: str) -> None:
-        if len(self._lately) == LATELY_MAX:
+        if len(self._lately) == RECENT_MAX:
             self._forget_oldest()
         self._lately.append((time.monotonic(), reason))
         self._lately_by_reason[reason] += 1

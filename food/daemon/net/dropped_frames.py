@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
-from food.shared.plurals import counted
+from food.shared.plurals import pluralize
 
 LOG_EVERY_MS = 60_000
 KINDS_MAX = 20
@@ -26,8 +26,8 @@ class DroppedFrames:
         if (self.counts or refused) and now_ms - self._logged_ms >= LOG_EVERY_MS:
             self._logged_ms = now_ms
             for what, count in self.counts.most_common():
-                warn(f"dropped {counted(count, 'frame', grouped=False)} {what}")
+                warn(f"dropped {pluralize(count, 'frame', grouped=False)} {what}")
             for what, count in refused.most_common():
-                warn(f"refused {counted(count, 'connection', grouped=False)} {what}")
+                warn(f"refused {pluralize(count, 'connection', grouped=False)} {what}")
             self.counts.clear()
             refused.clear()

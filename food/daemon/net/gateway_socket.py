@@ -1,7 +1,7 @@
 """gateway.sock: this node's gateway asks without ZeroMQ, whose threads add four wake-ups to a lone request.
 
-food/gateway/backend/shortcut.py is the other end. Only root and the daemon's own user can connect. Nothing is queued
-here: an answer that the kernel does not take is lost, and the gateway asks again at client.sock.
+food/gateway/backend/fast_channel.py is the other end. Only root and the daemon's own user can connect. Nothing is
+queued here: an answer that the kernel does not take is lost, and the gateway asks again at client.sock.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from food.shared.codec import BadFrame, pack, unpack
+from food.shared.codec import InvalidFrame, pack, unpack
 
 DATAGRAM_BYTES_MAX = 16 * 1024
 
@@ -30,14 +30,14 @@ class MonitorSocket:
         self._socket.bind(str(path))
 
     def receive(self) -> tuple[bytes, Callable[[bytes], None]]:
-        """Return one request as a msgpack frame, and the function that sends its reply. Raises BadFrame."""
+        """Return one request as a msgpack frame, and the function that sends its reply. Raises InvalidFrame."""
         try:
             datagram, sender = self._socket.recvfrom(DATAGRAM_BYTES_MAX)
             request = json.loads(datagram)
         except (OSError, ValueError, RecursionError) as error:
-            raise BadFrame(f"no JSON datagram: {error}") from None
+            raise InvalidFrame(f"no JSON datagram: {error}") from None
         if not sender or not isinstance(request, dict) or request.get("action") != "monitor":
-            raise BadFrame("only monitor requests with a reply address are accepted")
+            raise InvalidFrame("only monitor requests with a reply address are accepted")
 
         def reply(frame: bytes) -> None:
             with suppress(OSError):  # the agent has given up

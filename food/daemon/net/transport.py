@@ -38,18 +38,18 @@ from food.core.memory_budget import LARGE, MemoryBudget
 from food.daemon.net import gateway_socket
 from food.daemon.net.authenticator import CLIENTS, PEERS, Authenticator, encrypt_listener
 from food.daemon.net.monitor_socket import MonitorSocket
-from food.daemon.net.unread import MARK_BYTES, MESSAGE_BYTES, Reader, Unread
+from food.daemon.net.reply_backlog import MARK_BYTES, MESSAGE_BYTES, ClientBacklog, ReplyBacklog
 from food.daemon.net.wire import PEER_FRAME_BYTES_MAX
 from food.shared.codec import FRAME_BYTES_MAX
-from food.shared.curve import FAILED_AUTH, FAILED_PROTOCOL, Events, encrypt_connection, public_of
+from food.shared.curve import FAILED_AUTH, FAILED_PROTOCOL, SocketMonitor, encrypt_connection, public_key_of
 from food.shared.encryption_keys import ClientKeys, DaemonKeys
-from food.shared.keepalive import notice_dead_connections
+from food.shared.keepalive import enable_keepalive
 
 # What is received from one socket in a turn. A turn must end long before the guardian's watchdog loses patience.
 BATCH_MAX = 1_000
 BATCH_BYTES_MAX = 4 * 1024 * 1024
 PEER_QUEUE_MAX = 1_000
-CLIENT_QUEUE_MAX = 50_000  # of answers. They are bounded in bytes: unread.py
+CLIENT_QUEUE_MAX = 50_000  # of answers. They are bounded in bytes: reply_backlog.py
 # ZeroMQ cannot bound requests and published entries in bytes. So a connection queues as many of them as would fit into
 # this part of the memory if each had the largest size, but within these numbers. The rest waits in the kernel.
 QUEUE_PART, QUEUE_MIN, QUEUE_MAX = 16, 8, 128
@@ -118,7 +118,7 @@ class Transport:
         self._context = zmq.Context()
         # Before pyzmq's own handler, which frees tracked messages even if ZeroMQ is still sending them.
         atexit.register(self._context.destroy, 0)
-        self.unread = Unread(budget.answers)
+        self.reply_backlog = ReplyBacklog(budget.replies)
         self._queue_max = min(QUEUE_MAX, max(QUEUE_MIN, budget.memory // QUEUE_PART // FRAME_BYTES_MAX))
         self._connections_max = max(CONNECTIONS_MIN, budget.memory // CONNECTION_BYTES)
         self._published = 0
@@ -163,16 +163,16 @@ class Transport:
         """Raises CannotListen."""
         self.keys = keys
         self.authenticator.set_keys(keys)
-        self._dealers: dict[tuple[str, str], tuple[zmq.Socket[bytes], Events]] = {}  # by node and address
+        self._dealers: dict[tuple[str, str], tuple[zmq.Socket[bytes], SocketMonitor]] = {}  # by node and address
         self._publisher = self._socket(zmq.PUB, 2 * self._queue_max, PEER_FRAME_BYTES_MAX)
         self.peers = self._socket(zmq.ROUTER, PEER_QUEUE_MAX, PEER_FRAME_BYTES_MAX)
         self.clients = self._router(CLIENT_QUEUE_MAX, self._queue_max)
         self.published = self._socket(zmq.SUB, self._queue_max, PEER_FRAME_BYTES_MAX)
         self.published.subscribe(b"")
-        self._node_keys = ClientKeys(public_of(keys.node), keys.node) if keys else None
+        self._node_keys = ClientKeys(public_key_of(keys.node), keys.node) if keys else None
         if self._node_keys:
             encrypt_connection(self.published, self._node_keys)
-        self._subscription_events = Events(self._context, self.published, FAILED_PROTOCOL | FAILED_AUTH)
+        self._subscription_events = SocketMonitor(self._context, self.published, FAILED_PROTOCOL | FAILED_AUTH)
         for socket, domain, port in (
             (self._publisher, PEERS, "log port"),
             (self.peers, PEERS, "peers' port"),
@@ -224,7 +224,7 @@ class Transport:
     def _router(self, answers_max: int, requests_max: int) -> zmq.Socket[bytes]:
         socket = self._socket(zmq.ROUTER, answers_max, FRAME_BYTES_MAX)
         socket.setsockopt(zmq.RCVHWM, requests_max)
-        notice_dead_connections(socket, DEAD_CLIENT_MS)
+        enable_keepalive(socket, DEAD_CLIENT_MS)
         socket.setsockopt(zmq.ROUTER_MANDATORY, 1)  # an answer that cannot be delivered is an error, which is counted
         return socket
 
@@ -232,7 +232,7 @@ class Transport:
         socket = self._context.socket(kind)
         for option, value in _SOCKET_OPTIONS.items():
             socket.setsockopt(option, value)
-        notice_dead_connections(socket, DEAD_PEER_MS)
+        enable_keepalive(socket, DEAD_PEER_MS)
         socket.setsockopt(zmq.SNDHWM, queue_max)
         socket.setsockopt(zmq.RCVHWM, queue_max)
         socket.setsockopt(zmq.MAXMSGSIZE, frame_bytes_max)
@@ -340,13 +340,13 @@ class Transport:
         dealer.setsockopt(zmq.IMMEDIATE, 1)  # queue nothing while the node is not connected
         first, *others = self._peer_links[node]
         if others:
-            notice_dead_connections(dealer, DEAD_LINK_MS)
+            enable_keepalive(dealer, DEAD_LINK_MS)
         if address != first:
             dealer.setsockopt(zmq.RECONNECT_IVL, SPARE_RECONNECT_MS)
             dealer.setsockopt(zmq.RECONNECT_IVL_MAX, SPARE_RECONNECT_MS)
         if self._node_keys:
             encrypt_connection(dealer, self._node_keys)
-        self._dealers[node, address] = dealer, Events(self._context, dealer, FAILED_PROTOCOL | FAILED_AUTH)
+        self._dealers[node, address] = dealer, SocketMonitor(self._context, dealer, FAILED_PROTOCOL | FAILED_AUTH)
         _connect_tcp(dealer, address, self._port + 1)
 
     def _subscribe(self, address: str) -> None:
@@ -430,7 +430,7 @@ class Transport:
                 unchecked.add(one)
         return found - self.authenticator.handle(found)
 
-    def receive(self, socket: zmq.Socket[bytes], unread: Unread | None = None) -> Iterator[list[bytes]]:
+    def receive(self, socket: zmq.Socket[bytes], unread: ReplyBacklog | None = None) -> Iterator[list[bytes]]:
         """As the function. A socket that was found empty will signal its next message, so `wait` need not ask it."""
         if (yield from receive(socket, unread)):
             self._unchecked.discard(socket)
@@ -450,7 +450,9 @@ class Transport:
 
     # --- Sending: never waits ---
 
-    def reply(self, socket: ClientSocket, route: list[bytes], frame: bytes, reader: Reader | None = None) -> bool:
+    def reply(
+        self, socket: ClientSocket, route: list[bytes], frame: bytes, reader: ClientBacklog | None = None
+    ) -> bool:
         """Answers a request that came with `route`. Returns False if the client is gone or does not read."""
         if isinstance(socket, sockets.socket):
             return gateway_socket.reply(socket, frame)
@@ -459,15 +461,15 @@ class Transport:
         self._unchecked.add(socket)
         if reader is None:
             return _send(socket, [*route, frame])
-        if self.unread.is_hopeless(reader):
+        if self.reply_backlog.is_over_hard_limit(reader):
             return False
         if len(route) > 1:
             reader.unmarked += sum(MESSAGE_BYTES + len(part) for part in route)
-        return _send(socket, [*route, self.unread.outgoing(reader, frame)])
+        return _send(socket, [*route, self.reply_backlog.outgoing(reader, frame)])
 
     def disconnect_stalled(self) -> int:
         """To be called every tick. Returns how many clients it has disconnected."""
-        return self.unread.tick(self._local_path)
+        return self.reply_backlog.tick(self._local_path)
 
     def publish(self, frame: bytes) -> None:
         self._published += 1
@@ -567,7 +569,7 @@ def _send(socket: zmq.Socket[bytes], frames: list[bytes | zmq.Frame]) -> bool:
     return True
 
 
-def receive(socket: zmq.Socket[bytes], unread: Unread | None = None) -> Generator[list[bytes], None, bool]:
+def receive(socket: zmq.Socket[bytes], unread: ReplyBacklog | None = None) -> Generator[list[bytes], None, bool]:
     """The messages that have arrived, up to a batch. One with too long a route is dropped, and yielded as [b""].
 
     ZeroMQ has all parts of such a message in memory before it shows the first. `unread` learns clients' connections.

@@ -19,33 +19,33 @@ from food.core.messages import (
     NO_EPOCH,
     VERSION,
     Ack,
-    Answer,
     Append,
-    Ask,
     Chunk,
     Digest,
-    Ended,
     Entry,
     Epoch,
     Fetch,
     FetchChunk,
+    FetchReply,
+    Goodbye,
     Heartbeat,
     Kind,
     Member,
     Message,
+    Poll,
+    PollReply,
     Position,
-    Range,
     Refused,
     Seal,
     Sealed,
-    Supports,
+    SupportedVersion,
 )
-from food.shared.codec import BadFrame, abbreviated, pack, unpack
+from food.shared.codec import InvalidFrame, pack, short_repr, unpack
 from food.shared.unpack import NUMBER_MAX, new
 
 WIRE_VERSION = 1
 LENIENT = "+"
-ANSWER_FIELDS_FIRST = Answer._fields.index("verdict")  # those that every version has
+ANSWER_FIELDS_FIRST = PollReply._fields.index("verdict")  # those that every version has
 _KINDS = {int(kind): kind for kind in Kind}  # a dict, because `Kind(number)` would double the cost of an entry
 HASH_MAX = 2**64 - 1
 MARKS_MAX = 64  # of a Digest: (index, hash of the state there)
@@ -62,26 +62,26 @@ class Envelope(NamedTuple):
 def encode(cluster: str, sender: Member, message: Message) -> bytes:
     code = _CODES[type(message)]
     fields: Iterable[Any] = message
-    if isinstance(message, (Append, Range)):
+    if isinstance(message, (Append, FetchReply)):
         fields = (message.epoch, message.prev, pack_runs(message.entries), message.commit)
-    elif isinstance(message, Answer) and not message.incarnation.endswith(LENIENT):
+    elif isinstance(message, PollReply) and not message.incarnation.endswith(LENIENT):
         fields = message[:ANSWER_FIELDS_FIRST]
     return pack([WIRE_VERSION, cluster, sender.node, sender.store, code, *fields])
 
 
 def decode(frame: bytes) -> Envelope:
-    """Raises BadFrame, whose text says what is wrong."""
+    """Raises InvalidFrame, whose text says what is wrong."""
     match unpack(frame, PEER_FRAME_BYTES_MAX, PEER_ITEMS_MAX):  # patterns such as `str(node)` would double the time
         case [version, *_] if isinstance(version, int) and version != WIRE_VERSION:
-            raise BadFrame(f"protocol version {version}, this node speaks {WIRE_VERSION}: update the older one")
+            raise InvalidFrame(f"protocol version {version}, this node speaks {WIRE_VERSION}: update the older one")
         case [_, cluster, node, store, code, *fields] if (
             type(cluster) is type(node) is type(store) is str and isinstance(code, int) and code in _DECODERS
         ):
             try:
                 return Envelope(cluster, Member(node, store), _DECODERS[code](fields))
             except (ValueError, TypeError, LookupError) as error:
-                raise BadFrame(f"message {code} of {node!r:.40}: {error!s:.200}") from None
-    raise BadFrame("not a message between food's daemons")
+                raise InvalidFrame(f"message {code} of {node!r:.40}: {error!s:.200}") from None
+    raise InvalidFrame("not a message between food's daemons")
 
 
 def pack_runs(entries: Sequence[Entry]) -> list[Any]:
@@ -112,25 +112,25 @@ def unpack_runs(prev: int, runs: Any) -> tuple[Entry, ...]:
 
 def _int(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= NUMBER_MAX:
-        raise ValueError(f"{abbreviated(value)} where a whole number belongs")
+        raise ValueError(f"{short_repr(value)} where a whole number belongs")
     return value
 
 
 def _text(value: Any) -> str:
     if type(value) is not str:
-        raise ValueError(f"{abbreviated(value)} where text belongs")
+        raise ValueError(f"{short_repr(value)} where text belongs")
     return value
 
 
 def _bool(value: Any) -> bool:
     if type(value) is not bool:
-        raise ValueError(f"{abbreviated(value)} where true or false belongs")
+        raise ValueError(f"{short_repr(value)} where true or false belongs")
     return value
 
 
 def _bytes(value: Any) -> bytes:
     if type(value) is not bytes:
-        raise ValueError(f"{abbreviated(value)} where bytes belong")
+        raise ValueError(f"{short_repr(value)} where bytes belong")
     return value
 
 
@@ -167,7 +167,7 @@ def _marks(value: Any) -> tuple[tuple[int, int], ...]:
 
 def _hash(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= HASH_MAX:
-        raise ValueError(f"{abbreviated(value)} where a hash belongs")
+        raise ValueError(f"{short_repr(value)} where a hash belongs")
     return value
 
 
@@ -195,8 +195,8 @@ def _ack(fields: list[Any]) -> Ack:
     return Ack(_epoch(epoch), _int(matched), _int(round_))
 
 
-def _range(fields: list[Any]) -> Range:
-    return Range(*_append(fields))
+def _range(fields: list[Any]) -> FetchReply:
+    return FetchReply(*_append(fields))
 
 
 def _decoder(
@@ -214,12 +214,12 @@ def _decoder(
 
 # Every message with its code on the wire, and the decoder of its fields.
 _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
-    (1, Ask, _decoder(Ask, _text, _int)),
+    (1, Poll, _decoder(Poll, _text, _int)),
     (
         2,
-        Answer,
+        PollReply,
         _decoder(
-            Answer,
+            PollReply,
             _text,
             _int,
             _epoch,
@@ -244,12 +244,12 @@ _FORMATS: tuple[tuple[int, type, Callable[[list[Any]], Message]], ...] = (
     (7, Heartbeat, _heartbeat),
     (8, Ack, _ack),
     (9, Fetch, _decoder(Fetch, _epoch, _int)),
-    (10, Range, _range),
+    (10, FetchReply, _range),
     (11, FetchChunk, _decoder(FetchChunk, _epoch, _position, _int)),
     (12, Chunk, _decoder(Chunk, _epoch, _position, _int, _bool, _bytes)),
     (13, Digest, _decoder(Digest, _marks, _bool)),
-    (14, Ended, _decoder(Ended, _text)),
-    (15, Supports, _decoder(Supports, _int)),
+    (14, Goodbye, _decoder(Goodbye, _text)),
+    (15, SupportedVersion, _decoder(SupportedVersion, _int)),
 )
 _CODES = {message: code for code, message, _ in _FORMATS}
 _DECODERS = {code: decoder for code, _, decoder in _FORMATS}

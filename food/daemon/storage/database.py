@@ -134,7 +134,7 @@ class Database:
 
     # --- Failures ---
 
-    def note_files(self) -> None:
+    def record_file_identities(self) -> None:
         """To be called after the first commit, for `check_files`. Raises OSError."""
         self._opened = {path: path.stat() for path in (self.path, self._wal_path)}
 
@@ -149,7 +149,7 @@ class Database:
                     continue
             raise StoreBroken(f"{path} was moved, deleted or replaced while food ran: stop it first")
 
-    def read_through(self) -> None:
+    def check_readable(self) -> None:
         """Reads every file of the store, and raises StoreBroken if that fails.
 
         This gives up the process's locks: closing a file drops all POSIX locks that the process has on it.
@@ -173,7 +173,7 @@ class Database:
         if not getattr(error, "sqlite_errorname", "").startswith("SQLITE_CORRUPT"):
             return StoreBroken(text)
         try:
-            self.read_through()  # SQLite reports a failed read as corruption, too
+            self.check_readable()  # SQLite reports a failed read as corruption, too
             if self._connection and self._connection.in_transaction:
                 self.execute("ROLLBACK")
             found = self.execute("PRAGMA integrity_check(1)").fetchone()[0]

@@ -22,11 +22,11 @@ WORTH_PART, WORTH_BYTES = 4, MIB  # of the file must be unused, or it is not rew
 BEAT_S, BEATS_MAX = 0.1, 150  # for the watchdog meanwhile
 
 
-class Unfit(Exception):
+class CannotDefragment(Exception):
     """The file stays as it is. The text says why, and what helps."""
 
 
-def free_some(db: Database, disk_free_bytes: int) -> bool:
+def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
     """Between two saves. Returns whether that was all. Raises Unfit, StoreBroken."""
     try:
         page, pages, unused, mode = (
@@ -48,16 +48,22 @@ def free_some(db: Database, disk_free_bytes: int) -> bool:
 def _rewrite(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
     instead = "`foodctl member replace` gives this node a new store"
     if used_bytes > REWRITE_BYTES_MAX:
-        raise Unfit(f"a store of an older food is rewritten only up to {REWRITE_BYTES_MAX // MIB} MiB: {instead}")
+        raise CannotDefragment(
+            f"a store of an older food is rewritten only up to {REWRITE_BYTES_MAX // MIB} MiB: {instead}"
+        )
     if 2 * used_bytes > disk_free_bytes:
-        raise Unfit(f"rewriting this store needs {2 * used_bytes // MIB + 1} MiB of free disk: make room, or {instead}")
+        raise CannotDefragment(
+            f"rewriting this store needs {2 * used_bytes // MIB + 1} MiB of free disk: make room, or {instead}"
+        )
     try:
         with _beating(db):
             db.run_script("PRAGMA auto_vacuum=INCREMENTAL; VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
     except sqlite3.OperationalError as error:
         if error.sqlite_errorname not in ("SQLITE_FULL", "SQLITE_CANTOPEN"):
             raise
-        raise Unfit(f"the store's temporary copy cannot be written ({error}): make room in /var/tmp") from None
+        raise CannotDefragment(
+            f"the store's temporary copy cannot be written ({error}): make room in /var/tmp"
+        ) from None
 
 
 @contextmanager

@@ -31,13 +31,13 @@ from zlib import crc32
 import msgpack
 
 from food.core.state.machine import State
-from food.core.state.recent_changes import Jump, Saved, Unsaved
+from food.core.state.recent_changes import RevisionJump, SavedHistory, UnsavedHistory
 
 PREFIX = "changes-"
 MAGIC = b"food changes 1\n"
-HEAD = struct.Struct(
+HEADER = struct.Struct(
     ">15s32s?IQ"
-)  # MAGIC, the store, whether it follows a file, that one's checksum, `since` of `Saved`
+)  # MAGIC, the store, whether it follows a file, that one's checksum, `since` of `SavedHistory`
 MARK = struct.Struct(">BQ3s8s")  # msgpack of a fixed size; the checksum follows
 CHECKSUM = struct.Struct(">I")
 FILE_BYTES = 2 * 1024 * 1024  # then the next one begins; old changes go a file at a time
@@ -56,10 +56,10 @@ class File:
 
 
 class HistoryFiles:
-    """No method fails. `complaint` says what was given up, for the log."""
+    """No method fails. `warning` says what was given up, for the log."""
 
     def __init__(self, directory: Path, store: str):
-        self.complaint = ""
+        self.warning = ""
         self._directory = directory
         self._store = store.encode()
         self._files: deque[File] = deque()  # oldest first, without a gap
@@ -88,19 +88,19 @@ class HistoryFiles:
                 state.recent.restore(self._backwards(paths, state.revision), state.rows, state.compacted)
         except (OSError, ValueError, TypeError, struct.error, MemoryError, msgpack.UnpackException) as error:
             self._files.clear()
-            self.complaint = f"{type(error).__name__}: {error}"
+            self.warning = f"{type(error).__name__}: {error}"
         finally:
             if collects:
                 gc.enable()
-        if self.complaint:
+        if self.warning:
             lost = f"changes up to revision {state.recent.since} can no longer be watched here"
-            self.complaint = f"{lost}: {self.complaint}"
+            self.warning = f"{lost}: {self.warning}"
         self._revision, self._marked = state.revision, True
         self._obsolete.extend(sorted({*paths} - {file.path for file in self._files}))
         while self._obsolete:  # now, because a later file would hide the ones that count
-            self.remove_some()
+            self.prune_step()
 
-    def _backwards(self, paths: list[Path], revision: int) -> Iterator[Saved]:
+    def _backwards(self, paths: list[Path], revision: int) -> Iterator[SavedHistory]:
         mark, wanted = self._mark(revision), 0
         for path in paths:
             data = self._read(path)
@@ -109,21 +109,21 @@ class HistoryFiles:
                 if end < len(mark):
                     continue
                 if data[end : end + CHECKSUM.size] != CHECKSUM.pack(crc32(memoryview(data)[:end])):
-                    self.complaint = f"{path} is damaged"
+                    self.warning = f"{path} is damaged"
                     return
                 data = data[: end + CHECKSUM.size]
                 os.truncate(path, len(data))
                 self._checksum = crc32(data)
             elif not data or crc32(data) != wanted:
-                self.complaint = f"{path} is damaged, or the file after it is missing"
+                self.warning = f"{path} is damaged, or the file after it is missing"
                 return
-            _, _, follows, wanted, since = HEAD.unpack_from(data)
+            _, _, follows, wanted, since = HEADER.unpack_from(data)
             self._files.appendleft(File(path, since, len(data)))
             yield _unpacked(since, data)
             if not follows:
                 return
         if paths and not self._files and revision:  # before the first revision there is nothing to lose
-            self.complaint = f"the files {PREFIX}* in {self._directory} do not end where the store does"
+            self.warning = f"the files {PREFIX}* in {self._directory} do not end where the store does"
 
     def _read(self, path: Path) -> bytes:
         """Nothing, unless it is one of this store's."""
@@ -139,7 +139,7 @@ class HistoryFiles:
 
     # --- Saving ---
 
-    def save(self, unsaved: Unsaved, bytes_max: int) -> None:
+    def save(self, unsaved: UnsavedHistory, bytes_max: int) -> None:
         """Durable on return, or given up. `bytes_max` is for marks, which have no share in the history's memory."""
         if not unsaved.follows or self._paused:
             self._give_up_all()
@@ -156,13 +156,13 @@ class HistoryFiles:
                 self._failing = False
             except (OSError, MemoryError) as error:
                 if not self._failing:
-                    self.complaint = f"the history will not outlive a restart, as it cannot be written: {error}"
+                    self.warning = f"the history will not outlive a restart, as it cannot be written: {error}"
                 self._failing = True
                 self._give_up_all()
         last = unsaved.changes[-1][0] if unsaved.changes else 0
         self._revision = max(self._revision, last, unsaved.revision or 0)
 
-    def _append(self, unsaved: Unsaved) -> None:
+    def _append(self, unsaved: UnsavedHistory) -> None:
         with contextlib.ExitStack() as opened:
             descriptor = -1
             for data, revision in _parts(unsaved):
@@ -180,7 +180,7 @@ class HistoryFiles:
     def _begin(self, opened: contextlib.ExitStack) -> int:
         self._number += 1
         path = self._directory / f"{PREFIX}{self._number:012}"
-        head = HEAD.pack(MAGIC, self._store, bool(self._files), self._checksum, self._revision)
+        head = HEADER.pack(MAGIC, self._store, bool(self._files), self._checksum, self._revision)
         _open_to_sync(opened, self._directory, os.O_RDONLY | os.O_DIRECTORY)
         descriptor = _open_to_sync(opened, path, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
         self._files.append(File(path, self._revision, 0))
@@ -197,7 +197,7 @@ class HistoryFiles:
 
     # --- Making room ---
 
-    def remove_some(self) -> None:
+    def prune_step(self) -> None:
         """To be called in each turn: to remove hundreds of files at once would stall the node."""
         if self._obsolete:
             with contextlib.suppress(OSError):
@@ -211,10 +211,10 @@ class HistoryFiles:
             self._obsolete.append(file.path)
             freed += file.size
         while self._obsolete and lacking_bytes > 0:
-            self.remove_some()
+            self.prune_step()
         self._paused = freed < lacking_bytes
         if had and self._paused:
-            self.complaint = f"the history will not outlive a restart while {self._directory} is nearly full"
+            self.warning = f"the history will not outlive a restart while {self._directory} is nearly full"
         return freed
 
     def _give_up_all(self) -> None:
@@ -229,7 +229,7 @@ def _open_to_sync(opened: contextlib.ExitStack, path: Path, flags: int) -> int:
     return descriptor
 
 
-def _parts(unsaved: Unsaved) -> Iterator[tuple[bytes | memoryview, int]]:
+def _parts(unsaved: UnsavedHistory) -> Iterator[tuple[bytes | memoryview, int]]:
     """At least one, each with the last revision in it."""
     pending = [unsaved.changes[at : at + PART_CHANGES] for at in range(0, len(unsaved.changes), PART_CHANGES)][::-1]
     while pending:
@@ -246,9 +246,9 @@ def _packed(values: list[object]) -> memoryview:
     return memoryview(msgpack.packb(values))[len(msgpack.Packer().pack_array_header(len(values))) :]
 
 
-def _unpacked(since: int, data: bytes) -> Saved:
+def _unpacked(since: int, data: bytes) -> SavedHistory:
     unpacker = msgpack.Unpacker(max_buffer_size=READ_BYTES_MAX, max_array_len=0, max_map_len=0)
-    unpacker.feed(memoryview(data)[HEAD.size :])
+    unpacker.feed(memoryview(data)[HEADER.size :])
     triples = [*zip(unpacker, unpacker, unpacker, strict=True)]
-    jumps = [Jump(start, end) for start, _, end in filterfalse(KEY, triples) if type(end) is int]
-    return Saved(since, [*filter(KEY, triples)], jumps)
+    jumps = [RevisionJump(start, end) for start, _, end in filterfalse(KEY, triples) if type(end) is int]
+    return SavedHistory(since, [*filter(KEY, triples)], jumps)

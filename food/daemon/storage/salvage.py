@@ -18,7 +18,7 @@ from food.core.replica_state import LOST_REVISIONS, LogTooNew
 from food.core.restore_guard import is_grant_outstanding
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
-from food.core.state.rows import Draft, Numbers, Row
+from food.core.state.rows import Row, StateBuilder, StateMetadata
 from food.daemon.storage.database import Database, verify
 from food.daemon.storage.errors import StoreBroken, classify
 from food.daemon.storage.segments import Segments
@@ -155,7 +155,7 @@ class Salvage(Store):
         if found not in FORMATS_READ:
             raise StoreBroken(f"{self.path} has format {found}: install the food that wrote it")
         self._check_pages()
-        draft = Draft()
+        draft = StateBuilder()
         stored = Segments(self._db).newest_first() if found >= FORMAT else self._db.rows("SELECT * FROM state")
         for key, value, *numbers in stored:
             row = None if value is None else Row.of(key, value, *numbers)
@@ -169,7 +169,7 @@ class Salvage(Store):
             verify(number, data, checksum, f"session or lease {number}")
             draft.records[number] = data
         applied, revision, state_hash, *newer = self._get("state")
-        self._state.restore(applied, Numbers(revision, int(state_hash, 16), *newer), draft)
+        self._state.restore(applied, StateMetadata(revision, int(state_hash, 16), *newer), draft)
         self._state.use(self.rows)
         _require_version(self._state.log_version)
 
@@ -206,7 +206,7 @@ class Salvage(Store):
     def _on_members(self, members: MemberList, applies: bool) -> None:
         if applies and self._members and members.cluster != self._members.cluster:
             self._state.revision += LOST_REVISIONS
-        self._state.number_sessions_for(members.cluster)
+        self._state.set_session_base(members.cluster)
         self._members = members
 
 

@@ -15,7 +15,7 @@ from typing import Any
 import msgpack
 
 from food.core.state.machine import Changes
-from food.core.state.rows import Draft, stored_rows
+from food.core.state.rows import StateBuilder, stored_rows
 from food.daemon.storage.database import Database, checksum, verify
 
 SEGMENT_ROWS_MAX = 1_000
@@ -42,9 +42,9 @@ class Segments:
         self.stored_bytes = 0
         self._current_bytes = 0  # what the state itself took at the last flush
 
-    def recover(self) -> Draft:
+    def recover(self) -> StateBuilder:
         """The newest row of each key. Raises ValueError if a segment is damaged."""
-        draft, deleted = Draft(), set[bytes]()
+        draft, deleted = StateBuilder(), set[bytes]()
         self.stored_bytes = 0
         for number, data, stored in self._db.rows(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC"):
             self._last = max(self._last, number)

@@ -7,7 +7,7 @@ a restart is discarded, because the donor begins anew.
 
 from __future__ import annotations
 
-from food.core.snapshot import Piece, Snapshot
+from food.core.snapshot import SnapshotHeader, StagedChunk
 from food.daemon.storage.database import Database
 from food.daemon.storage.segments import Segments
 
@@ -27,7 +27,7 @@ class Staging:
         self._records = self._keys = 0
         self._discarded: list[str] = []
 
-    def add(self, piece: Piece) -> None:
+    def add(self, piece: StagedChunk) -> None:
         if piece.number == 0:
             self._begin()
         self._segments.append(piece.rows)
@@ -42,7 +42,7 @@ class Staging:
         self._segments = Segments(self._db, "staged_segments")
         self._records = self._keys = 0
 
-    def install(self, snapshot: Snapshot) -> Segments:
+    def install(self, snapshot: SnapshotHeader) -> Segments:
         """Puts the staged tables in place of the state's, and returns the new segments."""
         staged, announced = (self._records, self._keys), (snapshot.records, snapshot.keys)
         assert staged == announced, f"staged {staged} (sessions and leases, keys), announced {announced}"
@@ -74,7 +74,7 @@ class Staging:
         self._db.execute(f"ALTER TABLE {table} RENAME TO {DISCARDED}{number}")
         self._discarded.append(f"{DISCARDED}{number}")
 
-    def delete_some(self) -> None:
+    def cleanup_step(self) -> None:
         """Deletes a part of the first former table, or drops it once it is empty."""
         if not self._discarded:
             return

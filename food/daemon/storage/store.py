@@ -25,11 +25,11 @@ from food.core.messages import MEMBERS, NO_EPOCH, START, VERSION, Entry, Epoch, 
 from food.core.promotions import Promotion
 from food.core.ready import Save
 from food.core.replica_state import Recovered
-from food.core.snapshot import Snapshot
+from food.core.snapshot import SnapshotHeader
 from food.core.state import growth
-from food.core.state.commands import LOG_VERSION, ON_DEMAND
+from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION
 from food.core.state.machine import IMPORT, Changes, State
-from food.core.state.rows import Numbers
+from food.core.state.rows import StateMetadata
 from food.daemon.latency import Latency
 from food.daemon.net.wire import pack_runs, unpack_runs
 from food.daemon.storage import defragmenter, first_format
@@ -38,7 +38,7 @@ from food.daemon.storage.errors import StoreBroken, StoreCorrupt, classify, desc
 from food.daemon.storage.history_files import HistoryFiles
 from food.daemon.storage.segments import Segments
 from food.daemon.storage.staging import SEGMENTS, SESSIONS, Staging
-from food.shared.blake2b_check import hash_refusal
+from food.shared.blake2b_check import blake2b_error
 
 FORMAT = 3
 # Format 1 has no commit index in the log's rows; 1 and 2 have a table with a row for each key instead of segments.
@@ -94,28 +94,28 @@ class Store:
         feed_watchdog: Callable[[], None] = lambda: None,
         budget: MemoryBudget = LARGE,
         *,
-        lean: bool = False,
+        low_memory: bool = False,
     ):
         """`feed_watchdog` is called now and then during a long save. Raises StoreBroken, StoreCorrupt.
 
-        `lean`: memory may be short, so neither the history nor the entries that the state has already are loaded.
+        `low_memory`: memory may be short, so neither the history nor the entries that the state has already are loaded.
         """
-        if refusal := hash_refusal():
+        if refusal := blake2b_error():
             raise StoreBroken(refusal)
         self.path = directory / "food.db"
         self.budget = budget  # the daemon replaces it at a reload
-        self.lean = lean
+        self.low_memory = low_memory
         self.written_bytes = 0  # of log entries, by this process
         self.saves = Latency()
         self.defragmenting = 0  # 0, or how many flushes must come before it may end, and one more
-        self.not_defragmented = ""  # why the last time failed
+        self.defragment_error = ""  # why the last time failed
         self._flushed_bytes = 0  # how much of that the state's tables contain
         self._format = FORMAT
         self.recovered = self._open(node)
         self.history = HistoryFiles(directory, self.recovered.member.store)
         self.recovered.state.recent.resize(self.budget.history)
         # An import has no history. Files from before it may have outlived a snapshot, and would not fit its rows.
-        self.history.recover(self.recovered.state, load=not lean and not self.recovered.state.importing)
+        self.history.recover(self.recovered.state, load=not low_memory and not self.recovered.state.importing)
         # Not while it opens: the guardian takes the first heartbeat for the end of the start.
         self._db.feed_watchdog = feed_watchdog
 
@@ -128,7 +128,7 @@ class Store:
             pass  # leave the handler first: the exception's frames hold cursors, and those hold SQLite's lock
         # SQLite also reports corruption when a read fails (SQLITE_IOERR_CORRUPTFS). Then the data may be whole, and a
         # storage network can fail on every node at once. So only data that could be read, twice, counts as corrupt.
-        self._db.read_through()
+        self._db.check_readable()
         return self._try_to_open(node)
 
     def _try_to_open(self, node: str) -> Recovered:
@@ -141,7 +141,7 @@ class Store:
             self._db.execute("COMMIT")
             # SQLite syncs the directory for a new write-ahead log, but ignores a failure.
             _sync_directory(self.path.parent)
-            self._db.note_files()
+            self._db.record_file_identities()
             return recovered
         except Exception as error:
             self._db.close()
@@ -193,7 +193,7 @@ class Store:
         self._check_pages()
         promise = Epoch(*self._get("promise"))
         state = self._recover_state()
-        self.budget = self.budget.beside(growth.size(state))
+        self.budget = self.budget.for_state_size(growth.size(state))
         log, commit = self._recover_log(state.applied)
         base, applied = log.base.index, state.applied
         if not base <= applied <= commit <= log.last.index or promise.number < log.last.epoch.number:
@@ -214,7 +214,7 @@ class Store:
     def _recover_log(self, applied: int) -> tuple[Log, int]:
         """The log and the commit index. Of the entries up to `applied`, only as many stay as the memory has room for:
         a food with more of it may have written them."""
-        kept_bytes = 0 if self.lean else self.budget.kept_log
+        kept_bytes = 0 if self.low_memory else self.budget.kept_log
         (base_epoch, base_index), packed = self._get("base")
         base_members = unpack_members(packed) if packed else None
         log = Log(Position(Epoch(*base_epoch), base_index), base_members)
@@ -225,7 +225,7 @@ class Store:
             commit = max(commit, known)
             self._note_formats(entries)
             log.append(entry for entry in entries if entry.index > base_index)
-            if (upto := min(applied, log.fits_after(kept_bytes, log.last.index))) > log.base.index:
+            if (upto := min(applied, log.compaction_index(kept_bytes, log.last.index))) > log.base.index:
                 log.compact(upto)
         return log, commit
 
@@ -248,7 +248,7 @@ class Store:
                     self._note_members_format(unpack_members(entry.data))
 
     def _note_version(self, version: int) -> None:
-        self._raise_format(FORMAT_USERS if version >= ON_DEMAND else FORMAT_LOG_VERSION)
+        self._raise_format(FORMAT_USERS if version >= ON_DEMAND_VERSION else FORMAT_LOG_VERSION)
 
     def _note_members_format(self, members: MemberList) -> None:
         if members.away or members.replaces:
@@ -269,7 +269,7 @@ class Store:
         for number, data, stored in self._db.rows("SELECT id, data, sum FROM sessions"):
             verify(number, data, stored, _record_name(number))
             draft.records[number] = data
-        state.restore(applied, Numbers(revision, int(state_hash, 16), *newer), draft)
+        state.restore(applied, StateMetadata(revision, int(state_hash, 16), *newer), draft)
         return state
 
     def load_state(self, feed_watchdog: Callable[[], None]) -> State:
@@ -293,7 +293,7 @@ class Store:
             self.history.save(save.history, self.budget.history)
             self._db.feed_watchdog()
         try:
-            if self.history.complaint:  # if the directory was moved, its state must not pass its history's last mark
+            if self.history.warning:  # if the directory was moved, its state must not pass its history's last mark
                 self._db.check_files()
             self._db.execute("BEGIN IMMEDIATE")
             self._write(save)
@@ -316,7 +316,7 @@ class Store:
             self._append(row, save.commit)
         if save.promise:
             self._put("promise", save.promise)
-        for store, seen in save.remembers.items():
+        for store, seen in save.known_starts.items():
             self._put(SEEN + store, seen)
         if save.promotions:
             self._put(PROMOTIONS, save.promotions)
@@ -329,7 +329,7 @@ class Store:
             self._put_base(position, members)
         if save.changes or not save.entries:  # else the log's row has the commit index, which saves writing a page
             self._put("commit", save.commit)
-        self._staging.delete_some()
+        self._staging.cleanup_step()
 
     def _append(self, entries: list[Entry], commit: int) -> None:
         self._note_formats(entries)
@@ -358,14 +358,14 @@ class Store:
         self._flushed_bytes = self.written_bytes
         self._put_state(changes.applied, changes.numbers)
 
-    def _install(self, snapshot: Snapshot) -> None:
+    def _install(self, snapshot: SnapshotHeader) -> None:
         """The staged snapshot becomes the state; the log begins after it."""
         self._db.execute("DELETE FROM log")
         self._segments = self._staging.install(snapshot)
         self._put_state(snapshot.at.index, snapshot.numbers)
         self._put_base(snapshot.at, snapshot.members)
 
-    def _put_state(self, applied: int, numbers: Numbers) -> None:
+    def _put_state(self, applied: int, numbers: StateMetadata) -> None:
         revision, state_hash, *newer = numbers
         if numbers.log_version > 1:
             self._note_version(numbers.log_version)
@@ -391,7 +391,7 @@ class Store:
     def checkpoint_if_due(self) -> None:
         """To be called after a turn's saves, when nobody waits for the disk. Raises StoreBroken."""
         self._db.checkpoint_if_due()
-        self.history.remove_some()
+        self.history.prune_step()
 
     @property
     def sweep_due(self) -> bool:
@@ -400,15 +400,15 @@ class Store:
 
     def begin_defragmenting(self) -> None:
         """The first flush tells the segments what is current, and the second shortens the log."""
-        self.defragmenting, self.not_defragmented = 3, ""
+        self.defragmenting, self.defragment_error = 3, ""
 
-    def defragment_some(self) -> None:
+    def defragment_step(self) -> None:
         """Raises StoreBroken."""
         if not self.sweep_due:
             try:
-                self.defragmenting = int(not defragmenter.free_some(self._db, self.measure_space().disk_bytes))
-            except defragmenter.Unfit as why:
-                self.defragmenting, self.not_defragmented = 0, str(why)
+                self.defragmenting = int(not defragmenter.vacuum_step(self._db, self.measure_space().disk_bytes))
+            except defragmenter.CannotDefragment as why:
+                self.defragmenting, self.defragment_error = 0, str(why)
 
     def measure_space(self) -> Space:
         """What is left once the write-ahead log is checkpointed and the state's tables have caught up with the log.
@@ -441,7 +441,7 @@ class _Sample(Store):
     """A small store in memory, which no disk can have damaged. If that cannot be read, the fault is the machine's."""
 
     def __init__(self) -> None:
-        self.path, self._format, self.budget, self.lean = Path("sample"), FORMAT, LARGE, False
+        self.path, self._format, self.budget, self.low_memory = Path("sample"), FORMAT, LARGE, False
         self.written_bytes = self._flushed_bytes = self.defragmenting = 0
         self._db = Database(self.path)
         self._segments, self._staging = Segments(self._db), Staging(self._db)
@@ -467,7 +467,7 @@ def _require_sound_machine(directory: Path) -> None:
     """Raises StoreBroken if this machine would find fault with any store. Its libraries fail with the same exceptions
     as damaged data does, and they fail on all nodes alike."""
     untouched = f"the store in {directory} was left as it is"
-    if refusal := hash_refusal():
+    if refusal := blake2b_error():
         raise StoreBroken(f"{refusal}; {untouched}")
     try:
         _Sample().write_and_read()
@@ -504,7 +504,7 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
     return target
 
 
-def last_set_aside(directory: Path) -> Path | None:
+def latest_quarantined(directory: Path) -> Path | None:
     """The newest of the stores that were set aside, of those that may hold data."""
     places = (place for place in directory.glob(f"{SET_ASIDE}*") if not os.path.exists(place / WAS_EMPTY))
     return max(places, default=None)

@@ -1,5 +1,5 @@
 """`foodctl backup`, `check-backup` and `restore`. Begin with commands.py.
 
-food's own files (file.py) are written by save.py and series.py, and restored by restore*.py. etcd_*.py do the same
-for snapshots of etcd. alarm.py, directory.py and unit_settings.py support the scheduled backups of series.py.
+food's own files (file.py) are written by save.py and rotation.py, and restored by restore*.py. etcd_*.py do the same
+for snapshots of etcd. alarm.py, directory.py and unit_settings.py support the scheduled backups of rotation.py.
 """

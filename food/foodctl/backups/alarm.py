@@ -12,13 +12,13 @@ import os
 import time
 from pathlib import Path
 
-from food.client.endpoints import PLACE_NOTE, RUN_DIR, USUAL_NAME, dev_run_dir, listens
+from food.client.endpoints import DEFAULT_RESOURCE, RUN_DIR, STORE_LOCATION_FILE, dev_run_dir, is_listening
 from food.foodctl.endpoints import PACEMAKER_CIB
 from food.foodctl.messages import warn
 from food.foodctl.parameters import read_clones
-from food.shared.backup_note import BACKUP_NOTE, read_backup_note, write_backup_note
-from food.shared.text_file import Unreadable
-from food.shared.x509 import day
+from food.shared.backup_status import BACKUP_STATUS_FILE, read_backup_status, write_backup_status
+from food.shared.text_file import UnreadableFile
+from food.shared.x509 import format_date
 
 BACKUP_S_MAX = 3_600  # a run that has not ended by then counts as failed: it may have been killed
 
@@ -26,11 +26,11 @@ BACKUP_S_MAX = 3_600  # a run that has not ended by then counts as failed: it ma
 def local_clones() -> list[str]:
     """Return the names of the clones that run on this node or are configured for it."""
     sockets = [path for root in (RUN_DIR, dev_run_dir()) for path in glob.glob(f"{glob.escape(root)}/*/client.sock")]
-    running = {Path(path).parent.name for path in sockets if listens(path)}
+    running = {Path(path).parent.name for path in sockets if is_listening(path)}
     try:
         configured = set(read_clones(PACEMAKER_CIB))
-    except Unreadable:
-        configured = {Path(path).stem for path in glob.glob(PLACE_NOTE.format("*"))}
+    except UnreadableFile:
+        configured = {Path(path).stem for path in glob.glob(STORE_LOCATION_FILE.format("*"))}
     return sorted(running | configured)
 
 
@@ -43,7 +43,7 @@ def _clone_to_back_up(options: argparse.Namespace, clones: list[str]) -> str | N
         return endpoint.parent.name
     if len(clones) > 1:
         return None
-    return clones[0] if clones else USUAL_NAME
+    return clones[0] if clones else DEFAULT_RESOURCE
 
 
 class Alarm:
@@ -58,16 +58,19 @@ class Alarm:
     def begin(self) -> None:
         """Arm the alarm for the case that this run is killed or hangs."""
         if self.clone:
-            deadline_s, before = time.time() + BACKUP_S_MAX, read_backup_note(BACKUP_NOTE.format(self.clone))
+            deadline_s, before = time.time() + BACKUP_S_MAX, read_backup_status(BACKUP_STATUS_FILE.format(self.clone))
             if not before or before[1] > deadline_s:
-                text = f"of {day(time.time())} has not ended: see journalctl -u {self._unit}"
+                text = f"of {format_date(time.time())} has not ended: see journalctl -u {self._unit}"
                 self._write(self.clone, text, deadline_s)
 
     def succeed(self, overdue_h: int) -> None:
         """Clear the alarm until the next backup is overdue."""
         if self.clone:
             remedy = f"see systemctl status {self._unit}.timer; if none is wanted any more, remove"
-            text = f"is overdue, the last is of {day(time.time())}: {remedy} {BACKUP_NOTE.format(self.clone)}"
+            text = (
+                f"is overdue, the last is of {format_date(time.time())}: {remedy} "
+                f"{BACKUP_STATUS_FILE.format(self.clone)}"
+            )
             self._write(self.clone, text, time.time() + 3600 * overdue_h)
         if self._is_enabled and self._is_misaddressed():
             warn(f"foodctl check will not report on this schedule: {self._address_problem()}")
@@ -76,7 +79,9 @@ class Alarm:
         """Raise the alarm now. `problem` continues the words "scheduled backup"."""
         if self._is_misaddressed():
             for clone in self._clones:
-                text = f"failed: {self._address_problem()}, then remove {BACKUP_NOTE.format(clone)}. It {problem}"
+                text = (
+                    f"failed: {self._address_problem()}, then remove {BACKUP_STATUS_FILE.format(clone)}. It {problem}"
+                )
                 self._write(clone, text, 0)
         if self.clone:
             self._write(self.clone, f"{problem}; then run systemctl start {self._unit}", 0)
@@ -90,8 +95,8 @@ class Alarm:
 
     def _write(self, clone: str, text: str, from_s: float) -> None:
         if self._is_enabled and "/" not in clone:
-            path = BACKUP_NOTE.format(clone)
+            path = BACKUP_STATUS_FILE.format(clone)
             try:
-                write_backup_note(path, text, from_s)
+                write_backup_status(path, text, from_s)
             except OSError as error:  # that must not cost the backup
                 warn(f"{path} cannot be written, so foodctl check will not tell of backups: {error.strerror}")

@@ -10,21 +10,21 @@ from typing import IO
 
 from food.client.keys import TIMEOUT_S
 from food.foodctl.backups import restore, restore_steps
-from food.foodctl.backups.file import About, Pair, Reader
+from food.foodctl.backups.file import BackupHeader, Pair, Reader
 from food.foodctl.backups.restore_grant import is_root_on_node
-from food.foodctl.backups.save import check, checked, opened, save, stream
+from food.foodctl.backups.save import check, open_input, save, stream, verified_backup
 from food.foodctl.client_pool import ClientPool
-from food.foodctl.endpoints import whom_to_ask
-from food.foodctl.interface import STANDARD_STREAM, client_of, say, typed
+from food.foodctl.endpoints import resolve_endpoints
+from food.foodctl.interface import STANDARD_STREAM, argument_bytes, make_client, print_result
 from food.foodctl.messages import warn
-from food.shared.plurals import counted
+from food.shared.plurals import pluralize
 
 
 def do_backup(options: argparse.Namespace) -> int:
     if options.keep:
-        from food.foodctl.backups.series import do_series  # other commands need not load it
+        from food.foodctl.backups.rotation import do_rotating_backup  # other commands need not load it
 
-        return do_series(options)
+        return do_rotating_backup(options)
     if options.overdue_h:
         raise ValueError("--overdue-h is for a series of backups: add --keep N")
     if options.format == "etcd":
@@ -33,12 +33,12 @@ def do_backup(options: argparse.Namespace) -> int:
         return do_etcd_backup(options)
     if options.file == STANDARD_STREAM:
         options.output = "text"  # so that an error goes to standard error, and not into the backup
-        with client_of(options) as client:
+        with make_client(options) as client:
             warn(_summary(stream(client, warn, options.stale, not options.no_users)))
         return 0
-    with client_of(options) as client:
+    with make_client(options) as client:
         about = save(client, options.file, warn, options.stale, not options.no_users)
-    say(options, _summary(about), about._asdict())
+    print_result(options, _summary(about), about._asdict())
     return 0
 
 
@@ -48,26 +48,28 @@ def do_check_backup(options: argparse.Namespace) -> int:
         file_kind,  # other commands need not load their modules
     )
 
-    without, left_out = tuple(map(typed, options.without)), 0
+    without, left_out = tuple(map(argument_bytes, options.without)), 0
 
     def count_left_out(piece: list[Pair]) -> None:
         nonlocal left_out
         left_out += sum(key.startswith(without) for key, _ in piece)
 
-    with opened(options.file) as (file, name):
-        file, is_etcd = file_kind.sniffed(file)
+    with open_input(options.file) as (file, name):
+        file, is_etcd = file_kind.detect_format(file)
         if is_etcd:
             return etcd_import.check(options, file, name)
         about = check(file, name, look=count_left_out if without else None)
     if without:
-        say(options, f"{_summary(about)}; {left_out:,} would be left out", about._asdict() | {"left_out": left_out})
+        print_result(
+            options, f"{_summary(about)}; {left_out:,} would be left out", about._asdict() | {"left_out": left_out}
+        )
     else:
-        say(options, _summary(about), about._asdict())
+        print_result(options, _summary(about), about._asdict())
     return 0
 
 
-def _summary(about: About) -> str:
-    return f"{counted(about.keys, 'key')} at revision {about.revision}, saved {about.made}"
+def _summary(about: BackupHeader) -> str:
+    return f"{pluralize(about.keys, 'key')} at revision {about.revision}, saved {about.made}"
 
 
 def do_restore(options: argparse.Namespace) -> int:
@@ -79,18 +81,18 @@ def do_restore(options: argparse.Namespace) -> int:
     if options.give_up:
         if options.file is not None:  # it would look as if that file had been restored
             raise ValueError(f"--give-up takes no file: give the import up first, then restore {options.file}")
-        return etcd_import.give_up(options)
+        return etcd_import.abort_import(options)
     if options.file is None:
         raise ValueError("restore needs a file, or - for standard input")
-    with opened(options.file) as (file, name):
-        file, is_etcd = file_kind.sniffed(file)
+    with open_input(options.file) as (file, name):
+        file, is_etcd = file_kind.detect_format(file)
         if is_etcd:
             return etcd_import.restore(options, file, name)
         return _restore(options, file, name)
 
 
 def _restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
-    without, size = tuple(map(typed, options.without)), 0
+    without, size = tuple(map(argument_bytes, options.without)), 0
 
     def wanted(piece: list[Pair]) -> list[Pair]:
         return [pair for pair in piece if not pair[0].startswith(without)] if without else piece
@@ -99,24 +101,24 @@ def _restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         nonlocal size
         size += restore_steps.size_of(wanted(piece))
 
-    with checked(file, name, measure) as read, client_of(options) as client:
+    with verified_backup(file, name, measure) as read, make_client(options) as client:
 
         def pieces() -> Iterator[list[Pair]]:
-            return map(wanted, read().pieces())
+            return map(wanted, read().chunks())
 
         reader = read()
-        endpoints, key_file = whom_to_ask(options.endpoints, options.id, options.key_file)
+        endpoints, key_file = resolve_endpoints(options.endpoints, options.id, options.key_file)
         is_root = partial(is_root_on_node, endpoints, key_file, options.id)
         how = restore_steps.Options(options.missing, options.no_users, options.above, is_root)
-        with restore_steps.restoring(client, reader.about, reader.users, size, pieces, how) as with_users:
+        with restore_steps.restoring(client, reader.header, reader.users, size, pieces, how) as with_users:
             done = _write_keys(options, endpoints, key_file, read())
-    text = f"{counted(done.written, 'key')} written" + (f", {done.present:,} already existed" if done.present else "")
+    text = f"{pluralize(done.written, 'key')} written" + (f", {done.present:,} already existed" if done.present else "")
     fields = {"written": done.written, "present": done.present}
     if with_users:
         text, fields = f"{text}, and the users and roles", fields | {"users": True}
     if options.without:
-        text, fields = f"{text}, {done.left_out:,} left out", fields | {"left_out": done.left_out}
-    say(options, text, fields)
+        text, fields = f"{text}, {done.skipped:,} left out", fields | {"left_out": done.skipped}
+    print_result(options, text, fields)
     return 0
 
 
@@ -124,6 +126,6 @@ def _write_keys(
     options: argparse.Namespace, endpoints: list[str], key_file: str | None, reader: Reader
 ) -> restore.Restore:
     with closing(ClientPool(endpoints, restore.CLIENTS + 1, key_file=key_file, node_id=options.id)) as pool:
-        writing = restore.Restore(pool, reader, options.timeout or TIMEOUT_S, [*map(typed, options.without)])
+        writing = restore.Restore(pool, reader, options.timeout or TIMEOUT_S, [*map(argument_bytes, options.without)])
         writing.run()
     return writing

@@ -10,13 +10,13 @@ from typing import NamedTuple
 
 from food.client.errors import ProtocolError
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
-from food.client.text import show
-from food.client.users import KINDS, NO_USERS, ROOT, SHARED, TO_END, Permission, User, Users, users_of
+from food.client.text import display_text
+from food.client.users import KINDS, NO_USERS, ROOT, SHARED, TO_END, Permission, User, Users, parse_users
 from food.etcd_snapshot import auth, reader
 from food.etcd_snapshot.records import Row
 from food.foodctl.backups.restore_plan import KEY_BYTES, LEASE_BYTES
 from food.shared import passwords
-from food.shared.codec import BadFrame, pack, unpack
+from food.shared.codec import InvalidFrame, pack, unpack
 from food.shared.credentials import NAME_BYTES_MAX
 
 # The daemons' limits. tests/unit/foodctl/backups/test_etcd_import.py compares.
@@ -31,20 +31,20 @@ LEAVE_OUT = "delete it in etcd, or leave it out with --without"
 NO_USERS_INSTEAD = "change that in etcd, or use --no-users"
 
 
-class Obstacle(NamedTuple):
+class ImportBlocker(NamedTuple):
     text: str
     key: bytes | None = None  # whole, where the text has only its beginning
 
 
 class Contents:
-    """The snapshot can be restored if there are no `obstacles`."""
+    """The snapshot can be restored if there are no `blockers`."""
 
     def __init__(self, snapshot: reader.Snapshot, without: Sequence[bytes], with_users: bool, need_hash: bool):
         """`without`: prefixes of keys that are left out."""
         self.snapshot = snapshot
         self._without = tuple(sorted({*without}))
         self.name = sha256(pack([snapshot.digest, self._without])).hexdigest()  # equal if the same keys are imported
-        self.obstacles: list[Obstacle] = []
+        self.blockers: list[ImportBlocker] = []
         self.keys = self.bytes = 0
         if need_hash and not snapshot.has_hash:
             self._note(
@@ -58,7 +58,7 @@ class Contents:
         self.users = (self._own_users() or self._users()) if with_users else NO_USERS
 
     @property
-    def left_out(self) -> int:
+    def skipped(self) -> int:
         return self.snapshot.keys - self.keys
 
     @property
@@ -67,11 +67,11 @@ class Contents:
         return self.bytes + KEY_BYTES * self.keys + LEASE_BYTES * len(self.leases)
 
     def rows(self) -> Iterator[Row]:
-        """Raises BadSnapshot."""
+        """Raises InvalidSnapshot."""
         return (row for row in self.snapshot.rows() if not row[0].startswith(self._without))
 
     def _note(self, text: str, key: bytes | None = None) -> None:
-        self.obstacles.append(Obstacle(text, key))
+        self.blockers.append(ImportBlocker(text, key))
 
     def _measure_keys(self) -> None:
         leased = Counter[int]()
@@ -89,7 +89,7 @@ class Contents:
                 self._refuse_key(key, f"is beyond the {LEASE_KEYS_MAX:,} keys that its lease {lease} may have")
 
     def _refuse_key(self, key: bytes, why: str) -> None:
-        self._note(f"the key {show(key)} {why}: {LEAVE_OUT}", key)
+        self._note(f"the key {display_text(key)} {why}: {LEAVE_OUT}", key)
 
     def _leases(self) -> list[tuple[int, int]]:
         """Numbers, and times to live in ms. etcd, too, gives a lease its least time if it was stored with less."""
@@ -107,8 +107,8 @@ class Contents:
     def _own_users(self) -> Users | None:
         """Those that food has saved, with all passwords and keys. etcd keeps them, even if its own are changed."""
         snapshot = self.snapshot
-        with suppress(BadFrame, ProtocolError):
-            found = users_of(unpack(snapshot.table, TABLE_BYTES_MAX))
+        with suppress(InvalidFrame, ProtocolError):
+            found = parse_users(unpack(snapshot.table, TABLE_BYTES_MAX))
             if auth.for_etcd(found.for_loading()) == (snapshot.auth_enabled, snapshot.users, snapshot.roles):
                 return found
         return None
@@ -122,7 +122,7 @@ class Contents:
             if name == SHARED.encode():
                 self._note(f"the user {SHARED} is built into food: {NO_USERS_INSTEAD}")
             if user.password and not passwords.is_bcrypt(user.password):
-                text = f"the password of the user {show(name)} is not hashed by bcrypt"
+                text = f"the password of the user {display_text(name)} is not hashed by bcrypt"
                 self._note(f"{text} with a cost of at most {passwords.BCRYPT_COST_MAX}: {NO_USERS_INSTEAD}")
             # A role that does not exist allows nothing.
             held = {role.decode(errors="replace") for role in user.roles if role in snapshot.roles or role == b"root"}
@@ -140,7 +140,8 @@ class Contents:
         text = name.decode(errors="replace")
         if text.encode() != name or not 0 < len(name) <= NAME_BYTES_MAX:
             self._note(
-                f"the {what} {show(name)} needs a name of 1 to {NAME_BYTES_MAX} bytes in UTF-8: {NO_USERS_INSTEAD}"
+                f"the {what} {display_text(name)} needs a name of 1 to {NAME_BYTES_MAX} bytes in UTF-8: "
+                f"{NO_USERS_INSTEAD}"
             )
         return text
 
@@ -149,7 +150,7 @@ class Contents:
         kinds: dict[tuple[bytes, bytes], int] = {}
         for kind, key, end in given:
             if max(len(key), len(end)) > KEY_BYTES_MAX + 1:
-                text = f"the role {show(role)} has a permission for {show(key)}, whose bounds exceed"
+                text = f"the role {display_text(role)} has a permission for {display_text(key)}, whose bounds exceed"
                 self._note(f"{text} {KEY_BYTES_MAX + 1:,} bytes: {NO_USERS_INSTEAD}")
             elif (key or end) and (end in (b"", TO_END) or (key or b"\0") < end):
                 keys = key or b"\0", end

@@ -23,17 +23,17 @@ from food.etcd_snapshot.records import Row
 from food.foodctl.backups import restore_plan as plan
 from food.foodctl.backups import restore_steps
 from food.foodctl.backups.etcd_contents import Contents
-from food.foodctl.backups.file import named
+from food.foodctl.backups.file import json_field
 from food.foodctl.disk_space import guarded_temporary_file
-from food.foodctl.interface import REFUSED, client_of, say, typed
+from food.foodctl.interface import REFUSED, argument_bytes, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.progress import MIB, Progress
-from food.shared.blake2b_check import hash_refusal
+from food.shared.blake2b_check import blake2b_error
 from food.shared.codec import pack
-from food.shared.plurals import counted
+from food.shared.plurals import pluralize
 from food.shared.restore_leases import RESTORE_LEASES
 
-PIECE_BYTES, PIECE_ITEMS = 256 * 1024, 4_000  # a piece ends with the row that reaches either
+CHUNK_BYTES, CHUNK_ITEMS = 256 * 1024, 4_000  # a piece ends with the row that reaches either
 ROW_BYTES = 40  # of a packed row, besides its key and value
 OBSTACLES_SHOWN = 20  # by `restore`
 
@@ -58,7 +58,7 @@ SHARED_IS_ROOT = (
 @contextmanager
 def _contents(options: argparse.Namespace, file: IO[bytes], name: str) -> Iterator[tuple[Contents, float]]:
     """Checks the whole file. Also gives when it was made, as far as that is known."""
-    if refusal := hash_refusal():
+    if refusal := blake2b_error():
         raise Unavailable(refusal)
     with ExitStack() as stack:
         if not (file.seekable() and stat.S_ISREG(os.fstat(file.fileno()).st_mode)):
@@ -67,12 +67,14 @@ def _contents(options: argparse.Namespace, file: IO[bytes], name: str) -> Iterat
         try:
             with Progress("checked", status.st_size, "bytes") as progress:
                 snapshot = reader.read(file, name, False, lambda done, _: progress.add(done - progress.done))
-            contents = Contents(snapshot, [*map(typed, options.without)], not options.no_users, not options.no_hash)
-        except reader.BadSnapshot as error:
+            contents = Contents(
+                snapshot, [*map(argument_bytes, options.without)], not options.no_users, not options.no_hash
+            )
+        except reader.InvalidSnapshot as error:
             raise Refused(str(error)) from None
         except MemoryError:
             raise Unavailable(f"out of memory: {name} was not checked: free memory, and try again") from None
-        yield contents, status.st_mtime if snapshot.made_s is None else snapshot.made_s
+        yield contents, status.st_mtime if snapshot.created_s is None else snapshot.created_s
 
 
 def _copied(pipe: IO[bytes], name: str, copy: IO[bytes]) -> IO[bytes]:
@@ -89,12 +91,12 @@ def _copied(pipe: IO[bytes], name: str, copy: IO[bytes]) -> IO[bytes]:
 
 def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
     with _contents(options, file, name) as (contents, _):
-        snapshot, obstacles = contents.snapshot, contents.obstacles
-    users = f"{counted(len(snapshot.users), 'user')} and {counted(len(snapshot.roles), 'role')}"
+        snapshot, obstacles = contents.snapshot, contents.blockers
+    users = f"{pluralize(len(snapshot.users), 'user')} and {pluralize(len(snapshot.roles), 'role')}"
     lines = [
-        f"a snapshot of etcd: {counted(snapshot.keys, 'key')} at revision {snapshot.revision},"
-        f" {counted(len(snapshot.leases), 'lease')}, {users}; users are {'on' if snapshot.auth_enabled else 'off'}",
-        *([f"{counted(contents.left_out, 'key')} would be left out"] if options.without else []),
+        f"a snapshot of etcd: {pluralize(snapshot.keys, 'key')} at revision {snapshot.revision},"
+        f" {pluralize(len(snapshot.leases), 'lease')}, {users}; users are {'on' if snapshot.auth_enabled else 'off'}",
+        *([f"{pluralize(contents.skipped, 'key')} would be left out"] if options.without else []),
         f"it needs {contents.size / MIB:,.1f} MiB of the quota",
         *(["food cannot restore it:"] if obstacles else []),
         *(f"  {obstacle.text}" for obstacle in obstacles),
@@ -107,13 +109,13 @@ def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         "users": len(snapshot.users),
         "roles": len(snapshot.roles),
         "users_on": snapshot.auth_enabled,
-        "left_out": contents.left_out,
+        "left_out": contents.skipped,
         "size": contents.size,
-        "obstacles": [{"text": text, **(named("key", key) if key else {})} for text, key in obstacles],
+        "obstacles": [{"text": text, **(json_field("key", key) if key else {})} for text, key in obstacles],
     }
     if obstacles:
         fields |= {"error": f"food cannot restore {name}: {obstacles[0].text}", "code": REFUSED}
-    say(options, lines, fields)
+    print_result(options, lines, fields)
     return REFUSED if obstacles else 0
 
 
@@ -125,21 +127,21 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         raise ValueError(f"{name} is a snapshot of etcd, which only an empty cluster takes: leave out --missing")
     with _contents(options, file, name) as (contents, made_s):
         _require_fit(contents, name)
-        with client_of(options) as client:
+        with make_client(options) as client:
             present = client.users()
             loads = plan.loads_users(contents.users, present, in_use=False)
             _remove_lone_mark(client, contents)
-            saved = plan.Saved(contents.snapshot.revision, made_s)
+            saved = plan.BackupOrigin(contents.snapshot.revision, made_s)
             had = _import(client, contents, plan.first_revision(saved, time.time(), options.above), loads)
     users = contents.users if loads else present
     has_users = not contents.users.empty and users == contents.users
-    text = f"{counted(contents.keys, 'key')} and {counted(len(contents.leases), 'lease')} imported"
+    text = f"{pluralize(contents.keys, 'key')} and {pluralize(len(contents.leases), 'lease')} imported"
     fields = {"written": contents.keys - had, "present": had, "leases": len(contents.leases), "users_on": users.enabled}
     if has_users:
         text, fields = f"{text}, and the users and roles", fields | {"users": True}
     if options.without:
-        text, fields = f"{text}, {contents.left_out:,} left out", fields | {"left_out": contents.left_out}
-    say(options, text + (f"; an earlier run had brought {had:,} of the keys" if had else ""), fields)
+        text, fields = f"{text}, {contents.skipped:,} left out", fields | {"left_out": contents.skipped}
+    print_result(options, text + (f"; an earlier run had brought {had:,} of the keys" if had else ""), fields)
     if not contents.users.empty and not has_users:
         warn(plan.KEPT)
     if not users.enabled or (loads and ROOT in users.users[SHARED].roles):
@@ -148,8 +150,8 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
 
 
 def _require_fit(contents: Contents, name: str) -> None:
-    if texts := [obstacle.text for obstacle in contents.obstacles[:OBSTACLES_SHOWN]]:
-        more = len(contents.obstacles) - len(texts)
+    if texts := [obstacle.text for obstacle in contents.blockers[:OBSTACLES_SHOWN]]:
+        more = len(contents.blockers) - len(texts)
         texts += [f"foodctl check-backup names {more:,} more"] if more else []
         raise Refused(f"{name} cannot be restored, and nothing was changed: {'; '.join(texts)}")
 
@@ -159,7 +161,7 @@ def _remove_lone_mark(client: Client, contents: Contents) -> None:
     with suppress(Refused):  # an import is under way
         leases = {*client.leases()}
         if leases and leases <= {*RESTORE_LEASES} - dict(contents.leases).keys() and not client.count():
-            restore_steps.give_up(client)
+            restore_steps.abort_restore(client)
 
 
 def _import(client: Client, contents: Contents, revision: int, with_users: bool) -> int:
@@ -184,8 +186,8 @@ def _import(client: Client, contents: Contents, revision: int, with_users: bool)
 
 def _send(client: Client, contents: Contents) -> None:
     none = pack([])
-    for at in range(0, len(contents.leases), PIECE_ITEMS):
-        client.import_step("rows", contents.name, pack(contents.leases[at : at + PIECE_ITEMS]), none)
+    for at in range(0, len(contents.leases), CHUNK_ITEMS):
+        client.import_step("rows", contents.name, pack(contents.leases[at : at + CHUNK_ITEMS]), none)
     with Progress("imported", contents.keys) as progress:
         for piece in _pieces(contents.rows()):
             client.import_step("rows", contents.name, none, pack(piece))
@@ -197,7 +199,7 @@ def _pieces(rows: Iterable[Row]) -> Iterator[list[Any]]:
     for row in rows:
         piece.append(row)
         size += ROW_BYTES + len(row[0]) + len(row[1])
-        if size >= PIECE_BYTES or len(piece) >= PIECE_ITEMS:
+        if size >= CHUNK_BYTES or len(piece) >= CHUNK_ITEMS:
             yield piece
             piece, size = [], 0
     if piece:
@@ -214,21 +216,21 @@ def _telling(remedy: str) -> Iterator[None]:
         raise
     except (Unavailable, OutcomeUnknown) as error:  # the first would mean that nothing was changed
         raise OutcomeUnknown(f"{error}; {remedy}") from None
-    except (FoodError, OSError, reader.BadSnapshot) as error:
+    except (FoodError, OSError, reader.InvalidSnapshot) as error:
         interference = Reason.IMPORTED, Reason.NO_IMPORT, Reason.GIVING_UP, Reason.OTHER_IMPORT
         if isinstance(error, Refused) and error.reason in interference:
             raise  # another foodctl has interfered
         raise Refused(f"{error}; {remedy}") from None
 
 
-def give_up(options: argparse.Namespace) -> int:
-    with client_of(options) as client:
+def abort_import(options: argparse.Namespace) -> int:
+    with make_client(options) as client:
         try:
             left = client.import_step("give_up")
         except Refused as error:
-            if error.reason != Reason.NO_IMPORT or not restore_steps.give_up(client):
+            if error.reason != Reason.NO_IMPORT or not restore_steps.abort_restore(client):
                 raise
-            say(options, "the restore was given up: the keys that it has written stay", {"given_up": True})
+            print_result(options, "the restore was given up: the keys that it has written stay", {"given_up": True})
             return 0
         with (
             _telling("the import is not quite given up: run the same command again"),
@@ -237,5 +239,5 @@ def give_up(options: argparse.Namespace) -> int:
             while left:
                 before, left = left, client.import_step("give_up")
                 done.add(before - left)
-    say(options, "the import was given up: the cluster is empty, and serves again", {"given_up": True})
+    print_result(options, "the import was given up: the cluster is empty, and serves again", {"given_up": True})
     return 0

@@ -17,13 +17,13 @@ from food.client.client import Client
 from food.client.errors import FoodError, Refused
 from food.client.users import Users
 from food.conditions.refusals import Reason
-from food.etcd_snapshot.writer import Writer, filled
-from food.foodctl.backups.save import TRIES_MAX, exported, new_file
+from food.etcd_snapshot.writer import Writer, writer_from_export
+from food.foodctl.backups.save import TRIES_MAX, atomic_create, open_export
 from food.foodctl.disk_space import guarded_stdout
-from food.foodctl.interface import STANDARD_STREAM, client_of, say
+from food.foodctl.interface import STANDARD_STREAM, make_client, print_result
 from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
-from food.shared.plurals import counted
+from food.shared.plurals import pluralize
 
 OPEN = "the file has no users or roles: a cluster that is restored from it is open to every client that reaches it"
 CLOSED = (
@@ -38,28 +38,35 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
         options.output = "text"  # so that an error goes to standard error, and not into the file
         if sys.stdout is None or sys.stdout.isatty():
             raise ValueError("- means standard output, which is closed or a terminal: pipe it on, or name a file")
-    with guarded_stdout() if piped else new_file(options.file) as file:
-        with client_of(options) as client:
+    with guarded_stdout() if piped else atomic_create(options.file) as file:
+        with make_client(options) as client:
             writer, users = _fetched(client, options)
         with closing(writer):
             _write(writer, file)
     if users.enabled:
         warn(OPEN if options.no_users else CLOSED)
     revision, made = writer.revision - 1, datetime.now(UTC).isoformat(timespec="seconds")
-    contents = f"{counted(writer.keys, 'key')} and {counted(len(writer.leases), 'lease')}"
+    contents = f"{pluralize(writer.keys, 'key')} and {pluralize(len(writer.leases), 'lease')}"
     text = f"{contents} at revision {revision}, saved {made} for etcd"
     if piped:
         warn(text)
     else:
-        say(options, text, {"revision": revision, "keys": writer.keys, "leases": len(writer.leases), "made": made})
+        print_result(
+            options, text, {"revision": revision, "keys": writer.keys, "leases": len(writer.leases), "made": made}
+        )
     return 0
 
 
 def _fetched(client: Client, options: argparse.Namespace, tries: int = TRIES_MAX) -> tuple[Writer, Users]:
     try:
-        with exported(client, options.stale, whole=True) as (export, users), Progress("fetched", export.keys) as done:
+        with (
+            open_export(client, options.stale, whole=True) as (export, users),
+            Progress("fetched", export.keys) as done,
+        ):
             table = () if users.empty or options.no_users else users.for_loading()
-            return filled(export.revision, export.keys, export.leases, _counted(export.pieces, done), table), users
+            return writer_from_export(
+                export.revision, export.keys, export.leases, _counted(export.pieces, done), table
+            ), users
     except Refused as error:
         if tries == 1 or options.stale or error.reason == Reason.IMPORTING:  # an import outlasts the next tries
             raise

@@ -25,11 +25,11 @@ from typing import IO, Any, NamedTuple
 
 from food.client.errors import FoodError
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX, Request, check
-from food.client.users import NO_USERS, Users, users_of
+from food.client.users import NO_USERS, Users, parse_users
 from food.shared.codec import pack, unpack
-from food.shared.file_kinds import other_kind
-from food.shared.plurals import counted
-from food.shared.text_file import encoding_of, size_text
+from food.shared.file_kinds import describe_file_type
+from food.shared.plurals import pluralize
+from food.shared.text_file import encoding_of, format_size
 
 KIND, KIND_WITH_USERS = "food backup 1", "food backup 2"
 KINDS = KIND, KIND_WITH_USERS
@@ -44,11 +44,11 @@ BLANKS = b" \t"
 Pair = tuple[bytes, bytes]  # a key and its value
 
 
-class BadBackup(FoodError):
+class InvalidBackup(FoodError):
     """The file is not a backup, or a damaged one."""
 
 
-class About(NamedTuple):
+class BackupHeader(NamedTuple):
     """The first line of a backup."""
 
     revision: int
@@ -56,12 +56,12 @@ class About(NamedTuple):
     made: str
 
     @property
-    def made_s(self) -> float:
+    def created_s(self) -> float:
         """Since 1970."""
         return datetime.fromisoformat(self.made).timestamp()
 
 
-def named(name: str, data: bytes) -> dict[str, str]:
+def json_field(name: str, data: bytes) -> dict[str, str]:
     """{name: text}, or {name_base64: …} for bytes that are no text."""
     try:
         return {name: data.decode("utf-8")}
@@ -70,12 +70,12 @@ def named(name: str, data: bytes) -> dict[str, str]:
 
 
 def _data(row: dict[str, str], name: str) -> bytes:
-    """What `named` was given."""
+    """What `json_field` was given."""
     return row[name].encode() if name in row else base64.b64decode(row[f"{name}_base64"])
 
 
 class Writer:
-    def __init__(self, file: IO[bytes], about: About, users: Users = NO_USERS):
+    def __init__(self, file: IO[bytes], about: BackupHeader, users: Users = NO_USERS):
         self._file = file
         self._checksum = blake2b(digest_size=16)
         # Elsewhere the text stays as it is, so that grep finds every key. A terminal would obey control characters.
@@ -100,7 +100,7 @@ class Writer:
         self._file.flush()
 
     def _field(self, name: str, data: bytes) -> str:
-        """`named`, as JSON."""
+        """`json_field`, as JSON."""
         try:
             return f'"{name}": {self._quoted(data.decode())}'
         except UnicodeDecodeError:
@@ -147,7 +147,8 @@ def _plain_pairs(lines: list[bytes]) -> list[Pair] | None:
 
 
 class Reader:
-    """Reads from where the file stands. Raises BadBackup. `copy` gets each line that was read, in its clean form."""
+    """Reads from where the file stands. Raises InvalidBackup. `copy` gets each line that was read, in its clean
+    form."""
 
     def __init__(self, file: IO[bytes], name: str, copy: IO[bytes] | None = None):
         self._name, self._copy = name, copy
@@ -156,17 +157,17 @@ class Reader:
         self._line_bytes_max = FIRST_LINE_BYTES_MAX
         self._chunks = self._split(file)
         self._unread: Iterator[bytes] = iter(())  # lines of the last chunk
-        kind, self.about = self._about(self._next())
+        kind, self.header = self._about(self._next())
         self._line_bytes_max = LINE_BYTES_MAX
         self.users = self._users(self._next()) if kind == KIND_WITH_USERS else NO_USERS
 
-    def pieces(self) -> Iterator[list[Pair]]:
+    def chunks(self) -> Iterator[list[Pair]]:
         """The keys, as many at a time as one read brings. The checksum is compared after the last one."""
         done = 0
-        while done < self.about.keys:
-            lines = self._take(self.about.keys - done)
+        while done < self.header.keys:
+            lines = self._take(self.header.keys - done)
             if not lines:
-                raise self._damaged(f"it ends after {done:,} of {counted(self.about.keys, 'key')}")
+                raise self._damaged(f"it ends after {done:,} of {pluralize(self.header.keys, 'key')}")
             piece = _plain_pairs(lines) or self._pairs(lines)
             done += len(piece)
             yield piece
@@ -191,29 +192,29 @@ class Reader:
                 raise self._damaged(f"line {number:,} is not a key with its value") from None
             if not 0 < len(key) <= KEY_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
                 error = check(Request("w", "put", pair))
-                raise BadBackup(f"{self._name} cannot be restored: line {number:,}: {error}")
+                raise InvalidBackup(f"{self._name} cannot be restored: line {number:,}: {error}")
             piece.append(pair)
         return piece
 
     def _users(self, line: bytes) -> Users:
         try:
-            return users_of(unpack(base64.b64decode(json.loads(line)["users_base64"]), USERS_BYTES_MAX))
+            return parse_users(unpack(base64.b64decode(json.loads(line)["users_base64"]), USERS_BYTES_MAX))
         except (ValueError, LookupError, TypeError, RecursionError, FoodError):
             raise self._damaged(f"line {self._number:,} is not the table of users and roles") from None
 
-    def _about(self, line: bytes) -> tuple[str, About]:
+    def _about(self, line: bytes) -> tuple[str, BackupHeader]:
         if not line:
-            raise BadBackup(f"{self._name} is not a backup: it is empty")
+            raise InvalidBackup(f"{self._name} is not a backup: it is empty")
         try:
             match json.loads(line):
                 case {"kind": str(kind)} if kind not in KINDS and re.fullmatch(r"food backup \d+", kind):
-                    raise BadBackup(
+                    raise InvalidBackup(
                         f'{self._name} has the format "{kind}", and this foodctl reads up to "{KINDS[-1]}": use the'
                         " foodctl that wrote it, or a newer one"
                     )
                 case {"kind": kind, "revision": int(revision), "keys": int(keys), "made": str(made)} if kind in KINDS:
                     if datetime.fromisoformat(made).tzinfo and min(revision, keys) >= 0:
-                        return kind, About(revision, keys, made)
+                        return kind, BackupHeader(revision, keys, made)
         except (ValueError, RecursionError):
             pass
         if line.startswith(tuple(b'{"kind": "%b"' % kind.encode() for kind in KINDS)):
@@ -260,8 +261,8 @@ class Reader:
 
     def _as_utf8(self, file: IO[bytes]) -> Iterator[bytes]:
         chunk = file.read(READ_BYTES)
-        if kind := other_kind(chunk, ", and pipe that to foodctl"):
-            raise BadBackup(f"{self._name} is {kind}")
+        if kind := describe_file_type(chunk, ", and pipe that to foodctl"):
+            raise InvalidBackup(f"{self._name} is {kind}")
         encoding = encoding_of(chunk)
         decoder = None if encoding.startswith("utf-8") else codecs.getincrementaldecoder(encoding)("replace")
         chunk = chunk.removeprefix(codecs.BOM_UTF8)
@@ -269,13 +270,13 @@ class Reader:
             yield decoder.decode(chunk).encode() if decoder else chunk
             chunk = file.read(READ_BYTES)
 
-    def _too_long(self) -> BadBackup:
+    def _too_long(self) -> InvalidBackup:
         if self._line_bytes_max == FIRST_LINE_BYTES_MAX:
             return self._no_backup()
-        return self._damaged(f"line {self._number + 1:,} is longer than the limit of {size_text(LINE_BYTES_MAX)}")
+        return self._damaged(f"line {self._number + 1:,} is longer than the limit of {format_size(LINE_BYTES_MAX)}")
 
-    def _no_backup(self) -> BadBackup:
-        return BadBackup(f'{self._name} is not a backup: its first line does not say "{KIND}"')
+    def _no_backup(self) -> InvalidBackup:
+        return InvalidBackup(f'{self._name} is not a backup: its first line does not say "{KIND}"')
 
-    def _damaged(self, how: str) -> BadBackup:
-        return BadBackup(f"{self._name} is damaged or incomplete: {how}")
+    def _damaged(self, how: str) -> InvalidBackup:
+        return InvalidBackup(f"{self._name} is damaged or incomplete: {how}")

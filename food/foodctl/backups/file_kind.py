@@ -5,19 +5,19 @@ from __future__ import annotations
 import io
 from typing import IO, Any
 
-from food.etcd_snapshot.reader import looks_like
+from food.etcd_snapshot.reader import has_snapshot_magic
 
 BEGINNING_BYTES = 20
 
 
-def sniffed(file: IO[bytes]) -> tuple[IO[bytes], bool]:
+def detect_format(file: IO[bytes]) -> tuple[IO[bytes], bool]:
     """What to read in place of `file`, from the same byte on, and whether it is etcd's."""
     beginning = file.read(BEGINNING_BYTES)
     if file.seekable():
         file.seek(-len(beginning), io.SEEK_CUR)
     else:
         file = io.BufferedReader(_Rejoined(beginning, file))
-    return file, looks_like(beginning)
+    return file, has_snapshot_magic(beginning)
 
 
 class _Rejoined(io.RawIOBase):

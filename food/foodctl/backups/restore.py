@@ -14,11 +14,11 @@ from typing import Any
 from food.client.errors import FoodError, OutcomeUnknown, ProtocolError, TooLarge, Unavailable
 from food.client.retry import TXN_PARTS_MAX, Outcome, Request
 from food.foodctl.backups.file import Pair, Reader
-from food.foodctl.backups.restore_pace import KEY_BYTES, Pace
+from food.foodctl.backups.restore_throttle import KEY_BYTES, RestoreThrottle
 from food.foodctl.client_pool import ClientPool, PooledClient
 from food.foodctl.messages import warn
 from food.foodctl.progress import Progress
-from food.shared.plurals import counted
+from food.shared.plurals import pluralize
 
 CLIENTS = 8  # transactions in one round
 BATCH_KEYS, BATCH_BYTES = TXN_PARTS_MAX, 384 * 1024  # of a transaction. The last key may add the largest value
@@ -33,14 +33,14 @@ class Restore:
 
     def __init__(self, pool: ClientPool, reader: Reader, timeout_s: float, without: Sequence[bytes] = ()):
         """`without`: prefixes of keys that are left out."""
-        self.written = self.present = self.left_out = 0
+        self.written = self.present = self.skipped = 0
         self._pool, self._timeout_s, self._without = pool, timeout_s, tuple(without)
-        self._keys, self._pieces = reader.about.keys, reader.pieces()
+        self._keys, self._pieces = reader.header.keys, reader.chunks()
         self._waiting: deque[Pair] = deque()  # read from the file, and not sent yet
         self._clients = [pool.add(self._on_outcome) for _ in range(CLIENTS)]
         self._checker = pool.add(self._on_outcome)
         self._outcomes: dict[PooledClient, Outcome] = {}
-        self._pace = Pace()
+        self._pace = RestoreThrottle()
         self._careful_rounds = 0
         self._revision = 0  # of the store, after the last round
         self._reads: Any = None  # how many the primary had answered at the last look
@@ -52,7 +52,7 @@ class Restore:
             with Progress("restored", self._keys) as progress:
                 while batches := self._next_batches():
                     self._round(batches)
-                    progress.add(self.written + self.present + self.left_out - progress.done)
+                    progress.add(self.written + self.present + self.skipped - progress.done)
         except (Unavailable, OutcomeUnknown) as error:  # the first would mean that nothing was changed
             raise OutcomeUnknown(f"{error}; {self._remedy}") from None
         except (FoodError, KeyboardInterrupt):
@@ -63,7 +63,7 @@ class Restore:
 
     @property
     def _remedy(self) -> str:
-        return f"{counted(self.written, 'key')} written: run the same command again to finish"
+        return f"{pluralize(self.written, 'key')} written: run the same command again to finish"
 
     # --- From the file ---
 
@@ -87,7 +87,7 @@ class Restore:
         """Returns False at the end of the file."""
         for piece in self._pieces:
             wanted = [pair for pair in piece if not pair[0].startswith(self._without)] if self._without else piece
-            self.left_out += len(piece) - len(wanted)
+            self.skipped += len(piece) - len(wanted)
             if wanted:
                 self._waiting += wanted
                 return True
@@ -118,7 +118,7 @@ class Restore:
         if errors:
             raise max(errors, key=lambda error: bool(error.executed))  # rather one that leaves the outcome open
         if self._revision and max(revisions) > self._revision + own:
-            self._pace.on_others(now_s)
+            self._pace.on_other_writes(now_s)
             self._check_at_s = now_s + LOOK_EVERY_S
         self._revision = max(revisions)
         self._pace.on_round(now_s - began_s, now_s)
@@ -146,11 +146,11 @@ class Restore:
         status = self._wait(1)[self._checker].value
         before, self._reads = self._reads, status.get("reads") if isinstance(status, dict) else None
         if before and self._reads and before != self._reads:
-            self._pace.on_others(now_s)
+            self._pace.on_other_writes(now_s)
 
     def _wait(self, count: int) -> dict[PooledClient, Outcome]:
         while len(self._outcomes) < count:
-            self._pool.round(0.1)
+            self._pool.run_once(0.1)
         outcomes, self._outcomes = self._outcomes, {}
         return outcomes
 

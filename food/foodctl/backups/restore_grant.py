@@ -17,7 +17,7 @@ import zmq
 from food.client.client import Client
 from food.client.endpoints import socket_for_keys
 from food.client.errors import Unavailable
-from food.client.keyring import LOCAL_WAIT_MS_MAX, ask
+from food.client.keyring import LOCAL_WAIT_MS_MAX, request_keys
 from food.client.users import ROOT, SHARED, Users
 
 OUTSTANDING = (
@@ -41,7 +41,7 @@ def is_root_on_node(endpoints: Sequence[str], key_file: str | None, node_id: str
         return False
     try:
         with zmq.Context() as context:
-            keys = ask(context, socket_for_keys(endpoints, node_id)(), LOCAL_WAIT_MS_MAX)
+            keys = request_keys(context, socket_for_keys(endpoints, node_id)(), LOCAL_WAIT_MS_MAX)
     except Unavailable:
         return False
     return bool(keys and keys.proof)

@@ -34,11 +34,11 @@ KEPT = "the cluster has users or roles of its own, and keeps them: those of the 
 NOT_RECREATED = "the file's users and roles were not restored: in a cluster that has been in use, only keys are added"
 
 
-class Saved(NamedTuple):
+class BackupOrigin(NamedTuple):
     """When a file was made."""
 
     revision: int
-    made_s: float  # since 1970
+    created_s: float  # since 1970
 
 
 def loads_users(saved: Users, present: Users, in_use: bool) -> bool:
@@ -69,7 +69,7 @@ def require_space(size: int, usage: Usage | None) -> None:
         )
 
 
-def first_revision(saved: Saved, now_s: float, above: int) -> int:
+def first_revision(saved: BackupOrigin, now_s: float, above: int) -> int:
     """Above all that clients can have seen since the file was made: in its cluster, in etcd, or after other restores.
 
     A restore begins at the clock, which runs at WRITES_S_MAX revisions a second, so that no store keeps up with it. So
@@ -78,5 +78,5 @@ def first_revision(saved: Saved, now_s: float, above: int) -> int:
     `member survive` has added three hours' worth soon after a restore. `above` is for all that this does not cover.
     """
     by_clock = round(WRITES_S_MAX * (now_s - CLOCK_BEGINS_S))
-    by_age = saved.revision + round(WRITES_S_MAX * max(0.0, now_s - saved.made_s - 1))  # a date has whole seconds
+    by_age = saved.revision + round(WRITES_S_MAX * max(0.0, now_s - saved.created_s - 1))  # a date has whole seconds
     return max(by_clock if by_age < by_clock else by_age + MARGIN, above + 2)  # a watch may begin one revision earlier

@@ -22,10 +22,10 @@ from food.client.users import NO_USERS, Users
 from food.conditions.refusals import Reason
 from food.foodctl.backups import restore_grant as grant
 from food.foodctl.backups import restore_plan as plan
-from food.foodctl.backups.file import About, Pair
+from food.foodctl.backups.file import BackupHeader, Pair
 from food.foodctl.messages import warn
 from food.shared.codec import pack
-from food.shared.plurals import counted
+from food.shared.plurals import pluralize
 from food.shared.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE, RESTORE_LEASES
 
 MARK_S_MIN, MARK_S_MAX = 10**9, 9 * 10**9  # etcd takes no longer one
@@ -62,12 +62,12 @@ def _digest(*parts: object) -> int:
     return int.from_bytes(blake2b(b"%a" % parts, digest_size=8).digest(), "big")
 
 
-def _mark_s(about: About, with_grant: bool) -> int:
+def _mark_s(about: BackupHeader, with_grant: bool) -> int:
     """Return the mark's time to live. food 0.3.0 set the flag whenever the restore brought the file's users."""
     return MARK_S_MIN + _digest((*about, with_grant)) % (MARK_S_MAX - MARK_S_MIN)
 
 
-def _former_mark(about: About) -> int:
+def _former_mark(about: BackupHeader) -> int:
     """The lease by which food 0.2.0 knows a restore that it has begun."""
     return (_digest(tuple(about)) >> 2) + 1
 
@@ -79,7 +79,7 @@ def size_of(pairs: Iterable[Pair]) -> int:
 @contextmanager
 def restoring(
     client: Client,
-    about: About,
+    about: BackupHeader,
     saved: Users,
     size: int,
     pieces: Callable[[], Iterable[Sequence[Pair]]],
@@ -94,7 +94,7 @@ def restoring(
     if keys and not (options.missing or marks.is_same_file):
         unfinished = ", from an unfinished restore of another file" if marks.leases else ""
         raise Refused(
-            f"the cluster has {counted(keys, 'key', grouped=False)}{unfinished}: a backup is restored into an empty"
+            f"the cluster has {pluralize(keys, 'key', grouped=False)}{unfinished}: a backup is restored into an empty"
             " one. To add only the missing keys, use --missing. To undo all later writes, see Go back to a backup"
             " in the handbook"
         )
@@ -106,7 +106,9 @@ def restoring(
         with _under_way("no key was written"):
             if steps.owns_marks:
                 _load_users_and_mark(client, about, bool(keys), marks, steps)
-            revision = plan.first_revision(plan.Saved(about.revision, about.made_s), time.time(), options.above)
+            revision = plan.first_revision(
+                plan.BackupOrigin(about.revision, about.created_s), time.time(), options.above
+            )
             client.raise_revision(revision)
         yield steps.with_users
         with _under_way("all keys were written"):
@@ -125,7 +127,7 @@ def restoring(
         warn(warning)
 
 
-def _read_marks(client: Client, about: About) -> _Marks:
+def _read_marks(client: Client, about: BackupHeader) -> _Marks:
     leases = client.leases()
     found = {lease: info.ttl_s for lease in RESTORE_LEASES if lease in leases and (info := client.lease_info(lease))}
     former = [_former_mark(about)] if _former_mark(about) in leases else []
@@ -167,7 +169,7 @@ def _plan_steps(client: Client, saved: Users, has_keys: bool, marks: _Marks, opt
     return _Steps(load, with_users, owns_marks, inherits_grant, inherits_grant or grants, warnings)
 
 
-def _load_users_and_mark(client: Client, about: About, has_keys: bool, marks: _Marks, steps: _Steps) -> None:
+def _load_users_and_mark(client: Client, about: BackupHeader, has_keys: bool, marks: _Marks, steps: _Steps) -> None:
     """Record the grant, load the users, and create the mark, in this order."""
     mark_s, is_recorded = _mark_s(about, steps.has_grant), RESTORE_GRANT_LEASE in marks.leases
     if steps.has_grant and not is_recorded:
@@ -226,7 +228,7 @@ def _under_way(how_far: str, where: str = "") -> Iterator[None]:
         raise OutcomeUnknown(f"{error}; {how_far}: run the same command again{where} to finish") from None
 
 
-def give_up(client: Client) -> bool:
+def abort_restore(client: Client) -> bool:
     """End an unfinished restore and revoke its grant. Return whether there was one. Its keys and users stay."""
     leases = {*client.leases()} & {*RESTORE_LEASES}
     if RESTORE_GRANT_LEASE in leases:

@@ -11,38 +11,38 @@ from typing import IO, Any
 
 from food.client.client import Client
 from food.client.errors import FoodError, Refused, Unavailable
-from food.client.keys import Pieces
+from food.client.keys import ChunkedExport
 from food.client.users import NO_USERS, Users
 from food.conditions.refusals import Reason
-from food.foodctl.backups.file import About, Reader, Writer
+from food.foodctl.backups.file import BackupHeader, Reader, Writer
 from food.foodctl.disk_space import explain_write_errors, guarded_stdout, guarded_temporary_file, guarded_writer
 from food.foodctl.interface import STANDARD_STREAM, standard_input
 from food.foodctl.progress import Progress
-from food.shared.blake2b_check import hash_refusal
+from food.shared.blake2b_check import blake2b_error
 
 TRIES_MAX = 3  # a backup begins again if the primary changes
 # While the output takes nothing, the export is kept open so often and so many times: ten minutes. A node has only four.
-KEEP_EVERY_S, KEEPS_MAX = 2.0, 300
+KEEPALIVE_INTERVAL_S, KEEPALIVES_MAX = 2.0, 300
 
 Warn = Callable[[str], None]
 
 
 def _require_hash() -> None:
     """Raises Unavailable, which says nothing about the file."""
-    if refusal := hash_refusal():
+    if refusal := blake2b_error():
         raise Unavailable(refusal)
 
 
 # --- Backup ---
 
 
-def save(client: Client, path: str, warn: Warn, stale: bool = False, with_users: bool = True) -> About:
+def save(client: Client, path: str, warn: Warn, stale: bool = False, with_users: bool = True) -> BackupHeader:
     """`stale`: without a primary, what the only node that answers has."""
-    with new_file(path) as file:
+    with atomic_create(path) as file:
         return save_to(client, file, warn, stale, with_users)
 
 
-def save_to(client: Client, file: IO[bytes], warn: Warn, stale: bool = False, with_users: bool = True) -> About:
+def save_to(client: Client, file: IO[bytes], warn: Warn, stale: bool = False, with_users: bool = True) -> BackupHeader:
     for _ in range(0 if stale else TRIES_MAX - 1):
         try:
             return _save(client, file, warn, stale, with_users)
@@ -56,7 +56,7 @@ def save_to(client: Client, file: IO[bytes], warn: Warn, stale: bool = False, wi
 
 
 @contextmanager
-def new_file(path: str) -> Iterator[IO[bytes]]:
+def atomic_create(path: str) -> Iterator[IO[bytes]]:
     """Create a file that gets its name only once it is complete: part of a backup must not look like one.
 
     Writes to it fail before they take the space that a store needs.
@@ -107,7 +107,7 @@ def require_one_node(client: Client) -> None:
 
 
 @contextmanager
-def exported(client: Client, stale: bool = False, whole: bool = False) -> Iterator[tuple[Pieces, Users]]:
+def open_export(client: Client, stale: bool = False, whole: bool = False) -> Iterator[tuple[ChunkedExport, Users]]:
     """An export that stays open while the output stalls: ssh may ask for a password, or an upload be tried again."""
     if stale:
         require_one_node(client)
@@ -122,9 +122,9 @@ def exported(client: Client, stale: bool = False, whole: bool = False) -> Iterat
 
     def keep_open() -> None:
         nonlocal keeps
-        while not ended.wait(KEEP_EVERY_S):
+        while not ended.wait(KEEPALIVE_INTERVAL_S):
             keeps += 1
-            if 1 < keeps <= KEEPS_MAX:
+            if 1 < keeps <= KEEPALIVES_MAX:
                 with suppress(FoodError):  # the next piece fails, too, and says why
                     client.keep_export(export.name, stale)
 
@@ -137,13 +137,13 @@ def exported(client: Client, stale: bool = False, whole: bool = False) -> Iterat
         keeper.join()
 
 
-def _save(client: Client, file: IO[bytes], warn: Warn, stale: bool, with_users: bool) -> About:
-    with exported(client, stale) as (export, users):
+def _save(client: Client, file: IO[bytes], warn: Warn, stale: bool, with_users: bool) -> BackupHeader:
+    with open_export(client, stale) as (export, users):
         return write(export, file, warn, users if with_users else NO_USERS)
 
 
-def write(export: Pieces, file: IO[bytes], warn: Warn, users: Users = NO_USERS) -> About:
-    about = About(export.revision, export.keys, datetime.now(UTC).isoformat(timespec="seconds"))
+def write(export: ChunkedExport, file: IO[bytes], warn: Warn, users: Users = NO_USERS) -> BackupHeader:
+    about = BackupHeader(export.revision, export.keys, datetime.now(UTC).isoformat(timespec="seconds"))
     writer = Writer(file, about, users)
     with Progress("saved", about.keys, warn=warn, shown=not file.isatty()) as progress:
         for piece in export.pieces:
@@ -155,7 +155,7 @@ def write(export: Pieces, file: IO[bytes], warn: Warn, users: Users = NO_USERS) 
     return about
 
 
-def stream(client: Client, warn: Warn, stale: bool = False, with_users: bool = True) -> About:
+def stream(client: Client, warn: Warn, stale: bool = False, with_users: bool = True) -> BackupHeader:
     """Writes to standard output. That cannot be taken back, so a failure leaves a backup without its checksum."""
     _require_hash()
     try:
@@ -169,7 +169,7 @@ def stream(client: Client, warn: Warn, stale: bool = False, with_users: bool = T
 
 
 @contextmanager
-def opened(path: str) -> Iterator[tuple[IO[bytes], str]]:
+def open_input(path: str) -> Iterator[tuple[IO[bytes], str]]:
     """The file or standard input, and what to call it."""
     if path != STANDARD_STREAM:
         with _open(path) as file:
@@ -187,23 +187,28 @@ def _open(path: str) -> IO[bytes]:
         raise type(error)(f"{path} cannot be read: {error.strerror}") from None
 
 
-def check(file: IO[bytes], name: str, copy: IO[bytes] | None = None, look: Callable[..., None] | None = None) -> About:
-    """Reads the whole file. Raises BadBackup if a byte is wrong or missing, Unavailable if this machine cannot tell."""
+def check(
+    file: IO[bytes], name: str, copy: IO[bytes] | None = None, look: Callable[..., None] | None = None
+) -> BackupHeader:
+    """Reads the whole file. Raises InvalidBackup if a byte is wrong or missing, Unavailable if this machine cannot
+    tell."""
     _require_hash()
     try:
         reader = Reader(file, name, copy)
-        with Progress("checked", reader.about.keys) as progress:
-            for piece in reader.pieces():
+        with Progress("checked", reader.header.keys) as progress:
+            for piece in reader.chunks():
                 progress.add(len(piece))
                 if look:
                     look(piece)
     except MemoryError:
         raise Unavailable(f"out of memory: {name} was not checked: free memory, and try again") from None
-    return reader.about
+    return reader.header
 
 
 @contextmanager
-def checked(file: IO[bytes], name: str, look: Callable[..., None] | None = None) -> Iterator[Callable[[], Reader]]:
+def verified_backup(
+    file: IO[bytes], name: str, look: Callable[..., None] | None = None
+) -> Iterator[Callable[[], Reader]]:
     """Checks the whole backup. Yields what reads it again: nothing of a damaged one may be restored.
 
     It is opened once, so that what is restored is what was checked. A pipe is copied to a temporary file meanwhile.

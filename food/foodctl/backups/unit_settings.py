@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from food.shared.text_file import SAVE_AS_UTF8, Unreadable
+from food.shared.text_file import SAVE_AS_UTF8, UnreadableFile
 from food.shared.unit_options import MARK, read_statements
 
 PATH = "/etc/default/food-backup@{}"
@@ -26,7 +26,7 @@ def find_ignored_setting(clone: str, in_effect: Mapping[str, str]) -> str:
     path = PATH.format(clone)
     try:
         statements = read_statements(path)
-    except Unreadable as error:
+    except UnreadableFile as error:
         return f"{path} cannot be read: {error}"
     for line, name, value in statements:
         if "\ufffd" in f"{name}{value}":

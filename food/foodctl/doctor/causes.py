@@ -12,7 +12,7 @@ from food.client.text import printable
 from food.conditions.catalog import Code, Condition
 from food.foodctl.doctor import installation, instances
 from food.foodctl.doctor.cib import Resource, is_false, is_true
-from food.foodctl.doctor.facts import Facts, Food
+from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.instances import Instance
 from food.foodctl.doctor.locations import hosts
 
@@ -20,7 +20,7 @@ REASON_CHARS_MAX = 300
 WAITING_FOR_PEERS = (Code.ISOLATED, Code.PEER_NOT_SEEN, Code.PEER_MAY_BE_NEWER, Code.PAIRING_LOST)
 
 
-def of_outage(facts: Facts, food: Food) -> list[Condition]:
+def of_outage(facts: Facts, food: FoodResource) -> list[Condition]:
     """Return what keeps food from serving. Causes whose remedies can lose writes come last."""
     cib, resource = facts.cib, food.resource
     if not instances.has_dc(cib):
@@ -40,13 +40,13 @@ def of_outage(facts: Facts, food: Food) -> list[Condition]:
     return causes + _last_running_store(facts, food, causes)
 
 
-def _last_running_store(facts: Facts, food: Food, others: list[Condition]) -> list[Condition]:
+def _last_running_store(facts: Facts, food: FoodResource, others: list[Condition]) -> list[Condition]:
     """Offer `member survive` if one node has data, waits for offline nodes, and nothing else is in the way."""
     if len(food.with_data) != 1 or {one.code for one in others} != {Code.NODE_OFFLINE}:
         return []
     (here,) = food.with_data
     online = {node for node in facts.nodes if instances.is_online(facts.cib, node)}
-    waits = any(node == here and one.code in WAITING_FOR_PEERS for node, one in food.troubles)
+    waits = any(node == here and one.code in WAITING_FOR_PEERS for node, one in food.conditions)
     if not waits or not online <= food.versions.keys():
         return []
     command = shlex.join(["foodctl", "--id", food.resource.id, "member", "survive"])
@@ -54,7 +54,7 @@ def _last_running_store(facts: Facts, food: Food, others: list[Condition]) -> li
     return [Code.LAST_RUNNING_STORE(here=here, nodes=nodes, command=command)]
 
 
-def of_silent_members(facts: Facts, food: Food) -> list[Condition]:
+def of_silent_members(facts: Facts, food: FoodResource) -> list[Condition]:
     """Return why Pacemaker does not run the members that do not answer a working primary."""
     if found := no_quorum(facts):
         return [found]

@@ -7,10 +7,10 @@ import json
 
 from food.client.errors import Unavailable
 from food.client.text import printable
+from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.finding import DANGER, Finding
-from food.foodctl.doctor.judging import judge
+from food.foodctl.doctor.gather import gather_facts
 from food.foodctl.doctor.pause import estimate_pause
-from food.foodctl.doctor.reading import read
 from food.foodctl.doctor.sbd_timeouts import read_sbd_timeouts
 
 ENDANGERED = 1
@@ -22,8 +22,8 @@ def do_doctor(options: argparse.Namespace) -> int:
         raise ValueError(
             "doctor examines the cluster of this machine: run it on a node, without --endpoints and --key-file"
         )
-    facts = read(options.id, options.timeout)
-    findings = judge(facts)
+    facts = gather_facts(options.id, options.timeout)
+    findings = run_checks(facts)
     safe = all(finding.level != DANGER for finding in findings)
     if options.output == "json":
         pause = estimate_pause(facts, findings, read_sbd_timeouts(facts.cib)).as_json()
@@ -43,6 +43,6 @@ def as_text(findings: list[Finding]) -> str:
 def report() -> str:
     """For a bug report, about all of food's resources."""
     try:
-        return as_text(judge(read(None))) or "no findings"
+        return as_text(run_checks(gather_facts(None))) or "no findings"
     except Unavailable as error:
         return str(error)

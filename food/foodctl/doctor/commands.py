@@ -20,7 +20,7 @@ def pcs(*words: str) -> str:
     return shlex.join(["pcs", *words])
 
 
-def in_turn(*commands: str) -> str:
+def join_commands(*commands: str) -> str:
     return " && ".join(commands)
 
 
@@ -49,10 +49,10 @@ class Commands(NamedTuple):
 
     def only_pcs(self, *commands: str) -> str:
         """For what Pacemaker's tools cannot do. Then the finding's remedy has to say it in words."""
-        return in_turn(*commands) if self.has_pcs else ""
+        return join_commands(*commands) if self.has_pcs else ""
 
     def _either(self, words: Sequence[str], *plain: str) -> str:
-        return pcs(*words) if self.has_pcs else in_turn(*plain)
+        return pcs(*words) if self.has_pcs else join_commands(*plain)
 
     # The cluster and its nodes
 
@@ -173,5 +173,5 @@ class Commands(NamedTuple):
         plain = modify(f"<configuration>{xml}</configuration>")
         add = self._either(("stonith", "level", "add", number, node, *devices), plain)
         if replaced and self.has_pcs:
-            return in_turn(pcs("stonith", "level", "delete", number, "target", node), add)
+            return join_commands(pcs("stonith", "level", "delete", number, "target", node), add)
         return add

@@ -11,11 +11,11 @@ from food.client.errors import Unavailable
 from food.client.status import Status
 from food.conditions.catalog import Code, Condition
 from food.foodctl.doctor import causes
-from food.foodctl.doctor.facts import Facts, resources_of_food
-from food.foodctl.doctor.reading import from_status, read_cluster, start_command
-from food.foodctl.doctor.tools import ToolFailed
+from food.foodctl.doctor.cli import CliFailed
+from food.foodctl.doctor.facts import Facts, food_resources
+from food.foodctl.doctor.gather import from_status, read_cluster, start_command
 
-TOOL_S = 1.0  # for each of two tools
+CLI_TIMEOUT_S = 1.0  # for each of two tools
 CRM_EX_DISCONNECT = 102
 
 
@@ -30,7 +30,7 @@ class Diagnosis:
     @contextmanager
     def overlapping(self, limit_s: float) -> Iterator[None]:
         """Read Pacemaker in the background if the block nears its time limit, so that `causes` adds nothing to it."""
-        timer = threading.Timer(max(limit_s - 2 * TOOL_S, 0), self._read)
+        timer = threading.Timer(max(limit_s - 2 * CLI_TIMEOUT_S, 0), self._read)
         timer.start()
         try:
             yield
@@ -46,7 +46,7 @@ class Diagnosis:
         self._read()
         if (facts := self._facts) is None:
             return [Code.PACEMAKER_DOWN(command=start_command())] if self._is_pacemaker_down else []
-        chosen = [one for one in resources_of_food(facts.cib) if self._resource in (None, *one.family)]
+        chosen = [one for one in food_resources(facts.cib) if self._resource in (None, *one.family)]
         if len(chosen) != 1:
             return [found] if (found := causes.no_quorum(facts)) else []
         return (causes.of_silent_members if serves else causes.of_outage)(facts, from_status(chosen[0], status))
@@ -57,6 +57,6 @@ class Diagnosis:
         self._has_read = True
         with suppress(Unavailable, ElementTree.ParseError):
             try:
-                self._facts = read_cluster(TOOL_S)
-            except ToolFailed as error:
+                self._facts = read_cluster(CLI_TIMEOUT_S)
+            except CliFailed as error:
                 self._is_pacemaker_down = error.status == CRM_EX_DISCONNECT

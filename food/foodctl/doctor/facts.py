@@ -17,11 +17,11 @@ class Certificates(NamedTuple):
 
     parameter: str  # the one that names the file
     path: str
-    ends: Sequence[float]  # when each of its certificates expires, in seconds since 1970
+    expiries: Sequence[float]  # when each of its certificates expires, in seconds since 1970
     error: str = ""  # why there is none
 
 
-class Food(NamedTuple):
+class FoodResource(NamedTuple):
     """One of food's resources, and what its daemons say."""
 
     resource: Resource
@@ -29,12 +29,12 @@ class Food(NamedTuple):
     members: Sequence[str] = ()  # also one of two that is away; empty if nobody has told
     primary: str = ""
     certificates: Sequence[Certificates] = ()
-    open_port: str = ""  # etcd_port, if it serves every local user
-    troubles: Sequence[tuple[str, Condition]] = ()  # each with its node
+    unprotected_port: str = ""  # etcd_port, if it serves every local user
+    conditions: Sequence[tuple[str, Condition]] = ()  # each with its node
     # Node and name of the fail counts that attrd has and the CIB lacks. None if it could not be asked.
     hidden_failures: Sequence[tuple[str, str]] | None = ()
     silent: Sequence[str] = ()  # the members that do not answer
-    unserved: str = ""  # why it does not serve; empty if it does
+    outage_reason: str = ""  # why it does not serve; empty if it does
     unreachable: bool = False  # this node lacks the address or the key to query the daemons
     had_data: bool = False  # some node is known to hold its data, or to have held it
     with_data: Sequence[str] = ()  # the nodes that answer with a store that is not empty
@@ -70,7 +70,7 @@ class Forecast(NamedTuple):
 class Facts:
     cib: Cib
     corosync: Mapping[str, str]  # the keys below quorum., nodelist. and runtime.config.totem.
-    foods: Sequence[Food]
+    foods: Sequence[FoodResource]
     now: float
     version: str  # of the food that is installed here
     device_votes: bool | None = None  # whether a quorum device gives this node its vote; None if that was not queried
@@ -108,5 +108,5 @@ class Facts:
         return name or self.cib.names.get(number) or address
 
 
-def resources_of_food(cib: Cib) -> list[Resource]:
+def food_resources(cib: Cib) -> list[Resource]:
     return [one for one in cib.resources if (one.provider, one.agent) == ("food", "food")]

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from food.foodctl.doctor.cib import Resource, is_true, score
 from food.foodctl.doctor.commands import crm_resource, modify
-from food.foodctl.doctor.facts import Facts, Food
+from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 
 # Other findings that are reason enough for the scheduler's answer, and have their own remedies.
@@ -24,7 +24,7 @@ def level(facts: Facts, resource: Resource) -> str:
     return WARNING if facts.forecast and not facts.forecast.outages[resource.id] else DANGER
 
 
-def examine(facts: Facts, food: Food, others: Sequence[Finding]) -> Iterator[Finding]:
+def examine(facts: Facts, food: FoodResource, others: Sequence[Finding]) -> Iterator[Finding]:
     if len(food.members) == 1 and len(food.versions) > 1:  # the forecast takes a single member for intended
         name, learner = food.resource.id, min(food.versions.keys() - {food.primary or food.members[0]})
         text = f"{food.members[0]} is the only member of {name}, so there is no failover to {learner}"
@@ -47,7 +47,7 @@ def examine(facts: Facts, food: Food, others: Sequence[Finding]) -> Iterator[Fin
         yield from (Finding(DANGER, "no-failover", text, *remedy) for remedy in remedies)
 
 
-def _remedies(facts: Facts, food: Food) -> Iterator[tuple[str, str]]:
+def _remedies(facts: Facts, food: FoodResource) -> Iterator[tuple[str, str]]:
     resource, cib, commands = food.resource, facts.cib, facts.commands
     for one in resource.operations:
         if one.get("name") == "monitor" and one.get("on-fail") in ("block", "ignore", "stop"):

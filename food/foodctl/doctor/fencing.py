@@ -13,17 +13,17 @@ from xml.etree.ElementTree import Element
 
 from food.foodctl.doctor import fence_agents
 from food.foodctl.doctor.cib import Cib, Resource, is_false, is_true, seconds
-from food.foodctl.doctor.commands import in_turn
+from food.foodctl.doctor.commands import join_commands
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import DANGER, NOTE, Finding
-from food.foodctl.doctor.locations import LEFT_BY_A_MOVE, locations, may_run
+from food.foodctl.doctor.locations import MOVE_CONSTRAINT_PREFIXES, locations, may_run
 
 LOSS = "so acknowledged writes can be lost"
 HARMLESS = "which is safe for food unless it has exactly two members"
 CLASSES = {"digit": "0-9", "alpha": "a-zA-Z", "alnum": "a-zA-Z0-9", "lower": "a-z", "upper": "A-Z"}
 
 
-class Way(NamedTuple):
+class FencingMethod(NamedTuple):
     """Devices that fence a node together: a level of its topology or, if it has none, a single device."""
 
     number: str
@@ -81,7 +81,7 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
     for node in facts.nodes if len(facts.nodes) > 1 else ():
         ways = usable(facts, node)
         in_use |= {device.id: device for way in ways for device in way}
-        if all(waits_for_a_crash(way) for way in ways) and not is_fenced_by_watchdog(facts, node):
+        if all(requires_kernel_crash(way) for way in ways) and not is_fenced_by_watchdog(facts, node):
             yield _missing(facts, node)
         yield from _left_running(facts, node, pair)
     for device in in_use.values():
@@ -131,17 +131,17 @@ def is_fenced_by_watchdog(facts: Facts, node: str) -> bool:
     return trusts_watchdog(facts.cib) and all(allowed)
 
 
-def _ways(facts: Facts, node: str) -> list[Way]:
+def _ways(facts: Facts, node: str) -> list[FencingMethod]:
     """Levels that name the node hold instead of those for a pattern or an attribute."""
     named = [level for level in facts.cib.levels if level.get("target", "").lower() == node.lower()]
     levels = named or [level for level in facts.cib.levels if _selects(facts, level, node)]
     if levels:
         return sorted(
-            Way(one.get("index", ""), one.get("devices", "").split(","), one.get("id", "") if named else "")
+            FencingMethod(one.get("index", ""), one.get("devices", "").split(","), one.get("id", "") if named else "")
             for one in levels
         )
     single = sorted(_able(facts, node).values(), key=lambda device: device.agent != fence_agents.KDUMP)
-    return [Way(str(index), [device.id], "") for index, device in enumerate(single, 1)]
+    return [FencingMethod(str(index), [device.id], "") for index, device in enumerate(single, 1)]
 
 
 def _selects(facts: Facts, level: Element, node: str) -> bool:
@@ -161,7 +161,7 @@ def _matches(pattern: str, name: str) -> bool:
         return False
 
 
-def waits_for_a_crash(way: list[Resource]) -> bool:
+def requires_kernel_crash(way: list[Resource]) -> bool:
     return any(device.agent == fence_agents.KDUMP for device in way)
 
 
@@ -186,7 +186,7 @@ def _missing(facts: Facts, node: str) -> Finding:
         if not _others_may_use(facts, device, node):
             others = [other for other in facts.nodes if other != node]
             bans = [one for one in locations(facts, device, *others) if one.score < 0]
-            bans.sort(key=lambda one: not one.id.startswith(LEFT_BY_A_MOVE))
+            bans.sort(key=lambda one: not one.id.startswith(MOVE_CONSTRAINT_PREFIXES))
             allow = (
                 facts.commands.delete("rsc_location", bans[0].id)
                 if bans
@@ -219,7 +219,7 @@ def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
     if not pair:
         yield Finding(NOTE, "node-left-running", f"{text}, {HARMLESS}", "Before you go down to two, add power fencing")
         return
-    strong = next((way for index, way in working.items() if index not in weak and not waits_for_a_crash(way)), None)
+    strong = next((way for index, way in working.items() if index not in weak and not requires_kernel_crash(way)), None)
     if strong is None:
         remedy, command = (
             "Add a device that turns it off, then run the doctor again",
@@ -238,7 +238,7 @@ def _with_devices(facts: Facts, node: str, indexes: list[str], added: list[str])
         for way in _ways(facts, node)
         if not way.own_id or way.number in indexes
     )
-    return in_turn(*commands)
+    return join_commands(*commands)
 
 
 def _unchecked(facts: Facts, device: Resource, pair: bool) -> Iterator[Finding]:

@@ -7,10 +7,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
 from food.client.errors import Unavailable
-from food.foodctl.doctor.commands import in_turn
-from food.foodctl.doctor.facts import Facts, Food
+from food.foodctl.doctor.cli import run
+from food.foodctl.doctor.commands import join_commands
+from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.doctor.tools import run
 from food.foodctl.endpoints import PORT_DEFAULT
 from food.shared.addresses import is_numeric_address
 from food.shared.firewalld import Firewall, Source, UnknownFirewall, command_to_open
@@ -18,7 +18,7 @@ from food.shared.firewalld import Firewall, Source, UnknownFirewall, command_to_
 Link = list[Source]  # a peer's addresses on one Corosync link: a host name can have several
 
 
-def examine(facts: Facts, food: Food, parameters: Mapping[str, str]) -> Iterator[Finding]:
+def examine(facts: Facts, food: FoodResource, parameters: Mapping[str, str]) -> Iterator[Finding]:
     with suppress(UnknownFirewall):
         runtime = Firewall()
         permanent = Firewall(runtime)
@@ -40,7 +40,7 @@ def examine(facts: Facts, food: Food, parameters: Mapping[str, str]) -> Iterator
                 )
 
 
-def _known_ports(facts: Facts, food: Food, parameters: Mapping[str, str]) -> dict[str, int]:
+def _known_ports(facts: Facts, food: FoodResource, parameters: Mapping[str, str]) -> dict[str, int]:
     """Return the ports that other machines connect to, by parameter, omitting those that cannot be determined."""
     ruled = {
         pair.get("name")
@@ -77,7 +77,7 @@ def _blocked_peers(
             if firewall is permanent:
                 text += " after its next reload or a reboot"
             text += ", so replication and failover break" if is_cut_off else ", so not every link can be used"
-            command = in_turn(*(command_to_open(zone, closed) for zone, closed in closed_by_zone.items()))
+            command = join_commands(*(command_to_open(zone, closed) for zone, closed in closed_by_zone.items()))
             yield Finding(DANGER if is_cut_off else WARNING, "firewall", text, "Open them on every node", command)
             return
 

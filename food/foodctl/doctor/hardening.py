@@ -10,10 +10,10 @@ import subprocess
 import sys
 from collections.abc import Iterator, Mapping
 
-from food.foodctl.doctor.facts import Facts, Food
+from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.shared import fapolicyd
-from food.shared.blake2b_check import hash_refusal
+from food.shared.blake2b_check import blake2b_error
 
 PACKAGES = ("food", "zmq", "msgpack", "sortedcontainers", "hpack", "prometheus_client", "uvloop")
 # fapolicyd denies with EPERM, file modes with EACCES. It may take source for plain text, and still deny the bytecode.
@@ -37,9 +37,9 @@ AUDIT_TAIL_BYTES = 4 * 1024 * 1024
 DENIAL_AGE_MAX_S = 3600  # an older denial may have been fixed
 
 
-def examine(facts: Facts, food: Food, parameters: Mapping[str, str]) -> Iterator[Finding]:
+def examine(facts: Facts, food: FoodResource, parameters: Mapping[str, str]) -> Iterator[Finding]:
     name, user = food.resource.id, parameters.get("user", "food")
-    if refusal := hash_refusal():
+    if refusal := blake2b_error():
         yield Finding(DANGER, "fips-mode", f"food cannot start on {facts.local}", refusal)
     if fapolicyd.is_running() and (denied := _denied_code(user)):
         if code := [path for path, kind in denied.items() if kind == "code"]:

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping
 
 from food.client.compat import reports_changed_secret
 from food.foodctl.doctor.cib import Resource, is_true
-from food.foodctl.doctor.commands import in_turn
-from food.foodctl.doctor.facts import Certificates, Facts, Food
+from food.foodctl.doctor.commands import join_commands
+from food.foodctl.doctor.facts import Certificates, Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.instances import Instance, instance
 from food.shared import x509
@@ -19,10 +19,10 @@ from food.shared.encryption_keys import CLUSTER_SECRET
 PLAINTEXT = "PLAINTEXT"
 
 
-def examine(facts: Facts, food: Food) -> Iterator[Finding]:
+def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     yield from _versions(facts, food)
     yield from _keys(facts, food.resource)
-    if food.open_port:
+    if food.unprotected_port:
         yield _open_port(facts, food)
     for certificates in food.certificates:
         yield from _certificates(certificates, facts.now)
@@ -38,10 +38,10 @@ def _restart(facts: Facts, resource: Resource, node: str) -> str:
     if not is_true(resource.parameters.get("external")):
         return facts.commands.restart(resource.top, node)
     unit = ["systemctl", *(() if node == facts.local else ("--host", node)), "restart", f"food@{resource.id}"]
-    return in_turn(facts.commands.begin_standby(node), shlex.join(unit), facts.commands.end_mode(node, "standby"))
+    return join_commands(facts.commands.begin_standby(node), shlex.join(unit), facts.commands.end_mode(node, "standby"))
 
 
-def _versions(facts: Facts, food: Food) -> Iterator[Finding]:
+def _versions(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     name = food.resource.id
     if not food.versions:
         text = f"no daemon of {name} answers, so versions and members were not checked"
@@ -104,7 +104,7 @@ def _same_keys(facts: Facts, resource: Resource, names: dict[str, str], files: d
         return ("" if node == facts.local else f"{node}:") + files.get(node, files[right])
 
     copies = (shlex.join(["scp", "-3p", place(right), place(node)]) for node in wrong)
-    return f"Take those of {right}", in_turn(*copies, *(_restart(facts, resource, node) for node in wrong))
+    return f"Take those of {right}", join_commands(*copies, *(_restart(facts, resource, node) for node in wrong))
 
 
 def _has_outdated_secret(facts: Facts, resource: Resource, node: str) -> bool:
@@ -125,9 +125,9 @@ def read_secret_again(facts: Facts, resource: Resource) -> tuple[str, str]:
     return f"{first}, have food read it", facts.commands.parameters(resource, key_file=path)
 
 
-def _open_port(facts: Facts, food: Food) -> Finding:
+def _open_port(facts: Facts, food: FoodResource) -> Finding:
     name = food.resource.id
-    text = f"every local user of a node can read and write every key of {name}, at port {food.open_port}"
+    text = f"every local user of a node can read and write every key of {name}, at port {food.unprotected_port}"
     remedy = "Add the users of its clients to the group food on every node. Then"
     if is_true(food.resource.parameters.get("external")):
         remedy += f" add --etcd-local group to the options of food@{name}.service, and restart one node at a time"
@@ -139,11 +139,11 @@ def _open_port(facts: Facts, food: Food) -> Finding:
 def _certificates(file: Certificates, now: float) -> Iterator[Finding]:
     what = f"{file.path} ({file.parameter})"
     remedy, command = "Replace it on every node; food needs no restart", shlex.join(["cp", "NEW_FILE", file.path])
-    if not file.ends:
+    if not file.expiries:
         yield Finding(WARNING, "certificate", f"no certificate can be read from {what}: {file.error}", remedy, command)
         return
-    end = x509.end_of_file(file.parameter, file.ends, now)
-    day = x509.day(end)
+    end = x509.effective_expiry(file.parameter, file.expiries, now)
+    day = x509.format_date(end)
     if end <= now:
         text = f"a certificate in {what} expired on {day}, so clients of etcd on other machines are refused"
         yield Finding(DANGER, "certificate", text, remedy, command)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from xml.etree.ElementTree import Element
 
 from food.foodctl.doctor.cib import INFINITY, PROMOTED, Cib, Resource, is_false, score
-from food.foodctl.doctor.facts import Facts, Food, Location
+from food.foodctl.doctor.facts import Facts, FoodResource, Location
 
-LEFT_BY_A_MOVE = ("cli-prefer-", "cli-ban-")  # so begin the ids of the constraints that crm_resource makes
+MOVE_CONSTRAINT_PREFIXES = ("cli-prefer-", "cli-ban-")  # so begin the ids of the constraints that crm_resource makes
 
 
 def read(cib: Cib, resource: str, answer: Element) -> Location:
@@ -38,7 +38,7 @@ def may_run(facts: Facts, resource: Resource, node: str, *, after_clear: bool = 
     scores = [
         one.score
         for one in locations(facts, resource, node)
-        if not one.promoted and not (after_clear and one.id.startswith(LEFT_BY_A_MOVE))
+        if not one.promoted and not (after_clear and one.id.startswith(MOVE_CONSTRAINT_PREFIXES))
     ]
     if not scores:
         return facts.locations is None or not is_false(facts.cib.option("symmetric-cluster"))
@@ -50,12 +50,12 @@ def hosts(facts: Facts, resource: Resource) -> list[str]:
     return [node for node in facts.nodes if may_run(facts, resource, node, after_clear=True)]
 
 
-def size(facts: Facts, food: Food) -> int:
+def size(facts: Facts, food: FoodResource) -> int:
     """How many members it has, or will have."""
     limit = score(food.resource.option("clone-max")) or INFINITY
     return len(food.members) or min(len(hosts(facts, food.resource)), limit)
 
 
-def is_pair(facts: Facts, food: Food) -> bool:
+def is_pair(facts: Facts, food: FoodResource) -> bool:
     """Then its writes are only as safe as the fencing."""
     return size(facts, food) == 2

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from food.conditions.catalog import Code
 from food.foodctl.doctor import causes, failover, fencing
 from food.foodctl.doctor.cib import Resource, is_false, is_true, score, seconds
-from food.foodctl.doctor.commands import in_turn, pcs
-from food.foodctl.doctor.facts import Facts, Food
+from food.foodctl.doctor.commands import join_commands, pcs
+from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 from food.foodctl.doctor.locations import hosts, is_pair
 
@@ -27,7 +27,7 @@ def examine_cluster(facts: Facts) -> Iterator[Finding]:
         yield Finding(DANGER, "no-resource", "the cluster has no resource of ocf:food:food", "Create it", command)
 
 
-def examine(facts: Facts, food: Food) -> Iterator[Finding]:
+def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     resource = food.resource
     if not resource.promotable:
         text = f"{resource.top} is not a promotable clone, so no node becomes the primary"
@@ -77,10 +77,10 @@ def _monitors(facts: Facts, resource: Resource) -> Iterator[Finding]:
         commands = [facts.commands.delete("op", one.get("id", "")) for one in resource.monitors(promoted)]
         commands.append(facts.commands.add_monitor(resource.id, role, interval))
         text = f"{resource.id} has no enabled monitor for the role {role}, so Pacemaker can miss a failure"
-        yield Finding(DANGER, "no-monitor", text, "Add one", in_turn(*commands))
+        yield Finding(DANGER, "no-monitor", text, "Add one", join_commands(*commands))
 
 
-def _nodes(facts: Facts, food: Food) -> Iterator[Finding]:
+def _nodes(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     resource = food.resource
     level = failover.level(facts, resource)
     for node in hosts(facts, resource):
@@ -118,5 +118,5 @@ def _external(facts: Facts, resource: Resource) -> Finding:
         f"{resource.id} has external=true and two members: {harm}",
         f"Run `{commands.meta(resource.top, 'target-role', 'Stopped')} && crm_resource --wait`, then `systemctl "
         f"disable --now {unit}` on both nodes. Give the resource any options from /etc/default/{unit}, and then",
-        in_turn(commands.parameters(resource, external=""), commands.meta(resource.top, "target-role", "")),
+        join_commands(commands.parameters(resource, external=""), commands.meta(resource.top, "target-role", "")),
     )

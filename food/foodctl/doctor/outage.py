@@ -8,32 +8,32 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from food.foodctl.doctor import causes, installation, instances
-from food.foodctl.doctor.facts import Facts, Food
+from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 
 
-def examine(facts: Facts, food: Food) -> Iterator[Finding]:
+def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     level = DANGER if _should_serve(facts, food) else WARNING
     if no_quorum := causes.no_quorum(facts):
         yield Finding(level, "no-quorum", no_quorum.text, "To see the votes", "corosync-quorumtool -s")
     elif _is_down(facts, food) and not _has_own_finding(facts, food):
-        text = "; ".join([food.unserved, *(cause.text for cause in causes.of_outage(facts, food))])
+        text = "; ".join([food.outage_reason, *(cause.text for cause in causes.of_outage(facts, food))])
         text = f"{food.resource.id} does not serve: {text}"
         yield Finding(level, "outage", text, "To see what Pacemaker is doing", "crm_mon -A1f")
 
 
-def may_be_failing_over(facts: Facts, food: Food) -> bool:
+def may_be_failing_over(facts: Facts, food: FoodResource) -> bool:
     """Return whether food does not serve now, but may do so in a moment without an operator."""
     is_stuck = instances.lacks_quorum(facts.cib) or _has_own_finding(facts, food)
     return _is_down(facts, food) and _should_serve(facts, food) and not is_stuck
 
 
-def _is_down(facts: Facts, food: Food) -> bool:
+def _is_down(facts: Facts, food: FoodResource) -> bool:
     """Return whether food does not serve. If this node cannot query the daemons, rely on Pacemaker."""
-    return bool(food.unserved) and not (food.unreachable and causes.promoted_nodes(facts, food.resource))
+    return bool(food.outage_reason) and not (food.unreachable and causes.promoted_nodes(facts, food.resource))
 
 
-def _should_serve(facts: Facts, food: Food) -> bool:
+def _should_serve(facts: Facts, food: FoodResource) -> bool:
     """Return False before the first start, and for a clone that is disabled.
 
     A node that was reinstalled has no trace of food. But food gives each node a permanent promotion score, so a silent
@@ -44,6 +44,6 @@ def _should_serve(facts: Facts, food: Food) -> bool:
     return has_run and not causes.disabled(facts, food.resource)
 
 
-def _has_own_finding(facts: Facts, food: Food) -> bool:
+def _has_own_finding(facts: Facts, food: FoodResource) -> bool:
     """Return whether `disabled`, `no-failover` or `keys-differ` reports the cause."""
     return bool(causes.disabled(facts, food.resource)) or installation.keys_differ(facts, food.resource)

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from food.foodctl.doctor import consensus, fence_agents, fencing, locations, quorum
 from food.foodctl.doctor.cib import Cib, Resource, is_false, seconds
-from food.foodctl.doctor.facts import Facts, Food
+from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import Finding
 from food.foodctl.doctor.pause_model import UPDATES_PENDING_S, Fencing, Settings, pause_terms
 from food.foodctl.doctor.sbd_timeouts import SbdTimeouts
@@ -104,9 +104,9 @@ def estimate_pause(facts: Facts, findings: Sequence[Finding], sbd: SbdTimeouts) 
     return Pause(estimates, list(_advice(facts)) if any(one.terms for one in estimates) else [])
 
 
-def _check_failover(facts: Facts, findings: Sequence[Finding], food: Food, node: str) -> None:
+def _check_failover(facts: Facts, findings: Sequence[Finding], food: FoodResource, node: str) -> None:
     """Raise NoEstimate unless food serves with all its members, and would recover from the loss of the node."""
-    if not food.primary or food.unserved:
+    if not food.primary or food.outage_reason:
         raise NoEstimate("no primary serves now")
     if food.silent:
         raise NoEstimate(f"the member {food.silent[0]} does not answer")
@@ -139,7 +139,7 @@ def _settings(facts: Facts) -> Settings:
 # --- Fencing ---
 
 
-def _fencing(facts: Facts, food: Food, node: str, sbd: SbdTimeouts) -> tuple[Fencing, bool]:
+def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> tuple[Fencing, bool]:
     """Return the waits for the node's fencing, and whether a device takes a time of its own besides."""
     if is_false(facts.cib.option("stonith-enabled")):
         if locations.is_pair(facts, food):
@@ -153,7 +153,7 @@ def _fencing(facts: Facts, food: Food, node: str, sbd: SbdTimeouts) -> tuple[Fen
     tried = [Fencing(priority_fencing_delay=priority_s)]
     for way in levels.values():
         tried.append(_waits(facts, way, node, sbd))
-        if not fencing.waits_for_a_crash(way):
+        if not fencing.requires_kernel_crash(way):
             has_device = any(device.agent not in fence_agents.SBD for device in way)
             break
     else:

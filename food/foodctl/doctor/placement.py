@@ -9,10 +9,10 @@ from xml.etree.ElementTree import Element
 
 from food.foodctl.doctor import failover
 from food.foodctl.doctor.cib import INFINITY, PROMOTED, Resource, score
-from food.foodctl.doctor.facts import Facts, Food, Location
+from food.foodctl.doctor.facts import Facts, FoodResource, Location
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
-from food.foodctl.doctor.locations import LEFT_BY_A_MOVE, hosts, locations, may_run
-from food.shared.deliberate_bans import is_meant
+from food.foodctl.doctor.locations import MOVE_CONSTRAINT_PREFIXES, hosts, locations, may_run
+from food.shared.deliberate_bans import is_deliberate_ban
 
 # food's promotion scores, to which Pacemaker adds those of the constraints.
 PRIMARY, IN_SYNC, BEHIND = 1000, 100, 10
@@ -26,12 +26,12 @@ class Colocation(NamedTuple):
     score: int
 
 
-def examine(facts: Facts, food: Food) -> Iterator[Finding]:
+def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     resource = food.resource
     for one in (resource, *followers(facts, resource)):
         yield from _left_by_moves(facts, one, resource)
     nodes = sorted({*hosts(facts, resource), *food.members} & {*facts.nodes})
-    found = [one for one in locations(facts, resource, *nodes) if not one.id.startswith(LEFT_BY_A_MOVE)]
+    found = [one for one in locations(facts, resource, *nodes) if not one.id.startswith(MOVE_CONSTRAINT_PREFIXES)]
     yield from _preferences(facts, resource, nodes, found)
     yield from _bans(facts, resource, nodes, found)
     yield from _colocated(facts, resource)
@@ -46,7 +46,7 @@ def _by_constraint(found: Iterable[Location]) -> Iterator[tuple[Location, str]]:
 
 
 def _left_by_moves(facts: Facts, moved: Resource, food: Resource) -> Iterator[Finding]:
-    found = (one for one in locations(facts, moved, *facts.nodes) if one.id.startswith(LEFT_BY_A_MOVE))
+    found = (one for one in locations(facts, moved, *facts.nodes) if one.id.startswith(MOVE_CONSTRAINT_PREFIXES))
     for one, nodes in _by_constraint(found):
         what = f"the promoted role of {one.resource}" if one.promoted else one.resource
         what += "" if moved is food else f", which is colocated with the primary of {food.id},"
@@ -80,7 +80,7 @@ def _bans(facts: Facts, resource: Resource, nodes: list[str], found: list[Locati
     stopped = {node for node in nodes if not may_run(facts, resource, node, after_clear=True)}
     bans = [one for one in found if (one.score <= -BEHIND if one.promoted else one.score < 0 and one.node in stopped)]
     if failover.level(facts, resource) == WARNING:  # every failover still works
-        bans = [one for one in bans if not (one.promoted and is_meant(one.id))]
+        bans = [one for one in bans if not (one.promoted and is_deliberate_ban(one.id))]
     for one, names in _by_constraint(bans):
         if one.promoted:
             text = f"the constraint {one.id} can keep Pacemaker from promoting {resource.top} on {names}"

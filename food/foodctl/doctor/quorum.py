@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from food.foodctl.doctor import fencing
 from food.foodctl.doctor.cib import Cib, Resource, is_false, score, seconds
-from food.foodctl.doctor.commands import in_turn, pcs
+from food.foodctl.doctor.commands import join_commands, pcs
 from food.foodctl.doctor.facts import Facts
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 
@@ -77,7 +77,7 @@ def _race(facts: Facts) -> Iterator[Finding]:
     if not all(ways) or not facts.foods:
         return
     # Of the first way that does more than wait for a crash, if there is one.
-    first = [next((way for way in found if not fencing.waits_for_a_crash(way)), found[0]) for found in ways]
+    first = [next((way for way in found if not fencing.requires_kernel_crash(way)), found[0]) for found in ways]
     one, other = (delay_range_s(way, node) for way, node in zip(first, facts.nodes, strict=True))
     lead_s = max(one[1] - other[0], other[1] - one[0])  # by how much the devices' own delays can favour a node
     priority_s, weights = seconds(facts.cib.option(PRIORITY_DELAY)), _weights(facts.cib)
@@ -129,7 +129,7 @@ def _as_in_the_recipe(facts: Facts, first: list[list[Resource]], priority_s: flo
             values["pcmk_delay_base"] = f"{facts.nodes[0]}:{TIE_DELAY_S}s"
         if values:
             commands.append(facts.commands.parameters(device, **values))
-    return in_turn(*commands)
+    return join_commands(*commands)
 
 
 def delay_range_s(way: list[Resource], node: str) -> tuple[float, float]:

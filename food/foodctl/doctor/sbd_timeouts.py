@@ -9,7 +9,7 @@ from typing import NamedTuple
 from food.client.errors import Unavailable
 from food.foodctl.doctor import fence_agents, fencing, sbd_config
 from food.foodctl.doctor.cib import Cib, seconds
-from food.foodctl.doctor.tools import run
+from food.foodctl.doctor.cli import run
 
 DUMP_S = 5.0  # sbd's own I/O timeout is 3 s
 

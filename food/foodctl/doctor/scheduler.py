@@ -18,8 +18,8 @@ from xml.etree.ElementTree import Element, SubElement
 from food.client.errors import Unavailable
 from food.foodctl.doctor import fencing, locations, placement
 from food.foodctl.doctor.cib import PROMOTED, Resource, is_true, score
-from food.foodctl.doctor.facts import Facts, Food, Forecast, Location, Outage
-from food.foodctl.doctor.tools import run
+from food.foodctl.doctor.cli import run
+from food.foodctl.doctor.facts import Facts, FoodResource, Forecast, Location, Outage
 
 NOT_RUNNING = 7  # the result of a monitor that finds no daemon
 # crm_simulate aborts on a CIB whose feature set is newer than its own, and ignores the fail counts of a CIB that names
@@ -58,7 +58,7 @@ def _is(instance: Element, resource: Resource) -> bool:
     return instance.get("id", "").partition(":")[0] == resource.id
 
 
-def ask(facts: Facts) -> Facts:
+def add_forecast(facts: Facts) -> Facts:
     """Adds the locations and the forecast, as far as Pacemaker's tools give them."""
     # A CIB has passwords, so only this user may see the copies, and those that crm_simulate makes.
     with suppress(*FAILED), tempfile.TemporaryDirectory(prefix="foodctl-doctor-") as directory:
@@ -120,7 +120,7 @@ class Scheduler:
         return moves, self._after().roles(resource).get(target, False)
 
     def _outages(
-        self, facts: Facts, food: Food, root: Element, usual: Outcome, losses: dict[str, Outcome]
+        self, facts: Facts, food: FoodResource, root: Element, usual: Outcome, losses: dict[str, Outcome]
     ) -> Iterator[Outage]:
         name, size, roles = food.resource.id, locations.size(facts, food), usual.roles(food.resource)
 
@@ -146,7 +146,7 @@ class Scheduler:
                 if why := harm(outcome, node) or left_dead:
                     yield Outage(f"if the daemon on {node} died, {why}", event)
 
-    def _failure(self, root: Element, victim: str, foods: Iterable[Food], *event: str) -> Outcome:
+    def _failure(self, root: Element, victim: str, foods: Iterable[FoodResource], *event: str) -> Outcome:
         root = copy.deepcopy(root)
         for food in foods:  # food deletes a dead daemon's score, and then the permanent one counts
             set_attribute(root, victim, f"master-{food.resource.id}", "-INFINITY")

@@ -15,21 +15,21 @@ from typing import Any
 from food.client.retry import KEY_BYTES_MAX, Outcome, Request
 from food.gateway.backend.caller import CALLER
 from food.gateway.backend.daemons import Daemons
-from food.gateway.proto.errors import NO_LEADER, NOT_KNOWN, EtcdError, translated
+from food.gateway.proto.errors import NO_LEADER, UNSUPPORTED_REASONS, EtcdError, to_etcd_error
 from food.shared import queries
 from food.shared.queries import ROW_VALUE, Row
 
 KEYS_MAX, VALUE_BYTES_MAX = 128, 16 * 1024  # of the query `gets`: the daemons' limits
-UNDER_WAY_MAX = 2_000  # of all clients. Each may bring a value
+IN_FLIGHT_MAX = 2_000  # of all clients. Each may bring a value
 LARGE_KEYS_KEPT = 10_000
 OLDER_S = 10.0  # for so long after a daemon did not know the query, each call asks alone
 
-Found = tuple[list[Row], int]  # the key's row if there is one, and the store's revision
-Got = Callable[[Found | EtcdError | None], None]  # None: ask alone
-Group = tuple[list[bytes], list[Got]]
+GetResult = tuple[list[Row], int]  # the key's row if there is one, and the store's revision
+GetCallback = Callable[[GetResult | EtcdError | None], None]  # None: ask alone
+Group = tuple[list[bytes], list[GetCallback]]
 
 
-class Gets:
+class GetBatcher:
     def __init__(self, daemons: Daemons):
         self._daemons = daemons
         self._under_way = 0
@@ -37,37 +37,37 @@ class Gets:
         self._large: set[bytes] = set()  # keys whose values were too large when they were last read
         self._older_until = 0.0
 
-    def start(self, key: bytes, stale: bool, claim: bytes, got: Got) -> bool:
+    def start(self, key: bytes, stale: bool, credential: bytes, got: GetCallback) -> bool:
         """Returns False if the call has to ask alone. Otherwise `got` is called later."""
-        if self._under_way >= UNDER_WAY_MAX or key in self._large or len(key) > KEY_BYTES_MAX:
+        if self._under_way >= IN_FLIGHT_MAX or key in self._large or len(key) > KEY_BYTES_MAX:
             return False
-        group = self._open.get((claim, stale))
+        group = self._open.get((credential, stale))
         if group is None or len(group[0]) == KEYS_MAX:
             if self._older_until and time.monotonic() < self._older_until:
                 return False
-            group = self._open[claim, stale] = [], []
-            asyncio.get_running_loop().call_soon(self._ask, claim, stale, group)
+            group = self._open[credential, stale] = [], []
+            asyncio.get_running_loop().call_soon(self._ask, credential, stale, group)
         group[0].append(key)
         group[1].append(got)
         self._under_way += 1
         return True
 
-    async def get(self, key: bytes, stale: bool) -> Found:
+    async def get(self, key: bytes, stale: bool) -> GetResult:
         """Raises EtcdError."""
-        answer: asyncio.Future[Found | EtcdError | None] = asyncio.get_running_loop().create_future()
-        if self.start(key, stale, CALLER.get().claim, partial(_resolve, answer)) and (found := await answer):
+        answer: asyncio.Future[GetResult | EtcdError | None] = asyncio.get_running_loop().create_future()
+        if self.start(key, stale, CALLER.get().credential, partial(_resolve, answer)) and (found := await answer):
             if isinstance(found, EtcdError):
                 raise found.copy()
             return found
-        rows, _, revision = await self._daemons.ask(queries.rows(key, key + b"\0", 1, False, 0), stale=stale)
+        rows, _, revision = await self._daemons.query(queries.rows(key, key + b"\0", 1, False, 0), stale=stale)
         if not rows or len(rows[0][ROW_VALUE]) <= VALUE_BYTES_MAX:
             self._large.discard(key)
         return rows, revision
 
-    def _ask(self, claim: bytes, stale: bool, group: Group) -> None:
-        if self._open.get((claim, stale)) is group:
-            del self._open[claim, stale]
-        request = Request("s" if stale else "r", *queries.gets(group[0]), None, claim, small=len(group[0]) == 1)
+    def _ask(self, credential: bytes, stale: bool, group: Group) -> None:
+        if self._open.get((credential, stale)) is group:
+            del self._open[credential, stale]
+        request = Request("s" if stale else "r", *queries.gets(group[0]), None, credential, small=len(group[0]) == 1)
         try:
             self._daemons.start(request, partial(self._answered, group))
         except EtcdError as error:
@@ -75,9 +75,9 @@ class Gets:
 
     def _answered(self, group: Group, outcome: Outcome) -> None:
         if outcome.error:
-            return self._failed(group, translated(outcome.error))
+            return self._failed(group, to_etcd_error(outcome.error))
         self._under_way -= len(group[0])
-        answer: queries.Gets = outcome.value
+        answer: queries.GetsResult = outcome.value
         revision, rows = answer
         for key, got, row in zip(*group, rows, strict=True):
             if row is False:
@@ -89,7 +89,7 @@ class Gets:
         """A refusal may concern only one of the keys."""
         keys, waiting = group
         self._under_way -= len(keys)
-        if is_older := error.reason in NOT_KNOWN:
+        if is_older := error.reason in UNSUPPORTED_REASONS:
             self._older_until = time.monotonic() + OLDER_S
         is_theirs = error.args == NO_LEADER or (len(keys) == 1 and not is_older)
         for got in waiting:

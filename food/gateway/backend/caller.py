@@ -14,7 +14,7 @@ from food.shared import credentials
 
 
 class Caller(NamedTuple):
-    claim: bytes
+    credential: bytes
     name: str = ""  # the user's, if the daemons accept the claim
     expired: bytes = b""  # the claim of a genuine token that is past its end
 
@@ -24,7 +24,7 @@ CALLER = ContextVar("caller", default=NOBODY)
 
 
 @contextmanager
-def asking_as(caller: Caller) -> Iterator[None]:
+def acting_as(caller: Caller) -> Iterator[None]:
     """GATEWAY may do everything: only for what the client does not get to see, or has been allowed before."""
     before = CALLER.set(caller)
     try:

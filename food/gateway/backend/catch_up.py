@@ -8,11 +8,11 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from food.gateway.backend.caller import GATEWAY, asking_as
+from food.gateway.backend.caller import GATEWAY, acting_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError
-from food.shared.queries import NEWEST
+from food.shared.queries import CURRENT_REVISION
 
 WAIT_S = 0.5  # then the node is cut off or far behind, and old data are what such a read is for
 
@@ -30,8 +30,8 @@ class CatchUp:
         if not self.is_due:
             return
         shown = self._identity.revision
-        with suppress(EtcdError, TimeoutError), asking_as(GATEWAY):
+        with suppress(EtcdError, TimeoutError), acting_as(GATEWAY):
             async with asyncio.timeout(WAIT_S):
-                while (await self._daemons.ask(NEWEST, stale=True))[2] < shown:
-                    await self._daemons.ask(NEWEST)  # its round tells the backups what is committed
+                while (await self._daemons.query(CURRENT_REVISION, stale=True))[2] < shown:
+                    await self._daemons.query(CURRENT_REVISION)  # its round tells the backups what is committed
         self._awaited = max(self._awaited, shown)

@@ -19,14 +19,14 @@ from food.client.retry import Request
 from food.client.status import NodeStatus, parse
 from food.conditions.refusals import Reason
 from food.gateway.backend.caller import CALLER, GATEWAY
-from food.gateway.backend.shortcut import Shortcut
-from food.gateway.proto.errors import EtcdError, translated
+from food.gateway.backend.fast_channel import FastChannel
+from food.gateway.proto.errors import EtcdError, to_etcd_error
 from food.shared import queries
-from food.shared.queries import Answer, Command, Query
+from food.shared.queries import Command, Query, ReplyT
 
 TIMEOUT_S = 7.0  # etcd's
 EXCHANGE_S = STATUS_S = 1.0
-UNTIL_KNOWN = ContextVar("until_known", default=False)  # this task's writes: see Request
+RETRY_UNTIL_KNOWN = ContextVar("until_known", default=False)  # this task's writes: see Request
 
 Cancel = Callable[[], None]
 
@@ -35,35 +35,37 @@ class Daemons:
     def __init__(self, endpoints: Sequence[str]):
         """The first one is this node's own."""
         self.endpoints, self._own = endpoints, endpoints[0]
-        self._channels = Shortcut(Settings(endpoints, None, None))
+        self._channels = FastChannel(Settings(endpoints, None, None))
 
-    def execute(self, command: Command[Answer]) -> Awaitable[Answer]:
+    def execute(self, command: Command[ReplyT]) -> Awaitable[ReplyT]:
         return self.write(command.op, *command.args)
 
     def write(self, op: str, *args: Any) -> Awaitable[Any]:
-        return self._run(Request("w", op, args, None, CALLER.get().claim, UNTIL_KNOWN.get()))
+        return self._run(Request("w", op, args, None, CALLER.get().credential, RETRY_UNTIL_KNOWN.get()))
 
-    def ask(self, query: Query[Answer], *, stale: bool = False) -> Awaitable[Answer]:
+    def query(self, query: Query[ReplyT], *, stale: bool = False) -> Awaitable[ReplyT]:
         return self.read(query.op, *query.args, stale=stale)
 
     def read(self, op: str, *args: Any, stale: bool = False) -> Awaitable[Any]:
         """With `stale`, any node answers, usually this one."""
-        return self._run(Request("s" if stale else "r", op, args, None, CALLER.get().claim))
+        return self._run(Request("s" if stale else "r", op, args, None, CALLER.get().credential))
 
     def start(self, request: Request, done: Done) -> Cancel:
         """Without a task. `done` gets an outcome whose error is food's. Raises EtcdError."""
         try:
             return partial(self._channels.cancel, self._channels.start(request, TIMEOUT_S, done), done)
         except FoodError as error:
-            raise translated(error) from None
+            raise to_etcd_error(error) from None
 
-    def ask_own(self, query: Query[Answer]) -> Awaitable[Answer]:
+    def query_local(self, query: Query[ReplyT]) -> Awaitable[ReplyT]:
         """Only this node's daemon answers."""
-        return self._run(Request("s", *query, self._own, CALLER.get().claim))
+        return self._run(Request("s", *query, self._own, CALLER.get().credential))
 
-    async def exchange_token_ends(self, packed: bytes) -> list[bytes]:
+    async def exchange_token_expiries(self, packed: bytes) -> list[bytes]:
         """Gives this table to all daemons, and returns the tables of those that have one and answer soon."""
-        requests = (Request("s", *queries.token_ends(packed), endpoint, GATEWAY.claim) for endpoint in self.endpoints)
+        requests = (
+            Request("s", *queries.token_expiries(packed), endpoint, GATEWAY.credential) for endpoint in self.endpoints
+        )
         found = await asyncio.gather(*(self._channels.run(one, EXCHANGE_S) for one in requests), return_exceptions=True)
         return [table for table in found if isinstance(table, bytes)]
 
@@ -71,12 +73,12 @@ class Daemons:
         try:
             return await self._channels.run(request, TIMEOUT_S)
         except FoodError as error:
-            raise translated(error) from None
+            raise to_etcd_error(error) from None
 
-    async def ask_of_users(self, query: Query[Answer], *, stale: bool = False) -> Answer | None:
+    async def query_auth(self, query: Query[ReplyT], *, stale: bool = False) -> ReplyT | None:
         """None from an older daemon, which has no users."""
         try:
-            return await self.ask(query, stale=stale)
+            return await self.query(query, stale=stale)
         except EtcdError as error:
             if error.reason != Reason.UNKNOWN_OPERATION:
                 raise
@@ -90,11 +92,11 @@ class Daemons:
 
     async def watch(self, *args: Any, timeout_s: float) -> Sequence[Any]:
         """Returns a revision, all events up to it, and the users' hash if there ever were any. `args` are a
-        queries.Watch, or WATCH_BEGINS. It asks as the gateway: permissions.py judges the clients.
+        queries.Watch, or WATCH_START. It asks as the gateway: permissions.py judges the clients.
 
         Raises Compacted, Unavailable.
         """
-        answer: list[Any] = await self._channels.run(Request("e", "", args, None, GATEWAY.claim), timeout_s)
+        answer: list[Any] = await self._channels.run(Request("e", "", args, None, GATEWAY.credential), timeout_s)
         return answer[1:]
 
     async def status(self) -> NodeStatus:

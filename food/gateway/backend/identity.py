@@ -9,12 +9,12 @@ from hashlib import blake2b
 from typing import Any
 
 from food.client.status import MemberStatus, NodeStatus, parse
+from food.gateway.backend.connectivity import Connectivity
 from food.gateway.backend.daemons import Daemons
-from food.gateway.backend.reach import Reach
-from food.gateway.proto.errors import STOPPED, UNIMPLEMENTED, refuse
+from food.gateway.proto.errors import STOPPED, UNIMPLEMENTED, refuse_if
 from food.gateway.proto.messages import Message
 
-ASK_EVERY_S, ASK_AGAIN_S, RETRY_S = 1.0, 0.2, 0.1
+POLL_INTERVAL_S, POLL_RETRY_S, RETRY_S = 1.0, 0.2, 0.1
 FRESH_S = 0.2  # a status takes longer only if the daemon is down, or very busy
 NO_SPACE = 1  # AlarmType
 ACTIVATE = 1  # AlarmAction
@@ -28,7 +28,7 @@ class ClusterChanged(Exception):
     """The daemon belongs to another cluster now, whose revisions have nothing to do with those before."""
 
 
-def number_of(text: str) -> int:
+def etcd_id(text: str) -> int:
     """Etcd identifies members and clusters by numbers."""
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), "big") >> 1
 
@@ -47,7 +47,7 @@ class Identity:
         self._daemons = daemons
         self.status: NodeStatus = parse(None)  # empty while the daemon does not answer
         self._last_answer = self.status
-        self.reach = Reach(daemons)
+        self.connectivity = Connectivity(daemons)
         self.cluster = self.node = ""
         # The last known ones: Go's client forgets all addresses if there are none.
         self._members: Sequence[MemberStatus] = ()
@@ -61,7 +61,7 @@ class Identity:
         self.revision = max(self.revision, revision)
         return {**self._fixed, "revision": revision or self.revision, "raft_term": self.epoch}
 
-    async def ask(self) -> None:
+    async def refresh(self) -> None:
         """Asks the daemon for its status. Raises ClusterChanged."""
         status = await self._daemons.status()
         if is_ready(status) != is_ready(self.status):
@@ -70,7 +70,7 @@ class Identity:
         self.status = status
         self._remember(status)
         if self.cluster:
-            await self.reach.on_status(status)
+            await self.connectivity.on_status(status)
         if not status.cluster:
             return
         if status.cluster != self.cluster and self.cluster:
@@ -78,22 +78,22 @@ class Identity:
         self.cluster, self.node, self._members = status.cluster, status.node or "", status.stores
         self.epoch = max(self.epoch, status.epoch or 0)
         self.revision = max(self.revision, status.revision or 0)
-        self._fixed = {"cluster_id": number_of(self.cluster), "member_id": number_of(self.node)}
+        self._fixed = {"cluster_id": etcd_id(self.cluster), "member_id": etcd_id(self.node)}
 
     def _remember(self, status: NodeStatus) -> None:
         if status.node is not None:
             self._last_answer = status
 
-    async def known(self) -> None:
+    async def wait_for_cluster(self) -> None:
         """Waits until the daemon belongs to a cluster."""
         while not self.cluster:
-            await self.ask()
+            await self.refresh()
             await asyncio.sleep(0 if self.cluster else RETRY_S)
 
     async def run(self) -> None:
         while True:
-            await self.ask()
-            await asyncio.sleep(ASK_EVERY_S if is_ready(self.status) else ASK_AGAIN_S)
+            await self.refresh()
+            await asyncio.sleep(POLL_INTERVAL_S if is_ready(self.status) else POLL_RETRY_S)
 
     async def _fresh(self) -> NodeStatus:
         """A client that has just been refused, or has just made room, expects to see that."""
@@ -109,13 +109,13 @@ class Identity:
             if member.voting or member.away:
                 url = url_of(member.node, (member.endpoint or "").rpartition(":")[0])
                 urls = [url] if url else []
-                found.append({"ID": number_of(member.node), "name": member.node, "peerURLs": urls, "clientURLs": urls})
+                found.append({"ID": etcd_id(member.node), "name": member.node, "peerURLs": urls, "clientURLs": urls})
         return {"header": self.header(), "members": found}
 
     async def hash(self, request: Message) -> Message:
         """Equal on all nodes that have applied the same commands."""
         status = await self._daemons.status()
-        refuse(status.state_hash is None, STOPPED)
+        refuse_if(status.state_hash is None, STOPPED)
         number = int(status.state_hash or "", 16) & 0xFFFF_FFFF or 1  # 0 would look as if there were none
         return {"header": self.header(status.revision or 0), "hash": number}
 
@@ -134,15 +134,15 @@ class Identity:
             "raftTerm": self.epoch,
         }
         leader = status.primary_node if status.reaches_primary else None
-        found["leader"] = number_of(leader) if leader else 0
-        alarm = f"memberID:{number_of(self.node)} alarm:NOSPACE " if lacks_space(status) else ""
+        found["leader"] = etcd_id(leader) if leader else 0
+        alarm = f"memberID:{etcd_id(self.node)} alarm:NOSPACE " if lacks_space(status) else ""
         found["errors"] = [text for text in ("" if leader else "etcdserver: no leader", alarm, status.no_space) if text]
         return {"header": self.header(), **found}
 
     async def alarms(self, request: Message) -> Message:
         """There is only NOSPACE. It need not be disarmed, and cannot: it ends when there is space again."""
-        refuse(request["action"] == ACTIVATE, NO_ALARM_BY_HAND)
+        refuse_if(request["action"] == ACTIVATE, NO_ALARM_BY_HAND)
         status = await self._fresh()
-        refuse(status.node is None, STOPPED)  # an empty list would say that all is well
-        alarm = {"memberID": number_of(self.node), "alarm": NO_SPACE}
+        refuse_if(status.node is None, STOPPED)  # an empty list would say that all is well
+        alarm = {"memberID": etcd_id(self.node), "alarm": NO_SPACE}
         return {"header": self.header(), "alarms": [alarm] if lacks_space(status) else []}

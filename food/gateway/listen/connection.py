@@ -12,7 +12,7 @@ from typing import Any, cast
 
 from food.gateway.api import Api
 from food.gateway.listen.handshakes import TLS_AT_PLAIN_PORT
-from food.gateway.listen.local_users import LocalUsers, owner_of_peer
+from food.gateway.listen.local_users import LocalUsers, peer_uid
 from food.gateway.listen.revocation import Chain, ClientTrust
 from food.gateway.memory.budget import Account
 from food.gateway.proto.responses import text
@@ -24,15 +24,15 @@ if find_spec("hpack"):  # metrics_port alone works without it
     from food.gateway.transport.http2 import Http2
 
 GUESTS_MAX = 200  # connections that anybody can make, at one door. The one that was idle longest gives way
-HTTP2_BEGINS, TLS_BEGINS = b"PRI ", b"\x16\x03"
+HTTP2_PREFIX, TLS_PREFIX = b"PRI ", b"\x16\x03"
 
 
 @dataclass
-class Door:
+class ListenerPolicy:
     """The rules of one listening socket."""
 
     api: Api
-    pages: Api  # has no call that reaches a key. Whoever is not admitted gets this one, even to be refused
+    monitoring_api: Api  # has no call that reaches a key. Whoever is not admitted gets this one, even to be refused
     loopback: bool
     hosts: Collection[str]
     refusals: Refusals
@@ -59,7 +59,7 @@ class Door:
 class Connection(asyncio.Protocol):
     """Tells by the first bytes which protocol the client speaks."""
 
-    def __init__(self, door: Door):
+    def __init__(self, door: ListenerPolicy):
         self._door = door
         self.peer = Peer(door.loopback, hosts=door.hosts, on_refusal=door.refusals.add)
         self.peer.account = Account(door.api.budget, self.abort)
@@ -75,8 +75,8 @@ class Connection(asyncio.Protocol):
         if tls := transport.get_extra_info("ssl_object"):
             self._read_certificate(tls)
         if door.users:
-            self.peer.uid = owner_of_peer(cast(socket.socket, transport.get_extra_info("socket")))
-            verdict = door.users.judge(self.peer.uid)
+            self.peer.uid = peer_uid(cast(socket.socket, transport.get_extra_info("socket")))
+            verdict = door.users.check_user(self.peer.uid)
         if isinstance(verdict, str):
             self._admit(verdict)
         else:
@@ -100,13 +100,17 @@ class Connection(asyncio.Protocol):
         if self._gone:
             return
         door = self._door
-        if not unwelcome and door.api is not door.pages and door.api.connections >= door.api.budget.connections_max:
+        if (
+            not unwelcome
+            and door.api is not door.monitoring_api
+            and door.api.connections >= door.api.budget.connections_max
+        ):
             unwelcome = f"this node has {door.api.connections} connections, all that its memory allows: close some"
-            self.peer.crowded = True
-        self.peer.unwelcome = unwelcome
-        self._api = door.pages if unwelcome else door.api
+            self.peer.over_capacity = True
+        self.peer.rejection_reason = unwelcome
+        self._api = door.monitoring_api if unwelcome else door.api
         self._api.connections += 1
-        if self._api is door.pages:
+        if self._api is door.monitoring_api:
             self._be_guest()
         else:
             door.guests.pop(self, None)
@@ -130,28 +134,30 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._gone:
             return
-        if self._api is self._door.pages:
+        if self._api is self._door.monitoring_api:
             self._be_guest()
         if self._protocol is None:
             self._first += data
             if self._api is None:
                 self._transport.pause_reading()
                 return
-            if len(self._first) < len(HTTP2_BEGINS):
+            if len(self._first) < len(HTTP2_PREFIX):
                 return
-            if self._first.startswith(TLS_BEGINS):  # it would wait for ever for the end of its "head"
+            if self._first.startswith(TLS_PREFIX):  # it would wait for ever for the end of its "head"
                 self._door.refusals.add_handshake(self._transport.get_extra_info("peername"), TLS_AT_PLAIN_PORT)
                 self._gone = True
-                Http1(self._transport, self._api, self.peer).whole(text(400, "this port speaks no TLS: use http://"))
+                Http1(self._transport, self._api, self.peer).send_response(
+                    text(400, "this port speaks no TLS: use http://")
+                )
                 return
-            grpc = self._first.startswith(HTTP2_BEGINS) and self._door.api is not self._door.pages
+            grpc = self._first.startswith(HTTP2_PREFIX) and self._door.api is not self._door.monitoring_api
             self._protocol = (Http2 if grpc else Http1)(self._transport, self._api, self.peer)
             data, self._first = self._first, b""
         self._protocol.receive(data)
 
     def eof_received(self) -> bool:
         """Whether the connection stays open for answers. asyncio's TLS cannot do that."""
-        return isinstance(self._protocol, Http1) and not self.peer.tls and self._protocol.on_last_request()
+        return isinstance(self._protocol, Http1) and not self.peer.tls and self._protocol.on_eof()
 
     def pause_writing(self) -> None:
         if self._protocol:

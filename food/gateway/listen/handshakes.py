@@ -31,7 +31,7 @@ BY_REASON = {
 }
 
 
-def cause(error: OSError) -> str:
+def describe_failure(error: OSError) -> str:
     """Empty if the client has only left or kept silent, as port scans and health checks do."""
     if isinstance(error, ssl.SSLCertVerificationError):
         other = f"its certificate is refused ({error.verify_message}): check it with openssl verify -purpose sslclient"

@@ -19,13 +19,13 @@ from functools import partial
 from food.gateway.api import Api, Services
 from food.gateway.backend.identity import Identity
 from food.gateway.listen import handshakes
-from food.gateway.listen.connection import Connection, Door
+from food.gateway.listen.connection import Connection, ListenerPolicy
 from food.gateway.listen.local_users import LocalUsers, check_kernel
 from food.gateway.listen.revocation import ClientTrust, read_crl
 from food.gateway.listen.tls import ServerContext, context, expiries
-from food.gateway.reports import EXPIRES, TROUBLE, report
+from food.gateway.reports import EXPIRES_PREFIX, WARNING_PREFIX, report
 from food.shared.addresses import is_loopback
-from food.shared.x509 import day
+from food.shared.x509 import format_date
 
 IP_FREEBIND, IPV6_FREEBIND = 15, 78  # to listen on an address that this machine may get later; Python lacks the names
 LOOPBACK, LOOPBACK_V6 = "127.0.0.1", "::1"
@@ -58,7 +58,7 @@ class Listeners:
         self._trust = ClientTrust()
         self._tls: ServerContext | None = None  # from the newest files that could be used
         self._fault = ""  # of the certificates, when they were loaded last
-        self._tls_doors: dict[str, Door] = {}  # by address
+        self._tls_doors: dict[str, ListenerPolicy] = {}  # by address
         self._servers: list[asyncio.Server] = []  # without TLS
         self._acceptors: list[asyncio.Task[None]] = []  # with TLS
         self._handshakes: dict[socket.socket, asyncio.Task[None]] = {}  # the oldest one first
@@ -72,7 +72,9 @@ class Listeners:
         hosts = {"localhost", *own, *(name.partition(".")[0] for name in own), *listed}
         for address in dict.fromkeys(self._addresses):
             loopback = is_loopback(address)
-            door = partial(Door, pages=pages, loopback=loopback, hosts=hosts, refusals=services.refusals)
+            door = partial(
+                ListenerPolicy, monitoring_api=pages, loopback=loopback, hosts=hosts, refusals=services.refusals
+            )
             if self._args.metrics_port:
                 await self._listen(address, self._args.metrics_port, door(pages))
             if not self._port:
@@ -97,7 +99,7 @@ class Listeners:
                 check_kernel()
                 self._kernel_tells = True
             except OSError as error:
-                report(TROUBLE, error)
+                report(WARNING_PREFIX, error)
         if self._port and self._args.cert and not self._plaintext:
             await self._load_certificates(services)
 
@@ -119,7 +121,7 @@ class Listeners:
             door.drop_untrusted(door.certified)
         # They may be replaced just now, one after the other. So a fault is told once it is found again.
         if fault and (not self._tls or self._fault == fault):
-            report(TROUBLE, fault)
+            report(WARNING_PREFIX, fault)
         self._fault = fault
         if self._tls and not self._acceptors:
             for address, door in self._tls_doors.items():
@@ -132,12 +134,12 @@ class Listeners:
             services.expiries.clear()
             services.expiries.update(found)
             if self._args.beats:
-                report(EXPIRES, json.dumps(found))
+                report(EXPIRES_PREFIX, json.dumps(found))
         for name, (_, end) in found.items():
             if end <= time.time():
-                report(TROUBLE, f"{name} expired on {day(end)}: replace the file")
+                report(WARNING_PREFIX, f"{name} expired on {format_date(end)}: replace the file")
 
-    async def _accept_tls(self, listener: socket.socket, door: Door) -> None:
+    async def _accept_tls(self, listener: socket.socket, door: ListenerPolicy) -> None:
         """The servers of asyncio would begin any number of handshakes. Here the oldest one gives way to a new one."""
         with listener:
             while True:
@@ -152,14 +154,14 @@ class Listeners:
                     self._handshakes.pop(next(iter(self._handshakes))).cancel()
                 await asyncio.sleep(ACCEPT_PAUSE_S if crowded else 0)
 
-    async def _shake_hands(self, client: socket.socket, address: object, door: Door) -> None:
+    async def _shake_hands(self, client: socket.socket, address: object, door: ListenerPolicy) -> None:
         assert self._tls, "without a context, the client would be served without a certificate"
         try:
             await asyncio.get_running_loop().connect_accepted_socket(
                 partial(Connection, door), client, ssl=self._tls, ssl_handshake_timeout=HANDSHAKE_S
             )
         except OSError as error:
-            if cause := handshakes.cause(error):
+            if cause := handshakes.describe_failure(error):
                 door.refusals.add_handshake(address, cause)
             error.__traceback__ = None  # asyncio's frames hold the error, so they and the TLS buffers form a cycle
         self._handshakes.pop(client, None)
@@ -171,7 +173,7 @@ class Listeners:
         """Clients on loopback may lack the certificate that other nodes ask for, so they are told this node only."""
         return lambda node, _: f"http://{LOOPBACK}:{self._port}" if node == identity.node else ""
 
-    async def _listen(self, address: str, port: int, door: Door) -> None:
+    async def _listen(self, address: str, port: int, door: ListenerPolicy) -> None:
         if listener := self._bound(address, port):
             loop = asyncio.get_running_loop()
             self._servers.append(await loop.create_server(partial(Connection, door), sock=listener, backlog=BACKLOG))

@@ -19,7 +19,7 @@ from struct import Struct
 NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
 ESTABLISHED = 1  # TCP's state
 ANY = 0xFFFF_FFFF  # state, and cookie
-ANSWER_BYTES_MAX = 8_192
+REPLY_BYTES_MAX = 8_192
 REMEMBER_S = 2.0  # what the user database has said
 USERS_MAX = 1_000  # remembered, or being looked up
 THREADS = 4
@@ -31,10 +31,10 @@ _ENDS = Struct("!HH16s16s")  # the socket's own port, its peer's, and their addr
 _ANSWER = Struct("=xBxxHH44x12xII")  # inet_diag_msg: state, ports, uid, inode
 
 
-def owner_of_peer(ours: socket.socket) -> int | None:
+def peer_uid(ours: socket.socket) -> int | None:
     """The uid of the socket at the other end; None if that is not certain."""
     try:
-        uid = owner(ours.family, ours.getpeername(), ours.getsockname())
+        uid = socket_uid(ours.family, ours.getpeername(), ours.getsockname())
         # The client may have sent a request and reset the connection, and another user's may have got its port since.
         # If our end is still established after the answer, no other connection has had these addresses and ports.
         return uid if ours.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == ESTABLISHED else None
@@ -42,7 +42,7 @@ def owner_of_peer(ours: socket.socket) -> int | None:
         return None
 
 
-def owner(family: int, source: tuple[str, int], target: tuple[str, int]) -> int | None:
+def socket_uid(family: int, source: tuple[str, int], target: tuple[str, int]) -> int | None:
     """Of the socket that is connected from `source` to `target`. Raises OSError."""
     found = _describe(family, source, target)
     if not found:
@@ -59,14 +59,14 @@ def _describe(family: int, source: tuple[str, int], target: tuple[str, int]) -> 
     request = _REQUEST.pack(family, socket.IPPROTO_TCP, ANY, ends, 0, ANY, ANY)
     with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, NETLINK_SOCK_DIAG) as kernel:
         kernel.send(_HEAD.pack(_HEAD.size + len(request), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, 0, 0) + request)
-        answer, (sender, _) = kernel.recvfrom(ANSWER_BYTES_MAX, socket.MSG_DONTWAIT)  # it has answered within `send`
+        answer, (sender, _) = kernel.recvfrom(REPLY_BYTES_MAX, socket.MSG_DONTWAIT)  # it has answered within `send`
     if sender != 0 or len(answer) < _HEAD.size + _ANSWER.size or _HEAD.unpack_from(answer)[1] != SOCK_DIAG_BY_FAMILY:
         return None
     return _ANSWER.unpack_from(answer, _HEAD.size)
 
 
 def check_kernel() -> None:
-    """Raises OSError if `owner_of_peer` cannot work here."""
+    """Raises OSError if `peer_uid` cannot work here."""
     with socket.create_server(("127.0.0.1", 0)) as server, suppress(OSError):  # no firewall can hinder this trial
         if _describe(socket.AF_INET, server.getsockname(), ("0.0.0.0", 0)):
             return
@@ -93,7 +93,7 @@ class LocalUsers:
         self._threads = ThreadPoolExecutor(THREADS)  # of its own: a slow directory must not hold up large answers
         self._asked: dict[int, tuple[asyncio.Future[str], float]] = {}  # by uid: the answer, and until when it holds
 
-    def judge(self, uid: int | None) -> str | asyncio.Future[str]:
+    def check_user(self, uid: int | None) -> str | asyncio.Future[str]:
         """Why the user is refused; empty if it is admitted."""
         if uid is None:
             return UNKNOWN

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 
 from food.shared import x509
 from food.shared.pem import CERTIFICATE, PRIVATE_KEY, read_pem
-from food.shared.text_file import Unreadable
+from food.shared.text_file import UnreadableFile
 
 MISMATCH = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")  # OpenSSL's reasons
 TLS12_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"  # with forward secrecy, and authenticated
@@ -60,8 +60,8 @@ def expiries(cert: str, ca: str, now: float) -> dict[str, tuple[int, int]]:
     found = {}
     for name, path in (("etcd_cert", cert), ("etcd_ca", ca)):
         with suppress(ValueError):  # it is being replaced
-            begins = {end: begin for begin, end in x509.validities(read_pem(path, CERTIFICATE))}
-            end = x509.end_of_file(name, [*begins], now)
+            begins = {end: begin for begin, end in x509.validity_periods(read_pem(path, CERTIFICATE))}
+            end = x509.effective_expiry(name, [*begins], now)
             # A certificate that lives for days, and is renewed by a program, must not be warned of all its life.
             found[name] = int(end - min(x509.WARNING_S, (end - begins[end]) / 4)), int(end)
     return found
@@ -81,7 +81,7 @@ def _read(name: str, path: str, kind: str) -> bytes:
     """Return a parameter's file as canonical PEM. Raises OSError, which names the file and its fault."""
     try:
         return read_pem(path, kind)
-    except Unreadable as error:
+    except UnreadableFile as error:
         remedy = ""
         if error.errno == errno.EACCES:
             user = pwd.getpwuid(os.geteuid()).pw_name

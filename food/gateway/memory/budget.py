@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from food.gateway.proto.errors import RESOURCE_EXHAUSTED, EtcdError, refuse
+from food.gateway.proto.errors import RESOURCE_EXHAUSTED, EtcdError, refuse_if
 from food.shared import memory
 from food.shared.queries import ROW_KEY, ROW_VALUE
 
@@ -65,11 +65,11 @@ class Budget:
         if share is not self._beyond:
             self.bytes += size
         elif refusable:  # one copy is there already
-            refuse(share.bytes * (call.copies - 1) // call.copies + self.bytes > self._left(), TOO_LARGE)
+            refuse_if(share.bytes * (call.copies - 1) // call.copies + self.bytes > self._left(), TOO_LARGE)
 
     def _left(self) -> int:
         shared = self._limits._replace(resident=self._limits.resident - self._daemons_bytes())
-        return min(shared.left(memory.use()), memory.available())
+        return min(shared.headroom(memory.current_usage()), memory.available())
 
     def _abort_stuck(self, now: float) -> None:
         for share in [*self._shares.values()]:

@@ -36,7 +36,7 @@ def _known(code: int, text: str) -> Refusal:
     return code, f"etcdserver: {text}"
 
 
-def refuse(condition: object, refusal: Refusal) -> None:
+def refuse_if(condition: object, refusal: Refusal) -> None:
     if condition:
         raise EtcdError(*refusal)
 
@@ -55,7 +55,7 @@ NO_SPACE = _known(RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
 LEASE_EXISTS = _known(FAILED_PRECONDITION, "lease already exists")
 NO_AUTH = _known(FAILED_PRECONDITION, "authentication is not enabled")
 COMPACTED = _known(OUT_OF_RANGE, "mvcc: required revision has been compacted")
-FUTURE = _known(OUT_OF_RANGE, "mvcc: required revision is a future revision")
+FUTURE_REVISION = _known(OUT_OF_RANGE, "mvcc: required revision is a future revision")
 TTL_TOO_LARGE = _known(OUT_OF_RANGE, "too large lease TTL")
 TIMED_OUT = _known(UNAVAILABLE, "request timed out")  # the outcome is unknown
 NO_LEADER = _known(UNAVAILABLE, "no leader")
@@ -65,19 +65,19 @@ NO_PERMISSION_GIVEN = _known(INVALID_ARGUMENT, "permission not given")
 BAD_MANAGEMENT = _known(INVALID_ARGUMENT, "invalid auth management")
 # Clients log in and repeat the call after the first two, so these must mean that nothing was executed.
 NO_USER = _known(INVALID_ARGUMENT, "user name is empty")
-OLD_LOGIN = _known(UNAUTHENTICATED, "invalid auth token")
+STALE_LOGIN = _known(UNAUTHENTICATED, "invalid auth token")
 DENIED = _known(PERMISSION_DENIED, "permission denied")
-DENIALS = {NO_USER: "InvalidArgument", OLD_LOGIN: "Unauthenticated", DENIED: "PermissionDenied"}  # with gRPC's names
+DENIALS = {NO_USER: "InvalidArgument", STALE_LOGIN: "Unauthenticated", DENIED: "PermissionDenied"}  # with gRPC's names
 
 # The reasons for which an older daemon refuses a query that it does not know. To a user it says that this needs root.
-NOT_KNOWN = Reason.UNKNOWN_OPERATION, Reason.NEEDS_ROOT
+UNSUPPORTED_REASONS = Reason.UNKNOWN_OPERATION, Reason.NEEDS_ROOT
 
 BY_CODE = {  # the codes of food's daemons
     "no_key": KEY_NOT_FOUND,
     "no_lease": NO_LEASE,
     "lease_exists": LEASE_EXISTS,
     "compacted": COMPACTED,
-    "future": FUTURE,
+    "future": FUTURE_REVISION,
     "no_space": NO_SPACE,
 }
 BY_REASON: dict[str, Refusal] = {
@@ -85,7 +85,7 @@ BY_REASON: dict[str, Refusal] = {
     Reason.DUPLICATE_KEY: DUPLICATE_KEY,
     Reason.NO_USER: NO_USER,
     Reason.EMPTY_USER: NO_USER,
-    Reason.OLD_LOGIN: OLD_LOGIN,
+    Reason.OLD_LOGIN: STALE_LOGIN,
     Reason.PERMISSION: DENIED,
     Reason.ROOT_NEEDED: BAD_MANAGEMENT,
     Reason.BAD_PERMISSION: BAD_MANAGEMENT,
@@ -101,7 +101,7 @@ BY_REASON: dict[str, Refusal] = {
 }
 
 
-def translated(error: FoodError | EtcdError) -> EtcdError:
+def to_etcd_error(error: FoodError | EtcdError) -> EtcdError:
     """Etcd's error for one of food's."""
     if isinstance(error, EtcdError):
         return error
@@ -124,7 +124,7 @@ def translated(error: FoodError | EtcdError) -> EtcdError:
     return EtcdError(UNKNOWN, f"food: {error}", reason)
 
 
-def unexpected(error: Exception) -> EtcdError:
+def internal_error(error: Exception) -> EtcdError:
     """For a bug in this program. The guardian logs the traceback."""
     if isinstance(error, MemoryError):  # as for a write that has timed out, the outcome is unknown
         return EtcdError(UNAVAILABLE, "food: the gateway lacks the memory for this call: ask for less at a time")

@@ -131,7 +131,7 @@ ONEOFS = {"RequestOp": range(1, 5), "WatchRequest": range(1, 4), "Compare": rang
 VARINT, FIXED64, BYTES, GROUP, GROUP_END, FIXED32 = range(6)  # protobuf's wire types
 
 
-class BadMessage(ValueError):
+class InvalidMessage(ValueError):
     """The client's message cannot be decoded."""
 
 
@@ -190,7 +190,7 @@ class ItemLimit:
     def take(self, items: int) -> None:
         self.left -= items
         if self.left < 0:
-            raise BadMessage(f"a message has at most {ITEMS_MAX} items")
+            raise InvalidMessage(f"a message has at most {ITEMS_MAX} items")
 
 
 # --- Protobuf ---
@@ -218,11 +218,11 @@ SMALL = [bytes([number]) for number in range(0x100)]
 
 
 def decode(schema: Schema, data: bytes, begin: int = 0) -> Message:
-    """Raises BadMessage."""
+    """Raises InvalidMessage."""
     try:
         return _decode(schema, data, begin, len(data), ItemLimit(), None)
     except (IndexError, UnicodeDecodeError, RecursionError):
-        raise BadMessage(f"{schema.name} cannot be decoded") from None
+        raise InvalidMessage(f"{schema.name} cannot be decoded") from None
 
 
 def _decode(schema: Schema, data: bytes, at: int, end: int, limit: ItemLimit, message: Message | None) -> Message:
@@ -272,7 +272,7 @@ def _other_field(schema: Schema, tag: int, data: bytes, at: int, limit: ItemLimi
     if field is None:
         return _skip(tag, data, at, limit)
     if tag & 7 != BYTES or not field.repeated:  # as in etcd. To ignore it would execute another request than was meant
-        raise BadMessage(f"{schema.name}: {field.name} has the wrong wire type")
+        raise InvalidMessage(f"{schema.name}: {field.name} has the wrong wire type")
     size, at = _read_varint(data, at)
     end = at + size
     message[field.name] = values = message[field.name] or []
@@ -386,10 +386,10 @@ def encode(schema: Schema, message: Message) -> bytes:
 
 
 def from_json(schema: Schema, given: Any, limit: ItemLimit | None = None) -> Message:
-    """Raises BadMessage."""
+    """Raises InvalidMessage."""
     limit = limit or ItemLimit()
     if type(given) is not dict:
-        raise BadMessage(f"{schema.name}: an object is expected")
+        raise InvalidMessage(f"{schema.name}: an object is expected")
     message = schema.defaults.copy()
     for name, value in given.items():
         field = schema.by_json_name.get(name)
@@ -397,7 +397,7 @@ def from_json(schema: Schema, given: Any, limit: ItemLimit | None = None) -> Mes
             continue
         # Of several operations, only one would be executed. A comparison's target says which of its operands counts.
         if field.oneof and field.schema and any(message[other] is not None for other in field.oneof):
-            raise BadMessage(f"{schema.name}: only one of {', '.join(field.oneof)} may be given")
+            raise InvalidMessage(f"{schema.name}: only one of {', '.join(field.oneof)} may be given")
         try:
             if not field.repeated:
                 message[field.name] = _from_json(field, value, limit)
@@ -405,13 +405,13 @@ def from_json(schema: Schema, given: Any, limit: ItemLimit | None = None) -> Mes
                 limit.take(len(value))
                 message[field.name] = [_from_json(field, one, limit) for one in value]
             else:
-                raise BadMessage(f"{schema.name}: {name} must be a list")
+                raise InvalidMessage(f"{schema.name}: {name} must be a list")
         except RecursionError:
-            raise BadMessage(f"{schema.name}: {name} is nested too deeply") from None
+            raise InvalidMessage(f"{schema.name}: {name} is nested too deeply") from None
         except (TypeError, ValueError, ArithmeticError) as error:
-            if isinstance(error, BadMessage):
+            if isinstance(error, InvalidMessage):
                 raise
-            raise BadMessage(f"{schema.name}: {name} must be {_expected(field)}") from None
+            raise InvalidMessage(f"{schema.name}: {name} must be {_expected(field)}") from None
     return message
 
 

@@ -46,22 +46,22 @@ def text(status: int, line: str, allow: str = "") -> Response:
     return Response(status, TEXT, f"{line}\n".encode(), allow)
 
 
-def refusal(error: EtcdError, closes: bool = False) -> Response:
-    return Response(STATUS.get(error.code, 500), JSON, packed(error_fields(error)), closes=closes)
+def error_response(error: EtcdError, closes: bool = False) -> Response:
+    return Response(STATUS.get(error.code, 500), JSON, encode_json(error_fields(error)), closes=closes)
 
 
 def error_fields(error: EtcdError) -> Message:
     return {"error": error.text, "message": error.text, "code": error.code}
 
 
-def packed(found: Message) -> bytes:
+def encode_json(found: Message) -> bytes:
     keys = found.get("kvs", ())
     if len(keys) <= PACKED_KEYS_MAX:
         return ENCODER.encode(found).encode()
     # While the encoder runs, no other thread does, and the guardian would kill the process.
     parts = [keys[at : at + PACKED_KEYS_MAX] for at in range(0, len(keys), PACKED_KEYS_MAX)]
     listed = b",".join(ENCODER.encode(part).encode()[1:-1] for part in parts)
-    return packed({**found, "kvs": []}).replace(b'"kvs":[]', b'"kvs":[%b]' % listed, 1)
+    return encode_json({**found, "kvs": []}).replace(b'"kvs":[]', b'"kvs":[%b]' % listed, 1)
 
 
 _date_of = lru_cache(1)(format_date_time)

@@ -9,9 +9,9 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from urllib.parse import parse_qs
 
 from food.gateway.backend.identity import Identity, is_ready, lacks_space
-from food.gateway.proto.errors import NOT_FOUND, refuse
+from food.gateway.proto.errors import NOT_FOUND, refuse_if
 from food.gateway.proto.messages import Message
-from food.gateway.proto.responses import JSON, Response, packed, text
+from food.gateway.proto.responses import JSON, Response, encode_json, text
 
 SERVING, NOT_SERVING, SERVICE_UNKNOWN = 1, 2, 3
 NO_SERVICE = NOT_FOUND, "unknown service"  # as in etcd, only the server as a whole has a state; its name is ""
@@ -35,7 +35,7 @@ def _fault(identity: Identity, check: str) -> str:
     return IMPORTING if identity.status.importing else NO_PRIMARY
 
 
-def page(identity: Identity, path: str, query: str) -> Response:
+def http_response(identity: Identity, path: str, query: str) -> Response:
     options = parse_qs(query, keep_blank_values=True)
     excluded = options.get("exclude", ())  # alarms, or checks, that the client does not care about
     if path == "/health":
@@ -44,7 +44,7 @@ def page(identity: Identity, path: str, query: str) -> Response:
         if lacks_space(identity.status) and "NOSPACE" not in excluded:
             fault = "ALARM NOSPACE"
         found = {"health": "false", "reason": fault} if fault else {"health": "true"}
-        return Response(503 if fault else 200, JSON, packed(found))
+        return Response(503 if fault else 200, JSON, encode_json(found))
     faults = {name: _fault(identity, name) for name in CHECKS[path] if name not in excluded}
     lines = [f"[-]{name} failed: {fault}" if fault else f"[+]{name} ok" for name, fault in faults.items()]
     if any(faults.values()):
@@ -58,7 +58,7 @@ def _state(identity: Identity) -> int:
 
 
 async def check(identity: Identity, request: Message) -> Message:
-    refuse(request["service"], NO_SERVICE)
+    refuse_if(request["service"], NO_SERVICE)
     return {"status": _state(identity)}
 
 

@@ -17,31 +17,31 @@ from typing import Any
 
 from food.conditions.refusals import Reason
 from food.gateway.backend.batched_gets import KEYS_MAX as GETS_KEYS_MAX
-from food.gateway.backend.batched_gets import Gets
-from food.gateway.backend.caller import GATEWAY, asking_as
+from food.gateway.backend.batched_gets import GetBatcher
+from food.gateway.backend.caller import GATEWAY, acting_as
 from food.gateway.backend.catch_up import CatchUp
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
-from food.gateway.memory.answers import turn_for_pages
 from food.gateway.memory.budget import FREE_BYTES, charge, charge_rows
+from food.gateway.memory.response_memory import acquire_paging_lock
 from food.gateway.memory.tasks import gather_or_cancel
 from food.gateway.proto.errors import (
     COMPACTED,
-    FUTURE,
+    FUTURE_REVISION,
     INVALID_ARGUMENT,
     KEY_NOT_FOUND,
     LEASE_GIVEN,
     NO_KEY,
     NO_LEASE,
-    NOT_KNOWN,
     SORT_OPTION,
     TIMED_OUT,
     TOO_MANY_OPS,
     UNAVAILABLE,
     UNKNOWN,
+    UNSUPPORTED_REASONS,
     VALUE_GIVEN,
     EtcdError,
-    refuse,
+    refuse_if,
 )
 from food.gateway.proto.key_values import KeyValues, to_key_value
 from food.gateway.proto.messages import SCHEMAS, Message
@@ -51,7 +51,7 @@ from food.gateway.services.range_selection import (
     DESCEND,
     LARGE_KEYS,
     Selection,
-    answer,
+    build_response,
     limit_comes_first,
     needs_no_values,
 )
@@ -63,7 +63,7 @@ PAGE_KEYS = 4_000  # a daemon serves nobody else while it collects a page
 KEYS_MAX = 10_000  # in one answer of a transaction
 PART_KEYS = 5_000  # that a large deletion deletes at a time; twice as many are allowed, and others may be adding some
 READS_MAX = 5
-TOGETHER_MAX = 4  # queries in one request: the daemons' limit
+BATCHED_QUERIES_MAX = 4  # queries in one request: the daemons' limit
 CHANGING = UNAVAILABLE, "food: the keys change faster than the history holds them: read fewer at a time, or try again"
 
 Span = tuple[bytes, bytes | None]
@@ -91,14 +91,14 @@ def is_get(request: Message) -> bool:
     return bool(request["key"]) and not any(BEYOND_A_GET(request))
 
 
-def got(header: Message, rows: list[Row]) -> Message:
+def get_response(header: Message, rows: list[Row]) -> Message:
     return {"header": header, "kvs": KeyValues(rows), "more": False, "count": len(rows)}
 
 
 class Kv:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._daemons, self._identity = daemons, identity
-        self.gets, self.catch_up = Gets(daemons), CatchUp(daemons, identity)
+        self.gets, self.catch_up = GetBatcher(daemons), CatchUp(daemons, identity)
 
     # --- Reading ---
 
@@ -109,7 +109,7 @@ class Kv:
         if is_get(request):
             rows, at = await self.gets.get(request["key"], request["serializable"])
             charge(len(rows[0][ROW_VALUE]) if rows else 0)
-            return got(self._identity.header(at), rows)
+            return get_response(self._identity.header(at), rows)
         return await self._at_one_moment(request["revision"], lambda: self._range(request))
 
     async def _at_one_moment(self, revision: int, read: Callable[[], Awaitable[Message]]) -> Message:
@@ -119,7 +119,7 @@ class Kv:
             try:
                 return await read()
             except EtcdError as error:
-                if revision or error.args not in (COMPACTED, FUTURE):
+                if revision or error.args not in (COMPACTED, FUTURE_REVISION):
                     raise
         raise EtcdError(*CHANGING)
 
@@ -133,9 +133,9 @@ class Kv:
         if enough:
             (rows, following, at), count, newest = await self._counted(page, (first, end), max(0, revision), stale)
         elif revision > 0:
-            (rows, following, at), (_, _, newest) = await self._daemons.ask(queries.with_newest(page), stale=stale)
+            (rows, following, at), (_, _, newest) = await self._daemons.query(queries.with_revision(page), stale=stale)
         else:
-            rows, following, at = await self._daemons.ask(page, stale=stale)
+            rows, following, at = await self._daemons.query(page, stale=stale)
             newest = at
         charge_rows(rows)
         if following is not None and not enough:
@@ -144,40 +144,42 @@ class Kv:
                 await selection.add(rows)
             rows, count = await self._selected_rows(selection, following, at, stale), selection.count
         elif following is not None:
-            more, following = await self.rest(following, end, keys_only, at, stale, max(0, enough - len(rows)))
+            more, following = await self.read_remaining(
+                following, end, keys_only, at, stale, max(0, enough - len(rows))
+            )
             rows += more
             if following is not None and count is None:
                 count = len(rows) + sum([len(page) async for page in self._pages(following, end, True, at, stale)])
         if len(rows) < LARGE_KEYS:
-            answered_range = answer(request, rows, count)
+            answered_range = build_response(request, rows, count)
         else:  # if the loop stood still, the guardian would kill the process
-            answered_range = await asyncio.to_thread(answer, request, rows, count)
+            answered_range = await asyncio.to_thread(build_response, request, rows, count)
         return {"header": self._identity.header(newest), **answered_range}
 
     async def _counted(self, page: Query[Page], keys: Span, revision: int, stale: bool) -> tuple[Page, int | None, int]:
         """A page, how many keys its whole range has if the daemon knows, and the store's revision."""
         if revision:
             try:
-                query = queries.with_count_and_newest(page, queries.count(*keys, revision))
-                found, count, (_, _, newest) = await self._daemons.ask(query, stale=stale)
+                query = queries.with_count_and_revision(page, queries.count(*keys, revision))
+                found, count, (_, _, newest) = await self._daemons.query(query, stale=stale)
                 return found, count, newest
             except EtcdError as error:
                 if error.code != UNKNOWN:  # so an older daemon refuses to count at a revision
                     raise
-        query = queries.with_count_and_newest(page, queries.count(*keys))
-        found, count, (_, _, newest) = await self._daemons.ask(query, stale=stale)
+        query = queries.with_count_and_revision(page, queries.count(*keys))
+        found, count, (_, _, newest) = await self._daemons.query(query, stale=stale)
         return found, count if found[2] == newest else None, newest
 
-    async def rest(
+    async def read_remaining(
         self, first: bytes, end: bytes | None, keys_only: bool, revision: int, stale: bool, most: int
     ) -> tuple[list[Row], bytes | None]:
         """Return at most `most` rows from `first` on, as they were at this revision, and the next key."""
-        await turn_for_pages()
+        await acquire_paging_lock()
         found: list[Row] = []
         following: bytes | None = first
         while following is not None and len(found) < most:
             page = queries.rows(following, end, min(PAGE_KEYS, most - len(found)), keys_only, revision)
-            rows, following, _ = await self._daemons.ask(page, stale=stale)
+            rows, following, _ = await self._daemons.query(page, stale=stale)
             charge_rows(rows)
             found += rows
         return found, following
@@ -186,11 +188,11 @@ class Kv:
         self, first: bytes, end: bytes | None, keys_only: bool, revision: int, stale: bool
     ) -> AsyncIterator[list[Row]]:
         """Yield the pages from `first` on, as they were at this revision. The caller charges for what it keeps."""
-        await turn_for_pages()
+        await acquire_paging_lock()
         following: bytes | None = first
         while following is not None:
             page = queries.rows(following, end, PAGE_KEYS, keys_only, revision)
-            rows, following, _ = await self._daemons.ask(page, stale=stale)
+            rows, following, _ = await self._daemons.query(page, stale=stale)
             yield rows
 
     async def _selected_rows(self, selection: Selection, second_page: bytes, revision: int, stale: bool) -> list[Row]:
@@ -211,11 +213,11 @@ class Kv:
         Invariant: a row only gets the value that was written at its own mod_revision. One query returns the current
         small values of many keys; large values and keys that have changed since are read from the history.
         """
-        current: list[queries.Got] = [None] * len(rows)
+        current: list[queries.GetResult] = [None] * len(rows)
         try:
-            _, current = await self._daemons.ask(queries.gets([row[ROW_KEY] for row in rows]), stale=stale)
+            _, current = await self._daemons.query(queries.gets([row[ROW_KEY] for row in rows]), stale=stale)
         except EtcdError as error:
-            if error.reason not in NOT_KNOWN:
+            if error.reason not in UNSUPPORTED_REASONS:
                 raise
         remaining, size = [], 0
         for row, found in zip(rows, current, strict=True):
@@ -224,12 +226,12 @@ class Kv:
                 size += len(found[0])
             else:
                 remaining.append(row)
-        for at in range(0, len(remaining), TOGETHER_MAX):
-            batch = remaining[at : at + TOGETHER_MAX]
+        for at in range(0, len(remaining), BATCHED_QUERIES_MAX):
+            batch = remaining[at : at + BATCHED_QUERIES_MAX]
             versions = [(row[ROW_KEY], max(revision, row[ROW_REVISION])) for row in batch]
-            pages = await self._daemons.ask(queries.keys_at(versions), stale=stale)
+            pages = await self._daemons.query(queries.keys_at(versions), stale=stale)
             for row, (old_rows, _, _) in zip(batch, pages, strict=True):
-                refuse([old[ROW_REVISION] for old in old_rows] != [row[ROW_REVISION]], COMPACTED)
+                refuse_if([old[ROW_REVISION] for old in old_rows] != [row[ROW_REVISION]], COMPACTED)
                 row[ROW_VALUE] = old_rows[0][ROW_VALUE]
                 size += len(row[ROW_VALUE])
             if size > FREE_BYTES:
@@ -241,7 +243,7 @@ class Kv:
 
     async def put(self, request: Message) -> Message:
         if not (request["lease"] or any(BEYOND_A_PUT(request))):
-            refuse(not request["key"], NO_KEY)
+            refuse_if(not request["key"], NO_KEY)
             revision = await self._daemons.execute(queries.put(request["key"], request["value"]))
             return {"header": self._identity.header(revision)}
         try:
@@ -249,8 +251,8 @@ class Kv:
         except EtcdError as error:
             # If both the key and the lease are missing, etcd reports the lease.
             lease = request["lease"]
-            with asking_as(GATEWAY):
-                if error.args == KEY_NOT_FOUND and lease and await self._daemons.ask(queries.lease(lease)) is None:
+            with acting_as(GATEWAY):
+                if error.args == KEY_NOT_FOUND and lease and await self._daemons.query(queries.lease(lease)) is None:
                     raise EtcdError(*NO_LEASE) from None
             raise
 
@@ -269,12 +271,12 @@ class Kv:
         deleted = 0
         while True:
             try:
-                with asking_as(GATEWAY):  # the user may write the whole range, or it would not have been too large
-                    _, following = await self.rest(first, end, True, 0, False, PART_KEYS)
+                with acting_as(GATEWAY):  # the user may write the whole range, or it would not have been too large
+                    _, following = await self.read_remaining(first, end, True, 0, False, PART_KEYS)
                 part = request | {"key": first, "range_end": following or request["range_end"]}
                 found = await self.delete_range(part)
             except EtcdError:
-                refuse(deleted, TIMED_OUT)  # other errors would mean that nothing was changed
+                refuse_if(deleted, TIMED_OUT)  # other errors would mean that nothing was changed
                 raise
             deleted += found["deleted"]
             if following is None:
@@ -305,7 +307,7 @@ class Kv:
 
     async def _write_txn(self, request: Message) -> Message:
         seen, succeeded, answers = await self._send_txn(request, writes=True)
-        refuse(answers is None, TIMED_OUT)  # it was executed, but its answer is no longer known
+        refuse_if(answers is None, TIMED_OUT)  # it was executed, but its answer is no longer known
         try:
             return await self._txn_response(request, seen, succeeded, answers)
         except EtcdError:  # other errors would mean that nothing was changed
@@ -316,13 +318,13 @@ class Kv:
         try:
             seen, succeeded, answers = await self._send_txn(request, writes=False, stale=stale)
         except EtcdError as error:
-            if error.reason not in NOT_KNOWN:
+            if error.reason not in UNSUPPORTED_REASONS:
                 raise
             return await self._write_txn(request)
         seen.stale = stale
         return await self._txn_response(request, seen, succeeded, answers)
 
-    async def _send_txn(self, request: Message, writes: bool, stale: bool = False) -> tuple[Seen, bool, Any]:
+    async def _send_txn(self, request: Message, writes: bool, stale: bool = False) -> tuple[TxnContext, bool, Any]:
         at_revisions = (ask for kind, ask in steps_of(request) if kind == "request_range" and ask["revision"])
         old = {id(ask): await self._range_or_refusal(ask) for ask in [*at_revisions]}
         compares, then, otherwise = txn_of(request, old)
@@ -330,16 +332,18 @@ class Kv:
             revision, succeeded, answers = await (
                 self._daemons.execute(queries.txn(compares, then, otherwise))
                 if writes
-                else self._daemons.ask(queries.read_txn(compares, then, otherwise), stale=stale)
+                else self._daemons.query(queries.read_txn(compares, then, otherwise), stale=stale)
             )
         except EtcdError as error:
-            for refusal in (COMPACTED, FUTURE):
-                refuse(refusal[1] in error.text, refusal)
+            for refusal in (COMPACTED, FUTURE_REVISION):
+                refuse_if(refusal[1] in error.text, refusal)
             raise
         wrote = answers is not None and has_written(then if succeeded else otherwise, answers)
-        return Seen(revision - wrote, revision, old), succeeded, answers
+        return TxnContext(revision - wrote, revision, old), succeeded, answers
 
-    async def _txn_response(self, request: Message, seen: Seen, succeeded: bool, answers: Sequence[Any]) -> Message:
+    async def _txn_response(
+        self, request: Message, seen: TxnContext, succeeded: bool, answers: Sequence[Any]
+    ) -> Message:
         responses = await self._responses(request["success" if succeeded else "failure"], iter(answers), seen)
         return {"header": self._identity.header(seen.revision), "succeeded": succeeded, "responses": responses}
 
@@ -353,7 +357,7 @@ class Kv:
         responses = [{"response_range": one | {"header": {"revision": revision}}} for one in found]
         return {"header": self._identity.header(revision), "succeeded": True, "responses": responses}
 
-    async def delete_written(self, key: bytes, revision: int) -> None:
+    async def delete_if_unchanged(self, key: bytes, revision: int) -> None:
         """Deletes a key if it was last written at this revision."""
         await self._daemons.execute(queries.txn([["revision", "=", revision, key]], [["del", key]], []))
 
@@ -366,11 +370,11 @@ class Kv:
         try:
             return await self.range(request)
         except EtcdError as error:
-            if error.args not in (COMPACTED, FUTURE):
+            if error.args not in (COMPACTED, FUTURE_REVISION):
                 raise
             return error.text
 
-    async def _responses(self, ops: Sequence[Message], answers: Iterator[Any], seen: Seen) -> list[Message]:
+    async def _responses(self, ops: Sequence[Message], answers: Iterator[Any], seen: TxnContext) -> list[Message]:
         """Etcd's responses to the executed operations. `answers` are food's to the same ones, as `ops_of` made them."""
         found = []
         for op in ops:
@@ -397,11 +401,11 @@ class Kv:
                     answered_range = seen.old.get(id(request))
                     if type(answered_range) is not dict:
                         rows, count = await self._txn_rows(request, next(answers), seen)
-                        answered_range = answer(request, rows, count)
+                        answered_range = build_response(request, rows, count)
                     found.append({"response_range": answered_range | {"header": {"revision": seen.visible}}})
         return found
 
-    async def _txn_rows(self, request: Message, page: Any, seen: Seen) -> tuple[list[Row], int]:
+    async def _txn_rows(self, request: Message, page: Any, seen: TxnContext) -> tuple[list[Row], int]:
         """Return the rows that a range in a transaction needs for its response, and the number of keys in the range.
 
         `page` has the first rows; the others are read now. A transaction changes a key at most once. So the range saw
@@ -415,7 +419,7 @@ class Kv:
         written = [keys for keys in seen.written if overlap(keys, rest)]
 
         def is_written(row: Row) -> bool:
-            return any(holds(keys, row[ROW_KEY]) for keys in written)
+            return any(span_contains(keys, row[ROW_KEY]) for keys in written)
 
         async for rows in self._pages(*rest, selection.keys_only, seen.before, seen.stale):
             await selection.add([*filterfalse(is_written, rows)] if written else rows)
@@ -426,7 +430,7 @@ class Kv:
 
 
 @dataclass(slots=True)
-class Seen:
+class TxnContext:
     """What a transaction's operation has seen, while its response is made."""
 
     before: int  # the revision before the transaction
@@ -440,23 +444,27 @@ class Seen:
         return self.revision if self.written else self.before
 
 
-def holds(keys: Span, key: bytes) -> bool:
+def span_contains(keys: Span, key: bytes) -> bool:
     first, end = keys
     return first <= key and (end is None or key < end)
 
 
 def overlap(one: Span, other: Span) -> bool:
-    return holds(one, other[0]) or holds(other, one[0])
+    return span_contains(one, other[0]) or span_contains(other, one[0])
 
 
 # --- Into food's terms ---
 
 
 def txn_of(request: Message, old: Old) -> tuple[list[Any], list[Any], list[Any]]:
-    return [*map(compare_of, request["compare"])], ops_of(request["success"], old), ops_of(request["failure"], old)
+    return (
+        [*map(translate_compare, request["compare"])],
+        ops_of(request["success"], old),
+        ops_of(request["failure"], old),
+    )
 
 
-def compare_of(compare: Message) -> list[Any]:
+def translate_compare(compare: Message) -> list[Any]:
     target, result = compare["target"], compare["result"]
     if not (0 <= target < len(TARGETS) and 0 <= result < len(RELATIONS)):
         raise EtcdError(INVALID_ARGUMENT, "food: unknown comparison")
@@ -511,20 +519,20 @@ def kind_of(op: Message) -> tuple[str, Message]:
 
 
 def check(request: Message, kind: str) -> None:
-    refuse(not request["key"], NO_KEY)
+    refuse_if(not request["key"], NO_KEY)
     if kind == "request_put":
-        refuse(request["ignore_value"] and request["value"], VALUE_GIVEN)
-        refuse(request["ignore_lease"] and request["lease"], LEASE_GIVEN)
+        refuse_if(request["ignore_value"] and request["value"], VALUE_GIVEN)
+        refuse_if(request["ignore_lease"] and request["lease"], LEASE_GIVEN)
     elif kind == "request_range":
         wrong = request["sort_order"] > DESCEND or request["sort_target"] >= len(COLUMNS)
-        refuse(wrong or min(request["sort_order"], request["sort_target"]) < 0, SORT_OPTION)
+        refuse_if(wrong or min(request["sort_order"], request["sort_target"]) < 0, SORT_OPTION)
 
 
 def check_txn(request: Message, left: int = OPS_MAX) -> None:
     """`left`: how many operations the longest lists of the enclosing transactions leave to this one."""
     most = max(len(request["compare"]), len(request["success"]), len(request["failure"]))
-    refuse(most > left, TOO_MANY_OPS)
-    refuse(not all(compare["key"] for compare in request["compare"]), NO_KEY)
+    refuse_if(most > left, TOO_MANY_OPS)
+    refuse_if(not all(compare["key"] for compare in request["compare"]), NO_KEY)
     for op in (*request["success"], *request["failure"]):
         kind, inner = kind_of(op)
         if kind == "request_txn":

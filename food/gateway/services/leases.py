@@ -8,10 +8,10 @@ import random
 from collections.abc import AsyncGenerator, AsyncIterator
 
 from food.aio.leases import now_s
-from food.gateway.backend.caller import CALLER, GATEWAY, Caller, asking_as
+from food.gateway.backend.caller import CALLER, GATEWAY, Caller, acting_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
-from food.gateway.proto.errors import NOT_KNOWN, TTL_TOO_LARGE, EtcdError, refuse
+from food.gateway.proto.errors import TTL_TOO_LARGE, UNSUPPORTED_REASONS, EtcdError, refuse_if
 from food.gateway.proto.messages import Message
 from food.shared import queries
 
@@ -27,7 +27,7 @@ class Leases:
 
     async def grant(self, request: Message) -> Message:
         ttl_s = max(request["TTL"], TTL_S_MIN)
-        refuse(ttl_s > TTL_S_MAX, TTL_TOO_LARGE)
+        refuse_if(ttl_s > TTL_S_MAX, TTL_TOO_LARGE)
         number = request["ID"] or random.randrange(1, 2**63)
         await self._daemons.execute(queries.grant(number, ttl_s * 1000))
         return {"header": self._identity.header(), "ID": number, "TTL": ttl_s}
@@ -75,17 +75,17 @@ class Leases:
 
         async def renew() -> float:
             asked_s = now_s()  # food counts from the question
-            left_ms = await self._daemons.ask(queries.renew(number))
+            left_ms = await self._daemons.query(queries.renew(number))
             return asked_s + left_ms / 1000
 
         caller = CALLER.get()
-        with asking_as(Caller(caller.expired) if caller.expired else caller):
-            return number, await self._identity.reach.outlast(renew)
+        with acting_as(Caller(caller.expired) if caller.expired else caller):
+            return number, await self._identity.connectivity.retry_during_failover(renew)
 
     async def time_to_live(self, request: Message) -> Message:
         number = request["ID"]
-        with asking_as(CALLER.get() if request["keys"] else GATEWAY):  # any user may know how long it has
-            found = await self._daemons.ask(queries.lease(number))
+        with acting_as(CALLER.get() if request["keys"] else GATEWAY):  # any user may know how long it has
+            found = await self._daemons.query(queries.lease(number))
         if found is None:
             return {"header": self._identity.header(), "ID": number, "TTL": -1}
         remaining_ms, ttl_ms, keys = found
@@ -94,9 +94,9 @@ class Leases:
 
     async def all(self, request: Message) -> Message:
         try:
-            leases = await self._daemons.ask(queries.LEASES_BY_END)
+            leases = await self._daemons.query(queries.LEASES_BY_EXPIRY)
         except EtcdError as error:
-            if error.reason not in NOT_KNOWN:
+            if error.reason not in UNSUPPORTED_REASONS:
                 raise
-            leases = await self._daemons.ask(queries.LEASES)
+            leases = await self._daemons.query(queries.LEASES)
         return {"header": self._identity.header(), "leases": [{"ID": number} for number in leases]}

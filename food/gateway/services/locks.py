@@ -13,10 +13,10 @@ from functools import partial
 from itertools import groupby
 from typing import Any
 
-from food.gateway.backend.caller import GATEWAY, asking_as
-from food.gateway.backend.daemons import TIMEOUT_S, UNTIL_KNOWN
-from food.gateway.backend.reach import AGAIN_S, OUTAGE_S_MAX, Reach
-from food.gateway.proto.errors import COMPACTED, TIMED_OUT, UNAVAILABLE, UNKNOWN, EtcdError, refuse
+from food.gateway.backend.caller import GATEWAY, acting_as
+from food.gateway.backend.connectivity import OUTAGE_S_MAX, RETRY_S, Connectivity
+from food.gateway.backend.daemons import RETRY_UNTIL_KNOWN, TIMEOUT_S
+from food.gateway.proto.errors import COMPACTED, TIMED_OUT, UNAVAILABLE, UNKNOWN, EtcdError, refuse_if
 from food.gateway.proto.messages import SCHEMAS, Message
 from food.gateway.services.kv import Kv
 from food.gateway.services.leases import Leases
@@ -51,11 +51,11 @@ async def outlasting(step: Callable[[], Awaitable[Message]]) -> Message:
         except EtcdError as error:
             if error.code != UNAVAILABLE or clock() >= give_up:
                 raise
-        await asyncio.sleep(AGAIN_S)
+        await asyncio.sleep(RETRY_S)
 
 
 class Locks:
-    def __init__(self, kv: Kv, leases: Leases, watches: Watches, reach: Reach):
+    def __init__(self, kv: Kv, leases: Leases, watches: Watches, reach: Connectivity):
         self._kv, self._leases, self._watches, self._reach = kv, leases, watches, reach
         self._clean_ups: set[asyncio.Task[None]] = set()  # at most one for each call
 
@@ -78,7 +78,7 @@ class Locks:
         leader = request["leader"] or SCHEMAS["LeaderKey"].defaults
         put = message("PutRequest", key=leader["key"], value=request["value"], lease=leader["lease"])
         done = await self._if_leader(leader, {"request_put": put})
-        refuse(not done["succeeded"], NOT_LEADER)
+        refuse_if(not done["succeeded"], NOT_LEADER)
         return {"header": done["header"]}
 
     async def resign(self, request: Message) -> Message:
@@ -103,7 +103,7 @@ class Locks:
         If changes of the queue were compacted before the client has read them, it ends with that error.
         """
         async for request in requests:
-            found = await self._reach.outlast(partial(self._oldest, request["name"], limit=0))
+            found = await self._reach.retry_during_failover(partial(self._oldest, request["name"], limit=0))
             waiting = {kv["key"]: kv for kv in found["kvs"]}  # the oldest one first
             if told := next(iter(waiting.values()), None):
                 yield {"header": found["header"], "kv": told}
@@ -159,13 +159,13 @@ class Locks:
 
     async def _join(self, request: Message, key: bytes) -> Message:
         async def write() -> Message:
-            UNTIL_KNOWN.set(True)  # or nobody could tell whether the key is this call's, and must go with it
+            RETRY_UNTIL_KNOWN.set(True)  # or nobody could tell whether the key is this call's, and must go with it
             return await self._kv.txn(request)
 
         joining = asyncio.create_task(write())
         try:
             await asyncio.wait([joining], timeout=OUTAGE_S_MAX)
-            refuse(not joining.done(), TIMED_OUT)
+            refuse_if(not joining.done(), TIMED_OUT)
         except BaseException:  # cancelled or timed out: the key may still be written, and must not stay in the queue
             self._clean_up(self._leave(joining, key))
             raise
@@ -184,12 +184,12 @@ class Locks:
 
     async def _remove(self, key: bytes, written: int) -> None:
         """Until it is done: a key that stayed would get the lock for a client that does not know it."""
-        with asking_as(GATEWAY):  # the user has written it, but may have lost that right since
+        with acting_as(GATEWAY):  # the user has written it, but may have lost that right since
             while written:
                 with suppress(EtcdError):
-                    await self._kv.delete_written(key, written)
+                    await self._kv.delete_if_unchanged(key, written)
                     return
-                await asyncio.sleep(AGAIN_S)
+                await asyncio.sleep(RETRY_S)
 
     def _clean_up(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Goes on when the call has ended."""
@@ -212,7 +212,7 @@ class Locks:
         except EtcdError as error:
             if error.code != UNAVAILABLE:
                 raise
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RETRY_S)
 
     def _watch(self, fields: Message, after: int) -> AsyncGenerator[Message, None]:
         async def only() -> AsyncIterator[Message]:

@@ -12,11 +12,11 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 
 from food.client.status import NodeStatus, Promotion, parse_history
 from food.conditions.refusals import ConnectionRefusal
-from food.gateway.backend.caller import GATEWAY, asking_as
+from food.gateway.backend.caller import GATEWAY, acting_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import FRESH_S, Identity
 from food.gateway.proto.errors import EtcdError
-from food.gateway.services.call_times import CallTimes
+from food.gateway.services.call_metrics import CallMetrics
 from food.shared import queries
 from food.shared.roles import Role
 
@@ -31,13 +31,13 @@ class Metrics:
         self.refusals: Mapping[str, int] = {}  # by reason
         self.expiries: Mapping[str, tuple[int, int]] = {}
         self._registry = CollectorRegistry()
-        self._calls = CallTimes()
+        self._calls = CallMetrics()
         self.counted, self.counter = self._calls.counted, self._calls.counter
         self._registry.register(self)
 
-    async def page(self) -> bytes:
-        with suppress(EtcdError, ValueError), asking_as(GATEWAY):
-            self._promotions = parse_history(await self._daemons.ask(queries.PROMOTIONS, stale=True))
+    async def render(self) -> bytes:
+        with suppress(EtcdError, ValueError), acting_as(GATEWAY):
+            self._promotions = parse_history(await self._daemons.query(queries.PROMOTIONS, stale=True))
         self._resident_bytes = self._identity.status.resident_bytes
         with suppress(TimeoutError):  # `etcdctl check datascale` reads it right before and after its writes
             self._resident_bytes = (await asyncio.wait_for(self._daemons.status(), FRESH_S)).resident_bytes
@@ -60,8 +60,8 @@ class Metrics:
         yield from admission(self.refusals, self.expiries)
         yield from counters(self._identity.status)
         yield from latency_histograms(self._identity.status)
-        yield from failover_obstacles(self._identity.status)
-        yield troubles(self._identity.status)
+        yield from failover_blockers(self._identity.status)
+        yield legacy_conditions(self._identity.status)
         yield conditions(self._identity.status)
 
 
@@ -79,7 +79,7 @@ def admission(refusals: Mapping[str, int], expiries: Mapping[str, tuple[int, int
             yield times
 
 
-def failover_obstacles(status: NodeStatus) -> Iterator[Metric]:
+def failover_blockers(status: NodeStatus) -> Iterator[Metric]:
     """Only the primary knows them."""
     if status.failover:
         text = "Whether writes would stop if the node `lost` were lost now, and why"
@@ -89,7 +89,7 @@ def failover_obstacles(status: NodeStatus) -> Iterator[Metric]:
         yield blocked
 
 
-def troubles(status: NodeStatus) -> Metric:
+def legacy_conditions(status: NodeStatus) -> Metric:
     """Of all nodes that answer this one, because a node's own gateway may be down."""
     found = GaugeMetricFamily(
         "food_trouble", "What is amiss by the food-state of `node`", labels=["node", "kind", "why"]

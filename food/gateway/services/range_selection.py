@@ -31,7 +31,7 @@ def limit_comes_first(request: Message) -> bool:
     return request["limit"] > 0 and as_stored and not any(request[name] for name in BOUNDS)
 
 
-def answer(request: Message, rows: list[Row], count: int | None = None) -> Message:
+def build_response(request: Message, rows: list[Row], count: int | None = None) -> Message:
     """Build the response from rows in key order.
 
     `rows` is the whole range. If `count` is given, it may omit rows that affect neither the result nor `more`.
@@ -97,7 +97,8 @@ class Selection:
             self._charged_bytes = self._bytes
 
     async def finish(self) -> tuple[list[Row], list[Row]]:
-        """Return the rows for `answer`, and those of them whose values it needs. Both lists are in key order."""
+        """Return the rows for `build_response`, and those of them whose values it needs. Both lists are in key
+        order."""
         await self._trim()
         return self._rows, await in_thread_if_large(self._returned_rows, len(self._rows))
 

@@ -19,30 +19,33 @@ from food.etcd_snapshot.pages import HASH_BYTES
 from food.gateway.backend.caller import CALLER
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
-from food.gateway.proto.errors import INTERNAL, RESOURCE_EXHAUSTED, EtcdError, refuse
+from food.gateway.proto.errors import INTERNAL, RESOURCE_EXHAUSTED, EtcdError, refuse_if
 from food.gateway.proto.messages import Message
 from food.shared import queries
 
-AT_ONCE_MAX = 2  # each takes a process, and a temporary file as large as the store
+CONCURRENT_MAX = 2  # each takes a process, and a temporary file as large as the store
 UNREAD_S_MAX = 60.0  # a client that reads nothing for so long loses its snapshot, so that others get theirs
 BLOB_BYTES = 256 * 1024
-TOO_MANY = RESOURCE_EXHAUSTED, f"food: this node is making {AT_ONCE_MAX} snapshots already: try again when one is done"
+TOO_MANY = (
+    RESOURCE_EXHAUSTED,
+    f"food: this node is making {CONCURRENT_MAX} snapshots already: try again when one is done",
+)
 UNREAD = RESOURCE_EXHAUSTED, f"food: the snapshot was given up, since its client read nothing for {UNREAD_S_MAX:g} s"
 
 
 class Snapshots:
     def __init__(self, daemons: Daemons, identity: Identity):
         self._daemons, self._identity = daemons, identity
-        self._running: set[_Maker] = set()
+        self._running: set[_SnapshotProcess] = set()
 
     async def snapshot(self, requests: AsyncIterator[Message]) -> AsyncGenerator[Message, None]:
         """As in etcd, the last message has the hash alone, and `remaining_bytes` does not count it."""
         await self._require_root()
-        refuse(len(self._running) >= AT_ONCE_MAX, TOO_MANY)
-        maker, timer = _Maker(), None
+        refuse_if(len(self._running) >= CONCURRENT_MAX, TOO_MANY)
+        maker, timer = _SnapshotProcess(), None
         self._running.add(maker)
         try:
-            revision, left = await maker.start([*self._daemons.endpoints], CALLER.get().claim)
+            revision, left = await maker.start([*self._daemons.endpoints], CALLER.get().credential)
             while left:
                 blob = await maker.read(min(BLOB_BYTES, left - HASH_BYTES) or HASH_BYTES)
                 left -= len(blob)
@@ -50,33 +53,33 @@ class Snapshots:
                 header = self._identity.header(revision)
                 yield {"header": header, "remaining_bytes": max(0, left - HASH_BYTES), "blob": blob}
                 timer.cancel()
-                refuse(left and maker not in self._running, UNREAD)
+                refuse_if(left and maker not in self._running, UNREAD)
         finally:
             if timer:
                 timer.cancel()
             self._end(maker)
 
-    def _end(self, maker: _Maker) -> None:
+    def _end(self, maker: _SnapshotProcess) -> None:
         self._running.discard(maker)
         maker.close()
 
     async def _require_root(self) -> None:
         """The daemons judge each piece, too. But nobody else shall start a process, or take root's place."""
         try:
-            await self._daemons.ask(queries.may("administer"), stale=True)
+            await self._daemons.query(queries.authorize("administer"), stale=True)
         except EtcdError as error:
             if error.reason != Reason.UNKNOWN_OPERATION:  # an older daemon has no users
                 raise
 
 
-class _Maker:
+class _SnapshotProcess:
     """One process, with a socket for its standard input and output. Everything here raises EtcdError."""
 
     _process: Process
     _reader: asyncio.StreamReader
     _transport: asyncio.Transport | None = None
 
-    async def start(self, endpoints: list[str], claim: bytes) -> tuple[int, int]:
+    async def start(self, endpoints: list[str], credential: bytes) -> tuple[int, int]:
         """Returns the store's revision and the file's size, once the process has all keys."""
         try:
             ours, theirs = socket.socketpair()
@@ -86,7 +89,7 @@ class _Maker:
                 self._process = await asyncio.create_subprocess_exec(*_command(), stdin=both, stdout=both)
         except OSError as error:
             raise EtcdError(RESOURCE_EXHAUSTED, f"food: no process can be started for the snapshot: {error}") from None
-        self._transport.write(json.dumps({"endpoints": endpoints, "claim": claim.hex()}).encode() + b"\n")
+        self._transport.write(json.dumps({"endpoints": endpoints, "claim": credential.hex()}).encode() + b"\n")
         said = json.loads(await self._heard(self._reader.readuntil()))
         if "error" in said:
             raise EtcdError(*said["error"])

@@ -14,10 +14,10 @@ NO_ERROR, PROTOCOL_ERROR, FLOW_CONTROL_ERROR, STREAM_CLOSED, FRAME_SIZE_ERROR = 
 REFUSED_STREAM, CANCEL, COMPRESSION_ERROR, ENHANCE_YOUR_CALM = 7, 8, 9, 11
 
 FRAME_BYTES_MAX = 16_384  # that we accept; clients may accept more
-FIRST_WINDOW, WINDOW_LIMIT = 65_535, 2**31 - 1
+INITIAL_WINDOW, WINDOW_LIMIT = 65_535, 2**31 - 1
 LOW_31_BITS = 2**31 - 1  # the highest bit of a stream's number, or of a window's increment, is reserved
 
-HEAD = Struct(">HBBBL")  # a frame's length (16 + 8 bits), type, flags, stream
+FRAME_HEADER = Struct(">HBBBL")  # a frame's length (16 + 8 bits), type, flags, stream
 SETTING = Struct(">HL")
 NUMBER = Struct(">L")
 
@@ -29,53 +29,53 @@ SETTING_RANGES = {
 }
 
 
-class BadConnection(Exception):
+class Http2ConnectionError(Exception):
     """The client breaks the protocol. args: the error code for GOAWAY, and the cause in words."""
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes | memoryview = b"") -> bytes:
-    return HEAD.pack(len(payload) >> 8, len(payload) & 0xFF, kind, flags, stream) + payload
+    return FRAME_HEADER.pack(len(payload) >> 8, len(payload) & 0xFF, kind, flags, stream) + payload
 
 
 def check_control(kind: int, flags: int, stream: int, payload: bytes) -> None:
-    """Section 6, for all types but DATA and HEADERS. Unknown types pass. Raises BadConnection."""
+    """Section 6, for all types but DATA and HEADERS. Unknown types pass. Raises Http2ConnectionError."""
     size = len(payload)
     if kind in (PUSH_PROMISE, CONTINUATION):
-        raise BadConnection(PROTOCOL_ERROR, "PUSH_PROMISE, or CONTINUATION without HEADERS")
+        raise Http2ConnectionError(PROTOCOL_ERROR, "PUSH_PROMISE, or CONTINUATION without HEADERS")
     if kind in ((SETTINGS, PING, GOAWAY) if stream else (PRIORITY, RST_STREAM)):
-        raise BadConnection(PROTOCOL_ERROR, f"a frame of type {kind} on stream {stream}")
+        raise Http2ConnectionError(PROTOCOL_ERROR, f"a frame of type {kind} on stream {stream}")
     bad_settings = kind == SETTINGS and (size if flags & ACK else size % SETTING.size)
     if size != SIZES.get(kind, size) or bad_settings or (kind == GOAWAY and size < 8):
-        raise BadConnection(FRAME_SIZE_ERROR, f"a frame of type {kind} with {size} bytes")
+        raise Http2ConnectionError(FRAME_SIZE_ERROR, f"a frame of type {kind} with {size} bytes")
     if kind == PRIORITY:
         _check_priority(stream, payload)
 
 
 def _check_priority(stream: int, priority: bytes) -> None:
     if NUMBER.unpack_from(priority)[0] & LOW_31_BITS == stream:
-        raise BadConnection(PROTOCOL_ERROR, f"stream {stream} depends on itself")
+        raise Http2ConnectionError(PROTOCOL_ERROR, f"stream {stream} depends on itself")
 
 
-def settings_of(payload: bytes) -> dict[int, int]:
-    """Raises BadConnection."""
+def parse_settings(payload: bytes) -> dict[int, int]:
+    """Raises Http2ConnectionError."""
     found = {}
     for name, value in SETTING.iter_unpack(payload):
         if name in SETTING_RANGES and value not in SETTING_RANGES[name]:
             code = FLOW_CONTROL_ERROR if name == SETTING_WINDOW else PROTOCOL_ERROR
-            raise BadConnection(code, f"setting {name} cannot be {value}")
+            raise Http2ConnectionError(code, f"setting {name} cannot be {value}")
         found[name] = value
     return found
 
 
-def content(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
-    """Of DATA or HEADERS, without padding and priority. Raises BadConnection."""
+def strip_padding(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    """Of DATA or HEADERS, without padding and priority. Raises Http2ConnectionError."""
     padded, prioritized = bool(flags & PADDED), kind == HEADERS and bool(flags & PRIORITY_GIVEN)
     begin = padded + SIZES[PRIORITY] * prioritized
     if len(payload) < begin:
-        raise BadConnection(FRAME_SIZE_ERROR, "a frame is too short for what its flags announce")
+        raise Http2ConnectionError(FRAME_SIZE_ERROR, "a frame is too short for what its flags announce")
     end = len(payload) - (payload[0] if padded else 0)
     if end < begin:
-        raise BadConnection(PROTOCOL_ERROR, "the padding is longer than its frame")
+        raise Http2ConnectionError(PROTOCOL_ERROR, "the padding is longer than its frame")
     if prioritized:
         _check_priority(stream, payload[padded:begin])
     return payload[begin:end]

@@ -12,10 +12,10 @@ from struct import Struct
 from time import monotonic
 from urllib.parse import quote
 
-from food.gateway.api import Api, Method, converted, missing
+from food.gateway.api import Api, Method, convert_response, unknown_method_error
 from food.gateway.backend.daemons import Cancel
 from food.gateway.memory import budget
-from food.gateway.proto.deadlines import BAD_TIMEOUT, TOO_LATE, seconds_of
+from food.gateway.proto.deadlines import DEADLINE_ERROR, INVALID_TIMEOUT, parse_timeout
 from food.gateway.proto.errors import (
     CANCELLED,
     INTERNAL,
@@ -23,9 +23,9 @@ from food.gateway.proto.errors import (
     TOO_MANY_REQUESTS,
     UNIMPLEMENTED,
     EtcdError,
-    unexpected,
+    internal_error,
 )
-from food.gateway.proto.messages import BadMessage, Message, decode, encode
+from food.gateway.proto.messages import InvalidMessage, Message, decode, encode
 from food.gateway.services.watch.events import EventsResponse
 from food.gateway.transport.frames import CANCEL, DATA, END_HEADERS, END_STREAM, ENHANCE_YOUR_CALM, HEADERS, frame
 from food.gateway.transport.header_blocks import literal
@@ -42,7 +42,7 @@ GZIP = 16 + zlib.MAX_WBITS
 TOO_LONG = RESOURCE_EXHAUSTED, f"food: a message has at most {MESSAGE_BYTES_MAX} bytes"
 NO_ENCODING = INTERNAL, "food: the message is marked as compressed, but there is no header grpc-encoding"
 BAD_PREFIX = INTERNAL, "food: a message of gRPC begins with the byte 0 or 1"
-CUT_OFF = INTERNAL, "food: the request ends in the middle of a message"
+TRUNCATED_MESSAGE = INTERNAL, "food: the request ends in the middle of a message"
 NOT_ONE = UNIMPLEMENTED, "food: this call takes exactly one message"  # gRPC prescribes this code
 
 PREFIX = Struct(">BL")  # of a message: compressed or not, length
@@ -54,7 +54,7 @@ _BEFORE, _AFTER = Struct(f">5sL{len(RESPONSE)}sLBLBL"), Struct(f">5sL{len(SUCCES
 _OPENS, _CLOSES = frame(HEADERS, END_HEADERS, 0, RESPONSE)[:5], frame(HEADERS, END_HEADERS | END_STREAM, 0, SUCCESS)[:5]
 
 
-class ExpressCall:
+class FastPathCall:
     """Stands for a stream's task."""
 
     __slots__ = ("began", "calls", "stop", "stream")
@@ -66,7 +66,7 @@ class ExpressCall:
     def done(self, found: Message | bytes | EtcdError | None) -> None:
         if self.stop:
             self.stop = self.stream.task = None
-            self._count(self.calls.end_express(self.stream, found))
+            self._count(self.calls.end_fast_path(self.stream, found))
 
     def cancel(self) -> None:
         if stop := self.stop:
@@ -97,43 +97,45 @@ class GrpcCalls:
 
     def begin(self, stream: Stream) -> bool:
         """The headers are there. Returns False if the call was refused."""
-        head = stream.head
+        head = stream.headers
         # No browser speaks HTTP/2 without TLS, or sends gRPC without Origin. So any name of the host will do.
-        if refusal := self._peer.refusal("", head.has_origin):
+        if refusal := self._peer.check_request("", head.has_origin):
             return self._refuse(stream, refusal)
         method = self._api.by_path.get(head.path)
         if method is None:
-            return self._refuse(stream, missing(head.path))
-        stream.method = method = method.asked_by(head)
+            return self._refuse(stream, unknown_method_error(head.path))
+        stream.method = method = method.for_request(head)
         if head.encoding and head.encoding != "gzip":
             text = f"food: the compression {head.encoding!a} is not known: use gzip, or none"
             return self._refuse(stream, EtcdError(UNIMPLEMENTED, text), ACCEPTED)
         if stream.timeout is not None:
-            left_s = seconds_of(stream.timeout)
+            left_s = parse_timeout(stream.timeout)
             if not left_s:
-                return self._refuse(stream, EtcdError(*TOO_LATE) if left_s == 0 else EtcdError(INTERNAL, BAD_TIMEOUT))
+                return self._refuse(
+                    stream, EtcdError(*DEADLINE_ERROR) if left_s == 0 else EtcdError(INTERNAL, INVALID_TIMEOUT)
+                )
             stream.deadline = monotonic() + left_s
             if stream.deadline < self._timer_at:
                 self._set_timer(stream.deadline)
-        if method.streaming and not method.one_request:
-            stream.news = asyncio.Event()
+        if method.streaming and not method.server_streaming:
+            stream.request_event = asyncio.Event()
             stream.task = self._loop.create_task(self._stream(stream))
         return True
 
-    def take(self, stream: Stream, data: bytes) -> None:
+    def on_data(self, stream: Stream, data: bytes) -> None:
         """More of the request, or its end."""
-        is_whole = stream.ended and not stream.news and not stream.kept and len(data) >= 5
+        is_whole = stream.ended and not stream.request_event and not stream.kept and len(data) >= 5
         if is_whole and PREFIX.unpack_from(data) == (0, len(data) - 5):  # as nearly every call comes
             stream.requests.append(data)
             return None if self._start_express(stream, data) else self._start(stream)
         if refusal := self._split(stream, data):
             return self._give_up(stream, refusal)
-        if stream.news:
-            stream.news.set()
+        if stream.request_event:
+            stream.request_event.set()
         elif stream.ended:
             return self._start(stream)  # its task takes the request in the next turn of the event loop
         self._streams.send_window_update(stream)
-        return self._streams.keep(stream, self._give_up)
+        return self._streams.track_buffered(stream, self._give_up)
 
     def _split(self, stream: Stream, data: bytes) -> tuple[int, str] | None:
         """Moves whole messages to the stream's requests. Returns what is wrong with them."""
@@ -141,11 +143,11 @@ class GrpcCalls:
         received += data
         while len(received) >= 5:
             compressed, length = PREFIX.unpack_from(received)
-            if compressed > bool(stream.head.encoding):
+            if compressed > bool(stream.headers.encoding):
                 return NO_ENCODING if compressed == 1 else BAD_PREFIX
             if length > MESSAGE_BYTES_MAX:
                 return TOO_LONG
-            if stream.requests and not stream.news:
+            if stream.requests and not stream.request_event:
                 return NOT_ONE
             if len(received) < 5 + length:
                 break
@@ -153,8 +155,8 @@ class GrpcCalls:
             stream.waiting += REQUEST_BYTES + length
             del received[: 5 + length]
         if stream.ended and received:
-            return CUT_OFF
-        return NOT_ONE if stream.ended and not stream.news and not stream.requests else None
+            return TRUNCATED_MESSAGE
+        return NOT_ONE if stream.ended and not stream.request_event and not stream.requests else None
 
     def _start(self, stream: Stream) -> None:
         """A call with one request."""
@@ -162,35 +164,35 @@ class GrpcCalls:
         assert method
         if method.streaming:
             stream.task = self._loop.create_task(self._stream(stream))
-        elif memory := self._streams.answer_memory.get(method.response.name):
-            stream.task = self._loop.create_task(self._streams.in_turn(memory, self._answer, stream))
+        elif memory := self._streams.response_memory.get(method.response.name):
+            stream.task = self._loop.create_task(self._streams.respond_with_reservation(memory, self._answer, stream))
         else:
             stream.task = self._loop.create_task(self._answer(stream))
 
-    # --- Calls without a task: express.py ---
+    # --- Calls without a task: fast_path.py ---
 
     def _start_express(self, stream: Stream, sent: bytes) -> bool:
         method = stream.method
         assert method
-        if not method.express or not self._streams.flows:
+        if not method.fast_path or not self._streams.can_send:
             return False
-        call = ExpressCall(self, stream)
+        call = FastPathCall(self, stream)
         try:
-            claim = self._api.caller(stream.head.token, self._peer.common_name).claim
-            call.stop = method.express(decode(method.request, sent, 5), claim, call.done)
-        except (BadMessage, EtcdError):  # nothing was sent, and the ordinary way says what is wrong
+            credential = self._api.caller(stream.headers.token, self._peer.common_name).credential
+            call.stop = method.fast_path(decode(method.request, sent, 5), credential, call.done)
+        except (InvalidMessage, EtcdError):  # nothing was sent, and the ordinary way says what is wrong
             return False
         if call.stop:
             stream.task = call
         return call.stop is not None
 
-    def end_express(self, stream: Stream, found: Message | bytes | EtcdError | None) -> int | None:
+    def end_fast_path(self, stream: Stream, found: Message | bytes | EtcdError | None) -> int | None:
         """Returns the status code, or None if the call goes on in a task."""
         assert stream.method
         if isinstance(found, bytes):
             self._respond(stream, found)
             return 0
-        must_wait = not self._streams.flows and stream.method.response.name == "RangeResponse"  # and hold no value
+        must_wait = not self._streams.can_send and stream.method.response.name == "RangeResponse"  # and hold no value
         if found is None or must_wait:
             Context().run(self._start, stream)  # whichever task has last used the daemons has left its own here
             return None
@@ -200,7 +202,7 @@ class GrpcCalls:
         try:
             message = encode(stream.method.response, found)
         except Exception as error:
-            return self.end_express(stream, _as_status(error))
+            return self.end_fast_path(stream, _as_status(error))
         self._respond(stream, message)
         return 0
 
@@ -216,7 +218,7 @@ class GrpcCalls:
         timed = [stream for stream in self._streams.open.values() if stream.deadline]
         for stream in timed:
             if stream.deadline <= now:
-                self._give_up(stream, TOO_LATE)
+                self._give_up(stream, DEADLINE_ERROR)
         if later := [stream.deadline for stream in timed if stream.deadline > now]:
             self._set_timer(max(min(later), now + DEADLINES_EVERY_S))
 
@@ -226,7 +228,7 @@ class GrpcCalls:
         """Returns the size of the answer."""
         method = stream.method
         assert method and method.unary
-        self._api.begin_call(stream.head.token, self._peer.common_name)
+        self._api.begin_call(stream.headers.token, self._peer.common_name)
         budget.begin_call(None if method.waits else self._peer.account, budget.GRPC_COPIES)
         try:
             sent = stream.requests.pop()
@@ -237,7 +239,7 @@ class GrpcCalls:
                 response = await self._call_compressed(method, sent)
             else:
                 response = await method.unary(decode(method.request, sent, 5))
-            message = await converted(encode, method.response, response)
+            message = await convert_response(encode, method.response, response)
         except Exception as error:
             self._refuse(stream, _as_status(error))
             return 0
@@ -257,7 +259,9 @@ class GrpcCalls:
         streams, number, size = self._streams, stream.id, len(message) + 5
         if size <= streams.frame_max:
             before = _BEFORE.pack(_OPENS, number, RESPONSE, size << 8 | DATA, 0, number, 0, size - 5)
-            if streams.finish_at_once(stream, size, b"".join((before, message, _AFTER.pack(_CLOSES, number, SUCCESS)))):
+            if streams.try_send_response(
+                stream, size, b"".join((before, message, _AFTER.pack(_CLOSES, number, SUCCESS)))
+            ):
                 return
         self._send_message(stream, message)
         self._end(stream, SUCCESS)
@@ -266,16 +270,16 @@ class GrpcCalls:
         method, streams = stream.method, self._streams
         assert method and method.streaming
         schema = method.response
-        self._api.begin_call(stream.head.token, self._peer.common_name)
+        self._api.begin_call(stream.headers.token, self._peer.common_name)
         try:
             async with method.scope(), aclosing(method.streaming(self._requests(stream))) as responses:
                 async for response in responses:
                     if not streams.writable.is_set():
-                        await streams.ready()
+                        await streams.wait_writable()
                     data = response.protobuf() if type(response) is EventsResponse else encode(schema, response)
                     self._send_message(stream, data)
                     del response, data  # an idle stream must not keep a large one
-                    await streams.pace(stream)
+                    await streams.drain(stream)
         except Exception as error:
             self._refuse(stream, _as_status(error))
         else:
@@ -289,15 +293,15 @@ class GrpcCalls:
             if stream.ended:
                 return
             self._streams.send_window_update(stream)
-            assert stream.news
-            stream.news.clear()
-            await stream.news.wait()
+            assert stream.request_event
+            stream.request_event.clear()
+            await stream.request_event.wait()
 
     async def _next_request(self, stream: Stream) -> Message:
         assert stream.method
         sent = stream.requests.popleft()
         stream.waiting = max(0, stream.waiting - REQUEST_BYTES - len(sent) + 5)  # a whole call was never counted
-        self._streams.keep(stream, self._give_up)
+        self._streams.track_buffered(stream, self._give_up)
         try:
             if not sent[0]:
                 return decode(stream.method.request, sent, 5)
@@ -305,7 +309,7 @@ class GrpcCalls:
                 return decode(stream.method.request, small)
             async with self._large_calls:
                 return decode(stream.method.request, await _inflated_in_thread(sent))
-        except BadMessage as error:
+        except InvalidMessage as error:
             raise _as_status(error) from None
 
     # --- Responses ---
@@ -319,7 +323,7 @@ class GrpcCalls:
     def _give_up(self, stream: Stream, refusal: tuple[int, str] = TOO_MANY_REQUESTS) -> None:
         """Ends the call now. Trailers would wait behind half a message for a client that does not read."""
         if stream in self._streams.blocked:
-            self._streams.reset(stream.id, CANCEL if refusal == TOO_LATE else ENHANCE_YOUR_CALM)
+            self._streams.reset(stream.id, CANCEL if refusal == DEADLINE_ERROR else ENHANCE_YOUR_CALM)
         else:
             self._refuse(stream, EtcdError(*refusal))
 
@@ -333,27 +337,27 @@ class GrpcCalls:
 
 
 def _as_status(error: Exception) -> EtcdError:
-    if isinstance(error, BadMessage):
+    if isinstance(error, InvalidMessage):
         return EtcdError(INTERNAL, f"grpc: {error}")
-    return error if isinstance(error, EtcdError) else unexpected(error)
+    return error if isinstance(error, EtcdError) else internal_error(error)
 
 
 def _inflated(sent: bytes, bytes_max: int) -> bytes | None:
-    """The message after the prefix; None if it is longer. Raises BadMessage."""
+    """The message after the prefix; None if it is longer. Raises InvalidMessage."""
     inflater = zlib.decompressobj(GZIP)
     try:
         message = inflater.decompress(memoryview(sent)[5:], bytes_max + 1)
     except zlib.error as error:
-        raise BadMessage(f"the message is not in gzip's format: {error}") from None
+        raise InvalidMessage(f"the message is not in gzip's format: {error}") from None
     if len(message) > bytes_max:
         return None
     if not inflater.eof or inflater.unused_data:
-        raise BadMessage("the message does not end where its gzip does")
+        raise InvalidMessage("the message does not end where its gzip does")
     return message
 
 
 async def _inflated_in_thread(sent: bytes) -> bytes:
-    """Raises BadMessage, EtcdError."""
+    """Raises InvalidMessage, EtcdError."""
     message = await asyncio.to_thread(_inflated, sent, MESSAGE_BYTES_MAX)
     if message is None:
         raise EtcdError(*TOO_LONG)

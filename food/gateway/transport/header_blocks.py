@@ -12,8 +12,8 @@ from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_F
 from hpack.table import HeaderTable
 
 from food.gateway.proto.deadlines import TIMEOUT
-from food.gateway.proto.heads import FIELD_BYTES, Field
-from food.gateway.transport.frames import COMPRESSION_ERROR, BadConnection
+from food.gateway.proto.headers import FIELD_BYTES, Field
+from food.gateway.transport.frames import COMPRESSION_ERROR, Http2ConnectionError
 
 TABLE_BYTES = 4096  # the protocol's default
 INTEGER_BITS_MAX = 35
@@ -22,7 +22,7 @@ TIMEOUTS_KEPT = 2_000  # those of one client differ by the microseconds that eac
 STATIC: tuple[Field, ...] = ((b"", b""), *HeaderTable.STATIC_TABLE)  # indexes begin at 1
 NEWEST = len(STATIC)  # the index of the dynamic table's newest entry
 NO_TABLE = b"\x20"  # in front of a block: the dynamic table has the size 0
-SOME_TIMEOUT: Field = TIMEOUT, b""
+TIMEOUT_PLACEHOLDER: Field = TIMEOUT, b""
 
 
 class BlockDecoder:
@@ -34,7 +34,8 @@ class BlockDecoder:
         self.changed = False  # the last block has changed the table, so the same bytes may mean something else now
 
     def decode(self, block: bytes) -> tuple[tuple[Field, ...], bytes | None]:
-        """The fields, with SOME_TIMEOUT for `grpc-timeout`; and that header's value. Raises BadConnection."""
+        """The fields, with TIMEOUT_PLACEHOLDER for `grpc-timeout`; and that header's value. Raises
+        Http2ConnectionError."""
         table, at, end = self._table, 0, len(block)
         fields: list[Field] = []
         timeout, self.changed = None, False
@@ -59,10 +60,10 @@ class BlockDecoder:
                 else:  # the index 0, or a change of the table's size after a field
                     raise IndexError
                 if field[0] == TIMEOUT:
-                    field, timeout = SOME_TIMEOUT, field[1]
+                    field, timeout = TIMEOUT_PLACEHOLDER, field[1]
                 fields.append(field)
         except IndexError:
-            raise BadConnection(COMPRESSION_ERROR, "the headers cannot be decoded") from None
+            raise Http2ConnectionError(COMPRESSION_ERROR, "the headers cannot be decoded") from None
         return tuple(fields), timeout
 
     def _resize(self, block: bytes, at: int, size: int) -> int:

@@ -8,10 +8,10 @@ from http import HTTPStatus
 from food.gateway.api import Api
 from food.gateway.memory.tasks import cancel_and_free
 from food.gateway.proto.errors import TOO_MANY_REQUESTS, EtcdError
-from food.gateway.proto.heads import HEAD_BYTES_MAX, BadHttp
-from food.gateway.proto.responses import JSON, Response, date, refusal, text
+from food.gateway.proto.headers import HEADER_BYTES_MAX, HttpError
+from food.gateway.proto.responses import JSON, Response, date, error_response, text
 from food.gateway.transport import json_api
-from food.gateway.transport.http1_requests import Request, Requests
+from food.gateway.transport.http1_requests import Request, RequestParser
 from food.gateway.transport.peer import Peer
 
 LINGER_S = 10.0
@@ -25,10 +25,10 @@ class Http1:
         self.peer = peer
         self._transport = transport
         self._api = api
-        self._requests = Requests()
+        self._requests = RequestParser()
         self._request: Request | None = None  # that is being answered
         self._task: asyncio.Task[None] | None = None
-        self._kept = 0  # bytes that `Unfinished` knows of
+        self._kept = 0  # bytes that `RequestBuffers` knows of
         self._continued = False
         self._sends_no_more = self._discards = False
         self._writable = asyncio.Event()
@@ -40,7 +40,7 @@ class Http1:
         self._requests.buffer += data
         if self._task is None:
             self._next()
-        elif len(self._requests.buffer) > HEAD_BYTES_MAX:
+        elif len(self._requests.buffer) > HEADER_BYTES_MAX:
             self._transport.pause_reading()
         self._keep()
 
@@ -48,7 +48,7 @@ class Http1:
         """Counts what is in memory of the client's requests, without the one that is being answered."""
         if self._kept != (size := self._requests.size):
             self._kept = size
-            self._api.unfinished.keep(self, size, self._give_up)
+            self._api.request_buffers.track(self, size, self._give_up)
 
     def _give_up(self) -> None:
         self._requests.clear()
@@ -56,16 +56,16 @@ class Http1:
             self._transport.abort()
         else:  # if the connection were closed while the client sends, it would get a reset in place of the answer
             self._discards = True
-            self.whole(refusal(EtcdError(*TOO_MANY_REQUESTS)))
+            self.send_response(error_response(EtcdError(*TOO_MANY_REQUESTS)))
             asyncio.get_running_loop().call_later(LINGER_S, self._transport.close)
 
-    def on_last_request(self) -> bool:
+    def on_eof(self) -> bool:
         """The client has closed its sending side. Returns whether it is still owed an answer.
 
         It may as well have gone. So a call that waits ends: a lock must not go to a client that is not there.
         """
         self._sends_no_more = True
-        method = self._request and self._api.by_json_path.get(self._request.head.call)
+        method = self._request and self._api.by_json_path.get(self._request.headers.call)
         return self._task is not None and not (method and method.waits)
 
     def lost(self) -> None:
@@ -82,22 +82,26 @@ class Http1:
 
     def _next(self) -> None:
         try:
-            found = self._requests.take()
-        except BadHttp as error:
+            found = self._requests.next_request()
+        except HttpError as error:
             self._requests.clear()
-            self.whole(text(*error.args))
+            self.send_response(text(*error.args))
             return
         if found:
             self._request, self._continued = found[0], False
             self._task = asyncio.create_task(self._serve(*found))
-        elif (begun := self._requests.begun) and begun.head.expects_continue and not (self._continued or begun.old):
+        elif (
+            (begun := self._requests.begun)
+            and begun.headers.expects_continue
+            and not (self._continued or begun.is_http10)
+        ):
             self._continued = True
             self._write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
     async def _serve(self, request: Request, body: bytes) -> None:
         try:
             await self._writable.wait()  # or else the answers to a client that does not read would fill the memory
-            await json_api.answer(self._api, self.peer, request.head, request.timeout, body, self)
+            await json_api.handle_request(self._api, self.peer, request.headers, request.timeout, body, self)
             await self._writable.wait()  # it is charged to this task until it has left
         finally:
             self._task = self._request = None
@@ -107,17 +111,17 @@ class Http1:
             if self._requests.buffer:
                 self._next()
                 self._keep()
-            if self._sends_no_more and not self.on_last_request():
+            if self._sends_no_more and not self.on_eof():
                 self._transport.close()
 
     # --- The reply ---
 
-    def whole(self, response: Response) -> None:
+    def send_response(self, response: Response) -> None:
         """Without a request, it refuses what could not be read as one."""
         request = self._request
-        keep = request is not None and request.keep and not response.closes
+        keep = request is not None and request.keep_alive and not response.closes
         more = f"Content-Length: {len(response.body)}\r\n" + (response.allow and f"Allow: {response.allow}\r\n")
-        body = b"" if request and request.head.verb == "HEAD" else response.body
+        body = b"" if request and request.headers.verb == "HEAD" else response.body
         self._write(_head(response.status, response.kind, more, keep) + body)
         if not (keep or self._discards):
             self._transport.close()
@@ -125,23 +129,27 @@ class Http1:
     def begin(self) -> None:
         """For HTTP/1.0, the end of the connection is the end of the body."""
         assert self._request
-        self._write(_head(200, JSON, "" if self._request.old else "Transfer-Encoding: chunked\r\n", self._request.keep))
+        self._write(
+            _head(
+                200, JSON, "" if self._request.is_http10 else "Transfer-Encoding: chunked\r\n", self._request.keep_alive
+            )
+        )
 
-    async def ready(self) -> None:
-        """`pace` has waited, and nobody else writes."""
+    async def wait_writable(self) -> None:
+        """`drain` has waited, and nobody else writes."""
 
-    def part(self, data: bytes) -> None:
+    def write_chunk(self, data: bytes) -> None:
         assert self._request
-        self._write(data if self._request.old else b"%x\r\n%b\r\n" % (len(data), data))
+        self._write(data if self._request.is_http10 else b"%x\r\n%b\r\n" % (len(data), data))
 
-    async def pace(self) -> None:
+    async def drain(self) -> None:
         await self._writable.wait()
 
     def end(self) -> None:
         assert self._request
-        if not self._request.old:
+        if not self._request.is_http10:
             self._write(b"0\r\n\r\n")
-        if not self._request.keep:
+        if not self._request.keep_alive:
             self._transport.close()
 
     def _write(self, data: bytes) -> None:

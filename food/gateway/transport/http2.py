@@ -1,7 +1,7 @@
 """A server for HTTP/2: reads a connection's frames, and keeps the states of its streams as RFC 9113 says.
 
 frames.py         the frames' forms
-header_blocks.py  decodes the headers; heads.py says what they mean
+header_blocks.py  decodes the headers; headers.py says what they mean
 http2_streams.py  keeps requests, and sends responses
 grpc_calls.py     answers a stream that is a call of gRPC
 http2_json.py     answers all others
@@ -12,7 +12,13 @@ from __future__ import annotations
 import asyncio
 
 from food.gateway.api import Api
-from food.gateway.proto.heads import HEAD_BYTES_MAX, BadHttp, Head, check_http2_fields, http2_head
+from food.gateway.proto.headers import (
+    HEADER_BYTES_MAX,
+    HttpError,
+    RequestHeaders,
+    check_http2_fields,
+    parse_http2_headers,
+)
 from food.gateway.transport.frames import (
     ACK,
     CONTINUATION,
@@ -22,9 +28,9 @@ from food.gateway.transport.frames import (
     ENHANCE_YOUR_CALM,
     FLOW_CONTROL_ERROR,
     FRAME_BYTES_MAX,
+    FRAME_HEADER,
     FRAME_SIZE_ERROR,
     GOAWAY,
-    HEAD,
     HEADERS,
     LOW_31_BITS,
     NUMBER,
@@ -45,11 +51,11 @@ from food.gateway.transport.frames import (
     STREAM_CLOSED,
     WINDOW_LIMIT,
     WINDOW_UPDATE,
-    BadConnection,
+    Http2ConnectionError,
     check_control,
-    content,
     frame,
-    settings_of,
+    parse_settings,
+    strip_padding,
 )
 from food.gateway.transport.grpc_calls import GrpcCalls
 from food.gateway.transport.header_blocks import TABLE_BYTES, BlockDecoder, literal
@@ -59,7 +65,7 @@ from food.gateway.transport.peer import Peer
 
 STREAMS_MAX = 10_000  # of one connection. Java's client opens one for each watch; with none left, its calls wait
 SENT_FRAME_BYTES_MAX = 1 << 20
-OUR_SETTINGS = (SETTING_STREAMS, STREAMS_MAX), (SETTING_WINDOW, WINDOW_BYTES), (SETTING_HEADERS, HEAD_BYTES_MAX)
+OUR_SETTINGS = (SETTING_STREAMS, STREAMS_MAX), (SETTING_WINDOW, WINDOW_BYTES), (SETTING_HEADERS, HEADER_BYTES_MAX)
 
 
 class Http2:
@@ -68,10 +74,12 @@ class Http2:
     def __init__(self, transport: asyncio.Transport, api: Api, peer: Peer):
         self.peer = peer
         self._transport = transport
-        self._streams = streams = Streams(transport, api.unfinished)
+        self._streams = streams = Streams(transport, api.request_buffers)
         self._grpc, self._json = GrpcCalls(streams, api, peer), JsonCalls(streams, api, peer)
         self._decoder = BlockDecoder()
-        self._repeatable: tuple[bytes, Head, bytes | None] | None = None  # the last block, its head and its timeout
+        self._repeatable: tuple[bytes, RequestHeaders, bytes | None] | None = (
+            None  # the last block, its head and its timeout
+        )
         self._rest = b""  # of what was received: the beginning of a frame
         self._begun = self._failed = False
         self._last = 0  # the highest number of a stream
@@ -90,7 +98,7 @@ class Http2:
             self._read_frames(self._rest + data)
             if self._widened:
                 self._use_windows()
-        except BadConnection as error:
+        except Http2ConnectionError as error:
             code, cause = error.args
             streams.write(frame(GOAWAY, 0, 0, NUMBER.pack(self._last) + NUMBER.pack(code) + f"food: {cause}".encode()))
             streams.flush()
@@ -118,10 +126,10 @@ class Http2:
     def _read_frames(self, data: bytes) -> None:
         at, size = 0 if self._begun else self._read_preface(data), len(data)
         while self._begun and size - at >= 9:
-            high, low, kind, flags, number = HEAD.unpack_from(data, at)
+            high, low, kind, flags, number = FRAME_HEADER.unpack_from(data, at)
             length = high << 8 | low
             if length > FRAME_BYTES_MAX:
-                raise BadConnection(FRAME_SIZE_ERROR, f"a frame has at most {FRAME_BYTES_MAX} bytes")
+                raise Http2ConnectionError(FRAME_SIZE_ERROR, f"a frame has at most {FRAME_BYTES_MAX} bytes")
             end = at + 9 + length
             if end > size:
                 break
@@ -132,7 +140,7 @@ class Http2:
             elif kind == DATA:
                 self._on_data(flags, number, payload)
             elif kind == HEADERS:
-                block = content(kind, flags, number, payload) if flags & (PADDED | PRIORITY_GIVEN) else payload
+                block = strip_padding(kind, flags, number, payload) if flags & (PADDED | PRIORITY_GIVEN) else payload
                 self._on_headers(flags, number, block)
             else:
                 self._on_control(kind, flags, number, payload)
@@ -141,18 +149,18 @@ class Http2:
     def _read_preface(self, data: bytes) -> int:
         """Returns where the frames begin, once the head of the first one is there."""
         if not PREFACE.startswith(data[: len(PREFACE)]):
-            raise BadConnection(PROTOCOL_ERROR, "this is not the preface of HTTP/2")
-        if len(data) < len(PREFACE) + HEAD.size:
+            raise Http2ConnectionError(PROTOCOL_ERROR, "this is not the preface of HTTP/2")
+        if len(data) < len(PREFACE) + FRAME_HEADER.size:
             return 0
-        _, _, kind, flags, _ = HEAD.unpack_from(data, len(PREFACE))
+        _, _, kind, flags, _ = FRAME_HEADER.unpack_from(data, len(PREFACE))
         if kind != SETTINGS or flags & ACK:
-            raise BadConnection(PROTOCOL_ERROR, "the first frame must be SETTINGS")
+            raise Http2ConnectionError(PROTOCOL_ERROR, "the first frame must be SETTINGS")
         self._begun = True
         return len(PREFACE)
 
     def _check_was_opened(self, number: int) -> None:
         if number > self._last or not number & 1:
-            raise BadConnection(PROTOCOL_ERROR, f"stream {number} was never opened")
+            raise Http2ConnectionError(PROTOCOL_ERROR, f"stream {number} was never opened")
 
     # --- Requests ---
 
@@ -160,9 +168,9 @@ class Http2:
         assert self._headers
         first_flags, first_number, block = self._headers
         if kind != CONTINUATION or number != first_number:
-            raise BadConnection(PROTOCOL_ERROR, "another frame interrupts the headers")
-        if len(block) + len(payload) > HEAD_BYTES_MAX:
-            raise BadConnection(ENHANCE_YOUR_CALM, f"the headers have at most {HEAD_BYTES_MAX} bytes")
+            raise Http2ConnectionError(PROTOCOL_ERROR, "another frame interrupts the headers")
+        if len(block) + len(payload) > HEADER_BYTES_MAX:
+            raise Http2ConnectionError(ENHANCE_YOUR_CALM, f"the headers have at most {HEADER_BYTES_MAX} bytes")
         self._headers = None
         self._on_headers(first_flags | flags & END_HEADERS, number, block + payload)
 
@@ -179,8 +187,8 @@ class Http2:
             self._repeatable = None
             fields, timeout = self._decoder.decode(block)
             try:
-                head = http2_head(fields)
-            except BadHttp as error:
+                head = parse_http2_headers(fields)
+            except HttpError as error:
                 return self._refuse_head(flags, number, error.args[0])
             if not self._decoder.changed:
                 self._repeatable = block, head, timeout
@@ -192,7 +200,7 @@ class Http2:
         calls = self._grpc if head.grpc else self._json
         stream.ended = bool(flags & END_STREAM)
         if calls.begin(stream) and stream.ended:
-            calls.take(stream, b"")
+            calls.on_data(stream, b"")
         return None
 
     def _refuse_head(self, flags: int, number: int, status: int) -> None:
@@ -209,12 +217,12 @@ class Http2:
             if streams.ignores(number, True):
                 return None
             code = STREAM_CLOSED if number and number == self._last else PROTOCOL_ERROR
-            raise BadConnection(code, f"a new stream needs an odd number above {self._last}")
+            raise Http2ConnectionError(code, f"a new stream needs an odd number above {self._last}")
         if stream.ended:
             return streams.reset(number, STREAM_CLOSED)
         try:
             check_http2_fields(fields)
-        except BadHttp:
+        except HttpError:
             return streams.reset(number, PROTOCOL_ERROR)
         return self._on_data(END_STREAM, number, b"") if flags & END_STREAM else streams.reset(number, PROTOCOL_ERROR)
 
@@ -225,7 +233,7 @@ class Http2:
             streams.write(frame(WINDOW_UPDATE, 0, 0, NUMBER.pack(self._unread)))
             self._unread = 0
         if flags & PADDED:
-            payload = content(DATA, flags, number, payload)
+            payload = strip_padding(DATA, flags, number, payload)
         stream = streams.open.get(number)
         if stream is None or stream.ended:
             self._check_was_opened(number)
@@ -234,12 +242,12 @@ class Http2:
         if stream.unread > WINDOW_BYTES:
             return streams.reset(number, FLOW_CONTROL_ERROR)
         stream.ended = bool(flags & END_STREAM)
-        head = stream.head
+        head = stream.headers
         if head.length is not None:
             stream.body_bytes += len(payload)
             if stream.body_bytes > head.length or (stream.ended and stream.body_bytes < head.length):
                 return streams.reset(number, PROTOCOL_ERROR)
-        return self._grpc.take(stream, payload) if head.grpc else self._json.take(stream, payload)
+        return self._grpc.on_data(stream, payload) if head.grpc else self._json.on_data(stream, payload)
 
     # --- All other frames ---
 
@@ -256,12 +264,12 @@ class Http2:
             else:
                 self._streams.ignores(number, True)
         elif kind == SETTINGS and not flags & ACK:
-            self._on_settings(settings_of(payload))
+            self._on_settings(parse_settings(payload))
 
     def _on_settings(self, settings: dict[int, int]) -> None:
         streams = self._streams
         if SETTING_WINDOW in settings:
-            streams.first_window = settings[SETTING_WINDOW]
+            streams.initial_window = settings[SETTING_WINDOW]
             self._widened = self._first_window_changed = True
         streams.frame_max = min(settings.get(SETTING_FRAME, streams.frame_max), SENT_FRAME_BYTES_MAX)
         streams.must_resize |= settings.get(SETTING_TABLE, TABLE_BYTES) < TABLE_BYTES
@@ -272,10 +280,12 @@ class Http2:
         if number == 0:
             streams.window += more
             if not more or streams.window > WINDOW_LIMIT:
-                raise BadConnection(FLOW_CONTROL_ERROR if more else PROTOCOL_ERROR, f"the window cannot grow by {more}")
+                raise Http2ConnectionError(
+                    FLOW_CONTROL_ERROR if more else PROTOCOL_ERROR, f"the window cannot grow by {more}"
+                )
         elif stream := streams.open.get(number):
             stream.credit += more
-            if not more or streams.first_window + stream.credit > WINDOW_LIMIT:
+            if not more or streams.initial_window + stream.credit > WINDOW_LIMIT:
                 streams.reset(number, FLOW_CONTROL_ERROR if more else PROTOCOL_ERROR)
         else:
             self._check_was_opened(number)
@@ -285,7 +295,7 @@ class Http2:
         streams = self._streams
         if self._first_window_changed:
             credit = max((stream.credit for stream in streams.open.values()), default=0)
-            if streams.first_window + credit > WINDOW_LIMIT:
-                raise BadConnection(FLOW_CONTROL_ERROR, "the new setting makes a stream's window too large")
+            if streams.initial_window + credit > WINDOW_LIMIT:
+                raise Http2ConnectionError(FLOW_CONTROL_ERROR, "the new setting makes a stream's window too large")
         self._widened = self._first_window_changed = False
         streams.send_blocked()

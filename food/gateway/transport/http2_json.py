@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from food.gateway.api import Api
-from food.gateway.memory.answers import READS_MAX, AnswerMemory
+from food.gateway.memory.response_memory import READS_MAX, ResponseMemory
 from food.gateway.proto.errors import TOO_MANY_REQUESTS, EtcdError
-from food.gateway.proto.responses import BODY_BYTES_MAX, BODY_TOO_LARGE, JSON, Response, date, refusal, text
+from food.gateway.proto.responses import BODY_BYTES_MAX, BODY_TOO_LARGE, JSON, Response, date, error_response, text
 from food.gateway.transport import json_api
 from food.gateway.transport.frames import CANCEL, DATA, END_HEADERS, END_STREAM, HEADERS
 from food.gateway.transport.header_blocks import literal
@@ -18,23 +18,23 @@ from food.gateway.transport.peer import Peer
 class JsonCalls:
     def __init__(self, streams: Streams, api: Api, peer: Peer):
         self._streams, self._api, self._peer = streams, api, peer
-        self._pages = AnswerMemory(READS_MAX)  # of their own, so that a health check waits for no range
+        self._pages = ResponseMemory(READS_MAX)  # of their own, so that a health check waits for no range
 
     def begin(self, stream: Stream) -> bool:
         """The headers are there. Returns False if the request was refused."""
-        if error := self._peer.refusal(stream.head.host, stream.head.has_origin):
-            Reply(self._streams, stream).whole(refusal(error))
+        if error := self._peer.check_request(stream.headers.host, stream.headers.has_origin):
+            Reply(self._streams, stream).send_response(error_response(error))
             if stream in self._streams.blocked:  # a stranger's streams take no memory, even if it does not read
                 self._streams.reset(stream.id, CANCEL)
             return False
-        if (stream.head.length or 0) > BODY_BYTES_MAX:
-            Reply(self._streams, stream).whole(text(*BODY_TOO_LARGE))
+        if (stream.headers.length or 0) > BODY_BYTES_MAX:
+            Reply(self._streams, stream).send_response(text(*BODY_TOO_LARGE))
             return False
-        if stream.head.expects_continue and not stream.ended:
+        if stream.headers.expects_continue and not stream.ended:
             self._streams.send(stream, HEADERS, END_HEADERS, literal(b":status", b"100"))
         return True
 
-    def take(self, stream: Stream, data: bytes) -> None:
+    def on_data(self, stream: Stream, data: bytes) -> None:
         """More of the body, or its end."""
         streams = self._streams
         if stream.begun:  # it was refused, and the refusal waits for the client's window
@@ -43,23 +43,23 @@ class JsonCalls:
         if len(stream.received) > BODY_BYTES_MAX:
             return self._give_up(stream, text(*BODY_TOO_LARGE))
         if stream.ended:
-            method = self._api.by_json_path.get(stream.head.call)
-            memory = streams.answer_memory.get(method.response.name) if method else self._pages
-            answer = streams.in_turn(memory, self._answer, stream) if memory else self._answer(stream)
+            method = self._api.by_json_path.get(stream.headers.call)
+            memory = streams.response_memory.get(method.response.name) if method else self._pages
+            answer = streams.respond_with_reservation(memory, self._answer, stream) if memory else self._answer(stream)
             stream.task = asyncio.create_task(answer)
         streams.send_window_update(stream)
-        return streams.keep(stream, self._give_up)
+        return streams.track_buffered(stream, self._give_up)
 
     def _give_up(self, stream: Stream, response: Response | None = None) -> None:
         stream.cancel_call()
         self._streams.release(stream)
-        Reply(self._streams, stream).whole(response or refusal(EtcdError(*TOO_MANY_REQUESTS)))
+        Reply(self._streams, stream).send_response(response or error_response(EtcdError(*TOO_MANY_REQUESTS)))
 
     async def _answer(self, stream: Stream) -> int:
         """Returns the size of the answer."""
         body, reply = bytes(stream.received), Reply(self._streams, stream)
         self._streams.release(stream)  # from here on it may be executed, so nobody may refuse it
-        await json_api.answer(self._api, self._peer, stream.head, stream.timeout, body, reply)
+        await json_api.handle_request(self._api, self._peer, stream.headers, stream.timeout, body, reply)
         return reply.size
 
 
@@ -70,13 +70,13 @@ class Reply:
         self._streams, self._stream = streams, stream
         self.size = 0
 
-    def whole(self, response: Response) -> None:
+    def send_response(self, response: Response) -> None:
         self.size, stream = len(response.body), self._stream
         stream.begun = True
         block = _block(response.status, response.kind) + literal(b"content-length", b"%d" % self.size)
         if response.allow:
             block += literal(b"allow", response.allow.encode())
-        has_body = self.size and stream.head.verb != "HEAD"
+        has_body = self.size and stream.headers.verb != "HEAD"
         self._streams.send(stream, HEADERS, END_HEADERS if has_body else END_HEADERS | END_STREAM, block)
         if has_body:
             self._streams.send(stream, DATA, END_STREAM, response.body)
@@ -84,14 +84,14 @@ class Reply:
     def begin(self) -> None:
         self._streams.send(self._stream, HEADERS, END_HEADERS, _block(200, JSON))
 
-    async def ready(self) -> None:
-        await self._streams.ready()
+    async def wait_writable(self) -> None:
+        await self._streams.wait_writable()
 
-    def part(self, data: bytes) -> None:
+    def write_chunk(self, data: bytes) -> None:
         self._streams.send(self._stream, DATA, 0, data)
 
-    async def pace(self) -> None:
-        await self._streams.pace(self._stream)
+    async def drain(self) -> None:
+        await self._streams.drain(self._stream)
 
     def end(self) -> None:
         self._streams.send(self._stream, DATA, END_STREAM, b"")

@@ -12,16 +12,16 @@ from functools import partial
 from typing import Any, Protocol
 
 from food.gateway.api import Method
-from food.gateway.memory.answers import READS_MAX, WRITES_MAX, AnswerMemory, Call
+from food.gateway.memory.request_buffers import RequestBuffers
+from food.gateway.memory.response_memory import READS_MAX, WRITES_MAX, Reservation, ResponseMemory
 from food.gateway.memory.tasks import cancel_and_free
-from food.gateway.memory.unfinished import Unfinished
-from food.gateway.proto.heads import Head
+from food.gateway.proto.headers import RequestHeaders
 from food.gateway.transport.frames import (
     DATA,
     END_STREAM,
-    FIRST_WINDOW,
     FRAME_BYTES_MAX,
     HEADERS,
+    INITIAL_WINDOW,
     NO_ERROR,
     NUMBER,
     RST_STREAM,
@@ -51,12 +51,12 @@ class Stream:
         "deadline",
         "drained",
         "ended",
-        "head",
+        "headers",
         "id",
         "kept",
         "method",
-        "news",
         "received",
+        "request_event",
         "requests",
         "task",
         "timeout",
@@ -64,9 +64,9 @@ class Stream:
         "waiting",
     )
 
-    def __init__(self, number: int, head: Head, timeout: bytes | None):
+    def __init__(self, number: int, head: RequestHeaders, timeout: bytes | None):
         self.id = number
-        self.head = head
+        self.headers = head
         self.timeout = timeout  # the header grpc-timeout
         self.deadline = 0.0  # on the monotonic clock; 0: none
         self.method: Method | None = None
@@ -76,10 +76,10 @@ class Stream:
         self.unread = 0  # bytes received for which the client may not send others yet
         self.requests: deque[bytes] = deque()  # gRPC's whole messages, with their prefixes
         self.waiting = 0  # bytes that they take
-        self.kept = 0  # bytes that `Unfinished` knows of
+        self.kept = 0  # bytes that `RequestBuffers` knows of
         self.begun = False  # the response's first headers were sent
         self.ended = False  # by the client
-        self.news: asyncio.Event | None = None  # if its task takes the requests as they come
+        self.request_event: asyncio.Event | None = None  # if its task takes the requests as they come
         self.task: Cancellable | None = None
         self.drained: asyncio.Event | None = None
 
@@ -94,45 +94,45 @@ class Stream:
 
 
 class Streams:
-    def __init__(self, transport: asyncio.Transport, unfinished: Unfinished):
+    def __init__(self, transport: asyncio.Transport, unfinished: RequestBuffers):
         self.open: dict[int, Stream] = {}
         # The latest ones that we have ended, so that their frames may still come; and whether the client may go on.
         self.dropped: dict[int, bool] = {}
-        self.window = self.first_window = FIRST_WINDOW  # how many bytes the client accepts: in all, on a new stream
+        self.window = self.initial_window = INITIAL_WINDOW  # how many bytes the client accepts: in all, on a new stream
         self.frame_max = FRAME_BYTES_MAX
         self.must_resize = False  # the client has shrunk its table of headers, and waits for us to confirm it
         self.blocked: dict[Stream, deque[tuple[int, int, memoryview]]] = {}  # frames that wait: type, flags, payload
         self.writable = asyncio.Event()  # the socket takes more
         self.writable.set()
         self.receiving = True  # if so, `flush` is called when all that was received has been read
-        reads, writes = AnswerMemory(READS_MAX), AnswerMemory(WRITES_MAX)
+        reads, writes = ResponseMemory(READS_MAX), ResponseMemory(WRITES_MAX)
         # A small request may get one of these in any size.
-        self.answer_memory = {"RangeResponse": reads, "TxnResponse": writes, "DeleteRangeResponse": writes}
+        self.response_memory = {"RangeResponse": reads, "TxnResponse": writes, "DeleteRangeResponse": writes}
         self._transport = transport
         self._unfinished = unfinished
         self._written: list[bytes] = []  # frames written in one turn of the event loop are sent together
         self._streamed = 0  # bytes of DATA among them
 
     @property
-    def flows(self) -> bool:
+    def can_send(self) -> bool:
         """Whether the client takes what is sent."""
         return not self.blocked and self.writable.is_set()
 
     # --- Requests ---
 
-    def keep(self, stream: Stream, give_up: Callable[[Stream], None]) -> None:
+    def track_buffered(self, stream: Stream, give_up: Callable[[Stream], None]) -> None:
         """Counts what is in memory of the client's requests. `give_up` ends the stream if there is too much."""
         size = len(stream.received) + stream.waiting
         if size != stream.kept:
             stream.kept = size
-            self._unfinished.keep(stream, size, partial(give_up, stream))
+            self._unfinished.track(stream, size, partial(give_up, stream))
 
     def release(self, stream: Stream) -> None:
         stream.received.clear()
         stream.requests.clear()
         stream.waiting = 0
         if stream.kept:
-            self.keep(stream, self.forget)
+            self.track_buffered(stream, self.forget)
 
     def send_window_update(self, stream: Stream) -> None:
         """Lets the client send more, but not before its requests have been taken: they are kept in memory."""
@@ -176,16 +176,16 @@ class Streams:
 
     # --- Waiting for the client to read ---
 
-    async def in_turn(
-        self, memory: AnswerMemory, answer: Callable[[Stream], Coroutine[Any, Any, int]], stream: Stream
+    async def respond_with_reservation(
+        self, memory: ResponseMemory, answer: Callable[[Stream], Coroutine[Any, Any, int]], stream: Stream
     ) -> None:
         """The call keeps its room until the answer has left: a client may ask for much, and never read.
 
         `answer` returns the answer's size.
         """
-        call = Call(memory)
+        call = Reservation(memory)
         try:
-            await memory.enter(call)
+            await memory.acquire(call)
             size = await answer(stream)
             memory.resize(call, size)
             if size >= FRAME_BYTES_MAX:
@@ -195,15 +195,15 @@ class Streams:
             while not self.writable.is_set():
                 await self.writable.wait()
         finally:
-            memory.leave(call)
+            memory.release(call)
 
-    async def ready(self) -> None:
+    async def wait_writable(self) -> None:
         """Before each of a stream's responses. A window says nothing about the socket: nginx gives 2 GiB, whether or
         not its client reads."""
         while not self.writable.is_set():
             await self.writable.wait()
 
-    async def pace(self, stream: Stream) -> None:
+    async def drain(self, stream: Stream) -> None:
         """After each of a stream's responses."""
         if flushes := self._streamed >= FLUSH_BYTES:
             self.flush()  # only then does the socket say that it is full
@@ -218,9 +218,9 @@ class Streams:
 
     # --- Sending ---
 
-    def finish_at_once(self, stream: Stream, size: int, frames: bytes) -> bool:
+    def try_send_response(self, stream: Stream, size: int, frames: bytes) -> bool:
         """Sends a whole response with so many bytes of DATA, if nothing stands in its way. Nearly every one does."""
-        if size > self.window or size > self.first_window + stream.credit or self.must_resize:
+        if size > self.window or size > self.initial_window + stream.credit or self.must_resize:
             return False
         self.window -= size
         del self.open[stream.id]
@@ -247,7 +247,7 @@ class Streams:
             self._send_some(stream)
 
     def _sendable(self, stream: Stream) -> int:
-        return min(self.window, self.first_window + stream.credit, self.frame_max)
+        return min(self.window, self.initial_window + stream.credit, self.frame_max)
 
     def _send_some(self, stream: Stream) -> None:
         blocked = self.blocked[stream]

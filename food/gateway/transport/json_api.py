@@ -1,4 +1,4 @@
-"""Answers what is not gRPC, in either version of HTTP: etcd's JSON API, and by pages.py everything else."""
+"""Answers what is not gRPC, in either version of HTTP: etcd's JSON API, and by http_endpoints.py everything else."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from contextlib import aclosing
 from decimal import Decimal
 from typing import Protocol
 
-from food.gateway.api import Api, Method, converted, missing
+from food.gateway.api import Api, Method, convert_response, unknown_method_error
 from food.gateway.memory import budget
-from food.gateway.proto.deadlines import BAD_TIMEOUT, TOO_LATE, seconds_of
-from food.gateway.proto.errors import INVALID_ARGUMENT, NOT_FOUND, EtcdError, refuse, unexpected
-from food.gateway.proto.heads import Head
-from food.gateway.proto.messages import BadMessage, Message, Schema, from_json, to_json
-from food.gateway.proto.responses import JSON, STATUS, Response, error_fields, packed, refusal
+from food.gateway.proto.deadlines import DEADLINE_ERROR, INVALID_TIMEOUT, parse_timeout
+from food.gateway.proto.errors import INVALID_ARGUMENT, NOT_FOUND, EtcdError, internal_error, refuse_if
+from food.gateway.proto.headers import RequestHeaders
+from food.gateway.proto.messages import InvalidMessage, Message, Schema, from_json, to_json
+from food.gateway.proto.responses import JSON, STATUS, Response, encode_json, error_fields, error_response
 from food.gateway.services.watch.events import EventsResponse
 from food.gateway.services.watch.permissions import Denial
-from food.gateway.transport import pages
+from food.gateway.transport import http_endpoints
 from food.gateway.transport.peer import Peer
 from food.shared.text_file import encoding_of
 
@@ -30,38 +30,40 @@ DECODER = json.JSONDecoder(parse_float=Decimal)  # a float would round 7.0000000
 class Reply(Protocol):
     """Takes one request's answer: a whole one, or `begin`, any number of parts, and `end`."""
 
-    def whole(self, response: Response) -> None: ...
+    def send_response(self, response: Response) -> None: ...
 
     def begin(self) -> None: ...
 
-    async def ready(self) -> None:
+    async def wait_writable(self) -> None:
         """Before each part."""
 
-    def part(self, data: bytes) -> None: ...
+    def write_chunk(self, data: bytes) -> None: ...
 
-    async def pace(self) -> None:
+    async def drain(self) -> None:
         """After each part: waits while the client does not read."""
 
     def end(self) -> None: ...
 
 
-async def answer(api: Api, peer: Peer, head: Head, timeout: bytes | None, body: bytes, reply: Reply) -> None:
+async def handle_request(
+    api: Api, peer: Peer, head: RequestHeaders, timeout: bytes | None, body: bytes, reply: Reply
+) -> None:
     """In the request's own task. `timeout` is the header Grpc-Timeout."""
-    if error := peer.refusal(head.host, head.has_origin):
-        return reply.whole(refusal(error, closes=True))
+    if error := peer.check_request(head.host, head.has_origin):
+        return reply.send_response(error_response(error, closes=True))
     try:
         if head.verb != "POST" or not head.call:
-            return reply.whole(await pages.answer(api, head))
+            return reply.send_response(await http_endpoints.handle_request(api, head))
         method = api.by_json_path.get(head.call)
         if method is None:
-            raise missing(head.path) if api.by_json_path else EtcdError(*ONLY_PAGES)
-        method = method.asked_by(head)
-        left_s = seconds_of(timeout) if timeout else None
-        refuse(timeout and left_s is None, (INVALID_ARGUMENT, BAD_TIMEOUT))
+            raise unknown_method_error(head.path) if api.by_json_path else EtcdError(*ONLY_PAGES)
+        method = method.for_request(head)
+        left_s = parse_timeout(timeout) if timeout else None
+        refuse_if(timeout and left_s is None, (INVALID_ARGUMENT, INVALID_TIMEOUT))
         if method.unary and not method.waits:
             budget.begin_call(peer.account, budget.JSON_COPIES)
             budget.charge(len(body))
-        messages = messages_of(method, body)
+        messages = parse_body(method, body)
         api.begin_call(head.token, peer.common_name)
         if method.streaming:
             return await _stream(method, messages, left_s, reply)
@@ -71,10 +73,10 @@ async def answer(api: Api, peer: Peer, head: Head, timeout: bytes | None, body: 
                 response = await method.unary(messages[0])
         else:
             response = await method.unary(messages[0])
-        found = Response(200, JSON, await converted(_encode, method.response, response))
+        found = Response(200, JSON, await convert_response(_encode, method.response, response))
     except Exception as error:
-        found = refusal(_as_status(error))
-    return reply.whole(found)
+        found = error_response(_as_status(error))
+    return reply.send_response(found)
 
 
 async def _stream(method: Method, messages: Sequence[Message], left_s: float | None, reply: Reply) -> None:
@@ -85,21 +87,21 @@ async def _stream(method: Method, messages: Sequence[Message], left_s: float | N
         responses = method.streaming(_each(messages))
         async with asyncio.timeout(left_s or None), method.scope(), aclosing(responses):
             async for response in responses:
-                await reply.ready()
+                await reply.wait_writable()
                 if not begun:
                     reply.begin()
                     begun = True
                 shaped = response.json() if type(response) is EventsResponse else to_json(method.response, response)
-                reply.part(packed({"result": shaped}) + b"\n")
+                reply.write_chunk(encode_json({"result": shaped}) + b"\n")
                 is_over = response.get("compact_revision") or isinstance(response.get("cancel_reason"), Denial)
                 if is_over and len(messages) == 1:
                     break  # nothing more can come, and Patroni before 4.0.7 would wait for it, with old keys
                 del response, shaped  # an idle stream must not keep a large one
-                await reply.pace()
+                await reply.drain()
     except Exception as raised:
         if not begun:
             raise
-        reply.part(_error_line(_as_status(raised)))
+        reply.write_chunk(_error_line(_as_status(raised)))
     if not begun:
         reply.begin()
     reply.end()
@@ -107,45 +109,45 @@ async def _stream(method: Method, messages: Sequence[Message], left_s: float | N
 
 def _error_line(error: EtcdError) -> bytes:
     codes = {"grpc_code": error.code, "http_code": STATUS.get(error.code, 500)}  # Patroni reads both
-    return packed({"error": error_fields(error) | codes}) + b"\n"
+    return encode_json({"error": error_fields(error) | codes}) + b"\n"
 
 
 def _as_status(error: Exception) -> EtcdError:
     match error:
         case EtcdError():
             return error
-        case BadMessage():
+        case InvalidMessage():
             return EtcdError(INVALID_ARGUMENT, str(error))
         case TimeoutError():
-            return EtcdError(*TOO_LATE)
-    return unexpected(error)
+            return EtcdError(*DEADLINE_ERROR)
+    return internal_error(error)
 
 
 def _encode(schema: Schema, message: Message) -> bytes:
-    return packed(to_json(schema, message))
+    return encode_json(to_json(schema, message))
 
 
-def messages_of(method: Method, body: bytes) -> list[Message]:
-    """A body holds one message, or several for a stream. Raises BadMessage."""
+def parse_body(method: Method, body: bytes) -> list[Message]:
+    """A body holds one message, or several for a stream. Raises InvalidMessage."""
     found: list[Message] = []
-    most = MESSAGES_MAX if method.streaming and not method.one_request else 1
+    most = MESSAGES_MAX if method.streaming and not method.server_streaming else 1
     try:
         text, at = body.decode(encoding_of(body)).strip() or "{}", 0
         while at < len(text):
             given, at = DECODER.raw_decode(text, at)
             if len(found) >= most:
-                raise BadMessage(f"the body has more messages than the {most} that this call takes")
+                raise InvalidMessage(f"the body has more messages than the {most} that this call takes")
             found.append(from_json(method.request, given))
             while text[at : at + 1].isspace():
                 at += 1
-    except BadMessage:
+    except InvalidMessage:
         raise
     except RecursionError:
-        raise BadMessage("the body is nested too deeply") from None
+        raise InvalidMessage("the body is nested too deeply") from None
     except ArithmeticError:
-        raise BadMessage("the exponent of a number in the body is too large") from None
+        raise InvalidMessage("the exponent of a number in the body is too large") from None
     except ValueError as error:
-        raise BadMessage(f"the body is not JSON in UTF-8: {error}") from None
+        raise InvalidMessage(f"the body is not JSON in UTF-8: {error}") from None
     return found
 
 

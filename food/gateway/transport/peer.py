@@ -24,26 +24,26 @@ class Peer:
     tls: bool = False  # if so, its certificate was verified
     common_name: str | None = None  # in that certificate
     uid: int | None = None  # of its socket; known only with etcd_local=group
-    unwelcome: str = ""  # why none of its requests is served
-    crowded: bool = False  # that is for want of memory
+    rejection_reason: str = ""  # why none of its requests is served
+    over_capacity: bool = False  # that is for want of memory
     hosts: Collection[str] = ()  # the names that it may call this node by on loopback, in lower case
     on_refusal: Callable[[str, str], None] = lambda reason, text: None
     account: Account | None = None
     _good_host: str = ""  # of its last request
 
-    def refusal(self, host: str, has_origin: bool) -> EtcdError | None:
+    def check_request(self, host: str, has_origin: bool) -> EtcdError | None:
         """Of a request with these headers. Both servers ask before they look at anything else."""
-        if self.crowded:
-            self.on_refusal("connections", self.unwelcome)
-            return EtcdError(RESOURCE_EXHAUSTED, f"food: {self.unwelcome}")
-        if self.unwelcome:
-            return self._refused("user", self.unwelcome)
+        if self.over_capacity:
+            self.on_refusal("connections", self.rejection_reason)
+            return EtcdError(RESOURCE_EXHAUSTED, f"food: {self.rejection_reason}")
+        if self.rejection_reason:
+            return self._refused("user", self.rejection_reason)
         if self.tls:
             return None
         if has_origin:
             return self._refused("origin", "the request has the header Origin: web pages may not use this port")
         if host != self._good_host and self.loopback:
-            if not is_own(host, self.hosts):
+            if not is_local_host(host, self.hosts):
                 text = f"{host[:SHOWN_CHARS_MAX]!a} is not a name of this node: use 127.0.0.1, or add it to etcd_hosts"
                 return self._refused("host", text)
             self._good_host = host
@@ -54,7 +54,7 @@ class Peer:
         return EtcdError(PERMISSION_DENIED, f"food: {text}")
 
 
-def is_own(host: str, names: Collection[str]) -> bool:
+def is_local_host(host: str, names: Collection[str]) -> bool:
     """Whether no web page from elsewhere can have this Host."""
     found = HOST.fullmatch(host.lower())
     assert found, "it matches any text"

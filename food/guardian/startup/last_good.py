@@ -20,11 +20,19 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 
 from food.guardian.child_task import ChildTask
-from food.guardian.parameters import BY_NAME, IN_CONFIG, RELOADABLE, BadParameter, Parameter, Value, settle
+from food.guardian.parameters import (
+    BY_NAME,
+    IN_CONFIG,
+    RELOADABLE,
+    InvalidParameter,
+    Parameter,
+    Value,
+    resolve_parameters,
+)
 from food.guardian.startup.preflight import Secret, read_config_file, read_secret
 from food.shared.encryption_keys import INSECURE
 
-KEPT = tuple(name for name in RELOADABLE if name != "plaintext")
+PERSISTED = tuple(name for name in RELOADABLE if name != "plaintext")
 KEPT_OF_CONFIG = tuple(name for name in IN_CONFIG if name != "plaintext")
 FILE_BYTES_MAX = 64 * 1024
 # An error quotes the wrong value, however long that is, and the daemon gets all errors in one packet.
@@ -33,7 +41,7 @@ WRITE_AGAIN_S = 600.0
 WRITTEN = "written"
 
 
-class Choice:
+class EffectiveParameters:
     """The parameters that hold, the cluster's secret, and for each wrong parameter why it is refused."""
 
     __slots__ = ("parameters", "refused", "secret")
@@ -44,21 +52,24 @@ class Choice:
         self.refused = refused
 
 
-class LastGood:
+class LastGoodParameters:
     def __init__(self, given: Mapping[str, object]) -> None:
         # Only these: whether the others fit together depends on the configuration file, which was not read yet.
-        place = settle({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
+        place = resolve_parameters({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
         self.path = f"{str(place['data_dir']).rstrip('/')}.parameters"
         found = read(self.path)
         config = found.get("config")
-        self._values = in_order(found, KEPT)
-        self._last_config = in_order(config, KEPT_OF_CONFIG) if isinstance(config, dict) else None  # None: not known
+        self._values = valid_values(found, PERSISTED)
+        self._last_config = (
+            valid_values(config, KEPT_OF_CONFIG) if isinstance(config, dict) else None
+        )  # None: not known
         self._config: Mapping[str, object] = {}  # what the configuration file says, or what holds instead
         self._written: object = self._values, self._last_config
         self._writer, self._write_at = ChildTask(), 0.0
 
-    def start(self, given: Mapping[str, object]) -> Choice:
-        """What holds if food starts now. Raises BadParameter, KeyMissing or KeyUnusable for what cannot be replaced."""
+    def start(self, given: Mapping[str, object]) -> EffectiveParameters:
+        """What holds if food starts now. Raises InvalidParameter, KeyMissing or KeyUnusable for what cannot be
+        replaced."""
         before, wrong = self._config, self._read_config(given)
         if wrong is None:
             return self.choose(given)
@@ -73,12 +84,12 @@ class LastGood:
         choice.refused.insert(0, f"{shortened(wrong)}; using its last good content{without}")
         return choice
 
-    def _read_config(self, given: Mapping[str, object]) -> BadParameter | None:
+    def _read_config(self, given: Mapping[str, object]) -> InvalidParameter | None:
         """Returns what is wrong with the configuration file, if its last good content replaces it."""
         try:
             config = read_config_file(str(given.get("config") or ""))
-            settled(given, config, default)
-        except BadParameter as error:
+            resolve_with_config(given, config, default)
+        except InvalidParameter as error:
             if self._last_config is None:
                 raise
             self._config = self._last_config
@@ -86,17 +97,17 @@ class LastGood:
         self._config = config
         return None
 
-    def choose(self, given: Mapping[str, object]) -> Choice:
+    def choose(self, given: Mapping[str, object]) -> EffectiveParameters:
         """The same for a reload, which does not read the configuration file again."""
         errors: dict[str, ValueError] = {}
 
-        def replace(parameter: Parameter, error: BadParameter) -> Value:
+        def replace(parameter: Parameter, error: InvalidParameter) -> Value:
             if not parameter.reloadable or (parameter.name == "key_file" and "key_file" not in self._values):
                 raise error
             errors[parameter.name] = error
             return self._values.get(parameter.name, parameter.default)
 
-        parameters = settled(given, self._config, replace)
+        parameters = resolve_with_config(given, self._config, replace)
         try:
             secret = read_secret(parameters)
         except ValueError as error:
@@ -107,23 +118,23 @@ class LastGood:
             except ValueError:
                 raise error from None
         refused = [f"{shortened(error)}; using {in_use(name, parameters)}" for name, error in errors.items()]
-        return Choice(parameters, secret, refused)
+        return EffectiveParameters(parameters, secret, refused)
 
-    def keep(self, parameters: Mapping[str, Value], now: float) -> None:
+    def persist(self, parameters: Mapping[str, Value], now: float) -> None:
         """Writes the values that hold now, if they have changed. Does not wait for the disk; call it again later."""
         encrypted = parameters["plaintext"] != INSECURE  # otherwise nobody has tried the key file
-        values = self._values | {name: parameters[name] for name in KEPT if encrypted or name != "key_file"}
-        config = in_order(self._config, KEPT_OF_CONFIG)
-        if self._writer.under_way or now < self._write_at or (values, config) == self._written:
+        values = self._values | {name: parameters[name] for name in PERSISTED if encrypted or name != "key_file"}
+        config = valid_values(self._config, KEPT_OF_CONFIG)
+        if self._writer.is_running or now < self._write_at or (values, config) == self._written:
             return
         with contextlib.suppress(OSError):  # the next call tries again
             self._writer.start(lambda: write(self.path, {**values, "config": config}))
             self._values, self._last_config = values, config
             self._written = values, config
 
-    def ended(self, pid: int, now: float) -> str:
+    def on_child_exit(self, pid: int, now: float) -> str:
         """A child process ended. Returns what went wrong, if it was to write the file."""
-        answer = self._writer.ended(pid)
+        answer = self._writer.on_child_exit(pid)
         if answer in (None, WRITTEN):
             return ""
         self._written, self._write_at = None, now + WRITE_AGAIN_S
@@ -131,15 +142,17 @@ class LastGood:
         return f"{self.path} cannot be written ({why}): if a parameter is wrong at the next start, its default holds"
 
 
-def settled(
+def resolve_with_config(
     given: Mapping[str, object],
     config: Mapping[str, object],
-    replace: Callable[[Parameter, BadParameter], Value],
+    replace: Callable[[Parameter, InvalidParameter], Value],
 ) -> dict[str, Value]:
-    return settle({**given, "config": None}, config, replace)  # the file has been read, or its path is wrong
+    return resolve_parameters(
+        {**given, "config": None}, config, replace
+    )  # the file has been read, or its path is wrong
 
 
-def default(parameter: Parameter, error: BadParameter) -> Value:
+def default(parameter: Parameter, error: InvalidParameter) -> Value:
     if not parameter.reloadable:
         raise error
     return parameter.default
@@ -183,12 +196,12 @@ def read(path: str) -> dict[str, object]:
     return found if isinstance(found, dict) else {}
 
 
-def in_order(found: Mapping[str, object], names: Sequence[str]) -> dict[str, Value]:
+def valid_values(found: Mapping[str, object], names: Sequence[str]) -> dict[str, Value]:
     """The values of these parameters, without those that are wrong."""
     values: dict[str, Value] = {}
     for name in names:
         if name in found:
-            with contextlib.suppress(BadParameter):
+            with contextlib.suppress(InvalidParameter):
                 value, parameter = found[name], BY_NAME[name]
                 values[name] = parameter.default if value is None else parameter.check(name, value)
     return values

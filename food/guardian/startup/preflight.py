@@ -12,7 +12,7 @@ from food.guardian import locks, parameters
 from food.guardian.processes import Owner
 from food.shared import encryption_keys
 from food.shared.logger import LOG_DIRECTORY, log_file, sockets
-from food.shared.text_file import CONFIG_BYTES_MAX, Unreadable, read_text
+from food.shared.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
 
 EXIT_OK = 0
 EXIT_GENERIC = 1
@@ -35,7 +35,7 @@ REMEDIES: dict[int | None, str] = {
 }
 
 
-class Refused(Exception):
+class StartRefused(Exception):
     """Why the guardian does not start. The agent passes the exit status on to Pacemaker."""
 
     def __init__(self, status: int, text: str) -> None:
@@ -52,7 +52,7 @@ def check_installed() -> None:
     if missing:
         # Pacemaker shows only the first 128 characters.
         remedy = f"if Python was changed, switch back; otherwise install {PACKAGE_HINT}"
-        raise Refused(EXIT_INSTALLED, f"{sys.executable} lacks {', '.join(missing)}: {remedy}")
+        raise StartRefused(EXIT_INSTALLED, f"{sys.executable} lacks {', '.join(missing)}: {remedy}")
 
 
 def check_program(program: parameters.Value) -> None:
@@ -60,19 +60,19 @@ def check_program(program: parameters.Value) -> None:
         return
     name = str(program)
     if not os.path.exists(name):
-        raise Refused(EXIT_INSTALLED, f"daemon is {name!r}: no such file; leave it unset for the installed one")
+        raise StartRefused(EXIT_INSTALLED, f"daemon is {name!r}: no such file; leave it unset for the installed one")
     if not os.path.isfile(name) or not (name.endswith(".py") or os.access(name, os.X_OK)):
-        raise Refused(EXIT_INSTALLED, f"daemon is {name!r}: not a program; leave it unset for the installed one")
+        raise StartRefused(EXIT_INSTALLED, f"daemon is {name!r}: not a program; leave it unset for the installed one")
 
 
 def find_owner(name: str) -> Owner:
     try:
         entry = pwd.getpwnam(name)
     except KeyError:
-        raise Refused(EXIT_INSTALLED, f"user {name!r} does not exist: install food here, or set `user`") from None
+        raise StartRefused(EXIT_INSTALLED, f"user {name!r} does not exist: install food here, or set `user`") from None
     if os.geteuid() != 0:
         if entry.pw_uid != os.geteuid():
-            raise Refused(EXIT_PERMISSION, f"must be root to run the daemon as user {name!r}")
+            raise StartRefused(EXIT_PERMISSION, f"must be root to run the daemon as user {name!r}")
         return Owner(name, None, None)
     return Owner(name, entry.pw_uid, entry.pw_gid)
 
@@ -85,9 +85,9 @@ def read_config_file(path: str | None) -> dict[str, object]:
         return {}
     parameters.path("config", path)
     try:
-        return parameters.read_config(read_text(path, CONFIG_BYTES_MAX))
-    except Unreadable as error:
-        raise parameters.BadParameter(f"configuration file {path} cannot be read: {error}") from None
+        return parameters.parse_config(read_text(path, CONFIG_BYTES_MAX))
+    except UnreadableFile as error:
+        raise parameters.InvalidParameter(f"configuration file {path} cannot be read: {error}") from None
 
 
 def read_secret(settled: Mapping[str, parameters.Value]) -> Secret | None:
@@ -107,10 +107,10 @@ def keys_packet(secret: Secret | None, resource: str) -> dict[str, str] | None:
 # Directories and log
 
 
-def own_directory(path: str, mode: int, owner: Owner) -> None:
+def make_owned_directory(path: str, mode: int, owner: Owner) -> None:
     """Makes a directory that belongs to the owner."""
     check_directory(path, owner)
-    with refused_as(path):
+    with refuse_on_os_error(path):
         os.makedirs(path, mode, exist_ok=True)
         if owner.uid is None or owner.gid is None:
             return
@@ -122,27 +122,29 @@ def own_directory(path: str, mode: int, owner: Owner) -> None:
 def check_directory(path: str, owner: Owner) -> None:
     """Refuses to take over a directory in which another user has files, or one of root's that is not food's: with
     data_dir=/tmp, for example, nobody else could use /tmp any more."""
-    with refused_as(path), contextlib.suppress(FileNotFoundError):
+    with refuse_on_os_error(path), contextlib.suppress(FileNotFoundError):
         if os.path.lexists(path) and not os.path.isdir(path):
             raise FileExistsError
         state = os.stat(path)
         if owner.uid is not None and state.st_uid != owner.uid:
             names = {*os.listdir(path)} - {"lost+found"}
             if names and state.st_uid != 0:
-                raise Refused(EXIT_PERMISSION, f"{path} belongs to another user: chown -R {owner.name} {path}")
+                raise StartRefused(EXIT_PERMISSION, f"{path} belongs to another user: chown -R {owner.name} {path}")
             if names and not any(name.startswith(FILES_OF_FOOD) for name in names):
-                raise Refused(EXIT_PERMISSION, f"{path} has files that are not food's: name a directory of its own")
+                raise StartRefused(
+                    EXIT_PERMISSION, f"{path} has files that are not food's: name a directory of its own"
+                )
 
 
 @contextlib.contextmanager
-def refused_as(path: str) -> Iterator[None]:
+def refuse_on_os_error(path: str) -> Iterator[None]:
     """Turns an OSError into a refusal with its remedy."""
     try:
         yield
     except OSError as error:
         why = "it is no directory: move it away" if isinstance(error, FileExistsError) else error.strerror
         remedy = f"; {REMEDIES[error.errno]}" if error.errno in REMEDIES else ""
-        raise Refused(EXIT_PERMISSION, f"directory {path} cannot be made ready: {why}{remedy}") from None
+        raise StartRefused(EXIT_PERMISSION, f"directory {path} cannot be made ready: {why}{remedy}") from None
 
 
 def prepare_log(resource: str, owner: Owner) -> None:
@@ -161,31 +163,31 @@ def prepare_log(resource: str, owner: Owner) -> None:
 # Locks
 
 
-def abandoned() -> bool:
+def is_parent_gone() -> bool:
     """Whether the process that started us is gone. It reads our standard error until we are up."""
     poller = select.poll()
     poller.register(2, 0)
     return any(events & select.POLLERR for _, events in poller.poll(0))
 
 
-def take_lock(path: str, refusal: str) -> int:
+def acquire_lock(path: str, refusal: str) -> int:
     try:
-        return locks.take(path)
-    except locks.Held as held:
-        raise Refused(EXIT_GENERIC, refusal.format(held)) from None
+        return locks.acquire(path)
+    except locks.LockHeld as held:
+        raise StartRefused(EXIT_GENERIC, refusal.format(held)) from None
     except OSError as error:
         raise _cannot_lock(path, error) from None
 
 
-def share_lock(path: str) -> int:
+def acquire_shared_lock(path: str) -> int:
     try:
-        return locks.share(path)
-    except locks.Held as held:
-        raise Refused(EXIT_GENERIC, f"{held}, which is not food: end it") from None
+        return locks.acquire_shared(path)
+    except locks.LockHeld as held:
+        raise StartRefused(EXIT_GENERIC, f"{held}, which is not food: end it") from None
     except OSError as error:
         raise _cannot_lock(path, error) from None
 
 
-def _cannot_lock(path: str, error: OSError) -> Refused:
+def _cannot_lock(path: str, error: OSError) -> StartRefused:
     remedy = REMEDIES.get(error.errno, "remove it")
-    return Refused(EXIT_GENERIC, f"{path} cannot be locked: {error.strerror}; {remedy}")
+    return StartRefused(EXIT_GENERIC, f"{path} cannot be locked: {error.strerror}; {remedy}")

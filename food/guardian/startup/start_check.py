@@ -13,16 +13,16 @@ from collections.abc import Mapping
 from food.conditions.catalog import Code, Condition
 from food.guardian.child_task import ChildTask
 from food.guardian.parameters import IN_CONFIG, Value
-from food.guardian.startup.last_good import LastGood, in_use, shortened
+from food.guardian.startup.last_good import LastGoodParameters, in_use, shortened
 from food.guardian.startup.preflight import keys_packet
 from food.guardian.startup.validation import unit_options
-from food.shared.backup_note import BACKUP_NOTE, read_backup_note
+from food.shared.backup_status import BACKUP_STATUS_FILE, read_backup_status
 
 EVERY_S = 10.0
 
 
 class StartCheck:
-    def __init__(self, last_good: LastGood) -> None:
+    def __init__(self, last_good: LastGoodParameters) -> None:
         self._last_good = last_good
         self._task = ChildTask()
         self._at = 0.0
@@ -32,21 +32,21 @@ class StartCheck:
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None, now: float
     ) -> None:
         """`given` are the parameters that a start would get now; `running` and `keys` are those in use."""
-        if now >= self._at and not self._task.under_way:
+        if now >= self._at and not self._task.is_running:
             self._at, self._is_outdated = now + EVERY_S, False
             with contextlib.suppress(OSError):
-                self._task.start(lambda: _pack(self._complaints(given, running, keys) + _of_backups(running)))
+                self._task.start(lambda: _pack(self._conditions(given, running, keys) + _of_backups(running)))
 
-    def soon(self) -> None:
+    def expedite(self) -> None:
         """The parameters have changed."""
         self._at, self._is_outdated = 0.0, True
 
-    def ended(self, pid: int) -> list[Condition] | None:
+    def on_child_exit(self, pid: int) -> list[Condition] | None:
         """What a start would refuse or do differently now, if this was the check's process."""
-        answer = self._task.ended(pid)
+        answer = self._task.on_child_exit(pid)
         return [Condition.parse(*pair) for pair in json.loads(answer)] if answer and not self._is_outdated else None
 
-    def _complaints(
+    def _conditions(
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None
     ) -> list[Condition]:
         try:
@@ -68,7 +68,7 @@ class StartCheck:
 
 
 def _of_backups(running: Mapping[str, Value]) -> list[Condition]:
-    note = read_backup_note(BACKUP_NOTE.format(running["id"]))
+    note = read_backup_status(BACKUP_STATUS_FILE.format(running["id"]))
     return [Code.BACKUP_FAILED(detail=note[0])] if note and time.time() >= note[1] else []
 
 

@@ -14,19 +14,19 @@ import sys
 from collections.abc import Mapping
 
 from food.guardian.daemon_process import start_child
-from food.guardian.parameters import BY_NAME, BadParameter, Port, Value, read_arguments, settle
+from food.guardian.parameters import BY_NAME, InvalidParameter, Port, Value, parse_arguments, resolve_parameters
 from food.guardian.processes import Owner, package_command
 from food.guardian.startup.preflight import (
     EXIT_ARGUMENTS,
     EXIT_INSTALLED,
-    Refused,
+    StartRefused,
     check_directory,
     check_program,
     find_owner,
     read_config_file,
     read_secret,
 )
-from food.guardian.startup.store_place import STORE_FILES, check_place, path_of_note
+from food.guardian.startup.store_location import STORE_FILES, check_location, location_file
 from food.shared.unit_options import PATH as OPTIONS_PATH
 from food.shared.unit_options import read_options
 
@@ -36,14 +36,14 @@ ERRORS_BYTES_MAX = 64 * 1024
 
 
 def check_start(settled: Mapping[str, Value]) -> Owner:
-    """Returns the daemon's user. Changes nothing. Raises Refused, BadParameter."""
+    """Returns the daemon's user. Changes nothing. Raises Refused, InvalidParameter."""
     resource, data_dir = str(settled["id"]), str(settled["data_dir"])
     if settled["external"] and not has_store(data_dir):  # a skipped line may name the directory that has it
         unit_options(resource)
     owner = find_owner(str(settled["user"]))
     check_program(settled["daemon"])
     _check_ports(settled, owner)
-    check_place(path_of_note(resource, str(settled["run_dir"])), data_dir)
+    check_location(location_file(resource, str(settled["run_dir"])), data_dir)
     check_directory(data_dir, owner)
     return owner
 
@@ -55,9 +55,9 @@ def validate(given: Mapping[str, object]) -> None:
         import shlex
 
         try:
-            options, _ = read_arguments(shlex.split(unit_options(str(settled["id"]))))
+            options, _ = parse_arguments(shlex.split(unit_options(str(settled["id"]))))
         except ValueError as error:
-            raise BadParameter(f"the options of food@{settled['id']}.service: {error}") from None
+            raise InvalidParameter(f"the options of food@{settled['id']}.service: {error}") from None
         if not options:
             return  # a drop-in file of the unit may set them
         settled = _settled({"id": settled["id"], "external": True, **options})
@@ -69,7 +69,7 @@ def validate(given: Mapping[str, object]) -> None:
 
 
 def _settled(given: Mapping[str, object]) -> dict[str, Value]:
-    return settle(given, read_config_file(str(given.get("config") or "")))
+    return resolve_parameters(given, read_config_file(str(given.get("config") or "")))
 
 
 def has_store(data_dir: str) -> bool:
@@ -77,20 +77,20 @@ def has_store(data_dir: str) -> bool:
 
 
 def unit_options(resource: str) -> str:
-    """Raises BadParameter if the unit's file sets something that systemd does not pass on."""
+    """Raises InvalidParameter if the unit's file sets something that systemd does not pass on."""
     try:
         return read_options(resource, BY_NAME)
     except ValueError as error:
         if getattr(error, "errno", None) == errno.EACCES:  # systemd reads it as root, and this process is not root
             return ""
-        raise BadParameter(f"{OPTIONS_PATH.format(resource)}: {error}") from None
+        raise InvalidParameter(f"{OPTIONS_PATH.format(resource)}: {error}") from None
 
 
 def _check_ports(settled: Mapping[str, Value], owner: Owner) -> None:
     for name in (name for name, parameter in BY_NAME.items() if isinstance(parameter.check, Port)):
         port = int(settled[name] or PRIVILEGED_PORTS)
         if port < PRIVILEGED_PORTS and owner.uid and not settled["daemon"] and port < (first := _first_free_port()):
-            raise BadParameter(f"{name} is {port}: user {owner.name} may listen only on ports from {first} on")
+            raise InvalidParameter(f"{name} is {port}: user {owner.name} may listen only on ports from {first} on")
 
 
 def _first_free_port() -> int:
@@ -109,7 +109,7 @@ def _check_address(address: str) -> None:
         with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as trial:
             trial.bind((address, 0))
     except OSError as error:
-        raise BadParameter(f"address is {address}: {error.strerror}; set one of this node's, or unset it") from None
+        raise InvalidParameter(f"address is {address}: {error.strerror}; set one of this node's, or unset it") from None
 
 
 def gateway_options(settled: Mapping[str, Value]) -> list[str]:
@@ -131,4 +131,6 @@ def _check_gateway(settled: Mapping[str, Value], owner: Owner) -> None:
     with open(reading, "rb") as errors:
         said = errors.read(ERRORS_BYTES_MAX).decode(errors="replace").strip()
     if status := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]):
-        raise Refused(EXIT_ARGUMENTS if status == EXIT_ARGUMENTS else EXIT_INSTALLED, said or "the etcd gateway failed")
+        raise StartRefused(
+            EXIT_ARGUMENTS if status == EXIT_ARGUMENTS else EXIT_INSTALLED, said or "the etcd gateway failed"
+        )

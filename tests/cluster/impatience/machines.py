@@ -10,7 +10,7 @@ from cluster.impatience.oracle import Violated
 from cluster.impatience.timeline import Timeline
 from cluster.operations import RESOURCE
 from lab import Lab
-from lab.seed import FENCE_DEVICE
+from lab.initial_files import FENCE_DEVICE
 
 DATA_DIR = f"/var/lib/food/{RESOURCE}"
 OLD_DATA_DIR = f"{DATA_DIR}.old"

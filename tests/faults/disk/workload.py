@@ -24,9 +24,9 @@ from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, Memb
 from food.core.peers import Peers
 from food.core.ready import Save
 from food.core.replica_state import Recovered, ReplicaState
-from food.core.snapshot import Assembly, Source
+from food.core.snapshot import SnapshotReceiver, SnapshotSender
 from food.core.state.machine import State
-from food.core.state.rows import Draft, Numbers, Row
+from food.core.state.rows import Row, StateBuilder, StateMetadata
 from food.daemon.storage import database, segments, staging, store
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt
 from food.daemon.storage.store import Store, quarantine
@@ -49,8 +49,8 @@ class Contents(NamedTuple):
     base_members: MemberList | None
     entries: tuple[Entry, ...]
     commit: int
-    remembers: dict[str, tuple[int, str]]
-    applied: tuple[int, Numbers]
+    known_starts: dict[str, tuple[int, str]]
+    applied: tuple[int, StateMetadata]
     rows: dict[bytes, Row]
     records: dict[int, bytes]  # sessions, and leases under negative numbers
 
@@ -63,20 +63,24 @@ class Contents(NamedTuple):
         return self._replace(member=found.member if self.member is None else self.member) == found
 
 
-BLANK = Contents(None, 0, NO_EPOCH, START, None, (), 0, {}, (0, Numbers(0, 0)), {}, {})
+BLANK = Contents(None, 0, NO_EPOCH, START, None, (), 0, {}, (0, StateMetadata(0, 0)), {}, {})
 
 
 def contents_of(disk: Disk) -> Contents:
     log = disk.base, disk.base_members, tuple(disk.entries), disk.commit
     state = (disk.applied, disk.numbers), dict(disk.rows), dict(disk.records)
-    return Contents(disk.member, disk.starts, disk.promise, *log, dict(disk.remembers), *state)
+    return Contents(disk.member, disk.starts, disk.promise, *log, dict(disk.known_starts), *state)
 
 
 def to_disk(contents: Contents) -> Disk:
     disk = Disk(contents.member)  # type: ignore[arg-type]  # None until a start has read it
-    disk.starts, disk.promise, disk.commit, disk.remembers = contents.starts, contents.promise, contents.commit, {}
+    disk.starts, disk.promise, disk.commit, disk.known_starts = contents.starts, contents.promise, contents.commit, {}
     disk.base, disk.base_members, disk.entries = contents.base, contents.base_members, list(contents.entries)
-    disk.remembers, disk.rows, disk.records = dict(contents.remembers), dict(contents.rows), dict(contents.records)
+    disk.known_starts, disk.rows, disk.records = (
+        dict(contents.known_starts),
+        dict(contents.rows),
+        dict(contents.records),
+    )
     disk.applied, disk.numbers = contents.applied
     return disk
 
@@ -92,7 +96,7 @@ def recovered_contents(found: Recovered) -> Contents:
         log.members_at(log.base.index),
         entries,
         found.commit,
-        found.remembers,
+        found.known_starts,
         (state.applied, state.numbers),
         state.rows,
         state.pack_records(),
@@ -250,13 +254,13 @@ class Workload:
         if not local.log.members:
             return
         donor, at = self._donor()
-        source = Source(at, local.log.members, donor.open_view())
+        source = SnapshotSender(at, local.log.members, donor.open_view())
         header = source.chunk(at.epoch, 0)
         assert header
-        assembly = Assembly(at, header.data)
+        assembly = SnapshotReceiver(at, header.data)
         local.stage(assembly.begin())
         yield
-        while not source.ended and local.commit < at.index:
+        while not source.finished and local.commit < at.index:
             chunk = source.chunk(at.epoch, assembly.next)
             assert chunk
             local.stage(assembly.add(chunk))
@@ -267,7 +271,7 @@ class Workload:
     def _donor(self) -> tuple[State, Position]:
         """A state ahead of ours, at a position in our log or beyond its end. The log keeps what is behind that."""
         local, state = self._local, State()
-        draft = Draft()
+        draft = StateBuilder()
         for key, row in local.state.rows.items():
             draft.add(key, *row.stored)
         draft.records = local.state.pack_records()

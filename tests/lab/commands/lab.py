@@ -9,7 +9,7 @@ from pathlib import Path
 
 sys.path[0] = str(Path(__file__).resolve().parents[2])  # in place of this folder, whose lab.py would hide the package
 
-from lab import Lab, LabError, faults, floors, layout, packages
+from lab import Lab, LabError, baselines, faults, layout, packages
 
 
 def up(options: argparse.Namespace) -> None:
@@ -65,7 +65,7 @@ def status(options: argparse.Namespace) -> None:
 
 def measure_floors(options: argparse.Namespace) -> None:
     with Lab(options.name, options.nodes) as lab:
-        print(floors.table(floors.measure_all(lab, rounds=options.rounds)))
+        print(baselines.table(baselines.measure_all(lab, rounds=options.rounds)))
 
 
 def install_packages(_options: argparse.Namespace) -> None:

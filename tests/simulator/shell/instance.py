@@ -5,13 +5,13 @@ from unittest.mock import patch
 
 from food.conditions.catalog import Code
 from food.daemon.agent_requests import AgentRequests
-from food.daemon.guardian_orders import GuardianOrders
-from food.guardian import tool_runner
+from food.daemon.guardian_client import GuardianClient
+from food.guardian import cli_runner
 from food.guardian.guardian import Guardian
 from food.guardian.pacemaker import Instance as Names
 from food.guardian.reconciler import Reconciler
 from food.shared.codec import pack, unpack
-from simulator.shell.tools import VirtualTool
+from simulator.shell.cli import VirtualCliProcess
 
 
 class Nothing:
@@ -40,13 +40,13 @@ class Files(Nothing):
         self.moving &= name != "moving"
 
 
-class Runner(tool_runner.ToolRunner):
+class Runner(cli_runner.CliRunner):
     def __init__(self, world, node, reconciler):
         super().__init__(reconciler, NOTHING)
-        self._make = lambda argv, now, limit_s, lock: VirtualTool(world, node, argv, now, limit_s)
+        self._make = lambda argv, now, limit_s, lock: VirtualCliProcess(world, node, argv, now, limit_s)
 
     def start(self, job, now):
-        with patch.object(tool_runner, "Tool", self._make):
+        with patch.object(cli_runner, "CliProcess", self._make):
             super().start(job, now)
 
     @property
@@ -56,42 +56,42 @@ class Runner(tool_runner.ToolRunner):
     def reap(self, now):
         for tool in self.tools:
             if (status := tool.wait_status(now)) is not None:
-                self.ended(tool.pid, status, now)
+                self.on_child_exit(tool.pid, status, now)
 
 
 class Instance(Guardian):
     def __init__(self, world, name):
         self.world, self.node = world, world.stage.node(name)
-        self.identity, self.instance, self.external, self.stop_asked = "food", Names("food", name), False, False
+        self.identity, self.instance, self.external, self.stop_requested = "food", Names("food", name), False, False
         self.reconciler = Reconciler(world.now, 1_500, self.instance)
-        self.reconciler.watchdog.allow_start(2 * world.timeout_s)
-        self.tools = Runner(world, name, self.reconciler)
+        self.reconciler.watchdog.set_start_timeout(2 * world.timeout_s)
+        self.cli_runner = Runner(world, name, self.reconciler)
         self.files = Files()
         self.gateway = self.had_store = self.last_good = self.start_check = self.pauses = NOTHING
         self.arguments = self.parameters = None
         self.gateway_command = self.provide_for_own_death = self.adoption = NOTHING
-        self.complaints = list
+        self.conditions = list
         self.daemon = Daemon(self)
         self.link = self.new_link()
 
     def log(self, level, text):
         self.world.note(self.node.name, text)
 
-    def greet_daemon(self):
-        if self.reconciler.nodes.addresses and not self.link.addresses and self.reconciler.daemon_lives:
+    def send_hello(self):
+        if self.reconciler.nodes.addresses and not self.link.addresses and self.reconciler.daemon_alive:
             self.link.addresses = self.reconciler.nodes.addresses
             self.daemon.start()
 
-    def turn(self):
+    def run_iteration(self):
         now = self.world.now
         if self.node.up:
-            self.daemon.turn()
-        self.tools.reap(now)
+            self.daemon.run_iteration()
+        self.cli_runner.reap(now)
         self.act(now)
 
     def kill(self):
         self.node.crash()
-        if self.reconciler.daemon_lives:
+        if self.reconciler.daemon_alive:
             self.recover("killed", self.world.now)
 
     def ask(self, action):
@@ -115,7 +115,7 @@ class Daemon:
     def start(self):
         self._node.start()
         replica, log = self._node.running, self._guardian.log
-        self._orders = GuardianOrders(replica, self.pipe, "food", log, self._node.now, external=False)
+        self._orders = GuardianClient(replica, self.pipe, "food", log, self._node.now, external=False)
         self.requests = AgentRequests(replica, self.pipe, self._orders, log)
 
     @property
@@ -126,37 +126,37 @@ class Daemon:
         self._inbox.append(json.loads(json.dumps(packet, default=bool)))
 
     def signal(self, number):
-        if self._guardian.stop_asked:
+        if self._guardian.stop_requested:
             self._node.stop()
         self._guardian.kill()
 
-    def turn(self):
+    def run_iteration(self):
         replica, now_ms = self._node.running, self._node.now
         packets, self._inbox = self._inbox, []
         for packet in packets:
             self.pipe.pending.discard(packet.get("done"))
             if "look" in packet:
-                self._orders.on_look(packet["look"], now_ms)
+                self._orders.on_peer_check(packet["look"], now_ms)
             if "unreported" in packet:
                 unreported = Code.PACEMAKER_TOOL_FAILS(detail=packet["unreported"]) if packet["unreported"] else None
-                replica.environment = replica.environment._replace(unreported=unreported)
-        self._guardian.reconciler.watchdog.beat(self._guardian.world.now)
-        self._orders.order_changes(now_ms, acting=self.requests.busy)
-        self.requests.answer_finished(now_ms)
+                replica.environment = replica.environment._replace(cib_update_error=unreported)
+        self._guardian.reconciler.watchdog.on_heartbeat(self._guardian.world.now)
+        self._orders.send_changes(now_ms, acting=self.requests.busy)
+        self.requests.reply_to_finished(now_ms)
 
 
 class Pipe:
     def __init__(self, guardian):
         self._guardian, self._orders, self.pending = guardian, 0, set()
 
-    def order(self, **fields):
+    def request(self, **fields):
         self._orders += 1
         self.pending.add(self._orders)
         self.send(order=self._orders, **fields)
         return self._orders
 
     def send(self, **fields):
-        self._guardian.link.take_packet(json.dumps(fields).encode(), self._guardian.world.now)
+        self._guardian.link.handle_packet(json.dumps(fields).encode(), self._guardian.world.now)
 
     def is_pending(self, order):
         return order in self.pending

@@ -4,8 +4,8 @@ tests/scores checks the scores against the real scheduler, which is too slow for
 """
 
 from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, OCF_SUCCESS
+from simulator.shell.cli import NodeState
 from simulator.shell.instance import Instance
-from simulator.shell.tools import NodeState
 
 MONITOR_S = 10.0
 
@@ -21,7 +21,7 @@ class Pacemaker:
         self._monitor_at = dict.fromkeys(world.cib, 0.0)
         self._steps = self._run()
 
-    def turn(self):
+    def step(self):
         next(self._steps)
         for name, instance in self._world.instances.items():
             state = self._cib[name]
@@ -81,7 +81,7 @@ class Pacemaker:
         yield from self._world.sleep(self._world.dice.uniform(1, 5))
         state = self._cib[name]
         self._cib[name] = NodeState(
-            floor=state.floor, lost=True, fenced=True, fencings=state.fencings + 1, last=state.last
+            default_score=state.default_score, lost=True, fenced=True, fencings=state.fencings + 1, last=state.last
         )
 
     def _start(self, name):

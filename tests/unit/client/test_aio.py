@@ -9,10 +9,10 @@ from collections.abc import Iterator
 
 import pytest
 import zmq
-from support.standin import StandIn
+from support.fake_cluster import FakeCluster
 from support.virtual_time import settled, until
-from support.waiting import PATIENCE_S
-from unit.patience import standing_in, timing_out
+from support.waiting import HANG_TIMEOUT_S
+from unit.manual_timeouts import standing_in, timing_out
 
 from food import FoodError, Unavailable, aio
 from food.client import channels
@@ -22,13 +22,15 @@ from food.client.retry import Request, Requester
 
 
 @pytest.fixture
-def cluster() -> Iterator[StandIn]:
+def cluster() -> Iterator[FakeCluster]:
     with standing_in() as cluster:
         yield cluster
 
 
-def test_many_tasks_write_at_once_over_the_same_connections(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("food.aio.channels.CLOSE_WAIT_S", PATIENCE_S)
+def test_many_tasks_write_at_once_over_the_same_connections(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("food.aio.channels.CLOSE_WAIT_S", HANG_TIMEOUT_S)
 
     async def main() -> None:
         async with aio.Client(cluster.endpoints) as food:
@@ -45,7 +47,7 @@ def test_many_tasks_write_at_once_over_the_same_connections(cluster: StandIn, mo
 @pytest.mark.parametrize("fault", ["mute", "ignore", "twice", "busy", "unknown", "an older daemon"])
 def test_each_write_of_a_batch_takes_effect_once(cluster, fault):
     async def main():
-        async with aio.Client(cluster.endpoints, timeout_s=PATIENCE_S) as food:
+        async with aio.Client(cluster.endpoints, timeout_s=HANG_TIMEOUT_S) as food:
             for number in range(2):
                 before, batches = cluster.state.revision, cluster.batches
                 revisions = await asyncio.gather(*(food.put(f"k{key}", "v") for key in range(20)))
@@ -61,21 +63,21 @@ def test_each_write_of_a_batch_takes_effect_once(cluster, fault):
     asyncio.run(main())
 
 
-def test_hundreds_of_requests_leave_at_once(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hundreds_of_requests_leave_at_once(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that found no room would wait for up to 20 ms, and the client would look for another primary."""
     waiting: list[Requester] = []
 
     async def main() -> None:
         async with aio.Client(cluster.endpoints) as food:
             await food.put("k", "v")
-            monkeypatch.setattr(Requester, "unsendable", lambda requester, _: waiting.append(requester))
+            monkeypatch.setattr(Requester, "on_unsendable", lambda requester, _: waiting.append(requester))
             await asyncio.gather(*(food.get("k") for _ in range(500)))
             assert not waiting
 
     asyncio.run(main())
 
 
-def test_it_follows_the_primary_and_sends_again_what_got_lost(cluster: StandIn) -> None:
+def test_it_follows_the_primary_and_sends_again_what_got_lost(cluster: FakeCluster) -> None:
     async def main() -> None:
         async with aio.Client(cluster.endpoints) as food:
             await food.put("k", "v")
@@ -89,7 +91,7 @@ def test_it_follows_the_primary_and_sends_again_what_got_lost(cluster: StandIn) 
     asyncio.run(main())
 
 
-def test_a_cancelled_write_does_not_spoil_the_next(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cancelled_write_does_not_spoil_the_next(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("food.client.retry.RESEND_AFTER_S", 3600)
 
     async def main() -> None:
@@ -105,7 +107,7 @@ def test_a_cancelled_write_does_not_spoil_the_next(cluster: StandIn, monkeypatch
     asyncio.run(main())
 
 
-def test_other_tasks_go_on_while_nobody_answers(cluster: StandIn) -> None:
+def test_other_tasks_go_on_while_nobody_answers(cluster: FakeCluster) -> None:
     cluster.primary = None
 
     async def main() -> None:
@@ -122,7 +124,9 @@ def test_other_tasks_go_on_while_nobody_answers(cluster: StandIn) -> None:
     asyncio.run(main())
 
 
-def test_it_goes_on_after_a_moment_without_file_descriptors(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_goes_on_after_a_moment_without_file_descriptors(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*_: object, **__: object) -> None:
         raise zmq.ZMQError(errno.EMFILE)
 
@@ -138,7 +142,9 @@ def test_it_goes_on_after_a_moment_without_file_descriptors(cluster: StandIn, mo
     asyncio.run(main())
 
 
-def test_keys_that_cannot_be_fetched_early_end_no_request(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_that_cannot_be_fetched_early_end_no_request(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*_: object, **__: object) -> None:
         raise zmq.ZMQError(errno.EMFILE)
 
@@ -151,7 +157,7 @@ def test_keys_that_cannot_be_fetched_early_end_no_request(cluster: StandIn, monk
     asyncio.run(main())
 
 
-def test_closing_ends_what_is_under_way(cluster: StandIn) -> None:
+def test_closing_ends_what_is_under_way(cluster: FakeCluster) -> None:
     async def main() -> None:
         food = aio.Client(cluster.endpoints)
         cluster.primary = None
@@ -167,7 +173,7 @@ def test_closing_ends_what_is_under_way(cluster: StandIn) -> None:
 
 
 def test_a_status_that_is_asked_for_while_the_client_closes_ends_with_an_error(
-    cluster: StandIn, monkeypatch: pytest.MonkeyPatch
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(channels, "STATUS_WAIT_S", 3600)
     cluster.stopped.update({0, 1, 2})
@@ -183,7 +189,7 @@ def test_a_status_that_is_asked_for_while_the_client_closes_ends_with_an_error(
     asyncio.run(main())
 
 
-def test_a_client_of_another_event_loop_says_so(cluster: StandIn) -> None:
+def test_a_client_of_another_event_loop_says_so(cluster: FakeCluster) -> None:
     food = aio.Client(cluster.endpoints)
     asyncio.run(food.get("k"))
     with pytest.raises(FoodError, match=r"make a new one for each asyncio\.run"):
@@ -208,13 +214,13 @@ def test_a_watch_that_waits_needs_no_rounds_and_delays_nobody(cluster, monkeypat
             await food.status()
             watch = asyncio.create_task(food._channels.run(Request("e", "", (b"", None)), 7200))
             await until(lambda: food._channels._ticking and food._channels._tick_at > time.monotonic() + 1800)
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 while rounds:  # each late answer to a probe causes one more
                     rounds.clear()
                     await asyncio.sleep(0.2)
             assert not watch.done()
             cluster.faults.append("ignore")  # only a round sends it again
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 assert await food.put("k", "w") == 2
             watch.cancel()
             monkeypatch.setattr("food.client.retry.WATCH_S", 0.1)

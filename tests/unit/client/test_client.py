@@ -13,10 +13,10 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from support.fake_cluster import FakeCluster
 from support.slow_link import SlowLink
-from support.standin import StandIn
-from support.waiting import PATIENCE_S, eventually
-from unit.patience import standing_in, timing_out
+from support.waiting import HANG_TIMEOUT_S, eventually
+from unit.manual_timeouts import standing_in, timing_out
 
 from food.client.channels import Channel
 from food.client.client import Client
@@ -42,13 +42,13 @@ SLOW_S = 3.0
 
 
 @pytest.fixture
-def cluster() -> Iterator[StandIn]:
+def cluster() -> Iterator[FakeCluster]:
     with standing_in() as cluster:
         yield cluster
 
 
 @pytest.fixture
-def client(cluster: StandIn) -> Iterator[Client]:
+def client(cluster: FakeCluster) -> Iterator[Client]:
     with Client(cluster.endpoints) as client:
         yield client
 
@@ -89,7 +89,7 @@ def test_range_is_by_prefix_and_limited(client: Client) -> None:
     assert [row.key for row in client.range(b"b/", stale=True)] == [b"b/1"]
 
 
-def test_a_key_or_value_beyond_its_limit_is_never_sent(client: Client, cluster: StandIn) -> None:
+def test_a_key_or_value_beyond_its_limit_is_never_sent(client: Client, cluster: FakeCluster) -> None:
     with pytest.raises(TooLarge, match=r"key '' has 0 bytes: 1 to 1024"):
         client.put(b"", b"")
     with pytest.raises(TooLarge, match="has 1025 bytes: 1 to 1024 are possible"):
@@ -112,7 +112,7 @@ def test_a_key_or_value_beyond_its_limit_is_never_sent(client: Client, cluster: 
     ],
 )
 def test_an_argument_that_is_neither_text_nor_bytes_is_named(
-    client: Client, cluster: StandIn, method: str, arguments: tuple[object, ...], text: str
+    client: Client, cluster: FakeCluster, method: str, arguments: tuple[object, ...], text: str
 ) -> None:
     with pytest.raises(BadRequest, match=re.escape(text)):
         getattr(client, method)(*arguments)
@@ -127,7 +127,9 @@ def test_a_condition_that_is_none_is_named(client: Client) -> None:
         Client("n1:10001")
 
 
-def test_a_refused_write_names_the_revision_even_if_the_first_answer_got_lost(client: Client, cluster: StandIn) -> None:
+def test_a_refused_write_names_the_revision_even_if_the_first_answer_got_lost(
+    client: Client, cluster: FakeCluster
+) -> None:
     cluster.state.log_version = 9
     revision = client.put(b"k", b"x" * 2000)  # too much for the servers to keep for a second answer
     cluster.faults.append("mute")
@@ -149,7 +151,7 @@ def test_text_is_taken_as_utf_8(client: Client) -> None:
 
 
 def test_threads_share_a_client_and_none_waits_for_another(
-    cluster: StandIn, client: Client, monkeypatch: pytest.MonkeyPatch
+    cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("food.client.retry.RESEND_AFTER_S", 3600)
     client.put(b"k", b"v")
@@ -182,7 +184,7 @@ def test_channels_of_threads_that_are_gone_are_closed(client: Client, monkeypatc
 
 
 def test_a_write_of_unknown_outcome_cannot_come_after_another_threads_next_one(
-    cluster: StandIn, client: Client
+    cluster: FakeCluster, client: Client
 ) -> None:
     client.put(b"k", b"v")
     unknown = set(cluster.state.sessions)
@@ -196,9 +198,9 @@ def test_a_write_of_unknown_outcome_cannot_come_after_another_threads_next_one(
 
 
 def test_the_session_is_opened_by_the_first_write_and_closed_at_the_end(
-    cluster: StandIn, monkeypatch: pytest.MonkeyPatch
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("food.client.channels.CLOSE_WAIT_S", PATIENCE_S)
+    monkeypatch.setattr("food.client.channels.CLOSE_WAIT_S", HANG_TIMEOUT_S)
     with Client(cluster.endpoints) as client:
         client.get(b"k")
         assert not cluster.state.sessions
@@ -266,14 +268,14 @@ def test_after_the_cluster_was_founded_anew_every_watch_must_begin_again(
 
 @pytest.mark.parametrize("hints", [True, False])
 @pytest.mark.parametrize("known", [0, 1, 2])
-def test_one_endpoint_is_enough(cluster: StandIn, known: int, hints: bool) -> None:
+def test_one_endpoint_is_enough(cluster: FakeCluster, known: int, hints: bool) -> None:
     """Even if that node does not name the primary."""
     cluster.primary, cluster.hints = 1, hints
     with Client([cluster.endpoints[known]]) as client:
         assert client.put(b"k", b"v") == 1
 
 
-def test_the_end_of_the_only_node_that_was_named_is_survived(cluster: StandIn) -> None:
+def test_the_end_of_the_only_node_that_was_named_is_survived(cluster: FakeCluster) -> None:
     """As with `Client()` on the primary's own machine."""
     with Client(cluster.endpoints[:1]) as client:
         client.put(b"k", b"1")
@@ -283,14 +285,14 @@ def test_the_end_of_the_only_node_that_was_named_is_survived(cluster: StandIn) -
             list(threads.map(client.put, (b"k", b"l"), (b"2", b"2")))
 
 
-def test_the_primary_of_the_highest_epoch_wins(cluster: StandIn) -> None:
+def test_the_primary_of_the_highest_epoch_wins(cluster: FakeCluster) -> None:
     cluster.promote(2)
     cluster.claims[0] = 1
     with Client(cluster.endpoints) as client:
         assert client.put(b"k", b"v") == 1
 
 
-def test_a_stopped_primary_is_left_for_its_successor(cluster: StandIn, client: Client) -> None:
+def test_a_stopped_primary_is_left_for_its_successor(cluster: FakeCluster, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.stopped.add(0)
     cluster.promote(1)
@@ -299,7 +301,7 @@ def test_a_stopped_primary_is_left_for_its_successor(cluster: StandIn, client: C
     assert client.put(b"k", b"x") == 3
 
 
-def test_stale_reads_need_no_primary(cluster: StandIn, client: Client) -> None:
+def test_stale_reads_need_no_primary(cluster: FakeCluster, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.primary = None
     cluster.stopped.update({0, 1})
@@ -309,7 +311,7 @@ def test_stale_reads_need_no_primary(cluster: StandIn, client: Client) -> None:
         client.get(b"k")
 
 
-def test_a_dead_endpoint_does_not_matter(cluster: StandIn) -> None:
+def test_a_dead_endpoint_does_not_matter(cluster: FakeCluster) -> None:
     with Client(["127.0.0.1:1", cluster.endpoints[0]]) as client:
         assert client.put(b"k", b"v") == 1
         assert client.get(b"k", stale=True) == Row(b"v", 1)
@@ -318,7 +320,7 @@ def test_a_dead_endpoint_does_not_matter(cluster: StandIn) -> None:
 # --- Exactly once ---
 
 
-def test_late_repeated_and_malformed_replies_do_no_harm(cluster: StandIn, client: Client) -> None:
+def test_late_repeated_and_malformed_replies_do_no_harm(cluster: FakeCluster, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.faults.extend(["twice", "ok", "late", "ok", "garbage", "ok"])
     assert [client.put(b"k", str(n).encode()) for n in range(4)] == [2, 3, 4, 5]
@@ -326,7 +328,7 @@ def test_late_repeated_and_malformed_replies_do_no_harm(cluster: StandIn, client
 
 
 @pytest.mark.parametrize("code", ["busy", "not_primary", "unknown"])
-def test_refusals_are_retried_under_the_same_seq(cluster: StandIn, client: Client, code: str) -> None:
+def test_refusals_are_retried_under_the_same_seq(cluster: FakeCluster, client: Client, code: str) -> None:
     client.put(b"k", b"v")
     cluster.faults.extend([code] * 3)
     assert client.put(b"k", b"w") == 2
@@ -334,7 +336,7 @@ def test_refusals_are_retried_under_the_same_seq(cluster: StandIn, client: Clien
     assert cluster.state.revision == 2
 
 
-def test_a_write_refused_for_lack_of_space_leaves_its_seq_free(cluster: StandIn, client: Client) -> None:
+def test_a_write_refused_for_lack_of_space_leaves_its_seq_free(cluster: FakeCluster, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.faults.append("no_space")
     with pytest.raises(NoSpace) as caught:
@@ -344,23 +346,25 @@ def test_a_write_refused_for_lack_of_space_leaves_its_seq_free(cluster: StandIn,
     assert len(cluster.state.sessions) == 1
 
 
-def test_a_write_that_may_have_been_executed_is_not_reported_as_refused(cluster: StandIn, client: Client) -> None:
+def test_a_write_that_may_have_been_executed_is_not_reported_as_refused(cluster: FakeCluster, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.faults.extend(["unknown", "no_space", "no_space"])
     assert client.put(b"k", b"w") == 2
 
 
-def test_a_read_waits_for_a_quorum(cluster: StandIn, client: Client) -> None:
+def test_a_read_waits_for_a_quorum(cluster: FakeCluster, client: Client) -> None:
     cluster.faults.extend(["no_quorum"] * 3)
     assert client.get(b"k") is None
 
 
-def test_a_write_never_sent_is_unavailable_not_unknown(cluster: StandIn, client: Client) -> None:
+def test_a_write_never_sent_is_unavailable_not_unknown(cluster: FakeCluster, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.primary = None
     with (
         timing_out(lambda asking: not asking.call.uncertain and "n1 is backup" in asking.finder.describe(0.0)),
-        pytest.raises(Unavailable, match=rf"put k: no primary answered within {PATIENCE_S} s.*n1 is backup") as caught,
+        pytest.raises(
+            Unavailable, match=rf"put k: no primary answered within {HANG_TIMEOUT_S} s.*n1 is backup"
+        ) as caught,
     ):
         client.put(b"k", b"w")
     assert not caught.value.executed
@@ -370,7 +374,7 @@ def test_a_write_never_sent_is_unavailable_not_unknown(cluster: StandIn, client:
 
 
 @pytest.mark.parametrize("fault", ["ignore", "mute", "unknown"])
-def test_a_write_sent_and_not_answered_is_unknown(cluster: StandIn, client: Client, fault: str) -> None:
+def test_a_write_sent_and_not_answered_is_unknown(cluster: FakeCluster, client: Client, fault: str) -> None:
     client.put(b"k", b"v")
     first = set(cluster.state.sessions)
     cluster.faults.append(fault)
@@ -385,13 +389,13 @@ def test_a_write_sent_and_not_answered_is_unknown(cluster: StandIn, client: Clie
     assert first.isdisjoint(cluster.state.sessions), "closed first: the unknown write cannot come after this one"
 
 
-def test_a_dropped_session_is_replaced_if_nothing_was_executed(cluster: StandIn, client: Client) -> None:
+def test_a_dropped_session_is_replaced_if_nothing_was_executed(cluster: FakeCluster, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.state.sessions.clear()
     assert client.put(b"k", b"w") == 2
 
 
-def test_a_dropped_session_makes_the_outcome_of_a_repeated_write_unknown(cluster: StandIn, client: Client) -> None:
+def test_a_dropped_session_makes_the_outcome_of_a_repeated_write_unknown(cluster: FakeCluster, client: Client) -> None:
     client.put(b"k", b"v")
     cluster.faults.append("mute")
     execute = cluster._execute
@@ -407,7 +411,7 @@ def test_a_dropped_session_makes_the_outcome_of_a_repeated_write_unknown(cluster
 
 
 def test_an_interrupted_write_does_not_spoil_the_next(
-    cluster: StandIn, client: Client, monkeypatch: pytest.MonkeyPatch
+    cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client.put(b"k", b"v")
     cluster.faults.append("mute")
@@ -427,7 +431,7 @@ def test_an_interrupted_write_does_not_spoil_the_next(
     ("code", "error"), [("bad_request", BadRequest), ("too_large", TooLarge), ("nonsense", ProtocolError)]
 )
 def test_a_servers_code_becomes_an_exception_with_its_text(
-    cluster: StandIn, client: Client, code: str, error: type[FoodError]
+    cluster: FakeCluster, client: Client, code: str, error: type[FoodError]
 ) -> None:
     client.put(b"k", b"v")
     cluster.faults.append(code)
@@ -440,7 +444,7 @@ def test_a_servers_code_becomes_an_exception_with_its_text(
 
 
 def test_no_node_is_probed_while_the_primary_answers(
-    cluster: StandIn, client: Client, monkeypatch: pytest.MonkeyPatch
+    cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("LATE_AFTER_S", "LATE_AFTER_S_MIN"):  # a busy machine is no reason to probe here
         monkeypatch.setattr(f"food.client.retry.{name}", 60)
@@ -453,7 +457,7 @@ def test_no_node_is_probed_while_the_primary_answers(
     assert len(sent) <= len(cluster.endpoints)  # one round may have been due at the first answer
 
 
-def test_a_waiting_client_probes_ten_times_a_second(cluster: StandIn) -> None:
+def test_a_waiting_client_probes_ten_times_a_second(cluster: FakeCluster) -> None:
     cluster.primary = None
     with Client(cluster.endpoints, timeout_s=1) as client, pytest.raises(Unavailable):
         client.put(b"k", b"v")
@@ -464,7 +468,7 @@ def test_a_waiting_client_probes_ten_times_a_second(cluster: StandIn) -> None:
 # --- Status ---
 
 
-def test_status_has_an_answer_of_each_node_that_gives_one(cluster: StandIn) -> None:
+def test_status_has_an_answer_of_each_node_that_gives_one(cluster: FakeCluster) -> None:
     cluster.stopped.add(2)
     with Client([*cluster.endpoints, "127.0.0.1:1"]) as client:
         status = client.status()
@@ -473,7 +477,7 @@ def test_status_has_an_answer_of_each_node_that_gives_one(cluster: StandIn) -> N
 
 
 @pytest.mark.parametrize("named", [1, 2])
-def test_everybodys_status_has_each_node_once(cluster: StandIn, named: int) -> None:
+def test_everybodys_status_has_each_node_once(cluster: FakeCluster, named: int) -> None:
     """Two endpoints are named by another address than the members have."""
     endpoints = [endpoint.replace("127.0.0.1", "localhost") for endpoint in cluster.endpoints[:named]]
     with Client(endpoints) as client:
@@ -482,7 +486,7 @@ def test_everybodys_status_has_each_node_once(cluster: StandIn, named: int) -> N
     assert [endpoint for endpoint, answer in status.answers.items() if not answer] == []
 
 
-def test_status_also_asks_the_primary_that_a_backup_names(cluster: StandIn) -> None:
+def test_status_also_asks_the_primary_that_a_backup_names(cluster: FakeCluster) -> None:
     with Client(cluster.endpoints[1:2]) as client:
         assert client.status().leader == cluster.endpoints[0]
 
@@ -496,7 +500,7 @@ def test_a_host_without_an_address_is_named(kind: str) -> None:
     text = f"this machine finds no address for the name {unknown}"
     failed = timing_out(lambda asking: asking.finder.failed)
     if kind == "client":
-        with failed, Client([f"{unknown}:1", "127.0.0.1:1"], PATIENCE_S) as client:
+        with failed, Client([f"{unknown}:1", "127.0.0.1:1"], HANG_TIMEOUT_S) as client:
             with pytest.raises(Unavailable, match=rf"{text}.*; 127\.0\.0\.1:1: no answer"):
                 client.get(b"k")
             assert client.status().failed == {f"{unknown}:1": text}
@@ -504,11 +508,11 @@ def test_a_host_without_an_address_is_named(kind: str) -> None:
         outcomes: list[Outcome] = []
         pool = ClientPool([f"{unknown}:1"], 1)
         pool.add(lambda pooled, outcome, now: outcomes.append(outcome)).submit(
-            Request("r", "get", (b"k",)), time.monotonic(), PATIENCE_S
+            Request("r", "get", (b"k",)), time.monotonic(), HANG_TIMEOUT_S
         )
         with failed:
             while not outcomes:
-                pool.round(0.1)
+                pool.run_once(0.1)
         pool.close()
         assert text in str(outcomes[0].error)
 
@@ -527,9 +531,9 @@ def test_a_slow_handshake_is_not_begun_anew(kind: str) -> None:
                 outcomes: list[Outcome] = []
                 pool = ClientPool([link.endpoint], 1)
                 pooled = pool.add(lambda pooled, outcome, now: outcomes.append(outcome))
-                pooled.submit(Request("w", "put", (b"k", b"v")), time.monotonic(), PATIENCE_S)
+                pooled.submit(Request("w", "put", (b"k", b"v")), time.monotonic(), HANG_TIMEOUT_S)
                 while not outcomes:
-                    pool.round(0.1)
+                    pool.run_once(0.1)
                 pool.close()
                 assert outcomes == [Outcome(1)]
             assert link.accepted <= 2, "it was begun anew"
@@ -573,7 +577,7 @@ def test_a_client_without_a_name_takes_no_clone_in_place_of_a_stopped_one(
     running: str, traces: str, configured: str | None, taken: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("FOOD_ENDPOINTS", raising=False)
-    monkeypatch.setattr("food.client.endpoints.PLACE_NOTE", f"{tmp_path}/{{}}.place")
+    monkeypatch.setattr("food.client.endpoints.STORE_LOCATION_FILE", f"{tmp_path}/{{}}.place")
     monkeypatch.setattr("food.client.endpoints.PACEMAKER_CIB", f"{tmp_path}/cib.xml")
     own, run_dir = f"run/{running}/client.sock", f"{tmp_path}/run"
     for name in (own, *traces.split()):
@@ -592,7 +596,7 @@ def test_a_client_without_a_name_takes_no_clone_in_place_of_a_stopped_one(
 
 
 def test_a_list_has_all_keys_however_many_pages_they_fill(
-    client: Client, cluster: StandIn, monkeypatch: pytest.MonkeyPatch
+    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("food.client.keys.PAGE_KEYS", 2)
     names = [b"a/1", b"a/2", b"a/3", b"a/4", b"a/5", b"b"]
@@ -610,7 +614,7 @@ def test_a_list_has_all_keys_however_many_pages_they_fill(
 
 
 def test_a_list_shows_one_moment_through_writes_and_a_failover(
-    client: Client, cluster: StandIn, monkeypatch: pytest.MonkeyPatch
+    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("food.client.keys.PAGE_KEYS", 2)
     for name in (b"1", b"2", b"3", b"4"):
@@ -624,7 +628,7 @@ def test_a_list_shows_one_moment_through_writes_and_a_failover(
 
 
 def test_only_items_go_on_at_another_moment_if_theirs_is_forgotten(
-    client: Client, cluster: StandIn, monkeypatch: pytest.MonkeyPatch
+    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("food.client.keys.PAGE_KEYS", 2)
     for name in (b"1", b"2", b"3", b"4"):
@@ -632,7 +636,7 @@ def test_only_items_go_on_at_another_moment_if_theirs_is_forgotten(
     items = client.items()
     assert next(items).key == b"1"
     client.delete(b"3")
-    cluster.state.recent.forget(5)
+    cluster.state.recent.discard_through(5)
     assert [item.key for item in items] == [b"2", b"4"]
     read = client._list
 
@@ -641,11 +645,11 @@ def test_only_items_go_on_at_another_moment_if_theirs_is_forgotten(
         answer = read(*args)
         for name in (b"1", b"2", b"4"):
             client.put(name, b"y")
-        cluster.state.recent.forget(cluster.state.revision)
+        cluster.state.recent.discard_through(cluster.state.revision)
         return answer
 
     monkeypatch.setattr(client, "_list", forget)
-    monkeypatch.setattr("food.core.state.exports.PIECE_BYTES", 1)
+    monkeypatch.setattr("food.core.state.exports.CHUNK_BYTES", 1)
     keys, revision = client.snapshot()
     assert [item.key for item in keys] == [b"1", b"2", b"4"]
     assert [item.revision for item in keys] == [revision - 2, revision - 1, revision]
@@ -675,7 +679,7 @@ def test_keys_are_counted(client: Client) -> None:
     assert (client.count(b"\xff"), client.count(end=b"b"), client.count(b"c")) == (1, 2, 0)
 
 
-def test_wrong_bounds_of_a_list_are_named_at_once(client: Client, cluster: StandIn) -> None:
+def test_wrong_bounds_of_a_list_are_named_at_once(client: Client, cluster: FakeCluster) -> None:
     wrong: list[tuple[dict[str, object], str]] = [
         ({"start": 7}, "items: the start must be str or bytes, not int"),
         ({"end": 7.5}, "items: the end must be str or bytes, not float"),
@@ -690,7 +694,7 @@ def test_wrong_bounds_of_a_list_are_named_at_once(client: Client, cluster: Stand
     assert cluster.requests == []
 
 
-def test_a_node_that_does_not_know_the_query_is_called_older(client: Client, cluster: StandIn) -> None:
+def test_a_node_that_does_not_know_the_query_is_called_older(client: Client, cluster: FakeCluster) -> None:
     client.put(b"k", b"v")
     for ask in (lambda: list(client.items()), client.count):
         cluster.faults.append("bad_request")
@@ -712,7 +716,7 @@ def test_a_snapshot_is_taken_even_if_an_older_node_knows_no_watches(
     assert (found, found.cluster) == (([Item(b"k", b"v", 1)], 1), "c")
 
 
-def test_a_list_from_an_older_node_is_whole_or_refused(client: Client, cluster: StandIn) -> None:
+def test_a_list_from_an_older_node_is_whole_or_refused(client: Client, cluster: FakeCluster) -> None:
     """It is asked in the older way, and does not say whether it has cut its answer."""
     for number in range(3):
         client.put(b"%d" % number, b"x" * 500_000)

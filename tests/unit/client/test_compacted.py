@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from food.client.compacted import ASK_OTHERS_S
+from food.client.compacted import OTHER_MEMBERS_TIMEOUT_S
 from food.client.discovery import PrimaryFinder
 from food.client.errors import Compacted, Unavailable
 from food.client.retry import Request, Requester
@@ -20,7 +20,7 @@ class Watch:
         """Sends what is due. Returns the endpoint."""
         if target := self.requester.due(now):
             self.attempts[target] = unpack(self.requester.frame(), 1000)[0]
-            self.requester.sent(target, now)
+            self.requester.on_sent(target, now)
         return target
 
     def hear(self, endpoint, now, code, value=None):
@@ -44,7 +44,7 @@ def test_a_node_that_has_no_connection_or_no_primary_yet_is_asked_again():
     watch = Watch(PrimaryFinder([A, B]))
     assert watch.ask(0.0) == A and watch.gone(A, 0.0) is None
     assert watch.requester.due(0.1) == B
-    watch.requester.unsendable(0.1)
+    watch.requester.on_unsendable(0.1)
     assert watch.ask(0.2) == B and watch.hear(B, 0.2, "no_quorum") is None
     assert watch.ask(0.3) == B and watch.ask(0.4) is None
     assert watch.requester.expire(1.3) is None and watch.hear(B, 1.3, 0, "nothing") == "nothing"
@@ -54,8 +54,8 @@ def test_silent_nodes_are_asked_together_and_not_waited_for():
     watch = Watch(PrimaryFinder([A, B, C]))
     assert watch.ask(0.0) == A and watch.gone(A, 0.0) is None
     assert [watch.ask(0.1) for _ in range(3)] == [B, C, None]
-    assert watch.requester.expire(ASK_OTHERS_S - 0.1) is None
-    assert isinstance(watch.requester.expire(ASK_OTHERS_S).error, Compacted)
+    assert watch.requester.expire(OTHER_MEMBERS_TIMEOUT_S - 0.1) is None
+    assert isinstance(watch.requester.expire(OTHER_MEMBERS_TIMEOUT_S).error, Compacted)
 
 
 def test_a_client_with_little_time_is_told_too_while_a_node_is_down():

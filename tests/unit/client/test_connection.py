@@ -7,11 +7,11 @@ import os
 import resource
 
 import pytest
-from support.waiting import PATIENCE_S
-from unit.patience import timing_out
+from support.waiting import HANG_TIMEOUT_S
+from unit.manual_timeouts import timing_out
 
 from food.client.client import Client
-from food.client.connection import explain
+from food.client.connection import describe_handshake_failure
 from food.client.errors import Unavailable
 from food.shared.curve import CRYPTOGRAPHIC, FAILED_AUTH, FAILED_OTHERWISE, FAILED_PROTOCOL, MISMATCH
 
@@ -30,7 +30,7 @@ PORT = "`port` (9999) for its log, + 1 for messages between nodes, + 2 (10001) f
     ],
 )
 def test_a_failed_handshake_is_explained(event: int, value: int, has_key: bool, texts: list[str]) -> None:
-    found = explain(event, value, has_key)
+    found = describe_handshake_failure(event, value, has_key)
     assert all(text in found for text in texts)
 
 
@@ -43,7 +43,7 @@ def use_up_files(free: int) -> None:
         os.close(descriptor)
     failed = timing_out(lambda asking: asking.finder.failed)
     with failed, pytest.raises(Unavailable, match="cannot open a connection: Too many open files"):
-        Client(["127.0.0.1:1"], PATIENCE_S).get(b"k")
+        Client(["127.0.0.1:1"], HANG_TIMEOUT_S).get(b"k")
 
 
 @pytest.mark.parametrize("free", [0, 2, 5, 12])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from food.client.discovery import CLAIM_FRESH_S, LEARNED_MAX, PrimaryFinder, address
+from food.client.discovery import ANNOUNCEMENT_TTL_S, LEARNED_MAX, PrimaryFinder, zmq_address
 from food.client.text import printable
 
 pytestmark = pytest.mark.quick
@@ -19,9 +19,9 @@ def test_a_lower_epoch_counts_only_after_the_higher_has_been_silent() -> None:
     finder.on_info("a:1", info("primary", 5), 10.0)
     finder.on_info("b:1", info("primary", 1), 20.0)
     assert finder.target == "a:1"
-    finder.on_info("b:1", info("primary", 1), 20.0 + CLAIM_FRESH_S / 2)
+    finder.on_info("b:1", info("primary", 1), 20.0 + ANNOUNCEMENT_TTL_S / 2)
     assert finder.target == "a:1"
-    finder.on_info("b:1", info("primary", 1), 20.0 + CLAIM_FRESH_S)
+    finder.on_info("b:1", info("primary", 1), 20.0 + ANNOUNCEMENT_TTL_S)
     assert finder.target == "b:1", "a cluster founded anew starts again at 1"
 
 
@@ -60,13 +60,13 @@ def test_who_knows_one_endpoint_learns_those_of_the_other_members() -> None:
     local = "/run/food/food/client.sock"
     finder = PrimaryFinder([local])
     for now in range(1, 5):
-        finder.wanted = True
+        finder.needs_primary = True
         assert finder.probes(float(now)) == [local]
         finder.on_info(local, info("primary", 1, node="n1", members=members), float(now))
     for soon in (5.0, 5.12, 5.24, 5.36, 5.48):
-        finder.wanted = True
+        finder.needs_primary = True
         assert finder.probes(soon) == [local]
-    finder.wanted = True
+    finder.needs_primary = True
     assert finder.probes(5.6) == [local, "n2:1", "n3:1"]
 
 
@@ -80,7 +80,7 @@ def test_one_late_answer_does_not_make_a_client_ask_everybody() -> None:
     )
     assert finder.target == "n2:1"
     finder.on_served(0.01)
-    finder.wanted = True
+    finder.needs_primary = True
     assert finder.probes(3600.0) == ["n1:1", "n2:1"]
 
 
@@ -88,9 +88,9 @@ def test_a_client_that_asks_rarely_and_shortly_learns_the_other_members() -> Non
     members = [{"node": f"n{n}", "store": f"s{n}", "endpoint": f"n{n}:1"} for n in (1, 2)]
     finder = PrimaryFinder(["n1:1"])
     finder.on_info("n1:1", info("primary", 1, node="n1", members=members), 1.0)
-    finder.wanted = True
+    finder.needs_primary = True
     assert finder.probes(10.0) == ["n1:1"]
-    finder.wanted = True
+    finder.needs_primary = True
     assert finder.probes(12.0) == ["n1:1", "n2:1"]
     finder.on_info("n2:1", info("primary", 2, node="n2", members=members), 12.0)
     assert finder.others == ["n2:1"], "other threads begin with the named node, too"
@@ -145,7 +145,7 @@ def test_a_servers_texts_are_cut_and_escaped() -> None:
     ],
 )
 def test_an_endpoint_has_several_forms(endpoint: str, expected: str) -> None:
-    assert address(endpoint) == expected
+    assert zmq_address(endpoint) == expected
 
 
 NO_HOSTS = ("a b", "*", "-a", "ä", "_", "a\0b", "[x]", "[::1", "[]", "::1", "[::1% x]", "a:b", "\udcff")

@@ -60,7 +60,7 @@ def test_silence_is_reported_only_after_unanswered_probes() -> None:
     finder = PrimaryFinder(["a:1"])
     assert finder.probes(0.0) and finder.explain_timeout(0.2) == ""
     assert finder.explain_timeout(5.0) == "", "nobody was asked recently"
-    finder.wanted = True
+    finder.needs_primary = True
     assert finder.probes(5.0) and finder.explain_timeout(5.0) == NO_NODE_ANSWERS
     finder.on_failed("a:1", "the key is refused", 5.0)
     assert finder.explain_timeout(5.0) == ""
@@ -71,7 +71,7 @@ def test_hint_keeps_an_unknown_outcome_unknown() -> None:
     requester.session.opened(7)
     requester.submit(Request("w", "put", (b"k", b"v")), 0.0, 5.0)
     requester.frame()
-    requester.sent("a:1", 0.0)
+    requester.on_sent("a:1", 0.0)
     requester.finder.on_info("a:1", WAITING_PRIMARY, 4.9)
     outcome = requester.expire(5.0)
     assert outcome and type(outcome.error) is OutcomeUnknown

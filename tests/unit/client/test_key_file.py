@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 import zmq
-from unit.patience import standing_in
+from unit.manual_timeouts import standing_in
 from zmq.utils import z85
 
 from food import Client
-from food.client.key_file import client_file, read_client_file
-from food.shared.curve import client_keys, public_of
+from food.client.key_file import format_key_file, read_key_file
+from food.shared.curve import client_keys, public_key_of
 from food.shared.encryption_keys import ClientKeys, KeyUnusable, derive
 
 SECRET = bytes(range(64))
@@ -20,10 +20,10 @@ SECRET = bytes(range(64))
 def test_the_file_is_read_back(tmp_path: Path) -> None:
     keys = client_keys(derive(SECRET, "food", "/a"))
     path = tmp_path / "key"
-    path.write_text(client_file(keys, "of the test"))
+    path.write_text(format_key_file(keys, "of the test"))
     path.chmod(0o640)
-    assert read_client_file(str(path)) == keys
-    assert keys.server == public_of(derive(SECRET, "food", "/a").node), (
+    assert read_key_file(str(path)) == keys
+    assert keys.server == public_key_of(derive(SECRET, "food", "/a").node), (
         "the servers' public key, and no other of theirs"
     )
 
@@ -38,7 +38,7 @@ def test_the_file_is_read_back(tmp_path: Path) -> None:
         (b"server-public " + b"0" * 64 + b"\n", 0o600, "is not a client's key file"),
         (b"server-public " + b"x" * 64 + b"\nclient-secret " + b"0" * 64, 0o600, "is not a client's key file"),
         (b"\0" * 4096, 0o600, "the cluster's own secret stays there"),
-        (client_file(ClientKeys(SECRET[:32], SECRET[32:]), "x").encode(), 0o644, "open to everybody: chmod 0600"),
+        (format_key_file(ClientKeys(SECRET[:32], SECRET[32:]), "x").encode(), 0o644, "open to everybody: chmod 0600"),
     ],
 )
 def test_a_file_that_is_no_clients_is_refused(tmp_path: Path, content: bytes | None, mode: int, words: str) -> None:
@@ -47,7 +47,7 @@ def test_a_file_that_is_no_clients_is_refused(tmp_path: Path, content: bytes | N
         path.write_bytes(content)
         path.chmod(mode)
     with pytest.raises(KeyUnusable) as refused:
-        read_client_file(str(path))
+        read_key_file(str(path))
     assert words in str(refused.value) and str(path) in str(refused.value)
 
 
@@ -57,13 +57,13 @@ def test_a_file_of_an_older_food_is_read(tmp_path: Path) -> None:
     path = tmp_path / "key"
     path.write_text(f"# a comment\nserver-public {keys.server.hex()}\nclient-secret {keys.secret.hex()}\n")
     path.chmod(0o600)
-    assert read_client_file(str(path)) == keys
+    assert read_key_file(str(path)) == keys
 
 
 def test_an_older_food_reads_the_file() -> None:
     """It reads 4096 characters, takes the lines of two words that do not begin with #, and looks for two names."""
     keys = client_keys(derive(SECRET, "food", "/a"))
-    text = client_file(keys, "of a resource with a long name: " + "x" * 64 + ", from " + "y" * 64)
+    text = format_key_file(keys, "of a resource with a long name: " + "x" * 64 + ", from " + "y" * 64)
     assert len(text) <= 4096
     found = dict(line.split(None, 1) for line in text.splitlines() if len(line.split()) == 2 and line[0] != "#")
     assert bytes.fromhex(found["server-public"]) == keys.server
@@ -73,7 +73,7 @@ def test_an_older_food_reads_the_file() -> None:
 def test_the_file_has_all_that_other_zeromq_libraries_want() -> None:
     """Three keys, each as hexadecimal and as Z85; the client's two belong together."""
     keys = client_keys(derive(SECRET, "food", "/a"))
-    lines = client_file(keys, "of the test").splitlines()
+    lines = format_key_file(keys, "of the test").splitlines()
     found = dict(line.split(" ") for line in lines if not line.startswith("#"))
     names = ("server-public", "client-public", "client-secret")
     assert found.keys() == {*names, *(f"{name}-z85" for name in names)}
@@ -84,7 +84,7 @@ def test_the_file_has_all_that_other_zeromq_libraries_want() -> None:
 def test_a_client_reads_the_file_once_for_all_its_threads(tmp_path: Path) -> None:
     """Later the process may have given up the right to read it."""
     path = tmp_path / "key"
-    path.write_text(client_file(client_keys(derive(SECRET, "food", "/a")), "of the test"))
+    path.write_text(format_key_file(client_keys(derive(SECRET, "food", "/a")), "of the test"))
     path.chmod(0o600)
     with standing_in(1, [str(tmp_path / "a.sock")]) as cluster, Client(cluster.endpoints, key_file=str(path)) as client:
         path.unlink()

@@ -11,10 +11,10 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from support.standin import StandIn
+from support.fake_cluster import FakeCluster
 from support.virtual_time import until
-from support.waiting import PATIENCE_S, eventually
-from unit.patience import standing_in, timing_out
+from support.waiting import HANG_TIMEOUT_S, eventually
+from unit.manual_timeouts import standing_in, timing_out
 
 from food import Client, Compacted, LeaseLost, OutcomeUnknown, Unavailable, aio
 from food.client import leases
@@ -26,14 +26,14 @@ HOUR_S = 3600.0
 
 
 @pytest.fixture
-def cluster() -> Iterator[StandIn]:
+def cluster() -> Iterator[FakeCluster]:
     with standing_in() as cluster:
         cluster.state.log_version = 9  # every member knows leases and transactions
         yield cluster
 
 
 @pytest.fixture
-def client(cluster: StandIn) -> Iterator[Client]:
+def client(cluster: FakeCluster) -> Iterator[Client]:
     with Client(cluster.endpoints) as client:
         yield client
 
@@ -98,10 +98,10 @@ def test_a_lease_that_was_seen_as_lost_stays_lost(monkeypatch: pytest.MonkeyPatc
     lease = Lease(food, HOUR_S)
     lease.begin()
     term = Term(lease, 7, "leader", 3)
-    assert not term.wait(PATIENCE_S) and seen == [False]
+    assert not term.wait(HANG_TIMEOUT_S) and seen == [False]
 
 
-def test_a_lock_of_unknown_outcome_is_free_again(client: Client, cluster: StandIn) -> None:
+def test_a_lock_of_unknown_outcome_is_free_again(client: Client, cluster: FakeCluster) -> None:
     with client.lease(ttl_s=60) as lease:
         cluster.faults.append("mute")
         with timing_out(lambda _: not cluster.faults), pytest.raises(OutcomeUnknown), client.lock("backup", lease):
@@ -110,7 +110,7 @@ def test_a_lock_of_unknown_outcome_is_free_again(client: Client, cluster: StandI
         assert lease.held
 
 
-def test_a_lock_that_could_not_be_given_back_is_free_later(client: Client, cluster: StandIn) -> None:
+def test_a_lock_that_could_not_be_given_back_is_free_later(client: Client, cluster: FakeCluster) -> None:
     with client.lease(ttl_s=60) as lease:
         with (
             timing_out(lambda _: cluster.primary is None),
@@ -123,7 +123,7 @@ def test_a_lock_that_could_not_be_given_back_is_free_later(client: Client, clust
         eventually("nobody can have the lock as long as this process lives", lambda: client.get("backup") is None)
 
 
-def test_a_cancelled_task_leaves_no_lock_behind(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cancelled_task_leaves_no_lock_behind(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("food.client.retry.RESEND_AFTER_S", HOUR_S)
 
     async def main() -> None:
@@ -211,14 +211,14 @@ def test_who_leaves_an_election_by_an_error_goes_on_leading(client: Client) -> N
         assert tokens[0] == tokens[1] and term.held
 
 
-def test_a_task_that_left_an_election_is_elected_again_at_once(cluster: StandIn) -> None:
+def test_a_task_that_left_an_election_is_elected_again_at_once(cluster: FakeCluster) -> None:
     """asyncio ends the loop that was left only later, when the next election waits already."""
 
     async def main() -> list[int]:
         tokens = list[int]()
         async with aio.Client(cluster.endpoints) as food, food.lease(ttl_s=60) as lease:
             for _ in range(2):
-                async with asyncio.timeout(PATIENCE_S):
+                async with asyncio.timeout(HANG_TIMEOUT_S):
                     async for term in food.elect("leader", "me", lease):
                         tokens.append(term.token)
                         break
@@ -229,13 +229,13 @@ def test_a_task_that_left_an_election_is_elected_again_at_once(cluster: StandIn)
 
 
 def test_a_lease_that_is_ended_while_it_begins_does_not_go_on(
-    client: Client, cluster: StandIn, monkeypatch: pytest.MonkeyPatch
+    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     granted, grant = threading.Event(), client.grant
 
     def late(ttl_s: float) -> int:
         number = grant(ttl_s)
-        granted.wait(PATIENCE_S)
+        granted.wait(HANG_TIMEOUT_S)
         return number
 
     monkeypatch.setattr(client, "grant", late)
@@ -260,7 +260,7 @@ def test_who_waits_to_be_elected_stops_when_the_lease_ends(client: Client, monke
         waiting = threads.submit(list, client.elect("leader", "me", lease))
         eventually("no lease", lambda: lease.held)
         lease.end()
-        assert waiting.result(PATIENCE_S) == []
+        assert waiting.result(HANG_TIMEOUT_S) == []
 
 
 def test_an_election_ends_with_its_lease(client: Client) -> None:
@@ -297,7 +297,7 @@ def test_an_error_of_this_machine_does_not_end_a_lease_that_has_time_left() -> N
         assert lease.held
 
 
-def test_a_job_is_done_even_if_the_first_answer_was_lost(client: Client, cluster: StandIn) -> None:
+def test_a_job_is_done_even_if_the_first_answer_was_lost(client: Client, cluster: FakeCluster) -> None:
     queue = client.queue("mail")
     queue.add("hello")
     with client.lease(ttl_s=60) as lease:

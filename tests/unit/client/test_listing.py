@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 
 from food.client.errors import ProtocolError
-from food.client.listing import Changes, Event, Item, Page, changes_of, older_list, page_of
+from food.client.listing import Changes, Event, Item, Page, parse_changes, parse_legacy_list, parse_page
 
 ROW = [b"k", b"v", 1, 1, 1, 0]
 
 
 def test_a_page_and_the_key_behind_it() -> None:
-    assert page_of([[ROW], b"l", 7], b"a") == Page([Item(b"k", b"v", 1)], b"l", 7)
-    assert page_of([[], None, 7], b"a") == Page([], None, 7)
+    assert parse_page([[ROW], b"l", 7], b"a") == Page([Item(b"k", b"v", 1)], b"l", 7)
+    assert parse_page([[], None, 7], b"a") == Page([], None, 7)
 
 
 @pytest.mark.parametrize(
@@ -24,17 +24,17 @@ def test_a_page_and_the_key_behind_it() -> None:
 )
 def test_anything_else_is_refused_also_a_list_that_would_never_end(answer: Any) -> None:
     with pytest.raises(ProtocolError):
-        page_of(answer, b"a")
+        parse_page(answer, b"a")
 
 
 def test_the_answer_of_an_older_node_must_be_rows() -> None:
     with pytest.raises(ProtocolError):
-        older_list(None, None)
+        parse_legacy_list(None, None)
 
 
 def test_a_watch_goes_on_behind_whole_revisions_only() -> None:
     rows = [[b"a", b"1", 5, 5, 1, 0], [b"b", b"1", 6, 2, 3, 9], [b"c", None, 6]]
-    assert changes_of(["cluster", 8, rows]) == Changes(
+    assert parse_changes(["cluster", 8, rows]) == Changes(
         "cluster",
         8,
         [
@@ -43,8 +43,12 @@ def test_a_watch_goes_on_behind_whole_revisions_only() -> None:
             Event(b"c", None, 6, 0, 0, 6, "cluster"),
         ],
     )
-    assert changes_of(["new", 8, rows], "old").events[0].cluster == changes_of(["new", 8, []], "old").cluster == "old"
-    assert changes_of(["cluster", 8, []]) == Changes("cluster", 8, [])
+    assert (
+        parse_changes(["new", 8, rows], "old").events[0].cluster
+        == parse_changes(["new", 8, []], "old").cluster
+        == "old"
+    )
+    assert parse_changes(["cluster", 8, []]) == Changes("cluster", 8, [])
 
 
 @pytest.mark.parametrize(
@@ -52,4 +56,4 @@ def test_a_watch_goes_on_behind_whole_revisions_only() -> None:
 )
 def test_other_answers_to_a_watch_are_refused(answer: Any) -> None:
     with pytest.raises(ProtocolError):
-        changes_of(answer)
+        parse_changes(answer)

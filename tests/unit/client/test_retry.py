@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from support.standin import StandIn
+from support.fake_cluster import FakeCluster
 
-from food.client.channels import ROUND_MS
+from food.client.channels import POLL_MS
 from food.client.discovery import PrimaryFinder
 from food.client.errors import (
     BadRequest,
@@ -42,7 +42,7 @@ def asked(request: Request) -> Requester:
     target = requester.due(0.0)
     assert target
     assert requester.frame()
-    requester.sent(target, 0.0)
+    requester.on_sent(target, 0.0)
     return requester
 
 
@@ -134,7 +134,7 @@ def test_one_node_that_refuses_is_not_asked_without_a_pause() -> None:
     assert requester.submit(Request("s", "count", (b"a", b"b"), B), 0.0, 5.0) is None
     assert requester.due(0.0) == B
     requester.frame()
-    requester.sent(B, 0.0)
+    requester.on_sent(B, 0.0)
     assert requester.receive(B, pack([1, "no_quorum", {"text": "cut off"}]), 0.1) is None
     assert (requester.due(0.1), requester.due(0.13)) == (None, B)
 
@@ -166,7 +166,7 @@ def test_a_watch_goes_round_the_nodes_and_comes_back_to_the_one_that_answered() 
         assert target
         asked.append(target)
         attempt = unpack(requester.frame(), 1000)[0]
-        requester.sent(target, now)
+        requester.on_sent(target, now)
         outcome = requester.receive(target, pack([attempt, code, value]), now)
         return outcome and (outcome.error or outcome.value)
 
@@ -191,7 +191,7 @@ def test_a_hundred_writes_of_unknown_outcome_cannot_come_after_the_next_write() 
 
     def frame_of(requester: Requester) -> bytes:
         frame = requester.frame()
-        requester.sent(A, 0.0)
+        requester.on_sent(A, 0.0)
         return frame
 
     def executed(frame: bytes) -> bytes:
@@ -217,7 +217,7 @@ def test_a_hundred_writes_of_unknown_outcome_cannot_come_after_the_next_write() 
 class Timed:
     """A client whose frames need no socket. Its clock goes on only while it waits, as long as a channel would sleep."""
 
-    def __init__(self, cluster: StandIn):
+    def __init__(self, cluster: FakeCluster):
         self.cluster, self.now = cluster, 0.0
         self._requester = Requester(PrimaryFinder(cluster.endpoints))
 
@@ -230,7 +230,7 @@ class Timed:
                 happens()
                 happens = None
             replies = self._send()
-            self.now += 0.001 if replies else ROUND_MS / 1000
+            self.now += 0.001 if replies else POLL_MS / 1000
             outcomes = [requester.receive(endpoint, frame, self.now) for endpoint, frame in replies]
             outcome = next(filter(None, outcomes), None) or requester.expire(self.now)
         assert outcome == (revision + 1, None) and self.cluster.state.revision == revision + 1
@@ -240,7 +240,7 @@ class Timed:
         requester, finder, cluster, frames = self._requester, self._requester.finder, self.cluster, []
         if target := requester.due(self.now):
             frames.append((target, requester.frame()))
-            requester.sent(target, self.now)
+            requester.on_sent(target, self.now)
         frames += [(endpoint, finder.probe_frame()) for endpoint in finder.probes(self.now)]
         return [
             (endpoint, reply)
@@ -253,7 +253,7 @@ class Timed:
 @pytest.fixture
 def timed() -> Iterator[Timed]:
     """It has written before, and so knows the primary."""
-    with StandIn() as cluster:
+    with FakeCluster() as cluster:
         client = Timed(cluster)
         client.put()
         yield client
@@ -304,7 +304,7 @@ def test_each_attempt_of_a_large_write_asks_for_room_and_asking_is_no_attempt():
     for now, answer in enumerate([("busy", {}), (0, {"role": "an older daemon's status"}), ("busy", {}), ("busy", {})]):
         assert requester.due(now) == A
         attempt, kind, _ = unpack(requester.frame(), 1 << 20)
-        requester.sent(A, now)
+        requester.on_sent(A, now)
         sent.append(kind)
         assert requester.call.uncertain == (kind == "w")
         assert requester.receive(A, pack([attempt, *answer]), now) is None
@@ -323,5 +323,5 @@ def test_room_that_is_given_only_after_the_next_question_is_used():
             requester.receive(A, pack([sent[1][0], "busy", {}]), now)
         assert requester.due(now) == A
         sent.append(unpack(requester.frame(), 1 << 20))
-        requester.sent(A, now)
+        requester.on_sent(A, now)
     assert [kind for _, kind, _ in sent] == ["i", "i", "w"]

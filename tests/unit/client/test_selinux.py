@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from food.client import Client, Unavailable, selinux
-from food.client.endpoints import own_socket
+from food.client.endpoints import local_socket
 
 DENIED = r"SELinux denies this process \(nrpe_t\) access to \S+/food/client.sock: use TCP"
 
@@ -30,7 +30,7 @@ def test_the_denial_is_named_wherever_it_happens(path, visible, node_id):
     elif visible == "nothing":
         path.parent.rmdir()
     with pytest.raises(Unavailable, match=DENIED):
-        own_socket(node_id, str(path.parents[1]))
+        local_socket(node_id, str(path.parents[1]))
 
 
 def test_the_denial_is_named_for_an_explicit_endpoint(path):
@@ -48,7 +48,7 @@ def test_other_causes_are_not_blamed_on_selinux(path, tmp_path, monkeypatch, cau
         path.parent.chmod(0o700)
         monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     with pytest.raises(Unavailable, match="neither root nor in group food"):
-        own_socket(None, str(path.parents[1]))
+        local_socket(None, str(path.parents[1]))
 
 
 def test_a_member_of_the_group_passes_the_modes(path, monkeypatch):

@@ -9,7 +9,7 @@ import warnings
 import pytest
 from support.virtual_time import until
 from support.waiting import eventually
-from unit.patience import standing_in
+from unit.manual_timeouts import standing_in
 
 from food import aio
 

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from support.standin import StandIn
-from support.waiting import PATIENCE_S
+from support.fake_cluster import FakeCluster
+from support.waiting import HANG_TIMEOUT_S
 
 from food import Client, Unavailable
 from food.client import keys
@@ -18,7 +18,7 @@ from food.client.retry import Request
 
 @pytest.fixture
 def client() -> Iterator[Client]:
-    with StandIn() as cluster, Client(cluster.endpoints, PATIENCE_S) as client:
+    with FakeCluster() as cluster, Client(cluster.endpoints, HANG_TIMEOUT_S) as client:
         cluster.state.log_version = 9  # every member knows leases and transactions
         client.put("lock", "another one")
         yield client
@@ -55,12 +55,12 @@ def fail_after(took_s: float, client: Client, monkeypatch: pytest.MonkeyPatch) -
 def test_it_asks_again_if_the_process_stood_still(
     client: Client, monkeypatch: pytest.MonkeyPatch, wait: Callable[[Client, Lease], bool]
 ) -> None:
-    fail_after(6 * PATIENCE_S, client, monkeypatch)
+    fail_after(6 * HANG_TIMEOUT_S, client, monkeypatch)
     with client.lease(ttl_s=60) as lease:
         assert wait(client, lease)
 
 
 def test_it_fails_if_nobody_answers(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    fail_after(PATIENCE_S + 1, client, monkeypatch)
+    fail_after(HANG_TIMEOUT_S + 1, client, monkeypatch)
     with pytest.raises(Unavailable):
         next(client.watch("lock"))

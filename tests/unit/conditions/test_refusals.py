@@ -8,21 +8,21 @@ from unittest import mock
 import pytest
 from support.paths import ROOT
 from support.users import ALICE, NOBODY, Guarded
-from support.waiting import PATIENCE_S
-from unit.patience import standing_in
+from support.waiting import HANG_TIMEOUT_S
+from unit.manual_timeouts import standing_in
 
 from food.client.client import Client
-from food.client.errors import FoodError, Refused, error_of
+from food.client.errors import FoodError, Refused, error_from_reply
 from food.conditions.refusals import ConnectionRefusal, Reason
 from food.core.state import access, transaction
 from food.core.state.callers import Caller
-from food.core.state.commands import VALUE_BYTES_MAX, BadCommand
+from food.core.state.commands import VALUE_BYTES_MAX, InvalidCommand
 from food.core.state.result import Result
 from food.daemon.clients.denials import Denials
 from food.daemon.clients.requests import ClientRequest, ClientRequests
 from food.foodctl.command_line import main
 from food.gateway.backend.caller import GATEWAY
-from food.gateway.proto.errors import DENIED, NOT_KNOWN, EtcdError, translated
+from food.gateway.proto.errors import DENIED, UNSUPPORTED_REASONS, EtcdError, to_etcd_error
 from food.gateway.proto.messages import SCHEMAS
 from food.gateway.services.watch.permissions import Permissions
 from food.gateway.transport import json_api
@@ -40,7 +40,7 @@ REFUSALS = {
     "unknown command": ("unknown_operation", lambda node: node("newer")),
     "unknown query": ("unknown_operation", lambda node: node.state.query("newer", [])),
     "root's command": ("permission", lambda node: node.by(ALICE, "compact", 1)),
-    "root's query": ("permission", lambda node: node.state.refusal(ALICE, access.of_query("newer", []))),
+    "root's query": ("permission", lambda node: node.state.check_access(ALICE, access.query_requirements("newer", []))),
     "forbidden key": ("permission", lambda node: node.by(ALICE, "put", b": foodctl needs the role root for this", b"")),
     "revoked key": ("permission", lambda node: node.by(Caller.of(b"z" * 32), "put", b"k", b"")),
     "no user": ("no_user", lambda node: node.by(NOBODY, "put", b"k", b"")),
@@ -56,14 +56,14 @@ def core_result(name):
     try:
         with mock.patch.object(transaction, "CHANGED_KEYS_MAX", 0):
             return REFUSALS[name][1](Guarded())
-    except BadCommand as error:
+    except InvalidCommand as error:
         return Result(error.code, error.fields)
 
 
 def reply(result):
     """Return the status and fields that the daemon sends for a result of the core."""
     transport = mock.MagicMock(keys=None)
-    ClientRequests(mock.MagicMock(), transport, None, None).answer(ClientRequest(None, [], 1), result)
+    ClientRequests(mock.MagicMock(), transport, None, None).reply(ClientRequest(None, [], 1), result)
     return Result(*unpack(transport.reply.call_args.args[2], 1 << 20)[1:])
 
 
@@ -73,8 +73,8 @@ def reworded(result):
 
 def decisions(result):
     """Return everything that the client and the gateway derive from a reply, except texts that they only pass on."""
-    error = error_of(result.status, result.value["text"], result.value, "n1")
-    etcd = translated(error)
+    error = error_from_reply(result.status, result.value["text"], result.value, "n1")
+    etcd = to_etcd_error(error)
     return type(error), error.reason, error.detail, etcd.code, etcd.text.replace(str(error), ""), etcd.reason
 
 
@@ -84,7 +84,7 @@ def test_rewording_changes_no_exception_reason_or_etcd_error(name):
     assert decisions(reworded(sent)) == decisions(sent)
     _, reason, *_, etcd_reason = decisions(sent)
     assert reason == REFUSALS[name][0]
-    assert (etcd_reason in NOT_KNOWN) == name.startswith(("unknown", "root's"))
+    assert (etcd_reason in UNSUPPORTED_REASONS) == name.startswith(("unknown", "root's"))
 
 
 def test_rewording_changes_no_exit_code_and_no_exception_of_a_call():
@@ -97,8 +97,8 @@ def test_rewording_changes_no_exit_code_and_no_exception_of_a_call():
             found.append(raised.type)
         return found
 
-    with standing_in() as cluster, Client(cluster.endpoints, timeout_s=PATIENCE_S) as client:
-        options = "--endpoints", ",".join(cluster.endpoints), "--timeout", str(PATIENCE_S)
+    with standing_in() as cluster, Client(cluster.endpoints, timeout_s=HANG_TIMEOUT_S) as client:
+        options = "--endpoints", ",".join(cluster.endpoints), "--timeout", str(HANG_TIMEOUT_S)
         for name in REFUSALS:
             sent = reply(core_result(name))
             assert outcomes(reworded(sent)) == outcomes(sent), name
@@ -161,16 +161,16 @@ def test_denials_are_logged_with_the_whole_key_and_without_the_remedy():
 @pytest.mark.parametrize("is_denied", [True, False])
 def test_a_json_watch_ends_when_it_is_denied_and_not_because_of_a_text(is_denied):
     async def responses(_):
-        reach = mock.Mock(outlast=mock.AsyncMock(side_effect=EtcdError(*DENIED)))
+        reach = mock.Mock(retry_during_failover=mock.AsyncMock(side_effect=EtcdError(*DENIED)))
         denial = await Permissions(None, reach, None)._ask(GATEWAY, (b"k", None))
         assert denial == "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
         yield {"canceled": True, "cancel_reason": denial if is_denied else str(denial)}
         yield {}
 
     method = mock.Mock(streaming=responses, scope=nullcontext, response=SCHEMAS["WatchResponse"])
-    sink = mock.Mock(ready=mock.AsyncMock(), pace=mock.AsyncMock())
+    sink = mock.Mock(wait_writable=mock.AsyncMock(), drain=mock.AsyncMock())
     asyncio.run(json_api._stream(method, [{}], None, sink))
-    assert sink.part.call_count == (1 if is_denied else 2)
+    assert sink.write_chunk.call_count == (1 if is_denied else 2)
 
 
 def test_every_reason_is_used_and_documented():

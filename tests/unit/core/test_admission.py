@@ -37,7 +37,7 @@ class Store:
         return growth.size(self.local.state)
 
     def set_quota(self, size):
-        self.local.budget = LARGE._replace(set_quota=size)
+        self.local.budget = LARGE._replace(configured_quota=size)
         self.quota.tick(0)
 
     def append(self, kind, data):
@@ -46,7 +46,7 @@ class Store:
     def propose(self, *args, **session):
         """The refusal's code, or 0."""
         packed = command(*args, **session)
-        if refusal := self.admission.refusal(packed, *self.local.state.check(packed)):
+        if refusal := self.admission.check_write(packed, *self.local.state.check(packed)):
             return refusal.status
         self.append(Kind.COMMAND, packed)
         return 0

@@ -20,16 +20,16 @@ from food.core.messages import (
     Epoch,
     Fetch,
     FetchChunk,
+    FetchReply,
     Heartbeat,
     Kind,
     Member,
     MemberList,
     Message,
     Position,
-    Range,
 )
 from food.core.replica_state import ReplicaState
-from food.core.snapshot import Source
+from food.core.snapshot import SnapshotSender
 from food.core.state.machine import State
 
 ME, PRIMARY = Member("n2", "b"), Member("n1", "a")
@@ -84,7 +84,7 @@ def test_commit_goes_up_to_matched_only(local: ReplicaState, backup: Backup) -> 
 def test_a_gap_is_fetched_from_above_what_is_matched(local: ReplicaState, backup: Backup) -> None:
     backup.on_append(Append(TWO, Position(TWO, 7), (put_entry(8, TWO),), 7), 0)
     assert sent(local) == [Fetch(TWO, 1)]
-    assert backup.behind == 7
+    assert backup.lag_entries == 7
 
 
 def test_one_bounded_range_is_outstanding(local: ReplicaState, backup: Backup) -> None:
@@ -97,7 +97,7 @@ def test_one_bounded_range_is_outstanding(local: ReplicaState, backup: Backup) -
 
 def test_the_next_range_is_asked_for_at_once(local: ReplicaState, backup: Backup) -> None:
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 5), 0, 0), 0)
-    backup.on_append(Range(TWO, Position(ONE, 1), (put_entry(2),), 1), 1)
+    backup.on_append(FetchReply(TWO, Position(ONE, 1), (put_entry(2),), 1), 1)
     assert [message for message in sent(local) if isinstance(message, Fetch)] == [Fetch(TWO, 1), Fetch(TWO, 2)]
 
 
@@ -122,7 +122,7 @@ def test_a_heartbeat_that_ends_where_we_do_matches_everything(local: ReplicaStat
     backup.on_heartbeat(Heartbeat(TWO, Position(ONE, 3), 2, 0), 0)
     assert acked(local, backup).matched == 3
     assert local.commit == 2
-    assert backup.behind == 0
+    assert backup.lag_entries == 0
 
 
 def test_rounds_are_echoed_and_never_go_back(local: ReplicaState, backup: Backup) -> None:
@@ -158,7 +158,7 @@ def pieces(monkeypatch: pytest.MonkeyPatch) -> list[Chunk]:
     state = State()
     for index in range(1, 9):
         state.apply(index, put(b"k%d" % index))
-    source = Source(Position(TWO, 9), LIST, state.open_view())
+    source = SnapshotSender(Position(TWO, 9), LIST, state.open_view())
     found: list[Chunk] = []
     while not found or not found[-1].final:
         chunk = source.chunk(TWO, len(found))
@@ -173,14 +173,14 @@ def test_pieces_are_asked_for_one_by_one_and_installed_whole(
 ) -> None:
     backup.on_heartbeat(Heartbeat(TWO, Position(TWO, 9), 9, 0), 0)
     sent(local)
-    assert backup.received_keys is None
+    assert backup.snapshot_progress is None
     for chunk in pieces[:-1]:
         backup.on_chunk(chunk, 1)
         assert sent(local) == [FetchChunk(TWO, chunk.at, chunk.number + 1)]
         assert local.commit == 1
-        assert backup.received_keys[:2] == (chunk.number, 8), "a key a piece, the header before"
+        assert backup.snapshot_progress[:2] == (chunk.number, 8), "a key a piece, the header before"
     backup.on_chunk(pieces[-1], 2)
-    assert backup.received_keys is None
+    assert backup.snapshot_progress is None
     assert local.commit == backup.matched == 9
     assert len(local.state.rows) == 8
 
@@ -267,4 +267,4 @@ def test_a_blank_backup_begins_at_the_start(backup: Backup) -> None:
     fresh = Backup(own, PRIMARY, TWO, 0)
     fresh.on_append(Append(TWO, START, (FOUNDING,), 1), 0)
     assert (fresh.matched, own.commit) == (1, 1)
-    assert own.listed
+    assert own.is_voter

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from simulator.limits import bounded
 from simulator.node import Node
-from simulator.stage import Stage, founded
+from simulator.scripted import ScriptedSimulation, bootstrapped
 
 from food.core import replica_state, snapshot
 from food.core.memory_budget import LARGE, MIB, MemoryBudget
@@ -32,15 +32,15 @@ def give(node: Node, **budget: int) -> None:
     node.budget = node.running.local.budget = LARGE._replace(**budget)
 
 
-def write(stage: Stage, value: bytes, *among: str) -> None:
+def write(stage: ScriptedSimulation, value: bytes, *among: str) -> None:
     for number in range(KEYS):
         stage.send("n1", "put", b"%02d" % number, value)
     stage.run(300, *among)
 
 
-def behind() -> Stage:
+def behind() -> ScriptedSimulation:
     """n3 has old keys, and needs a snapshot."""
-    stage = founded(3, 3)
+    stage = bootstrapped(3, 3)
     stage.send("n1", "grant", 7, 60_000)
     stage.send("n1", "txn", [], [["put", b"-leased", b"", 7]], [])
     write(stage, b"old")
@@ -49,7 +49,7 @@ def behind() -> Stage:
     return stage
 
 
-def is_level(stage: Stage, name: str = "n3") -> bool:
+def is_level(stage: ScriptedSimulation, name: str = "n3") -> bool:
     ours, theirs = (stage.node(one).running.local.state for one in (name, "n2"))
     return (ours.rows, ours.numbers, ours.leases, [*ours.keys]) == (
         theirs.rows,
@@ -59,18 +59,18 @@ def is_level(stage: Stage, name: str = "n3") -> bool:
     )
 
 
-def logged(stage: Stage, words: str) -> int:
+def logged(stage: ScriptedSimulation, words: str) -> int:
     return sum(words in line for line in stage.log)
 
 
-def until_last_piece(stage: Stage, source: str = "n1", *among: str) -> None:
+def until_last_piece(stage: ScriptedSimulation, source: str = "n1", *among: str) -> None:
     while True:
         stage.flow_until(source, "n3", Chunk, *among)
-        wired = stage.take_off(source, "n3", Chunk)
+        wired = stage.intercept(source, "n3", Chunk)
         if wired.message.final:
             stage.node("n3").take((wired.sender, wired.message))
             return
-        stage.late(wired)
+        stage.deliver_late(wired)
 
 
 # --- Snapshots ---
@@ -120,7 +120,7 @@ def test_what_arrives_with_the_last_piece_sees_a_whole_state() -> None:
     sender, chunk = stage.node("n3").inbox.pop()
     replica.step(sender, chunk, stage.now)
     replica.read_stale("asked", "get", [b"00"])
-    stage.turn("n3")
+    stage.run_iteration("n3")
     assert dict(stage.answers)["asked"].value[0] == b"old" and is_level(stage)
 
 
@@ -133,7 +133,7 @@ def test_a_crash_around_the_installation_leaves_one_of_the_two_states(point: str
     stage.tick()
     until_last_piece(stage)
     node.armed = point
-    node.turn()
+    node.run_iteration()
     assert not node.up
     stage.start("n3")
     assert {row.value for key, row in node.running.local.state.rows.items() if key != b"-leased"} == {value}
@@ -149,11 +149,11 @@ def test_a_snapshot_that_is_only_staged_is_checked_all_the_same() -> None:
     stage.tick()
     stage.flow_until("n3", "n1", FetchChunk)
     stage.flow_until("n1", "n3", Chunk)
-    while b"new" not in (wired := stage.take_off("n1", "n3", Chunk)).message.data:
-        stage.late(wired)
+    while b"new" not in (wired := stage.intercept("n1", "n3", Chunk)).message.data:
+        stage.deliver_late(wired)
         stage.flow_until("n1", "n3", Chunk)
     wired.message = wired.message._replace(data=wired.message.data.replace(b"new", b"bad", 1))
-    stage.late(wired)
+    stage.deliver_late(wired)
     stage.run(1_000)
     assert logged(stage, "refused, asking again: state hash") == 1 and is_level(stage)
 
@@ -171,7 +171,7 @@ def test_a_candidate_leads_with_a_snapshot_from_its_disk() -> None:
 
 
 def test_exports_that_keep_too_much_are_given_up_the_largest_first() -> None:
-    stage = founded(1, 3)
+    stage = bootstrapped(1, 3)
     write(stage, bytes(1_000))
     give(stage.node("n1"), views=10_000)
     own = stage.node("n1").running.local
@@ -199,7 +199,7 @@ def test_a_snapshot_that_keeps_too_much_begins_again() -> None:
 
 
 def test_a_small_node_keeps_a_small_log_and_takes_no_entries_beyond_it() -> None:
-    stage = founded(3, 3)
+    stage = bootstrapped(3, 3)
     give(stage.node("n1"), kept_log=1_500, reader_log=2_000, log=20_000)
     log = stage.node("n1").running.local.log
     with bounded({(replica_state, "KEEP_ENTRIES"): 1_000}):
@@ -210,22 +210,22 @@ def test_a_small_node_keeps_a_small_log_and_takes_no_entries_beyond_it() -> None
 
 
 def test_one_turn_copies_few_values_and_later_turns_the_others() -> None:
-    stage = founded(1, 3)
+    stage = bootstrapped(1, 3)
     node = stage.node("n1")
-    give(node, answers=4 * 2_500)
+    give(node, replies=4 * 2_500)
     replica, state = node.running, node.running.local.state
     cluster = replica.local.log.members.cluster
     for number in range(9):
         replica.watch(("waits", number), [cluster, b"k", b"l%d" % number, state.revision], stage.now)
-    node.turn()
+    node.run_iteration()
     stage.send("n1", "put", b"k", bytes(1_000))
     for number in range(9):
         replica.watch(("late", number), [cluster, b"k", None, state.revision - 1], stage.now)
         replica.read(("read", number), "get", [b"k"], stage.now)
     turns = []
-    while not turns or replica.local.turn.cut_short or replica.watches.cut_short:
+    while not turns or replica.local.iteration.budget_exhausted or replica.watches.budget_exhausted:
         before = len(stage.answers)
-        node.turn()
+        node.run_iteration()
         turns.append(len(stage.answers) - before)
     answers = [result for request, result in stage.answers if type(request) is tuple]
     assert max(turns) <= 6 and len(answers) == 27
@@ -234,7 +234,7 @@ def test_one_turn_copies_few_values_and_later_turns_the_others() -> None:
 
 def test_history_and_kept_log_give_way_to_a_state_that_is_too_large() -> None:
     budget = MemoryBudget.of(400 * MIB)
-    assert budget.beside(budget.default_quota) == budget
-    some, much = (budget.beside(budget.default_quota + mib * MIB) for mib in (10, 100))
+    assert budget.for_state_size(budget.default_quota) == budget
+    some, much = (budget.for_state_size(budget.default_quota + mib * MIB) for mib in (10, 100))
     assert budget.history + budget.kept_log - some.history - some.kept_log == pytest.approx(11 * MIB, abs=2)
     assert much.history == much.kept_log == MIB and much.log - much.reader_log == budget.log - budget.reader_log

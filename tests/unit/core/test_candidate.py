@@ -4,27 +4,27 @@ from __future__ import annotations
 
 import pytest
 from simulator.limits import limited
-from simulator.stage import Stage, Wired, founded, paired
+from simulator.scripted import InFlight, ScriptedSimulation, bootstrapped, paired
 from support.blank import blank
 
-from food.core.candidate import DONOR_PATIENCE_MS, RESEND_MS, Candidate
+from food.core.candidate import DONOR_TIMEOUT_MS, RESEND_MS, Candidate
 from food.core.environment import Environment
 from food.core.fetcher import FETCH_RETRY_MS
 from food.core.log import pack_members
 from food.core.messages import (
-    Answer,
-    Ask,
     Chunk,
     Entry,
     Epoch,
     Fetch,
     FetchChunk,
+    FetchReply,
     Kind,
     Member,
     MemberList,
     Message,
+    Poll,
+    PollReply,
     Position,
-    Range,
     Refused,
     Seal,
     Sealed,
@@ -34,22 +34,22 @@ from food.core.peers import Peers
 from food.core.replica_state import ReplicaState
 
 
-def order(stage: Stage, name: str, ms: int = 5_000) -> None:
+def order(stage: ScriptedSimulation, name: str, ms: int = 5_000) -> None:
     stage.node(name).running.promote(stage.now, stage.now + ms)
-    stage.turn(name)
+    stage.run_iteration(name)
 
 
-def failure(stage: Stage, name: str) -> str:
+def failure(stage: ScriptedSimulation, name: str) -> str:
     return stage.node(name).running.failure or ""
 
 
-def promise(stage: Stage, name: str) -> int:
+def promise(stage: ScriptedSimulation, name: str) -> int:
     return stage.node(name).running.local.promise.number
 
 
-def leaderless(size: int = 3) -> Stage:
+def leaderless(size: int = 3) -> ScriptedSimulation:
     """n1 was primary and has been demoted. No message is on its way."""
-    stage = founded(size)
+    stage = bootstrapped(size)
     stage.demote("n1")
     stage.drop()
     return stage
@@ -58,18 +58,18 @@ def leaderless(size: int = 3) -> Stage:
 # --- Founding ---
 
 
-def founding(size: int) -> tuple[Stage, Wired]:
+def founding(size: int) -> tuple[ScriptedSimulation, InFlight]:
     """n1 makes the first member list, for which it needs every node. Returns n2's seal, which was not delivered."""
-    stage = Stage(size)
+    stage = ScriptedSimulation(size)
     stage.run(1_000)
     order(stage, "n1", 1_000)
     stage.flow_until("n1", "n2", Seal)
-    stage.pass_on("n1", "n2", Seal)
-    return stage, stage.take_off("n2", "n1", Sealed)
+    stage.deliver_next("n1", "n2", Seal)
+    return stage, stage.intercept("n2", "n1", Sealed)
 
 
 def test_founding_needs_every_node_once() -> None:
-    stage = Stage(3)
+    stage = ScriptedSimulation(3)
     stage.run(1_000, "n1", "n2")
     assert "waiting for n3" in stage.node("n1").running.desired_score.why
     order(stage, "n1", 1_000)
@@ -80,7 +80,7 @@ def test_founding_needs_every_node_once() -> None:
 
 
 def test_founding_makes_list_one_of_those_who_answered() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     members = stage.node("n3").running.local.log.members
     assert members
     assert members.number == 1
@@ -89,11 +89,11 @@ def test_founding_makes_list_one_of_those_who_answered() -> None:
 
 
 def test_a_promise_does_not_end_blankness() -> None:
-    stage = Stage(2)
+    stage = ScriptedSimulation(2)
     stage.run(1_000)
     order(stage, "n1", 300)
     stage.flow_until("n1", "n2", Seal)
-    stage.pass_on("n1", "n2", Seal)
+    stage.deliver_next("n1", "n2", Seal)
     stage.drop()
     stage.tick("n1", ms=400)
     assert promise(stage, "n2") == 1
@@ -103,7 +103,7 @@ def test_a_promise_does_not_end_blankness() -> None:
 
 
 def test_nodes_with_different_lists_do_not_found() -> None:
-    stage = Stage(2)
+    stage = ScriptedSimulation(2)
     stage.node("n2").change_environment(nodes=("n1", "n2", "n3"))
     order(stage, "n1")
     stage.run(300)
@@ -113,7 +113,7 @@ def test_nodes_with_different_lists_do_not_found() -> None:
 def test_two_disks_of_one_node_do_not_found() -> None:
     stage, sealed = founding(3)
     stage.node("n1").take((sealed.sender._replace(store="n2.2"), sealed.message))
-    stage.late(sealed)
+    stage.deliver_late(sealed)
     stage.run(1_500, "n1", "n3")
     assert stage.node("n1").running.local.log.members is None
     assert failure(stage, "n1") == "no promotion in the time given: waiting for a majority (sealing)"
@@ -123,9 +123,9 @@ def test_a_store_that_has_a_log_by_now_does_not_found() -> None:
     stage, sealed = founding(2)
     assert isinstance(sealed.message, Sealed)
     sealed.message = sealed.message._replace(last=Position(Epoch(1, "n2.1"), 3))
-    stage.late(sealed)
+    stage.deliver_late(sealed)
     assert stage.node("n1").running.local.log.members is None
-    assert stage.pass_on("n1", "n2", Fetch) == Fetch(Epoch(1, "n1.1"), 0)
+    assert stage.deliver_next("n1", "n2", Fetch) == Fetch(Epoch(1, "n1.1"), 0)
     stage.run(1_500, "n1")
     assert failure(stage, "n1") == "no promotion in the time given: the log of n2 is better and did not arrive"
 
@@ -137,17 +137,17 @@ def test_a_lone_member_that_has_restarted_waits_for_a_slow_look() -> None:
     stage.promote("n1", "n1", ms=DEADLINE_MS)
     stage.run(3 * ISOLATION_MS, "n1")
     assert (stage.role("n1"), failure(stage, "n1")) == ("candidate", "")
-    stage.show_end("n1", "n2")
+    stage.show_terminated("n1", "n2")
     stage.run(1_000, "n1")
     assert stage.role("n1") == "primary"
 
 
 def test_a_cluster_of_one() -> None:
-    stage = founded(1)
+    stage = bootstrapped(1)
     stage.propose("n1", b"a")
-    assert stage.answer_to(b"a") == 0
-    number = stage.ask("n1")
-    answer = stage.read_answer(number)
+    assert stage.write_status(b"a") == 0
+    number = stage.read_key("n1")
+    answer = stage.read_result(number)
     assert answer
     assert answer.value == [b"a", 1]
 
@@ -156,16 +156,16 @@ def test_a_cluster_of_one() -> None:
 
 
 def test_asking_promises_nothing() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     order(stage, "n3")
-    asked = [wired for wired in stage.wire if isinstance(wired.message, Ask)]
+    asked = [wired for wired in stage.wire if isinstance(wired.message, Poll)]
     assert asked
-    stage.flow_only_questions()
+    stage.flow_only_polls()
     assert promise(stage, "n2") == 1
 
 
 def test_an_isolated_candidate_does_not_outbid_a_healthy_primary() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     order(stage, "n3", 1_000)
     stage.run(1_500, "n3")
     assert stage.role("n3") == "backup"
@@ -178,57 +178,57 @@ def test_an_isolated_candidate_does_not_outbid_a_healthy_primary() -> None:
 def test_answers_to_a_former_incarnation_do_not_count() -> None:
     stage = leaderless()
     order(stage, "n3")
-    stage.pass_on("n3", "n1", Ask)
-    late = stage.take_off("n1", "n3", Answer)
+    stage.deliver_next("n3", "n1", Poll)
+    late = stage.intercept("n1", "n3", PollReply)
     stage.restart("n3")
     stage.drop()
     order(stage, "n3")
     stage.drop()
-    stage.late(late)
+    stage.deliver_late(late)
     assert promise(stage, "n3") == 1
 
 
 def test_answers_of_an_earlier_round_do_not_count() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.tick("n3", ms=300)
-    stage.pass_on("n3", "n2", Ask)
-    late = stage.take_off("n2", "n3", Answer)
+    stage.deliver_next("n3", "n2", Poll)
+    late = stage.intercept("n2", "n3", PollReply)
     order(stage, "n3")
     stage.drop()
-    stage.late(late)
+    stage.deliver_late(late)
     assert promise(stage, "n3") == 1
 
 
 def test_questions_are_repeated() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     order(stage, "n3")
     stage.drop()
     stage.tick("n3", ms=RESEND_MS)
-    assert [w.target for w in stage.wire if isinstance(w.message, Ask)][:2] == ["n1", "n2"]
+    assert [w.target for w in stage.wire if isinstance(w.message, Poll)][:2] == ["n1", "n2"]
 
 
 # --- Sealing ---
 
 
-def sealed_by_n1(size: int = 3, ms: int = 5_000) -> Stage:
+def sealed_by_n1(size: int = 3, ms: int = 5_000) -> ScriptedSimulation:
     """n3 is a candidate, and has the seal of n1."""
     stage = leaderless(size)
     order(stage, "n3", ms)
     stage.flow_until("n3", "n1", Seal)
-    stage.pass_on("n3", "n1", Seal)
-    stage.pass_on("n1", "n3", Sealed)
+    stage.deliver_next("n3", "n1", Seal)
+    stage.deliver_next("n1", "n3", Sealed)
     return stage
 
 
 def test_the_own_promise_is_durable_before_a_seal_leaves() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     order(stage, "n3")
     stage.flow_until("n3", "n1", Seal)
     assert stage.node("n3").disk.promise == Epoch(2, "n3.1")
 
 
 def test_the_number_is_above_every_promise_heard() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.promote("n2", "n1", "n2")
     stage.run(300, "n1", "n2")
     assert promise(stage, "n3") == 1
@@ -245,7 +245,7 @@ def test_seals_are_repeated_to_the_silent_only() -> None:
 
 
 def test_a_candidate_that_is_outbid_retries_higher() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").crash()
     stage.drop()
     order(stage, "n2")
@@ -261,14 +261,14 @@ def test_a_seal_of_an_older_epoch_does_not_count() -> None:
     stage = leaderless()
     order(stage, "n3", 200)
     stage.flow_until("n3", "n1", Seal)
-    stage.pass_on("n3", "n1", Seal)
-    late = stage.take_off("n1", "n3", Sealed)
+    stage.deliver_next("n3", "n1", Seal)
+    late = stage.intercept("n1", "n3", Sealed)
     stage.drop()
     stage.run(300, "n3")
     order(stage, "n3")
     stage.flow_until("n3", "n1", Seal)
     stage.drop()
-    stage.late(late)
+    stage.deliver_late(late)
     assert stage.role("n3") == "candidate"
     assert stage.node("n3").running.primary is None
 
@@ -285,9 +285,9 @@ def test_a_failed_promotion_names_the_members_that_did_not_seal() -> None:
 # --- Adopting ---
 
 
-def lagging_n3() -> Stage:
+def lagging_n3() -> ScriptedSimulation:
     """n3 lacks what n1 and n2 committed, and n1 has died."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     for value in (b"a", b"b", b"c"):
         stage.propose("n1", value)
         stage.flow("n1", "n2")
@@ -308,7 +308,7 @@ def test_a_half_filled_log_is_saved_and_valid() -> None:
     with limited(small=True):
         order(stage, "n3")
         stage.flow_until("n3", "n2", Fetch, "n2", "n3")
-        stage.pass_on("n3", "n2", Fetch)
+        stage.deliver_next("n3", "n2", Fetch)
         stage.flow_until("n3", "n2", Fetch, "n2", "n3")
     assert stage.role("n3") == "candidate"
     assert stage.node("n3").disk.last.index == 2
@@ -319,7 +319,7 @@ def test_a_half_filled_log_is_saved_and_valid() -> None:
 
 
 def test_the_greatest_epoch_beats_the_longest_log() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     for value in (b"old", b"older", b"oldest"):
         stage.propose("n1", value)
     stage.node("n1").crash()
@@ -336,7 +336,7 @@ def test_the_greatest_epoch_beats_the_longest_log() -> None:
 
 
 def test_another_donor_is_asked_when_one_falls_silent() -> None:
-    stage = founded(5)
+    stage = bootstrapped(5)
     for value in (b"a", b"b"):
         stage.propose("n1", value)
         stage.flow("n1", "n2", "n4")
@@ -347,18 +347,18 @@ def test_another_donor_is_asked_when_one_falls_silent() -> None:
         stage.deliver(stage.wire[0])
     stage.node(asked[0].target).crash()
     stage.drop(target=asked[0].target)
-    stage.run(DONOR_PATIENCE_MS + 500)
+    stage.run(DONOR_TIMEOUT_MS + 500)
     assert stage.role("n3") == "primary"
     assert stage.values("n3")[:3] == ["list", b"a", b"b"]
 
 
-def fetching_n3() -> tuple[Stage, Wired]:
+def fetching_n3() -> tuple[ScriptedSimulation, InFlight]:
     """n3 has asked n2 for its log. Returns the answer, which was not delivered."""
     stage = lagging_n3()
     order(stage, "n3")
     stage.flow_until("n3", "n2", Fetch, "n2", "n3")
-    stage.pass_on("n3", "n2", Fetch)
-    return stage, stage.take_off("n2", "n3", Range)
+    stage.deliver_next("n3", "n2", Fetch)
+    return stage, stage.intercept("n2", "n3", FetchReply)
 
 
 def test_a_donor_that_is_only_slow_gets_more_time() -> None:
@@ -366,25 +366,25 @@ def test_a_donor_that_is_only_slow_gets_more_time() -> None:
         stage, piece = fetching_n3()
         for _ in range(8):
             stage.drop()
-            stage.run(DONOR_PATIENCE_MS + 100, "n3")
-            stage.late(piece)
+            stage.run(DONOR_TIMEOUT_MS + 100, "n3")
+            stage.deliver_late(piece)
             stage.tick("n3", ms=300)
-            if stage.role("n3") != "candidate" or not stage.waits("n3", "n2", Fetch):
+            if stage.role("n3") != "candidate" or not stage.is_in_flight("n3", "n2", Fetch):
                 break
-            stage.pass_on("n3", "n2", Fetch)
-            piece = stage.take_off("n2", "n3", Range)
+            stage.deliver_next("n3", "n2", Fetch)
+            piece = stage.intercept("n2", "n3", FetchReply)
     assert stage.values("n3")[:4] == ["list", b"a", b"b", b"c"]
 
 
 def test_a_piece_that_does_not_fit_what_was_matched_is_not_adopted() -> None:
     with limited(small=True):  # so that each piece has one entry
         stage, first = fetching_n3()
-        stage.late(first)
-        stage.pass_on("n3", "n2", Fetch)
-        piece = stage.take_off("n2", "n3", Range)
-        assert isinstance(piece.message, Range)
+        stage.deliver_late(first)
+        stage.deliver_next("n3", "n2", Fetch)
+        piece = stage.intercept("n2", "n3", FetchReply)
+        assert isinstance(piece.message, FetchReply)
         stage.node("n3").take((piece.sender, piece.message._replace(prev=Position(Epoch(1, "n2.1"), 2))))
-        stage.turn("n3")
+        stage.run_iteration("n3")
         assert stage.values("n3") == ["list", b"a"]
         assert stage.role("n3") == "candidate"
         stage.flow("n2", "n3")
@@ -394,20 +394,20 @@ def test_a_piece_that_does_not_fit_what_was_matched_is_not_adopted() -> None:
 def test_pieces_count_from_the_donor_that_was_asked_only() -> None:
     stage, piece = fetching_n3()
     other = stage.node("n1").disk.member
-    assert isinstance(piece.message, Range)
+    assert isinstance(piece.message, FetchReply)
     epoch, at = piece.message.epoch, Position(Epoch(1, "n1.1"), 9)
     for forged in (piece.message, Chunk(epoch, at, 0, True, b"")):
         stage.node("n3").take((other, forged))
-    stage.turn("n3")
+    stage.run_iteration("n3")
     assert stage.values("n3") == ["list"]
     assert not [line for line in stage.log if "snapshot" in line]
-    stage.late(piece)
+    stage.deliver_late(piece)
     assert stage.values("n3") == ["list", b"a", b"b", b"c", "barrier"]
 
 
 def test_a_donor_that_compacted_gives_a_snapshot() -> None:
     with limited(small=True):
-        stage = founded(3)
+        stage = bootstrapped(3)
         for number in range(30):
             stage.propose("n1", b"%d" % number)
             stage.run(50, "n1", "n2")
@@ -422,7 +422,7 @@ def test_a_donor_that_compacted_gives_a_snapshot() -> None:
 
 
 def test_a_learner_cannot_be_primary_and_says_so_before_it_disturbs() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     assert stage.change("n1", "n1.1", "n2.1") is None
     stage.run(500)
     order(stage, "n3")
@@ -433,7 +433,7 @@ def test_a_learner_cannot_be_primary_and_says_so_before_it_disturbs() -> None:
 
 
 def test_a_candidate_that_finds_itself_removed_fails() -> None:
-    stage = founded(4)
+    stage = bootstrapped(4)
     assert stage.change("n1", "n1.1", "n2.1", "n3.1") is None
     stage.flow("n1", "n2", "n3")
     stage.demote("n1")
@@ -444,12 +444,12 @@ def test_a_candidate_that_finds_itself_removed_fails() -> None:
 
 
 def test_an_empty_store_beside_a_founded_cluster_does_not_disturb() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n3").wipe()
     stage.start("n3")
     stage.drop()
     order(stage, "n3")
-    stage.flow_only_questions()
+    stage.flow_only_polls()
     assert "must catch up first" in failure(stage, "n3")
     assert promise(stage, "n1") == 1
 
@@ -459,8 +459,8 @@ def test_the_barrier_is_the_first_entry_and_nothing_is_served_before_it_commits(
     assert stage.values("n3")[-1] == "barrier"
     assert stage.role("n3") == "candidate"
     stage.propose("n3", b"too early")
-    assert stage.answer_to(b"too early") == "not_primary"
-    read = stage.read_answer(stage.ask("n3"))
+    assert stage.write_status(b"too early") == "not_primary"
+    read = stage.read_result(stage.read_key("n3"))
     assert read
     assert read.status == "not_primary"
     stage.flow()
@@ -476,24 +476,24 @@ def test_a_barrier_that_nobody_confirms_in_time_fails_the_promote() -> None:
 
 @pytest.mark.parametrize("size", range(1, 8))
 def test_every_size_elects_and_writes_and_elects_again(size: int) -> None:
-    stage = founded(size)
+    stage = bootstrapped(size)
     stage.propose("n1", b"a")
     stage.run(300)
-    assert stage.answer_to(b"a") == 0
+    assert stage.write_status(b"a") == 0
     stage.demote("n1")
     stage.run(300)
     last = stage.names[-1]
     stage.promote(last)
     stage.propose(last, b"b")
     stage.run(300)
-    assert stage.answer_to(b"b") == 0
+    assert stage.write_status(b"b") == 0
     assert len({node.running.local.state.hash for node in stage.nodes}) == 1
 
 
 def test_a_list_in_a_half_adopted_log_decides_nothing() -> None:
     """The other half may undo it."""
     with limited(small=True):  # so that each piece has one entry
-        stage = founded(4)
+        stage = bootstrapped(4)
         stage.node("n4").crash()
         for stores in (("n1.1", "n2.1", "n3.1"), ("n1.1", "n2.1", "n3.1", "n4.1")):
             assert stage.change("n1", *stores) is None
@@ -538,8 +538,8 @@ class Driven:
 
     def answer(self, *members: Member, now_ms: int = START_MS) -> None:
         for member in members:
-            said = Answer("1-incarnation", 1, E4, Position(E1, 1), 1, 1, (), "backup", 10, True, 0, 1, "own", None)
-            self.candidate.on_answer(member, said, now_ms)
+            said = PollReply("1-incarnation", 1, E4, Position(E1, 1), 1, 1, (), "backup", 10, True, 0, 1, "own", None)
+            self.candidate.on_poll_reply(member, said, now_ms)
 
     def sealing(self) -> Driven:
         """Two others have answered, and its own promise is durable."""
@@ -553,7 +553,7 @@ class Driven:
         self.candidate.on_sealed(member, Sealed(OWN, last, 1, ()), now_ms)
 
     def piece(self, donor: Member, prev: Position, *entries: Entry, now_ms: int = START_MS) -> None:
-        self.candidate.on_range(donor, Range(OWN, prev, entries, 1), now_ms)
+        self.candidate.on_range(donor, FetchReply(OWN, prev, entries, 1), now_ms)
 
     def sent(self) -> list[tuple[str, Message]]:
         return self.local.take_ready(0).send
@@ -593,9 +593,9 @@ def test_of_two_that_refuse_each_other_the_greater_store_asks_again_at_once() ->
     for candidate, asks in (("Z", True), ("e", False)):
         own = Driven().sealing()
         own.candidate.on_refused(Refused(Epoch(5, candidate), False), START_MS + 50)
-        assert any(isinstance(message, Ask) for _, message in own.sent()) == asks
+        assert any(isinstance(message, Poll) for _, message in own.sent()) == asks
         own.candidate.tick(START_MS + 50 + RESEND_MS)
-        assert any(isinstance(message, Ask) for _, message in own.sent())
+        assert any(isinstance(message, Poll) for _, message in own.sent())
 
 
 def gives_up(own: Driven, at_ms: int, why: str) -> None:
@@ -689,11 +689,11 @@ def test_a_donor_has_its_time_to_answer() -> None:
     own = Driven().sealing()
     own.sealed(B, Position(E2, 3))
     own.sealed(C, Position(E2, 2))
-    own.candidate.tick(START_MS + DONOR_PATIENCE_MS - 1)
+    own.candidate.tick(START_MS + DONOR_TIMEOUT_MS - 1)
     assert own.fetched() == [("n2", 1), ("n2", 1)]
-    own.sealed(C, Position(E2, 2), now_ms=START_MS + DONOR_PATIENCE_MS)
+    own.sealed(C, Position(E2, 2), now_ms=START_MS + DONOR_TIMEOUT_MS)
     assert own.fetched() == [("n3", 1)]
-    own.piece(C, Position(E1, 1), barrier(2, E2), now_ms=START_MS + DONOR_PATIENCE_MS)
+    own.piece(C, Position(E1, 1), barrier(2, E2), now_ms=START_MS + DONOR_TIMEOUT_MS)
     assert own.fetched() == [("n2", 1)], "it is the only better one: it is asked once more"
 
 
@@ -712,7 +712,7 @@ def test_a_candidate_does_not_take_itself_for_a_donor() -> None:
     own.sealed(C, Position(E1, 1))
     own.piece(B, Position(E1, 1), barrier(2, E2))
     assert own.local.log.last == Position(E2, 2)
-    for late_ms in range(START_MS, START_MS + 3 * DONOR_PATIENCE_MS, RESEND_MS):
+    for late_ms in range(START_MS, START_MS + 3 * DONOR_TIMEOUT_MS, RESEND_MS):
         own.candidate.tick(late_ms)
     assert {node for node, _ in own.fetched()} == {"n2"}
 

@@ -8,15 +8,15 @@ from random import Random
 import pytest
 from simulator.defects import DEFECTS
 from simulator.limits import limited
-from simulator.stage import Stage, founded
+from simulator.scripted import ScriptedSimulation, bootstrapped
 from support.blank import blank
 
 from food.core import replica_state
-from food.core.divergence import HASHES_SENT, PATIENCE_MS, RECENT_MS, START_MS, Divergence
+from food.core.divergence import HASHES_SENT, RECENT_MS, START_MS, TIEBREAK_TIMEOUT_MS, Divergence
 from food.core.environment import Environment
 from food.core.log import Log, pack_members
 from food.core.messages import Ack, Digest, Entry, Epoch, Kind, Member, MemberList, Sealed
-from food.core.peers import ASK_MS
+from food.core.peers import POLL_INTERVAL_MS
 from food.core.promotion_score import HOLD_MS
 from food.core.replica import Replica
 from food.core.replica_state import Recovered, ReplicaState
@@ -29,24 +29,24 @@ E1 = Epoch(1, "n1.1")
 HERE, THERE, ELSEWHERE = 1, 2, 3
 
 
-def replica(stage: Stage, name: str) -> Replica:
+def replica(stage: ScriptedSimulation, name: str) -> Replica:
     return stage.node(name).running
 
 
-def store(stage: Stage, name: str) -> str:
+def store(stage: ScriptedSimulation, name: str) -> str:
     return stage.node(name).disk.member.store
 
 
-def written(size: int) -> Stage:
+def written(size: int) -> ScriptedSimulation:
     """A cluster with one key, on every disk."""
-    stage = founded(size)
+    stage = bootstrapped(size)
     stage.propose("n1", b"a")
     stage.run(2_000)
-    assert stage.answer_to(b"a") == 0
+    assert stage.write_status(b"a") == 0
     return stage
 
 
-def log_of(stage: Stage) -> str:
+def log_of(stage: ScriptedSimulation) -> str:
     return "\n".join(stage.log)
 
 
@@ -80,7 +80,7 @@ def test_a_store_that_differs_from_the_majority_is_given_up(name: str) -> None:
     assert "learner" in replica(stage, name).desired_score.why
     stage.propose(primary, b"c")
     stage.run(500)
-    assert stage.answer_to(b"c") == 0
+    assert stage.write_status(b"c") == 0
     assert stage.values(primary)[1:3] == [b"a", b"b"]
     assert replica(stage, name).local.state.rows == replica(stage, primary).local.state.rows, "healed by the log"
 
@@ -88,7 +88,7 @@ def test_a_store_that_differs_from_the_majority_is_given_up(name: str) -> None:
 def test_a_store_that_was_tampered_with_while_it_was_down() -> None:
     stage = written(3)
     stage.tamper("n2")
-    stage.run(START_MS - ASK_MS)
+    stage.run(START_MS - POLL_INTERVAL_MS)
     assert store(stage, "n2") == "n2.1", "a start that fails would not be tried again"
     stage.run(1_000)
     assert store(stage, "n2") == "n2.2"
@@ -99,7 +99,7 @@ def test_the_others_report_which_node_differs() -> None:
     stage = written(3)
     stage.flip("n3")
     here, there = (replica(stage, name).local.state.hash for name in ("n1", "n3"))
-    stage.tick(ms=ASK_MS)
+    stage.tick(ms=POLL_INTERVAL_MS)
     stage.flow("n1", "n3")
     assert f"n1: the state of n3 differs at entry 2: here {here:016x}, there {there:016x}" in stage.log
     assert replica(stage, "n1").divergence.differing["n3"] == (2, here, there)
@@ -111,35 +111,35 @@ def test_the_others_report_which_node_differs() -> None:
 
 
 @pytest.fixture
-def two() -> Stage:
+def two() -> ScriptedSimulation:
     """n1 leads. n2's state differs, and n2 knows it."""
     stage = written(2)
     stage.flip("n2")
-    stage.run(PATIENCE_MS + 3 * ASK_MS)
+    stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
     return stage
 
 
-def test_a_backup_that_differs_from_the_primary_stops_voting(two: Stage) -> None:
+def test_a_backup_that_differs_from_the_primary_stops_voting(two: ScriptedSimulation) -> None:
     stage = two
     assert replica(stage, "n2").divergence.reason.text.startswith("the state differs from n1's at entry 2: here ")
     assert "not voting; move the data directory away, then foodctl member replace n2" in log_of(stage)
     assert replica(stage, "n2").desired_score == (None, replica(stage, "n2").divergence.reason, False)
     stage.propose("n1", b"b")
     stage.run(3_000)
-    assert stage.answer_to(b"b") is None, "no majority acknowledges it"
+    assert stage.write_status(b"b") is None, "no majority acknowledges it"
     assert stage.role("n1") == "primary"
     assert not [wired for wired in stage.wire if isinstance(wired.message, Ack)]
     assert store(stage, "n2") == "n2.1", "without a majority no store is quarantined"
     assert len(stage.values("n2")) == 3, "it still receives the log"
 
 
-def test_it_neither_seals_nor_is_promoted_nor_answers_stale_reads(two: Stage) -> None:
+def test_it_neither_seals_nor_is_promoted_nor_answers_stale_reads(two: ScriptedSimulation) -> None:
     stage = two
     replica(stage, "n2").promote(stage.now, stage.now + 5_000)
     assert replica(stage, "n2").failure == replica(stage, "n2").divergence.reason.text
-    stage.turn("n2")
+    stage.run_iteration("n2")
     replica(stage, "n2").read_stale("stale", "get", [b"k"])
-    stage.turn("n2")
+    stage.run_iteration("n2")
     (answered,) = (result for request, result in stage.answers if request == "stale")
     assert answered.status == "no_quorum"
     stage.demote("n1")
@@ -151,13 +151,13 @@ def test_it_neither_seals_nor_is_promoted_nor_answers_stale_reads(two: Stage) ->
     assert not [wired for wired in stage.wire if isinstance(wired.message, Sealed)]
 
 
-def test_a_seal_that_comes_all_the_same_is_not_answered(two: Stage) -> None:
+def test_a_seal_that_comes_all_the_same_is_not_answered(two: ScriptedSimulation) -> None:
     stage = two
     replica(stage, "n1").peers.not_voting.clear()
     stage.demote("n1")
     stage.drop()
     stage.node("n1").running.promote(stage.now, stage.now + 5_000)
-    stage.turn("n1")
+    stage.run_iteration("n1")
     replica(stage, "n1").peers.not_voting.clear()
     stage.run(500)
     assert replica(stage, "n2").local.promise.number == 1
@@ -167,17 +167,17 @@ def test_a_seal_that_comes_all_the_same_is_not_answered(two: Stage) -> None:
 def test_a_candidate_whose_state_diverged_gives_up() -> None:
     stage = written(2)
     stage.flip("n2")
-    stage.run(PATIENCE_MS - ASK_MS)
+    stage.run(TIEBREAK_TIMEOUT_MS - POLL_INTERVAL_MS)
     replica(stage, "n2").promote(stage.now, stage.now + 5_000)
     assert replica(stage, "n2").backup and replica(stage, "n2").candidate
     own = replica(stage, "n1").divergence.digest()
     replica(stage, "n2").step(N1, own, stage.now)
-    replica(stage, "n2").step(N1, own, stage.now + PATIENCE_MS)
+    replica(stage, "n2").step(N1, own, stage.now + TIEBREAK_TIMEOUT_MS)
     assert replica(stage, "n2").role == "backup"
     assert replica(stage, "n2").failure == replica(stage, "n2").divergence.reason.text
 
 
-def test_it_is_healed_by_an_empty_store_and_member_replace(two: Stage) -> None:
+def test_it_is_healed_by_an_empty_store_and_member_replace(two: ScriptedSimulation) -> None:
     stage = two
     stage.propose("n1", b"b")
     stage.run(500)
@@ -190,18 +190,18 @@ def test_it_is_healed_by_an_empty_store_and_member_replace(two: Stage) -> None:
         answered = stage.result(command)
         assert answered and answered.status == 0
     stage.run(500)
-    assert stage.answer_to(b"b") == 0
+    assert stage.write_status(b"b") == 0
     assert replica(stage, "n2").local.state.rows == replica(stage, "n1").local.state.rows
 
 
-def test_it_does_not_count_for_a_new_member_list(two: Stage) -> None:
+def test_it_does_not_count_for_a_new_member_list(two: ScriptedSimulation) -> None:
     stage = two
     members = replica(stage, "n1").local.log.members
     assert members
     assert not replica(stage, "n1").peers.recent(stage.now, 1_500)
 
 
-def test_equal_again_it_votes_again(two: Stage) -> None:
+def test_equal_again_it_votes_again(two: ScriptedSimulation) -> None:
     stage = two
     stage.flip("n2", value=b"a")
     stage.run(500 + HOLD_MS)
@@ -209,13 +209,13 @@ def test_equal_again_it_votes_again(two: Stage) -> None:
     assert "n2: the state no longer differs: this member votes again" in stage.log
     stage.propose("n1", b"b")
     stage.run(500)
-    assert stage.answer_to(b"b") == 0
+    assert stage.write_status(b"b") == 0
 
 
 def test_of_two_members_that_differ_the_primary_counts() -> None:
     stage = written(2)
     stage.flip("n1")
-    stage.run(PATIENCE_MS + 3 * ASK_MS)
+    stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
     assert stage.role("n1") == "primary"
     assert replica(stage, "n2").divergence.reason
 
@@ -225,9 +225,9 @@ def test_a_third_member_decides_between_the_two() -> None:
     for flipped, right in (("n1", "n2"), ("n2", "n1")):
         stage = written(3)
         stage.node("n3").crash()
-        stage.run(RECENT_MS + ASK_MS)
+        stage.run(RECENT_MS + POLL_INTERVAL_MS)
         stage.flip(flipped)
-        stage.run(PATIENCE_MS + 3 * ASK_MS)
+        stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
         assert replica(stage, "n2").divergence.reason
         assert [store(stage, name) for name in stage.names] == ["n1.1", "n2.1", "n3.1"]
         stage.start("n3")
@@ -243,7 +243,7 @@ def test_if_all_differ_the_backups_stop_voting_and_no_store_is_given_up() -> Non
     stage.now += 2 * RECENT_MS  # digests from before they differed are too old by now
     stage.flip("n2", value=b"x")
     stage.flip("n3", value=b"y")
-    stage.run(PATIENCE_MS + 3 * ASK_MS)
+    stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
     assert replica(stage, "n2").divergence.reason and replica(stage, "n3").divergence.reason
     assert stage.role("n1") == "primary"
     assert [store(stage, name) for name in stage.names] == ["n1.1", "n2.1", "n3.1"]
@@ -271,7 +271,7 @@ def test_under_load_states_are_compared_at_common_indexes(monkeypatch: pytest.Mo
     for number in range(12):
         stage.propose("n1", b"%d" % number, key=b"%d" % number)
     stage.flow("n1", "n2")
-    stage.flow_only_questions()
+    stage.flow_only_polls()
     assert store(stage, "n3") == "n3.1"
     for number in range(12, 24):
         stage.propose("n1", b"%d" % number, key=b"%d" % number)
@@ -352,14 +352,14 @@ def test_a_difference_from_the_primary_must_last() -> None:
     """If it passes, it is forgotten, and the time begins again."""
     divergence = Divergence(member((8, HERE)), -START_MS)
     divergence.on_digest(N2, digest((8, THERE)), N2, 0)
-    divergence.on_digest(N2, digest((8, THERE)), N2, PATIENCE_MS - 1)
-    divergence.on_digest(N2, digest((8, HERE)), N2, PATIENCE_MS)
-    divergence.on_digest(N2, digest((8, THERE)), N2, PATIENCE_MS + 1)
+    divergence.on_digest(N2, digest((8, THERE)), N2, TIEBREAK_TIMEOUT_MS - 1)
+    divergence.on_digest(N2, digest((8, HERE)), N2, TIEBREAK_TIMEOUT_MS)
+    divergence.on_digest(N2, digest((8, THERE)), N2, TIEBREAK_TIMEOUT_MS + 1)
     assert not divergence.reason
-    divergence.on_digest(N2, digest((8, THERE)), N2, 2 * PATIENCE_MS + 1)
+    divergence.on_digest(N2, digest((8, THERE)), N2, 2 * TIEBREAK_TIMEOUT_MS + 1)
     assert divergence.reason
     first = divergence.reason
-    divergence.on_digest(N2, digest((8, ELSEWHERE)), N2, 3 * PATIENCE_MS)
+    divergence.on_digest(N2, digest((8, ELSEWHERE)), N2, 3 * TIEBREAK_TIMEOUT_MS)
     assert divergence.reason == first, "the words do not change all the time"
     assert not divergence.digest().votes
 
@@ -367,8 +367,8 @@ def test_a_difference_from_the_primary_must_last() -> None:
 def test_a_digest_of_other_indexes_does_not_end_it() -> None:
     divergence = Divergence(member((8, HERE)), -START_MS)
     divergence.on_digest(N2, digest((8, THERE)), N2, 0)
-    divergence.on_digest(N2, digest((8, THERE)), N2, PATIENCE_MS)
-    divergence.on_digest(N2, digest((9, THERE)), N2, PATIENCE_MS)
+    divergence.on_digest(N2, digest((8, THERE)), N2, TIEBREAK_TIMEOUT_MS)
+    divergence.on_digest(N2, digest((9, THERE)), N2, TIEBREAK_TIMEOUT_MS)
     assert divergence.reason
 
 
@@ -391,7 +391,7 @@ def test_the_newest_hashes_are_sent_and_a_bounded_number_kept(monkeypatch: pytes
 
 def test_a_snapshot_discards_the_former_states_hashes() -> None:
     with limited(small=True):
-        stage = Stage(3)
+        stage = ScriptedSimulation(3)
         stage.run(1_000)
         stage.promote("n1")
         for number in range(10):
@@ -446,14 +446,14 @@ def the_odd_backup_is_set_aside() -> None:
 def a_backup_of_two_stops_acknowledging() -> None:
     stage = written(2)
     stage.flip("n2")
-    stage.run(PATIENCE_MS + 3 * ASK_MS)
+    stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
     test_a_backup_that_differs_from_the_primary_stops_voting(stage)
 
 
 def a_backup_of_two_stops_sealing() -> None:
     stage = written(2)
     stage.flip("n2")
-    stage.run(PATIENCE_MS + 3 * ASK_MS)
+    stage.run(TIEBREAK_TIMEOUT_MS + 3 * POLL_INTERVAL_MS)
     test_a_seal_that_comes_all_the_same_is_not_answered(stage)
 
 

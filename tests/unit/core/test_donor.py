@@ -9,12 +9,12 @@ import pytest
 from support.blank import blank
 
 from food.core import donor as donor_module
-from food.core import pace, replica_state
+from food.core import replica_state, throttle
 from food.core import snapshot as snapshot_module
-from food.core.donor import CAUGHT_UP_MS, HOLD_PATIENCE_MS, READER_PATIENCE_MS, SOURCE_IDLE_MS, Donor
+from food.core.donor import BACKPRESSURE_TIMEOUT_MS, CAUGHT_UP_MS, READER_TIMEOUT_MS, SOURCE_IDLE_MS, Donor
 from food.core.environment import Environment
 from food.core.log import pack_members
-from food.core.messages import Chunk, Entry, Epoch, Fetch, FetchChunk, Kind, Member, MemberList, Position, Range
+from food.core.messages import Chunk, Entry, Epoch, Fetch, FetchChunk, FetchReply, Kind, Member, MemberList, Position
 from food.core.replica_state import ReplicaState
 
 ME, B, C, D = (Member(f"n{number}", store) for number, store in enumerate("abcd", 1))
@@ -62,7 +62,7 @@ def test_entries_that_are_here(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 10), 0)
     ((node, piece),) = given(local)
     assert node == "n2"
-    assert isinstance(piece, Range)
+    assert isinstance(piece, FetchReply)
     assert (piece.prev, piece.commit) == (Position(EPOCH, 10), 20)
     assert [entry.index for entry in piece.entries] == list(range(11, 23))
 
@@ -137,9 +137,9 @@ def test_the_reader_that_was_turned_away_first_is_served_next(local: ReplicaStat
 def test_a_silent_reader_loses_its_turn_and_the_next_one_has_more_time(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
     given(local)
-    donor.on_fetch(C, Fetch(EPOCH, 0), READER_PATIENCE_MS)
+    donor.on_fetch(C, Fetch(EPOCH, 0), READER_TIMEOUT_MS)
     assert chunk_for(local, "n3")
-    donor.on_fetch(B, Fetch(EPOCH, 0), 3 * READER_PATIENCE_MS - 1)
+    donor.on_fetch(B, Fetch(EPOCH, 0), 3 * READER_TIMEOUT_MS - 1)
     assert not given(local)
 
 
@@ -196,14 +196,14 @@ def test_the_log_is_kept_for_the_slowest_reader(local: ReplicaState, donor: Dono
 
 @pytest.fixture
 def slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pace, "BYTES_PER_MS", 10)
-    monkeypatch.setattr(pace, "SPEEDUP_MAX", 1)
-    monkeypatch.setattr(pace, "BURST_BYTES", 100)
+    monkeypatch.setattr(throttle, "BYTES_PER_MS", 10)
+    monkeypatch.setattr(throttle, "SPEEDUP_MAX", 1)
+    monkeypatch.setattr(throttle, "BURST_BYTES", 100)
 
 
 def served(local: ReplicaState, donor: Donor, now_ms: int) -> list[str]:
     """The nodes whose waiting requests are answered now."""
-    for sender, fetch in donor.take_waiting():
+    for sender, fetch in donor.take_deferred_requests():
         if isinstance(fetch, Fetch):
             donor.on_fetch(sender, fetch, now_ms)
         else:
@@ -222,7 +222,7 @@ def test_entries_are_sent_within_the_budget(local: ReplicaState, slow: None, mon
     assert served(local, donor, 3) == ["n2"]  # in the order of asking
     assert served(local, donor, 4) == []
     assert served(local, donor, 30) == ["n3"]
-    assert not donor.take_waiting()
+    assert not donor.take_deferred_requests()
 
 
 def test_pieces_of_a_snapshot_are_sent_within_the_budget(local: ReplicaState, slow: None) -> None:
@@ -281,7 +281,7 @@ def holds_at(local: ReplicaState, donor: Donor, monkeypatch: pytest.MonkeyPatch)
 
     def holds(percent: int) -> bool:
         monkeypatch.setattr(replica_state, "KEEP_FOR_READER_BYTES", 100 * local.log.size // percent)
-        return donor.holds_back(bytes(2_000))
+        return donor.must_delay_write(bytes(2_000))
 
     monkeypatch.setattr(replica_state, "KEEP_BYTES", 0)
     return holds
@@ -296,11 +296,11 @@ def send_all(local: ReplicaState, donor: Donor, now_ms: int) -> None:
 def test_large_writes_wait_for_a_reader_that_would_have_to_begin_again(local, donor, holds_at) -> None:
     assert not holds_at(90), "nobody reads"
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
-    assert not holds_at(20) and holds_at(40) and not donor.holds_back(b"small")
-    donor.on_ack("b", 0, HOLD_PATIENCE_MS)
-    donor.tick(HOLD_PATIENCE_MS)
+    assert not holds_at(20) and holds_at(40) and not donor.must_delay_write(b"small")
+    donor.on_ack("b", 0, BACKPRESSURE_TIMEOUT_MS)
+    donor.tick(BACKPRESSURE_TIMEOUT_MS)
     assert holds_at(40), "a turn of the reader may be long"
-    donor.tick(HOLD_PATIENCE_MS + 1)
+    donor.tick(BACKPRESSURE_TIMEOUT_MS + 1)
     assert not holds_at(90), "the reader may be dead"
     send_all(local, donor, 6_000)
     donor.tick(9_000)
@@ -364,7 +364,7 @@ def test_a_large_piece_is_not_sent_again_while_it_may_be_on_its_way(local: Repli
     for now_ms, copies in ((0, 1), (300, 0), (1_800, 0), (2_100, 1)):
         donor.on_fetch(B, Fetch(EPOCH, 22), now_ms)
         assert len(given(local)) == copies
-        assert (donor.fetched_ms("b"), donor.fetched_ms("c")) == (now_ms, None)
+        assert (donor.last_fetch_ms("b"), donor.last_fetch_ms("c")) == (now_ms, None)
 
 
 def test_the_debt_is_bounded(local: ReplicaState, slow: None, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -385,18 +385,18 @@ def test_a_candidate_is_exempt_from_the_budget(local: ReplicaState, slow: None) 
     for number in range(1, 6):
         donor.on_fetch_chunk(B, FetchChunk(epoch, AT, number), 0)
     assert len(given(local)) == 6
-    assert not donor.take_waiting()
+    assert not donor.take_deferred_requests()
 
 
 def test_how_much_of_a_snapshot_was_sent(local: ReplicaState, donor: Donor) -> None:
     donor.on_fetch(B, Fetch(EPOCH, 0), 0)
-    assert donor.sent_keys("b") == (0, 19, 0)
+    assert donor.snapshot_progress("b") == (0, 19, 0)
     donor.on_fetch_chunk(B, FetchChunk(EPOCH, AT, 1), 0)
-    assert donor.sent_keys("b") == (1, 19, 0)
-    assert donor.sent_keys("c") is None
+    assert donor.snapshot_progress("b") == (1, 19, 0)
+    assert donor.snapshot_progress("c") is None
     given(local)
     read_to_the_end(local, donor, B, 0)
-    assert donor.sent_keys("b") is None
+    assert donor.snapshot_progress("b") is None
 
 
 def test_no_log_is_kept_for_a_reader_without_a_snapshot(local: ReplicaState, donor: Donor) -> None:

@@ -151,9 +151,13 @@ def test_which_entries_fit_into_so_many_bytes() -> None:
     log = Log(entries=[members(1, FIRST), *(command(index, data=bytes(100)) for index in (2, 3, 4))])
     log.compact(1)
     each = ENTRY_BYTES + 100
-    assert [log.fits_after(3 * each, 10), log.fits_after(3 * each - 1, 10)] == [1, 2]
-    assert [log.fits_after(each, 10), log.fits_after(each - 1, 10), log.fits_after(0, 10)] == [3, 4, 4]
-    assert log.fits_after(0, 2) == 3, "it looks at no more than two"
+    assert [log.compaction_index(3 * each, 10), log.compaction_index(3 * each - 1, 10)] == [1, 2]
+    assert [log.compaction_index(each, 10), log.compaction_index(each - 1, 10), log.compaction_index(0, 10)] == [
+        3,
+        4,
+        4,
+    ]
+    assert log.compaction_index(0, 2) == 3, "it looks at no more than two"
 
 
 def test_a_piece_is_bounded_and_never_empty() -> None:

@@ -3,7 +3,7 @@
 import pytest
 from simulator.false_reports import reported
 from simulator.node import Node
-from simulator.stage import founded, paired
+from simulator.scripted import bootstrapped, paired
 
 pytestmark = pytest.mark.quick
 
@@ -28,7 +28,7 @@ def test_false_fencing_report_is_an_error(lines):
 
 
 def test_diverged_state_is_an_error(lines):
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.run(2_000)
     stage.flip("n3")
@@ -42,19 +42,19 @@ def test_continuing_alone_is_a_warning(lines, survivor, lost):
     stage.node(lost).crash()
     stage.run(1_000, survivor)
     stage.promote(survivor, survivor, ms=10_000)
-    stage.show_end(survivor, lost)
+    stage.show_terminated(survivor, lost)
     stage.run(200, survivor)
     assert stage.role(survivor) == "primary"
     assert severities(lines, f"going on ALONE without {lost}") == {"warning"}
 
 
 def test_healthy_cluster_logs_no_warning_and_nothing_for_writes_or_reads(lines):
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(1_000)
     assert severities(lines, "") == {"notice", "debug"}
     lines.clear()
     stage.propose("n1", b"a")
-    read = stage.ask("n1")
+    read = stage.read_key("n1")
     stage.run(1_000)
-    assert stage.answer_to(b"a") == 0 and stage.read_answer(read)
+    assert stage.write_status(b"a") == 0 and stage.read_result(read)
     assert lines == []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from simulator.stage import Stage, founded
+from simulator.scripted import ScriptedSimulation, bootstrapped
 from support.blank import blank
 from support.commands import FIRST_EPOCH, Machine, put_entry
 from support.next_version import NEXT, with_replace
@@ -13,11 +13,11 @@ from support.next_version import NEXT, with_replace
 from food.core.environment import Environment
 from food.core.fetcher import Fetcher
 from food.core.log import pack_members, pack_version, unpack_version
-from food.core.messages import NO_EPOCH, Ask, Chunk, Entry, Kind, Member, MemberList, Position, Supports
+from food.core.messages import NO_EPOCH, Chunk, Entry, Kind, Member, MemberList, Poll, Position, SupportedVersion
 from food.core.replica import Replica
 from food.core.replica_state import LogTooNew, Recovered, ReplicaState
-from food.core.snapshot import Source
-from food.core.state.commands import BadCommand
+from food.core.snapshot import SnapshotSender
+from food.core.state.commands import InvalidCommand
 
 ME = Member("n1", "a")
 LIST = MemberList(1, "c", (ME,))
@@ -25,19 +25,19 @@ FOUNDING = Entry(1, FIRST_EPOCH, Kind.MEMBERS, pack_members(LIST))
 NEWER = Entry(2, FIRST_EPOCH, Kind.VERSION, pack_version(NEXT))
 
 
-def hashes(stage: Stage) -> set[tuple[int, int, int]]:
+def hashes(stage: ScriptedSimulation) -> set[tuple[int, int, int]]:
     states = [node.running.local.state for node in stage.nodes]
     return {(state.applied, state.log_version, state.hash) for state in states}
 
 
-def status(stage: Stage, request: str) -> Any:
+def status(stage: ScriptedSimulation, request: str) -> Any:
     result = stage.result(request)
     return result and result.status
 
 
 def test_the_primary_raises_the_version_once_every_member_knows_it() -> None:
     """All states have the same hash before, at and after that entry, although older rows stay as they were."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"old", b"a")
     stage.propose("n1", b"old", b"b")
     stage.run(200)
@@ -63,7 +63,7 @@ def test_the_primary_raises_the_version_once_every_member_knows_it() -> None:
 
 def test_a_made_up_operation_is_refused_until_every_member_knows_it() -> None:
     with with_replace():
-        stage = founded(3, log_version=2)
+        stage = bootstrapped(3, log_version=2)
         stage.propose("n1", b"x", b"k")
         for name in ("n3", "n2"):
             stage.update(name, NEXT)
@@ -80,7 +80,7 @@ def test_a_made_up_operation_is_refused_until_every_member_knows_it() -> None:
 
 def test_while_a_member_is_away_the_version_stays() -> None:
     """It may come back with an older food."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.update("n3", 2)
     stage.node("n2").crash()
     stage.update("n1", 2)
@@ -90,7 +90,7 @@ def test_while_a_member_is_away_the_version_stays() -> None:
 
 
 def test_a_member_that_starts_again_says_anew_what_it_knows() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     for name in ("n2", "n3"):
         stage.update(name, 2)
     stage.run(500)
@@ -105,8 +105,8 @@ def test_what_a_node_knows_may_arrive_before_its_first_question() -> None:
     """Otherwise a new cluster would refuse newer operations until the nodes have asked each other once more."""
     replica = Replica(ReplicaState(blank(ME), "nonce", Environment(("n1", "n2"), 1_000, log_version=2)), 0)
     other = Member("n2", "b")
-    replica.step(other, Supports(2), 0)
-    replica.step(other, Ask("1-n2", 1), 0)
+    replica.step(other, SupportedVersion(2), 0)
+    replica.step(other, Poll("1-n2", 1), 0)
     assert replica.peers.log_versions == {"b": 2}
 
 
@@ -123,7 +123,7 @@ def test_neither_does_it_take_a_snapshot_that_is_too_new() -> None:
     local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000, log_version=2))
     local.take_ready(0)
     at = Position(FIRST_EPOCH, 9)
-    header: Chunk | None = Source(at, LIST, donor.open_view()).chunk(FIRST_EPOCH, 0)
+    header: Chunk | None = SnapshotSender(at, LIST, donor.open_view()).chunk(FIRST_EPOCH, 0)
     assert header
     with pytest.raises(LogTooNew):
         Fetcher(local, FIRST_EPOCH, Member("n2", "b"), 0).on_chunk(header, 0)
@@ -143,5 +143,5 @@ def test_what_is_no_version_is_refused() -> None:
     for data in (b"", b"-1", b"two", b"1" * 10):
         with pytest.raises(ValueError, match="not a version of the log"):
             unpack_version(data)
-    with pytest.raises(BadCommand, match="once every member runs a food that knows it"):
+    with pytest.raises(InvalidCommand, match="once every member runs a food that knows it"):
         Machine()("grant", 1, 5_000)

@@ -5,39 +5,39 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from simulator.stage import Stage, founded
+from simulator.scripted import ScriptedSimulation, bootstrapped
 
 from food.core import membership as members
-from food.core.membership import Change, parse
+from food.core.membership import MembershipChange, parse
 from food.core.messages import Ack, Member, MemberList
 from food.core.replica import Replica
 
 STORES = ("n1.1", "n2.1", "n3.1")
 
 
-def settled(size: int = 3) -> Stage:
-    stage = founded(size)
+def settled(size: int = 3) -> ScriptedSimulation:
+    stage = bootstrapped(size)
     stage.run(1_000)
     return stage
 
 
-def replica(stage: Stage, name: str) -> Replica:
+def replica(stage: ScriptedSimulation, name: str) -> Replica:
     return stage.node(name).running
 
 
-def listed(stage: Stage, name: str = "n1") -> tuple[str, ...]:
+def listed(stage: ScriptedSimulation, name: str = "n1") -> tuple[str, ...]:
     ruling = replica(stage, name).local.log.members
     assert ruling
     return ruling.stores
 
 
-def refusal(stage: Stage, asked: str) -> str:
+def refusal(stage: ScriptedSimulation, asked: str) -> str:
     result = stage.result(asked)
     assert result and result.status == "refused", result
     return str(result.value["text"])
 
 
-def with_new_disk(name: str = "n3") -> Stage:
+def with_new_disk(name: str = "n3") -> ScriptedSimulation:
     """n3 has lost its disk. With its new one it is a learner, and has caught up."""
     stage = settled()
     stage.node(name).wipe()
@@ -50,8 +50,8 @@ def with_new_disk(name: str = "n3") -> Stage:
 
 
 def test_a_request_is_a_change_or_nothing() -> None:
-    assert parse(["add", 3, "n4", "s4", False]) == Change(3, "add", Member("n4", "s4"), False)
-    assert parse(["remove", 3, "n4", "s4", True]) == Change(3, "remove", Member("n4", "s4"), True)
+    assert parse(["add", 3, "n4", "s4", False]) == MembershipChange(3, "add", Member("n4", "s4"), False)
+    assert parse(["remove", 3, "n4", "s4", True]) == MembershipChange(3, "remove", Member("n4", "s4"), True)
 
 
 @pytest.mark.parametrize(
@@ -237,8 +237,8 @@ def test_a_store_that_counts_under_its_nodes_former_name_is_not_added() -> None:
     stage.node("n3").disk.member = renamed = Member("n9", "n3.1")
     stage.node("n1").change_environment(nodes=("n1", "n2", "n9"))
     stage.run(500)
-    replica(stage, "n1").change_members("add n9", Change(1, "add", renamed, False), stage.now)
-    stage.turn("n1")
+    replica(stage, "n1").change_members("add n9", MembershipChange(1, "add", renamed, False), stage.now)
+    stage.run_iteration("n1")
     assert refusal(stage, "add n9") == "the store of n9 counts as that of n3: foodctl member remove n3"
 
 
@@ -259,12 +259,12 @@ def test_a_learner_that_is_behind_is_not_added_even_by_force(monkeypatch: pytest
 def test_a_learner_that_has_acknowledged_nothing_is_not_added() -> None:
     """Its food may be too old for this log. Writes would wait for it, and it could not be removed again."""
     stage = awaiting()
-    stage.tell("n1", "n1")
+    stage.set_bootstrap_nodes("n1", "n1")
     stage.run(1_000, "n1")
     stage.promote("n1", "n1")
     stage.start("n3")
     stage.tick("n1", ms=300)
-    stage.flow_only_questions()
+    stage.flow_only_polls()
     result = stage.result(stage.command("n1", "add", "n3.1", force=True))
     assert result and result.status == "behind"
     stage.run(500)
@@ -295,10 +295,10 @@ def test_a_learner_counts_for_nothing() -> None:
     stage.run(500)
     stage.propose("n1", b"a")
     stage.flow("n1", "n3")
-    assert stage.answer_to(b"a") is None
-    read = stage.ask("n1")
+    assert stage.write_status(b"a") is None
+    read = stage.read_key("n1")
     stage.flow("n1", "n3")
-    assert stage.read_answer(read) is None
+    assert stage.read_result(read) is None
     assert [wired for wired in stage.wire if isinstance(wired.message, Ack)] == []
     stage.node("n1").crash()
     stage.promote("n2", "n2", "n3", ms=1_000)
@@ -310,9 +310,9 @@ def test_a_learner_counts_for_nothing() -> None:
 # --- Founding with fewer ---
 
 
-def awaiting() -> Stage:
+def awaiting() -> ScriptedSimulation:
     """Three nodes are in Corosync's list, and n3 has never been started."""
-    stage = Stage(3)
+    stage = ScriptedSimulation(3)
     stage.node("n3").crash()
     stage.run(1_000, "n1", "n2")
     return stage
@@ -322,7 +322,7 @@ def test_two_of_three_found_by_command_and_the_third_is_added() -> None:
     stage = awaiting()
     assert "waiting for n3" in replica(stage, "n1").desired_score.why
     for name in ("n1", "n2"):
-        result = stage.result(stage.tell(name, "n2", "n1"))
+        result = stage.result(stage.set_bootstrap_nodes(name, "n2", "n1"))
         assert result == (0, ["n1", "n2"])
     stage.run(1_000, "n1", "n2")
     assert replica(stage, "n1").desired_score.score
@@ -339,7 +339,7 @@ def test_two_of_three_found_by_command_and_the_third_is_added() -> None:
 
 def test_one_node_founds_alone() -> None:
     stage = awaiting()
-    stage.tell("n1", "n1")
+    stage.set_bootstrap_nodes("n1", "n1")
     stage.run(1_000, "n1")
     stage.promote("n1", "n1")
     assert listed(stage) == ("n1.1",)
@@ -347,7 +347,7 @@ def test_one_node_founds_alone() -> None:
 
 def test_a_founder_that_was_not_given_the_names_prevents_the_founding() -> None:
     stage = awaiting()
-    stage.tell("n1", "n1", "n2")
+    stage.set_bootstrap_nodes("n1", "n1", "n2")
     stage.run(1_000, "n1", "n2")
     assert replica(stage, "n1").desired_score.why == "first start: n2 has another node list (n1, n2, n3)"
     stage.promote("n1", "n1", "n2", ms=1_000)
@@ -358,12 +358,12 @@ def test_a_founder_that_was_not_given_the_names_prevents_the_founding() -> None:
 def test_another_empty_node_prevents_the_founding_until_it_is_named_too() -> None:
     stage = awaiting()
     for name in ("n1", "n2"):
-        stage.tell(name, "n1", "n2")
+        stage.set_bootstrap_nodes(name, "n1", "n2")
     stage.start("n3")
     stage.run(1_000)
     assert "n3 has another node list" in replica(stage, "n1").desired_score.why
     for name in ("n1", "n2"):
-        stage.tell(name, "n1", "n2", "n3")
+        stage.set_bootstrap_nodes(name, "n1", "n2", "n3")
     stage.run(1_000)
     stage.promote("n1")
     stage.run(500)
@@ -372,27 +372,27 @@ def test_another_empty_node_prevents_the_founding_until_it_is_named_too() -> Non
 
 def test_a_node_refuses_if_it_was_not_named_has_a_log_or_does_not_know_a_name() -> None:
     stage = awaiting()
-    assert "n1 is not among those" in refusal(stage, stage.tell("n1", "n2"))
-    assert "lacks n8, n9" in refusal(stage, stage.tell("n1", "n1", "n9", "n8"))
+    assert "n1 is not among those" in refusal(stage, stage.set_bootstrap_nodes("n1", "n2"))
+    assert "lacks n8, n9" in refusal(stage, stage.set_bootstrap_nodes("n1", "n1", "n9", "n8"))
     stage = settled()
-    assert "n1 has a log" in refusal(stage, stage.tell("n1", "n1"))
+    assert "n1 has a log" in refusal(stage, stage.set_bootstrap_nodes("n1", "n1"))
 
 
 def test_an_awaited_founder_is_named() -> None:
     stage = awaiting()
-    stage.tell("n1", "n1", "n2")
+    stage.set_bootstrap_nodes("n1", "n1", "n2")
     stage.run(3_000, "n1")
     assert replica(stage, "n1").desired_score.why == "first start needs n1, n2: waiting for n2"
 
 
 def test_named_founders_are_forgotten_at_a_restart_or_if_they_leave_corosync() -> None:
     stage = awaiting()
-    stage.tell("n1", "n1", "n2")
-    assert replica(stage, "n1").local.founding.nodes == ("n1", "n2")
+    stage.set_bootstrap_nodes("n1", "n1", "n2")
+    assert replica(stage, "n1").local.bootstrap.nodes == ("n1", "n2")
     stage.node("n1").change_environment(nodes=("n1", "n3"))
-    assert replica(stage, "n1").local.founding.nodes == ("n1", "n3")
+    assert replica(stage, "n1").local.bootstrap.nodes == ("n1", "n3")
     stage.restart("n1")
-    assert replica(stage, "n1").local.founding.nodes == ("n1", "n2", "n3")
+    assert replica(stage, "n1").local.bootstrap.nodes == ("n1", "n2", "n3")
 
 
 def test_a_list_travels_as_number_cluster_and_members() -> None:

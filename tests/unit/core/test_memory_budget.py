@@ -35,6 +35,6 @@ def test_a_history_that_does_not_fit_leaves_half_to_the_state():
 
 
 def test_history_and_log_give_way_while_memory_is_short_and_the_quota_stays():
-    short = MemoryBudget.of(256 * MIB).when_short()
+    short = MemoryBudget.of(256 * MIB).for_low_memory()
     assert (short.history // MIB, short.kept_log // MIB, short.log // MIB) == (4, 4, 36)
     assert short.quota == MemoryBudget.of(256 * MIB).quota

@@ -3,31 +3,31 @@
 from __future__ import annotations
 
 import pytest
-from simulator.stage import Stage, founded, paired
+from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
 from food.conditions.catalog import Code
 from food.core import replica_state
 from food.core.environment import Environment
-from food.core.messages import Ack, Answer, Ended, Member
+from food.core.messages import Ack, Goodbye, Member, PollReply
 from food.core.pair import (
     ABSENT_MS,
     LONG_SILENT_MS,
-    LOOK_CALM_MS,
-    LOOK_LATER_MS,
-    LOOK_MS,
-    LOOK_TIMEOUT_MS,
+    PEER_CHECK_HEALTHY_MS,
+    PEER_CHECK_IDLE_MS,
+    PEER_CHECK_MS,
+    PEER_CHECK_TIMEOUT_MS,
     SEEN_WITHIN_MS,
 )
-from food.core.proof import Look, Process
+from food.core.proof import PeerCheck, ProcessId
 from food.core.replica import Replica
 from food.core.replica_state import ReplicaState
 
 
-def replica(stage: Stage, name: str) -> Replica:
+def replica(stage: ScriptedSimulation, name: str) -> Replica:
     return stage.node(name).running
 
 
-def members(stage: Stage, name: str) -> tuple[list[str], tuple[str, ...]]:
+def members(stage: ScriptedSimulation, name: str) -> tuple[list[str], tuple[str, ...]]:
     """The nodes of the ruling list, and those that are away."""
     found = replica(stage, name).local.log.members
     assert found
@@ -43,11 +43,11 @@ def test_a_primary_goes_on_alone_once_its_backup_has_ended(how: str) -> None:
     stage.node("n2").crash()
     stage.propose("n1", b"waits")
     stage.run(2_000, "n1")
-    assert stage.answer_to(b"waits") is None
+    assert stage.write_status(b"waits") is None
     assert replica(stage, "n1").desired_score.why == "writes wait: n2 is silent, not known to be down"
-    stage.show_end("n1", "n2", how)
+    stage.show_terminated("n1", "n2", how)
     stage.run(100, "n1")
-    assert stage.answer_to(b"waits") == 0, "no client is told that its write is unknown"
+    assert stage.write_status(b"waits") == 0, "no client is told that its write is unknown"
     assert members(stage, "n1") == (["n1"], ("n2",))
 
 
@@ -59,12 +59,12 @@ def test_a_backup_is_promoted_and_waits_for_the_proof() -> None:
     stage.promote("n2", "n2", ms=10_000)
     stage.run(4_000, "n2")
     assert stage.role("n2") == "candidate"
-    stage.show_end("n2", "n1")
+    stage.show_terminated("n2", "n1")
     stage.run(200, "n2")
     assert stage.role("n2") == "primary"
-    read = stage.ask("n2")
+    read = stage.read_key("n2")
     stage.run(100, "n2")
-    answer = stage.read_answer(read)
+    answer = stage.read_result(read)
     assert answer and answer.value[0] == b"old"
 
 
@@ -75,8 +75,8 @@ def test_a_promotion_fails_with_its_reason_while_fencing_is_disabled() -> None:
     stage.run(1_000, "n2")
     stage.promote("n2", "n2", ms=10_000)
     assert stage.role("n2") == "candidate"
-    look = Look("n1", Process("n1.1", 1), False, False, False, False, fencing_disabled=True)
-    replica(stage, "n2").pair.on_look(look, stage.node("n2").now)
+    look = PeerCheck("n1", ProcessId("n1.1", 1), False, False, False, False, fencing_disabled=True)
+    replica(stage, "n2").pair.on_peer_check(look, stage.node("n2").now)
     stage.run(4_000, "n2")
     assert stage.role("n2") == "backup"
     assert replica(stage, "n2").failure == "isolated: no answer from n1 (asking); fencing is disabled"
@@ -106,7 +106,7 @@ def test_a_node_returns_only_once_its_process_is_shown() -> None:
     stage.node("n2").crash()
     stage.propose("n1", b"goes on")
     stage.run(100, "n1")
-    assert stage.answer_to(b"goes on") == 0
+    assert stage.write_status(b"goes on") == 0
     stage.start("n2")
     stage.run(2_000)
     assert members(stage, "n1") == (["n1"], ("n2",))
@@ -126,7 +126,7 @@ def test_a_new_disk_on_the_returned_node_is_taken_in_as_well() -> None:
 
 def test_a_member_that_gets_the_name_of_a_node_that_is_away_does_not_count_twice() -> None:
     """n2 is lost for good, and n3 takes its place and later its name."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.command("n1", "remove", "n3.1")
     stage.run(500)
     stage.show("n1", "n2")
@@ -155,9 +155,9 @@ def test_a_returned_node_that_does_not_follow_is_left_out_again() -> None:
     stage.node("n2").crash()
     stage.propose("n1", b"waits")
     stage.run(500, "n1")
-    assert stage.answer_to(b"waits") is None
+    assert stage.write_status(b"waits") is None
     stage.run(1_500, "n1")
-    assert stage.answer_to(b"waits") == 0
+    assert stage.write_status(b"waits") == 0
     assert members(stage, "n1") == (["n1"], ("n2",))
 
 
@@ -172,7 +172,7 @@ def test_a_node_that_returns_first_waits_for_the_other() -> None:
     stage.run(100, "n1")
     stage.node("n1").crash()
     stage.start("n2")
-    stage.show_end("n2", "n1")
+    stage.show_terminated("n2", "n1")
     stage.run(1_500, "n2")
     desired = replica(stage, "n2").desired_score
     assert (desired.score, desired.reason) == (None, Code.PEER_NOT_SEEN(node="n1"))
@@ -185,68 +185,68 @@ def test_the_end_of_a_former_process_does_not_count_for_the_next_one() -> None:
     stage = paired()
     stage.restart("n1")
     stage.run(300)
-    stage.show_end("n2", "n1")  # late: it is about the process before
+    stage.show_terminated("n2", "n1")  # late: it is about the process before
     stage.run(1_000, "n2")
-    assert replica(stage, "n2").pair.list_without_other(stage.node("n2").now) is None
+    assert replica(stage, "n2").pair.membership_without_peer(stage.node("n2").now) is None
 
 
 def test_a_question_of_a_newer_process_ends_a_pair() -> None:
     """An answer of the former process may still be on its way."""
     stage = paired()
-    assert replica(stage, "n2").pair.other()
+    assert replica(stage, "n2").pair.paired_peer()
     stage.tick("n2", ms=300)
     stage.deliver(next(w for w in stage.wire if (w.source, w.target) == ("n2", "n1")))
-    answer = stage.take_off("n1", "n2", Answer)
+    answer = stage.intercept("n1", "n2", PollReply)
     stage.drop()
     stage.restart("n1")
     assert replica(stage, "n2").peers.latest_starts["n1.1"] == 2
-    assert replica(stage, "n2").pair.other() is None
-    stage.late(answer)
-    stage.turn("n2")
-    assert replica(stage, "n2").pair.other() is None
+    assert replica(stage, "n2").pair.paired_peer() is None
+    stage.deliver_late(answer)
+    stage.run_iteration("n2")
+    assert replica(stage, "n2").pair.paired_peer() is None
 
 
 def test_an_end_counts_only_if_that_process_was_shown_before() -> None:
-    stage = founded(2)
+    stage = bootstrapped(2)
     stage.run(500)
     stage.node("n2").crash()
     stage.run(1_000, "n1")
-    stage.show_end("n1", "n2")
+    stage.show_terminated("n1", "n2")
     stage.run(1_000, "n1")
     assert members(stage, "n1") == (["n1", "n2"], ())
-    assert not replica(stage, "n1").pair.take_over_possible()
+    assert not replica(stage, "n1").pair.can_take_over()
 
 
 def test_an_older_fencing_proves_nothing() -> None:
     """A node that was rebooted learns of old fencings later than of the present state."""
-    stage = founded(2)
+    stage = bootstrapped(2)
     stage.run(500)
     pair, now = replica(stage, "n1").pair, stage.node("n1").now
-    process = Process("n2.1", 1)
-    pair.on_look(Look("n2", process, False, False, False, False, (5,), operation=(1, 1)), now)
+    process = ProcessId("n2.1", 1)
+    pair.on_peer_check(PeerCheck("n2", process, False, False, False, False, (5,), operation=(1, 1)), now)
     stage.run(1_000, "n1")
-    pair.on_look(Look("n2", None, False, False, True, True, (5,), lost=True), now)
+    pair.on_peer_check(PeerCheck("n2", None, False, False, True, True, (5,), lost=True), now)
     # Pacemaker was stopped there, and food lives.
-    pair.on_look(Look("n2", None, False, False, False, False, (5, 6), lost=True), now)
-    peer = pair.other()
-    assert peer and pair.how_ended(peer) == ""
-    pair.on_look(Look("n2", None, False, False, True, True, (5, 6), lost=True), now)
-    assert pair.how_ended(peer) == "fenced"
+    pair.on_peer_check(PeerCheck("n2", None, False, False, False, False, (5, 6), lost=True), now)
+    peer = pair.paired_peer()
+    assert peer and pair.termination_cause(peer) == ""
+    pair.on_peer_check(PeerCheck("n2", None, False, False, True, True, (5, 6), lost=True), now)
+    assert pair.termination_cause(peer) == "fenced"
 
 
 def test_a_guardian_says_that_its_daemon_has_ended() -> None:
     stage = paired()
     stage.node("n2").crash()
     stage.run(1_000, "n1")
-    process = Process("n2.1", 1)
-    replica(stage, "n1").pair.on_look(Look("n2", process, True, False, False, False), stage.node("n1").now)
+    process = ProcessId("n2.1", 1)
+    replica(stage, "n1").pair.on_peer_check(PeerCheck("n2", process, True, False, False, False), stage.node("n1").now)
     stage.run(100, "n1")
     assert members(stage, "n1") == (["n1"], ("n2",))
 
 
 def test_a_process_that_is_stopped_in_order_says_so_itself() -> None:
     """Pacemaker had not shown it yet."""
-    stage = founded(2)
+    stage = bootstrapped(2)
     stage.run(500)
     stage.node("n2").stop()
     stage.flow()
@@ -257,17 +257,17 @@ def test_a_process_that_is_stopped_in_order_says_so_itself() -> None:
 def test_the_end_of_a_copy_does_not_prove_that_of_the_true_process() -> None:
     """n3's machine was a clone of n2's, and its food was the same start of the same store."""
     stage = paired()
-    replica(stage, "n1").pair.on_ended(Member("n3", "n2.1"), Ended("1-copy"), stage.now)
+    replica(stage, "n1").pair.on_goodbye(Member("n3", "n2.1"), Goodbye("1-copy"), stage.now)
     stage.run(1_500, "n1")
     assert members(stage, "n1") == (["n1", "n2"], ())
 
 
 def test_food_that_was_started_by_hand_is_not_shown() -> None:
-    stage = founded(2)
+    stage = bootstrapped(2)
     stage.run(500)
     pair, now = replica(stage, "n1").pair, stage.node("n1").now
-    pair.on_look(Look("n2", Process("n2.1", 1), False, True, False, False, operation=(1, 1)), now)
-    assert not pair.take_over_possible()
+    pair.on_peer_check(PeerCheck("n2", ProcessId("n2.1", 1), False, True, False, False, operation=(1, 1)), now)
+    assert not pair.can_take_over()
 
 
 def test_another_store_on_its_node_proves_the_end_of_a_process() -> None:
@@ -287,7 +287,7 @@ def test_another_store_on_its_node_proves_the_end_of_a_process() -> None:
 
 
 def test_a_change_under_way_does_not_wait_for_a_node_that_has_ended() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.command("n1", "remove", "n3.1")
     stage.run(500)
     stage.show("n1", "n2")
@@ -296,32 +296,32 @@ def test_a_change_under_way_does_not_wait_for_a_node_that_has_ended() -> None:
     stage.node("n2").crash()
     stage.propose("n1", b"new")
     stage.run(1_500, "n1", "n3")
-    assert stage.answer_to(b"new") is None, "n2 may go on alone after the end of n1: both must have it"
-    stage.show_end("n1", "n2")
+    assert stage.write_status(b"new") is None, "n2 may go on alone after the end of n1: both must have it"
+    stage.show_terminated("n1", "n2")
     stage.run(500, "n1", "n3")
-    assert stage.answer_to(b"new") == 0
+    assert stage.write_status(b"new") == 0
 
 
-def two_and_a_learner() -> Stage:
-    stage = founded(3)
+def two_and_a_learner() -> ScriptedSimulation:
+    stage = bootstrapped(3)
     stage.command("n1", "remove", "n3.1")
     stage.run(500)
     stage.show("n1", "n2")
     stage.show("n2", "n1")
     stage.propose("n1", b"old")
     stage.run(300)
-    assert stage.answer_to(b"old") == 0
+    assert stage.write_status(b"old") == 0
     return stage
 
 
-def goes_on_alone(stage: Stage, name: str, other: str) -> None:
+def goes_on_alone(stage: ScriptedSimulation, name: str, other: str) -> None:
     """With every acknowledged write."""
     stage.run(1_000, name)
-    stage.show_end(name, other)
+    stage.show_terminated(name, other)
     stage.promote(name, name)
     stage.propose(name, b"alone")
     stage.run(300, name)
-    assert stage.answer_to(b"alone") == 0
+    assert stage.write_status(b"alone") == 0
     assert b"old" in stage.values(name)
 
 
@@ -333,7 +333,7 @@ def test_a_member_is_added_beside_a_cut_link(reaches: list[str]) -> None:
     stage.drop("n1", "n2")
     stage.propose("n1", b"new")
     stage.run(1_000, *reaches)
-    assert stage.result(asked) is None and stage.answer_to(b"new") is None
+    assert stage.result(asked) is None and stage.write_status(b"new") is None
     stage.node("n1").crash()
     goes_on_alone(stage, "n2", "n1")
     stage.node("n2").crash()
@@ -350,7 +350,7 @@ def test_the_primary_restarts_while_it_removes_a_member_beside_a_cut_link() -> N
     stage.drop()
     stage.propose("n1", b"new")
     stage.run(500, "n1")
-    assert stage.result(asked) is None and stage.answer_to(b"new") is None
+    assert stage.result(asked) is None and stage.write_status(b"new") is None
     stage.node("n1").crash()
     stage.node("n1").start()
     stage.drop()
@@ -367,7 +367,7 @@ def test_a_removal_under_way_is_committed_once_that_member_has_ended() -> None:
     stage.node("n2").crash()
     stage.run(1_500, "n1")
     assert stage.result(asked) is None
-    stage.show_end("n1", "n2")
+    stage.show_terminated("n1", "n2")
     stage.run(300, "n1")
     assert (result := stage.result(asked)) and result.status == 0
     assert members(stage, "n1") == (["n1"], ())
@@ -389,7 +389,7 @@ def test_a_primary_that_restarts_says_that_a_removal_waits() -> None:
     stage.node("n2").crash()
     stage.command("n1", "remove", "n2.1")
     stage.restart("n1")
-    stage.show_end("n1", "n2")
+    stage.show_terminated("n1", "n2")
     stage.run(1_000, "n1")
     assert replica(stage, "n1").desired_score.why == "isolated: member list 2 waits for the member that it removes"
 
@@ -399,7 +399,7 @@ def test_a_node_that_is_away_is_not_removed_while_one_of_two_is_silent() -> None
     stage = two_and_a_learner()
     stage.node("n2").crash()
     stage.run(1_000, "n1", "n3")
-    stage.show_end("n1", "n2")
+    stage.show_terminated("n1", "n2")
     stage.run(500, "n1", "n3")
     stage.command("n1", "add", "n3.1")
     stage.run(500, "n1", "n3")
@@ -414,7 +414,7 @@ def test_a_node_that_was_away_returns_as_the_third() -> None:
     stage = two_and_a_learner()
     stage.node("n2").crash()
     stage.run(1_000, "n1", "n3")
-    stage.show_end("n1", "n2")
+    stage.show_terminated("n1", "n2")
     stage.run(500, "n1", "n3")
     stage.command("n1", "add", "n3.1")
     stage.run(500, "n1", "n3")
@@ -436,8 +436,8 @@ def test_a_pair_lasts_although_the_log_is_compacted_past_the_last_answer(monkeyp
     stage.node("n2").crash()
     stage.run(1_500, "n1")
     own = replica(stage, "n1")
-    assert own.local.log.base.index > own.peers.known["n2.1"].answer.commit
-    stage.show_end("n1", "n2")
+    assert own.local.log.base.index > own.peers.known["n2.1"].reply.commit
+    stage.show_terminated("n1", "n2")
     stage.run(300, "n1")
     assert members(stage, "n1") == (["n1"], ("n2",))
 
@@ -467,7 +467,7 @@ def test_a_list_of_one_asks_before_it_leads() -> None:
     stage.promote("n1", "n1")
     stage.run(500, "n1")
     assert stage.role("n1") == "candidate"
-    stage.show_end("n1", "n2")
+    stage.show_terminated("n1", "n2")
     stage.run(200, "n1")
     assert stage.role("n1") == "primary"
 
@@ -490,7 +490,7 @@ def test_a_list_of_one_leads_once_the_other_has_answered() -> None:
     stage.start("n2")
     stage.start("n1")
     stage.run(500)
-    assert replica(stage, "n1").pair.waits_for(stage.now) is None
+    assert replica(stage, "n1").pair.leadership_blocker(stage.now) is None
 
 
 def test_a_list_of_one_does_not_lead_beside_a_newer_list() -> None:
@@ -502,21 +502,21 @@ def test_a_list_of_one_does_not_lead_beside_a_newer_list() -> None:
     stage.node("n1").crash()
     disk = stage.node("n1").image
     assert disk
-    disk.starts, disk.remembers = stage.node("n1").disk.starts, dict(stage.node("n1").disk.remembers)
+    disk.starts, disk.known_starts = stage.node("n1").disk.starts, dict(stage.node("n1").disk.known_starts)
     stage.node("n1").disk = disk
     stage.watch.flipped.add("n1.1")
     assert replica_waits(stage).code is Code.PEER_IS_NEWER
 
 
-def replica_waits(stage: Stage) -> str:
+def replica_waits(stage: ScriptedSimulation) -> str:
     local = ReplicaState(stage.node("n1").disk.recover(), "x", Environment(("n1", "n2"), 1_000))
     restored = Replica(local, 0)
-    answer = Answer(
+    answer = PollReply(
         local.incarnation, 1, local.promise, local.log.last, 1, 99, (), "backup", 1, True, 1, 1, "1-y", None
     )
-    restored.peers.ask(0)
-    restored.peers.on_answer(Member("n2", "n2.1"), answer)
-    return restored.pair.waits_for(0)
+    restored.peers.poll(0)
+    restored.peers.on_poll_reply(Member("n2", "n2.1"), answer)
+    return restored.pair.leadership_blocker(0)
 
 
 # --- Looks ---
@@ -527,49 +527,49 @@ def test_looks_are_frequent_while_the_other_one_is_silent_and_rare_after_long() 
     pair = replica(stage, "n1").pair
     stage.cluster.answers = False
     stage.show("n1", "n2")
-    stage.run(LOOK_LATER_MS - 50)
-    assert pair.node_to_look_at(stage.now) is None, "both are healthy"
+    stage.run(PEER_CHECK_HEALTHY_MS - 50)
+    assert pair.node_to_check(stage.now) is None, "both are healthy"
     stage.run(50)
-    assert pair.node_to_look_at(stage.now) == "n2"
+    assert pair.node_to_check(stage.now) == "n2"
     stage.node("n2").crash()
     stage.run(1_000, "n1")
     now = stage.node("n1").now
-    pair.on_look(None, now)
-    assert pair.node_to_look_at(now + LOOK_MS - 1) is None
-    assert pair.node_to_look_at(now + LOOK_MS) == "n2"
-    assert pair.node_to_look_at(now + LOOK_MS + LOOK_TIMEOUT_MS - 1) is None, "the answer is awaited"
-    assert pair.node_to_look_at(now + LOOK_MS + LOOK_TIMEOUT_MS) == "n2"
-    later = now + LOOK_MS + LONG_SILENT_MS + 1
-    pair.on_look(None, later)
-    assert pair.node_to_look_at(later + LOOK_CALM_MS - 1) is None
-    assert pair.node_to_look_at(later + LOOK_CALM_MS) == "n2"
+    pair.on_peer_check(None, now)
+    assert pair.node_to_check(now + PEER_CHECK_MS - 1) is None
+    assert pair.node_to_check(now + PEER_CHECK_MS) == "n2"
+    assert pair.node_to_check(now + PEER_CHECK_MS + PEER_CHECK_TIMEOUT_MS - 1) is None, "the answer is awaited"
+    assert pair.node_to_check(now + PEER_CHECK_MS + PEER_CHECK_TIMEOUT_MS) == "n2"
+    later = now + PEER_CHECK_MS + LONG_SILENT_MS + 1
+    pair.on_peer_check(None, later)
+    assert pair.node_to_check(later + PEER_CHECK_IDLE_MS - 1) is None
+    assert pair.node_to_check(later + PEER_CHECK_IDLE_MS) == "n2"
 
 
 def test_a_list_of_one_looks_at_each_of_many_silent_nodes_in_time() -> None:
-    stage = Stage(8)
+    stage = ScriptedSimulation(8)
     stage.cluster.answers = False  # the test does
     for name in stage.names[1:]:
         stage.node(name).crash()
-    stage.tell("n1", "n1")
+    stage.set_bootstrap_nodes("n1", "n1")
     stage.run(1_000, "n1")
     stage.promote("n1", "n1")
     stage.restart("n1")
     pair, began = replica(stage, "n1").pair, stage.now
     for now in range(began, began + 2 * LONG_SILENT_MS, 50):
-        if node := pair.node_to_look_at(now):
-            pair.on_look(Look(node, None, False, False, False, True), now)
+        if node := pair.node_to_check(now):
+            pair.on_peer_check(PeerCheck(node, None, False, False, False, True), now)
         if now >= began + 1_000:
-            assert pair.waits_for(now - ABSENT_MS) is None
+            assert pair.leadership_blocker(now - ABSENT_MS) is None
 
 
 def test_a_returned_node_does_not_delay_the_looks_that_a_promotion_waits_for() -> None:
     """Two of five nodes have food. Both restart after one of them was alone, and that one must lead again."""
-    stage = Stage(5)
+    stage = ScriptedSimulation(5)
     stage.cluster.answers = False
     for name in stage.names[2:]:
         stage.node(name).crash()
     for name in ("n1", "n2"):
-        stage.tell(name, "n1", "n2")
+        stage.set_bootstrap_nodes(name, "n1", "n2")
     stage.run(1_000, "n1", "n2")
     stage.promote("n1", "n1", "n2")
     stage.show("n1", "n2")
@@ -579,18 +579,18 @@ def test_a_returned_node_does_not_delay_the_looks_that_a_promotion_waits_for() -
     stage.start("n2")
     stage.restart("n1")
     stage.run(500, "n1", "n2")
-    pair, began, seen = replica(stage, "n1").pair, stage.node("n1").now + LOOK_TIMEOUT_MS, set[str]()
+    pair, began, seen = replica(stage, "n1").pair, stage.node("n1").now + PEER_CHECK_TIMEOUT_MS, set[str]()
     for now in range(began, began + 1_000, 10):
-        if node := pair.node_to_look_at(now):
+        if node := pair.node_to_check(now):
             seen.add(node)
-            pair.on_look(Look(node, None, False, False, False, True), now)
+            pair.on_peer_check(PeerCheck(node, None, False, False, False, True), now)
     assert seen == {"n3", "n4", "n5"}
 
 
 @pytest.mark.parametrize("after_ms", [0, 1_000], ids=["answers", "silent"])
 def test_the_member_that_is_being_removed_does_not_delay_those_looks_either(after_ms: int) -> None:
     """The primary restarts before its list of one is committed, so it is paired and must ask all nodes as well."""
-    stage = founded(4)
+    stage = bootstrapped(4)
     stage.cluster.answers = False
     for name in ("n4", "n3"):
         stage.command("n1", "remove", f"{name}.1")
@@ -602,12 +602,12 @@ def test_the_member_that_is_being_removed_does_not_delay_those_looks_either(afte
     stage.run(500, "n1", "n2")
     stage.show("n1", "n2")
     pair, began, seen = replica(stage, "n1").pair, stage.node("n1").now + after_ms, set[str]()
-    assert pair.other() and members(stage, "n1") == (["n1"], ())
-    pair.look_soon(began)
+    assert pair.paired_peer() and members(stage, "n1") == (["n1"], ())
+    pair.expedite_peer_check(began)
     for now in range(began, began + 300, 10):
-        if node := pair.node_to_look_at(now):
+        if node := pair.node_to_check(now):
             seen.add(node)
-            pair.on_look(None, now)
+            pair.on_peer_check(None, now)
     assert seen >= {"n3", "n4"}
 
 
@@ -619,11 +619,11 @@ def test_a_primary_says_why_its_writes_wait(failed: str, disabled: bool, remedy:
     stage = paired()
     stage.node("n2").crash()
     stage.run(1_500, "n1")
-    look = Look("n2", Process("n2.1", 1), False, False, False, False, (), failed, disabled)
-    replica(stage, "n1").pair.on_look(look, stage.now)
+    look = PeerCheck("n2", ProcessId("n2.1", 1), False, False, False, False, (), failed, disabled)
+    replica(stage, "n1").pair.on_peer_check(look, stage.now)
     stage.run(100, "n1")
     assert remedy in replica(stage, "n1").desired_score.why
-    assert replica(stage, "n1").pair.take_over_possible() != disabled
+    assert replica(stage, "n1").pair.can_take_over() != disabled
 
 
 def test_an_acknowledgement_of_the_list_is_needed_to_return() -> None:
@@ -669,7 +669,7 @@ def test_a_node_that_had_not_returned_yet_can_survive_as_well() -> None:
     stage = paired()
     stage.power_off("n2", "n1")
     stage.start("n2")
-    while replica(stage, "n2").local.listed:
+    while replica(stage, "n2").local.is_voter:
         if not stage.wire:
             stage.tick()
         stage.deliver(stage.wire[0])
@@ -682,7 +682,7 @@ def test_a_node_that_had_not_returned_yet_can_survive_as_well() -> None:
     assert stage.role("n2") == "primary"
 
 
-def given_up() -> Stage:
+def given_up() -> ScriptedSimulation:
     """n1 is off, and n2 leads a cluster of its own by command."""
     stage = paired()
     stage.node("n1").crash()
@@ -719,7 +719,7 @@ def test_a_disk_that_was_moved_says_which_node_to_remove_first() -> None:
     stage.start("n1")
     stage.run(2_000, "n1")
     replica(stage, "n1").survive("command", stage.node("n1").now)
-    stage.turn("n1")
+    stage.run_iteration("n1")
     answer = stage.result("command")
     assert answer and answer.status == "refused" and "remove it from Corosync's list first" in answer.value["text"]
 
@@ -762,7 +762,7 @@ def test_a_primary_gives_the_other_disk_up_while_its_removal_waits() -> None:
     assert answer and answer.value == ["n2"]
     stage.propose("n1", b"later")
     stage.run(100, "n1")
-    assert stage.answer_to(b"later") == 0
+    assert stage.write_status(b"later") == 0
 
 
 def test_a_new_disk_does_not_keep_the_old_one_from_being_given_up() -> None:
@@ -824,9 +824,9 @@ def test_a_store_that_was_given_up_has_nothing_newer() -> None:
     stage.restart("n2")
     own = replica(stage, "n2")
     found = own.local.log.members
-    assert found and own.pair.waits_for(stage.now) == Code.PEER_MAY_BE_NEWER(node="n1")
-    own.peers.on_stranger("n1", found.replaces[0], stage.now)
-    assert own.pair.waits_for(stage.now) is None
+    assert found and own.pair.leadership_blocker(stage.now) == Code.PEER_MAY_BE_NEWER(node="n1")
+    own.peers.on_foreign_message("n1", found.replaces[0], stage.now)
+    assert own.pair.leadership_blocker(stage.now) is None
 
 
 # --- What ends with a leadership ---
@@ -836,7 +836,7 @@ def test_a_promise_to_a_candidate_that_died_does_not_stop_writes_for_ever() -> N
     """n2 promised its own epoch, and died before n1 learned of it. It comes back, and refuses n1's epoch."""
     stage = paired()
     stage.node("n2").running.promote(stage.now, stage.now + 1_500)
-    stage.node("n2").turn()
+    stage.node("n2").run_iteration()
     while not (candidate := replica(stage, "n2").candidate) or not candidate.epoch:
         stage.deliver(stage.wire[0])
     stage.drop()
@@ -847,7 +847,7 @@ def test_a_promise_to_a_candidate_that_died_does_not_stop_writes_for_ever() -> N
     stage.run(3_000)
     stage.propose("n1", b"later")
     stage.run(200)
-    assert stage.answer_to(b"later") == 0
+    assert stage.write_status(b"later") == 0
 
 
 def test_a_list_that_another_primary_committed_is_not_undone() -> None:
@@ -858,10 +858,10 @@ def test_a_list_that_another_primary_committed_is_not_undone() -> None:
     while len(replica(stage, "n1").local.voters) == 1:
         stage.flow()
         stage.tick()
-    assert (primary := replica(stage, "n1").primary) and primary.taken_in[0]
+    assert (primary := replica(stage, "n1").primary) and primary.rejoin_index[0]
     stage.run(500)
     stage.demote("n1")
     stage.promote("n2")
     stage.demote("n2")
     stage.promote("n1")
-    assert (primary := replica(stage, "n1").primary) and primary.taken_in == (0, 0)
+    assert (primary := replica(stage, "n1").primary) and primary.rejoin_index == (0, 0)

@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from simulator.stage import paired
+from simulator.scripted import paired
 
 
 @pytest.mark.parametrize("seed", range(40))

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from simulator.stage import Stage, founded
+from simulator.scripted import ScriptedSimulation, bootstrapped
 from support.blank import blank
 
 from food.conditions.catalog import Code
 from food.core.environment import Environment
-from food.core.messages import NO_EPOCH, START, Answer, Ask, Member
-from food.core.peers import ASK_EAGER_MS, ASK_MS, Peers
+from food.core.messages import NO_EPOCH, START, Member, Poll, PollReply
+from food.core.peers import POLL_INTERVAL_MS, STARTUP_POLL_INTERVAL_MS, Peers
 from food.core.replica_state import ReplicaState
 
 ME, OTHER = Member("n1", "a"), Member("n2", "b")
@@ -22,30 +22,30 @@ ME, OTHER = Member("n1", "a"), Member("n2", "b")
 
 def test_the_smaller_group_belongs_to_another_cluster() -> None:
     peers = Peers(ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2", "n3", "n4"), 1_000)))
-    peers.ask(1_000)
-    assert peers.outnumbered(1_000, 1_500) is None
-    peers.on_stranger("n9", "other", 1_000)
-    assert peers.outnumbered(1_000, 1_500) is None, "a node that nobody listed"
-    peers.on_stranger("n3", "other", 1_000)
-    assert peers.outnumbered(1_000, 1_500) == Code.FOREIGN_STORE(nodes="n3")
-    peers.on_answer(OTHER, answer(peers))
-    assert peers.outnumbered(1_000, 1_500) is None, "two of ours beside one of theirs"
-    peers.on_stranger("n4", "other", 1_000)
-    assert peers.outnumbered(2_500, 1_500) == Code.FOREIGN_STORE(nodes="n3, n4")
-    assert peers.outnumbered(2_501, 1_500) is None, "they have gone"
+    peers.poll(1_000)
+    assert peers.foreign_store_condition(1_000, 1_500) is None
+    peers.on_foreign_message("n9", "other", 1_000)
+    assert peers.foreign_store_condition(1_000, 1_500) is None, "a node that nobody listed"
+    peers.on_foreign_message("n3", "other", 1_000)
+    assert peers.foreign_store_condition(1_000, 1_500) == Code.FOREIGN_STORE(nodes="n3")
+    peers.on_poll_reply(OTHER, answer(peers))
+    assert peers.foreign_store_condition(1_000, 1_500) is None, "two of ours beside one of theirs"
+    peers.on_foreign_message("n4", "other", 1_000)
+    assert peers.foreign_store_condition(2_500, 1_500) == Code.FOREIGN_STORE(nodes="n3, n4")
+    assert peers.foreign_store_condition(2_501, 1_500) is None, "they have gone"
 
 
 # --- Questions and answers ---
 
 
-def answer(peers: Peers, **more: Any) -> Answer:
+def answer(peers: Peers, **more: Any) -> PollReply:
     fields: dict[str, Any] = {
         "incarnation": peers._local.incarnation,
         "round": peers.round,
         "promise": NO_EPOCH,
         "last": START,
         "commit": 0,
-        "list_number": 0,
+        "membership_number": 0,
         "nodes": ("n1", "n2"),
         "role": "backup",
         "score": None,
@@ -53,51 +53,51 @@ def answer(peers: Peers, **more: Any) -> Answer:
         "role_age_ms": 10_000,
         "starts": 1,
         "own_incarnation": "other",
-        "remembers": None,
+        "known_start": None,
     }
-    return Answer(**(fields | more))
+    return PollReply(**(fields | more))
 
 
 @pytest.fixture
 def peers() -> Peers:
-    recovered = blank(ME)._replace(starts=4, remembers={"a 3": (3, "before")})
+    recovered = blank(ME)._replace(starts=4, known_starts={"a 3": (3, "before")})
     found = Peers(ReplicaState(recovered, "incarnation", Environment(("n1", "n2"), 1_000)))
-    found.ask(1_000)
+    found.poll(1_000)
     return found
 
 
 def test_questions_are_frequent_until_a_majority_has_answered(peers: Peers) -> None:
     peers._local.take_ready(0)
-    peers.tick(1_000 + ASK_EAGER_MS - 1)
+    peers.tick(1_000 + STARTUP_POLL_INTERVAL_MS - 1)
     assert not peers._local.take_ready(0).send
-    peers.tick(1_000 + ASK_EAGER_MS)
-    assert peers._local.take_ready(0).send == [("n2", Ask(peers._local.incarnation, 2))]
+    peers.tick(1_000 + STARTUP_POLL_INTERVAL_MS)
+    assert peers._local.take_ready(0).send == [("n2", Poll(peers._local.incarnation, 2))]
 
 
 def test_questions_never_stop(peers: Peers) -> None:
-    peers.on_answer(OTHER, answer(peers))
+    peers.on_poll_reply(OTHER, answer(peers))
     peers._local.take_ready(0)
-    peers.tick(1_000 + ASK_MS - 1)
+    peers.tick(1_000 + POLL_INTERVAL_MS - 1)
     assert not peers._local.take_ready(0).send
-    peers.tick(1_000 + ASK_MS)
-    assert peers._local.take_ready(0).send == [("n2", Ask(peers._local.incarnation, 2))]
+    peers.tick(1_000 + POLL_INTERVAL_MS)
+    assert peers._local.take_ready(0).send == [("n2", Poll(peers._local.incarnation, 2))]
 
 
 def test_an_answer_is_as_recent_as_its_question(peers: Peers) -> None:
-    peers.on_answer(OTHER, answer(peers))
+    peers.on_poll_reply(OTHER, answer(peers))
     assert set(peers.recent(1_500, 500)) == {"b"}
     assert not peers.recent(1_501, 500)
 
 
 def test_answers_to_another_incarnation_or_to_no_question_do_not_count(peers: Peers) -> None:
-    peers.on_answer(OTHER, answer(peers, incarnation="former"))
-    peers.on_answer(OTHER, answer(peers, round=99))
+    peers.on_poll_reply(OTHER, answer(peers, incarnation="former"))
+    peers.on_poll_reply(OTHER, answer(peers, round=99))
     assert not peers.known
 
 
 def test_a_node_has_one_store_at_a_time(peers: Peers) -> None:
-    peers.on_answer(OTHER, answer(peers))
-    peers.on_answer(Member("n2", "new disk"), answer(peers))
+    peers.on_poll_reply(OTHER, answer(peers))
+    peers.on_poll_reply(Member("n2", "new disk"), answer(peers))
     assert set(peers.known) == {"new disk"}
 
 
@@ -116,30 +116,30 @@ def test_a_node_has_one_store_at_a_time(peers: Peers) -> None:
 def test_a_store_that_was_rolled_back_or_copied_is_recognised(
     peers: Peers, remembers: tuple[int, str] | None, usable: bool
 ) -> None:
-    found = peers.on_answer(OTHER, answer(peers, remembers=remembers))
+    found = peers.on_poll_reply(OTHER, answer(peers, known_start=remembers))
     assert (found is None) == usable
     assert usable or "n2 saw a start" in str(found)
 
 
 def test_starts_are_remembered_durably(peers: Peers) -> None:
-    peers.on_answer(OTHER, answer(peers, starts=7, own_incarnation="x"))
+    peers.on_poll_reply(OTHER, answer(peers, starts=7, own_incarnation="x"))
     save = peers._local.take_ready(0).save
     assert save
-    assert save.remembers == {"a node": (4, "n1"), "a 4": (4, "4-incarnation"), "b": (7, "x")}
+    assert save.known_starts == {"a node": (4, "n1"), "a 4": (4, "4-incarnation"), "b": (7, "x")}
 
 
 def test_an_incarnation_is_saved_before_any_peer_hears_of_it() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.restart("n2")
     disk = stage.node("n2").disk
     assert disk.starts == 2
-    assert set(disk.remembers) >= {"n2.1 1", "n2.1 2"}
+    assert set(disk.known_starts) >= {"n2.1 1", "n2.1 2"}
 
 
 @pytest.fixture
-def older() -> Stage:
+def older() -> ScriptedSimulation:
     """Three members. n2 is down, and its store is as it was before its last start."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n2").image = stage.node("n2").disk.copy()
     stage.restart("n2")
     stage.run(500)
@@ -147,7 +147,7 @@ def older() -> Stage:
     return stage
 
 
-def test_an_older_copy_cannot_catch_up_by_restarting(older: Stage) -> None:
+def test_an_older_copy_cannot_catch_up_by_restarting(older: ScriptedSimulation) -> None:
     stage = older
     for _ in range(5):
         stage.node("n2").start()
@@ -159,7 +159,7 @@ def test_an_older_copy_cannot_catch_up_by_restarting(older: Stage) -> None:
     assert stage.node("n2").disk.member.store == "n2.2"
 
 
-def test_an_older_copy_cannot_catch_up_by_answering_before_it_asks(older: Stage) -> None:
+def test_an_older_copy_cannot_catch_up_by_answering_before_it_asks(older: ScriptedSimulation) -> None:
     """It was restarted often enough, and is asked before any answer has reached it."""
     stage = older
     for _ in range(5):
@@ -169,14 +169,14 @@ def test_an_older_copy_cannot_catch_up_by_answering_before_it_asks(older: Stage)
     stage.drop()
     stage.tick("n1", "n3", ms=300)
     for asker in ("n1", "n3"):
-        stage.pass_on(asker, "n2", Ask)
-        assert stage.pass_on("n2", asker, Answer).starts == 0
+        stage.deliver_next(asker, "n2", Poll)
+        assert stage.deliver_next("n2", asker, PollReply).starts == 0
     stage.run(1_000)
     assert stage.node("n2").disk.member.store == "n2.2"
 
 
 def test_a_rolled_back_store_must_not_vote() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n3").image = stage.node("n3").disk.copy()
     stage.restart("n3")
     stage.run(1_000)
@@ -184,18 +184,18 @@ def test_a_rolled_back_store_must_not_vote() -> None:
     stage.node("n3").start()
     store = stage.node("n3").disk.member.store
     stage.tick("n3")
-    stage.flow_only_questions()
+    stage.flow_only_polls()
     assert stage.node("n3").disk.member.store != store  # it was given up, and an empty one takes its place
 
 
 def test_a_peer_that_does_not_vote_counts_as_absent(peers: Peers) -> None:
     peers.on_votes("b", False)
     assert not peers.not_voting, "it has never answered"
-    peers.on_answer(OTHER, answer(peers))
+    peers.on_poll_reply(OTHER, answer(peers))
     peers.on_votes("b", False)
     assert not peers.recent(1_000, 500)
     peers.on_votes("b", True)
     assert set(peers.recent(1_000, 500)) == {"b"}
     peers.on_votes("b", False)
-    peers.on_answer(Member("n2", "new disk"), answer(peers))
+    peers.on_poll_reply(Member("n2", "new disk"), answer(peers))
     assert not peers.not_voting, "another store is another vote"

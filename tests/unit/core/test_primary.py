@@ -8,8 +8,8 @@ import pytest
 from support.blank import blank
 from support.commands import command, put
 
+from food.core import iteration_budget
 from food.core import primary as primary_module
-from food.core import turn_budget
 from food.core.environment import Environment
 from food.core.log import pack_members
 from food.core.messages import Ack, Append, Entry, Epoch, Heartbeat, Kind, Member, MemberList, Position
@@ -40,14 +40,14 @@ class Led:
         self.answers: list[tuple[Any, Any]] = []
 
     def ready(self, now_ms: int = 0) -> Ready:
-        """What `finish_turn` gets at its next look, without the save."""
+        """What `finish_iteration` gets at its next look, without the save."""
         self.primary.publish(now_ms)
         ready = self.local.take_ready(now_ms)
-        self.answers += [(request, result.status) for request, result in ready.answers]
+        self.answers += [(request, result.status) for request, result in ready.replies]
         return ready
 
     def turn(self, now_ms: int = 0) -> list[Ready]:
-        """A whole `finish_turn`."""
+        """A whole `finish_iteration`."""
         found = [self.ready(now_ms)]
         while found[-1].save:
             self.primary.on_saved(now_ms)
@@ -245,15 +245,15 @@ def test_the_end_of_a_lease_does_not_hit_the_next_one_with_its_number(led: Led) 
     led.primary.propose("first", command("grant", 7, 1_000))
     led.turn()
     led.ack("b", 4)
-    led.primary.revoke_ended_leases(0)
+    led.primary.revoke_expired_leases(0)
     led.primary.propose("revoke", command("revoke", 7))
     led.primary.propose("second", command("grant", 7, 1_000))
-    led.primary.revoke_ended_leases(1_000)  # the old lease's time is over, and neither command is committed
+    led.primary.revoke_expired_leases(1_000)  # the old lease's time is over, and neither command is committed
     for store in "bc":
         led.ack(store, led.local.log.last.index)
     assert [*led.local.state.leases] == [7]
-    led.primary.revoke_ended_leases(1_100)
-    led.primary.revoke_ended_leases(2_100)
+    led.primary.revoke_expired_leases(1_100)
+    led.primary.revoke_expired_leases(2_100)
     assert led.local.log.last.index == 7, "the second one ends as well"
 
 
@@ -263,7 +263,7 @@ def test_when_the_leadership_ends_the_outcome_of_writes_in_flight_is_unknown(led
     led.primary.read("r", "get", [b"k"], 0)
     led.ready()
     led.primary.read("q", "get", [b"k"], 0)
-    led.primary.end()
+    led.primary.step_down()
     led.ready()
     assert led.answers == [("w", "unknown"), ("r", "not_primary"), ("q", "not_primary")]
 
@@ -341,7 +341,7 @@ def test_a_read_that_no_majority_confirms_says_so(led: Led) -> None:
 
 def test_long_lists_take_several_turns(led: Led, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a failover many clients may list all keys at once."""
-    monkeypatch.setattr(turn_budget, "WORK_MAX", 1)
+    monkeypatch.setattr(iteration_budget, "WORK_MAX", 1)
     for key in (b"a", b"b"):
         led.local.state.put(key, b"v")
     for number in range(5):
@@ -390,11 +390,11 @@ def test_in_sync_are_those_heard_recently_that_lack_only_the_newest_entries(
 def test_when_a_majority_was_last_heard() -> None:
     led = Led("abcde")
     led.ack("b", 0, now_ms=100)
-    assert led.primary.contact_ms(500) == 0
+    assert led.primary.quorum_contact_ms(500) == 0
     led.ack("c", 0, now_ms=300)
-    assert led.primary.contact_ms(500) == 100
+    assert led.primary.quorum_contact_ms(500) == 100
     led.ack("d", 0, now_ms=400)
-    assert led.primary.contact_ms(500) == 300
+    assert led.primary.quorum_contact_ms(500) == 300
 
 
 # --- Member list ---

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from simulator.stage import Stage, founded
+from simulator.scripted import ScriptedSimulation, bootstrapped
 
 from food.conditions.catalog import Code
 from food.core.environment import Environment
-from food.core.messages import NO_EPOCH, START, Answer, Epoch, Member, MemberList, Position
-from food.core.pair import Fencing
+from food.core.messages import NO_EPOCH, START, Epoch, Member, MemberList, PollReply, Position
+from food.core.pair import FencingOutlook
 from food.core.peers import Peer
 from food.core.promotion_score import (
     HOLD_MS,
@@ -18,7 +18,7 @@ from food.core.promotion_score import (
     SETTLE_MS,
     DesiredScore,
     Hysteresis,
-    Situation,
+    ScoreInputs,
     promotion_score,
 )
 
@@ -32,7 +32,7 @@ LAST = Position(Epoch(1, "n1.1"), 7)
 
 
 def peer(member: Member, **changes: Any) -> Peer:
-    answer = Answer("", 1, NO_EPOCH, LAST, 7, 2, NODES, "backup", 100, True, 60_000, 1, "", None)
+    answer = PollReply("", 1, NO_EPOCH, LAST, 7, 2, NODES, "backup", 100, True, 60_000, 1, "", None)
     return Peer(member, answer._replace(**changes), 0)
 
 
@@ -40,25 +40,25 @@ def peers(*found: Peer) -> dict[str, Peer]:
     return {one.member.store: one for one in found}
 
 
-IN_SYNC = Situation(
+IN_SYNC = ScoreInputs(
     role="backup",
     lost_role=None,
     leads=False,
     isolated=False,
     indispensable=False,
     reaches_majority=True,
-    silent="",
-    fencing=Fencing.POSSIBLE,
-    take_over_possible=False,
+    silent_peer="",
+    fencing=FencingOutlook.POSSIBLE,
+    can_take_over=False,
     survives=False,
-    waits_for=None,
+    leadership_blocker=None,
     handing_over=False,
     diverged=None,
     in_sync=True,
     foreign=None,
     member=N1,
     members=LIST,
-    founding_nodes=NODES,
+    bootstrap_nodes=NODES,
     peers=peers(peer(N2), peer(N3)),
     environment=Environment(NODES, 1_000),
 )
@@ -68,7 +68,7 @@ NOT_ADOPTED = IN_SYNC.environment._replace(adopted=False)
 ALONE_OF_TWO = IN_SYNC._replace(members=TWO, peers={}, reaches_majority=False, environment=Environment(("n1", "n2"), 1))
 NO_PRIMARY = peers(peer(N2), peer(N3))
 WITH_PRIMARY = peers(peer(N2, role="primary"), peer(N3))
-STALLED_PRIMARY = peers(peer(N2, role="primary", troubles=(("writes", "text"),)), peer(N3))
+STALLED_PRIMARY = peers(peer(N2, role="primary", conditions=(("writes", "text"),)), peer(N3))
 LEARNER = IN_SYNC._replace(member=Member("n1", "new"))
 EMPTY_N2, EMPTY_N3 = (peer(Member(node, f"{node}.2"), last=START, score=None) for node in ("n2", "n3"))
 EMPTY_RENAMED = peer(Member("new", "new.1"), last=START, score=None)
@@ -76,7 +76,7 @@ ISOLATED = Code.NO_MAJORITY().stopping_writes()
 LAST_STORE = Code.LAST_STORE(nodes="n2", here="n1")
 ANY = Code.UNSPECIFIED(detail="any reason")
 
-CASES: dict[str, tuple[Situation, DesiredScore | None]] = {
+CASES: dict[str, tuple[ScoreInputs, DesiredScore | None]] = {
     "a primary": (PRIMARY, DesiredScore(1000, Code.PRIMARY())),
     "cut off, and others may lead": (
         PRIMARY._replace(isolated=True),
@@ -96,11 +96,11 @@ CASES: dict[str, tuple[Situation, DesiredScore | None]] = {
         DesiredScore(None, Code.ISOLATED(nodes="n2, n3")),
     ),
     "one of two, and the other one's end cannot be proven": (
-        ALONE_OF_TWO._replace(silent="n2", fencing=Fencing.DISABLED),
+        ALONE_OF_TWO._replace(silent_peer="n2", fencing=FencingOutlook.DISABLED),
         DesiredScore(None, Code.PEER_SILENT_FENCING_DISABLED(node="n2")),
     ),
     "one of two, and fencing the other one has failed": (
-        ALONE_OF_TWO._replace(silent="n2", fencing=Fencing.FAILED, take_over_possible=True),
+        ALONE_OF_TWO._replace(silent_peer="n2", fencing=FencingOutlook.FAILED, can_take_over=True),
         DesiredScore(100, Code.PEER_SILENT_FENCING_FAILED(node="n2").preceded_by(Code.IN_SYNC())),
     ),
     "one of two, and the peer has not answered since the start": (
@@ -163,11 +163,11 @@ CASES: dict[str, tuple[Situation, DesiredScore | None]] = {
         DesiredScore(None, Code.LEARNER(number=2, with_remedy=False)),
     ),
     "a peer that may lead has a newer list": (
-        IN_SYNC._replace(peers=peers(peer(N2, list_number=3), peer(N3))),
+        IN_SYNC._replace(peers=peers(peer(N2, membership_number=3), peer(N3))),
         DesiredScore(None, Code.MEMBER_LIST_OUTDATED(node="n2")),
     ),
     "a peer without a score has a newer list": (
-        IN_SYNC._replace(peers=peers(peer(N2, list_number=3, score=None), peer(N3))),
+        IN_SYNC._replace(peers=peers(peer(N2, membership_number=3, score=None), peer(N3))),
         DesiredScore(100, Code.IN_SYNC()),
     ),
     "of another cluster": (IN_SYNC._replace(foreign=ANY), DesiredScore(None, ANY)),
@@ -181,7 +181,7 @@ CASES: dict[str, tuple[Situation, DesiredScore | None]] = {
         DesiredScore(None, Code.EMPTY_AWAITING_PRIMARY(node="n2")),
     ),
     "a named founder is missing": (
-        BLANK._replace(founding_nodes=("n1", "n2"), peers={}),
+        BLANK._replace(bootstrap_nodes=("n1", "n2"), peers={}),
         DesiredScore(None, Code.BOOTSTRAP_NEEDS_NAMED(nodes="n1, n2", missing="n2")),
     ),
 }
@@ -193,7 +193,7 @@ def test_each_case_has_its_score_and_reason(case: str) -> None:
     assert promotion_score(situation) == expected
 
 
-def score_of(stage: Stage, name: str) -> DesiredScore:
+def score_of(stage: ScriptedSimulation, name: str) -> DesiredScore:
     return stage.node(name).running.desired_score
 
 
@@ -201,19 +201,19 @@ def score_of(stage: Stage, name: str) -> DesiredScore:
 
 
 def test_all_level_members_are_in_sync() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(2_000)
     assert [score_of(stage, name).score for name in stage.names] == [1000, 100, 100]
 
 
 def test_the_incumbents_bonus_is_larger_than_any_difference() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(2_000)
     assert (score_of(stage, "n1").score or 0) > 2 * (score_of(stage, "n2").score or 0)
 
 
 def test_after_a_total_restart_there_are_candidates_although_no_primary_exists() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     for name in stage.names:
         stage.node(name).crash()
     for name in stage.names:
@@ -223,14 +223,14 @@ def test_after_a_total_restart_there_are_candidates_although_no_primary_exists()
 
 
 def test_an_isolated_node_has_no_score() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(1_000)
     stage.run(2_000, "n3")
     assert score_of(stage, "n3") == DesiredScore(None, Code.ISOLATED(nodes="n1, n2"))
 
 
 def test_a_learner_has_no_score() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(1_000)
     assert stage.change("n1", "n1.1", "n2.1") is None
     stage.run(500)
@@ -238,7 +238,7 @@ def test_a_learner_has_no_score() -> None:
 
 
 def test_a_backup_that_lacks_the_newest_list_has_no_score() -> None:
-    stage = founded(4)
+    stage = bootstrapped(4)
     stage.run(1_000)
     assert stage.change("n1", "n1.1", "n2.1", "n3.1") is None
     stage.flow("n1", "n2", "n3")
@@ -246,7 +246,7 @@ def test_a_backup_that_lacks_the_newest_list_has_no_score() -> None:
     stage.now += 300
     for _ in range(2):
         stage.tick("n1", "n2", "n4", ms=300)
-        stage.flow_only_questions()
+        stage.flow_only_polls()
         stage.drop()
     assert score_of(stage, "n4").score is None
     assert "knows a newer member list" in score_of(stage, "n4").why
@@ -254,7 +254,7 @@ def test_a_backup_that_lacks_the_newest_list_has_no_score() -> None:
 
 def test_a_list_known_only_to_the_member_it_removes_blocks_nobody() -> None:
     """Only n4 received it before the primary's disk was lost."""
-    stage = founded(4)
+    stage = bootstrapped(4)
     stage.run(1_000)
     assert stage.change("n1", "n1.1", "n2.1", "n3.1") is None
     stage.flow("n1", "n4")
@@ -268,11 +268,11 @@ def test_a_list_known_only_to_the_member_it_removes_blocks_nobody() -> None:
 
 
 def test_a_new_disk_is_a_learner_that_waits_for_the_log() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n3").wipe()
     stage.node("n3").start()
     stage.tick("n3")
-    stage.flow_only_questions()
+    stage.flow_only_polls()
     stage.tick("n3")
     assert score_of(stage, "n3").score is None
     assert "empty: waiting for the log" in score_of(stage, "n3").why
@@ -282,20 +282,20 @@ def test_a_new_disk_is_a_learner_that_waits_for_the_log() -> None:
 
 
 def test_a_backup_that_catches_up_may_be_promoted_but_is_not_preferred() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(1_000)
     for number in range(5):
         stage.propose("n1", b"%d" % number)
         stage.flow("n1", "n2")
     for _ in range(4):
         stage.tick(ms=300)
-        stage.flow_only_questions()
+        stage.flow_only_polls()
         stage.drop()
     assert score_of(stage, "n3").score == 10
 
 
 def test_a_cut_off_primary_gives_its_score_up_only_while_another_shows_one() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(1_000)
     stage.run(1_500, "n1")
     found = score_of(stage, "n1")
@@ -305,7 +305,7 @@ def test_a_cut_off_primary_gives_its_score_up_only_while_another_shows_one() -> 
 
 
 def test_before_the_founding_every_node_is_awaited_by_name() -> None:
-    stage = Stage(3)
+    stage = ScriptedSimulation(3)
     stage.run(300, "n1", "n2")
     assert score_of(stage, "n1") == DesiredScore(None, Code.BOOTSTRAP_NEEDS_ALL(missing="n3"))
     stage.run(300)
@@ -313,7 +313,7 @@ def test_before_the_founding_every_node_is_awaited_by_name() -> None:
 
 
 def test_before_the_founding_all_need_the_same_node_list() -> None:
-    stage = Stage(2)
+    stage = ScriptedSimulation(2)
     stage.node("n2").change_environment(nodes=("n1", "n2", "n9"))
     stage.run(300)
     assert "another node list" in score_of(stage, "n1").why

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from simulator.stage import Stage, founded, paired
+from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
 from food.core.messages import Entry, Epoch, Kind
 from food.core.promotions import KEPT_MAX, Promotion, pack_promotion, with_barrier
@@ -11,13 +11,13 @@ from food.core.promotions import KEPT_MAX, Promotion, pack_promotion, with_barri
 WALL_MS = 1_700_000_000_000
 
 
-def promote(stage: Stage, name: str) -> None:
+def promote(stage: ScriptedSimulation, name: str) -> None:
     stage.node(name).running.promote(stage.now, stage.now + 5_000, WALL_MS)
     stage.run(600)
     assert stage.role(name) == "primary"
 
 
-def last(stage: Stage) -> Promotion:
+def last(stage: ScriptedSimulation) -> Promotion:
     """The last promotion. All nodes that run know the same ones."""
     found = {node.running.local.promotions for node in stage.nodes if node.up}
     assert len(found) == 1
@@ -25,7 +25,7 @@ def last(stage: Stage) -> Promotion:
 
 
 def test_a_move() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").running.demote(stage.now, 100)
     stage.run(150)
     promote(stage, "n2")
@@ -36,7 +36,7 @@ def test_a_move() -> None:
 
 
 def test_the_primary_is_killed() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").crash()
     stage.run(100, "n2", "n3")
     promote(stage, "n3")
@@ -44,7 +44,7 @@ def test_the_primary_is_killed() -> None:
 
 
 def test_the_primary_was_started_again_before_another_is_promoted() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").crash()
     stage.node("n1").start()
     stage.run(600)
@@ -53,7 +53,7 @@ def test_the_primary_was_started_again_before_another_is_promoted() -> None:
 
 
 def test_the_same_node_is_promoted_again() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").running.demote(stage.now, 100)
     stage.run(150)
     promote(stage, "n1")
@@ -61,7 +61,7 @@ def test_the_same_node_is_promoted_again() -> None:
 
 
 def test_all_nodes_lost_their_power() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     for node in stage.nodes:
         node.crash()
     for node in stage.nodes:
@@ -80,12 +80,12 @@ def test_one_of_two_members_goes_on_alone() -> None:
 
 
 def test_any_node_is_asked_for_it() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").running.demote(stage.now, 100)
     stage.run(150)
     promote(stage, "n2")
     stage.node("n3").running.read_stale("the question", "history", [])
-    stage.turn("n3")
+    stage.run_iteration("n3")
     answer = next(result for request, result in stage.answers if request == "the question")
     assert answer.value == [list(last(stage))]
 

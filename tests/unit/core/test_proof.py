@@ -2,29 +2,29 @@
 
 import pytest
 from simulator.false_reports import both_have_written_alone, left_behind, reported
-from simulator.stage import founded, paired
+from simulator.scripted import bootstrapped, paired
 
 from food.core import proof
-from food.core.messages import Answer, Ask, Member
-from food.core.pair import LONG_SILENT_MS, LOOK_CALM_MS, WARN_MS, TakenForEnded
-from food.core.proof import Look, Process, Proofs
+from food.core.messages import Member, Poll, PollReply
+from food.core.pair import LONG_SILENT_MS, PEER_CHECK_IDLE_MS, WARN_MS, DeclaredDead
+from food.core.proof import PeerCheck, ProcessId, TerminationProofs
 
-PROCESS = Process("store", 3)
-NOTHING = Look("n2", None, False, False, False, False, (1,), operation=(100, 16), joins=1)
+PROCESS = ProcessId("store", 3)
+NOTHING = PeerCheck("n2", None, False, False, False, False, (1,), operation=(100, 16), joins=1)
 RUNS = NOTHING._replace(process=PROCESS)
 STOPPED = NOTHING._replace(stopped=True, absent=True, operation=(101, 14))
 FENCED = NOTHING._replace(off=True, absent=True, operation=None, lost=True, fenced=(1, 2))
 
 
 def after(*looks):
-    proofs = Proofs()
+    proofs = TerminationProofs()
     for look in looks:
-        proofs.on_look(look, 5)
+        proofs.on_peer_check(look, 5)
     return proofs
 
 
 def ended(proofs):
-    return proofs.how_ended("n2", PROCESS)
+    return proofs.termination_cause("n2", PROCESS)
 
 
 @pytest.mark.parametrize(
@@ -52,10 +52,10 @@ def test_only_what_is_new_since_the_showing_proves_an_end(look, how):
 
 
 def test_a_guardians_word_of_a_former_process_says_nothing_of_the_next():
-    later = Process("store", 4)
+    later = ProcessId("store", 4)
     proofs = after(RUNS, RUNS._replace(process=later, former=PROCESS))
-    assert ended(proofs) == "stopped" and proofs.has_own_word("n2", PROCESS)
-    assert proofs.seen_running("n2", later) and not proofs.how_ended("n2", later)
+    assert ended(proofs) == "stopped" and proofs.has_said_goodbye("n2", PROCESS)
+    assert proofs.seen_running("n2", later) and not proofs.termination_cause("n2", later)
 
 
 def test_nothing_is_shown_without_an_operation():
@@ -63,44 +63,44 @@ def test_nothing_is_shown_without_an_operation():
 
 
 def test_a_pushed_status_with_a_former_process_costs_no_proof():
-    assert ended(after(RUNS, RUNS._replace(process=Process("store", 2), operation=(50, 1)), FENCED)) == "fenced"
+    assert ended(after(RUNS, RUNS._replace(process=ProcessId("store", 2), operation=(50, 1)), FENCED)) == "fenced"
 
 
 @pytest.mark.parametrize("look", [STOPPED, FENCED], ids=["stopped", "fenced"])
 def test_an_answer_erases_what_is_older_than_its_question(look):
     proofs = after(RUNS, look)
     how = ended(proofs)
-    assert proofs.on_answer("n2", PROCESS, 5) == "" and ended(proofs) == how, "it may have answered before its end"
-    assert proofs.on_answer("n2", PROCESS, 6) == how
-    proofs.on_look(look, 6)
+    assert proofs.on_poll_reply("n2", PROCESS, 5) == "" and ended(proofs) == how, "it may have answered before its end"
+    assert proofs.on_poll_reply("n2", PROCESS, 6) == how
+    proofs.on_peer_check(look, 6)
     assert ended(proofs) == ""
-    proofs.on_look(FENCED._replace(fenced=(1, 2, 3)), 6)
+    proofs.on_peer_check(FENCED._replace(fenced=(1, 2, 3)), 6)
     assert ended(proofs) == "fenced", "the operator has confirmed a fencing"
 
 
 def test_what_is_newer_than_the_question_stays():
     proofs = after(RUNS, FENCED)
-    proofs.on_look(FENCED._replace(fenced=(1, 2, 3)), 7)
-    assert proofs.on_answer("n2", PROCESS, 6) == "fenced"
-    proofs.on_look(FENCED._replace(fenced=(1, 2, 3)), 8)
+    proofs.on_peer_check(FENCED._replace(fenced=(1, 2, 3)), 7)
+    assert proofs.on_poll_reply("n2", PROCESS, 6) == "fenced"
+    proofs.on_peer_check(FENCED._replace(fenced=(1, 2, 3)), 8)
     assert ended(proofs) == "fenced"
 
 
 def test_a_join_before_an_answer_is_no_reboot():
     proofs = after(RUNS, RUNS._replace(joins=2), RUNS._replace(joins=None))
-    proofs.on_answer("n2", PROCESS, 6)
-    proofs.on_look(FENCED._replace(lost=False, joins=2), 6)
+    proofs.on_poll_reply("n2", PROCESS, 6)
+    proofs.on_peer_check(FENCED._replace(lost=False, joins=2), 6)
     assert ended(proofs) == ""
 
 
 def test_what_is_remembered_is_bounded_and_forgetting_proves_nothing(monkeypatch):
-    others = [RUNS._replace(process=Process("store", 4 + start)) for start in range(proof.PROCESSES_MAX)]
+    others = [RUNS._replace(process=ProcessId("store", 4 + start)) for start in range(proof.PROCESSES_MAX)]
     assert ended(after(RUNS, *others, FENCED)) == ""
     unanswered = [NOTHING._replace(fenced=(number,)) for number in range(2, proof.UNANSWERED_MAX + 4)]
     assert ended(after(RUNS, *unanswered, FENCED)) == ""
     monkeypatch.setattr(proof, "FENCINGS_MAX", 1)
     proofs = after(RUNS, FENCED, FENCED._replace(fenced=(3,)))
-    proofs.on_answer("n2", PROCESS, 6)
+    proofs.on_poll_reply("n2", PROCESS, 6)
     assert not proofs.seen_running("n2", PROCESS)
 
 
@@ -121,11 +121,15 @@ def test_a_proof_that_was_not_used_restarts_nobody():
     for fenced in (7, 8):
         reported(stage, "n2", "n1", fenced)
         stage.run(1_000)
-    assert stage.role("n1") == "primary" and pair(stage, "n1").other() and not pair(stage, "n1").doubt
+    assert stage.role("n1") == "primary" and pair(stage, "n1").paired_peer() and not pair(stage, "n1").unpaired_reason
     assert len([line for line in stage.log if "FALSE PROOF" in line]) == 1
     told = "n1 was reported as fenced while its food ran: check the fence device, and never suspend a node"
-    assert pair(stage, "n2").warning(stage.now).text == told
-    assert pair(stage, "n2").warning(stage.now + WARN_MS) == pair(stage, "n1").warning(stage.now) is None
+    assert pair(stage, "n2").false_proof_warning(stage.now).text == told
+    assert (
+        pair(stage, "n2").false_proof_warning(stage.now + WARN_MS)
+        == pair(stage, "n1").false_proof_warning(stage.now)
+        is None
+    )
 
 
 def test_after_an_early_report_the_state_names_the_remedy():
@@ -147,27 +151,27 @@ def test_who_was_left_behind_is_not_taken_in_before_it_has_restarted():
     for _ in range(40):
         stage.tick()
         while stage.wire:
-            if isinstance(stage.wire[0].message, Answer):
+            if isinstance(stage.wire[0].message, PollReply):
                 stage.wire[0].message = stage.wire[0].message._replace(verdict=0)
             stage.deliver(stage.wire[0])
     assert pair(stage, "n1").is_alone_without("n2")
-    assert "restart the cluster on n2" in pair(stage, "n1").warning(stage.now + WARN_MS).text
-    assert pair(stage, "n1").last_words_go_to() == []
+    assert "restart the cluster on n2" in pair(stage, "n1").false_proof_warning(stage.now + WARN_MS).text
+    assert pair(stage, "n1").goodbye_recipients() == []
     stage.run(500)
     assert not stage.node("n2").up
     stage.power_on("n2", "n1")
     assert stage.node("n1").running.local.voters == ("n1.1", "n2.1")
-    assert pair(stage, "n1").last_words_go_to() == ["n2"]
-    assert "restart" not in pair(stage, "n1").warning(stage.now).text
+    assert pair(stage, "n1").goodbye_recipients() == ["n2"]
+    assert "restart" not in pair(stage, "n1").false_proof_warning(stage.now).text
 
 
 def test_who_was_left_behind_ends_with_the_reason():
     stage = left_behind()
     stage.drop()
     stage.tick("n2", ms=300)
-    stage.pass_on("n2", "n1", Ask)
-    answer = stage.take_off("n1", "n2", Answer)
-    with pytest.raises(TakenForEnded, match="n1 went on alone while food ran here"):
+    stage.deliver_next("n2", "n1", Poll)
+    answer = stage.intercept("n1", "n2", PollReply)
+    with pytest.raises(DeclaredDead, match="n1 went on alone while food ran here"):
         stage.node("n2").running.step(answer.sender, answer.message, stage.now)
 
 
@@ -177,7 +181,9 @@ def test_last_words_after_a_fencing_show_that_it_was_false():
     stage.drop()
     stage.node("n2").stop()
     stage.flow()
-    assert pair(stage, "n1").warning(stage.now).text.startswith("n2 was reported as fenced while its food ran")
+    assert (
+        pair(stage, "n1").false_proof_warning(stage.now).text.startswith("n2 was reported as fenced while its food ran")
+    )
 
 
 def test_a_resumed_primary_gives_way_to_the_other_one_when_that_returns():
@@ -193,7 +199,7 @@ def test_a_resumed_primary_gives_way_to_the_other_one_when_that_returns():
     stage.promote("n1")
     stage.propose("n1", b"later")
     stage.run(500)
-    assert stage.answer_to(b"later") == 0
+    assert stage.write_status(b"later") == 0
 
 
 def test_both_stop_if_both_have_written_alone():
@@ -207,21 +213,24 @@ def test_after_a_pause_only_a_later_answer_pairs(name, other):
     stage.run(2_000, name)
     said = f"writes wait: this node was paused for 4.0 s, and {other} may have written alone; start {other}"
     assert why(stage, name) == said
-    assert pair(stage, name).obstacle().text == f"{name} is not paired with {other} yet: this node was paused for 4.0 s"
+    assert (
+        pair(stage, name).failover_blocker().text
+        == f"{name} is not paired with {other} yet: this node was paused for 4.0 s"
+    )
     stage.run(500)
-    assert pair(stage, name).other() and not pair(stage, name).doubt
+    assert pair(stage, name).paired_peer() and not pair(stage, name).unpaired_reason
 
 
 def test_a_pause_means_nothing_to_three_members():
-    stage = founded(3)
+    stage = bootstrapped(3)
     pair(stage, "n1").on_pause(4.0)
-    assert not pair(stage, "n1").doubt and stage.node("n1").running.obstacle(stage.now) is None
+    assert not pair(stage, "n1").unpaired_reason and stage.node("n1").running.failover_blocker(stage.now) is None
 
 
 def test_a_store_that_answers_is_not_replaced():
     stage = paired()
     n1 = stage.node("n1").running
-    answer = n1.peers.known["n2.1"].answer._replace(round=n1.peers.ask(stage.now + 1), remembers=None)
+    answer = n1.peers.known["n2.1"].reply._replace(round=n1.peers.poll(stage.now + 1), known_start=None)
     n1.step(Member("n2", "other"), answer, stage.now)
     assert "n2.1" in n1.peers.replaced
     stage.run(500)
@@ -232,13 +241,13 @@ def test_looks_stay_frequent_for_a_while_after_a_silence():
     stage = paired()
     stage.cluster.answers = False
     stage.run(1_000, "n1")
-    pair(stage, "n1").node_to_look_at(stage.now)
+    pair(stage, "n1").node_to_check(stage.now)
     for passed_ms, due in ((500, "n2"), (LONG_SILENT_MS, None)):
         stage.tick(ms=passed_ms)
         stage.run(500)
         stage.show("n1", "n2")
-        stage.run(LOOK_CALM_MS)
-        assert pair(stage, "n1").node_to_look_at(stage.now) == due
+        stage.run(PEER_CHECK_IDLE_MS)
+        assert pair(stage, "n1").node_to_check(stage.now) == due
 
 
 @pytest.mark.parametrize(
@@ -253,21 +262,21 @@ def test_looks_stay_frequent_for_a_while_after_a_silence():
 )
 def test_a_member_tells_the_other_one_why_it_could_not_take_over(seen, words):
     stage = paired()
-    pair(stage, "n1").on_look(None if seen is None else stage.look("n2")._replace(**seen), stage.now)
+    pair(stage, "n1").on_peer_check(None if seen is None else stage.peer_check("n2")._replace(**seen), stage.now)
     stage.run(500)
-    told = stage.node("n2").running.peers.known["n1.1"].answer.obstacle
+    told = stage.node("n2").running.peers.known["n1.1"].reply.failover_blocker
     assert told.startswith(words) and bool(told) == bool(words)
 
 
 def test_a_process_that_was_never_shown_is_an_obstacle():
-    stage = founded(2)
-    pair(stage, "n1").on_look(stage.look("n2"), stage.now)
-    assert pair(stage, "n1").obstacle().text.startswith("Pacemaker does not show food on n2")
+    stage = bootstrapped(2)
+    pair(stage, "n1").on_peer_check(stage.peer_check("n2"), stage.now)
+    assert pair(stage, "n1").failover_blocker().text.startswith("Pacemaker does not show food on n2")
     assert pair(stage, "n1").fencing == ""
 
 
 def test_a_node_without_pacemaker_has_to_be_fenced_by_hand():
     stage = paired()
-    pair(stage, "n1").on_look(stage.look("n2")._replace(left=True), stage.now)
+    pair(stage, "n1").on_peer_check(stage.peer_check("n2")._replace(left=True), stage.now)
     stage.run(2_000, "n1")
     assert why(stage, "n1").endswith("will not fence it: pcs stonith fence n2")

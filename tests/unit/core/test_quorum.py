@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from food.core.quorum import holds, majority, reached
+from food.core.quorum import has_majority, majority, majority_value
 
 STORES = "abcdefg"
 
@@ -15,23 +15,23 @@ def test_more_than_half(size: int, wanted: int) -> None:
 
 
 def test_only_listed_stores_count() -> None:
-    assert not holds("abc", {"a", "x", "y", "z"})
-    assert holds("abc", {"a", "b", "x"})
-    assert not holds("ab", {"a"})
-    assert holds("a", {"a"})
+    assert not has_majority("abc", {"a", "x", "y", "z"})
+    assert has_majority("abc", {"a", "b", "x"})
+    assert not has_majority("ab", {"a"})
+    assert has_majority("a", {"a"})
 
 
 def test_what_a_majority_has_reached() -> None:
-    assert reached("abc", {"a": 7, "b": 5, "c": 3}) == 5
-    assert reached("abcd", {"a": 7, "b": 5, "c": 3, "d": 1}) == 3
-    assert reached("ab", {"a": 7, "b": 5}) == 5
-    assert reached("a", {"a": 7}) == 7
+    assert majority_value("abc", {"a": 7, "b": 5, "c": 3}) == 5
+    assert majority_value("abcd", {"a": 7, "b": 5, "c": 3, "d": 1}) == 3
+    assert majority_value("ab", {"a": 7, "b": 5}) == 5
+    assert majority_value("a", {"a": 7}) == 7
 
 
 def test_a_store_without_a_value_counts_as_zero() -> None:
-    assert reached("abc", {"a": 7}) == 0
-    assert reached("abc", {"a": 7, "x": 9, "y": 9}) == 0
+    assert majority_value("abc", {"a": 7}) == 0
+    assert majority_value("abc", {"a": 7, "x": 9, "y": 9}) == 0
 
 
 def test_without_stores_nothing_is_reached() -> None:
-    assert reached((), {"a": 7}) == 0
+    assert majority_value((), {"a": 7}) == 0

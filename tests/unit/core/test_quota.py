@@ -1,9 +1,9 @@
 """Which quota holds among the members, and when the store counts as full."""
 
-from simulator.stage import founded, paired
+from simulator.scripted import bootstrapped, paired
 
 from food.core.memory_budget import LARGE, MIB
-from food.core.quota import Limit
+from food.core.quota import QuotaLimit
 
 
 def give(stage, name, **budget):
@@ -23,10 +23,10 @@ def put(stage, key, size, name="n1"):
 
 
 def test_the_smallest_member_decides_also_while_it_is_absent_and_after_a_restart():
-    stage = founded(3)
+    stage = bootstrapped(3)
     give(stage, "n2", default_quota=2 * MIB)
     give(stage, "n3", default_quota=MIB)
-    assert [limit(stage, name) for name in stage.names] == [Limit(MIB, "n3")] * 3
+    assert [limit(stage, name) for name in stage.names] == [QuotaLimit(MIB, "n3")] * 3
     assert put(stage, b"k", MIB) == (
         "no_space",
         {
@@ -36,24 +36,24 @@ def test_the_smallest_member_decides_also_while_it_is_absent_and_after_a_restart
     )
     stage.node("n3").crash()
     stage.restart("n2")
-    assert limit(stage) == limit(stage, "n2") == Limit(MIB, "n3")
+    assert limit(stage) == limit(stage, "n2") == QuotaLimit(MIB, "n3")
     stage.start("n3")
     give(stage, "n3")
-    assert limit(stage) == Limit(2 * MIB, "n2")
+    assert limit(stage) == QuotaLimit(2 * MIB, "n2")
 
 
 def test_the_parameter_holds_whatever_the_members_memory():
-    stage = founded(3)
+    stage = bootstrapped(3)
     give(stage, "n3", default_quota=MIB)
-    give(stage, "n1", set_quota=5 * MIB)
+    give(stage, "n1", configured_quota=5 * MIB)
     found = limit(stage)
     assert (found.bytes, found.reason, found.remedy) == (5 * MIB, "set by quota_mib", "delete keys, or raise quota_mib")
 
 
 def test_an_older_food_is_taken_to_be_like_this_node():
-    stage = founded(3)
+    stage = bootstrapped(3)
     give(stage, "n3", default_quota=0)  # what its answer decodes to
-    assert limit(stage) == Limit(LARGE.quota, "n1")
+    assert limit(stage) == QuotaLimit(LARGE.quota, "n1")
 
 
 def test_one_of_two_counts_while_it_is_away():
@@ -61,7 +61,7 @@ def test_one_of_two_counts_while_it_is_away():
     give(stage, "n2", default_quota=MIB)
     stage.run(500)
     stage.power_off("n2", "n1")
-    assert stage.node("n1").running.local.log.members.away and limit(stage) == Limit(MIB, "n2")
+    assert stage.node("n1").running.local.log.members.away and limit(stage) == QuotaLimit(MIB, "n2")
 
 
 def test_a_learner_does_not_count_and_is_not_added_if_it_is_too_small():
@@ -70,12 +70,12 @@ def test_a_learner_does_not_count_and_is_not_added_if_it_is_too_small():
         stage.run(500)
         return stage.result(asked)
 
-    stage = founded(3)
+    stage = bootstrapped(3)
     give(stage, "n3", default_quota=10_000)
     assert change("remove").status == 0 and put(stage, b"k", 200_000).status == 0
     refusal = change("add")
     assert refusal.status == "refused" and "give n3 more memory, or delete keys" in refusal.value["text"]
-    assert change("add", force=True).status == 0 and limit(stage) == Limit(10_000, "n3")
+    assert change("add", force=True).status == 0 and limit(stage) == QuotaLimit(10_000, "n3")
     assert change("remove").status == 0
     give(stage, "n2", default_quota=10_000)
     stage.run(500)
@@ -83,9 +83,9 @@ def test_a_learner_does_not_count_and_is_not_added_if_it_is_too_small():
 
 
 def test_a_member_that_is_short_of_memory_stops_the_growth_while_it_says_so():
-    stage = founded(3)
-    stage.node("n2").change_environment(ceiling=5_000)
-    assert limit(stage) == Limit(5_000, "n2", short=True)
+    stage = bootstrapped(3)
+    stage.node("n2").change_environment(low_memory_quota=5_000)
+    assert limit(stage) == QuotaLimit(5_000, "n2", low_memory=True)
     text = put(stage, b"k", 5_000).value["text"]
     assert "lowered because n2 is short of memory" in text and "a restart of food there" in text
     stage.node("n2").crash()
@@ -98,9 +98,9 @@ def test_all_nodes_say_full_from_a_refusal_until_there_is_room_for_that_write():
         stage.run(300)
         return {node.running.quota.full for node in stage.nodes}
 
-    stage = founded(3)
+    stage = bootstrapped(3)
     for name in stage.names:
-        give(stage, name, set_quota=100_000)
+        give(stage, name, configured_quota=100_000)
     assert put(stage, b"a", 85_000).status == put(stage, b"b", 10_000).status == 0 and full() == {False}
     assert put(stage, b"c", 200_000).status == "no_space" and full() == {False}, "that would never fit"
     assert put(stage, b"c", 10_000).status == "no_space" and full() == {True}
@@ -114,14 +114,14 @@ def test_all_nodes_say_full_from_a_refusal_until_there_is_room_for_that_write():
 
 
 def test_operators_are_not_told_of_each_key_that_comes_and_goes_at_the_quota():
-    stage = founded(1)
-    give(stage, "n1", set_quota=100_000)
+    stage = bootstrapped(1)
+    give(stage, "n1", configured_quota=100_000)
     for size in (99_679, 99_000, 99_679, 99_000):
         assert put(stage, b"a", size).status == 0
     assert len([line for line in stage.log if "quota" in line]) == 1 and stage.node("n1").running.quota.reached
 
 
 def test_a_write_that_is_held_back_for_a_snapshot_is_told_to_try_again(monkeypatch):
-    stage = founded(1)
-    monkeypatch.setattr(stage.node("n1").running.donor, "holds_back", lambda command: True)
+    stage = bootstrapped(1)
+    monkeypatch.setattr(stage.node("n1").running.donor, "must_delay_write", lambda command: True)
     assert put(stage, b"k", 2_000).status == "busy" and not stage.node("n1").running.local.state.rows

@@ -6,23 +6,36 @@ import msgpack
 import pytest
 from simulator.disk import Disk
 from simulator.node import Frame
-from simulator.stage import Stage, founded
+from simulator.scripted import ScriptedSimulation, bootstrapped
 
 from food.conditions.catalog import Code
 from food.core import donor as donor_module
-from food.core import turn_budget
+from food.core import iteration_budget
 from food.core.divergence import START_MS
-from food.core.messages import Ack, Answer, Append, Ask, Epoch, Fetch, Heartbeat, Member, Range, Refused, Seal, Sealed
+from food.core.messages import (
+    Ack,
+    Append,
+    Epoch,
+    Fetch,
+    FetchReply,
+    Heartbeat,
+    Member,
+    Poll,
+    PollReply,
+    Refused,
+    Seal,
+    Sealed,
+)
 from food.core.peers import ROUNDS_KEPT_MAX
 from food.core.promotion_score import DesiredScore
-from food.core.replica import HAND_OVER_MS, Replica
+from food.core.replica import HANDOVER_MS, Replica
 
 
-def replica(stage: Stage, name: str) -> Replica:
+def replica(stage: ScriptedSimulation, name: str) -> Replica:
     return stage.node(name).running
 
 
-def messages(stage: Stage, source: str, target: str) -> list[str]:
+def messages(stage: ScriptedSimulation, source: str, target: str) -> list[str]:
     return [type(w.message).__name__ for w in stage.wire if (w.source, w.target) == (source, target)]
 
 
@@ -30,27 +43,27 @@ def messages(stage: Stage, source: str, target: str) -> list[str]:
 
 
 def test_a_backup_never_promotes_itself() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").crash()
     stage.run(10_000)
     assert stage.role("n2") == stage.role("n3") == "backup"
 
 
 def test_promoting_twice_changes_nothing_but_the_time_given() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.promote("n1")
     assert stage.role("n1") == "primary"
     assert replica(stage, "n1").local.promise.number == 1
     replica(stage, "n2").promote(stage.now, stage.now + 300)
     replica(stage, "n2").promote(stage.now, stage.now + 5_000)
-    stage.turn("n2")
+    stage.run_iteration("n2")
     stage.drop()
     stage.run(600, "n2")
     assert stage.role("n2") == "candidate"
 
 
 def test_a_failed_promote_drops_the_score_and_keeps_the_reason_until_demote() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(1_000)
     replica(stage, "n3").promote(stage.now, stage.now + 300)
     stage.run(500, "n3")
@@ -65,26 +78,26 @@ def test_a_failed_promote_drops_the_score_and_keeps_the_reason_until_demote() ->
 
 
 def test_demote_waits_for_writes_in_flight() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     replica(stage, "n1").demote(stage.now, 500)
     stage.propose("n1", b"late")
-    assert stage.answer_to(b"late") == "not_primary"
+    assert stage.write_status(b"late") == "not_primary"
     stage.tick("n1")
     assert stage.role("n1") == "primary"
     stage.flow()
     stage.tick("n1")
-    assert stage.answer_to(b"a") == 0
+    assert stage.write_status(b"a") == 0
     assert stage.role("n1") == "backup"
 
 
 def test_demote_answers_the_rest_outcome_unknown() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     replica(stage, "n1").demote(stage.now, 200)
     stage.drop()
     stage.run(300, "n1")
-    assert stage.answer_to(b"a") == "unknown"
+    assert stage.write_status(b"a") == "unknown"
     assert stage.role("n1") == "backup"
 
 
@@ -96,14 +109,14 @@ def test_a_primary_that_is_cut_off_gives_its_score_up_where_others_could_lead(
     size: int, score: int | None, why: str
 ) -> None:
     """With two members, giving the score up helps nobody: the other cannot lead alone."""
-    stage = founded(size)
+    stage = bootstrapped(size)
     stage.run(2_000, "n1")
     wish = replica(stage, "n1").desired_score
     assert (wish.score, wish.why, wish.if_replaceable) == (score, why, score is None)
 
 
 def test_a_cut_off_primary_gives_its_score_up_if_the_list_of_two_is_not_committed() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     assert stage.change("n1", "n1.1", "n2.1") is None
     stage.drop()
     for _ in range(30):
@@ -118,7 +131,7 @@ def test_a_cut_off_primary_gives_its_score_up_if_the_list_of_two_is_not_committe
 
 
 def test_demote_of_a_cut_off_primary_does_not_wait() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.drop()
     stage.run(1_500, "n1")
@@ -128,12 +141,12 @@ def test_demote_of_a_cut_off_primary_does_not_wait() -> None:
 
 
 def test_demote_ends_a_leadership_for_good() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     replica(stage, "n1").demote(stage.now, 500)
     replica(stage, "n1").promote(stage.now, stage.now + 5_000)
-    stage.turn("n1")
-    assert stage.answer_to(b"a") == "unknown"
+    stage.run_iteration("n1")
+    assert stage.write_status(b"a") == "unknown"
     stage.flow()
     stage.run(300)
     assert stage.role("n1") == "primary"
@@ -141,7 +154,7 @@ def test_demote_ends_a_leadership_for_good() -> None:
 
 
 def test_demote_of_a_candidate() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     replica(stage, "n3").promote(stage.now, stage.now + 5_000)
     stage.demote("n3")
     assert stage.role("n3") == "backup"
@@ -151,12 +164,12 @@ def test_demote_of_a_candidate() -> None:
 
 
 def test_a_move_keeps_the_old_score_until_the_new_primary_has_its_own() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(1_000)
     stage.demote("n1")
     assert replica(stage, "n1").desired_score.score == 1000
     stage.promote("n2")
-    stage.run(HAND_OVER_MS + 100)
+    stage.run(HANDOVER_MS + 100)
     assert replica(stage, "n2").desired_score.score == 1000
     assert replica(stage, "n1").desired_score.score == 100
 
@@ -165,49 +178,49 @@ def test_a_move_keeps_the_old_score_until_the_new_primary_has_its_own() -> None:
 
 
 def test_a_primary_steps_down_before_it_answers_a_newer_seal() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.drop()
     replica(stage, "n2").promote(stage.now, stage.now + 5_000)
-    stage.turn("n2")
+    stage.run_iteration("n2")
     stage.flow_until("n2", "n1", Seal)
-    stage.pass_on("n2", "n1", Seal)
+    stage.deliver_next("n2", "n1", Seal)
     assert stage.role("n1") == "backup"
-    assert stage.answer_to(b"a") == "unknown"
+    assert stage.write_status(b"a") == "unknown"
     assert "superseded by n2 in epoch 2" in (replica(stage, "n1").failure or "")
-    assert stage.take_off("n1", "n2", Sealed).message
+    assert stage.intercept("n1", "n2", Sealed).message
     stage.tick("n1")
     assert replica(stage, "n1").desired_score.score is None
 
 
 def test_a_promise_is_answered_again_the_same() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").crash()
     replica(stage, "n2").promote(stage.now, stage.now + 5_000)
-    stage.turn("n2")
+    stage.run_iteration("n2")
     stage.flow_until("n2", "n3", Seal)
     seal = next(w for w in stage.wire if w.target == "n3" and isinstance(w.message, Seal))
     stage.deliver(seal)
-    first = stage.take_off("n3", "n2", Sealed).message
-    stage.late(seal)
-    assert stage.take_off("n3", "n2", Sealed).message == first
+    first = stage.intercept("n3", "n2", Sealed).message
+    stage.deliver_late(seal)
+    assert stage.intercept("n3", "n2", Sealed).message == first
 
 
 @pytest.mark.parametrize("kind", [Append, Heartbeat])
 def test_an_older_epoch_is_refused_with_the_promise(kind: type) -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.tick("n1", ms=200)
-    late = [stage.take_off("n1", "n2", Append), stage.take_off("n1", "n2", Heartbeat)]
+    late = [stage.intercept("n1", "n2", Append), stage.intercept("n1", "n2", Heartbeat)]
     stage.drop()
     stage.promote("n3", "n2", "n3")
-    stage.late(next(wired for wired in late if isinstance(wired.message, kind)))
-    assert stage.take_off("n2", "n1", Refused).message == Refused(Epoch(2, "n3.1"), True)
+    stage.deliver_late(next(wired for wired in late if isinstance(wired.message, kind)))
+    assert stage.intercept("n2", "n1", Refused).message == Refused(Epoch(2, "n3.1"), True)
     assert stage.values("n2") == ["list", "barrier"]
 
 
 def test_one_refusal_a_sender_and_turn() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     for value in (b"a", b"b", b"c"):
         stage.propose("n1", value)
     late = [wired for wired in stage.wire if wired.target == "n2"]
@@ -215,47 +228,47 @@ def test_one_refusal_a_sender_and_turn() -> None:
     stage.promote("n3", "n2", "n3")
     for wired in late:
         stage.node("n2").take((wired.sender, wired.message))
-    stage.turn("n2")
+    stage.run_iteration("n2")
     assert messages(stage, "n2", "n1").count("Refused") == 1
 
 
 def test_fetching_in_an_older_epoch_is_refused() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     backup = replica(stage, "n2").backup
     assert backup
     backup._fetcher.request(0, stage.now)
-    stage.turn("n2")
-    late = stage.take_off("n2", "n1", Fetch)
+    stage.run_iteration("n2")
+    late = stage.intercept("n2", "n1", Fetch)
     stage.promote("n3", "n1", "n3")
-    stage.late(late)
+    stage.deliver_late(late)
     assert messages(stage, "n1", "n2") == ["Refused"]
 
 
 def test_a_message_for_another_candidates_epoch_is_ignored() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     sender = stage.node("n3").disk.member
     for forged in (Seal(Epoch(9, "n2.1")), Heartbeat(Epoch(9, "n2.1"), replica(stage, "n1").local.log.last, 0, 0)):
         stage.node("n1").take((sender, forged))
-    stage.turn("n1")
+    stage.run_iteration("n1")
     assert stage.role("n1") == "primary"
     assert replica(stage, "n1").local.promise.number == 1
 
 
 def test_an_epoch_that_a_primary_publishes_in_is_promised() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.promote("n2", "n1", "n2")
     stage.tick("n2", ms=200)
-    stage.pass_on("n2", "n3", Heartbeat)
+    stage.deliver_next("n2", "n3", Heartbeat)
     assert stage.node("n3").disk.promise == Epoch(2, "n2.1")
 
 
 def test_an_old_primary_that_hears_of_a_led_epoch_gives_up() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(1_000)
     stage.promote("n3", "n2", "n3")
     stage.tick("n1", ms=200)
-    stage.pass_on("n1", "n3", Heartbeat)
-    assert stage.pass_on("n3", "n1", Refused).led
+    stage.deliver_next("n1", "n3", Heartbeat)
+    assert stage.deliver_next("n3", "n1", Refused).led
     assert stage.role("n1") == "backup"
     assert replica(stage, "n1").deposed
     stage.run(300)
@@ -265,12 +278,12 @@ def test_an_old_primary_that_hears_of_a_led_epoch_gives_up() -> None:
 
 def test_a_primary_outbids_the_promise_to_a_candidate_that_failed() -> None:
     """Otherwise the member that promised would refuse the primary for ever."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(1_000)
     replica(stage, "n3").promote(stage.now, stage.now + 5_000)
-    stage.turn("n3")
+    stage.run_iteration("n3")
     stage.flow_until("n3", "n2", Seal)
-    stage.pass_on("n3", "n2", Seal)
+    stage.deliver_next("n3", "n2", Seal)
     stage.node("n3").crash()
     stage.drop()
     stage.run(1_000)
@@ -280,30 +293,30 @@ def test_a_primary_outbids_the_promise_to_a_candidate_that_failed() -> None:
 
 
 def test_a_cut_off_primary_outbids_nobody() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(2_000, "n1")
     sender = stage.node("n2").disk.member
     stage.node("n1").take((sender, Refused(Epoch(7, "n2.1"), False)))
-    stage.turn("n1")
+    stage.run_iteration("n1")
     assert replica(stage, "n1").local.promise.number == 1
     assert replica(stage, "n1").primary
 
 
 def test_a_late_refusal_with_an_older_promise_is_ignored() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.promote("n1")
     sender = stage.node("n2").disk.member
     stage.node("n1").take((sender, Refused(Epoch(0, ""), True)))
-    stage.turn("n1")
+    stage.run_iteration("n1")
     assert stage.role("n1") == "primary"
 
 
 def test_a_store_of_another_cluster_among_ours_is_not_promoted_and_has_no_score() -> None:
-    stage = founded(1)
+    stage = bootstrapped(1)
     own = replica(stage, "n1")
     own.environment = own.environment._replace(nodes=("n1", "n2"))
     stage.demote("n1")
-    own.peers.on_stranger("n2", "other", stage.now)
+    own.peers.on_foreign_message("n2", "other", stage.now)
     own.promote(stage.now, stage.now + 5_000)
     stage.tick("n1")
     assert own.failure == "this store is of another cluster than that of n2"
@@ -314,7 +327,7 @@ def test_a_store_of_another_cluster_among_ours_is_not_promoted_and_has_no_score(
 
 
 def test_no_score_is_shown_while_the_manager_must_not_promote() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(1_000)
     stage.node("n2").change_environment(adopted=False)
     stage.tick("n2")
@@ -325,12 +338,12 @@ def test_no_score_is_shown_while_the_manager_must_not_promote() -> None:
 
 
 def test_a_broken_agent_blocks_failover_and_costs_its_score_only_on_a_backup() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(1_000)
     for name in ("n1", "n2"):
         stage.node(name).change_environment(agent_fault=Code.AGENT_BROKEN(detail="no zmq"))
-    assert replica(stage, "n1").obstacle(stage.now) is None
-    assert replica(stage, "n2").obstacle(stage.now) == Code.BLOCKED_AGENT_BROKEN(node="n2")
+    assert replica(stage, "n1").failover_blocker(stage.now) is None
+    assert replica(stage, "n2").failover_blocker(stage.now) == Code.BLOCKED_AGENT_BROKEN(node="n2")
     stage.run(1_000)
     assert [replica(stage, name).desired_score.score for name in ("n1", "n2", "n3")] == [1000, None, 100]
 
@@ -339,35 +352,35 @@ def test_a_broken_agent_blocks_failover_and_costs_its_score_only_on_a_backup() -
 
 
 def test_a_piece_of_an_older_epoch_is_ignored() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     backup = replica(stage, "n2").backup
     assert backup
     stage.propose("n1", b"a")
     stage.drop()
     backup._fetcher.request(1, stage.now)
-    stage.turn("n2")
-    stage.pass_on("n2", "n1", Fetch)
-    late = stage.take_off("n1", "n2", Range)
+    stage.run_iteration("n2")
+    stage.deliver_next("n2", "n1", Fetch)
+    late = stage.intercept("n1", "n2", FetchReply)
     stage.promote("n3", "n2", "n3")
     before = stage.values("n2")
-    stage.late(late)
+    stage.deliver_late(late)
     assert stage.values("n2") == before == ["list", "barrier"]
 
 
 def test_a_donors_piece_that_comes_after_the_promotion_failed_is_ignored() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.flow("n1", "n2")
     stage.node("n1").crash()
     stage.drop()
     replica(stage, "n3").promote(stage.now, stage.now + 5_000)
-    stage.turn("n3")
+    stage.run_iteration("n3")
     stage.flow_until("n3", "n2", Fetch, "n2", "n3")
-    stage.pass_on("n3", "n2", Fetch)
-    late = stage.take_off("n2", "n3", Range)
+    stage.deliver_next("n3", "n2", Fetch)
+    late = stage.intercept("n2", "n3", FetchReply)
     stage.demote("n3")
     stage.drop()
-    stage.late(late)
+    stage.deliver_late(late)
     assert stage.role("n3") == "backup"
     assert stage.values("n3") == ["list"]
 
@@ -376,7 +389,7 @@ def test_a_donors_piece_that_comes_after_the_promotion_failed_is_ignored() -> No
 
 
 def test_a_restarted_primary_is_a_backup_and_may_be_promoted_again() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.flow()
     stage.restart("n1")
@@ -388,43 +401,43 @@ def test_a_restarted_primary_is_a_backup_and_may_be_promoted_again() -> None:
 
 
 def test_acks_to_a_former_incarnation_do_not_count() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
-    stage.pass_on("n1", "n2", Append)
-    late = stage.take_off("n2", "n1", Ack)
+    stage.deliver_next("n1", "n2", Append)
+    late = stage.intercept("n2", "n1", Ack)
     stage.restart("n1")
     stage.drop()
-    stage.late(late)
+    stage.deliver_late(late)
     assert replica(stage, "n1").local.commit == 1
 
 
 def test_only_the_epochs_primary_or_its_donors_give_entries() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     sender = stage.node("n3").disk.member
     stage.node("n2").take((sender, Fetch(Epoch(1, "n1.1"), 0)))
-    stage.turn("n2")
-    assert not [w for w in stage.wire if isinstance(w.message, Range)]
+    stage.run_iteration("n2")
+    assert not [w for w in stage.wire if isinstance(w.message, FetchReply)]
 
 
 def test_a_restarted_store_votes_after_a_majority_said_what_it_remembers_of_it() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n3").crash()
     stage.node("n3").start()
     stage.drop()
     stage.tick("n1", ms=200)
-    stage.pass_on("n1", "n3", Heartbeat)
+    stage.deliver_next("n1", "n3", Heartbeat)
     assert not [w for w in stage.wire if w.source == "n3" and isinstance(w.message, Ack)]
     stage.tick("n3")
-    stage.flow_only_questions()
+    stage.flow_only_polls()
     stage.drop()
     stage.tick("n1", ms=200)
-    stage.pass_on("n1", "n3", Heartbeat)
-    assert stage.take_off("n3", "n1", Ack).message
+    stage.deliver_next("n1", "n3", Heartbeat)
+    assert stage.intercept("n3", "n1", Ack).message
 
 
 def test_a_node_votes_again_if_all_other_members_were_replaced() -> None:
     """It was away meanwhile. Corosync's list names the new nodes."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     own = replica(stage, "n3")
     own.environment = own.environment._replace(nodes=("n3", "n4", "n5"))
     own.peers.known.clear()
@@ -439,7 +452,7 @@ def test_a_node_votes_again_if_all_other_members_were_replaced() -> None:
 
 def test_a_store_that_was_rolled_back_votes_for_nobody_who_may_remember_more() -> None:
     """Only n3 knows of n2's second start. n1's answer alone makes a majority."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     node = stage.node("n2")
     node.image = node.disk.copy()
     node.crash()
@@ -448,8 +461,8 @@ def test_a_store_that_was_rolled_back_votes_for_nobody_who_may_remember_more() -
     node.roll_back()
     node.start()
     stage.tick("n2")
-    stage.pass_on("n2", "n1", Ask)
-    stage.pass_on("n1", "n2", Answer)
+    stage.deliver_next("n2", "n1", Poll)
+    stage.deliver_next("n1", "n2", PollReply)
     assert replica(stage, "n2")._may_vote_for(Member("n1", "n1.1"))
     assert not replica(stage, "n2")._may_vote_for(Member("n3", "n3.1"))
     stage.run(500)
@@ -458,7 +471,7 @@ def test_a_store_that_was_rolled_back_votes_for_nobody_who_may_remember_more() -
 
 def test_a_copy_of_a_running_nodes_store_takes_no_part_and_is_given_up() -> None:
     """n4's machine is a clone of n2's."""
-    stage = founded(4)
+    stage = bootstrapped(4)
     stage.command("n1", "remove", "n4.1")
     stage.run(500)
     node = stage.node("n4")
@@ -478,7 +491,7 @@ def test_a_copy_of_a_running_nodes_store_takes_no_part_and_is_given_up() -> None
     assert [node.disk.member.store for node in stage.nodes] == ["n1.1", "n2.1", "n3.1", "n4.3"]
 
 
-def copy_to(stage: Stage, name: str, source: Disk) -> None:
+def copy_to(stage: ScriptedSimulation, name: str, source: Disk) -> None:
     """That node's machine becomes a clone of another one."""
     node = stage.node(name)
     node.wipe()
@@ -488,7 +501,7 @@ def copy_to(stage: Stage, name: str, source: Disk) -> None:
 
 def test_a_copy_of_a_learner_takes_no_part_once_the_true_one_is_a_member() -> None:
     """The copy's log does not say that the store is a member."""
-    stage = founded(4)
+    stage = bootstrapped(4)
     for store in ("n4.1", "n3.1"):
         stage.command("n1", "remove", store)
         stage.run(500)
@@ -502,13 +515,13 @@ def test_a_copy_of_a_learner_takes_no_part_once_the_true_one_is_a_member() -> No
     stage.start("n4")
     for _ in range(START_MS // 50 + 1):
         stage.tick()
-        stage.flow_only_questions()
+        stage.flow_only_polls()
         stage.drop()
     assert [node.disk.member.store for node in stage.nodes][2:] == ["n3.2", "n4.3"]
 
 
 def test_a_renamed_member_goes_on_when_another_machine_gets_its_former_name() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n2").crash()
     stage.node("n3").crash()
     copy_to(stage, "n3", stage.node("n2").disk)
@@ -524,14 +537,14 @@ def test_a_renamed_member_goes_on_when_another_machine_gets_its_former_name() ->
 
 def test_a_copy_talks_to_other_clusters_nodes_only() -> None:
     """The true node's partner would note a later start of its store, and could never prove that one's end."""
-    stage = founded(4)
+    stage = bootstrapped(4)
     for store in ("n4.1", "n3.1"):
         stage.command("n1", "remove", store)
         stage.run(500)
     stage.node("n3").crash()
     copy_to(stage, "n4", stage.node("n2").disk)
     stage.start("n4")
-    replica(stage, "n4").peers.on_stranger("n3", "another cluster", stage.now)
+    replica(stage, "n4").peers.on_foreign_message("n3", "another cluster", stage.now)
     stage.drop()
     stage.tick("n4", ms=500)
     assert {wired.target for wired in stage.wire} == {"n3"}
@@ -539,7 +552,7 @@ def test_a_copy_talks_to_other_clusters_nodes_only() -> None:
 
 def test_copies_of_an_empty_store_found_a_cluster() -> None:
     """Food had been started once on the machine that all were cloned from."""
-    stage = Stage(3)
+    stage = ScriptedSimulation(3)
     for node in stage.nodes:
         node.crash()
     stage.drop()
@@ -553,7 +566,7 @@ def test_copies_of_an_empty_store_found_a_cluster() -> None:
 
 def test_a_machine_that_was_replaced_by_its_copy_gives_way() -> None:
     """n1 was switched off, its clone n2 took its place, and has written since."""
-    stage = founded(2)
+    stage = bootstrapped(2)
     stage.command("n1", "remove", "n2.1")
     stage.run(500)
     stage.node("n1").crash()
@@ -573,7 +586,7 @@ def test_a_machine_that_was_replaced_by_its_copy_gives_way() -> None:
 
 def test_an_answer_to_an_old_question_exposes_a_store_that_was_rolled_back() -> None:
     """A candidate repeats its question, and counts late answers."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.promote("n3")
     stage.run(1_000)
     node = stage.node("n1")
@@ -584,13 +597,13 @@ def test_an_answer_to_an_old_question_exposes_a_store_that_was_rolled_back() -> 
     stage.drop()
     node.start()
     stage.tick("n1")
-    (ask,) = [wired.message for wired in stage.wire if wired.target == "n2" and isinstance(wired.message, Ask)]
+    (ask,) = [wired.message for wired in stage.wire if wired.target == "n2" and isinstance(wired.message, Poll)]
     stage.drop()
     for _ in range(ROUNDS_KEPT_MAX + 1):
-        replica(stage, "n1").peers.ask(stage.now)
+        replica(stage, "n1").peers.poll(stage.now)
     stage.node("n2").take((node.disk.member, ask))
-    stage.turn("n2")
-    stage.pass_on("n2", "n1", Answer)
+    stage.run_iteration("n2")
+    stage.deliver_next("n2", "n1", PollReply)
     assert node.disk.member.store == "n1.2"
 
 
@@ -598,62 +611,62 @@ def test_an_answer_to_an_old_question_exposes_a_store_that_was_rolled_back() -> 
 
 
 def test_any_node_serves_stale_reads() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.run(300)
     replica(stage, "n3").read_stale("r", "get", [b"k"])
-    stage.turn("n3")
+    stage.run_iteration("n3")
     assert stage.answers[-1][1].value == [b"a", 1]
 
 
 def test_any_node_exports_what_it_has() -> None:
     """`foodctl backup --stale` asks the only node that is left."""
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.run(300)
     replica(stage, "n3").read_stale("r", "export", [])
-    stage.turn("n3")
+    stage.run_iteration("n3")
     name, revision, keys = stage.answers[-1][1].value
     assert (revision, keys) == (1, 1)
     replica(stage, "n3").read_stale("r", "export", [name, 1])
-    stage.turn("n3")
+    stage.run_iteration("n3")
     assert stage.answers[-1][1].value == [[b"k", b"a", 1]]
 
 
 def test_an_empty_node_serves_no_stale_reads() -> None:
     """It cannot tell a key that nobody has written from one that it has not received yet."""
-    stage = Stage(3)
+    stage = ScriptedSimulation(3)
     replica(stage, "n3").read_stale("r", "get", [b"k"])
-    stage.turn("n3")
+    stage.run_iteration("n3")
     assert stage.answers[-1][1].status == "no_quorum" and "n3 has no data yet" in str(stage.answers[-1][1].value)
 
 
 def test_a_backup_says_that_it_is_not_primary() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n2", b"a")
-    assert stage.answer_to(b"a") == "not_primary"
-    found = stage.read_answer(stage.ask("n2"))
+    assert stage.write_status(b"a") == "not_primary"
+    found = stage.read_result(stage.read_key("n2"))
     assert found
     assert found.status == "not_primary"
 
 
 def test_a_linearizable_read_after_a_failover_sees_every_acknowledged_write() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.flow("n1", "n2")
-    assert stage.answer_to(b"a") == 0
+    assert stage.write_status(b"a") == 0
     stage.node("n1").crash()
     stage.drop()
     stage.promote("n3", "n2", "n3")
-    number = stage.ask("n3")
+    number = stage.read_key("n3")
     stage.flow("n2", "n3")
-    found = stage.read_answer(number)
+    found = stage.read_result(number)
     assert found
     assert found.value == [b"a", 1]
 
 
 def test_every_change_of_role_is_one_log_line() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(200)
     assert [line for line in stage.log if "role:" in line] == [
         "n1: role: backup -> candidate in epoch 0",
@@ -662,22 +675,22 @@ def test_every_change_of_role_is_one_log_line() -> None:
 
 
 def test_own_messages_are_ignored() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n1").take((stage.node("n1").disk.member, Seal(Epoch(9, "n1.1"))))
-    stage.turn("n1")
+    stage.run_iteration("n1")
     assert stage.role("n1") == "primary"
 
 
 def test_stale_lists_are_refused_once_they_have_taken_enough_of_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turn_budget, "WORK_MAX", 1)
-    stage = founded(3)
+    monkeypatch.setattr(iteration_budget, "WORK_MAX", 1)
+    stage = bootstrapped(3)
     stage.propose("n1", b"a")
     stage.run(200)
     for name in ("first", "second"):
         replica(stage, "n3").read_stale(name, "rows", [b"", None, 10, False, 0])
-    stage.turn("n3")
+    stage.run_iteration("n3")
     replica(stage, "n3").read_stale("next turn", "rows", [b"", None, 10, False, 0])
-    stage.turn("n3")
+    stage.run_iteration("n3")
     statuses = [stage.result(name).status for name in ("first", "second", "next turn")]  # type: ignore[union-attr]  # answered
     assert statuses == [0, "busy", 0]
 
@@ -686,7 +699,7 @@ def test_stale_lists_are_refused_once_they_have_taken_enough_of_a_turn(monkeypat
 
 
 def test_the_primary_renews_a_lease_while_it_is_asked_and_then_ends_it() -> None:
-    stage = founded(3, log_version=2)
+    stage = bootstrapped(3, log_version=2)
     stage.send("n1", "grant", 7, 1_000)
     for _ in range(2):
         stage.run(800)
@@ -700,41 +713,41 @@ def test_the_primary_renews_a_lease_while_it_is_asked_and_then_ends_it() -> None
 
 
 def test_any_node_answers_a_watch_unless_its_state_diverged() -> None:
-    stage = founded(3, log_version=2)
+    stage = bootstrapped(3, log_version=2)
     backup = replica(stage, "n3")
     backup.watch("w", [b"", None], stage.now)
     backup.divergence.reason = Code.UNSPECIFIED(detail="it diverged")
     backup.watch("refused", [b"", None], stage.now)
-    stage.turn("n3")
+    stage.run_iteration("n3")
     statuses = [stage.result(name).status for name in ("w", "refused")]  # type: ignore[union-attr]
     assert statuses == [0, "no_quorum"]
 
 
 def test_a_node_that_follows_no_primary_does_not_say_where_a_watch_begins() -> None:
     """It may have been away for long: the watch would begin with old changes."""
-    stage = founded(3, log_version=2)
+    stage = bootstrapped(3, log_version=2)
     stage.restart("n3")
     replica(stage, "n3").watch("too early", [b"", None], stage.now)
     stage.run(200)
     replica(stage, "n3").watch("w", [b"", None], stage.now)
-    stage.turn("n3")
+    stage.run_iteration("n3")
     statuses = [stage.result(name).status for name in ("too early", "w")]  # type: ignore[union-attr]  # answered
     assert statuses == ["no_quorum", 0]
 
 
 def test_what_would_take_a_turn_too_long_is_applied_in_the_next_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a few clients could keep every node busy until its watchdog acts."""
-    monkeypatch.setattr(turn_budget, "WORK_MAX", 2)
-    stage = founded(3)
+    monkeypatch.setattr(iteration_budget, "WORK_MAX", 2)
+    stage = bootstrapped(3)
     stage.run(200)
     for value in (b"1", b"2", b"3", b"4", b"5", b"6", b"7", b"8", b"9"):
         stage.node("n1").take(Frame(value, msgpack.packb([0, 0, 0, "put", value, value]), None))
-    stage.turn("n1")
-    stage.pass_on("n1", "n2", Append)
-    stage.pass_on("n2", "n1", Ack)
+    stage.run_iteration("n1")
+    stage.deliver_next("n1", "n2", Append)
+    stage.deliver_next("n2", "n1", Ack)
     answered = [len(stage.answers)]  # in the same turn as the Ack
     while len(stage.answers) < 9:
-        stage.turn("n1")
+        stage.run_iteration("n1")
         answered.append(len(stage.answers))
     assert answered == [4, 8, 9]
     stage.run(1_000)
@@ -743,25 +756,25 @@ def test_what_would_take_a_turn_too_long_is_applied_in_the_next_ones(monkeypatch
 
 def test_a_new_epoch_finds_a_backup_that_has_more_to_apply(monkeypatch: pytest.MonkeyPatch) -> None:
     """What it lacks of the new primary's log comes in pieces, and the first ends below what it has applied by then."""
-    monkeypatch.setattr(turn_budget, "WORK_MAX", 20)
+    monkeypatch.setattr(iteration_budget, "WORK_MAX", 20)
     monkeypatch.setattr(donor_module, "RANGE_BYTES_MAX", 400)
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.run(200)
     for number in range(400):
         stage.node("n1").take(Frame(number, msgpack.packb([0, 0, 0, "put", b"%d" % number, b"v"]), None))
-    stage.turn("n1")
+    stage.run_iteration("n1")
     for name in ("n2", "n3"):
-        stage.pass_on("n1", name, Append)
-    stage.pass_on("n2", "n1", Ack)
+        stage.deliver_next("n1", name, Append)
+    stage.deliver_next("n2", "n1", Ack)
     while replica(stage, "n1").local.commit < 400:
-        stage.turn("n1")
+        stage.run_iteration("n1")
     stage.drop()
     stage.propose("n1", b"tells the backups what is committed")
     for name in ("n2", "n3"):
-        stage.pass_on("n1", name, Append)
+        stage.deliver_next("n1", name, Append)
     stage.drop()
     stage.propose("n1", b"lost on its way to n3")
-    stage.pass_on("n1", "n2", Append)
+    stage.deliver_next("n1", "n2", Append)
     stage.drop()
     behind = replica(stage, "n3").local
     assert behind.commit < behind.commit_target

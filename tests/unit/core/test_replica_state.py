@@ -12,11 +12,11 @@ from food.core.environment import Environment
 from food.core.log import ENTRY_BYTES, Log, pack_members
 from food.core.messages import NO_EPOCH, START, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.peers import Peers
-from food.core.ready import STAGE_PIECES, Save
+from food.core.ready import STAGE_CHUNKS, Save
 from food.core.replica_state import Recovered, ReplicaState
-from food.core.snapshot import Piece, Snapshot
+from food.core.snapshot import SnapshotHeader, StagedChunk
 from food.core.state.machine import State
-from food.core.state.rows import Numbers
+from food.core.state.rows import StateMetadata
 
 ME, OTHER = Member("n1", "a"), Member("n2", "b")
 ONE, TWO, THREE = Epoch(1, "a"), Epoch(2, "b"), Epoch(3, "a")
@@ -149,9 +149,9 @@ def install(local: ReplicaState, at: Position) -> None:
     """Stages and installs a snapshot of one row."""
     state = State()
     state.apply(at.index, put(b"k", b"s"))
-    local.stage(Piece(at, 0, [], []))
-    local.stage(Piece(at, 1, [], [(b"k", b"s", 1)]))
-    local.install(Snapshot(at, LIST, state.numbers, 0, 1), state)
+    local.stage(StagedChunk(at, 0, [], []))
+    local.stage(StagedChunk(at, 1, [], [(b"k", b"s", 1)]))
+    local.install(SnapshotHeader(at, LIST, state.numbers, 0, 1), state)
 
 
 def test_a_snapshot_replaces_state_and_log(local: ReplicaState) -> None:
@@ -184,34 +184,34 @@ def test_a_snapshot_only_above_the_commit_index(local: ReplicaState) -> None:
 
 
 def test_staging_changes_nothing_else(local: ReplicaState) -> None:
-    for number in range(STAGE_PIECES):
+    for number in range(STAGE_CHUNKS):
         assert local.take_ready(0).save is None
-        local.stage(Piece(Position(TWO, 9), number, [], []))
+        local.stage(StagedChunk(Position(TWO, 9), number, [], []))
     save = saved(local)
-    assert len(save.staged) == STAGE_PIECES and not save.snapshot and not save.entries
+    assert len(save.staged) == STAGE_CHUNKS and not save.snapshot and not save.entries
     assert (local.commit, local.log.last) == (2, Position(ONE, 3))
 
 
 def test_staged_pieces_of_two_snapshots_never_mix(local: ReplicaState) -> None:
-    local.stage(Piece(Position(TWO, 9), 0, [], []))
-    for other in (Piece(Position(TWO, 10), 1, [], []), Piece(Position(TWO, 9), 2, [], [])):
+    local.stage(StagedChunk(Position(TWO, 9), 0, [], []))
+    for other in (StagedChunk(Position(TWO, 10), 1, [], []), StagedChunk(Position(TWO, 9), 2, [], [])):
         with pytest.raises(AssertionError, match="staged after"):
             local.stage(other)
-    local.stage(Piece(Position(TWO, 10), 0, [], []))
-    local.stage(Piece(Position(TWO, 10), 1, [], []))
+    local.stage(StagedChunk(Position(TWO, 10), 0, [], []))
+    local.stage(StagedChunk(Position(TWO, 10), 1, [], []))
     local.promise_epoch(THREE)
     assert [(piece.at.index, piece.number) for piece in saved(local).staged] == [(10, 0), (10, 1)]
     state = State()
     state.skip(9)
     with pytest.raises(AssertionError, match="another snapshot is staged"):
-        local.install(Snapshot(Position(TWO, 9), LIST, Numbers(0, 0), 0, 0), state)
+        local.install(SnapshotHeader(Position(TWO, 9), LIST, StateMetadata(0, 0), 0, 0), state)
 
 
 def test_staged_pieces_are_discarded_when_entries_overtake_them(local: ReplicaState) -> None:
-    local.stage(Piece(Position(ONE, 3), 0, [], []))
-    local.stage(Piece(Position(ONE, 3), 1, [], [(b"k", b"s", 1)]))
+    local.stage(StagedChunk(Position(ONE, 3), 0, [], []))
+    local.stage(StagedChunk(Position(ONE, 3), 1, [], [(b"k", b"s", 1)]))
     local.advance(3)
-    assert saved(local, 10_000).staged == [Piece(START, 0, [], [])]
+    assert saved(local, 10_000).staged == [StagedChunk(START, 0, [], [])]
     assert local.take_ready(20_000).save is None
 
 
@@ -316,11 +316,11 @@ def test_many_entries_are_removed_in_steps_even_if_nothing_is_written(
 
 def test_start_counts_only_rise(local: ReplicaState) -> None:
     Peers(local)._remember_start("b", 3, "third")
-    assert saved(local).remembers == {"b": (3, "third")}
+    assert saved(local).known_starts == {"b": (3, "third")}
     Peers(local)._remember_start("b", 2, "second")
     Peers(local)._remember_start("b", 3, "a copy")
     assert local.take_ready(0).save is None
-    assert local.remembers["b"] == (3, "third")
+    assert local.known_starts["b"] == (3, "third")
 
 
 def test_peers_are_those_that_corosync_names_and_those_that_vote(local: ReplicaState) -> None:
@@ -332,7 +332,7 @@ def test_peers_are_those_that_corosync_names_and_those_that_vote(local: ReplicaS
 def test_before_the_founding_nobody_votes() -> None:
     own = ReplicaState(blank(ME), "incarnation", Environment(("n1", "n2"), 1_000))
     assert own.voters == ()
-    assert not own.listed
+    assert not own.is_voter
     assert own.promise == NO_EPOCH
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 from support.commands import command
-from support.primary_standin import SolePrimary
+from support.fake_primary import SolePrimary
 from support.users import ALICE, NOBODY, SHARED, WITH_ALICE
 
 from food.core.state.callers import NODE, ROOT, Caller

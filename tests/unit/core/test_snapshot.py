@@ -7,9 +7,9 @@ import pytest
 
 from food.core import snapshot as snapshot_module
 from food.core.messages import Chunk, Epoch, Member, MemberList, Position
-from food.core.snapshot import Assembly, Snapshot, Source
+from food.core.snapshot import SnapshotHeader, SnapshotReceiver, SnapshotSender
 from food.core.state.machine import Session, State
-from food.core.state.rows import Draft
+from food.core.state.rows import StateBuilder
 
 EPOCH = Epoch(3, "a")
 AT = Position(EPOCH, 12)
@@ -29,17 +29,17 @@ def filled(keys: int = 12) -> State:
     return state
 
 
-def source_of(state: State) -> Source:
-    return Source(AT, MEMBERS, state.open_view())
+def source_of(state: State) -> SnapshotSender:
+    return SnapshotSender(AT, MEMBERS, state.open_view())
 
 
-def give(source: Source, number: int) -> Chunk:
+def give(source: SnapshotSender, number: int) -> Chunk:
     chunk = source.chunk(EPOCH, number)
     assert chunk
     return chunk
 
 
-def pieces(source: Source) -> list[Chunk]:
+def pieces(source: SnapshotSender) -> list[Chunk]:
     found = [give(source, 0)]
     while not found[-1].final:
         found.append(give(source, len(found)))
@@ -47,7 +47,7 @@ def pieces(source: Source) -> list[Chunk]:
 
 
 def put_together(chunks: list[Chunk]) -> State:
-    assembly = Assembly(AT, chunks[0].data)
+    assembly = SnapshotReceiver(AT, chunks[0].data)
     for chunk in chunks[1:]:
         assembly.add(chunk)
     return assembly.finish()
@@ -76,13 +76,13 @@ def test_a_snapshot_survives_its_pieces() -> None:
 def test_its_pieces_can_be_staged_one_by_one() -> None:
     state = filled()
     chunks = pieces(source_of(state))
-    assembly = Assembly(AT, chunks[0].data)
+    assembly = SnapshotReceiver(AT, chunks[0].data)
     aside = [assembly.begin(), *(assembly.add(chunk) for chunk in chunks[1:])]
     assert [(piece.at, piece.number) for piece in aside] == [(AT, number) for number in range(len(chunks))]
     rows = [(key, row.value, row.revision) for key, row in sorted(state.rows.items())]
     assert [row for piece in aside for row in piece.rows] == rows
     assert [session for piece in aside for session in piece.records] == [(1, state.sessions[1].pack())]
-    assert assembly.snapshot == Snapshot(AT, MEMBERS, state.numbers, 1, len(state.rows))
+    assert assembly.snapshot == SnapshotHeader(AT, MEMBERS, state.numbers, 1, len(state.rows))
     assert assembly.received_keys == len(state.rows)
 
 
@@ -103,7 +103,7 @@ def test_a_lost_piece_is_sent_again_and_no_other() -> None:
 def test_at_one_index_every_node_gives_the_same_pieces() -> None:
     """Even if a donor restarted, and holds its rows in another order."""
     state, again = filled(), State()
-    draft = Draft()
+    draft = StateBuilder()
     for key, row in reversed(state.rows.items()):
         draft.add(key, row.value, row.revision)
     draft.records[1] = state.sessions[1].pack()
@@ -115,7 +115,7 @@ def test_the_view_is_closed_with_the_last_piece() -> None:
     state = filled()
     source = source_of(state)
     last = pieces(source)[-1]
-    assert source.ended
+    assert source.finished
     assert not state.views
     assert give(source, last.number) == last
 
@@ -136,7 +136,7 @@ def test_a_damaged_snapshot_becomes_no_state() -> None:
 
 def test_items_out_of_order_are_refused() -> None:
     chunks = pieces(source_of(filled()))
-    assembly = Assembly(AT, chunks[0].data)
+    assembly = SnapshotReceiver(AT, chunks[0].data)
     assembly.add(chunks[1])
     assembly.add(chunks[2])
     with pytest.raises(ValueError, match="not the next item"):
@@ -151,24 +151,24 @@ NO_ITEMS += [[b"k", b"v", 2**63], [b"k", b"v", -1], [2**63, b"s"], [b"k", b"v", 
 @pytest.mark.parametrize("item", NO_ITEMS)
 def test_a_malformed_item_is_refused(item: object) -> None:
     header = pieces(source_of(State()))[0].data
-    assembly = Assembly(AT, header)
+    assembly = SnapshotReceiver(AT, header)
     with pytest.raises(ValueError, match="not the next item"):
         assembly.add(Chunk(EPOCH, AT, 1, True, msgpack.packb(item)))
 
 
 def test_pieces_of_another_snapshot_are_a_bug() -> None:
-    assembly = Assembly(AT, pieces(source_of(State()))[0].data)
+    assembly = SnapshotReceiver(AT, pieces(source_of(State()))[0].data)
     with pytest.raises(AssertionError, match="never mix"):
         assembly.add(Chunk(EPOCH, Position(EPOCH, 13), 1, True, b""))
 
 
 @pytest.mark.parametrize("data", [b"\xc1", b"\x91" * 1_015 + b"\xc0", b"\x91" * 5_000, b"\xdd\x00\x00\xff\xff"])
 def test_a_piece_that_is_no_msgpack_is_refused_with_a_text(data: bytes) -> None:
-    assembly = Assembly(AT, pieces(source_of(State()))[0].data)
+    assembly = SnapshotReceiver(AT, pieces(source_of(State()))[0].data)
     with pytest.raises(ValueError, match=r"\w{5}"):
         assembly.add(Chunk(EPOCH, AT, 1, True, data))
     with pytest.raises(ValueError, match=r"\w{5}"):
-        Assembly(AT, data)
+        SnapshotReceiver(AT, data)
 
 
 @pytest.mark.parametrize("number", [-1, 2**63, True, 1.0])
@@ -177,7 +177,7 @@ def test_numbers_in_a_header_are_bounded(field: int, number: object) -> None:
     header = msgpack.unpackb(pieces(source_of(State()))[0].data)
     header[field] = number
     with pytest.raises(ValueError, match="not a header"):
-        Assembly(AT, msgpack.packb(header))
+        SnapshotReceiver(AT, msgpack.packb(header))
 
 
 NO_SESSIONS = [7, [1], [1, 2, 3], [-1, 0, []], [0, 0, [[1, 0]]], [0, 0, [[1, "code", {}]]], [0, 0, [[1, 0, b"x"]]]]
@@ -187,7 +187,7 @@ NO_SESSIONS += [[0, 0, [[1, "code", {"text": "t", "more": [1]}]]], [0, 0, [["1",
 @pytest.mark.parametrize("session", NO_SESSIONS)
 def test_a_malformed_session_becomes_no_state(session: object) -> None:
     header = [*msgpack.unpackb(pieces(source_of(State()))[0].data)[:3], 1, 0]
-    assembly = Assembly(AT, msgpack.packb(header))
+    assembly = SnapshotReceiver(AT, msgpack.packb(header))
     assembly.add(Chunk(EPOCH, AT, 1, True, msgpack.packb([7, msgpack.packb(session)])))
     with pytest.raises(ValueError, match="not a session"):
         assembly.finish()

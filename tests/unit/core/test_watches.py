@@ -15,7 +15,7 @@ from food.core.log import pack_members, pack_version
 from food.core.messages import Entry, Epoch, Kind, Member, MemberList
 from food.core.replica_state import ReplicaState
 from food.core.state.machine import State
-from food.core.state.rows import Draft
+from food.core.state.rows import StateBuilder
 from food.core.watches import WAIT_MS, Watches
 from food.shared.codec import pack
 
@@ -48,8 +48,8 @@ class Watched:
 
     def turn(self, now_ms: int = 0, heard_ms: int | None = None) -> dict[Any, Any]:
         """By request: the code of a refusal, or the revision with the keys that changed."""
-        self.watches.answer_due(now_ms, now_ms if heard_ms is None else heard_ms)
-        answers, self.local.outbox.ready.answers = self.local.outbox.ready.answers, []
+        self.watches.send_due_replies(now_ms, now_ms if heard_ms is None else heard_ms)
+        answers, self.local.outbox.ready.replies = self.local.outbox.ready.replies, []
         return {
             name: result.status or (result.value[1], [event[0] for event in result.value[2]])
             for name, result in answers
@@ -110,7 +110,7 @@ def test_a_node_that_hears_no_primary_ends_its_watches(watched: Watched) -> None
 
 def test_what_is_compacted_is_not_told(watched: Watched) -> None:
     watched.put(b"a", b"b")
-    watched.local.state.recent.forget(2)
+    watched.local.state.recent.discard_through(2)
     watched.ask("w", ALL, 1)
     assert watched.turn() == {"w": "compacted"}
 
@@ -118,7 +118,7 @@ def test_what_is_compacted_is_not_told(watched: Watched) -> None:
 def test_a_snapshot_ends_the_watches_that_lack_what_it_skipped(watched: Watched) -> None:
     watched.ask("w", [b"a", b"b"], 1)
     watched.turn()
-    state, draft = State(), Draft()
+    state, draft = State(), StateBuilder()
     draft.add(b"a", b"v", 5)
     state.restore(9, watched.local.state.numbers._replace(revision=5, hash=draft.hash), draft)
     watched.local.state = state
@@ -134,7 +134,7 @@ def test_another_clusters_revision_is_refused(watched: Watched) -> None:
 def test_before_the_founding_there_is_no_cluster_to_name() -> None:
     local = ReplicaState(blank(ME), "nonce", Environment(("n1",), 1_000))
     Watches(local).add("w", ALL, 0)
-    assert local.outbox.ready.answers[0][1].value == ["", 0, []]
+    assert local.outbox.ready.replies[0][1].value == ["", 0, []]
 
 
 def test_the_number_of_watches_that_wait_is_bounded(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -175,8 +175,8 @@ def test_the_rows_before_are_told_to_those_who_ask(watched: Watched) -> None:
         watched.watches.add(name, ["c", b"a", None, 1, *before], 0)
     assert watched.turn() == {}
     watched.put(b"a", b"a")
-    watched.watches.answer_due(0, 0)
-    answers = {name: result.value[2] for name, result in watched.local.outbox.ready.answers}
+    watched.watches.send_due_replies(0, 0)
+    answers = {name: result.value[2] for name, result in watched.local.outbox.ready.replies}
     first, second = [b"a", b"v", 2, 2, 1, 0], [b"a", b"v", 3, 2, 2, 0]
     assert answers == {
         "plain": [first, second],
@@ -197,8 +197,8 @@ def test_an_answer_is_never_larger_than_clients_take(watched: Watched) -> None:
         watched.watches.add(f"put {before}", ["c", b"", None, after, before], 0)
         watched.watches.add(f"del {before}", ["c", b"", None, after + 1, before], 0)
     for _ in range(4):  # each of them fills a turn
-        watched.watches.answer_due(0, 0)
-    answers = dict(watched.local.outbox.ready.answers)
+        watched.watches.send_due_replies(0, 0)
+    answers = dict(watched.local.outbox.ready.replies)
     assert {name: result.status for name, result in answers.items()} == {
         "put False": "compacted",
         "put True": "compacted",

@@ -13,18 +13,18 @@ import pytest
 from support.blank import blank
 
 from food.conditions.catalog import Code
-from food.core import turn
+from food.core import iteration
 from food.core.environment import Environment
-from food.core.messages import START, Ack, Answer, Ask, Epoch, Heartbeat, Member, Message, Position, Seal, Sealed
-from food.core.pair import Look, Process
+from food.core.messages import START, Ack, Epoch, Heartbeat, Member, Message, Poll, PollReply, Position, Seal, Sealed
+from food.core.pair import PeerCheck, ProcessId
 from food.core.ready import Save
-from food.core.replica import HAND_OVER_MS, Replica
+from food.core.replica import HANDOVER_MS, Replica
 from food.core.replica_state import ReplicaState
 from food.core.state.machine import Result
-from food.daemon.agent_requests import DRAIN_MS_MAX, HAND_OVER_SHARE, PENDING_MAX, PROMOTE_SHARE, AgentRequests
-from food.daemon.guardian_orders import ATTRIBUTE_QUIET_MS, FAIL_AGAIN_MS, RESTART_MS, ROLE_MOVE_MS, GuardianOrders
+from food.daemon.agent_requests import DRAIN_MS_MAX, HANDOVER_SHARE, PENDING_MAX, PROMOTE_SHARE, AgentRequests
+from food.daemon.guardian_client import ATTRIBUTE_QUIET_MS, FAIL_AGAIN_MS, RESTART_MS, ROLE_MOVE_MS, GuardianClient
 from food.daemon.guardian_pipe import GuardianPipe
-from food.daemon.hand_over import HandOver
+from food.daemon.handover import Handover
 from food.shared.codec import pack, unpack
 
 GOLDEN = json.loads((Path(__file__).parents[2] / "support/agent_requests.json").read_text())
@@ -48,7 +48,7 @@ class Node:
         def log(level: str, text: str) -> None:
             self.log.append(f"{level}: {text}")
 
-        self.guardian_orders = GuardianOrders(self.replica, self.pipe, "food", log, self.now_ms, external=external)
+        self.guardian_orders = GuardianClient(self.replica, self.pipe, "food", log, self.now_ms, external=external)
         self.requests = AgentRequests(self.replica, self.pipe, self.guardian_orders, log, external=external)
         self.packets: list[dict[str, Any]] = []
         self.sent: list[tuple[str, Message]] = []
@@ -58,7 +58,7 @@ class Node:
         self.guardian_end.close()
         self.pipe._socket.close()
 
-    # Shell (food/core/turn.py)
+    # Shell (food/core/iteration.py)
 
     def publish(self, message: Message) -> None:
         pass
@@ -69,7 +69,7 @@ class Node:
     def send(self, node: str, message: Message) -> None:
         self.sent.append((node, message))
 
-    def answer(self, request: object, result: Result) -> None:
+    def reply(self, request: object, result: Result) -> None:
         self.answers.append((request, result))
 
     def log_line(self, severity: str, text: str) -> None:
@@ -82,9 +82,9 @@ class Node:
             self.now_ms += TURN_MS
             self.pipe.receive()
             self.replica.tick(self.now_ms)
-            turn.finish_turn(self.replica, self, self.now_ms)
-            self.guardian_orders.order_changes(self.now_ms, acting=self.requests.busy)
-            self.requests.answer_finished(self.now_ms)
+            iteration.finish_iteration(self.replica, self, self.now_ms)
+            self.guardian_orders.send_changes(self.now_ms, acting=self.requests.busy)
+            self.requests.reply_to_finished(self.now_ms)
             self.receive()
             if self.confirming:
                 self.confirm()
@@ -120,7 +120,7 @@ class Node:
         """Another node, which has answered before, begins an epoch."""
         local, asked = self.replica.local, self.replica.peers.round
         state = local.promise, local.log.last, local.commit, 1, local.nodes, "backup", 100, True, 9_000, 1
-        self.step(OTHER, Answer(local.incarnation, asked, *state, "1-y", None))
+        self.step(OTHER, PollReply(local.incarnation, asked, *state, "1-y", None))
         self.step(OTHER, Seal(Epoch(9, OTHER.store)))
         self.turn()
 
@@ -178,7 +178,7 @@ def test_demote_is_answered_once_nothing_is_left_to_confirm(node: Node) -> None:
     node.turn()
     node.confirming = False
     node.turn(3)
-    node.guardian_orders.repeat_score()  # an order that is under way when the demote comes
+    node.guardian_orders.resend_score()  # an order that is under way when the demote comes
     node.turn()
     reply = node.request("demote")
     node.turn(10)
@@ -192,7 +192,7 @@ def test_a_healthy_node_lowers_its_score_after_the_demote(primary: Node) -> None
     reply = primary.request("demote")
     primary.turn(2)
     assert reply == [{"v": 1, "rc": 0, "reason": ""}] and primary.scores()[-1] == 1000
-    primary.wait_ms(HAND_OVER_MS + 100)
+    primary.wait_ms(HANDOVER_MS + 100)
     assert primary.scores()[-1] == 100
 
 
@@ -299,10 +299,10 @@ def test_one_of_two_is_no_successor_between_its_failure_and_its_restart(deposed:
     assert bool(deposed.orders("fail")) == (told_by == "report")
     deposed.request("demote")
     deposed.turn(2)
-    obstacle = deposed.replica.obstacle(deposed.now_ms)
+    obstacle = deposed.replica.failover_blocker(deposed.now_ms)
     assert (obstacle == Code.BLOCKED_RESTART_PENDING(node="n1")) == (told_by != "nobody")
     deposed.wait_ms(RESTART_MS)
-    assert not deposed.replica.obstacle(deposed.now_ms)
+    assert not deposed.replica.failover_blocker(deposed.now_ms)
 
 
 def test_a_demote_settles_a_deposed_primary(deposed: Node) -> None:
@@ -358,8 +358,8 @@ def found_three() -> Node:
 
 def answered_blank(node: Node) -> None:
     """Both other nodes answer that they are empty and have the same node list."""
-    ask = next(message for _, message in node.sent if isinstance(message, Ask))
-    blanks = Answer(
+    ask = next(message for _, message in node.sent if isinstance(message, Poll))
+    blanks = PollReply(
         ask.incarnation, ask.round, Epoch(0, ""), START, 0, 0, ("n1", "n2", "n3"), "backup", 10, False, 0, 1, "x", None
     )
     for peer in (OTHER, THIRD):
@@ -460,7 +460,7 @@ def test_attributes_are_written_once_the_role_is_stable(primary: Node) -> None:
 
 def test_a_changed_secret_has_an_attribute_while_it_lasts(primary: Node) -> None:
     for complaints, value in (([Code.SECRET_CHANGED(file="/key")], "changed"), ([], None)):
-        primary.guardian_orders.complaints = complaints
+        primary.guardian_orders.guardian_conditions = complaints
         primary.wait_ms(ATTRIBUTE_QUIET_MS + 200)
         assert primary.orders("attributes")[-1]["food-secret"] == value
 
@@ -513,22 +513,24 @@ def test_the_golden_reply_of_a_degraded_backup() -> None:
 
 
 def test_the_guardian_looks_at_the_node_that_the_core_names(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    pair, seen = node.replica.pair, list[Look | None]()
-    monkeypatch.setattr(pair, "node_to_look_at", lambda now_ms: None if node.orders("look") else "n2")
-    monkeypatch.setattr(pair, "on_look", lambda look, now_ms: seen.append(look))
+    pair, seen = node.replica.pair, list[PeerCheck | None]()
+    monkeypatch.setattr(pair, "node_to_check", lambda now_ms: None if node.orders("look") else "n2")
+    monkeypatch.setattr(pair, "on_peer_check", lambda look, now_ms: seen.append(look))
     node.turn(3)
     assert node.orders("look") == ["n2"]
     found = {"node": "n2", "stopped": False, "off": False, "absent": False, "fenced": [7], "operation": [1, 2]}
     found |= {"ended": False, "fencing_failed": "", "fencing_disabled": True, "lost": False, "joins": None}
     found |= {"left": False, "maintenance": False, "former": None, "began": None}
     for process in (["b", 3], None):
-        node.guardian_orders.on_look(found | {"process": process}, node.now_ms)
-    node.guardian_orders.on_look(None, node.now_ms)
-    first = Look("n2", Process("b", 3), False, False, False, False, (7,), "", True, (1, 2))
+        node.guardian_orders.on_peer_check(found | {"process": process}, node.now_ms)
+    node.guardian_orders.on_peer_check(None, node.now_ms)
+    first = PeerCheck("n2", ProcessId("b", 3), False, False, False, False, (7,), "", True, (1, 2))
     assert seen == [first, first._replace(process=None), None]
 
 
-@pytest.mark.parametrize("stores", ["voters", "needed_besides"], ids=["a list of two", "a change of it is under way"])
+@pytest.mark.parametrize(
+    "stores", ["voters", "extra_quorum_stores"], ids=["a list of two", "a change of it is under way"]
+)
 def test_one_of_two_members_leaves_a_will(primary: Node, monkeypatch: pytest.MonkeyPatch, stores: str) -> None:
     """The other one needs it to be promoted: Pacemaker stops the rest of this one only after that promote."""
     primary.wait_ms(ATTRIBUTE_QUIET_MS + 100)
@@ -554,7 +556,7 @@ def guardian_adopts(node: Node, name: str | None = "food") -> None:
 
 
 def test_only_an_adopted_daemon_looks_at_other_nodes(outside: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outside.replica.pair, "node_to_look_at", lambda now_ms: "n2")
+    monkeypatch.setattr(outside.replica.pair, "node_to_check", lambda now_ms: "n2")
     outside.turn(3)
     assert outside.orders("look") == []
     guardian_adopts(outside)
@@ -647,16 +649,16 @@ def test_a_daemon_started_by_pacemaker_is_neither_adopted_nor_released(node: Nod
 def test_a_demote_serves_until_the_successor_is_ready_but_not_for_ever(
     primary: Node, monkeypatch: pytest.MonkeyPatch, ends: str
 ) -> None:
-    monkeypatch.setattr(HandOver, "waits_for", lambda *_: "n2")
+    monkeypatch.setattr(Handover, "awaited_node", lambda *_: "n2")
     reply = primary.request("demote")
-    primary.wait_ms(int(10_000 * HAND_OVER_SHARE) - 500)
+    primary.wait_ms(int(10_000 * HANDOVER_SHARE) - 500)
     assert not reply and primary.replica.primary and not primary.replica.primary.draining
     if ends == "ready":
-        monkeypatch.setattr(HandOver, "waits_for", lambda *_: "")
+        monkeypatch.setattr(Handover, "awaited_node", lambda *_: "")
     elif ends == "promoted":
         primary.request("promote")
     primary.wait_ms(400 if ends == "ready" else 900)
     assert primary.replica.role == ("primary" if ends == "promoted" else "backup")
     assert any("the time is up" in line for line in primary.log) == (ends == "late")
-    primary.wait_ms(HAND_OVER_MS)
+    primary.wait_ms(HANDOVER_MS)
     assert ends == "promoted" or reply[0]["rc"] == 0

@@ -5,24 +5,24 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from simulator.stage import Stage, founded, paired
+from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
 from food.conditions.catalog import Code
 from food.core.environment import Environment
 from food.core.membership import IN_SYNC_ENTRIES
-from food.daemon.failover import obstacles
+from food.daemon.failover import failover_blockers
 
 NO_MAJORITY = "no majority would be left"
 
 
-def blocked(stage: Stage, name: str = "n1") -> dict[str, str]:
+def blocked(stage: ScriptedSimulation, name: str = "n1") -> dict[str, str]:
     """The nodes whose loss would stop writes."""
-    found = obstacles(stage.node(name).running, stage.node(name).now)
+    found = failover_blockers(stage.node(name).running, stage.node(name).now)
     assert found
     return {node: why.text for node, why in found.items() if why}
 
 
-def change(stage: Stage, name: str, **environment: Any) -> None:
+def change(stage: ScriptedSimulation, name: str, **environment: Any) -> None:
     node = stage.node(name)
     node.change_environment(**environment)
     node.short_until_ms = stage.now + 60_000 if environment.get("no_space") else 0  # the node measures its space itself
@@ -31,18 +31,18 @@ def change(stage: Stage, name: str, **environment: Any) -> None:
 
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
 def test_a_healthy_cluster_survives_the_loss_of_any_node(size: int) -> None:
-    stage = paired() if size == 2 else founded(size)
+    stage = paired() if size == 2 else bootstrapped(size)
     stage.run(2_000)
-    assert obstacles(stage.node("n1").running, stage.node("n1").now) == dict.fromkeys(stage.names)
+    assert failover_blockers(stage.node("n1").running, stage.node("n1").now) == dict.fromkeys(stage.names)
 
 
 def test_only_the_primary_of_several_members_tells() -> None:
-    for stage, name in ((founded(3), "n2"), (founded(1), "n1")):
-        assert obstacles(stage.node(name).running, stage.node(name).now) is None
+    for stage, name in ((bootstrapped(3), "n2"), (bootstrapped(1), "n1")):
+        assert failover_blockers(stage.node(name).running, stage.node(name).now) is None
 
 
 def test_a_silent_member_of_three_makes_both_others_indispensable() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n3").crash()
     stage.run(2_000)
     assert blocked(stage) == dict.fromkeys(("n1", "n2"), f"{NO_MAJORITY}: n3 does not answer")
@@ -51,7 +51,7 @@ def test_a_silent_member_of_three_makes_both_others_indispensable() -> None:
 
 
 def test_five_members_can_spare_one_more() -> None:
-    stage = founded(5)
+    stage = bootstrapped(5)
     stage.node("n5").crash()
     stage.run(2_000)
     assert blocked(stage) == {}
@@ -61,7 +61,7 @@ def test_five_members_can_spare_one_more() -> None:
 
 
 def test_a_new_disk_does_not_count_until_it_is_a_member() -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     stage.node("n3").wipe()
     stage.start("n3")
     stage.run(2_000)
@@ -77,12 +77,12 @@ def test_a_member_whose_state_differs_does_not_count() -> None:
 
 
 def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     replica = stage.node("n1").running
-    monkeypatch.setattr(replica.primary, "behind", lambda store: IN_SYNC_ENTRIES + 1)
+    monkeypatch.setattr(replica.primary, "lag_entries", lambda store: IN_SYNC_ENTRIES + 1)
     assert blocked(stage) == {}, "under load, every backup lacks some batches"
     peer = replica.peers.known["n3.1"]
-    replica.peers.known["n3.1"] = peer._replace(answer=peer.answer._replace(matched=False))
+    replica.peers.known["n3.1"] = peer._replace(reply=peer.reply._replace(matched=False))
     assert blocked(stage) == dict.fromkeys(("n1", "n2"), f"{NO_MAJORITY}: n3 is still catching up")
 
 
@@ -91,12 +91,12 @@ def test_a_member_that_lacks_much_does_not_count(monkeypatch: pytest.MonkeyPatch
     [
         ({"adopted": False}, "{0} is not adopted by Pacemaker"),
         ({"no_space": "no space: 3 MiB are left"}, "{0} has no space, and would take only deletes: make room there"),
-        ({"barred": Code.UNSPECIFIED(detail="it is banned")}, "it is banned"),
-        ({"unreported": Code.PACEMAKER_TOOL_FAILS(detail="its orders fail")}, "its orders fail"),
+        ({"promotion_blocker": Code.UNSPECIFIED(detail="it is banned")}, "it is banned"),
+        ({"cib_update_error": Code.PACEMAKER_TOOL_FAILS(detail="its orders fail")}, "its orders fail"),
     ],
 )
 def test_one_backup_that_could_lead_is_enough(cause: dict[str, str], why: str) -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     change(stage, "n2", **cause)
     assert blocked(stage) == {}
     change(stage, "n3", **cause)
@@ -108,12 +108,12 @@ def test_one_backup_that_could_lead_is_enough(cause: dict[str, str], why: str) -
 def test_an_older_food_tells_only_by_its_score() -> None:
     stage = paired()
     peers = stage.node("n1").running.peers.known
-    peers["n2.1"] = peers["n2.1"]._replace(answer=peers["n2.1"].answer._replace(score=None, obstacle=""))
+    peers["n2.1"] = peers["n2.1"]._replace(reply=peers["n2.1"].reply._replace(score=None, failover_blocker=""))
     assert blocked(stage) == {"n1": "n2 has no promotion score: see its food-state"}
 
 
 def test_each_of_two_must_be_able_to_prove_the_others_end() -> None:
-    stage = founded(2)
+    stage = bootstrapped(2)
     stage.run(1_500)
     assert blocked(stage).keys() == {"n1", "n2"}
     stage.show("n1", "n2")

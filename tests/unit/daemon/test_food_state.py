@@ -4,17 +4,17 @@ tests/simulator/shell checks in every world that food-state says nothing besides
 """
 
 import pytest
+from simulator.scripted import bootstrapped
 from simulator.shell.instance import NOTHING
-from simulator.shell.world import Sockets
-from simulator.stage import founded
+from simulator.shell.simulation import Sockets
 from support.statuses import report
 
 from food.client.status import Status
 from food.conditions.catalog import Code
 from food.conditions.entry import Severity
-from food.daemon.food_state import line, troubles
-from food.daemon.guardian_orders import ATTRIBUTE_LATE_MS, GuardianOrders
-from food.foodctl.health import OK, WARNING, judge
+from food.daemon.food_state import conditions_for_peers, format_food_state
+from food.daemon.guardian_client import ATTRIBUTE_LATE_MS, GuardianClient
+from food.foodctl.health import OK, WARNING, evaluate_status
 from food.foodctl.status_text import describe
 
 TEXT = "something new is amiss"
@@ -23,15 +23,15 @@ TEXT = "something new is amiss"
 class Node:
     def __init__(self, stage, name):
         self.stage, self.replica, self.written = stage, stage.node(name).running, []
-        self.orders = GuardianOrders(self.replica, self, "food", NOTHING, stage.now, external=False)
+        self.orders = GuardianClient(self.replica, self, "food", NOTHING, stage.now, external=False)
         self.send = self.is_pending = NOTHING
 
-    def order(self, attributes=(), **_):
+    def request(self, attributes=(), **_):
         self.written += [attributes["food-state"]] if "food-state" in attributes else []
 
     def run(self, ms):
         for _ in range(ms // 100):
-            self.orders.order_changes(self.stage.now, acting=False)
+            self.orders.send_changes(self.stage.now, acting=False)
             self.stage.run(100)
 
 
@@ -41,44 +41,44 @@ def in_environment(name):
 
 TROUBLE = Code.UNSPECIFIED(detail=TEXT)
 SOURCES = {
-    "guardian": lambda node: node.orders.complaints.append(TROUBLE),
+    "guardian": lambda node: node.orders.guardian_conditions.append(TROUBLE),
     "agent": lambda node: setattr(node.orders, "misconfigured", TROUBLE),
     "inodes": lambda node: setattr(node.orders, "inodes", TROUBLE),
     "links": lambda node: node.orders.links.append(TROUBLE),
-    "false proof": lambda node: setattr(node.replica.pair, "warning", lambda now_ms: TROUBLE),
+    "false proof": lambda node: setattr(node.replica.pair, "false_proof_warning", lambda now_ms: TROUBLE),
     "agent's libraries": in_environment("agent_fault"),
-    "tools": in_environment("unreported"),
+    "tools": in_environment("cib_update_error"),
     "score": lambda node: setattr(node.replica, "_foreign", lambda now_ms: TROUBLE),
 }
 
 
 @pytest.mark.parametrize("source", SOURCES)
 def test_a_backups_trouble_is_known_to_who_asks_only_the_primary(source):
-    stage = founded(3)
+    stage = bootstrapped(3)
     backup = Node(stage, "n3")
 
     def status():
         return Status("n1", {"n1": report(stage.node("n1").running, Sockets(), stage.now)})
 
     backup.run(2_000)
-    assert judge(status()).level == OK
+    assert evaluate_status(status()).level == OK
     SOURCES[source](backup)
     backup.run(2_000)
     assert TEXT in backup.written[-1]
-    assert judge(status()).level == WARNING and f"n3: {TEXT}" in judge(status()).text
+    assert evaluate_status(status()).level == WARNING and f"n3: {TEXT}" in evaluate_status(status()).text
     assert f"n3: {TEXT}" in describe(status())
     assert [one.text for one in status().troubles["n3"] if TEXT in one.text]
 
 
 def test_every_condition_that_is_not_ok_is_a_trouble():
     routine = [Code.ROLE(role="primary", epoch=3), Code.ALL_IN_SYNC(in_sync=3, members=3)]
-    assert (line(routine), troubles(routine)) == ("primary, epoch 3, 3 of 3 in sync", ())
+    assert (format_food_state(routine), conditions_for_peers(routine)) == ("primary, epoch 3, 3 of 3 in sync", ())
     problem = Code.MEMBERS_NOT_IN_SYNC(in_sync=2, members=3)
-    assert problem.severity is Severity.WARNING and troubles([*routine, problem]) == (problem,)
+    assert problem.severity is Severity.WARNING and conditions_for_peers([*routine, problem]) == (problem,)
 
 
 def test_a_state_that_keeps_changing_is_written_all_the_same():
-    backup = Node(founded(3), "n3")
+    backup = Node(bootstrapped(3), "n3")
     backup.run(4_000)
     for number in range(ATTRIBUTE_LATE_MS // 500 + 1):
         backup.orders.misconfigured = Code.RESOURCE_MISCONFIGURED(detail=f"{TEXT} {number % 2}")

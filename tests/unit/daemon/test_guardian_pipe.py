@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from food.daemon.guardian_pipe import HEARTBEAT_MS, TEXT_CHARS_MAX, UNSENT_MAX, GuardianGone, GuardianPipe
+from food.daemon.guardian_pipe import HEARTBEAT_MS, TEXT_CHARS_MAX, UNSENT_MAX, GuardianExited, GuardianPipe
 
 
 class Guardian:
@@ -51,7 +51,7 @@ def fill(pipe: GuardianPipe) -> None:
 
 def test_an_order_is_awaited_until_it_is_done(ends: tuple[GuardianPipe, Guardian]) -> None:
     pipe, guardian = ends
-    first, second = pipe.order(score=100, why="in sync"), pipe.order(fail="gone")
+    first, second = pipe.request(score=100, why="in sync"), pipe.request(fail="gone")
     assert guardian.received() == [
         {"order": first, "score": 100, "why": "in sync"},
         {"order": second, "fail": "gone"},
@@ -75,7 +75,7 @@ def test_heartbeats_are_sent_only_when_due(ends: tuple[GuardianPipe, Guardian]) 
 def test_a_guardian_that_does_not_read_holds_nothing_up(ends: tuple[GuardianPipe, Guardian]) -> None:
     pipe, guardian = ends
     fill(pipe)
-    order = pipe.order(score=None, why="late")
+    order = pipe.request(score=None, why="late")
     for now_ms in range(100_000, 200_000, HEARTBEAT_MS):
         pipe.feed_watchdog(now_ms)  # none of these is queued: a late heartbeat says nothing
     assert len(pipe._unsent) == 2
@@ -88,16 +88,16 @@ def test_a_guardian_that_does_not_read_holds_nothing_up(ends: tuple[GuardianPipe
 def test_a_guardian_that_never_reads_counts_as_gone(ends: tuple[GuardianPipe, Guardian]) -> None:
     pipe, _ = ends
     fill(pipe)
-    with pytest.raises(GuardianGone, match=f"left {UNSENT_MAX} packets unread"):
+    with pytest.raises(GuardianExited, match=f"left {UNSENT_MAX} packets unread"):
         for _ in range(UNSENT_MAX):
-            pipe.order(fail="again")
+            pipe.request(fail="again")
 
 
 @pytest.mark.parametrize("use", ["receive", "send", "feed_watchdog"])
 def test_without_a_guardian_there_is_no_daemon(ends: tuple[GuardianPipe, Guardian], use: str) -> None:
     pipe, guardian = ends
     guardian.end.close()
-    with pytest.raises(GuardianGone):
+    with pytest.raises(GuardianExited):
         if use == "receive":
             pipe.receive()
         elif use == "send":
@@ -110,7 +110,7 @@ def test_a_guardian_may_be_gone_before_its_hello(ends: tuple[GuardianPipe, Guard
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     ours.close()
     pipe = GuardianPipe(theirs.detach())
-    with pytest.raises(GuardianGone):
+    with pytest.raises(GuardianExited):
         pipe.receive_hello()
     pipe._socket.close()
 

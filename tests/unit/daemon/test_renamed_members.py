@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from simulator.stage import Stage, founded, paired
+from simulator.scripted import ScriptedSimulation, bootstrapped, paired
 
 from food.conditions.catalog import Code
 from food.daemon.food_state import core_conditions
@@ -11,7 +11,7 @@ from food.daemon.food_state import core_conditions
 SETTLE_MS = 10_000
 
 
-def rename(stage: Stage, *names: str) -> None:
+def rename(stage: ScriptedSimulation, *names: str) -> None:
     """Stop all nodes, and change these names to upper case."""
     for name in stage.names:
         if stage.node(name).replica:
@@ -25,7 +25,7 @@ def rename(stage: Stage, *names: str) -> None:
     stage.drop()
 
 
-def serve(stage: Stage, primary: str, *others: str) -> None:
+def serve(stage: ScriptedSimulation, primary: str, *others: str) -> None:
     for name in (primary, *others):
         stage.start(name)
     stage.run(SETTLE_MS, primary, *others)
@@ -33,7 +33,7 @@ def serve(stage: Stage, primary: str, *others: str) -> None:
     stage.run(SETTLE_MS, primary, *others)
 
 
-def rename_texts(stage: Stage, name: str) -> list[str]:
+def rename_texts(stage: ScriptedSimulation, name: str) -> list[str]:
     return [one.text for one in core_conditions(stage.node(name).running, stage.now) if one.code is Code.MEMBER_RENAMED]
 
 
@@ -47,7 +47,7 @@ def test_only_member_is_not_told_to_move_its_role() -> None:
 
 @pytest.mark.parametrize("running", [("N2", "n3"), ("N2",)])
 def test_remedy_for_a_rename_waits_until_all_members_answer(running: tuple[str, ...]) -> None:
-    stage = founded(3)
+    stage = bootstrapped(3)
     rename(stage, "n1", "n2")
     serve(stage, "N1", *running)
     assert ["foodctl member remove" in text for text in rename_texts(stage, "N1")] == [len(running) == 2] * 2

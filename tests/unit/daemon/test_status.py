@@ -19,7 +19,6 @@ from food.core.messages import (
     NO_EPOCH,
     START,
     Ack,
-    Answer,
     Digest,
     Entry,
     Epoch,
@@ -29,6 +28,7 @@ from food.core.messages import (
     Kind,
     Member,
     MemberList,
+    PollReply,
     Position,
     Seal,
     Sealed,
@@ -36,7 +36,7 @@ from food.core.messages import (
 from food.core.promotion_score import DesiredScore
 from food.core.replica import Replica
 from food.core.replica_state import Recovered, ReplicaState
-from food.core.snapshot import Source
+from food.core.snapshot import SnapshotSender
 from food.core.state.machine import State
 from food.daemon.food_state import summary
 from food.daemon.net.transport import Transport
@@ -66,7 +66,7 @@ def replica() -> Replica:
 
 def answer(replica: Replica, sender: Member, now_ms: int, **more: Any) -> None:
     replica.tick(now_ms)
-    base = Answer(
+    base = PollReply(
         "4-x", replica.peers.round, E1, Position(E1, 2), 2, 1, NODES, "backup", 100, True, 9_000, 1, "1-y", None
     )
     replica.step(sender, base._replace(**more), now_ms)
@@ -171,7 +171,7 @@ def test_the_report_says_how_much_of_a_snapshot_has_arrived(
     donor = State()
     for index in range(1, 9):
         donor.apply(index, msgpack.packb([0, 0, 0, "put", b"%d" % index, b"v"]))
-    source = Source(Position(E1, 8), MEMBERS, donor.open_view())
+    source = SnapshotSender(Position(E1, 8), MEMBERS, donor.open_view())
     answer(replica, N2, 300)
     replica.step(N2, Heartbeat(E1, Position(E1, 9), 8, 1), 300)
     for number in range(4):
@@ -262,7 +262,7 @@ def one_of_two(members: MemberList) -> Replica:
 
 def lead_alone(monkeypatch: pytest.MonkeyPatch) -> Replica:
     replica = one_of_two(ALONE)
-    monkeypatch.setattr(replica.pair, "waits_for", lambda since_ms: "")
+    monkeypatch.setattr(replica.pair, "leadership_blocker", lambda since_ms: "")
     replica.promote(0, 5_000)
     for now_ms in range(0, 2_000, 100):
         replica.tick(now_ms)
@@ -275,7 +275,9 @@ def lead_alone(monkeypatch: pytest.MonkeyPatch) -> Replica:
 def hear(replica: Replica, now_ms: int) -> None:
     """n2 answers, and lacks some entries."""
     replica.tick(now_ms)
-    heard = Answer("4-x", replica.peers.round, E1, Position(E1, 1), 1, 1, (), "backup", None, False, 0, 2, "2-y", None)
+    heard = PollReply(
+        "4-x", replica.peers.round, E1, Position(E1, 1), 1, 1, (), "backup", None, False, 0, 2, "2-y", None
+    )
     replica.step(N2, heard, now_ms)
     replica.tick(now_ms)
 
@@ -290,7 +292,7 @@ def test_a_primary_that_went_on_alone_says_so(transport: Transport, monkeypatch:
     assert summary(replica, 2_300) == "primary, epoch 2, ALONE (n2 catching up): on one disk only"
     (_, row) = report(replica, transport, 2_300)["members"]
     assert row["state"] == "away, catching up: a member again once it has caught up"
-    monkeypatch.setattr(replica.pair, "how_ended", lambda peer: "fenced")
+    monkeypatch.setattr(replica.pair, "termination_cause", lambda peer: "fenced")
     assert summary(replica, 9_000) == "primary, epoch 2, ALONE (n2 fenced): on one disk only"
 
 

@@ -3,31 +3,31 @@
 from __future__ import annotations
 
 import pytest
-from simulator.stage import founded
+from simulator.scripted import bootstrapped
 
-from food.core.messages import NO_EPOCH, START, Ack, Ask, Fetch, Heartbeat
-from food.core.peers import ASK_MS
+from food.core.messages import NO_EPOCH, START, Ack, Fetch, Heartbeat, Poll
+from food.core.peers import POLL_INTERVAL_MS
 from food.core.primary import HEARTBEAT_MS
 from food.daemon.ticks import (
-    CALM_AFTER_MS,
-    CALM_TICK_MS,
     GONE_MS,
     HEARD_MS,
+    IDLE_AFTER_MS,
+    IDLE_TICK_MS,
     LIMIT_MS_MIN,
     LOOK_MS,
     LOOK_MS_MAX,
     TICK_MS,
-    Ticks,
+    TickScheduler,
 )
 
 
 def ticked(stage, name, watchdog_ms=1_500):
     """A node's Ticks, which has seen only routine for long, after a tick."""
     node = stage.node(name)
-    ticks = Ticks(node.running, node.now - CALM_AFTER_MS)
+    ticks = TickScheduler(node.running, node.now - IDLE_AFTER_MS)
     ticks.watchdog_ms = watchdog_ms
-    ticks.begin_turn(node.now)
-    ticks.ticked()
+    ticks.begin_iteration(node.now)
+    ticks.on_tick()
     return ticks
 
 
@@ -37,56 +37,56 @@ def sleep_ms(ticks):
 
 @pytest.mark.parametrize(("size", "name"), [(1, "n1"), (2, "n1"), (2, "n2"), (3, "n1"), (3, "n3")])
 def test_a_member_that_hears_the_others_sleeps_long(size, name):
-    stage = founded(size)
+    stage = bootstrapped(size)
     ticks, now_ms = ticked(stage, name), stage.node(name).now
     assert sleep_ms(ticks) == LOOK_MS_MAX
-    for later_ms in (LOOK_MS, 2 * LOOK_MS, CALM_TICK_MS - 1, CALM_TICK_MS):
+    for later_ms in (LOOK_MS, 2 * LOOK_MS, IDLE_TICK_MS - 1, IDLE_TICK_MS):
         stage.run(100)
-        ticks.begin_turn(now_ms + later_ms)
+        ticks.begin_iteration(now_ms + later_ms)
         ticks.on_message(Ack(NO_EPOCH, 0, 0))
-        assert ticks.is_due() == (later_ms == CALM_TICK_MS)
+        assert ticks.is_due() == (later_ms == IDLE_TICK_MS)
 
 
 def test_a_lease_has_its_ticks():
-    stage = founded(1, log_version=2)
+    stage = bootstrapped(1, log_version=2)
     ticks, now_ms = ticked(stage, "n1"), stage.node("n1").now
     stage.send("n1", "grant", 7, 1_000)
-    ticks.begin_turn(now_ms + LOOK_MS)
+    ticks.begin_iteration(now_ms + LOOK_MS)
     assert ticks.is_due()
 
 
 @pytest.mark.parametrize(("silent", "name"), [("n1", "n2"), ("n3", "n1")])
 def test_a_silent_member_ends_the_calm(silent, name):
-    stage = founded(3)
+    stage = bootstrapped(3)
     ticks, now_ms = ticked(stage, name), stage.node(name).now
     stage.run(HEARD_MS + 50, *{*stage.names} - {silent})
-    ticks.begin_turn(now_ms + HEARD_MS + 1)
+    ticks.begin_iteration(now_ms + HEARD_MS + 1)
     assert ticks.is_due()
     assert sleep_ms(ticked(stage, name)) == TICK_MS
 
 
 @pytest.mark.parametrize(("size", "left"), [(2, ["n1"]), (2, ["n2"]), (3, ["n1", "n2"]), (3, ["n3"])])
 def test_a_member_that_has_long_waited_for_others_is_calm(size, left):
-    stage = founded(size)
+    stage = bootstrapped(size)
     stage.run(GONE_MS - 1_000, *left)
-    assert not ticked(stage, left[0]).calm
+    assert not ticked(stage, left[0]).idle
     stage.run(1_000, *left)
-    assert ticked(stage, left[0]).calm
+    assert ticked(stage, left[0]).idle
 
 
 def test_a_member_that_starts_alone_asks_eagerly_only_for_a_while():
-    stage = founded(2)
+    stage = bootstrapped(2)
     stage.restart("n2")
     node = stage.node("n2")
-    ticks, began_ms = Ticks(node.running, node.now), node.now
+    ticks, began_ms = TickScheduler(node.running, node.now), node.now
     for later_ms, calm in ((GONE_MS - 1, False), (GONE_MS, True)):
-        ticks.begin_turn(began_ms + later_ms)
-        ticks.ticked()
-        assert ticks.calm == calm
+        ticks.begin_iteration(began_ms + later_ms)
+        ticks.on_tick()
+        assert ticks.idle == calm
 
 
 def test_there_is_no_calm_without_a_primary_or_with_a_short_watchdog():
-    stage = founded(3)
+    stage = bootstrapped(3)
     assert sleep_ms(ticked(stage, "n1", LIMIT_MS_MIN - 1)) == TICK_MS
     stage.demote("n1")
     assert sleep_ms(ticked(stage, "n1")) == TICK_MS
@@ -95,32 +95,32 @@ def test_there_is_no_calm_without_a_primary_or_with_a_short_watchdog():
 
 
 def test_anything_but_routine_ends_the_calm_at_once_and_for_a_while():
-    stage = founded(1)
+    stage = bootstrapped(1)
     ticks, began_ms = ticked(stage, "n1"), stage.node("n1").now
     ticks.on_message(Fetch(NO_EPOCH, 0))
     assert sleep_ms(ticks) == TICK_MS
-    for later_ms, expected_ms in ((CALM_AFTER_MS - 1, TICK_MS), (CALM_AFTER_MS, LOOK_MS_MAX)):
-        ticks.begin_turn(began_ms + later_ms)
-        ticks.ticked()
+    for later_ms, expected_ms in ((IDLE_AFTER_MS - 1, TICK_MS), (IDLE_AFTER_MS, LOOK_MS_MAX)):
+        ticks.begin_iteration(began_ms + later_ms)
+        ticks.on_tick()
         assert sleep_ms(ticks) == expected_ms
 
 
 def test_heartbeats_and_questions_leave_on_time():
-    stage = founded(1)
+    stage = bootstrapped(1)
     ticks, now_ms = ticked(stage, "n1"), stage.node("n1").now
-    began_ms, heartbeats, questions = now_ms, [now_ms - HEARTBEAT_MS], [now_ms - ASK_MS]
+    began_ms, heartbeats, questions = now_ms, [now_ms - HEARTBEAT_MS], [now_ms - POLL_INTERVAL_MS]
     while now_ms < began_ms + 5_000:  # the core's part: heartbeats in any turn, questions only in a tick
-        ticks.begin_turn(now_ms)
+        ticks.begin_iteration(now_ms)
         ticking = ticks.is_due() or now_ms == began_ms
-        if ticking and now_ms - questions[-1] >= ASK_MS:
+        if ticking and now_ms - questions[-1] >= POLL_INTERVAL_MS:
             questions.append(now_ms)
-            ticks.on_sent(Ask("", 0))
+            ticks.on_sent(Poll("", 0))
         if now_ms - heartbeats[-1] >= HEARTBEAT_MS:
             heartbeats.append(now_ms)
             ticks.on_sent(Heartbeat(NO_EPOCH, START, 0, 0))
         if ticking:
-            ticks.ticked()
-        assert ticks.calm and sleep_ms(ticks) > 0
+            ticks.on_tick()
+        assert ticks.idle and sleep_ms(ticks) > 0
         now_ms += sleep_ms(ticks)
     assert heartbeats[1:] == [*range(began_ms, began_ms + 5_000, HEARTBEAT_MS)]
-    assert questions[1:] == [*range(began_ms, began_ms + 5_000, ASK_MS)]
+    assert questions[1:] == [*range(began_ms, began_ms + 5_000, POLL_INTERVAL_MS)]

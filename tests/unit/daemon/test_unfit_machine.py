@@ -20,7 +20,7 @@ from support.stores import applied, reopen, save_and_reopen
 from food.core.state import leases, rows
 from food.core.state import machine as state_machine
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt, StoreOutOfMemory, classify, is_damage
-from food.daemon.storage.store import Store, last_set_aside, quarantine
+from food.daemon.storage.store import Store, latest_quarantined, quarantine
 from food.foodctl.backups import file as backup_file
 from food.foodctl.command_line import main
 
@@ -187,7 +187,7 @@ def test_a_file_that_leaves_the_data_directory_is_noticed(healthy: Path, name: s
 
 def test_only_a_store_that_may_hold_data_counts_as_set_aside(healthy: Path) -> None:
     quarantine(healthy, "a copy", "20300101-000000", empty=True)
-    assert last_set_aside(healthy) is None
+    assert latest_quarantined(healthy) is None
     reopen(healthy)
     place = quarantine(healthy, "damaged", "20300101-000001")
-    assert last_set_aside(healthy) == place
+    assert latest_quarantined(healthy) == place

@@ -10,9 +10,9 @@ from support.etcd_snapshots import SAMPLES, expected_rows, sample, sample_bytes
 
 from food.etcd_snapshot import bolt_reader, reader
 from food.etcd_snapshot.bolt_writer import count_pages, make_pages
-from food.etcd_snapshot.pages import BRANCH, BRANCH_ELEMENT, BUCKET, HEAD, LEAF, LEAF_ELEMENT, META, Meta
-from food.etcd_snapshot.reader import BadSnapshot, NoHash, looks_like, read
-from food.etcd_snapshot.records import PLACE, pack_lease, pack_row
+from food.etcd_snapshot.pages import BRANCH, BRANCH_ELEMENT, BUCKET, LEAF, LEAF_ELEMENT, META, PAGE_HEADER, Meta
+from food.etcd_snapshot.reader import InvalidSnapshot, NoHash, has_snapshot_magic, read
+from food.etcd_snapshot.records import REVISION_KEY, pack_lease, pack_row
 
 PAGE = 4096
 
@@ -41,7 +41,7 @@ def bolt(**buckets):
 
 
 def place(revision, number=0):
-    return PLACE.pack(revision, b"_", number)
+    return REVISION_KEY.pack(revision, b"_", number)
 
 
 def put(revision, key, value=b"v", lease=0):
@@ -51,9 +51,11 @@ def put(revision, key, value=b"v", lease=0):
 def with_pages(*pages, page_bytes=PAGE):
     """The bucket `key` begins at page 3, with these: a kind, a number of elements, and what follows the head."""
     body = LEAF_ELEMENT.pack(1, 32, 3, 16) + LEAF_ELEMENT.pack(1, 35, 4, 32) + b"key" + BUCKET.pack(3, 0)
-    root = LEAF, 2, body + b"meta" + BUCKET.pack(0, 0) + HEAD.pack(0, LEAF, 0, 0)
+    root = LEAF, 2, body + b"meta" + BUCKET.pack(0, 0) + PAGE_HEADER.pack(0, LEAF, 0, 0)
     meta = META, 0, Meta(0xED0CDAED, 2, page_bytes, 0, 2, 0, 0, 3 + len(pages), 1).pack()
-    made = [HEAD.pack(n, kind, count, 0) + data for n, (kind, count, data) in enumerate([meta, meta, root, *pages])]
+    made = [
+        PAGE_HEADER.pack(n, kind, count, 0) + data for n, (kind, count, data) in enumerate([meta, meta, root, *pages])
+    ]
     return bytearray(b"".join(page.ljust(page_bytes, b"\0") for page in made))
 
 
@@ -110,35 +112,35 @@ def test_the_older_first_page_counts_if_the_newer_is_damaged(reading):
     data[40] ^= 1
     assert reading(data, need_hash=False).keys == 1
     data[PAGE + 40] ^= 1
-    with pytest.raises(BadSnapshot, match="first two pages"):
+    with pytest.raises(InvalidSnapshot, match="first two pages"):
         reading(data, need_hash=False)
 
 
 def test_a_cut_or_a_changed_bit_anywhere_is_refused(reading):
     data = sample_bytes("history-auth-3.5")
     for size in [*range(0, len(data), 1024), *range(32, len(data), PAGE)[:-1], len(data) - 1]:
-        with pytest.raises(BadSnapshot):
+        with pytest.raises(InvalidSnapshot):
             reading(data[:size])
     for at in [*range(0, len(data), 997), len(data) - 1]:
-        with pytest.raises(BadSnapshot):
+        with pytest.raises(InvalidSnapshot):
             reading(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])
-    with pytest.raises(BadSnapshot, match=r"damaged or incomplete: it ends after 30,000 of 53,248 bytes"):
+    with pytest.raises(InvalidSnapshot, match=r"damaged or incomplete: it ends after 30,000 of 53,248 bytes"):
         reading(data[:30_000], need_hash=False)
-    with pytest.raises(BadSnapshot, match="something was appended"):
+    with pytest.raises(InvalidSnapshot, match="something was appended"):
         reading(data + b"\n", need_hash=False)
 
 
 def test_other_files_are_named_as_such(reading):
-    assert looks_like(sample_bytes("copied-3.5")[:20])
+    assert has_snapshot_magic(sample_bytes("copied-3.5")[:20])
     for data in (b"", b'{"kind": "food backup 1", "revision": 3}\n', bolt(things=[(b"a", b"b")])):
-        with pytest.raises(BadSnapshot, match=r"etcd\.db is not a snapshot of etcd"):
+        with pytest.raises(InvalidSnapshot, match=r"etcd\.db is not a snapshot of etcd"):
             reading(data, need_hash=False)
 
 
 def test_a_big_endian_snapshot_is_named_as_such(reading):
     data = struct.pack(">QHHIIII", 0, 4, 0, 0, 0xED0CDAED, 2, 4096).ljust(16_384, b"\0")
-    assert looks_like(data[:20]), "or foodctl would read it as a backup of food's own"
-    with pytest.raises(BadSnapshot, match=r"etcd\.db is a snapshot of etcd from a big-endian machine"):
+    assert has_snapshot_magic(data[:20]), "or foodctl would read it as a backup of food's own"
+    with pytest.raises(InvalidSnapshot, match=r"etcd\.db is a snapshot of etcd from a big-endian machine"):
         reading(data, need_hash=False)
 
 
@@ -180,7 +182,7 @@ HOSTILE = {
 
 @pytest.mark.parametrize("why", HOSTILE)
 def test_a_hostile_file_with_a_right_hash_is_refused(reading, why):
-    with pytest.raises(BadSnapshot, match=f"^etcd.db is damaged or incomplete: .*{why}"):
+    with pytest.raises(InvalidSnapshot, match=f"^etcd.db is damaged or incomplete: .*{why}"):
         reading(hashed(HOSTILE[why]))
 
 
@@ -196,7 +198,7 @@ def test_a_hostile_file_with_a_right_hash_is_refused(reading, why):
 )
 def test_limits(reading, monkeypatch, module, limit, value, why):
     monkeypatch.setattr(module, limit, value)
-    with pytest.raises(BadSnapshot, match=why):
+    with pytest.raises(InvalidSnapshot, match=why):
         reading(sample_bytes("history-auth-3.5"))
 
 
@@ -220,7 +222,7 @@ def test_a_file_that_changes_is_refused(reading):
     data = hashed(bolt(key=[put(2, b"k", b"value")], meta=[]))
     found = reading(data)
     os.pwrite(reading.file.fileno(), b"V", data.index(b"value"))
-    with pytest.raises(BadSnapshot, match="changed while it was read"):
+    with pytest.raises(InvalidSnapshot, match="changed while it was read"):
         list(found.rows())
-    with pytest.raises(BadSnapshot, match="changed while it was read"):
+    with pytest.raises(InvalidSnapshot, match="changed while it was read"):
         reading(data, progress=lambda done, total: reading.file.truncate(PAGE))

@@ -13,11 +13,11 @@ from support.etcd_snapshots import expected_rows, sample, sample_bytes
 from support.imports import write
 
 from food.etcd_snapshot import bolt_writer, spool
-from food.etcd_snapshot.pages import BRANCH, BRANCH_ELEMENT, HEAD
+from food.etcd_snapshot.pages import BRANCH, BRANCH_ELEMENT, PAGE_HEADER
 from food.etcd_snapshot.reader import read
 from food.etcd_snapshot.records import pack_row
 from food.etcd_snapshot.spool import NoSpace
-from food.etcd_snapshot.writer import Writer, filled
+from food.etcd_snapshot.writer import Writer, writer_from_export
 
 PAGE = 4096
 
@@ -52,20 +52,20 @@ def test_what_is_written_is_read(count, tmp_path, monkeypatch):
 
 
 def test_a_lease_is_rounded_up_to_seconds():
-    with closing(filled(5, 0, [[1, 100], [2, 1000], [3, 1001]], [])) as writer:
+    with closing(writer_from_export(5, 0, [[1, 100], [2, 1000], [3, 1001]], [])) as writer:
         assert writer.leases == {1: 1, 2: 1, 3: 2}
 
 
 def first_key(file, number, depths, depth=0):
     """Of a page's tree, which must be what bbolt expects."""
     page = file[number * PAGE :][:PAGE]
-    _, kind, count, _ = HEAD.unpack_from(page)
+    _, kind, count, _ = PAGE_HEADER.unpack_from(page)
     if kind != BRANCH:
         depths.add(depth)
-        return page[HEAD.size + struct.unpack_from("<I", page, HEAD.size + 4)[0] :][:4]
+        return page[PAGE_HEADER.size + struct.unpack_from("<I", page, PAGE_HEADER.size + 4)[0] :][:4]
     assert count >= 2
     keys = []
-    for at in range(HEAD.size, HEAD.size + 16 * count, 16):
+    for at in range(PAGE_HEADER.size, PAGE_HEADER.size + 16 * count, 16):
         distance, size, child = BRANCH_ELEMENT.unpack_from(page, at)
         keys.append(page[at + distance :][:size])
         assert keys[-1] == first_key(file, child, depths, depth + 1)
@@ -84,7 +84,7 @@ def test_a_tree_is_level_and_no_branch_has_a_single_child(monkeypatch):
 
 
 def test_the_largest_branch_fits_a_page():
-    assert HEAD.size + (bolt_writer.CHILDREN + 1) * (16 + 18) <= PAGE
+    assert PAGE_HEADER.size + (bolt_writer.CHILDREN + 1) * (16 + 18) <= PAGE
 
 
 def test_the_memory_does_not_grow_with_the_store():
@@ -110,10 +110,10 @@ def test_the_temporary_file_has_no_name_and_a_wrong_place_is_named(tmp_path, mon
 
 def test_room_is_left_for_foods_own_data(monkeypatch):
     monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_frsize=2**20, f_blocks=10_000, f_bavail=512))
-    with closing(filled(9_999, 10, [], [rows_of(10, 100)])) as small:
+    with closing(writer_from_export(9_999, 10, [], [rows_of(10, 100)])) as small:
         assert small.size()
     with pytest.raises(NoSpace, match=f"{os.strerror(errno.ENOSPC)} but the 512 MiB that must stay free"):
-        filled(9_999, 100, [], [rows_of(100, 30_000)])
+        writer_from_export(9_999, 100, [], [rows_of(100, 30_000)])
 
 
 def test_a_full_disk_is_named(monkeypatch):

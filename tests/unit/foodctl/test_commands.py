@@ -16,9 +16,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from support.standin import StandIn
-from support.waiting import PATIENCE_S, ended, eventually
-from unit.patience import standing_in, timing_out
+from support.fake_cluster import FakeCluster
+from support.waiting import HANG_TIMEOUT_S, ended, eventually
+from unit.manual_timeouts import standing_in, timing_out
 
 from food import __version__
 from food.client import leases
@@ -54,20 +54,20 @@ class Foodctl:
         if "--endpoints" not in words:
             words = ("--endpoints", self.endpoints, *words)
         if "--timeout" not in words:  # a busy machine can use up the default
-            words = ("--timeout", str(PATIENCE_S), *words)
+            words = ("--timeout", str(HANG_TIMEOUT_S), *words)
         code = main(words)
         return Result(code=code, **self.capsys.readouterr()._asdict())
 
 
 @pytest.fixture
-def cluster() -> Iterator[StandIn]:
+def cluster() -> Iterator[FakeCluster]:
     with standing_in() as cluster:
         cluster.state.log_version = 9  # every member knows leases and transactions
         yield cluster
 
 
 @pytest.fixture
-def foodctl(cluster: StandIn, capsys: pytest.CaptureFixture[str]) -> Foodctl:
+def foodctl(cluster: FakeCluster, capsys: pytest.CaptureFixture[str]) -> Foodctl:
     return Foodctl(capsys, ",".join(cluster.endpoints))
 
 
@@ -158,7 +158,7 @@ def test_a_list_that_is_cut_names_the_whole_next_key(foodctl: Foodctl) -> None:
     assert "--from" not in foodctl("list", "--limit", "0").err, "what is shown for it is another key"
 
 
-def test_status_shows_every_member(foodctl: Foodctl, cluster: StandIn) -> None:
+def test_status_shows_every_member(foodctl: Foodctl, cluster: FakeCluster) -> None:
     status = foodctl("status")
     assert status.code == 0
     assert status.out.splitlines() == [
@@ -174,7 +174,7 @@ def test_status_shows_every_member(foodctl: Foodctl, cluster: StandIn) -> None:
     assert found["answers"][cluster.endpoints[1]]["role"] == "backup"
 
 
-def test_status_without_a_primary(foodctl: Foodctl, cluster: StandIn) -> None:
+def test_status_without_a_primary(foodctl: Foodctl, cluster: FakeCluster) -> None:
     cluster.primary = None
     status = foodctl("status")
     assert status.code == 1
@@ -182,7 +182,7 @@ def test_status_without_a_primary(foodctl: Foodctl, cluster: StandIn) -> None:
     assert "n3    backup" in status.out
 
 
-def test_status_of_nodes_that_do_not_answer(foodctl: Foodctl, cluster: StandIn) -> None:
+def test_status_of_nodes_that_do_not_answer(foodctl: Foodctl, cluster: FakeCluster) -> None:
     cluster.stopped.add(2)
     status = foodctl("status")
     assert status.code == 0
@@ -204,7 +204,7 @@ def test_endpoints_that_name_nobody_are_refused(foodctl: Foodctl, monkeypatch: p
     assert "no endpoint given" in foodctl.capsys.readouterr().err
 
 
-def test_status_names_an_old_primary(foodctl: Foodctl, cluster: StandIn) -> None:
+def test_status_names_an_old_primary(foodctl: Foodctl, cluster: FakeCluster) -> None:
     cluster.claims[0] = 1
     cluster.promote(1)
     assert "n2 is primary, epoch 2, " in foodctl("status").out
@@ -274,7 +274,7 @@ def test_errors_have_codes_and_say_why(foodctl: Foodctl, words: list[str], code:
     assert result.out == ""
 
 
-def test_an_unknown_outcome_has_its_own_code(foodctl: Foodctl, cluster: StandIn) -> None:
+def test_an_unknown_outcome_has_its_own_code(foodctl: Foodctl, cluster: FakeCluster) -> None:
     cluster.faults.extend(["ok", "mute"])
     with timing_out(lambda _: not cluster.faults):
         result = foodctl("put", "k", "v")
@@ -283,10 +283,10 @@ def test_an_unknown_outcome_has_its_own_code(foodctl: Foodctl, cluster: StandIn)
 
 
 def test_a_command_that_was_done_in_part_does_not_claim_that_nothing_was_changed(
-    foodctl: Foodctl, cluster: StandIn, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    foodctl: Foodctl, cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("food.client.keys.DELETED_KEYS_MAX", 1)
-    monkeypatch.setattr("food.foodctl.backups.restore_pace.FIRST_ROUND_BYTES", 1)
+    monkeypatch.setattr("food.foodctl.backups.restore_throttle.FIRST_ROUND_BYTES", 1)
     for key in ("1", "2", "3"):
         foodctl("put", key, "v")
     file = str(tmp_path / "backup")
@@ -348,17 +348,17 @@ def test_a_missing_package_is_named(
 
 
 @pytest.fixture
-def counted_bench(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
+def counted_bench(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """A stage of 0.003 s lasts for 300 requests, however long they take."""
     began = time.monotonic()
     clock = SimpleNamespace(monotonic=lambda: began + len(cluster.requests) / 1e5, process_time=time.process_time)
     monkeypatch.setattr(bench, "time", clock)
-    monkeypatch.setattr(bench, "CLEAN_WAIT_S", PATIENCE_S)
+    monkeypatch.setattr(bench, "CLEAN_WAIT_S", HANG_TIMEOUT_S)
 
 
 @pytest.mark.parametrize("reads", [False, True])
 @pytest.mark.usefixtures("counted_bench")
-def test_bench_measures_and_cleans_up(foodctl: Foodctl, cluster: StandIn, reads: bool) -> None:
+def test_bench_measures_and_cleans_up(foodctl: Foodctl, cluster: FakeCluster, reads: bool) -> None:
     words = ["bench", "--clients", "1,20", "--seconds", "0.003", *["--reads"][: int(reads)]]
     result = foodctl(*words)
     assert result.code == 0
@@ -383,7 +383,7 @@ def test_bench_measures_and_cleans_up(foodctl: Foodctl, cluster: StandIn, reads:
 
 
 @pytest.mark.usefixtures("counted_bench")
-def test_bench_counts_errors_and_says_which(foodctl: Foodctl, cluster: StandIn) -> None:
+def test_bench_counts_errors_and_says_which(foodctl: Foodctl, cluster: FakeCluster) -> None:
     cluster.faults.extend(["ok"] * 50 + ["bad_request"])
     result = foodctl("bench", "--clients", "1", "--seconds", "0.003")
     assert result.out.splitlines()[1].split()[-1] == "1"
@@ -391,7 +391,7 @@ def test_bench_counts_errors_and_says_which(foodctl: Foodctl, cluster: StandIn) 
 
 
 @pytest.mark.usefixtures("counted_bench")
-def test_bench_cleans_up_after_ctrl_c(foodctl: Foodctl, cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bench_cleans_up_after_ctrl_c(foodctl: Foodctl, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """It came in the middle of a round, whose other answers got lost, and those clients' keys stayed."""
     drain, drained = ClientPool._drain, count()
 
@@ -431,7 +431,7 @@ def test_list_shows_a_part_the_keys_alone_or_their_number(foodctl: Foodctl) -> N
 
 
 def test_a_list_as_json_says_that_it_is_cut_and_an_interrupted_one_cannot_pass_for_whole(
-    foodctl: Foodctl, cluster: StandIn, monkeypatch: pytest.MonkeyPatch
+    foodctl: Foodctl, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert foodctl("list", "--output", "json").json() == []
     for key in ("1", "2", "3"):
@@ -491,7 +491,7 @@ def test_a_command_ends_before_its_lock_can_be_another_machines(
             clock.sleep(timeout)
             return wait(process, 0)
         try:
-            return wait(process, PATIENCE_S)
+            return wait(process, HANG_TIMEOUT_S)
         finally:
             process.kill()
 

@@ -22,11 +22,11 @@ from support.paths import ROOT
 
 from food.conditions.catalog import Code, Condition
 from food.foodctl.command_line import main
-from food.foodctl.doctor import command, reading, scheduler, tools
+from food.foodctl.doctor import cli, command, gather, scheduler
+from food.foodctl.doctor.checks import run_checks as with_remark
 from food.foodctl.doctor.cib import seconds
-from food.foodctl.doctor.facts import Certificates, Facts, Food, Forecast
+from food.foodctl.doctor.facts import Certificates, Facts, FoodResource, Forecast
 from food.foodctl.doctor.finding import Finding
-from food.foodctl.doctor.judging import judge as with_remark
 from food.shared import x509
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
@@ -112,8 +112,8 @@ def test_one_member_beside_a_learner_has_no_failover() -> None:
 
 def test_fail_counts_that_cannot_be_read_are_not_taken_for_none(monkeypatch, tmp_path) -> None:
     facts = case(TWO)
-    monkeypatch.setattr(tools, "_path", lambda: str(tmp_path))
-    facts = with_food(facts, hidden_failures=reading.hidden_failures(facts.cib, facts.foods[0].resource))
+    monkeypatch.setattr(cli, "_path", lambda: str(tmp_path))
+    facts = with_food(facts, hidden_failures=gather.hidden_failures(facts.cib, facts.foods[0].resource))
     assert any("hidden fail counts were not checked" in finding.text for finding in with_remark(facts))
 
 
@@ -206,8 +206,8 @@ def test_a_quorum_device_decides_who_goes_on(name: str) -> None:
 
 def test_the_vote_of_a_quorum_device_is_read() -> None:
     table = "    Nodeid      Votes    Qdevice Name\n         1          1    A,V,NMW n1 (local)\n"
-    assert reading.device_votes(f"{table}         0          1            Qdevice\n")
-    assert not reading.device_votes(f"{table}         0          0            Qdevice (votes 1)\n")
+    assert gather.device_votes(f"{table}         0          1            Qdevice\n")
+    assert not gather.device_votes(f"{table}         0          0            Qdevice (votes 1)\n")
 
 
 # --- Versions, keys, certificates ---
@@ -247,7 +247,7 @@ def test_a_changed_secret_is_read_again_and_not_copied(given: str, path: str, re
     facts = with_attribute(TWO, "food-keys", text, n1="keys 1 from /etc/key", n2="keys 2 from /etc/key")
     facts.cib.transient["n1"] |= {} if released else {"food-secret": "changed"}
     facts.foods[0].resource.parameters["key_file"] = given
-    facts = with_food(facts, troubles=[("n1", Condition(Code.SECRET_CHANGED, text))])
+    facts = with_food(facts, conditions=[("n1", Condition(Code.SECRET_CHANGED, text))])
     assert names(facts) == "danger keys-differ, warning trouble"
     assert commands(facts) == 2 * [f"pcs resource update food key_file={path}"]
 
@@ -258,7 +258,7 @@ def test_each_trouble_of_each_node_is_a_finding() -> None:
         ("n2", Condition(Code.NO_SPACE, "two")),
         ("n1", Condition.parse("", "three", "writes")),
     ]
-    found = judge(with_food(case(TWO), troubles=troubles))
+    found = judge(with_food(case(TWO), conditions=troubles))
     assert [(one.level, one.text) for one in found] == [
         ("danger", "food on n1 says: three"),
         ("warning", "food on n2 says: one"),
@@ -300,7 +300,7 @@ def test_an_etcd_port_that_serves_every_local_user(
     resource = facts.foods[0].resource
     for name, value in given.items():
         monkeypatch.setitem(resource.parameters, name, value)
-    facts = with_food(facts, open_port=reading.open_port(resource))
+    facts = with_food(facts, unprotected_port=gather.unprotected_port(resource))
     assert names(facts) == found
     assert commands(facts) == (["pcs resource update food etcd_local=group"] if found else [])
 
@@ -314,11 +314,11 @@ def test_certificates_end_when_openssl_says(tmp_path: Path) -> None:
     for path in paths:
         said = subprocess.check_output(["openssl", "x509", "-noout", "-enddate", "-in", path], text=True)
         expected.append(ssl.cert_time_to_seconds(said.strip().removeprefix("notAfter=")))
-    assert x509.ends(b"".join(path.read_bytes() for path in paths)) == expected
+    assert x509.expiry_times(b"".join(path.read_bytes() for path in paths)) == expected
     lines = paths[0].read_bytes().splitlines(keepends=True)
     for damaged in (b"", b"".join([lines[0], lines[-1]]), b"".join([*lines[:3], lines[-1]])):
         with pytest.raises(ValueError, match=r"none in PEM|damaged"):
-            x509.ends(damaged)
+            x509.expiry_times(damaged)
 
 
 def test_certificates_are_found_wherever_parameters_are_set(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -326,8 +326,8 @@ def test_certificates_are_found_wherever_parameters_are_set(tmp_path: Path, monk
     monkeypatch.setattr("food.shared.unit_options.PATH", f"{tmp_path}/food@{{}}")
     (tmp_path / "food@food").write_text(f'FOOD_OPTIONS="--config {tmp_path}/toml --etcd-ca={tmp_path}/gone"\n')
     (tmp_path / "toml").write_text(f'etcd_port = 2379\netcd_cert = "{tmp_path}/node.pem"\n')
-    cert, authority = reading.read_certificates(case("external").foods[0].resource)
-    assert (len(cert.ends), authority.error) == (1, "No such file or directory")
+    cert, authority = gather.read_certificates(case("external").foods[0].resource)
+    assert (len(cert.expiries), authority.error) == (1, "No such file or directory")
 
 
 # --- The command ---
@@ -356,7 +356,7 @@ class Node:
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Node:
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(reading, "ask_daemons", lambda resource, _: Food(resource, {"n1": VERSION}))
+    monkeypatch.setattr(gather, "ask_daemons", lambda resource, _: FoodResource(resource, {"n1": VERSION}))
     monkeypatch.setattr(scheduler.Scheduler, "forecast", lambda *_: Forecast(defaultdict(list), {"n1": 5, "n2": 0}))
     node = Node(tmp_path, capsys)
     for name in ("attrd_updater", "pcs"):
@@ -418,7 +418,7 @@ def test_it_says_why_it_cannot_examine(node: Node, monkeypatch: pytest.MonkeyPat
     code, said = node.doctor()
     assert code == 3 and "(cibadmin: Could not connect to the CIB)" in said and said.endswith("pcs cluster start\n")
     assert PASSWORD not in said and command.report() in said
-    monkeypatch.setattr(tools, "TOOL_S", 0.1)
+    monkeypatch.setattr(cli, "CLI_TIMEOUT_S", 0.1)
     node.tool("cibadmin", "exec sleep 3600")
     assert "cibadmin: no answer within 0.1 s" in node.doctor()[1]
     assert node.doctor("--endpoints", "127.0.0.1:1")[0] == 2
@@ -438,4 +438,4 @@ def test_it_says_why_it_cannot_examine(node: Node, monkeypatch: pytest.MonkeyPat
 def test_a_ban_that_is_meant_is_no_finding_while_every_failover_works(name, constraint, node, found) -> None:
     ban = f'<rsc_location id="{constraint}" rsc="food-clone" role="Promoted" node="{node}" score="-INFINITY"/>'
     facts = changed(name, "<constraints />", f"<constraints>{ban}</constraints>")
-    assert names(scheduler.ask(facts)) == found
+    assert names(scheduler.add_forecast(facts)) == found

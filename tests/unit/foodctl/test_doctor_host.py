@@ -12,9 +12,9 @@ from xml.etree import ElementTree
 import pytest
 
 from food.client.errors import Unavailable
-from food.foodctl.doctor import firewall, hardening, reading, sbd_config
+from food.foodctl.doctor import firewall, gather, hardening, sbd_config
 from food.foodctl.doctor.cib import Cib
-from food.foodctl.doctor.facts import Facts, Food, resources_of_food
+from food.foodctl.doctor.facts import Facts, FoodResource, food_resources
 from food.install import hardening as installer
 from food.shared import fapolicyd, firewalld
 
@@ -43,11 +43,11 @@ def facts_with(nodes: int = 2, links: int = 1, agent: str = "fence_sbd", rule: s
     for place, name in enumerate(names):
         keys[f"nodelist.node.{place}.name"] = name
         keys |= {f"nodelist.node.{place}.ring{link}_addr": f"10.0.{link}.{place + 1}" for link in range(links)}
-    return Facts(cib, keys, [Food(resources_of_food(cib)[0], {}, names)], NOW, "")
+    return Facts(cib, keys, [FoodResource(food_resources(cib)[0], {}, names)], NOW, "")
 
 
 def summary(facts: Facts) -> str:
-    return ", ".join(f"{finding.level} {finding.name}" for finding in reading.examine_host(facts))
+    return ", ".join(f"{finding.level} {finding.name}" for finding in gather.examine_host(facts))
 
 
 def unavailable(*_: str) -> str:
@@ -132,7 +132,7 @@ PORT = 'port port="9999-10001" protocol="tcp" '
 def test_the_zone_that_applies_decides(monkeypatch, zones, options):
     run_firewalld(monkeypatch, zones)
     expected = [("danger", f"firewall-cmd {options} && firewall-cmd --permanent {options}")] if options else []
-    assert [(finding.level, finding.command) for finding in reading.examine_host(facts_with())] == expected
+    assert [(finding.level, finding.command) for finding in gather.examine_host(facts_with())] == expected
 
 
 def test_a_policy_or_a_direct_rule_may_open_the_ports(monkeypatch):
@@ -151,7 +151,7 @@ def test_a_policy_or_a_direct_rule_may_open_the_ports(monkeypatch):
 def test_the_clones_own_ports_and_links_are_checked(monkeypatch):
     run_firewalld(monkeypatch, zone("work", "interfaces: eth0", "services: food"))
     assert summary(facts_with()) == "" and summary(facts_with(links=2)) == "warning firewall"
-    [finding] = reading.examine_host(facts_with(3, args="--port 7000"))
+    [finding] = gather.examine_host(facts_with(3, args="--port 7000"))
     assert finding.text.startswith(
         "firewalld on n1 blocks food's TCP ports 7000, 7001, 7002 for n2, n3 in the zone work"
     )
@@ -159,13 +159,13 @@ def test_the_clones_own_ports_and_links_are_checked(monkeypatch):
         assert summary(facts_with(port="7000", **undetermined)) == ""
     assert summary(facts_with(port="many", etcd_port="2379")) == ""
     for exposed in ({"metrics_port": "2379"}, {"etcd_port": "2379", "etcd_cert": "node.pem"}):
-        [finding] = reading.examine_host(facts_with(**exposed))
+        [finding] = gather.examine_host(facts_with(**exposed))
         assert (finding.level, finding.name) == ("warning", "firewall-clients") and "=2379/tcp" in finding.command
 
 
 def test_ports_that_a_reboot_would_close_are_reported(monkeypatch):
     run_firewalld(monkeypatch, zone("work", "interfaces: eth0", "services: food"), permanent=zone("work"))
-    [finding] = reading.examine_host(facts_with())
+    [finding] = gather.examine_host(facts_with())
     assert finding.level == "danger" and "in the zone work after its next reload or a reboot" in finding.text
     run_firewalld(monkeypatch, zone("work", TRUSTED, "interfaces: eth0"), permanent=zone("work", TRUSTED))
     assert summary(facts_with()) == "", "a network manager binds the interface again"
@@ -207,7 +207,7 @@ def test_sbds_settings_count_only_in_the_file_of_its_unit(tmp_path, monkeypatch,
     monkeypatch.setattr(sbd_config, "run", lambda *_: unit)
     assert summary(facts_with()) == expected
     assert NO_DELAY not in summary(facts_with(3)) and summary(facts_with(agent="fence_ipmilan")) == ""
-    for finding in reading.examine_host(facts_with()):
+    for finding in gather.examine_host(facts_with()):
         subprocess.run(finding.command, shell=True, check=True)
     assert NO_DELAY not in summary(facts_with())
 
@@ -217,7 +217,7 @@ def test_sbds_settings_count_only_in_the_file_of_its_unit(tmp_path, monkeypatch,
 
 def test_fips_mode_is_a_danger(monkeypatch):
     monkeypatch.setattr(hashlib, "blake2b", lambda data: None)  # like RHEL's, it takes neither digest_size nor key
-    [finding] = reading.examine_host(facts_with())
+    [finding] = gather.examine_host(facts_with())
     assert (finding.level, finding.name) == ("danger", "fips-mode") and "turn FIPS mode off" in finding.line()
 
 
@@ -236,7 +236,7 @@ def test_fapolicyd_is_reported_only_if_it_denies_a_file(tmp_path, monkeypatch, s
     assert summary(facts) == ""
     deny = f"def open(path, _): raise OSError(1 if '/library/' in path and path.endswith('{suffix}') else 13, '')"
     monkeypatch.setattr(hardening, "PRINT_DENIED_DIRECTORIES", deny + hardening.PRINT_DENIED_DIRECTORIES)
-    [finding] = reading.examine_host(facts)
+    [finding] = gather.examine_host(facts)
     assert (finding.level, finding.name) == (level, "fapolicyd")
     assert f"/library, so food {harm}" in finding.text and "/msgpack" not in finding.text
     assert f"{tmp_path}/library; do fapolicyd-cli --file add" in finding.command
@@ -258,6 +258,6 @@ def test_recent_selinux_denials_of_the_client_socket_are_reported(tmp_path, targ
         f'type=AVC msg=audit({NOW}.123:45): avc:  denied  {{ write }} for  pid=7 comm="foodctl" {target}'
         f" scontext=system_u:system_r:nrpe_t:s0 tcontext=system_u:object_r:{label}:s0 permissive={permissive}\n"
     )
-    found = [finding.line() for finding in reading.examine_host(facts_with())]
+    found = [finding.line() for finding in gather.examine_host(facts_with())]
     assert len(found) == is_reported and all("denied foodctl (nrpe_t) access" in line for line in found)
     assert summary(dataclasses.replace(facts_with(), now=NOW + hardening.DENIAL_AGE_MAX_S + 1)) == ""

@@ -19,10 +19,10 @@ from food.client.compat import predates_codes
 from food.client.errors import Unavailable
 from food.foodctl import commands
 from food.foodctl.command_line import main
-from food.foodctl.doctor import consensus, reading, sbd_config, sbd_timeouts
+from food.foodctl.doctor import consensus, gather, sbd_config, sbd_timeouts
+from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.cib import Cib
 from food.foodctl.doctor.facts import Facts, Forecast, Outage
-from food.foodctl.doctor.judging import judge
 from food.foodctl.doctor.pause import Estimate, Pause, estimate_pause
 from food.foodctl.doctor.pause_model import Fencing, Settings, pause_terms
 from food.foodctl.doctor.sbd_timeouts import SbdTimeouts, read_sbd_timeouts
@@ -66,7 +66,7 @@ def cluster(
 
 
 def pause(facts: Facts, sbd: SbdTimeouts = NO_SBD) -> Pause:
-    return estimate_pause(facts, judge(facts), sbd)
+    return estimate_pause(facts, run_checks(facts), sbd)
 
 
 def loss(facts: Facts, node: str = "n1", sbd: SbdTimeouts = NO_SBD) -> Estimate:
@@ -157,14 +157,14 @@ def test_the_priority_delay_decides_a_fence_race_only_at_level_1(index, dangers)
     facts = cluster("only the priority's delay")
     topology = SubElement(facts.cib.root.findall("configuration")[0], "fencing-topology")
     SubElement(topology, "fencing-level", id="level", target="n1", index=index, devices="fencing")
-    assert [one.name for one in judge(dataclasses.replace(facts, cib=Cib(facts.cib.root)))] == dangers
+    assert [one.name for one in run_checks(dataclasses.replace(facts, cib=Cib(facts.cib.root)))] == dangers
 
 
 @pytest.mark.parametrize(("delay", "dangers"), [("n1:1s", []), ("n1:900ms", ["no-fencing-delay"])])
 def test_a_device_delay_below_one_second_decides_no_fence_race(delay, dangers):
     facts = cluster("no delay", device={"pcmk_delay_base": delay})
     facts = dataclasses.replace(facts, forecast=Forecast(defaultdict(list), {"n1": 0, "n2": 0}))
-    assert [one.name for one in judge(facts)] == dangers
+    assert [one.name for one in run_checks(facts)] == dangers
 
 
 def test_sbd_waits_for_msgwait_or_the_watchdog_timeout() -> None:
@@ -270,7 +270,7 @@ def test_a_short_consensus_is_advised_only_where_the_recipe_has_it() -> None:
     ],
 )
 def test_findings(name: str, token_ms: int, consensus_ms: int, outdated: list[str], expected: list[str]) -> None:
-    findings = judge(cluster(name, token_ms, consensus_ms, outdated=outdated))
+    findings = run_checks(cluster(name, token_ms, consensus_ms, outdated=outdated))
     assert [(one.level, one.name, one.command) for one in findings] == [
         ("warning", one, "pcs cluster config update totem consensus=") for one in expected
     ]
@@ -309,7 +309,7 @@ def test_member_add_warns_of_the_consensus_for_two_nodes(
     def not_root(_: float) -> Facts:
         raise Unavailable("cibadmin: Permission denied")
 
-    monkeypatch.setattr(commands, "client_of", lambda _: contextlib.nullcontext())
+    monkeypatch.setattr(commands, "make_client", lambda _: contextlib.nullcontext())
     monkeypatch.setattr(commands, "change", lambda *_: Done("n3 is a member"))
     for read_cluster, warns in (
         (lambda _: cluster(THREE, 3650, 600), True),
@@ -317,7 +317,7 @@ def test_member_add_warns_of_the_consensus_for_two_nodes(
         (lambda _: cluster(TWO, 3000, 600), False),
         (not_root, False),
     ):
-        monkeypatch.setattr(reading, "read_cluster", read_cluster)
+        monkeypatch.setattr(gather, "read_cluster", read_cluster)
         assert main(["member", "add", "n3"]) == 0
         out, err = capsys.readouterr()
         assert (out, "Remove `consensus`" in err, bool(err)) == ("n3 is a member\n", warns, warns)

@@ -11,7 +11,7 @@ import pytest
 
 from food.client.errors import PermissionDenied, Unavailable
 from food.client.status import Status
-from food.foodctl.health import CRITICAL, OK, PACEMAKERS_TURN, UNKNOWN, WARNING, judge, probe, summary
+from food.foodctl.health import CRITICAL, NO_PROMOTION_HINT, OK, UNKNOWN, WARNING, evaluate_status, probe, summary
 from food.foodctl.status_text import describe
 
 A, B = "a:1", "b:1"
@@ -57,7 +57,7 @@ LEARNER = member("n3", voting=False, state="learner, in sync")
     ],
 )
 def test_each_status_has_its_level(status: Status, level: int, text: str) -> None:
-    assert judge(status)[:2] == (level, text)
+    assert evaluate_status(status)[:2] == (level, text)
 
 
 @pytest.mark.parametrize(
@@ -110,7 +110,7 @@ def telling(failover: Any) -> Status:
 def test_an_obstacle_is_a_warning_that_says_why(failover: dict[str, str], sentences: list[str]) -> None:
     status = telling(failover)
     text = "; ".join(["n1 is primary, 2 of 2 in sync", *sentences])
-    assert judge(status).line() == f"FOOD WARNING - {text} | members=2 in_sync=2 lag=0 failover_ready=0"
+    assert evaluate_status(status).line() == f"FOOD WARNING - {text} | members=2 in_sync=2 lag=0 failover_ready=0"
     assert describe(status).endswith("\n".join(f"Failover: {sentence}." for sentence in sentences))
     found = summary(status)
     assert found["healthy"] is False and found["failover"]["ready"] is False
@@ -121,20 +121,20 @@ def test_an_obstacle_is_a_warning_that_says_why(failover: dict[str, str], senten
 
 def test_without_an_obstacle_all_is_well() -> None:
     status = telling({"n1": "", "n2": ""})
-    assert judge(status).line().startswith("FOOD OK - n1 is primary, 2 of 2 in sync | ")
-    assert judge(status).figures["failover_ready"] == 1 and "Failover: ready" in describe(status)
+    assert evaluate_status(status).line().startswith("FOOD OK - n1 is primary, 2 of 2 in sync | ")
+    assert evaluate_status(status).perfdata["failover_ready"] == 1 and "Failover: ready" in describe(status)
     assert summary(status)["failover"] == {"ready": True, "obstacles": []}
 
 
 @pytest.mark.parametrize("failover", [None, "what?", {"n1": 7, 3: "x"}])
 def test_an_older_or_odd_daemon_is_not_taken_for_ready_or_blocked(failover: Any) -> None:
     status = telling(failover)
-    assert judge(status).line() == "FOOD OK - n1 is primary, 2 of 2 in sync | members=2 in_sync=2 lag=0"
+    assert evaluate_status(status).line() == "FOOD OK - n1 is primary, 2 of 2 in sync | members=2 in_sync=2 lag=0"
     assert "Failover" not in describe(status) and summary(status)["failover"] == {"ready": None, "obstacles": []}
 
 
 def test_an_obstacle_cannot_break_the_line() -> None:
-    line = judge(telling({"n1": "a\nb | c=1 \x1b[2J"})).line()
+    line = evaluate_status(telling({"n1": "a\nb | c=1 \x1b[2J"})).line()
     assert line.isprintable() and line.count("|") == 1
 
 
@@ -143,7 +143,7 @@ def test_status_says_first_that_pacemaker_promotes_nobody() -> None:
     why = "ready, but Pacemaker promotes nobody: see pcs constraint"
     status = Status(None, {A: {"node": "n2", "self": {"why": f"in sync; {why}", "unpromoted": why}}, B: None})
     assert describe(status).startswith(f"Nobody is primary: nothing can be written.\nn2 is {why}.\n\n")
-    assert judge(status)[:2] == (CRITICAL, f"nobody is primary; n2: in sync; {why}")
+    assert evaluate_status(status)[:2] == (CRITICAL, f"nobody is primary; n2: in sync; {why}")
 
 
 @pytest.mark.parametrize(
@@ -153,8 +153,8 @@ def test_status_says_first_that_pacemaker_promotes_nobody() -> None:
 def test_a_certificate_near_its_end(renew: int, end: int, level: int, text: str) -> None:
     times = [int(time.time()) + days * 86_400 + 3_600 for days in (renew, end)]
     expiries = {"etcd_cert": times, "odd": [1, "2"], "far": [0, 2**60]}
-    health = judge(Status(A, {A: {**primary(ITSELF).answers[A], "expiries": expiries}}))
-    assert (health.level, health.figures["certificate_days"]) == (level, end) and text in health.text
+    health = evaluate_status(Status(A, {A: {**primary(ITSELF).answers[A], "expiries": expiries}}))
+    assert (health.level, health.perfdata["certificate_days"]) == (level, end) and text in health.text
     assert health.line().endswith(f"certificate_days={end}")
 
 
@@ -163,7 +163,7 @@ def test_the_check_says_each_trouble_once():
     troubles = [["gateway", "no port"], ["score", "no port"], ["score", "crm_master fails"]]
     info = {"node": "n1", "role": "primary", "members": [ITSELF, member("n2", troubles=troubles)]}
     status = Status(A, {A: {**info, "failover": {"n1": "n2: crm_master fails", "n2": ""}}})
-    assert judge(status)[:2] == (
+    assert evaluate_status(status)[:2] == (
         WARNING,
         "n1 is primary, 2 of 2 in sync; n2: no port; losing n1 would stop writes: n2: crm_master fails",
     )
@@ -172,7 +172,7 @@ def test_the_check_says_each_trouble_once():
 def test_pacemaker_is_not_blamed_when_a_broken_agent_withholds_the_score():
     def text(**trouble):
         answer = {"node": "n2", "self": {"why": "in sync"}, "members": [{"node": "n2", "store": "s", **trouble}]}
-        return judge(Status(None, {"b:1": answer})).text
+        return evaluate_status(Status(None, {"b:1": answer})).text
 
-    assert text().endswith(PACEMAKERS_TURN)
+    assert text().endswith(NO_PROMOTION_HINT)
     assert text(troubles=[["resource", "no zmq"]], trouble_codes=["agent_broken"]).endswith("n2: no zmq")

@@ -15,14 +15,14 @@ from types import SimpleNamespace
 from xml.sax.saxutils import quoteattr
 
 import pytest
-from support.fake_tools import write_secret
+from support.fake_cli import write_secret
 from support.paths import AGENT
-from support.saved_forms import FORMS
-from unit.patience import standing_in
+from support.text_encodings import FORMS
+from unit.manual_timeouts import standing_in
 
-from food.client.endpoints import own_socket
+from food.client.endpoints import local_socket
 from food.client.errors import Refused, Unavailable
-from food.client.key_file import client_file, read_client_file
+from food.client.key_file import format_key_file, read_key_file
 from food.client.retry import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from food.client.status import parse
 from food.core.state.commands import TTL_MS_MAX
@@ -30,9 +30,9 @@ from food.core.state.machine import Result
 from food.foodctl import commands, endpoints
 from food.foodctl.backups import file as backup_file
 from food.foodctl.command_line import TTL_S_MAX, main
-from food.foodctl.members import Done, View, next_step
-from food.foodctl.quoting import words
-from food.guardian.parameters import read_arguments, settle
+from food.foodctl.members import Done, MembershipView, next_step
+from food.foodctl.quoting import split_arguments
+from food.guardian.parameters import parse_arguments, resolve_parameters
 from food.guardian.startup.preflight import read_config_file
 from food.shared.encryption_keys import ClientKeys, KeyUnusable
 
@@ -72,7 +72,7 @@ class Pipe(io.BytesIO):
 
 def members(*rows):
     voters = [{"store": f"s-{row['node']}", "voting": True, "answers": True, **row} for row in rows]
-    return View.of(parse({"self": {"member_list": 1}, "members": voters}))
+    return MembershipView.of(parse({"self": {"member_list": 1}, "members": voters}))
 
 
 @pytest.mark.parametrize("typed", ["N3", "n3.example.com", "n3.", " n3", "n3\r", "n9,n3", "10.0.0.3", "s-n3", "new"])
@@ -120,14 +120,14 @@ QUOTED = ["'a b'", '"a b"', r"a\ b", r"'it'\''s'", r'"say \"x\""', r"\{\"a\":1\}
 
 @pytest.mark.parametrize("word", [*QUOTED, "job/'7'", "''", 'name="a b"', "{a:b}", "[1,2]"])
 def test_quoting_keeps_its_meaning(word):
-    assert words(f"put [k] {word}") == shlex.split(f"put [k] {word}")
+    assert split_arguments(f"put [k] {word}") == shlex.split(f"put [k] {word}")
 
 
 def test_a_wrong_id_is_answered_with_the_ones_that_exist(tmp_path):
     (tmp_path / "food").mkdir()
     (tmp_path / "food" / "client.sock").touch()
     with pytest.raises(Unavailable, match="by that name, only as food"):
-        own_socket("food-clone", str(tmp_path))
+        local_socket("food-clone", str(tmp_path))
 
 
 @pytest.mark.parametrize("command", ["lock", "elect"])
@@ -149,8 +149,8 @@ def test_a_dash_is_standard_output_and_standard_input(foodctl, cluster, tmp_path
         assert cluster.state.rows[b"k"].value == "ä".encode()
     monkeypatch.setattr(commands, "collect", lambda: [("log", f"one\n{EVIL}")])
     assert foodctl("collect", "-").out.endswith("=== log\none\na\\x1b[2J\nb\\x9b\n\n")
-    monkeypatch.setattr(commands, "own_socket", str)
-    monkeypatch.setattr(commands, "ask", lambda *_: KEYS)
+    monkeypatch.setattr(commands, "local_socket", str)
+    monkeypatch.setattr(commands, "request_keys", lambda *_: KEYS)
     assert main(["client-key", "-"]) == 0 and "client-secret " in capsys.readouterr().out
     assert not [*tmp_path.iterdir()]
 
@@ -256,14 +256,14 @@ ROWS = {"ä\u2028\x85".encode(): b"two\r\nlines ", b"\xff": b""}
 
 def saved(rows=ROWS, made="2026-01-01T00:00:00+00:00"):
     file = io.BytesIO()
-    writer = backup_file.Writer(file, backup_file.About(7, len(rows), made))
+    writer = backup_file.Writer(file, backup_file.BackupHeader(7, len(rows), made))
     writer.add([(key, value, 7) for key, value in rows.items()])
     writer.finish()
     return file.getvalue()
 
 
 def restored(data):
-    return dict(pair for piece in backup_file.Reader(io.BytesIO(data), "F").pieces() for pair in piece)
+    return dict(pair for piece in backup_file.Reader(io.BytesIO(data), "F").chunks() for pair in piece)
 
 
 @pytest.mark.parametrize("read_bytes", [5, backup_file.READ_BYTES])
@@ -285,8 +285,8 @@ def test_the_lines_of_a_backup_are_what_json_makes_of_its_rows(terminal):
     for values in ([], odd[-9:], *([b"plain %d", b"", one] for one in odd)):
         rows, file = [(key, value, 2**62) for key in values for value in values], io.BytesIO()
         file.isatty = lambda: terminal
-        backup_file.Writer(file, backup_file.About(7, len(rows), "")).add(rows)
-        named = backup_file.named
+        backup_file.Writer(file, backup_file.BackupHeader(7, len(rows), "")).add(rows)
+        named = backup_file.json_field
         wanted = [{**named("key", key), **named("value", value), "revision": at} for key, value, at in rows]
         assert file.getvalue().splitlines()[1:] == [json.dumps(row, ensure_ascii=terminal).encode() for row in wanted]
 
@@ -329,7 +329,7 @@ BAD_BACKUPS = {
 
 @pytest.mark.parametrize("cause", BAD_BACKUPS)
 def test_a_backup_is_refused_with_the_true_cause(cause):
-    with pytest.raises(backup_file.BadBackup, match=cause):
+    with pytest.raises(backup_file.InvalidBackup, match=cause):
         restored(BAD_BACKUPS[cause]())
 
 
@@ -360,30 +360,30 @@ KEYS = ClientKeys(bytes(range(32)), bytes(range(32, 64)))
 def key_of(tmp_path, data):
     (tmp_path / "key").write_bytes(data)
     (tmp_path / "key").chmod(0o600)
-    return read_client_file(str(tmp_path / "key"))
+    return read_key_file(str(tmp_path / "key"))
 
 
 @pytest.mark.parametrize("form", FORMS)
 def test_a_key_file_is_read_however_it_was_saved(tmp_path, form):
-    text = client_file(KEYS, "of food")
+    text = format_key_file(KEYS, "of food")
     assert key_of(tmp_path, FORMS[form](text)) == key_of(tmp_path, FORMS[form](text.partition("\n")[2])) == KEYS
 
 
 def test_a_key_file_may_have_any_comment_and_come_from_a_pipe(tmp_path):
-    text = client_file(KEYS, "für " * 2_000)
+    text = format_key_file(KEYS, "für " * 2_000)
     assert key_of(tmp_path, text.encode("latin-1")) == KEYS
     reading, writing = os.pipe()
     os.write(writing, text.encode())
     os.close(writing)
-    assert read_client_file(f"/dev/fd/{reading}") == KEYS
+    assert read_key_file(f"/dev/fd/{reading}") == KEYS
     os.close(reading)
 
 
 def test_a_wrong_key_file_is_refused_with_the_true_cause(tmp_path):
     with pytest.raises(KeyUnusable, match="is JSON: run foodctl client-key without --output json"):
-        key_of(tmp_path, json.dumps({"key_file": client_file(KEYS, "of food")}).encode())
+        key_of(tmp_path, json.dumps({"key_file": format_key_file(KEYS, "of food")}).encode())
     with pytest.raises(KeyUnusable, match="larger than the limit of 64 KiB"):
-        read_client_file("/dev/zero")
+        read_key_file("/dev/zero")
 
 
 # --- Where food is down: corosync.conf and the resource's parameters ---
@@ -423,7 +423,7 @@ def configured(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(("has_run", "level"), [(True, "CRITICAL"), (False, "UNKNOWN")])
 def test_the_check_knows_a_deleted_clone(configured, tmp_path, monkeypatch, capsys, has_run, level):
-    monkeypatch.setattr(endpoints, "PLACE_NOTE", f"{tmp_path}/{{}}.place")
+    monkeypatch.setattr(endpoints, "STORE_LOCATION_FILE", f"{tmp_path}/{{}}.place")
     (tmp_path / "cib").write_text("<cib/>")
     (tmp_path / ("gone.place" if has_run else "other.place")).touch()
     main(["--id", "gone", "check"])
@@ -447,8 +447,8 @@ def agent():
 )
 def test_foodctl_reads_the_parameters_as_food_does(configured, agent, parameters):
     configured(parameters)
-    given, _ = read_arguments(["--id", "food", *agent["parameter_arguments"]()])
-    settled = settle(given, read_config_file(given.get("config")))
+    given, _ = parse_arguments(["--id", "food", *agent["parameter_arguments"]()])
+    settled = resolve_parameters(given, read_config_file(given.get("config")))
     found, key_file = endpoints.find("food")
     assert found == [f"10.0.0.{number}:{settled['port'] + 2}" for number in (1, 2)]
     assert (key_file is None) == (settled["plaintext"] != "no")

@@ -26,13 +26,13 @@ from food.foodctl import commands, members
 from food.foodctl.command_line import main
 from food.foodctl.members import (
     IN_SYNC_ENTRIES,
-    Do,
+    ChangeStep,
     Done,
-    View,
-    Wait,
+    MembershipView,
+    WaitStep,
+    bootstrap_cluster,
     change,
-    found_cluster,
-    meaning,
+    describe_fault_tolerance,
     next_step,
     survive,
 )
@@ -45,8 +45,8 @@ def row(node: str, store: str, voting: bool = True, answers: bool = True, **more
     return {"node": node, "store": store, "voting": voting, "answers": answers, "lag": 0, "state": "x", **more}
 
 
-def view(*rows: dict[str, Any], number: int = 4) -> View:
-    return View.of(parse({"self": {"member_list": number}, "members": list(rows)}))
+def view(*rows: dict[str, Any], number: int = 4) -> MembershipView:
+    return MembershipView.of(parse({"self": {"member_list": number}, "members": list(rows)}))
 
 
 VOTER, LEARNER = row("n3", "old"), row("n3", "new", voting=False)
@@ -59,23 +59,23 @@ LATE = row("n3", "new", voting=False, lag=IN_SYNC_ENTRIES + 1)
 @pytest.mark.parametrize(
     ("op", "rows", "step"),
     [
-        ("add", [SILENT], Wait("n3 does not answer: food must run there")),
-        ("add", [LEARNER], Do("add", "n3", "new")),
-        ("add", [LATE], Do("add", "n3", "new")),  # the primary says how far behind
+        ("add", [SILENT], WaitStep("n3 does not answer: food must run there")),
+        ("add", [LEARNER], ChangeStep("add", "n3", "new")),
+        ("add", [LATE], ChangeStep("add", "n3", "new")),  # the primary says how far behind
         ("add", [VOTER], Done("n3 is already a member, with its current store")),
-        ("remove", [VOTER], Do("remove", "n3", "old")),
-        ("remove", [GONE, LEARNER], Do("remove", "n3", "old")),
+        ("remove", [VOTER], ChangeStep("remove", "n3", "old")),
+        ("remove", [GONE, LEARNER], ChangeStep("remove", "n3", "old")),
         ("remove", [LEARNER], Done("n3 is not a member")),
-        ("remove", [AWAY], Do("remove", "n3", "any")),
-        ("remove", [{**LEARNER, "away": True}], Do("remove", "n3", "new")),
-        ("add", [{**LEARNER, "away": True}], Do("add", "n3", "new")),
+        ("remove", [AWAY], ChangeStep("remove", "n3", "any")),
+        ("remove", [{**LEARNER, "away": True}], ChangeStep("remove", "n3", "new")),
+        ("add", [{**LEARNER, "away": True}], ChangeStep("add", "n3", "new")),
         ("replace", [VOTER], Done("n3 is already a member, with its current store")),
-        ("replace", [GONE], Wait("n3 shows no new store: food must run there, with an empty data directory")),
-        ("replace", [GONE, LATE], Wait(f"n3 is {IN_SYNC_ENTRIES + 1} entries behind")),
-        ("replace", [GONE, {**LATE, "lag": None}], Wait("n3 is ? entries behind")),
-        ("replace", [GONE, LEARNER], Do("remove", "n3", "old")),
-        ("replace", [LEARNER], Do("add", "n3", "new")),
-        ("replace", [SILENT], Wait("n3 does not answer: food must run there")),
+        ("replace", [GONE], WaitStep("n3 shows no new store: food must run there, with an empty data directory")),
+        ("replace", [GONE, LATE], WaitStep(f"n3 is {IN_SYNC_ENTRIES + 1} entries behind")),
+        ("replace", [GONE, {**LATE, "lag": None}], WaitStep("n3 is ? entries behind")),
+        ("replace", [GONE, LEARNER], ChangeStep("remove", "n3", "old")),
+        ("replace", [LEARNER], ChangeStep("add", "n3", "new")),
+        ("replace", [SILENT], WaitStep("n3 does not answer: food must run there")),
     ],
 )
 def test_each_step_follows_from_what_is_there(op: str, rows: list[dict[str, Any]], step: Any) -> None:
@@ -89,13 +89,16 @@ def test_a_second_store_of_one_node_is_not_added() -> None:
 
 @pytest.mark.parametrize("answer", [{}, {"self": 7, "members": 7}, {"members": [7, {}, {"node": 7, "store": ""}]}])
 def test_a_malformed_status_is_an_empty_view(answer: dict[str, Any]) -> None:
-    assert View.of(parse(answer)) == View(0, {}, {}, {})
+    assert MembershipView.of(parse(answer)) == MembershipView(0, {}, {}, {})
 
 
 def test_the_meaning_of_a_member_list_is_explained() -> None:
-    assert meaning(["n1"]) == "n1 is alone: what is written is on one disk only"
-    assert meaning(["n1", "n2"]) == "every write is on both disks; if one node dies, the other continues alone"
-    assert meaning(["n1", "n2", "n3", "n4"]) == "any 3 of 4 suffice for writes"
+    assert describe_fault_tolerance(["n1"]) == "n1 is alone: what is written is on one disk only"
+    assert (
+        describe_fault_tolerance(["n1", "n2"])
+        == "every write is on both disks; if one node dies, the other continues alone"
+    )
+    assert describe_fault_tolerance(["n1", "n2", "n3", "n4"]) == "any 3 of 4 suffice for writes"
 
 
 # --- The loop ---
@@ -189,13 +192,13 @@ def test_a_list_that_is_not_committed_is_not_done() -> None:
 
 def test_the_remedies_for_two_nodes_are_not_offered_if_several_are_silent() -> None:
     silent = view(row("n1", "s1"), row("n2", "s2", answers=False), GONE)._replace(pending=True)
-    assert next_step("remove", "n4", silent) == Wait("member list 4 is not committed yet: no answer from n2, n3")
+    assert next_step("remove", "n4", silent) == WaitStep("member list 4 is not committed yet: no answer from n2, n3")
 
 
 def test_fencing_is_not_offered_if_the_new_list_needs_the_silent_node() -> None:
     added = view(row("n1", "s1"), row("n2", "s2", answers=False))._replace(pending=True)
     remedy = f"start it; only if its disk is lost for good, {SURVIVE}"
-    assert next_step("add", "n2", added) == Wait(f"member list 4 is not committed yet: no answer from n2; {remedy}")
+    assert next_step("add", "n2", added) == WaitStep(f"member list 4 is not committed yet: no answer from n2; {remedy}")
 
 
 def test_a_refusal_is_reported_at_once() -> None:
@@ -221,7 +224,7 @@ LAST_STORE = Code.LAST_STORE(nodes="n2, n3", here="n1").text
 @pytest.mark.parametrize(
     ("status", "why"),
     [
-        (Status(None, {A: None}), f"no node answers: a:1; {members.ASK_THE_DOCTOR}"),
+        (Status(None, {A: None}), f"no node answers: a:1; {members.DOCTOR_HINT}"),
         (without_primary(row("n1", "s1"), row("n2", "s2"), GONE), f"{NO_PRIMARY}; n2: its reason; see crm_mon -A1"),
         (without_primary(row("n2", "s2"), GONE), f"{NO_PRIMARY}; n2: its reason; see crm_mon -A1"),
         (
@@ -279,7 +282,7 @@ def test_every_named_node_is_told_where_it_answers(
         [Members(0, []), Members(0, [])],
     )
     said: list[str] = []
-    assert found_cluster(client, ["n1", "n2"], False, 5, said.append).number == 1
+    assert bootstrap_cluster(client, ["n1", "n2"], False, 5, said.append).number == 1
     assert client.asked == [(A, ["n1", "n2"]), ("10.0.0.2:10001", ["n1", "n2"])]
     assert said == ["n1 accepted the request", "n2 accepted the request", *reasons]
 
@@ -287,44 +290,44 @@ def test_every_named_node_is_told_where_it_answers(
 def test_a_node_that_refuses_is_named_and_those_that_were_told() -> None:
     client = Scripted([Status(None, {A: unfounded(row("n2", "s", endpoint="x:1"))})], [Members(0, []), Refused("no")])
     with pytest.raises(Refused, match="n2: no; already accepted by n1: name every node of Corosync's list instead"):
-        found_cluster(client, ["n1", "n2"], False, 5, print)
+        bootstrap_cluster(client, ["n1", "n2"], False, 5, print)
     client = Scripted([Status(None, {A: unfounded()})], [Unavailable("no answer")])
     with pytest.raises(Unavailable, match=r"^n1: no answer$"):
-        found_cluster(client, ["n1"], False, 5, print)
+        bootstrap_cluster(client, ["n1"], False, 5, print)
 
 
 def test_a_node_that_nobody_knows_and_a_cluster_that_does_not_answer() -> None:
     with pytest.raises(Refused, match="the address of n8, n9 is not known"):
-        found_cluster(Scripted([Status(None, {A: unfounded()})], []), ["n1", "n8", "n9"], False, 5, print)
+        bootstrap_cluster(Scripted([Status(None, {A: unfounded()})], []), ["n1", "n8", "n9"], False, 5, print)
     with pytest.raises(Unavailable, match="no node answered: a:1"):
-        found_cluster(Scripted([Status(None, {A: None})], []), ["n1"], False, 5, print)
+        bootstrap_cluster(Scripted([Status(None, {A: None})], []), ["n1"], False, 5, print)
 
 
 def test_what_is_founded_already_is_done_or_refused() -> None:
     ruling = look(row("n1", "s1"), row("n2", "s2"), number=1)
-    assert found_cluster(Scripted([ruling], []), ["n2", "n1"], False, 5, print).number == 1
+    assert bootstrap_cluster(Scripted([ruling], []), ["n2", "n1"], False, 5, print).number == 1
     with pytest.raises(Refused, match="already founded: member list 1 is n1, n2"):
-        found_cluster(Scripted([ruling], []), ["n1"], False, 5, print)
+        bootstrap_cluster(Scripted([ruling], []), ["n1"], False, 5, print)
 
 
 def test_founding_without_a_known_node_needs_yes() -> None:
     looks = [Status(None, {A: unfounded(row("n1", "s1"), row("n3", "", False, False), {"node": 7})})]
     with pytest.raises(Refused, match="found an empty cluster without n3: add --yes if none of them ever held its"):
-        found_cluster(Scripted(looks, []), ["n1"], False, 5, print)
+        bootstrap_cluster(Scripted(looks, []), ["n1"], False, 5, print)
     client = Scripted([*looks, look(VOTER, number=1)], [Members(0, [])])
-    assert found_cluster(client, ["n1"], True, 5, lambda text: None).number == 1
+    assert bootstrap_cluster(client, ["n1"], True, 5, lambda text: None).number == 1
 
 
 def test_founding_with_a_name_that_is_nearly_right_says_which_is_meant() -> None:
     looks = [Status(None, {A: unfounded(row("n1", "s1"))})]
     with pytest.raises(Refused, match="there is no node N1: did you mean n1"):
-        found_cluster(Scripted(looks, []), ["N1"], True, 5, print)
+        bootstrap_cluster(Scripted(looks, []), ["N1"], True, 5, print)
 
 
 def test_waiting_for_the_founding_ends() -> None:
     client = Scripted([Status(None, {A: unfounded(why="ready")}), Status(None, {A: None})], [Members(0, [])])
     with pytest.raises(OutcomeUnknown, match="no node answers; run the same command again"):
-        found_cluster(client, ["n1"], False, 0, print)
+        bootstrap_cluster(client, ["n1"], False, 0, print)
 
 
 # --- The other disks are lost ---
@@ -427,7 +430,7 @@ def test_list_shows_voters_and_learners(status: Callable[[Status], None], capsys
     status(look(row("n1", "s1"), GONE, {**LEARNER, "lag": None, "state": "learner: foodctl member replace n3"}))
     assert main(["--endpoints", A, "member", "list"]) == 0
     assert capsys.readouterr().out.splitlines() == [
-        f"Member list 4: {meaning(['n1', 'n2'])}.",
+        f"Member list 4: {describe_fault_tolerance(['n1', 'n2'])}.",
         "",
         "NODE  STORE  VOTES  LAG  STATE",
         "n1    s1     yes    0    x",

@@ -18,11 +18,11 @@ from food.client.status import Status
 from food.conditions.catalog import Code
 from food.foodctl import commands
 from food.foodctl.command_line import main
-from food.foodctl.doctor import causes, diagnosis, reading, scheduler
+from food.foodctl.doctor import causes, diagnosis, gather, scheduler
+from food.foodctl.doctor.checks import run_checks
 from food.foodctl.doctor.cib import Cib
-from food.foodctl.doctor.facts import Facts, Food, resources_of_food
-from food.foodctl.doctor.judging import judge
-from food.foodctl.doctor.tools import ToolFailed
+from food.foodctl.doctor.cli import CliFailed
+from food.foodctl.doctor.facts import Facts, FoodResource, food_resources
 from food.foodctl.health import CRITICAL, Health
 
 TWO, THREE = "the recipes for two nodes", "the recipe for three nodes"
@@ -61,12 +61,12 @@ def cluster(*nodes: str, name: str = TWO, quorum: bool = True, scores: bool = Fa
                 0, Element("lrm_rsc_op", {"operation": action, "rc-code": f"{result}", "call-id": f"{call}"})
             )
     cib = Cib(root)
-    food = Food(resources_of_food(cib)[0], {}, unserved="no node answers", had_data=True)._replace(**fields)
+    food = FoodResource(food_resources(cib)[0], {}, outage_reason="no node answers", had_data=True)._replace(**fields)
     return Facts(cib, corosync, [food], 0.0, VERSION)
 
 
 def dangers(facts: Facts) -> list[str]:
-    return [finding.name for finding in judge(facts) if finding.level == "danger"]
+    return [finding.name for finding in run_checks(facts) if finding.level == "danger"]
 
 
 @pytest.mark.parametrize("quorum", [True, False])
@@ -76,8 +76,8 @@ def test_no_state_of_the_nodes_makes_an_outage_safe(quorum: bool) -> None:
             facts = cluster(*nodes, quorum=quorum, **known)
             assert dangers(facts)[0] == ("outage" if quorum else "no-quorum"), nodes
             for cause in causes.of_outage(facts, facts.foods[0]):
-                assert cause.text in judge(facts)[0].text
-            assert not [one for one in judge(dataclasses.replace(facts, has_pcs=False)) if "pcs " in one.line()]
+                assert cause.text in run_checks(facts)[0].text
+            assert not [one for one in run_checks(dataclasses.replace(facts, has_pcs=False)) if "pcs " in one.line()]
 
 
 @pytest.mark.parametrize(
@@ -116,18 +116,18 @@ def test_each_cause_is_named_with_its_remedy(facts: Facts, codes: str, advice: s
         (("unpromoted", "unpromoted", "off"), {}, False),  # n2 runs, and may only be cut off
         (("unpromoted", "stopped", "off"), {}, False),
         (("unpromoted", "unclean", "off"), {}, False),
-        (("unpromoted", "off", "off"), {"troubles": [("n1", Code.STARTING())]}, False),
+        (("unpromoted", "off", "off"), {"conditions": [("n1", Code.STARTING())]}, False),
     ],
 )
 def test_survive_is_offered_last_and_only_to_the_last_store(nodes, changes, is_offered: bool) -> None:
-    waiting = {"versions": {"n1": VERSION}, "with_data": ["n1"], "troubles": [("n1", Code.ISOLATED(nodes="n2, n3"))]}
+    waiting = {"versions": {"n1": VERSION}, "with_data": ["n1"], "conditions": [("n1", Code.ISOLATED(nodes="n2, n3"))]}
     facts = cluster(*nodes, name=THREE, **waiting | changes)
     texts = [one.text for one in causes.of_outage(facts, facts.foods[0])]
     assert ["member survive on n1" in text for text in texts] == [False] * (len(texts) - 1) + [is_offered]
 
 
 def test_the_quorum_is_unblocked_only_after_the_other_node_is_known_to_be_off() -> None:
-    text = judge(cluster("stopped", "unseen", quorum=False))[0].text
+    text = run_checks(cluster("stopped", "unseen", quorum=False))[0].text
     assert text.index("start the cluster") < text.index("make sure that n2 is off") < text.index("pcs quorum unblock")
 
 
@@ -142,7 +142,7 @@ def test_of_two_different_keys_those_of_pacemakers_primary_are_kept(nodes: tuple
     facts = cluster(*nodes)
     for node in ("n1", "n2"):
         facts.cib.transient[node] = {"food-keys": f"keys {node} from /etc/key", "food-state": "reworded"}
-    assert (dangers(facts), judge(facts)[0].remedy) == (["keys-differ"], f"Take those of {right}")
+    assert (dangers(facts), run_checks(facts)[0].remedy) == (["keys-differ"], f"Take those of {right}")
     assert [one.code for one in causes.of_outage(facts, facts.foods[0])] == [Code.KEYS_DIFFER]
 
 
@@ -152,29 +152,29 @@ def test_pacemaker_is_believed_if_the_daemons_cannot_be_queried() -> None:
 
 
 def test_a_node_that_joined_before_food_was_installed_needs_a_cleanup() -> None:
-    facts = cluster("promoted", "not installed", unserved="", versions={"n1": VERSION}, silent=["n2"])
-    assert (judge(facts)[0].name, judge(facts)[0].command) == ("failed", "pcs resource cleanup food node=n2")
+    facts = cluster("promoted", "not installed", outage_reason="", versions={"n1": VERSION}, silent=["n2"])
+    assert (run_checks(facts)[0].name, run_checks(facts)[0].command) == ("failed", "pcs resource cleanup food node=n2")
     assert [one.code for one in causes.of_silent_members(facts, facts.foods[0])] == [Code.NOT_INSTALLED]
 
 
-@pytest.mark.parametrize(("failover_s", "found"), [(5, []), (reading.FAILOVER_S + 5, ["outage"])])
+@pytest.mark.parametrize(("failover_s", "found"), [(5, []), (gather.FAILOVER_S + 5, ["outage"])])
 def test_the_doctor_waits_for_a_failover(failover_s: float, found: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     facts, slept = cluster("unpromoted", "unpromoted"), list[float]()
-    down, up = facts.foods[0], facts.foods[0]._replace(unserved="")
+    down, up = facts.foods[0], facts.foods[0]._replace(outage_reason="")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(reading, "time", SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append))
-    monkeypatch.setattr(reading, "read_cluster", lambda: facts)
-    monkeypatch.setattr(reading, "ask_daemons", lambda *_: down if sum(slept) < failover_s else up)
-    monkeypatch.setattr(reading, "hidden_failures", lambda *_: [])
-    monkeypatch.setattr(scheduler, "ask", lambda facts: facts)
-    assert dangers(reading.read(None)) == found
+    monkeypatch.setattr(gather, "time", SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append))
+    monkeypatch.setattr(gather, "read_cluster", lambda: facts)
+    monkeypatch.setattr(gather, "ask_daemons", lambda *_: down if sum(slept) < failover_s else up)
+    monkeypatch.setattr(gather, "hidden_failures", lambda *_: [])
+    monkeypatch.setattr(scheduler, "add_forecast", lambda facts: facts)
+    assert dangers(gather.gather_facts(None)) == found
 
 
 @pytest.mark.parametrize(
     ("uid", "words", "pacemaker", "named"),
     [
         (0, [], cluster("stopped", "unseen", quorum=False), ["no_quorum_of_two"]),
-        (0, [], ToolFailed("cibadmin: Could not connect", 102), ["pacemaker_down"]),
+        (0, [], CliFailed("cibadmin: Could not connect", 102), ["pacemaker_down"]),
         (0, [], Unavailable("cibadmin: no answer within 1 s"), None),
         (0, ["--endpoints", "a:1"], AssertionError("these may be another cluster's"), None),
         (1000, [], AssertionError("only root can read Pacemaker"), None),
@@ -202,6 +202,6 @@ def test_check_reads_pacemaker_while_it_still_waits_for_food(monkeypatch: pytest
     facts = cluster("unpromoted", "off")
     monkeypatch.setattr(diagnosis, "read_cluster", lambda tool_s: limits.put(tool_s) or facts)
     asking = diagnosis.Diagnosis(None)
-    with asking.overlapping(2 * diagnosis.TOOL_S):
-        assert limits.get(timeout=60) == diagnosis.TOOL_S
+    with asking.overlapping(2 * diagnosis.CLI_TIMEOUT_S):
+        assert limits.get(timeout=60) == diagnosis.CLI_TIMEOUT_S
     assert [one.code for one in asking.causes(None, serves=False)] == [Code.NODE_OFFLINE] and limits.empty()

@@ -30,7 +30,7 @@ def warnings(monkeypatch, capsys, tmp_path):
         assert main(line.split()) in (3, 6)
         return capsys.readouterr().err.count("* is not a wildcard")
 
-    monkeypatch.setattr("food.foodctl.interface.whom_to_ask", no_cluster)
+    monkeypatch.setattr("food.foodctl.interface.resolve_endpoints", no_cluster)
     monkeypatch.chdir(tmp_path)
     return count
 

@@ -13,24 +13,24 @@ from types import SimpleNamespace
 import pytest
 from support.certificates import issue, revoke
 from support.commands import Machine
-from support.saved_forms import FORMS
+from support.text_encodings import FORMS
 
-from food.client.errors import error_of
+from food.client.errors import error_from_reply
 from food.client.retry import Request, check
 from food.core.state import transaction
-from food.core.state.commands import VALUE_BYTES_MAX, BadCommand, decode
+from food.core.state.commands import VALUE_BYTES_MAX, InvalidCommand, decode
 from food.core.state.machine import Session
 from food.gateway.listen.revocation import read_crl
 from food.gateway.listen.tls import context
-from food.gateway.proto.errors import DUPLICATE_KEY, INVALID_ARGUMENT, TOO_LARGE, translated
-from food.gateway.proto.messages import SCHEMAS, BadMessage
+from food.gateway.proto.errors import DUPLICATE_KEY, INVALID_ARGUMENT, TOO_LARGE, to_etcd_error
+from food.gateway.proto.messages import SCHEMAS, InvalidMessage
 from food.gateway.transport import json_api
 from food.shared import x509
 from food.shared.pem import CERTIFICATE, read_pem
 
 
 def read(name, text):
-    return json_api.messages_of(SimpleNamespace(request=SCHEMAS[name], streaming=None), text.encode())[0]
+    return json_api.parse_body(SimpleNamespace(request=SCHEMAS[name], streaming=None), text.encode())[0]
 
 
 @pytest.mark.parametrize("text", ["+/8=", "+/8", "-_8=", "-_8", r"+/8=\n", r"+/\r\n8=\r\n"])
@@ -71,7 +71,7 @@ def test_a_whole_number_may_have_any_exact_form(text):
     ],
 )
 def test_json_that_would_be_misread_is_refused_with_the_cause(name, text, words):
-    with pytest.raises(BadMessage, match=words):
+    with pytest.raises(InvalidMessage, match=words):
         read(name, text)
 
 
@@ -80,16 +80,16 @@ PUT_METHOD = SimpleNamespace(request=SCHEMAS["PutRequest"], streaming=None)
 
 @pytest.mark.parametrize("form", FORMS)
 def test_a_body_is_read_however_its_file_was_saved(form):
-    (message,) = json_api.messages_of(PUT_METHOD, FORMS[form]('{\n"key": "aw=="\n}\n'))
+    (message,) = json_api.parse_body(PUT_METHOD, FORMS[form]('{\n"key": "aw=="\n}\n'))
     assert message["key"] == b"k"
 
 
 def test_nesting_is_called_nesting():
-    with pytest.raises(BadMessage, match="nested too deeply"):
-        json_api.messages_of(PUT_METHOD, b"[" * 100_000)
-    with pytest.raises(BadCommand, match="nested too deeply"):
+    with pytest.raises(InvalidMessage, match="nested too deeply"):
+        json_api.parse_body(PUT_METHOD, b"[" * 100_000)
+    with pytest.raises(InvalidCommand, match="nested too deeply"):
         decode(b"\x91" * 100_000)
-    with pytest.raises(BadCommand, match="nested transactions share 128"):
+    with pytest.raises(InvalidCommand, match="nested transactions share 128"):
         Machine(2)("txn", [], [["get", b"k"]] * 127 + [["txn", [], [["get", b"k"]], []]], [])
 
 
@@ -110,7 +110,7 @@ def refusal(command):
     session = machine("open").value
     try:
         return *machine(*command, session=session, seq=1), machine.state.sessions[session]
-    except BadCommand as error:
+    except InvalidCommand as error:
         return error.code, error.fields, Session()
 
 
@@ -119,15 +119,18 @@ def test_the_gateway_goes_by_the_reason_and_by_the_text_only_without_one(reason,
     monkeypatch.setattr(transaction, "CHANGED_KEYS_MAX", 0)
     code, fields, session = refusal(REFUSED[reason])
     assert fields["reason"] == reason and Session.unpack(session.pack()) == session
-    reworded, older = error_of(code, "other words", fields, "n1"), error_of(code, fields["text"], {}, "n1")
+    reworded, older = (
+        error_from_reply(code, "other words", fields, "n1"),
+        error_from_reply(code, fields["text"], {}, "n1"),
+    )
     assert reworded.reason == older.reason == reason
     own = (INVALID_ARGUMENT, f"food: {fields['text']}")
-    assert translated(older).args == {"value_size": TOO_LARGE, "duplicate_key": DUPLICATE_KEY}.get(reason, own)
+    assert to_etcd_error(older).args == {"value_size": TOO_LARGE, "duplicate_key": DUPLICATE_KEY}.get(reason, own)
 
 
 def test_a_key_that_etcd_would_take_is_refused_with_foods_limit():
-    assert "1025 bytes: 1 to 1024 are possible" in translated(check(Request("w", "put", (b"k" * 1025, b"")))).text
-    assert translated(check(Request("w", "put", (b"k", bytes(VALUE_BYTES_MAX + 1))))).args == TOO_LARGE
+    assert "1025 bytes: 1 to 1024 are possible" in to_etcd_error(check(Request("w", "put", (b"k" * 1025, b"")))).text
+    assert to_etcd_error(check(Request("w", "put", (b"k", bytes(VALUE_BYTES_MAX + 1))))).args == TOO_LARGE
 
 
 # --- PEM files ---
@@ -220,7 +223,7 @@ def test_every_pem_block_is_read_whatever_its_whitespace(issued, tmp_path, secon
         loaded = context(*map(str, files))
         assert handshake_chain(loaded) == [node, other]
         assert {*loaded.get_ca_certs(binary_form=True)} == {*map(ssl.PEM_cert_to_DER_cert, (ca, other))}
-        assert len(x509.ends(read_pem(str(files[2]), CERTIFICATE))) == 2  # as the doctor reads it
+        assert len(x509.expiry_times(read_pem(str(files[2]), CERTIFICATE))) == 2  # as the doctor reads it
 
 
 @pytest.mark.parametrize("form", [*DAMAGED, "disabled"])
@@ -242,7 +245,7 @@ def test_an_authority_that_is_commented_out_is_not_trusted(issued, tmp_path, com
     (tmp_path / "ca").write_text(comment(other) + "# Add -----BEGIN CERTIFICATE----- blocks:\n" + ca + comment(other))
     loaded = context(f"{issued}/node.pem", f"{issued}/node.key", f"{tmp_path}/ca")
     assert loaded.get_ca_certs(binary_form=True) == [ssl.PEM_cert_to_DER_cert(ca)]
-    assert len(x509.ends(read_pem(f"{tmp_path}/ca", CERTIFICATE))) == 1
+    assert len(x509.expiry_times(read_pem(f"{tmp_path}/ca", CERTIFICATE))) == 1
 
 
 def test_a_second_revocation_list_is_read_or_named(issued, tmp_path):

@@ -29,7 +29,7 @@ def test_every_answer_error_and_event_is_as_with_etcd(seed: int, monkeypatch: py
     (seen, ordinary), (_, express) = (
         asyncio.run(compare(StateDaemons().as_daemons(), seed, OPERATIONS, way)) for way in (False, True)
     )
-    assert express.answers == ordinary.answers and len(+express.expressed) == 3
+    assert express.answers == ordinary.answers and len(+express.fast_path_calls) == 3
     refusals = {text for text in seen if text.startswith("etcdserver: ")}
     assert len(refusals) >= 9 and seen["compact"], seen
 

@@ -10,8 +10,8 @@ import pytest
 from support.waiting import eventually
 
 from food.conditions.catalog import Code
-from food.guardian.gateway_process import TROUBLE_S_MAX, GatewayProcess
-from food.guardian.keepers.base import Outbox
+from food.guardian.controllers.base import Outbox
+from food.guardian.gateway_process import WARNING_TTL_S, GatewayProcess
 from food.guardian.processes import Owner
 
 
@@ -26,10 +26,10 @@ def test_a_machine_without_room_for_the_gateway_does_not_end_the_guardian(monkey
     monkeypatch.setattr(os, "fork", fork)
     gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: None)
     for now in (1.0, 1.1):
-        gateway.keep(["gateway"], now)
+        gateway.reconcile(["gateway"], now)
     assert len(tries) == 1, "not at once again"
-    assert gateway.trouble == Code.GATEWAY_DOWN(cause="Resource temporarily unavailable")
-    gateway.keep(["gateway"], 2.0)
+    assert gateway.condition == Code.GATEWAY_DOWN(cause="Resource temporarily unavailable")
+    gateway.reconcile(["gateway"], 2.0)
     assert len(tries) == 2
 
 
@@ -37,15 +37,15 @@ def test_what_a_running_gateway_complains_of_is_shown_as_long_as_it_repeats_that
     logged: list[str] = []
     gateway = GatewayProcess(Owner("food", None, None), Outbox(), lambda level, text: logged.append(text))
     command = ["/bin/sh", "-c", "printf 'trouble: no key\\ntrouble: no key\\n' >&2; exec sleep 3600"]
-    gateway.keep(command, 1.0)
+    gateway.reconcile(command, 1.0)
     try:
-        eventually("it complains", lambda: gateway.keep(command, 2.0) or gateway.trouble)
-        gateway.keep(command, 60.0)
-        assert gateway.trouble == Code.GATEWAY_DEGRADED(detail="no key")
+        eventually("it complains", lambda: gateway.reconcile(command, 2.0) or gateway.condition)
+        gateway.reconcile(command, 60.0)
+        assert gateway.condition == Code.GATEWAY_DEGRADED(detail="no key")
         assert logged[1:] == ["the etcd gateway says: trouble: no key"], "not each time"
-        gateway.overslept(TROUBLE_S_MAX)
-        gateway.keep(command, 3.0 + TROUBLE_S_MAX)
-        assert not gateway.trouble
+        gateway.on_guardian_pause(WARNING_TTL_S)
+        gateway.reconcile(command, 3.0 + WARNING_TTL_S)
+        assert not gateway.condition
     finally:
         os.kill(gateway.pid, signal.SIGKILL)
         os.waitpid(gateway.pid, 0)

@@ -35,27 +35,27 @@ def test_a_node_list_that_comes_with_the_daemons_death_leaves_the_reason(tmp_pat
     guardian = new(tmp_path)
     guardian.reconciler.nodes.addresses = {"n1": "10.0.0.1"}
     guardian.daemon_died(256, 1.0)
-    guardian.greet_daemon()
+    guardian.send_hello()
     assert (tmp_path / "reason").read_text() == "exit status 1"
 
 
 def test_a_guardian_whose_run_directory_was_removed_ends(tmp_path: Path) -> None:
     """The agent would call it stopped, and every start would fail, because the store is in use."""
     guardian, path = new(tmp_path), tmp_path / locks.GUARDIAN_LOCK
-    guardian.lock = locks.take(str(path))
-    guardian.end_if_unseen(1.0)
-    assert not guardian.stop_asked
+    guardian.lock = locks.acquire(str(path))
+    guardian.stop_if_lock_file_removed(1.0)
+    assert not guardian.stop_requested
     path.unlink()
     path.touch()  # another guardian's
-    guardian.end_if_unseen(2.0)
-    assert guardian.stop_asked
+    guardian.stop_if_lock_file_removed(2.0)
+    assert guardian.stop_requested
     os.close(guardian.lock)
 
 
 def test_food_state_names_a_node_list_with_which_food_would_not_start_again(tmp_path: Path) -> None:
     guardian = new(tmp_path)
     guardian.reconciler.nodes.refusal = "this node, n1, is not in Corosync's node list (n7)"
-    assert guardian.complaints() == [
+    assert guardian.conditions() == [
         Code.START_WOULD_FAIL(detail=guardian.reconciler.nodes.refusal),
     ]
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from food.foodctl.endpoints import read_addresses
-from food.guardian.keepers.corosync import RESOLVE_AGAIN_S
+from food.guardian.controllers.corosync import RESOLVE_AGAIN_S
 from food.guardian.pacemaker import Instance
 from food.guardian.reconciler import Reconciler
 
@@ -23,7 +23,7 @@ def addresses(totem: str, reconciler: Reconciler | None = None, now: float = 1.0
     while (job := reconciler.next_job(now)) is not None:
         found = answers.get(str(job.value or "ahosts"), [])
         lines = "".join(f"{address} STREAM host\n{address} DGRAM\n{address} RAW\n" for address in found)
-        reconciler.done(job, 0, NODES + settings if job.kind == "list_nodes" else lines, "", now)
+        reconciler.on_job_done(job, 0, NODES + settings if job.kind == "list_nodes" else lines, "", now)
     return reconciler.nodes.addresses.get("n0", "")
 
 

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from food.guardian import parameters as settings
-from food.guardian.parameters import BadParameter
+from food.guardian.parameters import InvalidParameter
 from food.shared.addresses import is_numeric_address
 
 
 def settle(config: dict[str, Any] | None = None, **arguments: Any) -> dict[str, Any]:
-    return settings.settle({"id": "food", **arguments}, config or {})
+    return settings.resolve_parameters({"id": "food", **arguments}, config or {})
 
 
 def test_defaults() -> None:
@@ -68,20 +68,20 @@ def test_an_empty_value_counts_as_unset() -> None:
     ],
 )
 def test_refusals_name_the_thing_and_the_limit(name: str, value: str, words: str) -> None:
-    with pytest.raises(BadParameter) as refused:
+    with pytest.raises(InvalidParameter) as refused:
         settle({}, **{name: value})
     assert name in str(refused.value) and words in str(refused.value)
 
 
 def test_a_file_takes_the_types_of_toml() -> None:
-    assert settle(settings.read_config("port = 7000\ndegraded = true\n"))["degraded"] is True
-    with pytest.raises(BadParameter, match="port"):
-        settle(settings.read_config("port = true\n"))
+    assert settle(settings.parse_config("port = 7000\ndegraded = true\n"))["degraded"] is True
+    with pytest.raises(InvalidParameter, match="port"):
+        settle(settings.parse_config("port = true\n"))
 
 
 def test_zeros_in_front_change_nothing_and_cut_nothing_off() -> None:
     assert settle({}, port="000000000000009999")["port"] == 9999
-    with pytest.raises(BadParameter, match="port"):
+    with pytest.raises(InvalidParameter, match="port"):
         settle({}, port="0000000099990")
 
 
@@ -91,17 +91,17 @@ def test_zeros_in_front_change_nothing_and_cut_nothing_off() -> None:
     ids=lambda text: text[:20],
 )
 def test_a_file_with_other_names_or_no_toml_is_refused(text: str) -> None:
-    with pytest.raises(BadParameter, match="configuration file"):
-        settings.read_config(text)
+    with pytest.raises(InvalidParameter, match="configuration file"):
+        settings.parse_config(text)
 
 
 def test_arguments() -> None:
-    values, switches = settings.read_arguments(["--id", "a", "--watchdog-ms=900", "--check", "--id", "b"])
+    values, switches = settings.parse_arguments(["--id", "a", "--watchdog-ms=900", "--check", "--id", "b"])
     assert (values, switches) == ({"id": "b", "watchdog_ms": "900"}, {"check"})
-    with pytest.raises(BadParameter, match="needs a value"):
-        settings.read_arguments(["--port"])
-    with pytest.raises(BadParameter, match="not an option"):
-        settings.read_arguments(["port"])
+    with pytest.raises(InvalidParameter, match="needs a value"):
+        settings.parse_arguments(["--port"])
+    with pytest.raises(InvalidParameter, match="not an option"):
+        settings.parse_arguments(["port"])
 
 
 def test_addresses() -> None:
@@ -132,7 +132,7 @@ def test_importing_guardian_and_settings_stays_cheap() -> None:
     ],
 )
 def test_who_gets_in_is_checked(given: dict[str, str], text: str) -> None:
-    with pytest.raises(BadParameter, match=text):
+    with pytest.raises(InvalidParameter, match=text):
         settle(given)
 
 
@@ -158,7 +158,7 @@ def test_every_declaration_is_consistent() -> None:
 
 
 def test_args_is_only_a_resource_parameter() -> None:
-    with pytest.raises(BadParameter, match="not an option"):
-        settings.read_arguments(["--args=x"])
-    with pytest.raises(BadParameter, match="may set only"):
-        settings.read_config('args = "x"')
+    with pytest.raises(InvalidParameter, match="not an option"):
+        settings.parse_arguments(["--args=x"])
+    with pytest.raises(InvalidParameter, match="may set only"):
+        settings.parse_config('args = "x"')

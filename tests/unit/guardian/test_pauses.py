@@ -7,31 +7,31 @@ from types import SimpleNamespace
 import pytest
 
 from food.guardian import pauses as module
+from food.guardian.controllers.base import Job, JobResult
 from food.guardian.daemon_link import DaemonLink
-from food.guardian.keepers.base import Answer, Job
-from food.guardian.node_state import Fencing, Membership, NodeState
+from food.guardian.node_state import FencingRecord, Membership, NodeState
 from food.guardian.pacemaker import Instance
-from food.guardian.pauses import HARDWARE_S_MIN, Pauses, read_clocks
+from food.guardian.pauses import HARDWARE_S_MIN, PauseDetector, read_clocks
 from food.guardian.reconciler import Reconciler
 from food.shared.pause_threshold import TOTEM_PREFIX, earliest_fencing_ms, pause_threshold_ms
 
 
 @pytest.mark.parametrize("later", [(9.0, 1.1, 1.1), (1.1, 9.0, 1.1), (1.1, 1.1, 9.0), (9.0, 9.0, -500.0)])
 def test_the_greatest_step_forward_counts(later):
-    pauses = Pauses((1.0, 1.0, 1.0))
+    pauses = PauseDetector((1.0, 1.0, 1.0))
     assert pauses.since_last(later) == 8.0
     assert pauses.since_last(later) == 0.0
 
 
 def test_the_real_clocks_can_be_read():
-    assert 0 <= Pauses(read_clocks()).since_last(read_clocks()) < 60
+    assert 0 <= PauseDetector(read_clocks()).since_last(read_clocks()) < 60
 
 
 def test_the_hardware_clock_shows_a_pause_that_no_other_does(tmp_path, monkeypatch):
     monkeypatch.setattr(module, "HARDWARE_CLOCK", clock := tmp_path / "since_epoch")
     monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: 5.0))
     clock.write_text("1000\n")
-    pauses, found = Pauses((0.0,)), []
+    pauses, found = PauseDetector((0.0,)), []
     for shown in ("1600", "1601", "", "1621", "900", "901"):  # a pause, a tick, unreadable, a pause, set back, a tick
         clock.write_text(shown)
         found.append(pauses.by_hardware_clock())
@@ -98,17 +98,19 @@ class GuardianUnderTest:
         self.link.addresses = {"n1": "10.0.0.1"}
 
     def flush(self, paused_s=0.0):
-        self.link.send_answers(paused_s)
+        self.link.send_replies(paused_s)
         self.reconciler.outbox.clear()
 
     def start_check(self):
-        looks = self.reconciler.looks
-        looks.order(1, "n2")
-        looks._fencing = Fencing([])
+        looks = self.reconciler.peer_checks
+        looks.request(1, "n2")
+        looks._fencing = FencingRecord([])
 
     def answer(self, kind, value):
-        self.reconciler.looks.started(job := Job(kind, "n2"), 0.0)
-        self.reconciler.looks.take(job, Answer(value is not None, value, 0, "" if value else "failed"), 0.0)
+        self.reconciler.peer_checks.on_job_started(job := Job(kind, "n2"), 0.0)
+        self.reconciler.peer_checks.on_result(
+            job, JobResult(value is not None, value, 0, "" if value else "failed"), 0.0
+        )
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -5,13 +5,13 @@ from __future__ import annotations
 import itertools
 from typing import Any
 
-from food.guardian.keepers.base import Job
-from food.guardian.keepers.failure_report import HISTORY_AGAIN_S, REPEAT_FIRST_S, ROLE_MOVE_LIMIT_S
-from food.guardian.keepers.score import CIB_LAG_S
-from food.guardian.keepers.watchdog import START_LIMIT_S, STOP_LIMIT_S
+from food.guardian.adaptive_timeout import BASE_TIMEOUT_S
+from food.guardian.controllers.base import Job
+from food.guardian.controllers.failure_report import HISTORY_AGAIN_S, REPEAT_FIRST_S, ROLE_MOVE_LIMIT_S
+from food.guardian.controllers.score import CIB_LAG_S
+from food.guardian.controllers.watchdog import START_LIMIT_S, STOP_LIMIT_S
 from food.guardian.pacemaker import EXIT_NO_SUCH, Instance
-from food.guardian.patience import USUAL_S
-from food.guardian.reconciler import LEAVE_S, WITHDRAW_LIMIT_S, Reconciler
+from food.guardian.reconciler import CLEANUP_TIMEOUT_S, EXIT_DELAY_S, Reconciler
 
 NODES = "".join(
     f"nodelist.node.{n}.name (str) = n{n}\nnodelist.node.{n}.ring0_addr (str) = 10.0.0.{n}\n" for n in (1, 2, 3)
@@ -25,12 +25,12 @@ def new(*, external: bool = False) -> Reconciler:
 def up(role: str = "backup", score: int | None = 100) -> Reconciler:
     """A daemon that is up at time 1 with its score in place."""
     reconciler = new()
-    reconciler.watchdog.beat(1.0)
+    reconciler.watchdog.on_heartbeat(1.0)
     reconciler.members_changed(["n2", "n3"], 2, [])
     reconciler.role_changed(role, 1.0)
-    reconciler.order_score(1, score, "in sync", False, 1.0)
+    reconciler.request_score(1, score, "in sync", False, 1.0)
     run(reconciler, 1.0)
-    reconciler.outbox.answers.clear()
+    reconciler.outbox.replies.clear()
     return reconciler
 
 
@@ -45,7 +45,7 @@ def run(reconciler: Reconciler, now: float, found: dict[str, Any] | None = None,
         usual = True if job.kind == "get_history" else reconciler.score.desired
         end(reconciler, job, now, (found or {}).get(job.kind + job.name, usual), fails=job.kind == fails)
         assert len(done) < 50
-    return [name for name in done if name != "list_nodes" and "_floor" not in name]
+    return [name for name in done if name != "list_nodes" and "_default_score" not in name]
 
 
 def others_run(reconciler: Reconciler, now: float) -> None:
@@ -57,13 +57,13 @@ def others_run(reconciler: Reconciler, now: float) -> None:
 def end(reconciler: Reconciler, job: Job, now: float, found: Any = "", *, fails: bool = False) -> None:
     """The job's tool ends, with what it found."""
     if fails:
-        reconciler.done(job, 1, "", "tool: broken", now)
+        reconciler.on_job_done(job, 1, "", "tool: broken", now)
     elif job.kind == "list_nodes":
-        reconciler.done(job, 0, NODES, "", now)
+        reconciler.on_job_done(job, 0, NODES, "", now)
     elif found is None or found is False:
-        reconciler.done(job, EXIT_NO_SUCH if "get" in job.kind else 0, "", "", now)
+        reconciler.on_job_done(job, EXIT_NO_SUCH if "get" in job.kind else 0, "", "", now)
     else:
-        reconciler.done(job, 0, f"{found}\n", "", now)
+        reconciler.on_job_done(job, 0, f"{found}\n", "", now)
 
 
 def begin_report(reconciler: Reconciler, now: float) -> Job:
@@ -77,7 +77,7 @@ def begin_report(reconciler: Reconciler, now: float) -> Job:
 
 
 def answers(reconciler: Reconciler) -> list[tuple[int, str | None]]:
-    return reconciler.outbox.answers
+    return reconciler.outbox.replies
 
 
 def logged(reconciler: Reconciler, words: str) -> int:
@@ -86,19 +86,19 @@ def logged(reconciler: Reconciler, words: str) -> int:
 
 def test_a_score_is_written_once_and_the_order_answered() -> None:
     reconciler = new()
-    reconciler.order_score(7, 100, "in sync", False, 1.0)
+    reconciler.request_score(7, 100, "in sync", False, 1.0)
     assert answers(reconciler) == []
     assert run(reconciler, 1.0) == ["set_score 100"]
     assert answers(reconciler) == [(7, None)]
-    reconciler.order_score(8, 100, "still in sync", False, 1.1)
+    reconciler.request_score(8, 100, "still in sync", False, 1.1)
     assert run(reconciler, 1.1) == []
     assert answers(reconciler)[1:] == [(8, None)]
 
 
 def test_only_the_newest_score_order_counts() -> None:
     reconciler = new()
-    reconciler.order_score(1, 10, "catching up", False, 1.0)
-    reconciler.order_score(2, 100, "in sync", False, 1.0)
+    reconciler.request_score(1, 10, "catching up", False, 1.0)
+    reconciler.request_score(2, 100, "in sync", False, 1.0)
     assert answers(reconciler) == [(1, None)]
     assert run(reconciler, 1.0) == ["set_score 100"]
     assert answers(reconciler) == [(1, None), (2, None)]
@@ -106,10 +106,10 @@ def test_only_the_newest_score_order_counts() -> None:
 
 def test_a_score_overtaken_while_its_tool_runs_is_written_after_it() -> None:
     reconciler = new()
-    reconciler.order_score(1, 10, "catching up", False, 1.0)
+    reconciler.request_score(1, 10, "catching up", False, 1.0)
     job = reconciler.next_job(1.0)
     assert job is not None
-    reconciler.order_score(2, 100, "in sync", False, 1.01)
+    reconciler.request_score(2, 100, "in sync", False, 1.01)
     end(reconciler, job, 1.02)
     assert answers(reconciler) == [(1, None)]
     assert run(reconciler, 1.02) == ["set_score 100"]
@@ -117,7 +117,7 @@ def test_a_score_overtaken_while_its_tool_runs_is_written_after_it() -> None:
 
 def test_a_failing_tool_is_tried_again_later_and_logged_once() -> None:
     reconciler = new()
-    reconciler.order_score(1, 100, "in sync", False, 1.0)
+    reconciler.request_score(1, 100, "in sync", False, 1.0)
     now, tries = 1.0, 0
     for _ in range(200):
         tries += run(reconciler, now, fails="set_score").count("set_score 100")
@@ -149,7 +149,7 @@ def test_another_value_is_overwritten_without_deleting_which_would_demote() -> N
 def test_an_older_score_in_the_cib_after_a_new_order_is_no_loss() -> None:
     reconciler = up("backup", 100)
     assert run(reconciler, 2.0, {"get_score": 10}) == ["get_score", "set_score 100"]
-    reconciler.order_score(2, 1000, "primary", False, 2.1)
+    reconciler.request_score(2, 1000, "primary", False, 2.1)
     assert run(reconciler, 2.1) == ["set_score 1000"]
     assert run(reconciler, 2.7, {"get_score": 100}) == ["get_score", "set_score 1000"]
 
@@ -164,9 +164,9 @@ def test_a_score_that_is_ordered_again_is_checked_at_once() -> None:
     """A probe repeats the order: Pacemaker has just lost what it knew, and demotes a primary without a score."""
     reconciler = up("primary", 1000)
     run(reconciler, 2.0)
-    reconciler.order_score(2, 1000, "primary", False, 2.1)
+    reconciler.request_score(2, 1000, "primary", False, 2.1)
     assert run(reconciler, 2.1, {"get_score": None}) == ["get_score", "delete_score primary", "set_score 1000"]
-    reconciler.order_score(3, 1000, "primary", False, 2.2)
+    reconciler.request_score(3, 1000, "primary", False, 2.2)
     assert run(reconciler, 2.2) == [], "the CIB may not show yet what was just written"
 
 
@@ -184,7 +184,7 @@ def test_a_dead_primary_loses_its_score_at_once_even_beside_a_running_tool() -> 
     job = reconciler.next_job(5.0)
     assert job is not None and job.kind == "delete_score"
     assert reconciler.next_job(5.0) is None, "nothing else runs beside that tool"
-    reconciler.dropped(running)
+    reconciler.on_job_cancelled(running)
     end(reconciler, job, 5.03)
     assert run(reconciler, 5.1) == [], "no failure is reported while the role may still move"
     reconciler.role_moved(5.2)
@@ -265,7 +265,7 @@ def test_a_daemon_that_never_came_up_ends_the_guardian_without_a_report() -> Non
 
 def test_the_daemons_own_last_words_are_the_reason() -> None:
     reconciler = up()
-    reconciler.daemon_exits("disk full")
+    reconciler.on_daemon_exiting("disk full")
     reconciler.daemon_died("exit status 1", 5.0)
     assert reconciler.reason == "disk full"
 
@@ -274,7 +274,7 @@ def test_watchdog_counts_from_the_first_beat() -> None:
     reconciler = new()
     assert not reconciler.must_kill(START_LIMIT_S - 1)
     assert new().must_kill(START_LIMIT_S)
-    reconciler.watchdog.beat(20.0)
+    reconciler.watchdog.on_heartbeat(20.0)
     assert not reconciler.must_kill(21.4)
     assert reconciler.must_kill(21.5)
     assert reconciler.reason == "the daemon's loop stalled for 1500 ms"
@@ -284,20 +284,20 @@ def test_watchdog_counts_from_the_first_beat() -> None:
 def test_a_killed_daemon_that_does_not_end_loses_its_score_and_its_will_is_written() -> None:
     """With a dead disk, it hangs in the kernel for as long as the disk is away. The other one of two members waits."""
     reconciler = up("primary", 1000)
-    reconciler.order_attributes(5, {"food-store": "a, start 3"}, {"food-store": "a, start 3, ended"})
+    reconciler.request_attributes(5, {"food-store": "a, start 3"}, {"food-store": "a, start 3, ended"})
     others_run(reconciler, 2.4)
     assert reconciler.must_kill(2.6)
-    reconciler.order_attributes(6, {"food-store": "a, start 3"}, {})
-    reconciler.order_score(7, 1000, "primary", False, 2.6)
+    reconciler.request_attributes(6, {"food-store": "a, start 3"}, {})
+    reconciler.request_score(7, 1000, "primary", False, 2.6)
     assert answers(reconciler)[1:] == [(6, "the daemon is gone"), (7, "the daemon is gone")]
     assert run(reconciler, 2.6)[:2] == ["delete_score the daemon is gone", "set_attribute food-store a, start 3, ended"]
 
 
 def test_a_paused_machine_is_not_the_daemons_fault() -> None:
     reconciler = up()
-    reconciler.watchdog.overslept(60.0, 62.4)
+    reconciler.watchdog.on_guardian_pause(60.0, 62.4)
     assert not reconciler.must_kill(63.8)
-    reconciler.watchdog.overslept(1.0, 64.8)
+    reconciler.watchdog.on_guardian_pause(1.0, 64.8)
     others_run(reconciler, 64.8)
     assert not reconciler.must_kill(64.8)
     assert reconciler.must_kill(64.9), "on a busy machine, it gets no more than the time that the guardian missed"
@@ -305,7 +305,7 @@ def test_a_paused_machine_is_not_the_daemons_fault() -> None:
 
 def test_an_isolated_primary_gives_up_its_score_only_while_another_node_shows_one() -> None:
     reconciler = up("primary", 1000)
-    reconciler.order_score(2, None, "no majority", True, 5.0)
+    reconciler.request_score(2, None, "no majority", True, 5.0)
     assert answers(reconciler) == [(2, None)]
     alone = {"get_other_scoren2": None, "get_other_scoren3": -1}
     assert [job for job in run(reconciler, 5.0, alone) if job.startswith(("get_other_score", "delete"))] == [
@@ -313,14 +313,14 @@ def test_an_isolated_primary_gives_up_its_score_only_while_another_node_shows_on
         "get_other_score n3",
     ]
     assert "delete_score no majority" in run(reconciler, 5.6, {"get_other_scoren2": None, "get_other_scoren3": 10})
-    reconciler.order_score(3, 1000, "majority again", False, 6.0)
+    reconciler.request_score(3, 1000, "majority again", False, 6.0)
     assert run(reconciler, 6.0) == ["set_score 1000"]
 
 
 def test_a_new_order_lets_an_isolated_primary_keep_its_score() -> None:
     reconciler = up("primary", 1000)
-    reconciler.order_score(2, None, "no majority", True, 5.0)
-    reconciler.order_score(3, 1000, "majority again", False, 5.1)
+    reconciler.request_score(2, None, "no majority", True, 5.0)
+    reconciler.request_score(3, 1000, "majority again", False, 5.1)
     assert not [
         job for job in run(reconciler, 7.0, {"get_other_scoren2": 10}) if job.startswith(("get_other_score", "delete"))
     ]
@@ -330,7 +330,7 @@ def test_the_daemons_will_is_written_as_soon_as_it_has_died() -> None:
     """The other one of two members waits for it. The score comes first, because Pacemaker waits for that."""
     reconciler = up("primary", 1000)
     texts: dict[str, str | None] = {"food-state": "in sync", "food-store": "a, start 3"}
-    reconciler.order_attributes(5, texts, {"food-store": "a, start 3, ended"})
+    reconciler.request_attributes(5, texts, {"food-store": "a, start 3, ended"})
     assert set(run(reconciler, 20.0)) >= {"set_attribute food-store a, start 3"}
     reconciler.daemon_died("killed", 21.0)
     assert run(reconciler, 21.0) == ["delete_score the daemon is gone", "set_attribute food-store a, start 3, ended"]
@@ -341,7 +341,7 @@ def test_the_daemons_will_is_written_as_soon_as_it_has_died() -> None:
 def test_a_hanging_attrd_does_not_delay_the_report_of_a_dead_primary() -> None:
     """Until then, the agent's monitor conceals the death. Each tool of attrd hangs until it is killed after 3 s."""
     reconciler = up("primary", 1000)
-    reconciler.order_attributes(5, {}, {"food-store": "a, start 3, ended"})
+    reconciler.request_attributes(5, {}, {"food-store": "a, start 3, ended"})
     reconciler.daemon_died("killed", 10.0)
     running: list[tuple[float, Job]] = []
     for now in (10 + tick / 10 for tick in range(300)):
@@ -361,12 +361,12 @@ def test_a_hanging_attrd_does_not_delay_the_report_of_a_dead_primary() -> None:
 
 def test_attributes_wait_until_the_role_has_settled_but_not_for_ever() -> None:
     reconciler = up()
-    reconciler.order_attributes(5, {"food-state": "in sync"})
+    reconciler.request_attributes(5, {"food-state": "in sync"})
     assert answers(reconciler) == [(5, None)]
     assert "set_attribute food-state in sync" not in run(reconciler, 1.2)
     assert "set_attribute food-state in sync" in run(reconciler, 3.0)
     now, written = 10.0, 0
-    reconciler.order_attributes(6, {"food-state": "catching up"})
+    reconciler.request_attributes(6, {"food-state": "catching up"})
     for step in range(150):
         reconciler.role_changed("backup", now + step / 10)
         written += run(reconciler, now + step / 10).count("set_attribute food-state catching up")
@@ -375,7 +375,7 @@ def test_attributes_wait_until_the_role_has_settled_but_not_for_ever() -> None:
 
 def test_lost_attributes_are_restored() -> None:
     reconciler = up()
-    reconciler.order_attributes(5, {"food-state": "in sync"})
+    reconciler.request_attributes(5, {"food-state": "in sync"})
     run(reconciler, 5.0)
     jobs = run(reconciler, 30.0, {"get_attributefood-state": None})
     wanted = ["get_attribute food-state", "delete_attribute food-state", "set_attribute food-state in sync"]
@@ -384,7 +384,7 @@ def test_lost_attributes_are_restored() -> None:
 
 def test_a_stop_removes_score_and_attributes_and_waits_for_the_daemon() -> None:
     reconciler = up()
-    reconciler.order_attributes(5, {"food-state": "in sync"})
+    reconciler.request_attributes(5, {"food-state": "in sync"})
     run(reconciler, 5.0)
     reconciler.stop(6.0)
     assert run(reconciler, 6.0) == ["delete_score in sync", "delete_attribute food-state"]
@@ -395,20 +395,20 @@ def test_a_stop_removes_score_and_attributes_and_waits_for_the_daemon() -> None:
 
 def test_a_tool_that_hangs_holds_up_a_deletion_no_longer_than_usual() -> None:
     reconciler = up()
-    reconciler.patience.ended("set_score", 30.0, worked=False)
-    reconciler.order_score(2, 1000, "primary", False, 2.0)
+    reconciler.timeouts.record_duration("set_score", 30.0, worked=False)
+    reconciler.request_score(2, 1000, "primary", False, 2.0)
     hanging = reconciler.next_job(2.0)
-    reconciler.order_score(3, None, "isolated", False, 3.0)
-    assert not reconciler.is_obsolete(hanging, 3.0) and reconciler.is_obsolete(hanging, 2.0 + USUAL_S)
-    assert "delete_score isolated" not in run(reconciler, 2.0 + USUAL_S), "beside the tool that sets it"
-    reconciler.dropped(hanging)
-    assert "delete_score isolated" in run(reconciler, 2.0 + USUAL_S)
+    reconciler.request_score(3, None, "isolated", False, 3.0)
+    assert not reconciler.is_obsolete(hanging, 3.0) and reconciler.is_obsolete(hanging, 2.0 + BASE_TIMEOUT_S)
+    assert "delete_score isolated" not in run(reconciler, 2.0 + BASE_TIMEOUT_S), "beside the tool that sets it"
+    reconciler.on_job_cancelled(hanging)
+    assert "delete_score isolated" in run(reconciler, 2.0 + BASE_TIMEOUT_S)
 
 
 def test_the_proof_of_a_backups_death_outlives_the_stop() -> None:
     reconciler = up()
     will = {"food-store": "a, start 3, ended", "food-ended": "a, start 3"}
-    reconciler.order_attributes(2, {}, will)
+    reconciler.request_attributes(2, {}, will)
     reconciler.daemon_died("killed", 5.0)
     assert "set_attribute food-ended a, start 3" in run(reconciler, 5.0)
     reconciler.stop(6.0)
@@ -418,13 +418,13 @@ def test_the_proof_of_a_backups_death_outlives_the_stop() -> None:
 def test_a_stop_kills_the_tool_that_sets_what_is_to_be_deleted() -> None:
     """If both ran at once, the one that acts last could end first, and the guardian would believe the score deleted."""
     reconciler = up(score=None)
-    reconciler.order_attributes(5, {"food-state": "in sync"})
-    reconciler.order_score(6, 100, "in sync", False, 5.9)
+    reconciler.request_attributes(5, {"food-state": "in sync"})
+    reconciler.request_score(6, 100, "in sync", False, 5.9)
     job = reconciler.next_job(5.9)
     assert job is not None and job.kind == "set_score" and not reconciler.is_obsolete(job, 5.0)
     reconciler.stop(6.0)
     assert reconciler.is_obsolete(job, 5.0)
-    reconciler.dropped(job)
+    reconciler.on_job_cancelled(job)
     reconciler.daemon_died("exit status 0", 6.0)
     assert not reconciler.stopped(6.0)
     assert run(reconciler, 6.0) == ["delete_score in sync", "delete_attribute food-state"]
@@ -435,10 +435,10 @@ def test_what_the_daemon_orders_after_the_stop_began_is_refused() -> None:
     """The daemon sends it before it learns of the stop, and nobody would delete again what it sets."""
     reconciler = up(score=10)
     reconciler.stop(6.0)
-    reconciler.order_score(6, 100, "in sync", False, 6.0)
-    reconciler.order_score(7, None, "isolated", True, 6.0)
-    reconciler.order_attributes(8, {"food-state": "in sync"})
-    reconciler.order_report(9, "its disk", 6.0)
+    reconciler.request_score(6, 100, "in sync", False, 6.0)
+    reconciler.request_score(7, None, "isolated", True, 6.0)
+    reconciler.request_attributes(8, {"food-state": "in sync"})
+    reconciler.request_failure_report(9, "its disk", 6.0)
     assert answers(reconciler) == [(order, "a stop or a release is under way") for order in (6, 7, 8, 9)]
     reconciler.daemon_died("exit status 0", 6.1)
     assert run(reconciler, 6.1) == ["delete_score in sync"]
@@ -447,7 +447,7 @@ def test_what_the_daemon_orders_after_the_stop_began_is_refused() -> None:
 
 def test_a_stop_tries_at_once_although_a_tool_failed_before_it() -> None:
     reconciler = up(score=None)
-    reconciler.order_score(2, 100, "in sync", False, 1.0)
+    reconciler.request_score(2, 100, "in sync", False, 1.0)
     for now in range(1, 60):
         run(reconciler, now, fails="set_score")
     reconciler.stop(60.0)
@@ -467,22 +467,22 @@ def test_a_stop_waits_for_no_question() -> None:
 
 def test_a_report_does_not_outlive_its_cause() -> None:
     reconciler = up("primary", 1000)
-    reconciler.order_report(5, "another node is primary", 2.0)
+    reconciler.request_failure_report(5, "another node is primary", 2.0)
     run(reconciler, 2.0, fails="fail")
-    reconciler.order_score(6, 100, "in sync", False, 2.1)
+    reconciler.request_score(6, 100, "in sync", False, 2.1)
     assert "fail" not in " ".join(run(reconciler, 30.0))
-    reconciler.order_report(7, "another node is primary", 31.0)
+    reconciler.request_failure_report(7, "another node is primary", 31.0)
     job = begin_report(reconciler, 31.0)
     reconciler.stop(31.1)
     assert reconciler.is_obsolete(job, 5.0), "nobody fails what is being stopped"
-    reconciler.dropped(job)
+    reconciler.on_job_cancelled(job)
     assert "fail" not in " ".join(run(reconciler, 31.1))
 
 
 def test_an_order_of_a_dead_daemon_is_refused() -> None:
     reconciler = up("backup", 100)
     reconciler.daemon_died("killed by signal 9", 2.0)
-    reconciler.order_score(6, 1000, "primary", False, 2.0)
+    reconciler.request_score(6, 1000, "primary", False, 2.0)
     assert answers(reconciler) == [(6, "the daemon is gone")]
     assert "set_score" not in " ".join(run(reconciler, 2.0))
 
@@ -493,7 +493,7 @@ def test_a_stop_ends_although_the_tools_do_not_work() -> None:
     reconciler.daemon_died("exit status 0", 6.1)
     run(reconciler, 6.1, fails="delete_score")
     assert not reconciler.stopped(6.2)
-    assert reconciler.stopped(6.0 + WITHDRAW_LIMIT_S)
+    assert reconciler.stopped(6.0 + CLEANUP_TIMEOUT_S)
 
 
 def test_a_stop_kills_a_daemon_that_does_not_end() -> None:
@@ -505,7 +505,7 @@ def test_a_stop_kills_a_daemon_that_does_not_end() -> None:
 
 def test_a_living_daemons_report_is_carried_out_and_answered() -> None:
     reconciler = up()
-    reconciler.order_report(9, "role did not move", 5.0)
+    reconciler.request_failure_report(9, "role did not move", 5.0)
     assert "fail role did not move" in run(reconciler, 5.0)
     assert answers(reconciler) == [(9, None)]
     assert "fail" not in " ".join(run(reconciler, 60.0)), "once: only a dead daemon's is repeated"
@@ -522,7 +522,7 @@ def test_one_tool_at_a_time() -> None:
     reconciler = up()
     job = reconciler.next_job(5.0)
     assert job is not None
-    reconciler.order_score(2, 10, "catching up", False, 5.0)
+    reconciler.request_score(2, 10, "catching up", False, 5.0)
     assert reconciler.next_job(5.0) is None
     end(reconciler, job, 5.1)
     assert "set_score 10" in run(reconciler, 5.1)
@@ -534,7 +534,7 @@ def test_a_tool_killed_for_something_more_pressing_is_run_again() -> None:
     job = reconciler.next_job(5.0)
     assert job is not None and job.kind == "delete_score"
     end(reconciler, job, 5.0)
-    reconciler.dropped(begin_report(reconciler, 5.0))
+    reconciler.on_job_cancelled(begin_report(reconciler, 5.0))
     assert "fail exit status 1" in run(reconciler, 5.1)
 
 
@@ -551,11 +551,11 @@ def test_waking_times_lie_ahead() -> None:
 
 def adopted(role: str = "backup", score: int | None = 100) -> Reconciler:
     reconciler = new(external=True)
-    reconciler.watchdog.beat(1.0)
+    reconciler.watchdog.on_heartbeat(1.0)
     reconciler.role_changed(role, 1.0)
     reconciler.adopt()
-    reconciler.order_score(1, score, "in sync", False, 1.0)
-    reconciler.order_attributes(2, {"food-state": "in sync"})
+    reconciler.request_score(1, score, "in sync", False, 1.0)
+    reconciler.request_attributes(2, {"food-state": "in sync"})
     run(reconciler, 5.0)
     answers(reconciler).clear()
     return reconciler
@@ -563,13 +563,13 @@ def adopted(role: str = "backup", score: int | None = 100) -> Reconciler:
 
 def test_before_its_adoption_pacemaker_is_told_nothing() -> None:
     reconciler = new(external=True)
-    reconciler.watchdog.beat(1.0)
+    reconciler.watchdog.on_heartbeat(1.0)
     reconciler.role_changed("backup", 1.0)
-    reconciler.order_score(1, 100, "in sync", False, 1.0)
-    reconciler.order_attributes(2, {"food-state": "in sync"})
-    reconciler.order_report(3, "role did not move", 1.0)
+    reconciler.request_score(1, 100, "in sync", False, 1.0)
+    reconciler.request_attributes(2, {"food-state": "in sync"})
+    reconciler.request_failure_report(3, "role did not move", 1.0)
     assert [error for _, error in answers(reconciler)] == ["no resource has adopted this daemon"] * 3
-    reconciler.order_release(4, 2.0)
+    reconciler.request_release(4, 2.0)
     assert answers(reconciler)[3:] == [(4, None)]
     assert run(reconciler, 60.0) == []
     reconciler.daemon_died("killed by signal 9", 61.0)
@@ -578,44 +578,44 @@ def test_before_its_adoption_pacemaker_is_told_nothing() -> None:
 
 def test_a_release_is_answered_when_score_and_attributes_are_gone() -> None:
     reconciler = adopted()
-    reconciler.order_release(9, 6.0)
-    assert not reconciler.release_ended(6.0) and answers(reconciler) == []
+    reconciler.request_release(9, 6.0)
+    assert not reconciler.release_completed(6.0) and answers(reconciler) == []
     assert run(reconciler, 6.0) == ["delete_score in sync", "delete_attribute food-state"]
-    assert reconciler.release_ended(6.1) and answers(reconciler) == [(9, None)]
-    assert not reconciler.release_ended(6.1), "once"
+    assert reconciler.release_completed(6.1) and answers(reconciler) == [(9, None)]
+    assert not reconciler.release_completed(6.1), "once"
     assert run(reconciler, 60.0) == []
     reconciler.adopt()
-    reconciler.order_score(10, 100, "in sync", False, 61.0)
+    reconciler.request_score(10, 100, "in sync", False, 61.0)
     assert run(reconciler, 61.0) == ["set_score 100"]
 
 
 def test_a_release_waits_for_a_tool_that_may_still_write() -> None:
     reconciler = adopted()
-    reconciler.order_score(3, 10, "catching up", False, 6.0)
+    reconciler.request_score(3, 10, "catching up", False, 6.0)
     late = reconciler.next_job(6.0)
     assert late is not None and late.kind == "set_score"
-    reconciler.order_release(9, 6.0)
+    reconciler.request_release(9, 6.0)
     run(reconciler, 6.0)
-    assert not reconciler.release_ended(6.1)
+    assert not reconciler.release_completed(6.1)
     end(reconciler, late, 6.2)
-    assert not reconciler.release_ended(6.2)
+    assert not reconciler.release_completed(6.2)
     assert run(reconciler, 6.2) == ["delete_score catching up"]
-    assert reconciler.release_ended(6.3)
+    assert reconciler.release_completed(6.3)
 
 
 def test_a_release_that_the_tools_do_not_carry_out_is_refused_in_time() -> None:
     reconciler = adopted()
-    reconciler.order_release(9, 6.0)
+    reconciler.request_release(9, 6.0)
     run(reconciler, 6.0, fails="delete_score")
-    assert not reconciler.release_ended(6.1)
-    assert not reconciler.release_ended(6.0 + WITHDRAW_LIMIT_S)
+    assert not reconciler.release_completed(6.1)
+    assert not reconciler.release_completed(6.0 + CLEANUP_TIMEOUT_S)
     assert answers(reconciler) == [(9, "score and attributes could not be deleted in time")]
     assert reconciler.adopted
 
 
 def test_a_death_during_a_release_is_no_failure() -> None:
     reconciler = adopted()
-    reconciler.order_release(9, 6.0)
+    reconciler.request_release(9, 6.0)
     reconciler.daemon_died("killed by signal 9", 6.0)
     assert not [job for job in run(reconciler, 6.1) if job.startswith("fail")]
     reconciler.stop(6.2)
@@ -628,15 +628,15 @@ def test_after_an_external_daemon_died_the_guardian_reports_it_and_ends() -> Non
     reconciler.daemon_died("killed by signal 9", 10.0)
     assert run(reconciler, 10.0) == ["delete_score the daemon is gone"]
     assert "fail killed by signal 9" in run(reconciler, 10.0 + ROLE_MOVE_LIMIT_S)
-    reconciler.leave_if_due(10.0 + LEAVE_S - 0.1)
+    reconciler.exit_if_due(10.0 + EXIT_DELAY_S - 0.1)
     assert reconciler.phase == "dead"
-    reconciler.leave_if_due(10.0 + LEAVE_S)
-    run(reconciler, 10.0 + LEAVE_S)
-    assert reconciler.stopped(10.0 + LEAVE_S)
+    reconciler.exit_if_due(10.0 + EXIT_DELAY_S)
+    run(reconciler, 10.0 + EXIT_DELAY_S)
+    assert reconciler.stopped(10.0 + EXIT_DELAY_S)
 
 
 def test_a_guardian_that_pacemaker_started_waits_for_its_stop() -> None:
     reconciler = up()
     reconciler.daemon_died("killed by signal 9", 10.0)
-    reconciler.leave_if_due(1000.0)
+    reconciler.exit_if_due(1000.0)
     assert reconciler.phase == "dead"

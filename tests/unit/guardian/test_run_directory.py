@@ -11,7 +11,7 @@ import pytest
 
 from food.guardian.processes import Owner
 from food.guardian.run_directory import RunDirectory
-from food.guardian.startup.preflight import Refused, own_directory
+from food.guardian.startup.preflight import StartRefused, make_owned_directory
 
 
 def test_a_named_pipe_in_the_place_of_a_file_holds_nobody_up(tmp_path: Path) -> None:
@@ -34,8 +34,8 @@ def test_a_directory_that_others_use_is_not_taken_from_them(tmp_path: Path) -> N
     """With data_dir=/srv, nobody else could read /srv any more."""
     (tmp_path / "www").mkdir()
     before = tmp_path.stat()
-    with pytest.raises(Refused, match="not food's" if os.geteuid() == 0 else "another user"):
-        own_directory(str(tmp_path), 0o700, Owner("food", 12345, 12345))
+    with pytest.raises(StartRefused, match="not food's" if os.geteuid() == 0 else "another user"):
+        make_owned_directory(str(tmp_path), 0o700, Owner("food", 12345, 12345))
     after = [*tmp_path.stat()]
     after[stat.ST_ATIME] = before[stat.ST_ATIME]  # listing the directory sets it
     assert after == [*before]

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from food.shared import codec
-from food.shared.codec import BadFrame, pack, unpack
+from food.shared.codec import InvalidFrame, pack, unpack
 
 pytestmark = pytest.mark.quick
 
@@ -37,7 +37,7 @@ def test_a_packed_value_is_unpacked_unchanged(value: Any) -> None:
 def test_a_frame_above_the_limit_is_refused() -> None:
     frame = pack(b"x" * 10)
     assert unpack(frame, len(frame)) == b"x" * 10
-    with pytest.raises(BadFrame, match="frame of 12 bytes, the limit is 11"):
+    with pytest.raises(InvalidFrame, match="frame of 12 bytes, the limit is 11"):
         unpack(frame, len(frame) - 1)
 
 
@@ -62,19 +62,19 @@ def test_a_frame_above_the_limit_is_refused() -> None:
     ids=lambda frame: frame[:6].hex(),
 )
 def test_a_malformed_frame_is_refused_with_a_reason(frame: bytes) -> None:
-    with pytest.raises(BadFrame, match=r"\w+ \w+"):
+    with pytest.raises(InvalidFrame, match=r"\w+ \w+"):
         unpack(frame, 1_000_000)
     assert unpack(pack(["fine"]), 100) == ["fine"], "a refused frame leaves nothing behind"
 
 
 @pytest.mark.parametrize("value", [2**64, {1, 2}, object(), "\ud800"], ids=repr)
 def test_a_value_that_msgpack_cannot_carry_is_refused_with_a_reason(value: Any) -> None:
-    with pytest.raises(BadFrame, match="cannot be packed: "):
+    with pytest.raises(InvalidFrame, match="cannot be packed: "):
         pack(value)
 
 
 def test_a_frame_has_nothing_of_one_that_failed_and_no_large_buffer_is_kept() -> None:
-    with pytest.raises(BadFrame):
+    with pytest.raises(InvalidFrame):
         pack([b"half", {1, 2}])
     assert pack([1]) == b"\x91\x01"
     kept = len(codec._idle_packers)

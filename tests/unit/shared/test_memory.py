@@ -9,7 +9,7 @@ import pytest
 
 from food.core.memory_budget import MIB
 from food.shared import memory
-from food.shared.memory import UNLIMITED, Limits, Use
+from food.shared.memory import UNLIMITED, Limits, MemoryUsage
 
 MACHINE = int(Path("/proc/meminfo").read_text().split()[1]) * 1024
 
@@ -63,12 +63,12 @@ def test_resource_limits_count(monkeypatch):
 
 
 def test_what_is_left_goes_by_the_nearest_limit():
-    assert Limits(1000, 500, UNLIMITED).left(Use(resident=300, data=450, addresses=900)) == 50
+    assert Limits(1000, 500, UNLIMITED).headroom(MemoryUsage(resident=300, data=450, addresses=900)) == 50
 
 
 def test_the_use_grows_with_what_is_allocated():
     gc.collect()
-    before = memory.use()
+    before = memory.current_usage()
     with mmap.mmap(-1, 40 * MIB, mmap.MAP_PRIVATE) as held:  # the heap may have as much free
         held[::4096] = bytes(len(held) // 4096)
-        assert all(after - was > len(held) // 2 for after, was in zip(memory.use(), before, strict=True))
+        assert all(after - was > len(held) // 2 for after, was in zip(memory.current_usage(), before, strict=True))

@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 
 import pytest
-from support.saved_forms import FORMS
+from support.text_encodings import FORMS
 
 from food.shared import unit_options
-from food.shared.text_file import Unreadable, read_bytes, read_text
+from food.shared.text_file import UnreadableFile, read_bytes, read_text
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -30,14 +30,14 @@ def test_every_form_gives_the_same_lines(tmp_path, form):
 )
 def test_a_refusal_names_the_cause(tmp_path, data, words):
     (tmp_path / "file").write_bytes(data)
-    with pytest.raises(Unreadable, match=words):
+    with pytest.raises(UnreadableFile, match=words):
         read_text(str(tmp_path / "file"), 1024)
 
 
 def test_nothing_is_read_or_waited_for_without_end(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     for path, words in (("/dev/zero", "larger than"), (tmp_path / "pipe", "it is a pipe"), (tmp_path, "Is a dir")):
-        with pytest.raises(Unreadable, match=words):
+        with pytest.raises(UnreadableFile, match=words):
             read_text(str(path), 1024)
     assert read_text(os.devnull, 1024) == ""
 
@@ -100,5 +100,5 @@ def test_the_units_options_are_read_as_systemd_reads_them(options, data):
     ],
 )
 def test_a_line_that_systemd_would_drop_is_refused(options, data, words):
-    with pytest.raises(Unreadable, match=words):
+    with pytest.raises(UnreadableFile, match=words):
         options(data)

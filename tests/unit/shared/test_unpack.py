@@ -33,19 +33,19 @@ def forbidden(*_: Any, **__: Any) -> Any:
 def test_incomplete_data_is_refused_before_anything_is_built(data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(msgpack, "unpackb", forbidden)
     with pytest.raises(ValueError, match=r"\w{4}"):
-        unpack.unpacked(data, 2)
+        unpack.unpack_one(data, 2)
     assert unpack._leaked_bytes == 0
 
 
 def test_one_value_or_several_are_unpacked() -> None:
     data = msgpack.packb([1, b"a"]) + msgpack.packb("b")
-    assert list(unpack.unpacked_all(data, 2)) == [[1, b"a"], "b"]
-    assert unpack.unpacked(msgpack.packb([1, b"a"]), 2) == [1, b"a"]
-    assert list(unpack.unpacked_all(b"", 2)) == []
+    assert list(unpack.unpack_all(data, 2)) == [[1, b"a"], "b"]
+    assert unpack.unpack_one(msgpack.packb([1, b"a"]), 2) == [1, b"a"]
+    assert list(unpack.unpack_all(b"", 2)) == []
     with pytest.raises(ValueError, match="received extra data"):
-        unpack.unpacked(data, 2)
+        unpack.unpack_one(data, 2)
     with pytest.raises(ValueError, match="more data"):
-        list(unpack.unpacked_all(data[:-1], 2))
+        list(unpack.unpack_all(data[:-1], 2))
 
 
 @pytest.mark.parametrize("leaked", [0, unpack.LEAK_BYTES_MAX])
@@ -54,7 +54,7 @@ def test_the_pure_python_decoder_refuses_the_same_data(
     data: bytes, leaked: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(unpack, "_leaked_bytes", leaked)
-    for refused in (lambda: unpack.unpacked(data, 2), lambda: list(unpack.unpacked_all(data, 2))):
+    for refused in (lambda: unpack.unpack_one(data, 2), lambda: list(unpack.unpack_all(data, 2))):
         with pytest.raises(ValueError, match=r"\w{4}"):
             refused()
 
@@ -62,11 +62,11 @@ def test_the_pure_python_decoder_refuses_the_same_data(
 def test_the_pure_python_decoder_takes_over_when_too_much_memory_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     for _ in range(unpack.LEAK_BYTES_MAX // (unpack.LEVELS_MAX * unpack.LEVEL_BYTES) + 1):
         with pytest.raises(ValueError, match="utf-8"):
-            unpack.unpacked(b"\x91\xa2\xff\xff", 2)
+            unpack.unpack_one(b"\x91\xa2\xff\xff", 2)
     assert unpack._leaked_bytes >= unpack.LEAK_BYTES_MAX
     monkeypatch.setattr(msgpack, "unpackb", forbidden)
-    assert unpack.unpacked(msgpack.packb([1, b"a"]), 2) == [1, b"a"]
-    assert list(unpack.unpacked_all(msgpack.packb([1, b"a"]), 2)) == [[1, b"a"]]
+    assert unpack.unpack_one(msgpack.packb([1, b"a"]), 2) == [1, b"a"]
+    assert list(unpack.unpack_all(msgpack.packb([1, b"a"]), 2)) == [[1, b"a"]]
 
 
 @pytest.mark.parametrize("data", [*TORN, *NOT_TORN, b"\xc0\xc0"], ids=lambda data: data[:6].hex())
@@ -74,15 +74,15 @@ def test_a_msgpack_without_the_leak_refuses_the_same_data(data: bytes, monkeypat
     monkeypatch.setattr(unpack, "leaks", False)
     monkeypatch.setattr(unpack, "_probe", forbidden)
     with pytest.raises(ValueError, match=r"\w{4}"):
-        unpack.unpacked(data, 2)
-    assert unpack.unpacked(msgpack.packb([1, b"a"]), 2) == [1, b"a"]
+        unpack.unpack_one(data, 2)
+    assert unpack.unpack_one(msgpack.packb([1, b"a"]), 2) == [1, b"a"]
 
 
 LEAK = """
 import sys
 sys.path.insert(0, sys.argv[1])
 import food.shared.unpack
-from food.shared.codec import BadFrame, unpack
+from food.shared.codec import InvalidFrame, unpack
 food.shared.unpack.LEAK_BYTES_MAX = 16 << 20  # an eighth, so that fewer refusals reach it
 def bytes_now():
     return int(open("/proc/self/statm").read().split()[1]) * 4096
@@ -91,7 +91,7 @@ for frame in (b"\\x91" * 1000, b"\\xdc\\x03\\xe8" * 1000, b"\\x91" * 500 + b"\\x
     for _ in range(600):
         try:
             unpack(frame, 1 << 20)
-        except BadFrame:
+        except InvalidFrame:
             pass
     assert bytes_now() - before < 20 << 20, (frame[:4], bytes_now() - before)
 print("bounded")

@@ -15,10 +15,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from food.gateway.backend.caller import CALLER, GATEWAY, asking_as
+from food.gateway.backend.caller import CALLER, GATEWAY, acting_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
-from food.gateway.proto.errors import DENIALS, LOGIN_FAILED, NO_AUTH, NO_LEADER, UNAVAILABLE, EtcdError, refuse
+from food.gateway.proto.errors import DENIALS, LOGIN_FAILED, NO_AUTH, NO_LEADER, UNAVAILABLE, EtcdError, refuse_if
 from food.gateway.proto.messages import Message
 from food.gateway.reports import Refusals
 from food.gateway.services.auth.tokens import Tokens
@@ -52,10 +52,10 @@ class Logins:
             self.tokens.use_secret(await self._daemons.secret(), self._identity.cluster)
         if self._identity.status.users_on is not None:
             self._users_on = self._identity.status.users_on
-        ends = self.tokens.ends
+        ends = self.tokens.expiries
         ends.merge(None, time.time())
         if self._users_on:
-            for table in await self._daemons.exchange_token_ends(ends.pack()):
+            for table in await self._daemons.exchange_token_expiries(ends.pack()):
                 ends.merge(table, time.time())
 
     async def run(self) -> None:
@@ -71,7 +71,7 @@ class Logins:
         """`need`: "log in" or "administer". Raises EtcdError. Without users, such calls work while no daemon does."""
         try:
             async with asyncio.timeout(None if self._users_on else CHECK_S):
-                self._users_on = await self._daemons.ask(queries.may(need), stale=True)
+                self._users_on = await self._daemons.query(queries.authorize(need), stale=True)
         except (EtcdError, TimeoutError) as error:
             self._users_on |= error.args in DENIALS or bool(self._identity.status.users_on)
             if self._users_on:
@@ -79,11 +79,11 @@ class Logins:
 
     # --- Passwords ---
 
-    async def hashed(self, password: str) -> bytes:
-        return await self._in_turn(passwords.hashed, password.encode(errors="replace"))
+    async def hash_password(self, password: str) -> bytes:
+        return await self._in_turn(passwords.hash_password, password.encode(errors="replace"))
 
     async def _in_turn(self, work: Callable[..., Found], *args: bytes) -> Found:
-        refuse(self._waiting >= WAITING_MAX, BUSY)
+        refuse_if(self._waiting >= WAITING_MAX, BUSY)
         self._waiting += 1
         try:
             return await asyncio.get_running_loop().run_in_executor(self._hasher, work, *args)
@@ -92,7 +92,7 @@ class Logins:
 
     async def authenticate(self, request: Message) -> Message:
         name, password = request["name"], request["password"].encode(errors="replace")
-        if credentials.of_user(name) == credentials.NOBODY:  # no user has such a name
+        if credentials.for_user(name) == credentials.NOBODY:  # no user has such a name
             name = ""
         user = await self._user(name, stale=True)
         if not await self._matches(name, password, user):
@@ -103,21 +103,21 @@ class Logins:
         newest = await self._user(name, stale=False)
         if not newest or (newest != user and not await self._matches(name, password, newest)):
             raise self._failed(name, newest)
-        refuse(not self.tokens.has_key, NO_KEYS)
+        refuse_if(not self.tokens.has_key, NO_KEYS)
         return {"header": self._identity.header(), "token": self.tokens.issue(name, newest[1])}
 
     async def _user(self, name: str, stale: bool) -> queries.Password | None:
         """Its password's hash and its generation; None if there is no such user. Raises EtcdError if users are off."""
-        with asking_as(GATEWAY):
-            enabled, user = await self._daemons.ask_of_users(queries.login(name), stale=stale) or (False, None)
+        with acting_as(GATEWAY):
+            enabled, user = await self._daemons.query_auth(queries.login(name), stale=stale) or (False, None)
         if not enabled and stale:
             return await self._user(name, stale=False)
-        refuse(not enabled, NO_AUTH)
+        refuse_if(not enabled, NO_AUTH)
         return user
 
     async def has_password(self, name: str, password: str) -> bool:
         """Whether setting it would change nothing that anybody wants changed. Raises EtcdError for all but root."""
-        _, user = await self._daemons.ask_of_users(queries.login(name)) or (False, None)
+        _, user = await self._daemons.query_auth(queries.login(name)) or (False, None)
         if not user or passwords.is_bcrypt(user[0]):
             return False
         return await self._matches(name, password.encode(errors="replace"), user)
@@ -129,7 +129,7 @@ class Logins:
         if key in self._right:
             return True
         if key not in self._checks:
-            self._checks[key] = asyncio.create_task(self._in_turn(passwords.matches, password, stored))
+            self._checks[key] = asyncio.create_task(self._in_turn(passwords.verify_password, password, stored))
             self._checks[key].add_done_callback(partial(self._on_checked, key))
         try:
             return await asyncio.shield(self._checks[key])

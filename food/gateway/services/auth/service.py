@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from food.client.users import NO_USERS, SHARED, Users, users_of
+from food.client.users import NO_USERS, SHARED, Users, parse_users
 from food.conditions.refusals import Reason
-from food.gateway.backend.caller import CALLER, GATEWAY, asking_as
+from food.gateway.backend.caller import CALLER, GATEWAY, acting_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import (
@@ -16,7 +16,7 @@ from food.gateway.proto.errors import (
     NO_PERMISSION_GIVEN,
     UNIMPLEMENTED,
     EtcdError,
-    refuse,
+    refuse_if,
 )
 from food.gateway.proto.messages import Message
 from food.gateway.services.auth.logins import Logins
@@ -36,30 +36,30 @@ class Auth:
         try:
             revision = await self._daemons.execute(queries.change_users(change, [*args]))
         except EtcdError as error:
-            refuse(error.reason == Reason.UNKNOWN_OPERATION, OLDER_PRIMARY)
+            refuse_if(error.reason == Reason.UNKNOWN_OPERATION, OLDER_PRIMARY)
             if error.reason != Reason.NO_USERS:  # then there is nothing to change
                 raise
             revision = 0
         return {"header": self._identity.header(revision)}
 
     async def _table(self) -> Users:
-        found = await self._daemons.ask_of_users(queries.USERS)
-        return users_of(found) if found else NO_USERS
+        found = await self._daemons.query_auth(queries.USERS)
+        return parse_users(found) if found else NO_USERS
 
     async def _table_for(self, user: str = "", role: str = "") -> Users:
         """As in etcd, users may look at themselves and at their own roles."""
         await self._logins.require("log in")
-        with asking_as(GATEWAY):
+        with acting_as(GATEWAY):
             table = await self._table()
         name = CALLER.get().name
         is_own = name in table.users and (name == user or role in table.users[name].roles)
         return table if is_own else await self._table()
 
     async def _hash_of(self, request: Message) -> bytes:
-        refuse(request["hashedPassword"] and not request["password"], NO_HASHES)
-        refuse(len(request["password"].encode(errors="replace")) > PASSWORD_BYTES_MAX, LONG_PASSWORD)
+        refuse_if(request["hashedPassword"] and not request["password"], NO_HASHES)
+        refuse_if(len(request["password"].encode(errors="replace")) > PASSWORD_BYTES_MAX, LONG_PASSWORD)
         await self._logins.require("administer")  # before the work
-        return await self._logins.hashed(request["password"])
+        return await self._logins.hash_password(request["password"])
 
     async def enable(self, request: Message) -> Message:
         return await self._change("enable")
@@ -68,7 +68,7 @@ class Auth:
         return await self._change("disable")
 
     async def status(self, request: Message) -> Message:
-        enabled, revision = await self._daemons.ask_of_users(queries.USERS_STATUS) or (False, 1)
+        enabled, revision = await self._daemons.query_auth(queries.USERS_STATUS) or (False, 1)
         return {"header": self._identity.header(), "enabled": enabled, "authRevision": revision}
 
     # --- Users ---

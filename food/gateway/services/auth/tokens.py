@@ -15,7 +15,7 @@ from struct import Struct
 
 from food.gateway.backend.caller import NOBODY, Caller
 from food.shared import credentials
-from food.shared.token_expiry import DIGEST_BYTES, TokenEnds
+from food.shared.token_expiry import DIGEST_BYTES, TokenExpiries
 
 TOKEN_S = 300  # without use, as in etcd
 STEP_S = 10  # an end is put off by so much more, so a client that logs in for one call leaves no trace
@@ -24,14 +24,14 @@ TOKEN_CHARS_MAX = 300
 SIGNATURE_BYTES = 16
 NUMBERS = Struct(">QQ")  # the generation and the end
 # No user has generation 1. So the daemons call this an old login while users are on, and else ignore it, as etcd does.
-INVALID = Caller(credentials.of_user("-", 1))
+INVALID = Caller(credentials.for_user("-", 1))
 
 
 class Tokens:
     def __init__(self) -> None:
         self._key = b""
         self._known: dict[str, tuple[Caller, int, bytes]] = {}  # with the signed end, and the digest
-        self.ends = TokenEnds()
+        self.expiries = TokenExpiries()
 
     @property
     def has_key(self) -> bool:
@@ -50,15 +50,15 @@ class Tokens:
     def caller(self, token: str, common_name: str | None) -> Caller:
         """`common_name` is that of a verified certificate. It counts if there is no token."""
         if not token:
-            return Caller(credentials.of_user(common_name), common_name) if common_name else NOBODY
+            return Caller(credentials.for_user(common_name), common_name) if common_name else NOBODY
         caller, signed_end, digest = self._known.get(token) or self._verified(token)
         if not digest:
             return INVALID
-        now, end = time.time(), max(signed_end, self.ends.get(digest, 0))
+        now, end = time.time(), max(signed_end, self.expiries.get(digest, 0))
         if now >= end:
-            return INVALID._replace(expired=caller.claim)
+            return INVALID._replace(expired=caller.credential)
         if end < now + TOKEN_S:
-            self.ends[digest] = int(now) + TOKEN_S + STEP_S
+            self.expiries[digest] = int(now) + TOKEN_S + STEP_S
         return caller
 
     def _verified(self, token: str) -> tuple[Caller, int, bytes]:
@@ -74,7 +74,7 @@ class Tokens:
         if len(self._known) >= KNOWN_MAX:
             self._known.clear()
         digest = blake2b(signature, digest_size=DIGEST_BYTES).digest()
-        found = self._known[token] = Caller(credentials.of_user(name, generation), name), ends, digest
+        found = self._known[token] = Caller(credentials.for_user(name, generation), name), ends, digest
         return found
 
     def _signature(self, signed: bytes) -> bytes:

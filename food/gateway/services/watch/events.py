@@ -96,7 +96,7 @@ class Batch:
         """How many have changed something."""
         return len({row[ROW_REVISION] for row, _ in self._changes})
 
-    def of(self, keys: Span, prev_kv: bool) -> Events:
+    def events_for(self, keys: Span, prev_kv: bool) -> Events:
         found = self._lists.get((keys, prev_kv))
         if found is None:
             first, end = keys

@@ -21,7 +21,7 @@ from food.client.errors import Compacted
 from food.gateway.backend.caller import CALLER
 from food.gateway.backend.identity import Identity
 from food.gateway.memory.tasks import cancel_and_free
-from food.gateway.proto.errors import EtcdError, unexpected
+from food.gateway.proto.errors import EtcdError, internal_error
 from food.gateway.proto.messages import Message
 from food.gateway.services.watch.events import Batch
 from food.gateway.services.watch.history import History
@@ -60,8 +60,8 @@ class Feed:
         if watcher.following:
             self._following.remove(watcher.keys, watcher)
             watcher.following = False
-        if watcher.asking:
-            cancel_and_free(watcher.asking)
+        if watcher.querying:
+            cancel_and_free(watcher.querying)
 
     def cancel(self, watcher: Watcher, why: Message) -> None:
         if not watcher.closed:
@@ -141,7 +141,7 @@ class Feed:
         if batch.revisions < revision - told:
             # The revisions have jumped. Whoever waits for one of those between may have it from another history.
             self._send_back(lambda watcher: told < watcher.after < revision, told)
-        watchers = self._following.near(batch.keys)
+        watchers = self._following.candidates(batch.keys)
         await self._deliver(batch, watchers, attrgetter("following"), lambda watcher: self._leave(watcher, told))
         self._delivering = False
         return None
@@ -164,8 +164,8 @@ class Feed:
                 work = 0
                 await asyncio.sleep(0)  # the guardian kills a gateway that stands still
             if is_served(watcher):
-                events = watcher.news(batch)
-                work += 1 + len(batch.of(watcher.keys, watcher.prev_kv)) if watcher.filters else 1 + len(events)
+                events = watcher.pending_events(batch)
+                work += 1 + len(batch.events_for(watcher.keys, watcher.prev_kv)) if watcher.filters else 1 + len(events)
                 if events and if_full and not watcher.stream.admits(batch):
                     if_full(watcher)
                 elif events:
@@ -176,7 +176,7 @@ class Feed:
 
     def _ask_alone(self, watcher: Watcher) -> None:
         watcher.stream.behind.pop(watcher, None)
-        watcher.asking = asyncio.create_task(self._alone(watcher))
+        watcher.querying = asyncio.create_task(self._alone(watcher))
 
     async def _alone(self, watcher: Watcher) -> None:
         stream = watcher.stream
@@ -186,17 +186,17 @@ class Feed:
         except Compacted as compacted:
             self.cancel(watcher, {"compact_revision": compacted.revision + 1})
         except Exception as error:
-            self.end(stream, error if isinstance(error, EtcdError) else unexpected(error))
+            self.end(stream, error if isinstance(error, EtcdError) else internal_error(error))
         else:
             if watcher.closed:  # by the guard, in this very task
                 return
             batch = Batch(self._identity.header(revision), changes)
-            events = watcher.news(batch)
+            events = watcher.pending_events(batch)
             if not (events and stream.is_full):  # or else it asks again when there is room
                 if events:
                     stream.put_events(watcher, batch.header, events)
                 watcher.after = max(watcher.after, revision)
-            watcher.asking = None
+            watcher.querying = None
             self._place(watcher)
         self._send_reports()
 
@@ -213,7 +213,7 @@ class Feed:
                     self._send_reports()
             stream.catching_up = None
         except Exception as error:
-            self.end(stream, error if isinstance(error, EtcdError) else unexpected(error))
+            self.end(stream, error if isinstance(error, EtcdError) else internal_error(error))
 
     async def _together(self, watchers: Sequence[Watcher]) -> None:
         after, ends = min(watcher.after for watcher in watchers), [watcher.keys[1] for watcher in watchers]
@@ -234,7 +234,7 @@ class Feed:
 
     # --- Progress. A client goes on after the revision of a report, so it must have got all up to there, and no more.
 
-    def report(self, stream: Stream) -> None:
+    def report_progress(self, stream: Stream) -> None:
         """Answers once all watches of the stream have got what this gateway knows of. As in etcd, there is no answer
         if one of them begins in the future."""
         known = self._identity.revision

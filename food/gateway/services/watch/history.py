@@ -11,19 +11,19 @@ from functools import partial
 from typing import Any
 
 from food.client.errors import Compacted, Refused, Unavailable
-from food.gateway.backend.caller import GATEWAY, asking_as
+from food.gateway.backend.caller import GATEWAY, acting_as
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
-from food.gateway.proto.errors import COMPACTED, FUTURE, STOPPED, EtcdError, translated
+from food.gateway.proto.errors import COMPACTED, FUTURE_REVISION, STOPPED, EtcdError, to_etcd_error
 from food.gateway.proto.key_values import to_key_value
 from food.gateway.services.kv import Span
 from food.gateway.services.watch.events import Event
 from food.shared import queries
 from food.shared.queries import ROW_KEY
 
-# If no daemon has answered a question for so long, all streams end, unless a failover is the reason (reach.py). Daemons
-# answer after 1 s at the latest, and after 1.2 s another one is asked. A node that is cut off answers for another
-# isolation_ms (1.5 s) before it refuses to. Clients are promised that both together take about 5 s.
+# If no daemon has answered a question for so long, all streams end, unless a failover is the reason (connectivity.py).
+# Daemons answer after 1 s at the latest, and after 1.2 s another one is asked. A node that is cut off answers for
+# another isolation_ms (1.5 s) before it refuses to. Clients are promised that both together take about 5 s.
 FOLLOW_S = 3.3
 RETRY_S = 1.0  # the pause for a client that would be told "compacted" again at once
 SAME_HISTORY_MAX = 10**9 // 2  # revisions jump by more after `foodctl member survive`
@@ -37,18 +37,18 @@ class History:
         """`on_users` gets the hash of the users that comes with an answer, before that is passed on."""
         self._daemons, self._identity, self._on_users = daemons, identity, on_users
 
-    async def now(self, resumed: bool = False) -> int:
+    async def start_revision(self, resumed: bool = False) -> int:
         """The revision after which a new watch begins. Raises EtcdError.
 
         During an import none does. But one that is `resumed` at a revision waits, to be told "compacted" at the end.
         """
         try:
-            revision, _ = await self._watch(queries.WATCH_BEGINS)
+            revision, _ = await self._watch(queries.WATCH_START)
         except Unavailable:
             raise EtcdError(*STOPPED) from None
         except Refused as error:
             if not resumed:
-                raise translated(error) from None
+                raise to_etcd_error(error) from None
             revision = 0
         return max(revision, self._identity.revision)
 
@@ -65,7 +65,7 @@ class History:
 
     async def _watch(self, watch: queries.Watch | tuple[bytes, None]) -> Changes:
         ask = partial(self._daemons.watch, *watch, timeout_s=FOLLOW_S)
-        revision, changes, *users = await self._identity.reach.outlast(ask)
+        revision, changes, *users = await self._identity.connectivity.retry_during_failover(ask)
         if users:
             await self._on_users(users[0])
         return revision, changes
@@ -104,7 +104,7 @@ class History:
         without a pause, and would be refused again until somebody writes.
         """
         try:
-            with asking_as(GATEWAY):
+            with acting_as(GATEWAY):
                 await self._daemons.execute(queries.raise_revision(revision + 1))
         except EtcdError:  # an older primary refuses it on a full disk
             await asyncio.sleep(RETRY_S)
@@ -113,10 +113,10 @@ class History:
         """Rows as they were at this revision; None if they are no longer known."""
         for stale in (True, False) if revision else (False,):  # this node may know more than the primary, or less
             try:
-                ask = partial(self._daemons.ask, queries.rows(*keys, limit, False, revision), stale=stale)
-                return await self._identity.reach.outlast(ask)
+                ask = partial(self._daemons.query, queries.rows(*keys, limit, False, revision), stale=stale)
+                return await self._identity.connectivity.retry_during_failover(ask)
             except EtcdError as error:
-                if error.args not in (COMPACTED, FUTURE):
+                if error.args not in (COMPACTED, FUTURE_REVISION):
                     raise EtcdError(*STOPPED) from None
         return None
 
@@ -130,7 +130,7 @@ class PreviousValues:
         self._revision = 0  # of the events for which `_rows` were read
         self._rows: dict[bytes, Any] | None = {}  # None: compacted. Then etcd has no previous values either
 
-    async def added(self, event: Event, most: int) -> Event:
+    async def add_to(self, event: Event, most: int) -> Event:
         """`most`: how many events may still ask. Raises EtcdError."""
         key = event["kv"]["key"]
         if event.revision != self._revision or (self._rows is not None and key not in self._rows):

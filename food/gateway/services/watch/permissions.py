@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 
-from food.gateway.backend.caller import Caller, asking_as
+from food.gateway.backend.caller import Caller, acting_as
+from food.gateway.backend.connectivity import Connectivity
 from food.gateway.backend.daemons import Daemons
-from food.gateway.backend.reach import Reach
 from food.gateway.proto.errors import DENIALS, STOPPED, EtcdError
 from food.gateway.services.kv import Span
 from food.gateway.services.watch.feed import Feed
@@ -24,13 +24,13 @@ class Denial(str):
 
 
 class Permissions:
-    def __init__(self, daemons: Daemons, reach: Reach, feed: Feed):
+    def __init__(self, daemons: Daemons, reach: Connectivity, feed: Feed):
         self._daemons, self._reach, self._feed = daemons, reach, feed
         self._rounds = 0  # that have begun. None does in a cluster that never had a user
         self._judged_by: int | None = None  # the users' hash
         self._judging = asyncio.Lock()
 
-    async def refusal(self, caller: Caller, keys: Span) -> str:
+    async def check(self, caller: Caller, keys: Span) -> str:
         """Of a new watch, which must be added at once if there is none. Raises EtcdError."""
         reason, rounds = "", 0
         while rounds != self._rounds:  # a round that begins meanwhile does not know this watch
@@ -61,8 +61,8 @@ class Permissions:
 
     async def _ask(self, caller: Caller, keys: Span) -> str:
         try:
-            with asking_as(caller):
-                await self._reach.outlast(lambda: self._daemons.ask(queries.may("read", *keys)))
+            with acting_as(caller):
+                await self._reach.retry_during_failover(lambda: self._daemons.query(queries.authorize("read", *keys)))
         except EtcdError as error:
             if error.args not in DENIALS:
                 raise EtcdError(*STOPPED) from None

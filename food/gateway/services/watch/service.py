@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 
 from food.gateway.backend.daemons import Daemons
 from food.gateway.backend.identity import Identity
-from food.gateway.proto.errors import COMPACTED, STOPPED, EtcdError, unexpected
+from food.gateway.proto.errors import COMPACTED, STOPPED, EtcdError, internal_error
 from food.gateway.proto.messages import Message
 from food.gateway.services.kv import TO_END, Span, span
 from food.gateway.services.watch.feed import Feed
@@ -26,7 +26,7 @@ class Watches:
         self._identity = identity
         self.history = History(daemons, identity, lambda users: self.permissions.on_users(users))
         self.feed = Feed(self.history, identity)
-        self.permissions: Permissions = Permissions(daemons, identity.reach, self.feed)
+        self.permissions: Permissions = Permissions(daemons, identity.connectivity, self.feed)
 
     async def run(self) -> None:
         await self.feed.run()
@@ -48,17 +48,17 @@ class Watches:
             async for request in requests:
                 await stream.drain()  # each request has a response
                 if create := request["create_request"]:
-                    revision = await self.history.now(resumed=bool(create["start_revision"]))
-                    denied = await self.permissions.refusal(stream.caller, _keys(create))
+                    revision = await self.history.start_revision(resumed=bool(create["start_revision"]))
+                    denied = await self.permissions.check(stream.caller, _keys(create))
                     self._create(stream, create, revision, denied)
                 elif cancel := request["cancel_request"]:
                     if watcher := stream.watchers.get(cancel["watch_id"]):
                         self.feed.remove(watcher)
                         stream.put({"header": self._identity.header(), "watch_id": watcher.id, "canceled": True})
                 elif request["progress_request"] is not None:
-                    self.feed.report(stream)
+                    self.feed.report_progress(stream)
         except Exception as error:
-            self.feed.end(stream, error if isinstance(error, EtcdError) else unexpected(error))
+            self.feed.end(stream, error if isinstance(error, EtcdError) else internal_error(error))
 
     def _create(self, stream: Stream, request: Message, revision: int, denied: str) -> None:
         if stream.error:

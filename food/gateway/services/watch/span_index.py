@@ -45,7 +45,7 @@ class SpanIndex(Generic[Item]):
             if not self._lengths[len(stem)]:
                 del self._lengths[len(stem)]
 
-    def near(self, keys: Sequence[bytes]) -> list[Item]:
+    def candidates(self, keys: Sequence[bytes]) -> list[Item]:
         """Each item whose range holds one of these keys, once; and a few others."""
         distinct = dict.fromkeys(keys)
         spans: list[Span] = [one for key in distinct if (one := (key, key + b"\0")) in self._items]

@@ -33,11 +33,11 @@ class Watcher:
     quiet: bool = True  # it has had no event since the last such time
     following: bool = False
     closed: bool = False
-    asking: asyncio.Task[None] | None = None  # a daemon, for this watch alone
+    querying: asyncio.Task[None] | None = None  # a daemon, for this watch alone
 
-    def news(self, batch: Batch) -> Events:
+    def pending_events(self, batch: Batch) -> Events:
         """The events that the client has not got, and wants."""
-        events = batch.of(self.keys, self.prev_kv)
+        events = batch.events_for(self.keys, self.prev_kv)
         if events and (self.filters or events[0].revision <= self.after):
             return Events(one for one in events if one.revision > self.after and one["type"] not in self.filters)
         return events
@@ -125,7 +125,7 @@ class Stream:
         part, size = list[Event](), 0
         for number, event in enumerate(events):
             if event.lacks_previous and (watcher.fragment or size < RESPONSE_BYTES_MAX):
-                event = await previous.added(event, len(events) - number)
+                event = await previous.add_to(event, len(events) - number)
             if watcher.fragment and part and size + event.size > FRAGMENT_BYTES_MAX:
                 yield EventsResponse(response, fragment=True, events=part)
                 part, size = [], 0

@@ -3,14 +3,14 @@
 from random import Random
 
 import pytest
-from simulator.stage import founded
+from simulator.scripted import bootstrapped
 from support.commands import command
 from support.users import ALICE, ALICES_KEY, NOBODY, SHARED, WITH_ALICE, Guarded
 
 from food.core.state import access, callers, transaction
 from food.core.state.access import Ranges
 from food.core.state.callers import GATEWAY, ROOT, UNKNOWN, Caller
-from food.core.state.commands import ON_DEMAND, OPS, decode_committed
+from food.core.state.commands import ON_DEMAND_VERSION, OPS, decode_committed
 from food.core.state.users import READ, TO_END, Permission
 
 OTHERS_LEASE, OWN_LEASE, EMPTY_LEASE, SCATTERED_LEASE = 1, 2, 3, 4
@@ -64,7 +64,7 @@ def test_what_a_user_may_not_write(machine, asked):
 
 def test_each_command_has_a_case_here():
     assert {asked[0] for asked in ALLOWED + DENIED} == {*OPS}
-    assert [*access.of_command("a new one", [], ALICES_KEY)] == access.ONLY_ROOT
+    assert [*access.command_requirements("a new one", [], ALICES_KEY)] == access.ONLY_ROOT
 
 
 READS = {
@@ -89,13 +89,13 @@ READS = {
 @pytest.mark.parametrize(("allowed", "query"), [(allowed, query) for allowed in READS for query in READS[allowed]])
 def test_what_a_user_may_read(machine, allowed, query):
     def refusal(caller):
-        return machine.state.refusal(caller, access.of_query(query[0], query[1:]))
+        return machine.state.check_access(caller, access.query_requirements(query[0], query[1:]))
 
     assert (refusal(ALICE) is None, refusal(NOBODY).value["reason"], refusal(ROOT)) == (allowed, "no_user", None)
 
 
 def test_anybody_may_ask_whether_users_are_on(machine):
-    assert machine.state.refusal(NOBODY, access.of_query("auth", ["status"])) is None
+    assert machine.state.check_access(NOBODY, access.query_requirements("auth", ["status"])) is None
     assert machine.state.query("may", ["log in"]) == (0, True)
 
 
@@ -158,7 +158,7 @@ def test_a_session_belongs_to_its_sender(machine):
 
 class Members:
     def __init__(self, changes=WITH_ALICE):
-        self.stage = founded(3, log_version=ON_DEMAND)
+        self.stage = bootstrapped(3, log_version=ON_DEMAND_VERSION)
         self.primary = self.stage.node("n1").running
         for change in changes:
             assert self.auth(*change).status == 0
@@ -167,7 +167,7 @@ class Members:
         request, at = f"request {len(self.stage.answers)} {self.stage.now}", self.stage.node(node)
         clock = [at.now] if how in ("read", "watch") else []
         getattr(at.running, how)(request, *args[:-1], *clock, args[-1])
-        self.stage.turn(node)
+        self.stage.run_iteration(node)
         self.stage.run(ms)
         return self.stage.result(request) or request
 
@@ -192,9 +192,9 @@ def test_the_log_rises_with_the_first_user_and_only_if_all_know_it():
     cluster.stage.update("n3", 3)
     cluster.stage.run(1_000)
     assert cluster.auth("add_role", "app").value["text"].endswith("on every member: update or start n3")
-    cluster.stage.update("n3", ON_DEMAND)
+    cluster.stage.update("n3", ON_DEMAND_VERSION)
     cluster.stage.run(1_000)
-    assert cluster.auth("add_role", "app").status == 0 and local.state.log_version == ON_DEMAND
+    assert cluster.auth("add_role", "app").status == 0 and local.state.log_version == ON_DEMAND_VERSION
     assert decode_committed(local.log.entry(local.commit).data)[3] == "auth"
     local.environment = local.environment._replace(plaintext=True)
     assert cluster.auth("enable").value["reason"] == "plaintext"
@@ -210,9 +210,9 @@ def test_reads_are_judged_where_they_are_answered():
     for how, node in (("read", "n1"), ("read_stale", "n2")):
         assert cluster.ask(how, "get", [b"app/k"], ALICE, node=node).status == 0
         assert cluster.ask(how, "get", [b"secret"], ALICE, node=node).status == "denied"
-    ends_ms = cluster.primary.primary.leases._countdowns[7].ends_ms
+    ends_ms = cluster.primary.primary.leases._countdowns[7].expires_ms
     assert cluster.ask("read", "renew", [7], ALICE).status == "denied"
-    assert cluster.primary.primary.leases._countdowns[7].ends_ms == ends_ms
+    assert cluster.primary.primary.leases._countdowns[7].expires_ms == ends_ms
 
 
 def test_each_piece_of_an_export_is_judged():
@@ -250,12 +250,12 @@ def test_no_refusal_tells_the_size_of_a_key_that_the_user_may_not_write(monkeypa
     with_room = answers(b"secret")
     monkeypatch.setattr(transaction, "KEPT_BYTES_MAX", 99)
     local = cluster.primary.local
-    local.budget = local.budget._replace(set_quota=1)
+    local.budget = local.budget._replace(configured_quota=1)
     cluster.stage.run(200)
     assert answers(b"secret") == with_room and {answer.status for answer in with_room} == {"denied"}
     assert [answer.status for answer in answers(b"app/k")] == ["too_large", "no_space", "no_space"]
 
 
 def test_a_harmless_transaction_changes_nothing_if_it_is_allowed_after_all(machine):
-    assert machine.by(ALICE, "txn", *access.harmless("put", [b"app/new", b"v"])).status == "refused"
+    assert machine.by(ALICE, "txn", *access.as_refused_txn("put", [b"app/new", b"v"])).status == "refused"
     assert b"app/new" not in machine.state.rows

@@ -11,7 +11,7 @@ from support.commands import Machine
 
 import food.core.state.rows
 from food.core.state import exports as module
-from food.core.state.exports import EXPORTS_MAX, IDLE_MS, PIECE_BYTES, Exports, Pace
+from food.core.state.exports import CHUNK_BYTES, EXPORTS_MAX, IDLE_MS, Exports, ExportThrottle
 from food.core.state.machine import State
 
 
@@ -25,7 +25,7 @@ def state() -> State:
 
 @pytest.fixture
 def exports(monkeypatch: pytest.MonkeyPatch) -> Exports:
-    monkeypatch.setattr(module, "PIECE_BYTES", 2 * (module.ROW_BYTES + 4))
+    monkeypatch.setattr(module, "CHUNK_BYTES", 2 * (module.ROW_BYTES + 4))
     monkeypatch.setattr(module, "GROWTH_MAX", 1)
     return Exports("this process")
 
@@ -141,7 +141,7 @@ def test_a_whole_export_has_all_fields_and_the_leases_of_its_moment(exports: Exp
     assert begun == [3, 2, [[7, 5_000]]]
     machine("revoke", 7)
     machine("put", b"b", b"new")
-    assert exports.as_begun([name, 1]) == ["whole"], "so its pieces need the role root, too"
+    assert exports.initial_args([name, 1]) == ["whole"], "so its pieces need the role root, too"
     pieces = [exports.query(machine.state, [name, number]).value for number in (1, 2, 3)]
     assert [row for piece in pieces for row in piece] == [[b"a", b"2", 3, 2, 2, 7], [b"c", b"3", 3, 3, 1, 0]]
 
@@ -159,7 +159,7 @@ def test_pieces_of_any_size_show_one_moment_whatever_changes_between_them(
     stride: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(food.core.state.rows, "VIEW_STRIDE_KEYS", stride)
-    monkeypatch.setattr(module, "PIECE_BYTES", 150)
+    monkeypatch.setattr(module, "CHUNK_BYTES", 150)
     machine, chance, exports = Machine(log_version=2), random.Random(stride), Exports("this process")
     keys = [b"%02d" % number for number in range(40)]
     for _ in range(40):
@@ -177,18 +177,18 @@ def test_pieces_of_any_size_show_one_moment_whatever_changes_between_them(
         assert found == wanted
 
 
-def sizes(pace: Pace, pieces: int, turns: list[int], took_ms: int) -> list[int]:
+def sizes(pace: ExportThrottle, pieces: int, turns: list[int], took_ms: int) -> list[int]:
     """In smallest pieces. Before each, other clients bring so much work in these turns."""
     found = []
     for _ in range(pieces):
         for work in turns:
-            pace.on_turn(pace._work + work)
-        found.append(pace.next_bytes(pace._at_ms + took_ms) // PIECE_BYTES)
+            pace.on_iteration(pace._work + work)
+        found.append(pace.next_bytes(pace._at_ms + took_ms) // CHUNK_BYTES)
     return found
 
 
 def test_pieces_are_as_large_as_other_clients_and_the_reader_allow() -> None:
-    pace = Pace(0, 0)
+    pace = ExportThrottle(0, 0)
     assert sizes(pace, 6, [0], 5) == [1, 2, 4, 8, 16, 16], "nobody else is there"
     assert sizes(pace, 1, [1], 5) + sizes(pace, 2, [], 5) == [1, 1, 1], "one client, which may pause"
     assert sizes(pace, 2, [1] * 200, 200) == [1, 1], "one client, however often it asks"
@@ -198,11 +198,11 @@ def test_pieces_are_as_large_as_other_clients_and_the_reader_allow() -> None:
 
 
 def test_every_export_hears_of_other_clients_work(state: State, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "PIECE_BYTES", module.ROW_BYTES)
+    monkeypatch.setattr(module, "CHUNK_BYTES", module.ROW_BYTES)
     monkeypatch.setattr(module, "BYTES_A_WORK", 1)
     exports = Exports("this process")
     for others, wanted in ((0, rows(1, 2)), (1, rows(1))):
         name = exports.query(state, []).value[0]
         assert exports.query(state, [name, 1]).value == rows(0)
-        exports.on_turn(state.work + others)
+        exports.on_iteration(state.work + others)
         assert exports.query(state, [name, 2]).value == wanted

@@ -14,9 +14,9 @@ from food.core.replica import Replica
 from food.core.replica_state import ReplicaState
 from food.core.state import growth, imports, leases
 from food.core.state.callers import ROOT
-from food.core.state.commands import LOG_VERSION, ON_DEMAND
+from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION
 from food.core.state.machine import State
-from food.core.state.rows import Draft
+from food.core.state.rows import StateBuilder
 
 SOME, OTHER = content(1), content(2)
 TABLE = Guarded().state.access.packed
@@ -31,7 +31,7 @@ class Node:
         self.replica = Replica(self.local, 0)
         self.replica.promote(0, 5_000)
         self.wait(200)
-        assert self.replica.role == "primary" and self.state.log_version == ON_DEMAND - 1
+        assert self.replica.role == "primary" and self.state.log_version == ON_DEMAND_VERSION - 1
 
     @property
     def state(self):
@@ -40,7 +40,7 @@ class Node:
     def turn(self):
         while True:
             ready = self.replica.ready(self.now)
-            self.answers |= dict(ready.answers)
+            self.answers |= dict(ready.replies)
             if not ready.save:
                 return
             self.replica.saved(self.now)
@@ -74,7 +74,7 @@ class Node:
         return self.answers.pop(name, None)
 
     def set_quota(self, size):
-        self.local.budget = LARGE._replace(set_quota=size)
+        self.local.budget = LARGE._replace(configured_quota=size)
         self.wait(100)
 
 
@@ -94,7 +94,7 @@ def reason(result):
 
 
 def copy_of(state):
-    draft, again = Draft(), State()
+    draft, again = StateBuilder(), State()
     for key, row in state.rows.items():
         draft.add(key, *row.stored)
     draft.records = state.pack_records()
@@ -124,16 +124,16 @@ def test_nobody_sees_or_changes_a_part(halfway):
         ("put", b"k", b""), ("del", key), ("cas", key, 0, b""), ("txn", [], [["get", key]], []), ("grant", 1, 1_000),
         ("revoke", lease), ("compact", 1), ("raise", 99),
     ):  # fmt: skip
-        assert node.write(*write) == imports.UNDER_WAY
+        assert node.write(*write) == imports.IMPORT_IN_PROGRESS
     for op, *args in (
         ("get", key), ("rows", *ALL, 1, False, 0), ("scan", *ALL, 1, False), ("count", *ALL), ("range", b"", 1),
         ("export",), ("leases",), ("lease", lease), ("renew", lease), ("together", ["get", key]), ("a new one",),
     ):  # fmt: skip
         node.replica.read_stale("s", op, args)
-        assert node.read(op, *args) == node.answers.pop("s") == imports.UNDER_WAY
+        assert node.read(op, *args) == node.answers.pop("s") == imports.IMPORT_IN_PROGRESS
     node.replica.watch("e", ALL, node.now)
     node.turn()
-    assert node.answers.pop("e") == imports.UNDER_WAY
+    assert node.answers.pop("e") == imports.IMPORT_IN_PROGRESS
     assert node.state.numbers == before and copy_of(node.state).importing
     assert node.read("history").status == node.read("auth", "status").status == 0
 
@@ -144,7 +144,7 @@ def test_a_write_from_before_gets_its_first_result(node):
     first = node.write("del", b"k", session=session, seq=1)
     node.run([SOME.begin()])
     assert first.status == 0 and node.write("del", b"k", session=session, seq=1) == first
-    assert node.write("del", b"k", session=session, seq=2) == imports.UNDER_WAY
+    assert node.write("del", b"k", session=session, seq=2) == imports.IMPORT_IN_PROGRESS
     assert copy_of(node.state).sessions == node.state.sessions
 
 
@@ -178,10 +178,10 @@ def test_giving_up_leaves_the_store_as_it_was(node, monkeypatch):
     assert node.watch(3) is None
     assert node.write("import_give_up").value == 12
     assert {reason(node.write(*one)) for one in SOME.commands()} == {"giving_up"}
-    assert node.read("count", *ALL) == imports.UNDER_WAY
+    assert node.read("count", *ALL) == imports.IMPORT_IN_PROGRESS
     assert [node.write("import_give_up").value for _ in range(2)] == [4, 0]
     assert shown(copy_of(node.state)) == ([], {}) and (node.state.bytes, node.state.revision) == (0, 3)
-    assert not node.state.access.table.has_own
+    assert not node.state.access.table.is_customized
     node.run([("put", b"k", b"again")])
     assert node.answers.pop("e").value[2] == [[b"k", b"again", 4, 4, 1, 0]]
     node.run([("del", b"k"), *OTHER.commands()])
@@ -230,7 +230,7 @@ def test_the_end_of_a_former_lease_does_not_hit_an_imported_one(node):
 @pytest.mark.parametrize("had", [("put", b"k", b""), ("grant", 1, 60_000)])
 def test_only_an_empty_store_takes_an_import(node, had):
     node.run([had])
-    assert reason(node.write(*SOME.begin())) == "not_empty" and node.state.log_version < ON_DEMAND
+    assert reason(node.write(*SOME.begin())) == "not_empty" and node.state.log_version < ON_DEMAND_VERSION
     node.run([("auth", "add_role", ["r"])])
     assert reason(node.write(*SOME.begin())) == "not_empty" and not node.state.importing
 
@@ -243,7 +243,7 @@ def test_what_is_refused_does_not_raise_the_logs_version(node):
     assert "raise quota_mib" in node.write(*SOME.begin()).value["text"]
     node.replica.environment = node.replica.environment._replace(no_space="the disk is full")
     assert node.write(*SOME.begin()) == ("no_space", {"text": "the disk is full"})
-    assert node.state.log_version < ON_DEMAND
+    assert node.state.log_version < ON_DEMAND_VERSION
 
 
 def test_an_import_that_just_fits_can_be_sent_twice(node):
@@ -299,7 +299,9 @@ def test_a_damaged_record_is_refused(record):
 def test_the_users_come_with_the_end_and_the_importer_learns_of_it(node):
     guarded = SOME._replace(users=Guarded([*WITH_ALICE, ("revoke_role", "shared", "root")]).state.access.packed)
     node.run(guarded.commands()[:-1], by=SHARED)
-    assert node.write("auth", "add_role", ["lost"]) == imports.UNDER_WAY and not node.state.access.table.enabled
+    assert (
+        node.write("auth", "add_role", ["lost"]) == imports.IMPORT_IN_PROGRESS and not node.state.access.table.enabled
+    )
     session = node.write("open", by=SHARED).value
     for _ in range(2):
         assert node.write(*guarded.end(), by=SHARED, session=session, seq=1) == (0, RAISED)
@@ -314,7 +316,7 @@ def test_a_clusters_own_users_stay_and_go_on_judging(node):
     assert node.write(*SOME.begin(), by=ALICE).status == "denied"
     assert node.write(*Content("huge", [], {}).begin()[:4], 2**60, 9, b"", by=ALICE).status == "denied"
     node.run([SOME.begin(), ("auth", "add_role", ["meanwhile"])])
-    assert node.write("put", b"app/k", b"", by=ALICE) == imports.UNDER_WAY
+    assert node.write("put", b"app/k", b"", by=ALICE) == imports.IMPORT_IN_PROGRESS
     node.run(SOME.commands())
     assert "meanwhile" in node.state.access.table.roles
 
@@ -325,9 +327,9 @@ def test_a_clusters_own_users_stay_and_go_on_judging(node):
 def test_a_lease_below_0_is_another_one_than_its_opposite(node):
     node.run([("grant", 5, 5_000), ("txn", [["lease", "=", -5, b"k"]], [], [])])
     assert node.write("txn", [], [["put", b"k", b"", -5]], []).status == "no_lease"
-    assert node.state.log_version < ON_DEMAND, "an older food applies these alike"
+    assert node.state.log_version < ON_DEMAND_VERSION, "an older food applies these alike"
     node.run([("grant", -5, 6_000), ("txn", [], [["put", b"below", b"", -5], ["put", b"above", b"", 5]], [])])
-    assert node.state.log_version == ON_DEMAND
+    assert node.state.log_version == ON_DEMAND_VERSION
     assert node.write("txn", [["lease", "<", -4, b"below"]], [], []).value[1]
     assert node.write("txn", [["version", "<", -4, b"below"]], [], []).status == "bad_request"
     assert node.read("leases").value == [-5, 5] and node.read("renew", -5).value == 6_000

@@ -7,7 +7,7 @@ from support.commands import Machine
 from support.users import Guarded
 
 from food.core.state import key_hash
-from food.core.state.access import ONLY_ROOT, of_query
+from food.core.state.access import ONLY_ROOT, query_requirements
 
 
 def hash_at(machine, revision):
@@ -42,7 +42,7 @@ def test_leases_and_users_do_not_count():
     machine("grant", 7, 5_000)
     machine.auth("add_role", "more")
     assert machine.state.query("hash", []) == before
-    assert of_query("hash", []) == of_query("hash", [1, 2]) == ONLY_ROOT
+    assert query_requirements("hash", []) == query_requirements("hash", [1, 2]) == ONLY_ROOT
 
 
 def test_refusals():

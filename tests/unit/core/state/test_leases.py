@@ -6,14 +6,14 @@ import msgpack
 import pytest
 from support.commands import Machine
 
-from food.core.environment import TURN_MS_MAX
+from food.core.environment import ITERATION_MS_MAX
 from food.core.state import leases as leases_module
 from food.core.state import machine as state_machine
 from food.core.state import transaction
-from food.core.state.commands import BadCommand
-from food.core.state.leases import LEASES_PER_MS, LOOK_MS, Lease, LeaseClock
+from food.core.state.commands import InvalidCommand
+from food.core.state.leases import EXPIRY_CHECK_MS, LEASES_PER_MS, Lease, LeaseClock
 from food.core.state.machine import State
-from food.core.state.rows import Draft
+from food.core.state.rows import StateBuilder
 
 TTL_MS = 5_000
 
@@ -53,7 +53,7 @@ def test_a_lease_that_is_gone_cannot_be_revoked(machine: Machine) -> None:
 @pytest.mark.parametrize("args", [(0, TTL_MS), (-(2**63), 999), (2**63, TTL_MS), (8, 999), (8, 10**13 + 1)])
 def test_a_lease_has_a_number_and_some_time(machine: Machine, args: tuple[int, int]) -> None:
     """SQLite has no number above 2^63 - 1: every node would end as it saves the lease, and after each restart again."""
-    with pytest.raises(BadCommand, match="a lease has a signed 64-bit number other than 0"):
+    with pytest.raises(InvalidCommand, match="a lease has a signed 64-bit number other than 0"):
         machine("grant", *args)
 
 
@@ -69,7 +69,7 @@ def test_the_number_of_leases_and_of_their_keys_is_bounded(machine: Machine, mon
 def test_leases_are_part_of_what_is_saved_and_of_the_hash(machine: Machine) -> None:
     changes = machine.state.take_changes()
     assert changes.records == {-7: msgpack.packb(TTL_MS)}
-    draft, again = Draft(), State()
+    draft, again = StateBuilder(), State()
     for key, row in machine.state.rows.items():
         draft.add(key, *row.stored)
     draft.records = machine.state.pack_records()
@@ -80,7 +80,7 @@ def test_leases_are_part_of_what_is_saved_and_of_the_hash(machine: Machine) -> N
 
 
 def test_a_state_whose_leases_and_keys_do_not_fit_is_refused(machine: Machine) -> None:
-    draft = Draft()
+    draft = StateBuilder()
     draft.add(b"a", *machine.state.rows[b"a"].stored)
     with pytest.raises(ValueError, match="leases that do not exist: \\[7\\]"):
         State().restore(3, machine.state.numbers._replace(hash=draft.hash), draft)
@@ -94,8 +94,8 @@ def test_a_state_whose_leases_and_keys_do_not_fit_is_refused(machine: Machine) -
 
 def test_a_lease_ends_when_its_time_is_over_and_only_once(clock: LeaseClock) -> None:
     assert clock.tick(TTL_MS - 1) == []
-    assert clock.tick(TTL_MS + LOOK_MS) == [7]
-    assert clock.tick(TTL_MS + 2 * LOOK_MS) == []
+    assert clock.tick(TTL_MS + EXPIRY_CHECK_MS) == [7]
+    assert clock.tick(TTL_MS + 2 * EXPIRY_CHECK_MS) == []
 
 
 def test_it_needs_a_tick_only_for_a_new_lease_and_for_one_that_has_ended() -> None:
@@ -111,15 +111,15 @@ def test_it_needs_a_tick_only_for_a_new_lease_and_for_one_that_has_ended() -> No
 def test_a_renewal_counts_from_the_question_on(clock: LeaseClock) -> None:
     clock.on_renewal(7, 1_000)
     assert clock.renewed(7, 1_000, 1_005) == TTL_MS
-    late_ms = 1_000 + TURN_MS_MAX  # the client may have asked so much later than the turn began
+    late_ms = 1_000 + ITERATION_MS_MAX  # the client may have asked so much later than the turn began
     assert clock.tick(TTL_MS + late_ms - 1) == []
-    assert clock.tick(TTL_MS + late_ms + LOOK_MS) == [7]
+    assert clock.tick(TTL_MS + late_ms + EXPIRY_CHECK_MS) == [7]
 
 
 def test_a_renewal_that_is_answered_too_late_renews_nothing(clock: LeaseClock) -> None:
     """The primary was stopped for a while. In the same turn it ends the lease, and a client of etcd counts from now."""
     clock.on_renewal(7, 1_000)
-    ended_ms = 1_000 + TURN_MS_MAX + TTL_MS
+    ended_ms = 1_000 + ITERATION_MS_MAX + TTL_MS
     assert clock.renewed(7, 1_000, ended_ms - 1) == TTL_MS
     assert clock.renewed(7, 1_000, ended_ms) == 0
 
@@ -141,8 +141,8 @@ def test_a_new_lease_with_a_former_ones_number_has_its_full_time(machine: Machin
     machine("grant", 7, TTL_MS)
     clock.on_renewal(7, TTL_MS)
     assert clock.renewed(7, TTL_MS, TTL_MS) == TTL_MS
-    assert clock.tick(2 * TTL_MS + TURN_MS_MAX - 1) == []
-    assert clock.tick(2 * TTL_MS + TURN_MS_MAX + LOOK_MS) == [7]
+    assert clock.tick(2 * TTL_MS + ITERATION_MS_MAX - 1) == []
+    assert clock.tick(2 * TTL_MS + ITERATION_MS_MAX + EXPIRY_CHECK_MS) == [7]
 
 
 def test_a_question_from_before_the_grant_takes_no_time_from_the_lease(machine: Machine, clock: LeaseClock) -> None:
@@ -155,7 +155,7 @@ def test_a_question_from_before_the_grant_takes_no_time_from_the_lease(machine: 
 
 def test_the_clock_forgets_a_lease_that_is_gone(machine: Machine, clock: LeaseClock) -> None:
     machine("revoke", 7)
-    assert clock.tick(LOOK_MS) == [] and not clock._countdowns
+    assert clock.tick(EXPIRY_CHECK_MS) == [] and not clock._countdowns
 
 
 def test_a_client_learns_how_much_time_is_left(clock: LeaseClock) -> None:
@@ -165,10 +165,10 @@ def test_a_client_learns_how_much_time_is_left(clock: LeaseClock) -> None:
 def test_few_leases_end_in_one_turn_if_they_have_many_keys(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     for number in (8, 9):
         machine("grant", number, TTL_MS)
-    monkeypatch.setattr(leases_module, "ENDED_KEYS_MAX", 20)
+    monkeypatch.setattr(leases_module, "EXPIRED_KEYS_MAX", 20)
     clock = LeaseClock(machine.state.leases)
     clock.tick(0)
-    assert [clock.tick(TTL_MS), clock.tick(TTL_MS + LOOK_MS)] == [[7, 8], [9]]
+    assert [clock.tick(TTL_MS), clock.tick(TTL_MS + EXPIRY_CHECK_MS)] == [[7, 8], [9]]
 
 
 def test_many_leases_are_looked_at_more_rarely() -> None:

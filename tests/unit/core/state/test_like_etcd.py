@@ -23,8 +23,8 @@ from food.core.environment import Environment
 from food.core.log import pack_members, pack_version
 from food.core.messages import Chunk, Entry, Epoch, Kind, Member, MemberList, Position
 from food.core.replica_state import ReplicaState
-from food.core.snapshot import Assembly, Source
-from food.core.state.commands import BadCommand
+from food.core.snapshot import SnapshotReceiver, SnapshotSender
+from food.core.state.commands import InvalidCommand
 from food.core.state.machine import Result
 from food.core.watches import WAIT_MS, Watches
 
@@ -129,7 +129,7 @@ class Both:
         packed = msgpack.packb([0, 0, 0, *command])
         try:
             self.local.state.check(packed)
-        except BadCommand as refused:
+        except InvalidCommand as refused:
             return Result(refused.code, {"text": str(refused)})
         result: Result = self._append(Kind.COMMAND, packed)
         return result
@@ -258,10 +258,10 @@ class Both:
         at = Position(EPOCH, local.commit)
         members = local.log.members
         assert members
-        source = Source(at, members, local.state.open_view())
+        source = SnapshotSender(at, members, local.state.open_view())
         chunk: Chunk | None = source.chunk(EPOCH, 0)
         assert chunk
-        assembly = Assembly(at, chunk.data)
+        assembly = SnapshotReceiver(at, chunk.data)
         while not chunk.final:
             chunk = source.chunk(EPOCH, assembly.next)
             assert chunk
@@ -299,8 +299,8 @@ class Both:
                 began = watcher.after is None
                 self.watches.add(watcher, keys if began else ["c", *keys, watcher.after], self.now_ms)
                 watcher.asked = True
-        self.watches.answer_due(self.now_ms, self.now_ms)
-        answers, self.local.outbox.ready.answers = self.local.outbox.ready.answers, []
+        self.watches.send_due_replies(self.now_ms, self.now_ms)
+        answers, self.local.outbox.ready.replies = self.local.outbox.ready.replies, []
         for who, result in answers:
             assert isinstance(who, Watcher)
             who.asked = False

@@ -10,9 +10,9 @@ from support.commands import Machine, command
 
 from food.core.state import machine as state_module
 from food.core.state import rows as rows_module
-from food.core.state.commands import LOG_VERSION, BadCommand
+from food.core.state.commands import LOG_VERSION, InvalidCommand
 from food.core.state.machine import Result, Session, State
-from food.core.state.rows import Draft, Numbers, Row
+from food.core.state.rows import Row, StateBuilder, StateMetadata
 
 
 def packed(session: int, seq: int, done: int, op: str, *args: Any) -> bytes:
@@ -139,7 +139,7 @@ def test_malformed_queries_are_refused(machine: Machine, op: str, args: list[Any
     ],
 )
 def test_commands_that_must_not_enter_the_log(machine: Machine, command: bytes, code: str) -> None:
-    with pytest.raises(BadCommand) as refused:
+    with pytest.raises(InvalidCommand) as refused:
         machine.state.check(command)
     assert refused.value.code == code
 
@@ -224,9 +224,9 @@ def test_the_same_commands_give_the_same_state_after_a_restore(monkeypatch: pyte
     live("open", session=one, seq=1)
     restored = Machine()
     sessions = {number: live.state.sessions[number].pack() for number in reversed(list(live.state.sessions))}
-    draft = Draft()
+    draft = StateBuilder()
     draft.records = sessions
-    restored.state.restore(live.state.applied, Numbers(0, 0), draft)
+    restored.state.restore(live.state.applied, StateMetadata(0, 0), draft)
     for machine in (live, restored):
         machine("put", b"k", b"v", session=two, seq=1)
         machine("open")
@@ -237,8 +237,8 @@ def test_the_same_commands_give_the_same_state_after_a_restore(monkeypatch: pyte
 def test_another_cluster_gives_its_sessions_other_numbers() -> None:
     """All disks were lost, and a client writes into the session that it had in the former cluster."""
     former, new = Machine(LOG_VERSION), Machine(LOG_VERSION)
-    former.state.number_sessions_for("n1.1-former")
-    new.state.number_sessions_for("n1.1-new")
+    former.state.set_session_base("n1.1-former")
+    new.state.set_session_base("n1.1-new")
     session, others = former("open").value, [new("open").value for _ in range(100)]
     assert session not in others and max(session, *others) < 2**53
     assert others == list(range(others[0], others[0] + 100)), "each has another one"
@@ -263,27 +263,27 @@ def test_the_hash_depends_on_the_rows_only() -> None:
     one("put", b"b", b"2")
     one("put", b"c", b"3")
     one("del", b"c")
-    draft = Draft()
+    draft = StateBuilder()
     for row in ((b"b", b"2", 2), (b"a", b"1", 1)):
         draft.add(*row)
-    other.state.restore(4, Numbers(4, one.state.hash), draft)
+    other.state.restore(4, StateMetadata(4, one.state.hash), draft)
     assert other.state.hash == one.state.hash
     assert list(other.state.keys) == [b"a", b"b"]
     with pytest.raises(ValueError, match="state hash"):
-        other.state.restore(4, Numbers(4, one.state.hash), Draft())
+        other.state.restore(4, StateMetadata(4, one.state.hash), StateBuilder())
 
 
 def test_a_draft_takes_rows_in_any_order_and_each_key_once() -> None:
-    draft = Draft()
+    draft = StateBuilder()
     draft.add(b"b", b"2", 2)
     draft.add(b"a", b"1", 1)
     state = State()
-    state.restore(4, Numbers(4, draft.hash), draft)
+    state.restore(4, StateMetadata(4, draft.hash), draft)
     assert list(state.keys) == [b"a", b"b"] and state.bytes == 4
     draft.add(b"a", b"1", 1)
     draft.add(b"a", b"1", 1)
     with pytest.raises(ValueError, match="2 keys of 4 rows"):
-        State().restore(4, Numbers(4, draft.hash), draft)
+        State().restore(4, StateMetadata(4, draft.hash), draft)
 
 
 def test_take_changes_returns_what_the_tables_lack(machine: Machine) -> None:
@@ -294,7 +294,7 @@ def test_take_changes_returns_what_the_tables_lack(machine: Machine) -> None:
     changes = machine.state.take_changes()
     assert changes.rows == {b"a": Row.of(b"a", b"1", 1), b"b": None}
     assert set(changes.records) == {session}
-    assert (changes.applied, changes.numbers) == (4, Numbers(3, machine.state.hash))
+    assert (changes.applied, changes.numbers) == (4, StateMetadata(3, machine.state.hash))
     again = machine.state.take_changes()
     assert not again.rows
     assert not again.records
@@ -391,7 +391,7 @@ def test_the_revision_can_be_raised_but_not_lowered() -> None:
     assert machine("put", b"a", b"2") == Result(0, 101)
     assert machine("raise", 50) == Result(0, 101)
     for wrong in (-1, 2**62 + 1):
-        with pytest.raises(BadCommand, match="can be raised to"):
+        with pytest.raises(InvalidCommand, match="can be raised to"):
             machine("raise", wrong)
 
 

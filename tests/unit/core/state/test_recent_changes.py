@@ -7,9 +7,9 @@ from random import Random
 import pytest
 from support.commands import Machine
 
-from food.core.state import past, recent_changes
+from food.core.state import historical_reads, recent_changes
 from food.core.state.change_block import CHANGE_BYTES
-from food.core.state.recent_changes import RecentChanges, Saved
+from food.core.state.recent_changes import RecentChanges, SavedHistory
 
 
 @pytest.fixture
@@ -108,8 +108,8 @@ def changed_at_random(machine: Machine, rng: Random, commands: int) -> dict[int,
 def test_pages_and_counts_are_as_they_were(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, machine = Random(seed), Machine(log_version=2)
     machine.state.recent._block_bytes = rng.choice((1, 2_000, 20_000))
-    monkeypatch.setattr(past, "CORRECTIONS_MAX", rng.choice((1, 50, 20_000)))
-    monkeypatch.setattr(past, "PAGE_KEYS_MIN", rng.choice((1, 500)))
+    monkeypatch.setattr(historical_reads, "CORRECTIONS_MAX", rng.choice((1, 50, 20_000)))
+    monkeypatch.setattr(historical_reads, "PAGE_KEYS_MIN", rng.choice((1, 500)))
     states = changed_at_random(machine, rng, 60)
     for revision in rng.sample(sorted(states), 20):
         start, end = b"%02d" % rng.randrange(20), rng.choice((None, b"%02d" % rng.randrange(40)))
@@ -139,13 +139,13 @@ def test_a_long_history_is_sorted_in_ticks(query: list[object], monkeypatch: pyt
     assert (found if op == "count" else len(found[0])) == 2
 
 
-def saved_parts(recent: RecentChanges, revision: int, bytes_max: int) -> list[Saved]:
+def saved_parts(recent: RecentChanges, revision: int, bytes_max: int) -> list[SavedHistory]:
     """Newest first."""
     parts, since = [], recent.since
     while True:
         unsaved = recent.take_unsaved(revision, bytes_max)
         changes = [(at, key, before and bytes(before)) for at, key, _, before in unsaved.changes]
-        parts.insert(0, Saved(since, changes, unsaved.jumps))
+        parts.insert(0, SavedHistory(since, changes, unsaved.jumps))
         if unsaved.revision is not None:
             return parts
         since = changes[-1][0]
@@ -171,7 +171,7 @@ def test_a_history_is_rebuilt_from_the_rows_before(bytes_max: int, compacted: in
 def test_changes_that_do_not_fit_the_state_are_refused(machine: Machine, changes: list[object]) -> None:
     again = RecentChanges(5)
     with pytest.raises(ValueError, match="does not fit the state"):
-        again.restore([Saved(1, changes, [])], machine.state.rows, 0)
+        again.restore([SavedHistory(1, changes, [])], machine.state.rows, 0)
     again.restore([], machine.state.rows, 0)
     assert (again.since, again.size, again.take_unsaved(5, 1).follows) == (5, 0, False)
 

@@ -18,7 +18,7 @@ from food.core.state.commands import (
     LOG_VERSION,
     PARTS_MAX,
     VALUE_BYTES_MAX,
-    BadCommand,
+    InvalidCommand,
     has_put,
     needs_space,
 )
@@ -98,7 +98,7 @@ MALFORMED: dict[str, list[Any]] = {
 
 @pytest.mark.parametrize("args", MALFORMED.values(), ids=MALFORMED)
 def test_a_malformed_transaction_does_not_enter_the_log(machine: Machine, args: list[Any]) -> None:
-    with pytest.raises(BadCommand) as refused:
+    with pytest.raises(InvalidCommand) as refused:
         machine("txn", *args) if len(args) == 3 else transaction.check(machine.state, args)
     assert refused.value.code == "bad_request"
 
@@ -114,7 +114,7 @@ LARGE: dict[str, list[Any]] = {
 
 @pytest.mark.parametrize("ops", LARGE.values(), ids=LARGE)
 def test_a_transaction_that_is_too_large_does_not_enter_the_log(machine: Machine, ops: list[Any]) -> None:
-    with pytest.raises(BadCommand) as refused:
+    with pytest.raises(InvalidCommand) as refused:
         machine("txn", [], ops, [])
     assert refused.value.code == "too_large"
 
@@ -125,7 +125,7 @@ def test_values_that_are_kept_are_bounded_like_new_ones(machine: Machine) -> Non
         machine("put", key, bytes(VALUE_BYTES_MAX))
     keep = [["put", key, None, None] for key in (b"a", b"b", b"c")]
     assert machine("txn", [], keep, []).status == 0
-    with pytest.MonkeyPatch.context() as patch, pytest.raises(BadCommand, match="values anew"):
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(InvalidCommand, match="values anew"):
         patch.setattr(transaction, "KEPT_BYTES_MAX", 2 * VALUE_BYTES_MAX)
         machine("txn", [], keep[:2], [["txn", [], keep[2:], []]])
 
@@ -257,7 +257,7 @@ def test_a_guarded_put_has_the_same_outcome_on_the_general_way(monkeypatch):
             try:
                 state.check(command)
                 found.append((state.apply(state.applied + 1, command), state.hash))
-            except BadCommand as error:
+            except InvalidCommand as error:
                 found.append((error.code, error.fields))
         return found
 

@@ -6,9 +6,9 @@ from support.commands import Machine, command
 from support.users import ALICE, ALICES_KEY, WITH_ALICE, Guarded
 
 from food.core.state import users
-from food.core.state.commands import BadCommand, NeedsVersion
+from food.core.state.commands import InvalidCommand, NeedsVersion
 from food.core.state.machine import State
-from food.core.state.rows import Draft
+from food.core.state.rows import StateBuilder
 from food.core.state.users import READ, WRITE, Table
 
 
@@ -63,7 +63,7 @@ def test_users_are_turned_on_only_with_a_root():
 
 @pytest.mark.parametrize("args", [("nothing", []), ("enable", [1]), ("add_user", ["a", "b"])])
 def test_a_malformed_change_does_not_enter_the_log(machine, args):
-    with pytest.raises(BadCommand, match="takes"):
+    with pytest.raises(InvalidCommand, match="takes"):
         machine("auth", *args)
 
 
@@ -72,7 +72,7 @@ def test_only_a_real_change_asks_for_the_newer_log():
     with pytest.raises(NeedsVersion):
         state.check(command("auth", "add_role", ["app"]))
     for change in (["disable", []], ["delete_user", ["bob"]], ["enable", []]):
-        with pytest.raises(BadCommand) as refused:
+        with pytest.raises(InvalidCommand) as refused:
             state.check(command("auth", *change))
         assert not isinstance(refused.value, NeedsVersion)
 
@@ -132,7 +132,7 @@ def test_a_malformed_table_is_refused(table):
 def test_the_permissions_come_back_whole(machine, way):
     """Etcd once did not load them at a start, and once differed after a snapshot."""
     session = machine.by(ALICE, "open").value
-    state, draft, again = machine.state, Draft(), Guarded([])
+    state, draft, again = machine.state, StateBuilder(), Guarded([])
     draft.records = dict(state.take_changes().records) if way == "a start" else dict(state.open_view().items())
     again.state.restore(state.applied, state.numbers, draft)
     assert again.table == machine.table and again.state.sessions[session].owner == ALICES_KEY

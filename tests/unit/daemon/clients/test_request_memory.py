@@ -5,21 +5,29 @@ from food.daemon.clients.request_memory import KEPT_MS, RequestMemory
 
 def test_a_promise_holds_until_its_command_comes_or_its_time_is_over():
     memory, one, other = RequestMemory(100), object(), object()
-    assert [memory.ask(one, 60, 0), memory.ask(other, 60, 0), memory.ask(other, 40, 0)] == [True, False, True]
-    memory.on_command(other, 60)
-    assert not memory.ask(other, 60, 1)
-    memory.on_command(one, 60)
-    assert [memory.ask(other, 60, 1), memory.ask(one, 40, KEPT_MS - 1), memory.ask(one, 40, KEPT_MS)] == [
+    assert [memory.try_reserve(one, 60, 0), memory.try_reserve(other, 60, 0), memory.try_reserve(other, 40, 0)] == [
         True,
         False,
         True,
     ]
-    assert memory.ask(one, 500, 2 * KEPT_MS), "alone, any command fits"
+    memory.on_command(other, 60)
+    assert not memory.try_reserve(other, 60, 1)
+    memory.on_command(one, 60)
+    assert [
+        memory.try_reserve(other, 60, 1),
+        memory.try_reserve(one, 40, KEPT_MS - 1),
+        memory.try_reserve(one, 40, KEPT_MS),
+    ] == [
+        True,
+        False,
+        True,
+    ]
+    assert memory.try_reserve(one, 500, 2 * KEPT_MS), "alone, any command fits"
 
 
 def test_writes_count_until_they_are_applied_and_fewer_come_when_memory_is_short():
     memory, size = RequestMemory(8 << 20), 1 << 20
-    assert [memory.ask(client, size, 0, 6 * size) for client in "abc"] == [True, True, False]
-    memory.promises, memory.memory_left = [], 4 << 20
-    assert not memory.ask("a", size, 0, size)
-    assert [memory.ask(client, size, 0, 1_000) for client in "ab"] == [True, False]
+    assert [memory.try_reserve(client, size, 0, 6 * size) for client in "abc"] == [True, True, False]
+    memory.reservations, memory.memory_left = [], 4 << 20
+    assert not memory.try_reserve("a", size, 0, size)
+    assert [memory.try_reserve(client, size, 0, 1_000) for client in "ab"] == [True, False]

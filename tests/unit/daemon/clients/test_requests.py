@@ -19,7 +19,7 @@ from food.daemon.clients.requests import ClientRequest, ClientRequests
 from food.daemon.daemon import Daemon
 from food.daemon.latency import Latency
 from food.daemon.net.dropped_frames import DroppedFrames
-from food.daemon.net.unread import Unread
+from food.daemon.net.reply_backlog import ReplyBacklog
 from food.shared.codec import pack, unpack
 from food.shared.encryption_keys import derive
 from food.shared.status import NodeStatus
@@ -34,7 +34,7 @@ class Node:
         self.clients, self.local_clients = cast(Any, "clients"), cast(Any, "client.sock")
         self.keys, self.reads = KEYS, True
         self.answers: list[list[Any]] = []
-        self.unread = Unread(1 << 20)
+        self.reply_backlog = ReplyBacklog(1 << 20)
         environment = Environment(("n1", "n2"), 1_500)
         self.replica = Replica(ReplicaState(blank(Member("n1", "a")), "nonce", environment), 0)
         self.dropped = DroppedFrames()
@@ -51,10 +51,10 @@ class Node:
     def ask(self, request: Any, socket: Any = None) -> list[Any]:
         """The answer: from the request itself, or from the core."""
         self.requests.handle(socket or self.clients, [b"route", pack(request)], 0)
-        for whose, result in self.replica.ready(0).answers:
+        for whose, result in self.replica.ready(0).replies:
             assert isinstance(whose, ClientRequest)
-            self.requests.answer(whose, result)
-        self.requests.end_turn()
+            self.requests.reply(whose, result)
+        self.requests.end_iteration()
         (answer,) = self.answers
         self.answers.clear()
         return answer
@@ -103,7 +103,7 @@ def test_an_empty_node_has_nothing_that_could_survive(node: Node) -> None:
 def test_a_member_list_is_answered_in_three_parts(node: Node) -> None:
     """Older clients know no more of it."""
     members = MemberList(3, "cluster", (Member("n1", "a"),), away=("n2",), replaces=("former",))
-    node.requests.answer(ClientRequest(node.clients, [b"route"], 5), Result(0, members))
+    node.requests.reply(ClientRequest(node.clients, [b"route"], 5), Result(0, members))
     assert node.answers == [[5, 0, [3, "cluster", [["n1", "a"]]]]]
 
 
@@ -139,14 +139,14 @@ def test_answered_writes_and_reads_are_counted_with_their_time(node: Node, monke
     monkeypatch.setattr(node.replica, "propose", lambda request, *_: asked.append(request))
     monkeypatch.setattr(node.replica, "read", lambda request, *_: asked.append(request))
     for kind, body in (("w", b""), ("w", b""), ("w", b""), ("r", ["get", b"k"])):
-        node.requests.begin_turn()
+        node.requests.begin_iteration()
         node.requests.handle(node.clients, [b"route", pack([1, kind, body])], 0)
         clock[0] += 1
-    node.requests.begin_turn()
+    node.requests.begin_iteration()
     clock[0] += 0.5
     results = [Result(0, 7), Result(0, 8), Result("unknown", {}), Result(0, None)]
     for request, result in zip(asked, results, strict=True):
-        node.requests.answer(request, result)
+        node.requests.reply(request, result)
     node.answers.clear()
     _, _, found = node.ask([2, "i", None])
     assert (found["writes"], found["reads"]) == ([2, 4.5 + 3.5], [1, 1.5])
@@ -157,20 +157,20 @@ def test_a_new_primary_tells_those_who_have_just_looked_for_one(node: Node, monk
     monkeypatch.setattr(client_requests, "node_status", lambda replica, *_: NodeStatus(role=replica.role))
     for number, body, now_ms in ((1, 1, 0), (2, None, 100), (3, 1, 100)):
         node.requests.handle(node.clients, [b"route", pack([number, "i", body])], now_ms)
-    node.requests.end_turn()
-    node.requests.notify_seekers(110)
+    node.requests.end_iteration()
+    node.requests.notify_primary_waiters(110)
     assert [(number, found["role"]) for number, _, found in node.answers] == [(n, "backup") for n in (1, 2, 3)]
     node.answers.clear()
     monkeypatch.setattr(Replica, "role", "primary")
     node.requests.handle(node.clients, [b"route", pack([4, "i", 1])], 160)
-    node.requests.notify_seekers(160)
-    node.requests.notify_seekers(170)
+    node.requests.notify_primary_waiters(160)
+    node.requests.notify_primary_waiters(170)
     assert [(number, found["role"]) for number, _, found in node.answers] == [(4, "primary"), (3, "primary")]
 
 
 def test_an_answer_that_nobody_takes_is_counted(node: Node) -> None:
     node.reads = False
-    node.requests.answer(ClientRequest(node.clients, [b"route"], 1), Result(0, None))
+    node.requests.reply(ClientRequest(node.clients, [b"route"], 1), Result(0, None))
     assert node.dropped.counts == {"for a client that is gone or does not read": 1}
 
 
@@ -183,13 +183,13 @@ def test_many_requests_in_one_turn_do_not_look_like_a_hang(node: Node) -> None:
     daemon = Daemon.__new__(Daemon)
     vars(daemon).update(
         _pipe=SimpleNamespace(fileno=lambda: -1, feed_watchdog=beats.append),
-        _transport=SimpleNamespace(published=None, peers=None, agent=None, unread=None, **sockets),
+        _transport=SimpleNamespace(published=None, peers=None, agent=None, reply_backlog=None, **sockets),
         _client_requests=node.requests,
         _handled=0,
     )
     daemon._receive({node.clients}, 0)
     assert len(beats) >= 5
     beats.clear()
-    for request, result in node.replica.ready(0).answers:
-        daemon.answer(request, result)
+    for request, result in node.replica.ready(0).replies:
+        daemon.reply(request, result)
     assert len(node.answers) == 100 and len(beats) >= 5

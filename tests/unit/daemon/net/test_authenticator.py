@@ -17,7 +17,7 @@ from food.conditions.refusals import ConnectionRefusal
 from food.daemon.net import authenticator
 from food.daemon.net.authenticator import encrypt_listener
 from food.daemon.net.transport import RECONNECT_MS, Transport, receive
-from food.shared.curve import client_keys, encrypt_connection, public_of
+from food.shared.curve import client_keys, encrypt_connection, public_key_of
 from food.shared.encryption_keys import ClientKeys, DaemonKeys, derive
 
 PORT = 19_930
@@ -78,7 +78,7 @@ def got_through(node: Transport, port: int, asking: zmq.Socket[bytes]) -> bool:
     return any(frames[-1] == b"let me in" for frames in receive(node.peers if port == PEERS else node.clients))
 
 
-NODE = ClientKeys(public_of(KEYS.node), KEYS.node)
+NODE = ClientKeys(public_key_of(KEYS.node), KEYS.node)
 CLIENT = client_keys(KEYS)
 FRIENDS = [(LOG, NODE), (PEERS, NODE), (CLIENTS, NODE), (CLIENTS, CLIENT)]
 WRONG = {
@@ -97,7 +97,7 @@ STRANGERS += [(port, CLIENT, ConnectionRefusal.NOT_ADMITTED) for port in (LOG, P
 def test_the_keys_of_a_port_are_admitted(run_dir: Path, port: int, keys: ClientKeys) -> None:
     with opened(run_dir) as node, connecting(port, keys) as asking:
         until(lambda: got_through(node, port, asking), node)
-        assert not node.authenticator.lately
+        assert not node.authenticator.recent_refusals
 
 
 @pytest.mark.parametrize(("port", "keys", "kind"), STRANGERS)
@@ -107,13 +107,13 @@ def test_strangers_are_refused_and_counted(run_dir: Path, port: int, keys: Clien
 
         def refused() -> bool:
             got_in.append(got_through(node, port, asking))
-            return bool(node.authenticator.lately)
+            return bool(node.authenticator.recent_refusals)
 
         until(refused, node)
         end = time.monotonic() + 0.3  # later attempts fail as well
         until(lambda: refused() and time.monotonic() > end, node)
         assert not any(got_in)
-        assert set(node.authenticator.lately) == {kind}
+        assert set(node.authenticator.recent_refusals) == {kind}
         (text,) = {
             text.replace(authenticator.UNKNOWN, HERE).replace("127.0.0.1", HERE) for text in node.authenticator.refused
         }
@@ -139,8 +139,8 @@ def test_other_protocols_are_refused_and_counted(run_dir: Path, port: int, said:
         with socket.create_connection((HERE, PORT + port)) as raw:
             raw.sendall(said)
             if said:
-                until(lambda: node.authenticator.lately, node)
-        until(lambda: node.authenticator.lately[kind], node)
+                until(lambda: node.authenticator.recent_refusals, node)
+        until(lambda: node.authenticator.recent_refusals[kind], node)
         assert not list(receive(node.peers)) and not list(receive(node.clients))
 
 
@@ -150,7 +150,7 @@ def test_many_refused_addresses_take_bounded_memory(run_dir: Path) -> None:
             node.authenticator._count(ConnectionRefusal.NO_KEY, f"from 10.0.0.{number} on the log port")
         assert len(node.authenticator.refused) == authenticator.KINDS_MAX + 1
         assert node.authenticator.refused[f"elsewhere: {ConnectionRefusal.NO_KEY}"] == 2 * authenticator.KINDS_MAX
-        assert node.authenticator.lately == {ConnectionRefusal.NO_KEY: 3 * authenticator.KINDS_MAX}
+        assert node.authenticator.recent_refusals == {ConnectionRefusal.NO_KEY: 3 * authenticator.KINDS_MAX}
 
 
 def test_local_clients_need_no_key_and_tcp_on_loopback_does(run_dir: Path) -> None:
@@ -201,7 +201,7 @@ def test_keys_are_changed_one_node_after_the_other(
 
         def each_has_refused_the_other() -> object:
             assert not met()
-            return time.monotonic() > apart and one.authenticator.lately and two.authenticator.lately
+            return time.monotonic() > apart and one.authenticator.recent_refusals and two.authenticator.recent_refusals
 
         until(each_has_refused_the_other, one, two)
         assert two.change_keys(after) == []
@@ -236,9 +236,9 @@ def test_without_an_authenticator_nobody_is_admitted(run_dir: Path) -> None:
 def test_only_what_was_refused_lately_is_shown(run_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with opened(run_dir) as node:
         node.authenticator._count(ConnectionRefusal.SILENT, "from somewhere")
-        assert node.authenticator.lately == {ConnectionRefusal.SILENT: 1}
-        monkeypatch.setattr(authenticator, "LATELY_S", -1.0)
-        assert not node.authenticator.lately
+        assert node.authenticator.recent_refusals == {ConnectionRefusal.SILENT: 1}
+        monkeypatch.setattr(authenticator, "RECENT_S", -1.0)
+        assert not node.authenticator.recent_refusals
 
 
 def test_beyond_the_bound_a_client_waits_unless_it_is_on_a_node(run_dir):
@@ -247,7 +247,7 @@ def test_beyond_the_bound_a_client_waits_unless_it_is_on_a_node(run_dir):
         with connecting(CLIENTS, CLIENT) as own:
             until(lambda: got_through(node, CLIENTS, own), node)
         with socket.create_connection((HERE, PORT + CLIENTS), source_address=(THERE, 0)) as other:
-            until(lambda: ConnectionRefusal.TOO_MANY in node.authenticator.lately, node)
+            until(lambda: ConnectionRefusal.TOO_MANY in node.authenticator.recent_refusals, node)
             with contextlib.suppress(ConnectionResetError):
                 while other.recv(100):
                     pass

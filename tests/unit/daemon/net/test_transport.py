@@ -19,7 +19,7 @@ from types import SimpleNamespace
 import pytest
 import zmq
 from support.slow_link import SlowLink
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.daemon.net import transport
 from food.daemon.net.transport import BATCH_BYTES_MAX, BATCH_MAX, CannotListen, Transport, receive
@@ -131,7 +131,7 @@ def test_clients_may_use_further_addresses_even_future_ones(run_dir: Path) -> No
         assert arrives(opened, opened.clients)
         (frames,) = receive(opened.clients)
         assert opened.reply(opened.clients, frames[:-1], b"answer")
-        assert asking.poll(PATIENCE_S * 1000) and asking.recv() == b"answer"
+        assert asking.poll(HANG_TIMEOUT_S * 1000) and asking.recv() == b"answer"
         asking.close(linger=0)
     finally:
         opened.close()
@@ -330,7 +330,7 @@ def test_a_client_that_does_not_read_loses_answers_and_delays_nobody(sockets: tu
         asking.send(b"question")
         assert arrives(one, one.clients)
         [[route, _question]] = list(receive(one.clients))
-        reader = one.unread.reader(one.clients, route)
+        reader = one.reply_backlog.reader(one.clients, route)
         delivered = [one.reply(one.clients, [route], bytes(50_000), reader) for _ in range(4000)]
         assert delivered[0] and not delivered[-1]  # and the caller can count them
     eventually("its end is noticed", lambda: not one.reply(one.clients, [route], b"gone"))
@@ -424,7 +424,7 @@ def test_noise_on_a_port_does_no_harm(sockets: tuple[Transport, Transport], offs
     one, two = sockets
     for size in (1, 10, 64, 5000):
         try:
-            with socket.create_connection((THERE, PORT + offset), timeout=PATIENCE_S) as raw:
+            with socket.create_connection((THERE, PORT + offset), timeout=HANG_TIMEOUT_S) as raw:
                 raw.sendall(Random(size + offset).randbytes(size))
         except OSError as error:
             assert error.errno in (errno.ECONNRESET, errno.EPIPE)

@@ -14,30 +14,30 @@ from food.core.messages import (
     NO_EPOCH,
     START,
     Ack,
-    Answer,
     Append,
-    Ask,
     Chunk,
     Digest,
-    Ended,
     Entry,
     Epoch,
     Fetch,
     FetchChunk,
+    FetchReply,
+    Goodbye,
     Heartbeat,
     Kind,
     Member,
     MemberList,
     Message,
+    Poll,
+    PollReply,
     Position,
-    Range,
     Refused,
     Seal,
     Sealed,
-    Supports,
+    SupportedVersion,
 )
 from food.daemon.net.wire import WIRE_VERSION, decode, encode, pack_runs, unpack_runs
-from food.shared.codec import BadFrame, pack, unpack
+from food.shared.codec import InvalidFrame, pack, unpack
 from food.shared.unpack import NUMBER_MAX
 
 ME = Member("n1", "store1")
@@ -50,11 +50,11 @@ ENTRIES = (
     Entry(8, E3, Kind.MEMBERS, LIST),
 )
 P4, P8 = Position(E1, 4), Position(E3, 8)
-ANSWER = Answer("nonce+", 7, E2, P8, 3, 2, ("n1", "n2"), "backup", 100, True, 12, 4, "own", (3, "former"))
+ANSWER = PollReply("nonce+", 7, E2, P8, 3, 2, ("n1", "n2"), "backup", 100, True, 12, 4, "own", (3, "former"))
 MESSAGES: list[Message] = [
-    Ask("nonce", 1),
+    Poll("nonce", 1),
     ANSWER,
-    ANSWER._replace(score=None, remembers=None, nodes=()),
+    ANSWER._replace(score=None, known_start=None, nodes=()),
     Seal(E3),
     Sealed(E3, P8, 2, ("n1", "n2", "n3")),
     Refused(E3, True),
@@ -63,13 +63,13 @@ MESSAGES: list[Message] = [
     Heartbeat(E3, P8, 8, NUMBER_MAX),
     Ack(E3, 8, 2),
     Fetch(E3, 0),
-    Range(E3, P4, ENTRIES, 4),
+    FetchReply(E3, P4, ENTRIES, 4),
     FetchChunk(E3, P8, 3),
     Chunk(E3, P8, 3, True, bytes(1000)),
     Digest(((1_000, 0), (1_007, 2**64 - 1)), False),
     Digest((), True),
-    Ended("7-nonce"),
-    Supports(2),
+    Goodbye("7-nonce"),
+    SupportedVersion(2),
 ]
 NAMES = [type(message).__name__ for message in MESSAGES]
 
@@ -136,7 +136,7 @@ REFUSED = {
 @pytest.mark.parametrize("name", REFUSED)
 def test_a_malformed_frame_is_refused_with_a_reason(name: str) -> None:
     sent, words = REFUSED[name]
-    with pytest.raises(BadFrame) as caught:
+    with pytest.raises(InvalidFrame) as caught:
         decode(sent)
     assert words in str(caught.value)
 
@@ -198,7 +198,7 @@ def test_a_frame_with_bytes_exchanged_never_raises_anything_else(message: Messag
 def _decode_or_refuse(sent: bytes) -> None:
     try:
         envelope = decode(sent)
-    except BadFrame as refused:
+    except InvalidFrame as refused:
         assert len(str(refused)) < 500
         return
     assert encode(envelope.cluster, envelope.sender, envelope.message)  # whatever was decoded can be encoded
@@ -207,9 +207,11 @@ def _decode_or_refuse(sent: bytes) -> None:
 def test_an_answer_has_its_later_fields_only_for_who_can_read_them():
     """The first release drops a message with more fields than it knows."""
     for name, sent in (("2-abc", 14), ("2-abc+", 24)):
-        answer = Answer(name, 1, NO_EPOCH, START, 0, 1, (), "backup", None, True, 0, 1, "1-x+", None, 2, True, "why")
-        answer = answer._replace(quota=9, ceiling=0, wanted=3, independent=True, troubles=(("inodes", "few"),))
-        answer = answer._replace(obstacle_code="blocked_silent", trouble_codes=("few_inodes",))
+        answer = PollReply(name, 1, NO_EPOCH, START, 0, 1, (), "backup", None, True, 0, 1, "1-x+", None, 2, True, "why")
+        answer = answer._replace(
+            quota=9, low_memory_quota=0, refused_bytes=3, independent=True, conditions=(("inodes", "few"),)
+        )
+        answer = answer._replace(failover_blocker_code="blocked_silent", condition_codes=("few_inodes",))
         frame = encode("", Member("n1", "a"), answer)
         assert len(msgpack.unpackb(frame)) == 5 + sent
-        assert decode(frame).message == Answer(*answer[:sent])
+        assert decode(frame).message == PollReply(*answer[:sent])

@@ -15,7 +15,7 @@ from food.core.log import pack_members, pack_version
 from food.core.memory_budget import LARGE
 from food.core.messages import Entry, Kind, MemberList
 from food.core.replica_state import FLUSH_MS, ReplicaState
-from food.core.state.recent_changes import Unsaved
+from food.core.state.recent_changes import UnsavedHistory
 from food.daemon.storage import history_files
 from food.daemon.storage.errors import StoreBroken
 from food.daemon.storage.store import Store
@@ -94,23 +94,23 @@ def test_the_history_outlives_restarts(node):
         if flushed:
             node.flush()
         node.restart()
-        assert (node.recent.since, node.store.history.complaint) == (0, "")
+        assert (node.recent.since, node.store.history.warning) == (0, "")
 
 
 def test_a_restart_before_the_first_flush_loses_nothing_and_complains_of_nothing(tmp_path):
     node = Node(tmp_path)
-    node.store.history.save(Unsaved(0, False, [], [], None), 10_000)  # killed before the mark
+    node.store.history.save(UnsavedHistory(0, False, [], [], None), 10_000)  # killed before the mark
     assert node.files
     node.restart()
     node.store.close()
-    assert (node.recent.since, node.store.history.complaint) == (0, "")
+    assert (node.recent.since, node.store.history.warning) == (0, "")
 
 
 def test_a_jump_outlives_a_restart(node):
     node("raise", 1_000)
     node.write(10)
     node.restart()
-    assert node.recent.passed_over(500) == (21, 1_000) and not node.recent.passed_over(21)
+    assert node.recent.jump_containing(500) == (21, 1_000) and not node.recent.jump_containing(21)
 
 
 def test_files_go_with_a_compaction(node):
@@ -149,7 +149,7 @@ def test_damage_costs_the_history_up_to_there_and_nothing_else(node, damage, whi
     node.restart()
     since = node.recent.since
     assert node.local.state.rows == rows and (since == 21 if which == -1 else 2 < since < 21)
-    assert node.store.history.complaint.startswith(f"changes up to revision {since} can no longer be watched here")
+    assert node.store.history.warning.startswith(f"changes up to revision {since} can no longer be watched here")
     node.write(5)
     node.restart()
     assert node.recent.since == since
@@ -172,10 +172,10 @@ def test_a_failing_write_ends_nothing_and_is_told_once(node, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(os, "fdatasync", refuse)
         node.write(1)
-        assert "cannot be written: [Errno 5]" in node.store.history.complaint
-        node.store.history.complaint = ""
+        assert "cannot be written: [Errno 5]" in node.store.history.warning
+        node.store.history.warning = ""
         node.write(1)
-        assert not node.store.history.complaint
+        assert not node.store.history.warning
     node.write(2)
     node.restart()
     assert node.recent.since == 23
@@ -189,13 +189,13 @@ def test_the_history_comes_back_with_a_directory_that_was_moved(node, tmp_path_f
         node.flush()
     away.rename(node.directory)
     node.restart()
-    assert (node.recent.since, node.store.history.complaint) == (0, "")
+    assert (node.recent.since, node.store.history.warning) == (0, "")
 
 
 def test_keys_come_first_on_a_full_disk(node):
     history, whole = node.store.history, node.store.history.size
-    assert 0 < history.free_space(1) < whole and not history.complaint
-    assert history.free_space(whole) < whole and "nearly full" in history.complaint
+    assert 0 < history.free_space(1) < whole and not history.warning
+    assert history.free_space(whole) < whole and "nearly full" in history.warning
     node.write(2)
     assert not node.files
     history.free_space(0)

@@ -8,14 +8,14 @@ from support.blank import blank
 from support.commands import command
 from support.imports import content, shown
 from support.long import size
-from support.stores import MEMBERS, ONE, founding
+from support.stores import MEMBERS, ONE, bootstrap_entry
 
 from food.core import snapshot
 from food.core.environment import Environment
 from food.core.log import pack_version
 from food.core.messages import Entry, Kind, Member
 from food.core.replica_state import FLUSH_MS, ReplicaState
-from food.core.snapshot import Assembly, Source
+from food.core.snapshot import SnapshotReceiver, SnapshotSender
 from food.core.state import imports
 from food.core.state.commands import LOG_VERSION
 from food.daemon.storage import segments
@@ -32,7 +32,7 @@ class World:
     def __init__(self, directory, dice):
         self.directory, self.dice, self.now = directory, dice, 0
         self.leader = ReplicaState(blank(Member("n2", "b")), "x", ENVIRONMENT)
-        self.log = [founding(), Entry(2, ONE, Kind.VERSION, pack_version(LOG_VERSION))]
+        self.log = [bootstrap_entry(), Entry(2, ONE, Kind.VERSION, pack_version(LOG_VERSION))]
         self.leader.append(self.log)
         self.leader.advance(2)
         self.served = {0: ([], {}), 2: ([], {})}  # by index: all that a reader may get there; None: nothing
@@ -55,7 +55,7 @@ class World:
         if self.store:
             self.store.close()
         self.store = Store(self.directory, "n1")
-        assert "does not fit the state" not in self.store.history.complaint
+        assert "does not fit the state" not in self.store.history.warning
         self.follower = ReplicaState(self.store.recovered, "x", ENVIRONMENT)
         if self.follower.promise != ONE:
             self.follower.promise_epoch(ONE)
@@ -70,11 +70,11 @@ class World:
 
     def take_snapshot(self):
         """It was opened at the last call, so the leader has gone on since."""
-        source, self.source = self.source, Source(self.leader.log.last, MEMBERS, self.leader.state.open_view())
+        source, self.source = self.source, SnapshotSender(self.leader.log.last, MEMBERS, self.leader.state.open_view())
         if source and source.at.index > self.follower.commit:
-            assembly = Assembly(source.at, source.chunk(ONE, 0).data)
+            assembly = SnapshotReceiver(source.at, source.chunk(ONE, 0).data)
             self.follower.stage(assembly.begin())
-            while not source.ended:
+            while not source.finished:
                 self.follower.stage(assembly.add(source.chunk(ONE, assembly.next)))
             self.follower.install(assembly.snapshot, assembly.finish())
             self.save()
@@ -83,7 +83,7 @@ class World:
         self.now += self.dice.choice([0, 0, FLUSH_MS])
         if save := self.follower.take_ready(self.now).save:
             self.store.save(save)
-        refusal = self.follower.refusal(b"", "count", [b"", None])
+        refusal = self.follower.check_read_access(b"", "count", [b"", None])
         assert (None if refusal else shown(self.follower.state)) == self.served[self.follower.commit]
 
     def one_import(self):

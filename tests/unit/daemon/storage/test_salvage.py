@@ -10,7 +10,7 @@ from typing import Any
 
 import msgpack
 import pytest
-from support.stores import MEMBERS, ONE, applied, founding, overwrite_byte, reopen
+from support.stores import MEMBERS, ONE, applied, bootstrap_entry, overwrite_byte, reopen
 
 from food import salvage
 from food.core.environment import Environment
@@ -21,7 +21,7 @@ from food.core.replica_state import ReplicaState
 from food.core.state.commands import LOG_VERSION
 from food.core.state.machine import State
 from food.daemon.storage.errors import StoreBroken, classify
-from food.daemon.storage.lean_start import noted_start
+from food.daemon.storage.low_memory_start import start_marker
 from food.daemon.storage.salvage import DiskRows, _DiskState
 from food.daemon.storage.store import Store
 from food.foodctl.backups.file import Reader
@@ -52,7 +52,7 @@ def written(directory: Path, seed: int) -> State:
     with closing(Store(directory, "n1")) as store:
         own = ReplicaState(store.recovered, "nonce", Environment(("n1", "n2"), 1_000, log_version=LOG_VERSION))
         own.promise_epoch(ONE)
-        own.append([founding(), Entry(2, ONE, Kind.VERSION, pack_version(LOG_VERSION))])
+        own.append([bootstrap_entry(), Entry(2, ONE, Kind.VERSION, pack_version(LOG_VERSION))])
         for index in range(3, 300):
             entry = Entry(index, ONE, Kind.COMMAND, msgpack.packb([0, 0, 0, *some_command(dice)]))
             if index == 100 + 150 * (seed % 2):  # as after `member survive`
@@ -86,7 +86,7 @@ def test_a_restores_temporary_grant_is_left_out(tmp_path: Path, lease: int, role
     with closing(Store(tmp_path, "n1")) as store:
         own = ReplicaState(store.recovered, "nonce", Environment(("n1", "n2"), 1_000, log_version=LOG_VERSION))
         own.promise_epoch(ONE)
-        own.append([founding(), Entry(2, ONE, Kind.VERSION, pack_version(LOG_VERSION))])
+        own.append([bootstrap_entry(), Entry(2, ONE, Kind.VERSION, pack_version(LOG_VERSION))])
         for index, command in enumerate((["grant", lease, 10**12], ["auth", "add_user", ["guest", b""]]), 3):
             own.append([Entry(index, ONE, Kind.COMMAND, msgpack.packb([0, 0, 0, *command]))])
         store.save(own.take_ready(0).save)
@@ -119,7 +119,7 @@ def test_a_start_loads_as_much_of_the_applied_log_as_it_has_room_for(tmp_path: P
     whole = reopen(tmp_path)
     with closing(Store(tmp_path, "n1", budget=LARGE._replace(kept_log=30_000))) as store:
         assert 0 == whole.log.base.index < store.recovered.log.base.index and store.recovered.log.size <= 30_000
-    with closing(Store(tmp_path, "n1", lean=True)) as store:
+    with closing(Store(tmp_path, "n1", low_memory=True)) as store:
         lean = store.recovered
     assert lean.log.base.index == lean.state.applied == whole.state.applied
     assert (lean.log.last, lean.log.members, lean.commit) == (whole.log.last, whole.log.members, whole.commit)
@@ -131,12 +131,12 @@ def test_a_start_loads_as_much_of_the_applied_log_as_it_has_room_for(tmp_path: P
     [(None, False), (StoreBroken("disk"), False), (MemoryError(), True), (classify(Path("db"), MemoryError()), True)],
 )
 def test_a_start_is_lean_after_one_that_lacked_memory(tmp_path: Path, error: Exception | None, lean: bool) -> None:
-    with suppress(StoreBroken, MemoryError), noted_start(tmp_path) as first:
+    with suppress(StoreBroken, MemoryError), start_marker(tmp_path) as first:
         if error:
             raise error
-    with noted_start(tmp_path) as second:
+    with start_marker(tmp_path) as second:
         pass
-    with noted_start(tmp_path) as third:
+    with start_marker(tmp_path) as third:
         assert (first, second, third) == (False, lean, False)
 
 

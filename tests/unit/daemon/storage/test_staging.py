@@ -65,7 +65,7 @@ def test_former_tables_are_deleted_little_by_little(tmp_path: Path, monkeypatch:
     assert discarded(tmp_path)
     with closing(Store(tmp_path, "n1")) as store:
         for starts in range(40):
-            store.save(Save(remembers={"b": (starts, "x")}, commit=9))
+            store.save(Save(known_starts={"b": (starts, "x")}, commit=9))
     assert not discarded(tmp_path)
     assert reopen(tmp_path).state.rows == donor.rows
 

@@ -17,9 +17,9 @@ from support.stores import (
     ONE,
     TWO,
     applied,
+    bootstrap_entry,
     corruption_of,
     entries_of,
-    founding,
     killed_after,
     overwrite_byte,
     put_entries,
@@ -42,21 +42,21 @@ def test_a_new_store_is_blank_and_keeps_its_id(tmp_path: Path) -> None:
     first, second = reopen(tmp_path), reopen(tmp_path)
     assert (first.starts, second.starts) == (1, 2)
     assert len(first.member.store) == 32 and first.member == second.member == Member("n1", first.member.store)
-    assert first.promise == NO_EPOCH and first.log.last == START and first.commit == 0 and not first.remembers
+    assert first.promise == NO_EPOCH and first.log.last == START and first.commit == 0 and not first.known_starts
     assert first.log.members is None
 
 
 def test_log_promise_commit_and_memory_of_peers_come_back(tmp_path: Path) -> None:
-    log = [founding(), *put_entries(2, 4), Entry(6, TWO, Kind.BARRIER, b"")]
+    log = [bootstrap_entry(), *put_entries(2, 4), Entry(6, TWO, Kind.BARRIER, b"")]
     found = save_and_reopen(
         tmp_path,
         Save(entries=log[:2], promise=ONE, commit=1),
-        Save(entries=log[2:], promise=TWO, remembers={"b": (3, "nonce"), "c": (1, "x")}, commit=5),
-        Save(remembers={"b": (4, "other")}, commit=5),
+        Save(entries=log[2:], promise=TWO, known_starts={"b": (3, "nonce"), "c": (1, "x")}, commit=5),
+        Save(known_starts={"b": (4, "other")}, commit=5),
     )
     assert entries_of(found.log) == log and found.promise == TWO and found.commit == 5
     assert found.log.members == MEMBERS
-    assert found.remembers == {"b": (4, "other"), "c": (1, "x")}
+    assert found.known_starts == {"b": (4, "other"), "c": (1, "x")}
     assert found.state.applied == 0  # the state tables trail the log
 
 
@@ -132,7 +132,7 @@ def test_a_list_that_only_two_members_need_raises_the_format(tmp_path: Path) -> 
     alone = MEMBERS._replace(number=2, members=MEMBERS.members[:1], away=("n2",))
     both = MEMBERS._replace(number=3)
     with closing(Store(tmp_path, "n1")) as store:
-        store.save(Save(entries=[founding(), *put_entries(2, 3)], promise=ONE, commit=4))
+        store.save(Save(entries=[bootstrap_entry(), *put_entries(2, 3)], promise=ONE, commit=4))
         assert format_of(store) == 3
         store.save(Save(entries=[Entry(5, ONE, Kind.MEMBERS, pack_members(alone)), *put_entries(6, 1)], commit=5))
         assert format_of(store) == 4
@@ -182,7 +182,7 @@ def test_state_and_sessions_come_back_without_deleted_keys(tmp_path: Path) -> No
     state.apply(3, command("put", b"k", b"v", session=2, seq=1))
     state.apply(4, command("open"))
     state.apply(5, put(b"gone", b"soon"))
-    log = [founding(), *put_entries(2, 6)]
+    log = [bootstrap_entry(), *put_entries(2, 6)]
     before = Save(entries=log, promise=ONE, changes=state.take_changes(), commit=5)
     state.apply(6, command("close", 4))
     state.apply(7, command("del", b"gone"))
@@ -232,7 +232,7 @@ def test_a_failed_save_leaves_nothing(tmp_path: Path) -> None:
     with closing(Store(tmp_path, "n1")) as store:
         store.save(Save(entries=put_entries(1, 2), promise=ONE))
         with pytest.raises(StoreBroken):  # an index that is there already
-            store.save(Save(remembers={"b": (1, "x")}, entries=put_entries(1, 1), promise=TWO))
+            store.save(Save(known_starts={"b": (1, "x")}, entries=put_entries(1, 1), promise=TWO))
     found = reopen(tmp_path)
     assert entries_of(found.log) == put_entries(1, 2) and found.promise == ONE
 
@@ -257,7 +257,7 @@ def test_a_failed_save_leaves_nothing(tmp_path: Path) -> None:
     ],
 )
 def test_rows_that_food_did_not_write_are_noticed(tmp_path: Path, statement: str, says: str) -> None:
-    save_and_reopen(tmp_path, applied(10)[1], Save(remembers={"b": (1, "x")}, commit=10))
+    save_and_reopen(tmp_path, applied(10)[1], Save(known_starts={"b": (1, "x")}, commit=10))
     with closing(sqlite3.connect(tmp_path / "food.db")) as db:
         db.execute(statement)
         db.commit()

@@ -18,15 +18,15 @@ from food.etcd_snapshot.reader import Permission, User
 from food.foodctl.backups import etcd_contents, etcd_import
 from food.foodctl.backups import etcd_save as etcd_backup
 from food.foodctl.backups.etcd_contents import Contents
-from food.foodctl.backups.file_kind import sniffed
-from food.foodctl.backups.restore_plan import Saved, first_revision, loads_users
+from food.foodctl.backups.file_kind import detect_format
+from food.foodctl.backups.restore_plan import BackupOrigin, first_revision, loads_users
 from food.foodctl.command_line import main
 from food.shared.codec import pack
 
 
 @pytest.fixture(autouse=True)
 def no_cluster(monkeypatch):
-    monkeypatch.setattr(etcd_import, "client_of", lambda _: pytest.fail("a cluster was asked"))
+    monkeypatch.setattr(etcd_import, "make_client", lambda _: pytest.fail("a cluster was asked"))
 
 
 @pytest.fixture
@@ -41,7 +41,7 @@ def test_the_limits_are_the_daemons():
     assert (ours.TTL_MS_MIN, ours.TTL_MS_MAX) == (commands.TTL_MS_MIN, commands.TTL_MS_MAX)
     assert (ours.TABLE_BYTES_MAX, ours.TABLE_ITEMS_MAX) == (users.TABLE_BYTES_MAX, users.ITEMS_MAX)
     assert (ours.KEY_BYTES, ours.LEASE_BYTES) == (growth.KEY_BYTES, growth.LEASE_BYTES)
-    assert ours.REVISION_MAX < commands.RAISED_REVISION_MAX and etcd_import.PIECE_ITEMS <= imports.ITEMS_MAX
+    assert ours.REVISION_MAX < commands.RAISED_REVISION_MAX and etcd_import.CHUNK_ITEMS <= imports.ITEMS_MAX
 
 
 def test_check_backup_says_what_is_in_it(tmp_path, capsys):
@@ -100,7 +100,7 @@ def test_a_backup_for_etcd_says_once_that_an_import_is_unfinished(tmp_path, caps
         raise error
 
     client = SimpleNamespace(export_with_users=export_pieces)
-    monkeypatch.setattr(etcd_backup, "client_of", lambda _: nullcontext(client))
+    monkeypatch.setattr(etcd_backup, "make_client", lambda _: nullcontext(client))
     assert main(["backup", "--format", "etcd", str(tmp_path / "food.db")]) == 6
     assert capsys.readouterr().err == "foodctl: an import is unfinished\n"
 
@@ -122,9 +122,9 @@ def test_a_backup_for_etcd_says_once_that_an_import_is_unfinished(tmp_path, caps
 )
 def test_what_else_does_not_fit(snapshot, change, words):
     changed = replace(snapshot, **{"auth_enabled": False} | change)
-    [obstacle] = Contents(changed, [], True, True).obstacles
+    [obstacle] = Contents(changed, [], True, True).blockers
     assert words in obstacle.text
-    assert bool(Contents(changed, [], False, True).obstacles) == ("--no-users" not in obstacle.text)
+    assert bool(Contents(changed, [], False, True).blockers) == ("--no-users" not in obstacle.text)
 
 
 def test_odd_permissions_allow_what_they_did(snapshot):
@@ -144,21 +144,21 @@ def test_protected_keys_are_not_laid_open(snapshot):
 
 def test_a_later_import_of_a_fresh_copy_has_a_higher_revision():
     old, fresh = (
-        first_revision(Saved(20, 1.8e9 - 86_400), 1.8e9, 0),
-        first_revision(Saved(20, 1.8e9 + 60), 1.8e9 + 60, 0),
+        first_revision(BackupOrigin(20, 1.8e9 - 86_400), 1.8e9, 0),
+        first_revision(BackupOrigin(20, 1.8e9 + 60), 1.8e9 + 60, 0),
     )
     assert 10**10 < old <= fresh - 60 * 100_000
 
 
 def test_a_newer_file_that_is_restored_after_an_older_one_begins_higher():
-    began = first_revision(Saved(20, 1.8e9), 1.8e9, 0)
-    older, newer = Saved(began + 5, 1.8e9 + 60), Saved(began + 9, 1.8e9 + 7_200)
+    began = first_revision(BackupOrigin(20, 1.8e9), 1.8e9, 0)
+    older, newer = BackupOrigin(began + 5, 1.8e9 + 60), BackupOrigin(began + 9, 1.8e9 + 7_200)
     assert first_revision(older, 1.8e9 + 8_000, 0) + 10**6 < first_revision(newer, 1.8e9 + 8_060, 0)
 
 
 @pytest.mark.parametrize("now_s", [0, 1.8e9, 1.8e9 + 600])
 def test_a_file_that_is_ahead_of_the_clock_gets_a_margin(now_s):
-    assert first_revision(Saved(10**14, 1.8e9), now_s, 0) >= 10**14 + 10**10
+    assert first_revision(BackupOrigin(10**14, 1.8e9), now_s, 0) >= 10**14 + 10**10
 
 
 @pytest.mark.parametrize("size", [0, 5, 30_000])
@@ -167,7 +167,7 @@ def test_a_pipe_loses_no_byte_to_the_look_at_it(size):
     os.write(writing, data)
     os.close(writing)
     with open(reading, "rb") as pipe:
-        assert [sniffed(file)[0].read() for file in (pipe, io.BytesIO(data))] == [data, data]
+        assert [detect_format(file)[0].read() for file in (pipe, io.BytesIO(data))] == [data, data]
 
 
 @pytest.mark.parametrize("came_meanwhile", [False, True])
@@ -183,7 +183,7 @@ def test_an_import_that_was_done_without_users_does_not_claim_them(
         raise error
 
     client = SimpleNamespace(users=lambda: next(tables), leases=list, import_step=import_step)
-    monkeypatch.setattr(etcd_import, "client_of", lambda _: nullcontext(client))
+    monkeypatch.setattr(etcd_import, "make_client", lambda _: nullcontext(client))
     code = main(["restore", str(sample("history-auth-3.5", tmp_path)[0])])
     said = "".join(capsys.readouterr())
     assert code == (0 if came_meanwhile else 6)

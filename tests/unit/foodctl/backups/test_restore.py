@@ -4,12 +4,12 @@ import json
 from itertools import count
 
 import pytest
-from unit.patience import standing_in
+from unit.manual_timeouts import standing_in
 
 from food.client.client import Client
-from food.foodctl.backups import restore, restore_pace
-from food.foodctl.backups.file import About, Writer
-from food.foodctl.backups.restore_pace import KEY_BYTES, ROUND_BYTES_MAX, Pace
+from food.foodctl.backups import restore, restore_throttle
+from food.foodctl.backups.file import BackupHeader, Writer
+from food.foodctl.backups.restore_throttle import KEY_BYTES, ROUND_BYTES_MAX, RestoreThrottle
 from food.foodctl.command_line import main
 from food.shared.codec import FRAME_BYTES_MAX
 
@@ -29,7 +29,7 @@ def run(cluster, tmp_path, capsys):
 
     def run(rows, *words):
         with open(tmp_path / "backup", "wb") as file:
-            writer = Writer(file, About(7, len(rows), "2026-01-01T00:00:00+00:00"))
+            writer = Writer(file, BackupHeader(7, len(rows), "2026-01-01T00:00:00+00:00"))
             writer.add([(*row, 7) for row in rows])
             writer.finish()
         code = main(["--endpoints", ",".join(cluster.endpoints), "--output", "json", "restore", file.name, *words])
@@ -71,7 +71,7 @@ def test_keys_may_come_in_any_order_and_twice(cluster, run):
 
 
 def test_the_largest_values_fit_beside_any_others(cluster, run, monkeypatch):
-    monkeypatch.setattr(restore_pace, "FIRST_ROUND_BYTES", ROUND_BYTES_MAX)
+    monkeypatch.setattr(restore_throttle, "FIRST_ROUND_BYTES", ROUND_BYTES_MAX)
     small = restore.BATCH_BYTES - KEY_BYTES - 2
     rows = [(b"a", bytes(small)), (b"b" * 1024, bytes(FRAME_BYTES_MAX * 3 // 4)), (b"c", bytes(small))]
     assert run(rows)[0] == 0 and stored(cluster) == dict(rows)
@@ -80,7 +80,7 @@ def test_the_largest_values_fit_beside_any_others(cluster, run, monkeypatch):
 
 def test_a_transaction_whose_answer_is_lost_is_counted_once(cluster, run, monkeypatch):
     monkeypatch.setattr("food.client.retry.RESEND_AFTER_S", 0.0)
-    monkeypatch.setattr(restore_pace, "FIRST_ROUND_BYTES", ROUND_BYTES_MAX)
+    monkeypatch.setattr(restore_throttle, "FIRST_ROUND_BYTES", ROUND_BYTES_MAX)
     monkeypatch.setattr(restore, "CLIENTS", 1)
     cluster.faults.extend(["ok"] * 6 + ["mute"])
     assert run(ROWS[:200]) == (0, {"written": 200, "present": 0})
@@ -110,14 +110,14 @@ def test_wherever_it_is_interrupted_the_same_command_finishes_it(cluster, run):
 
 
 def test_it_notices_other_writers_and_readers_but_not_itself(cluster, run, monkeypatch):
-    noticed, on_round, info = [], Pace.on_round, cluster._info
-    monkeypatch.setattr(Pace, "on_others", lambda _, now_s: noticed.append(now_s))
+    noticed, on_round, info = [], RestoreThrottle.on_round, cluster._info
+    monkeypatch.setattr(RestoreThrottle, "on_other_writes", lambda _, now_s: noticed.append(now_s))
     monkeypatch.setattr(restore, "LOOK_EVERY_S", 0.0)
     monkeypatch.setattr(cluster, "_info", lambda node: info(node) | {"reads": [cluster.requests.count((0, "r")), 0.0]})
     assert run(ROWS[:200])[0] == 0 and not noticed
     with Client(cluster.endpoints) as other:
         for work in (lambda: other.put("other", ""), lambda: other.get("other")):
-            monkeypatch.setattr(Pace, "on_round", lambda *args, work=work: (work(), on_round(*args)))
+            monkeypatch.setattr(RestoreThrottle, "on_round", lambda *args, work=work: (work(), on_round(*args)))
             assert run(ROWS[:200], "--missing")[0] == 0 and noticed
             noticed.clear()
 
@@ -130,13 +130,13 @@ def settled(pace, usual_s, key_s, others, start_s=0.0):
         took_s = usual_s + keys[-1] * key_s
         now_s += took_s
         if others:
-            pace.on_others(now_s)
+            pace.on_other_writes(now_s)
         pace.on_round(took_s, now_s)
     return max(keys[-20:])
 
 
 def test_rounds_are_as_large_as_other_clients_can_bear():
-    pace = Pace()
+    pace = RestoreThrottle()
     assert settled(pace, 0.001, 2e-5, others=False) == ROUND_BYTES_MAX // KEY_BYTES
     assert 12 <= settled(pace, 0.001, 2e-5, others=True) <= 18, "a write takes 1.3 times as long"
     assert 120 <= settled(pace, 0.010, 2e-5, others=True) <= 180, "also on slow disks, or under load"

@@ -13,13 +13,13 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 import pytest
+from support.fake_primary import FakePrimary
 from support.long import SEED, size
 from support.marks import only_long
-from support.primary_standin import PrimaryStandIn
 from support.users import SHARED
-from unit.patience import standing_in
+from unit.manual_timeouts import standing_in
 
-from food.client.users import users_of
+from food.client.users import parse_users
 from food.core.replica_state import LOST_REVISIONS
 from food.core.state import growth
 from food.core.state.callers import ROOT, Caller
@@ -64,7 +64,7 @@ class Chain:
 
     @property
     def users(self):
-        return users_of(self.cluster.state.access.table.to_wire())
+        return parse_users(self.cluster.state.access.table.to_wire())
 
     def foodctl(self, *words):
         return main(["--endpoints", self.cluster.endpoints[0], *map(str, words)])
@@ -341,7 +341,7 @@ def access_chain(tmp_path_factory):
         TemporaryDirectory(prefix="food-", dir="/tmp") as sockets,  # a socket's path must be short
         pytest.MonkeyPatch.context() as monkeypatch,
     ):
-        monkeypatch.setattr("unit.patience.StandIn", PrimaryStandIn)
+        monkeypatch.setattr("unit.manual_timeouts.FakeCluster", FakePrimary)
         monkeypatch.delenv("FOOD_KEY_FILE", raising=False)
         with standing_in(1, [f"{sockets}/client.sock"]) as cluster:
             monkeypatch.undo()

@@ -15,38 +15,38 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from support.standin import StandIn
-from support.waiting import PATIENCE_S
-from unit.patience import standing_in
+from support.fake_cluster import FakeCluster
+from support.waiting import HANG_TIMEOUT_S
+from unit.manual_timeouts import standing_in
 
 from food.client.client import Client
 from food.client.errors import Refused
 from food.core.state import exports
 from food.foodctl import disk_space, progress
 from food.foodctl.backups import save as backup
-from food.foodctl.backups.file import BadBackup
+from food.foodctl.backups.file import InvalidBackup
 from food.foodctl.command_line import main
 
 KEYS = {b"a": b"text", b"\xff": b"\x00\xff", "ä\n".encode(): b"", b"large": b"x" * 100_000}
 
 
 @pytest.fixture
-def cluster() -> Iterator[StandIn]:
+def cluster() -> Iterator[FakeCluster]:
     with standing_in() as cluster, Client(cluster.endpoints) as client:
         for key, value in KEYS.items():
             client.put(key, value)
         yield cluster
 
 
-def foodctl(cluster: StandIn, *words: str) -> int:
+def foodctl(cluster: FakeCluster, *words: str) -> int:
     return main(["--endpoints", ",".join(cluster.endpoints), *words])
 
 
 def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(
-    cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    cluster: FakeCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in ("food.client.channels", "food.foodctl.backups.restore"):
-        monkeypatch.setattr(f"{module}.CLOSE_WAIT_S", PATIENCE_S)
+        monkeypatch.setattr(f"{module}.CLOSE_WAIT_S", HANG_TIMEOUT_S)
     file = str(tmp_path / "backup")
     assert foodctl(cluster, "backup", file) == 0
     assert capsys.readouterr().out.startswith("4 keys at revision 4, saved 2")
@@ -69,9 +69,9 @@ def test_a_backup_is_restored_into_an_empty_cluster_with_new_revisions(
 
 
 def test_a_backup_begins_again_when_the_primary_has_changed(
-    cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    cluster: FakeCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(exports, "PIECE_BYTES", 1)
+    monkeypatch.setattr(exports, "CHUNK_BYTES", 1)
     file = str(tmp_path / "backup")
     cluster.faults.extend(["ok", "ok", "refused"])
     assert foodctl(cluster, "backup", file) == 0
@@ -83,7 +83,7 @@ def test_a_backup_begins_again_when_the_primary_has_changed(
 
 
 def test_without_a_primary_one_nodes_keys_are_saved(
-    cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    cluster: FakeCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = str(tmp_path / "backup")
     assert foodctl(cluster, "backup", "--stale", file) == 6
@@ -101,14 +101,14 @@ def test_without_a_primary_one_nodes_keys_are_saved(
 
 
 def test_without_any_node_there_is_nothing_to_save(
-    cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    cluster: FakeCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster.stopped |= {0, 1, 2}
     assert foodctl(cluster, "backup", "--stale", str(tmp_path / "backup")) == 3
     assert "food must run on the node whose keys are to be saved" in capsys.readouterr().err
 
 
-def test_a_backup_needs_no_links(cluster: StandIn, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_backup_needs_no_links(cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The file system of a USB stick has none."""
 
     def link(*_: object) -> None:
@@ -121,7 +121,7 @@ def test_a_backup_needs_no_links(cluster: StandIn, tmp_path: Path, monkeypatch: 
 
 
 def test_backup_and_restore_tell_how_far_they_are(
-    cluster: StandIn, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(progress, "LOG_EVERY_S_MAX", 0.0)
     monkeypatch.setattr(progress, "LOG_EVERY_S", 0.0)
@@ -134,7 +134,7 @@ def test_backup_and_restore_tell_how_far_they_are(
 
 
 def test_a_restore_that_nobody_watches_any_more_goes_on(
-    cluster: StandIn, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its messages go to a pipe whose reader has ended, as with `2>&1 | head`."""
     file = str(tmp_path / "backup")
@@ -153,9 +153,9 @@ def test_a_restore_that_nobody_watches_any_more_goes_on(
             nobody.close()
 
 
-def test_a_backup_outlasts_an_output_that_stalls(cluster: StandIn, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(backup, "KEEP_EVERY_S", 0.01)
-    monkeypatch.setattr(backup, "KEEPS_MAX", 6)
+def test_a_backup_outlasts_an_output_that_stalls(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backup, "KEEPALIVE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(backup, "KEEPALIVES_MAX", 6)
     asked, keep = threading.Semaphore(0), Client.keep_export
 
     def keep_and_let_time_pass(*args: object) -> None:
@@ -165,13 +165,13 @@ def test_a_backup_outlasts_an_output_that_stalls(cluster: StandIn, monkeypatch: 
 
     times_ms = iter(range(0, 10**9, 2 * exports.IDLE_MS))
     monkeypatch.setattr(Client, "keep_export", keep_and_let_time_pass)
-    with Client(cluster.endpoints) as client, backup.exported(client) as (export, _):
-        assert all(asked.acquire(timeout=PATIENCE_S) for _ in range(5))
+    with Client(cluster.endpoints) as client, backup.open_export(client) as (export, _):
+        assert all(asked.acquire(timeout=HANG_TIMEOUT_S) for _ in range(5))
         assert not asked.acquire(timeout=0.1), "not for ever"
         assert backup.write(export, io.BytesIO(), print).keys == len(KEYS)
 
 
-def test_a_restore_reads_a_pipe(cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_restore_reads_a_pipe(cluster: FakeCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """It reads the backup twice, and a pipe gives it only once."""
     cluster.state.log_version = 2  # since it allows a raise of the revision
     assert foodctl(cluster, "backup", str(tmp_path / "backup")) == 0
@@ -182,7 +182,7 @@ def test_a_restore_reads_a_pipe(cluster: StandIn, tmp_path: Path, capsys: pytest
 
 @pytest.mark.parametrize("kind", ["food", "etcd"])
 def test_the_copy_of_a_pipe_leaves_the_store_its_space(
-    cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, kind: str
+    cluster: FakeCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     assert foodctl(cluster, "backup", "--format", kind, str(tmp_path / "backup")) == 0
     monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_frsize=2**20, f_blocks=10_000, f_bavail=512))
@@ -192,7 +192,7 @@ def test_the_copy_of_a_pipe_leaves_the_store_its_space(
     assert "512 MiB must stay free for food's store; set TMPDIR" in capsys.readouterr().err
 
 
-def test_a_backup_gets_its_name_once_it_is_whole(cluster: StandIn, tmp_path: Path) -> None:
+def test_a_backup_gets_its_name_once_it_is_whole(cluster: FakeCluster, tmp_path: Path) -> None:
     file, named = tmp_path / "backup", list[bool]()
     with Client(cluster.endpoints) as client:
         cluster.faults.extend(["ok", "refused"])
@@ -207,7 +207,7 @@ def test_a_backup_gets_its_name_once_it_is_whole(cluster: StandIn, tmp_path: Pat
 
 
 def test_a_flipped_or_missing_byte_is_found(
-    cluster: StandIn, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    cluster: FakeCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "backup"
     with Client(cluster.endpoints) as client:
@@ -218,7 +218,7 @@ def test_a_flipped_or_missing_byte_is_found(
     cut = [whole[:end] for end in range(len(whole) - 1)]  # the last line end may be missing
     for data in [b"[" * 2_000, *damaged, *cut, whole + b"{}\n", whole + whole]:
         file.write_bytes(data)
-        with pytest.raises(BadBackup), open(file, "rb") as opened:
+        with pytest.raises(InvalidBackup), open(file, "rb") as opened:
             backup.check(opened, "backup")
     assert foodctl(cluster, "check-backup", str(file)) == 6
     assert "is damaged or incomplete" in capsys.readouterr().err

@@ -9,7 +9,7 @@ from support.state_daemons import served
 
 from food.core.state import commands
 from food.gateway.backend import batched_gets as gets
-from food.gateway.backend.caller import CALLER, Caller, asking_as
+from food.gateway.backend.caller import CALLER, Caller, acting_as
 from food.gateway.proto.errors import DENIED, NO_LEADER, UNKNOWN, EtcdError
 
 
@@ -19,11 +19,11 @@ class Asked:
     def __init__(self, state):
         self.requests, self.go, self.error, self.is_older = [], asyncio.Event(), None, False
         self._read, state.read = state.read, self.read
-        self.gets = gets.Gets(state)
+        self.gets = gets.GetBatcher(state)
 
     async def read(self, op, *args, stale=False):
         keys = [*args] if op == "gets" else [args[0]]
-        self.requests.append((CALLER.get().claim, stale, keys))
+        self.requests.append((CALLER.get().credential, stale, keys))
         found = await self._read(op, *args)
         await self.go.wait()
         if self.is_older and op == "gets":
@@ -33,7 +33,7 @@ class Asked:
         return found
 
     def begin(self, key, user=b"", stale=False):
-        with asking_as(Caller(user)):
+        with acting_as(Caller(user)):
             return asyncio.create_task(self.gets.get(key, stale))
 
     async def results(self, tasks):
@@ -112,7 +112,7 @@ async def test_an_older_daemon_is_asked_for_each_key(services, state):
 @served
 async def test_clients_that_give_up_pile_up_no_more_than_the_bound(services, state):
     asked = Asked(state)
-    tasks = [asked.begin(b"k") for _ in range(gets.UNDER_WAY_MAX)]
+    tasks = [asked.begin(b"k") for _ in range(gets.IN_FLIGHT_MAX)]
     await turns()
     for task in tasks:
         task.cancel()

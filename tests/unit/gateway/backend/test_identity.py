@@ -12,21 +12,21 @@ from food.client.status import NodeStatus, parse
 from food.gateway.api import Services
 from food.gateway.backend.identity import Identity
 from food.gateway.proto.errors import EtcdError
-from food.gateway.serve import allow_open_files
+from food.gateway.serve import raise_open_file_limit
 
 
 def test_the_members_stay_known_while_the_daemon_does_not_answer() -> None:
     async def run() -> None:
         state = StateDaemons()
         identity = Identity(state.as_daemons())
-        await identity.known()
+        await identity.wait_for_cluster()
 
         async def no_status() -> NodeStatus:
             return parse(None)
 
         state.status = no_status  # type: ignore[method-assign]  # replaced
         before = await identity.members(lambda node, address: address, {})
-        await identity.ask()
+        await identity.refresh()
         assert await identity.members(lambda node, address: address, {}) == before and before["members"]
 
     asyncio.run(run())
@@ -72,7 +72,7 @@ def test_as_many_connections_as_the_system_allows() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(soft, 1024), hard))
-        allow_open_files()
+        raise_open_file_limit()
         assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == hard
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

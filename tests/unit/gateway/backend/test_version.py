@@ -14,7 +14,7 @@
 import pytest
 from support.state_daemons import served
 
-from food.gateway.api import missing
+from food.gateway.api import unknown_method_error
 from food.gateway.backend.identity import VERSION
 from food.gateway.proto.errors import UNIMPLEMENTED, EtcdError
 from food.gateway.proto.messages import SCHEMAS
@@ -40,7 +40,7 @@ async def test_kubeadm_accepts_the_version(services, state):
 
 
 def test_a_newer_api_server_is_told_to_list_in_pages():
-    assert missing("/etcdserverpb.KV/RangeStream").args[0] == UNIMPLEMENTED
+    assert unknown_method_error("/etcdserverpb.KV/RangeStream").args[0] == UNIMPLEMENTED
 
 
 @served

@@ -23,16 +23,16 @@ from hpack import Decoder, Encoder
 from support.certificates import issue, revoke
 from support.http2_wire import grpc_fields
 from support.listening import free_port, visit
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.gateway import api
 from food.gateway.backend import caller
 from food.gateway.listen import connection, listeners, local_users, tls
-from food.gateway.proto import heads
+from food.gateway.proto import headers
 from food.gateway.services.auth.tokens import Tokens
 from food.gateway.transport import frames
 from food.gateway.transport.frames import frame
-from food.gateway.transport.peer import is_own
+from food.gateway.transport.peer import is_local_host
 from food.shared import x509
 
 V4, V6 = "127.0.0.1", "::1"
@@ -55,7 +55,7 @@ def connect(port, address=V4, uid=None, source=None):
         made = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
     finally:
         libc.setfsuid(os.geteuid())
-    made.settimeout(PATIENCE_S)
+    made.settimeout(HANG_TIMEOUT_S)
     if source:
         made.bind(source)
     made.connect((address, port))
@@ -120,7 +120,7 @@ def test_only_root_and_the_group_are_served(address, either_loop, capfd):
 @as_root
 def test_a_supplementary_group_counts_and_a_slow_directory_holds_up_nobody_else(either_loop, monkeypatch):
     groups, answers = [os.getegid()], threading.Event()
-    monkeypatch.setattr(os, "getgrouplist", lambda name, gid: answers.wait(2 * PATIENCE_S) and [gid, *groups])
+    monkeypatch.setattr(os, "getgrouplist", lambda name, gid: answers.wait(2 * HANG_TIMEOUT_S) and [gid, *groups])
     monkeypatch.setattr(local_users, "REMEMBER_S", 0)
 
     def client(port):
@@ -145,7 +145,7 @@ def test_a_socket_that_is_gone_is_not_taken_for_roots(address, end):
         target = server.getsockname()[:2]
         client = connect(target[1], address, NOBODY, (address, 0))  # connect() may share a port, bind() does not
         source, ours = client.getsockname()[:2], stack.enter_context(server.accept()[0])
-        assert local_users.owner_of_peer(ours) == NOBODY
+        assert local_users.peer_uid(ours) == NOBODY
         if end != "closed":
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         client.close()
@@ -153,13 +153,13 @@ def test_a_socket_that_is_gone_is_not_taken_for_roots(address, end):
             stack.enter_context(socket.create_server(source, family=family))
         if end == "reused":
             stack.enter_context(connect(target[1], address, source=source))
-        assert local_users.owner(family, source, target) == (0 if end == "reused" else None)
-        assert local_users.owner_of_peer(ours) is None
+        assert local_users.socket_uid(family, source, target) == (0 if end == "reused" else None)
+        assert local_users.peer_uid(ours) is None
 
 
 @as_root
 def test_a_port_that_changes_hands_during_the_question_is_not_trusted(monkeypatch):
-    owner = local_users.owner
+    owner = local_users.socket_uid
     with socket.create_server((V4, 0)) as server, connect(server.getsockname()[1], V4, NOBODY, (V4, 0)) as client:
 
         def late(family, source, target):
@@ -169,9 +169,9 @@ def test_a_port_that_changes_hands_during_the_question_is_not_trusted(monkeypatc
                 assert owner(family, source, target) == 0
             return 0
 
-        monkeypatch.setattr(local_users, "owner", late)
+        monkeypatch.setattr(local_users, "socket_uid", late)
         with server.accept()[0] as ours:
-            assert local_users.owner_of_peer(ours) is None
+            assert local_users.peer_uid(ours) is None
 
 
 def test_if_the_kernel_does_not_tell_nobody_is_served(monkeypatch, capfd):
@@ -222,12 +222,12 @@ def test_plaintext_does_not_open_a_closed_port(monkeypatch):
 
 @pytest.mark.parametrize("host", ["", "127.0.0.1", "10.0.0.1:2379", "[::1]:2379", "::1", "LocalHost.:1", "n1"])
 def test_hosts_that_no_web_page_has(host):
-    assert is_own(host, {"localhost", "n1"})
+    assert is_local_host(host, {"localhost", "n1"})
 
 
 @pytest.mark.parametrize("host", ["page.example", "localhost.example:2379", "127.0.0.1.example", "n1.example", "n2"])
 def test_hosts_that_a_web_page_may_have(host):
-    assert not is_own(host, {"localhost", "n1"})
+    assert not is_local_host(host, {"localhost", "n1"})
 
 
 @pytest.mark.parametrize("plaintext", [False, True])
@@ -265,7 +265,7 @@ def test_no_call_at_the_metrics_port_reaches_a_key(monkeypatch):
         calls = {path for one in apis for path in one.by_json_path}
         assert len(calls) > 25
         with connect(metrics) as kept:
-            for path in (version + call for version in heads.VERSIONS for call in calls):
+            for path in (version + call for version in headers.VERSIONS for call in calls):
                 assert ask(kept, path)[0] == ask(kept, path, "")[0] == 404
             assert "use etcd_port" in ask(kept)[1]
             for page in ("/metrics", "/health", "/livez", "/readyz", "/version"):
@@ -421,10 +421,10 @@ def test_revocation_lists_are_read_as_openssl_reads_them(files, tmp_path):
 
 
 def test_the_certificates_ends_are_metrics_and_an_expired_one_is_told(files: Path, monkeypatch, capfd):
-    (end,) = x509.ends((files / "node.pem").read_bytes())
+    (end,) = x509.expiry_times((files / "node.pem").read_bytes())
     renew = end - 2 * x509.DAY_S / 4
     assert tls.expiries(f"{files}/node.pem", f"{files}/ca.pem", time.time())["etcd_cert"] == (renew, end)
     monkeypatch.setattr(listeners, "time", type("Later", (), {"time": lambda: end + 1}))
     page = visit(lambda port: once(connect(port), "/metrics", "")[1], **closed(files, local="open"))
     (value,) = re.findall(r'^food_etcd_certificate_expiry_timestamp_seconds{parameter="etcd_cert"} (.*)', page, re.M)
-    assert float(value) == end and f"trouble: etcd_cert expired on {x509.day(end)}" in capfd.readouterr().err
+    assert float(value) == end and f"trouble: etcd_cert expired on {x509.format_date(end)}" in capfd.readouterr().err

@@ -12,7 +12,7 @@ import pytest
 from support.certificates import revoke
 from support.listening import visit
 from support.marks import only_long
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.gateway.listen import listeners
 
@@ -98,7 +98,7 @@ def site(request, pki, tmp_path, monkeypatch):
 
 
 def connect(port, context, address=ADDRESSES[0], **options):
-    return context.wrap_socket(socket.create_connection((address, port), PATIENCE_S), **options)
+    return context.wrap_socket(socket.create_connection((address, port), HANG_TIMEOUT_S), **options)
 
 
 def exchange(connection, request, until):

@@ -10,7 +10,7 @@ import sys
 import pytest
 from support.certificates import revoke
 from support.listening import visit
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.gateway.listen.listeners import LOOPBACK
 
@@ -61,7 +61,7 @@ def get(port, pki, name, path="/version", trusts="ca", newest=ssl.TLSVersion.TLS
     context.maximum_version = newest
     if name:
         context.load_cert_chain(pki / f"{name}.pem", pki / f"{name}.key")
-    connection = http.client.HTTPSConnection(LOOPBACK, port, context=context, timeout=PATIENCE_S)
+    connection = http.client.HTTPSConnection(LOOPBACK, port, context=context, timeout=HANG_TIMEOUT_S)
     with contextlib.closing(connection), contextlib.suppress(ConnectionError, ssl.SSLError):
         connection.request("GET", path)
         return connection.getresponse().read().decode()
@@ -109,7 +109,7 @@ def post(path, body):
 
 def sent_and_closed(port, requests):
     with (
-        socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S) as connection,
+        socket.create_connection((LOOPBACK, port), timeout=HANG_TIMEOUT_S) as connection,
         connection.makefile("rb") as file,
     ):
         connection.sendall(requests)

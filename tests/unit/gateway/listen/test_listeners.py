@@ -19,19 +19,19 @@ from typing import Any
 import pytest
 from support.certificates import issue
 from support.listening import visit
-from support.waiting import PATIENCE_S, eventually
+from support.waiting import HANG_TIMEOUT_S, eventually
 
 from food.gateway import api
 from food.gateway.backend.identity import VERSION
 from food.gateway.listen import listeners
 from food.gateway.listen.listeners import LOOPBACK, Listeners
-from food.gateway.memory.unfinished import Unfinished
+from food.gateway.memory.request_buffers import RequestBuffers
 from food.gateway.proto import responses
 from food.gateway.proto.errors import STOPPED, EtcdError
 from food.gateway.proto.messages import Message
 from food.gateway.serve import new_event_loop
 from food.gateway.services.watch.service import Watches
-from food.gateway.transport import pages
+from food.gateway.transport import http_endpoints
 from food.gateway.transport.frames import PREFACE
 
 
@@ -52,7 +52,7 @@ def ask(connection: http.client.HTTPConnection, path: str, body: str | None = No
 
 def test_json_and_grpc_share_a_port() -> None:
     def client(port: int) -> None:
-        plain = http.client.HTTPConnection(LOOPBACK, port, timeout=PATIENCE_S)
+        plain = http.client.HTTPConnection(LOOPBACK, port, timeout=HANG_TIMEOUT_S)
         assert ask(plain, "/version") == (200, {"etcdserver": VERSION, "etcdcluster": "3.5.0"})
         for prefix in ("v3", "v3beta", "v3alpha"):
             assert ask(plain, f"/{prefix}/kv/range", '{"key": "YQ=="}')[0] == 200
@@ -60,10 +60,10 @@ def test_json_and_grpc_share_a_port() -> None:
         assert (status, answer["code"], answer["message"]) == (404, 5, "etcdserver: requested lease not found")
         assert ask(plain, "/v3/kv/put", "{")[0] == 400
         for request in (["/v2"], ["/v2/keys/leader?quorum=true"], ["/v2/keys/queue", "value=1"]):
-            assert ask(plain, *request) == (404, {"message": pages.NO_V2, "cause": "API v2"})
+            assert ask(plain, *request) == (404, {"message": http_endpoints.NO_V2, "cause": "API v2"})
         assert ask(plain, "/v3/maintenance/downgrade", "{}")[0] == 501
         plain.close()
-        with socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S) as grpc:
+        with socket.create_connection((LOOPBACK, port), timeout=HANG_TIMEOUT_S) as grpc:
             grpc.sendall(PREFACE[:3])
             grpc.sendall(PREFACE[3:])
             assert grpc.recv(9)[3] == 4, "its settings"
@@ -73,7 +73,7 @@ def test_json_and_grpc_share_a_port() -> None:
 
 def test_a_refusal_names_what_food_has_instead() -> None:
     def client(port: int) -> None:
-        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=PATIENCE_S)
+        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=HANG_TIMEOUT_S)
         for path, instead in (
             ("maintenance/transfer-leadership", "pcs resource move"),
             ("cluster/member/add", "foodctl member"),
@@ -86,13 +86,13 @@ def test_a_refusal_names_what_food_has_instead() -> None:
         connection.close()
 
     visit(client)
-    assert "pcs resource move" in api.missing("/etcdserverpb.Maintenance/MoveLeader").text
-    assert "foodctl member" in api.missing("/etcdserverpb.Cluster/MemberAdd").text
+    assert "pcs resource move" in api.unknown_method_error("/etcdserverpb.Maintenance/MoveLeader").text
+    assert "foodctl member" in api.unknown_method_error("/etcdserverpb.Cluster/MemberAdd").text
 
 
 def test_without_a_module_the_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     def client(port: int) -> None:
-        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=PATIENCE_S)
+        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=HANG_TIMEOUT_S)
         connection.request("GET", "/metrics")
         response = connection.getresponse()
         assert response.status == 404 and b"install python3-prometheus-client" in response.read()
@@ -102,13 +102,13 @@ def test_without_a_module_the_package_is_named(monkeypatch: pytest.MonkeyPatch) 
     visit(client)
     start = "import runpy, sys; sys.modules['hpack'] = None; runpy.run_module('food.gateway', run_name='__main__')"
     argv = [sys.executable, "-c", start, "--daemons", "client.sock"]
-    ended = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
+    ended = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=HANG_TIMEOUT_S)
     assert (ended.returncode, ended.stderr) == (5, "etcd_port needs the module hpack: install python3-hpack\n")
 
 
 def test_prometheus_finds_metrics() -> None:
     def client(port: int) -> str:
-        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=PATIENCE_S)
+        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=HANG_TIMEOUT_S)
         ask(connection, "/v3/kv/put", '{"key": "YQ=="}')
         ask(connection, "/v3/kv/put", "{}")
         connection.request("GET", "/metrics")
@@ -155,7 +155,7 @@ CHUNKED = b"POST /v3/kv/put HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
 )
 def test_every_request_has_an_answer(request_: bytes, status: bytes) -> None:
     def client(port: int) -> None:
-        with socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S) as http1:
+        with socket.create_connection((LOOPBACK, port), timeout=HANG_TIMEOUT_S) as http1:
             http1.sendall(request_)
             assert http1.recv(1000).split()[1] == status
 
@@ -163,13 +163,14 @@ def test_every_request_has_an_answer(request_: bytes, status: bytes) -> None:
 
 
 def test_half_sent_bodies_take_bounded_memory_and_hinder_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(api, "Unfinished", lambda *_: Unfinished(1 << 20))
+    monkeypatch.setattr(api, "RequestBuffers", lambda *_: RequestBuffers(1 << 20))
     half = b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: 400000\r\n\r\n" + bytes(399_999)
 
     def client(port: int) -> None:
         with contextlib.ExitStack() as stack:
             halves = [
-                stack.enter_context(socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S)) for _ in range(4)
+                stack.enter_context(socket.create_connection((LOOPBACK, port), timeout=HANG_TIMEOUT_S))
+                for _ in range(4)
             ]
             for connection in halves:
                 connection.sendall(half)
@@ -189,10 +190,10 @@ def test_a_client_that_does_not_read_is_not_answered_for_ever(monkeypatch: pytes
         answered += 1
         return bytes(100_000)
 
-    monkeypatch.setattr(pages, "packed", answer)
+    monkeypatch.setattr(http_endpoints, "encode_json", answer)
 
     def client(port: int) -> None:
-        with socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S) as connection:
+        with socket.create_connection((LOOPBACK, port), timeout=HANG_TIMEOUT_S) as connection:
             connection.sendall(b"GET /version HTTP/1.1\r\n\r\n" * 1_000)
             time.sleep(0.5)
             assert answered < 200
@@ -210,7 +211,7 @@ def test_an_error_in_a_watch_has_the_fields_that_patroni_reads(monkeypatch: pyte
     monkeypatch.setattr(api, "isasyncgenfunction", lambda handler: getattr(handler, "__name__", "") == "<lambda>")
 
     def client(port: int) -> None:
-        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=PATIENCE_S)
+        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=HANG_TIMEOUT_S)
         connection.request("POST", "/v3/watch", "{}")
         _, line = connection.getresponse().read().splitlines()
         connection.close()
@@ -223,7 +224,7 @@ def test_an_error_in_a_watch_has_the_fields_that_patroni_reads(monkeypatch: pyte
 def test_a_long_list_is_packed_in_parts() -> None:
     keys = [{"key": str(number)} for number in range(2 * responses.PACKED_KEYS_MAX + 1)]
     found = {"header": {"revision": "7"}, "kvs": keys, "more": True}
-    assert responses.packed(found) == json.dumps(found, separators=(",", ":")).encode()
+    assert responses.encode_json(found) == json.dumps(found, separators=(",", ":")).encode()
 
 
 # --- Certificates ---
@@ -247,7 +248,7 @@ def test_elsewhere_clients_need_a_certificate(
         context.set_alpn_protocols(["h2", "http/1.1"])  # as a proxy does
         if who:
             context.load_cert_chain(certificates / f"{who}.pem", certificates / f"{who}.key")
-        connection = http.client.HTTPSConnection(LOOPBACK, port, timeout=PATIENCE_S, context=context)
+        connection = http.client.HTTPSConnection(LOOPBACK, port, timeout=HANG_TIMEOUT_S, context=context)
         try:
             answer = ask(connection, "/v3/cluster/member/list", "{}")
             assert connection.sock.selected_alpn_protocol() == "h2", "it may carry gRPC"
@@ -281,7 +282,8 @@ def test_silent_strangers_give_way_to_clients(certificates: Path, monkeypatch: p
             )
             assert ask(before, "/version")[0] == 200
             strangers = [
-                stack.enter_context(socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S)) for _ in range(10)
+                stack.enter_context(socket.create_connection((LOOPBACK, port), timeout=HANG_TIMEOUT_S))
+                for _ in range(10)
             ]
             assert [stranger.recv(1) for stranger in strangers[:-3]] == [b""] * 7, "all but the newest are closed"
             assert ask(before, "/version")[0] == ask(after, "/version")[0] == 200
@@ -300,7 +302,10 @@ def test_a_renewed_certificate_is_used(certificates: Path, tmp_path: Path, monke
         context = ssl.create_default_context(cafile=str(certificates / "ca.pem"))
         context.check_hostname = False
         context.load_cert_chain(certificates / "client.pem", certificates / "client.key")
-        with socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S) as plain, context.wrap_socket(plain) as tls:
+        with (
+            socket.create_connection((LOOPBACK, port), timeout=HANG_TIMEOUT_S) as plain,
+            context.wrap_socket(plain) as tls,
+        ):
             subject: Any = (tls.getpeercert() or {})["subject"]
             return str(subject[0][0][1])
 
@@ -325,7 +330,7 @@ def test_a_client_that_is_not_admitted_any_more_cannot_resume_its_session(
     context.load_cert_chain(certificates / "client.pem", certificates / "client.key")
 
     def answered(port: int, former: ssl.SSLSession | None) -> ssl.SSLSession | None:
-        with socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S) as plain:
+        with socket.create_connection((LOOPBACK, port), timeout=HANG_TIMEOUT_S) as plain:
             tls = context.wrap_socket(plain, server_hostname=LOOPBACK, session=former)
             with tls:
                 tls.sendall(b"GET /version HTTP/1.1\r\n\r\n")
@@ -357,11 +362,11 @@ def test_without_usable_certificates_this_node_is_served_and_the_fault_told(
     monkeypatch.setattr(listeners, "is_loopback", lambda address: address == LOOPBACK)
 
     def client(port: int) -> None:
-        socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S).close()
+        socket.create_connection((LOOPBACK, port), timeout=HANG_TIMEOUT_S).close()
         with pytest.raises(ConnectionRefusedError):
-            socket.create_connection((other, port), timeout=PATIENCE_S)
+            socket.create_connection((other, port), timeout=HANG_TIMEOUT_S)
         said = capfd.readouterr().err
-        assert said.startswith(f"{listeners.TROUBLE}etcd_cert {tmp_path}/node.pem ") and "No such file" in said
+        assert said.startswith(f"{listeners.WARNING_PREFIX}etcd_cert {tmp_path}/node.pem ") and "No such file" in said
         shutil.copy(certificates / "node.pem", tmp_path)
 
         def listens() -> bool:
@@ -369,7 +374,7 @@ def test_without_usable_certificates_this_node_is_served_and_the_fault_told(
             context.check_hostname = False
             context.load_cert_chain(certificates / "client.pem", certificates / "client.key")
             try:
-                plain = socket.create_connection((other, port), timeout=PATIENCE_S)
+                plain = socket.create_connection((other, port), timeout=HANG_TIMEOUT_S)
             except ConnectionRefusedError:
                 return False
             with plain, context.wrap_socket(plain) as tls:
@@ -387,7 +392,7 @@ def test_without_a_certificate_nobody_elsewhere_is_heard(monkeypatch: pytest.Mon
 
     def client(port: int) -> None:
         with pytest.raises(ConnectionRefusedError):
-            socket.create_connection((LOOPBACK, port), timeout=PATIENCE_S)
+            socket.create_connection((LOOPBACK, port), timeout=HANG_TIMEOUT_S)
 
     visit(client)
 

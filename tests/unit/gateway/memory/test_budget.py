@@ -8,13 +8,13 @@ from support.virtual_time import VirtualLoop, settled
 from food.gateway.memory import budget
 from food.gateway.memory.budget import MIB, Account, Budget
 from food.gateway.proto.errors import EtcdError
-from food.shared.memory import UNLIMITED, Limits, Use
+from food.shared.memory import UNLIMITED, Limits, MemoryUsage
 
 
 @pytest.fixture
 def run(monkeypatch):
     """With a budget of 32 MiB, and 200 MiB of real memory."""
-    monkeypatch.setattr(budget.memory, "use", lambda: Use(0, 0, 0))
+    monkeypatch.setattr(budget.memory, "current_usage", lambda: MemoryUsage(0, 0, 0))
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         yield lambda test: runner.run(test(Budget(Limits(256 * MIB, UNLIMITED, UNLIMITED), lambda: 56 * MIB)))
 

@@ -14,8 +14,8 @@ from food.gateway.proto.errors import EtcdError
 from food.gateway.proto.messages import (
     ENUMS,
     SCHEMAS,
-    BadMessage,
     Field,
+    InvalidMessage,
     ItemLimit,
     Message,
     Schema,
@@ -24,7 +24,7 @@ from food.gateway.proto.messages import (
     from_json,
     to_json,
 )
-from food.gateway.services.kv import compare_of
+from food.gateway.services.kv import translate_compare
 
 PUT = SCHEMAS["PutRequest"]
 
@@ -90,7 +90,7 @@ def test_what_is_written_can_be_read(name: str) -> None:
 
 @given(st.binary(max_size=60), st.sampled_from(sorted(SCHEMAS)))
 def test_other_bytes_are_refused_or_read(data: bytes, name: str) -> None:
-    with contextlib.suppress(BadMessage):
+    with contextlib.suppress(InvalidMessage):
         decode(SCHEMAS[name], data)
 
 
@@ -98,7 +98,7 @@ def test_a_message_that_nests_too_deep_is_refused() -> None:
     data = b""
     for _ in range(3000):
         data = b"\x12" + _length(b"\x22" + _length(data))
-    with pytest.raises(BadMessage):
+    with pytest.raises(InvalidMessage):
         decode(SCHEMAS["TxnRequest"], data)
 
 
@@ -135,7 +135,7 @@ def test_protobufs_rules_for_what_few_encoders_write(name, data, fields):
     ],
 )
 def test_broken_protobuf_is_refused(name, data):
-    with pytest.raises(BadMessage):
+    with pytest.raises(InvalidMessage):
         decode(SCHEMAS[name], bytes.fromhex(data))
 
 
@@ -143,7 +143,7 @@ def test_broken_protobuf_is_refused(name, data):
 def test_every_field_counts_against_the_limit(field, monkeypatch):
     monkeypatch.setattr(ItemLimit, "left", 100)
     decode(PUT, bytes.fromhex(field) * 50)
-    with pytest.raises(BadMessage, match="at most"):
+    with pytest.raises(InvalidMessage, match="at most"):
         decode(PUT, bytes.fromhex(field) * 101)
 
 
@@ -170,7 +170,7 @@ def _length(data: bytes) -> bytes:
     [[], {"key": "no base64"}, {"key": 5}, {"lease": "x"}, {"lease": 2**64}, {"prev_kv": "yes"}, {"value": ["YQ=="]}],
 )
 def test_json_of_another_form_is_refused(given: object) -> None:
-    with pytest.raises(BadMessage):
+    with pytest.raises(InvalidMessage):
         from_json(PUT, given)
 
 
@@ -184,7 +184,7 @@ def test_json_may_have_either_form_of_a_name_and_unknown_fields() -> None:
 @pytest.mark.parametrize("compare", [{"target": 5}, {"target": -1}, {"result": 4}])
 def test_an_unknown_comparison_is_refused(compare: Message) -> None:
     with pytest.raises(EtcdError, match="unknown comparison"):
-        compare_of(SCHEMAS["Compare"].defaults | compare)
+        translate_compare(SCHEMAS["Compare"].defaults | compare)
 
 
 @pytest.mark.parametrize("number", [0, 1, 127, 128, 2**63 - 1])

@@ -10,7 +10,7 @@ from support.state_daemons import StateDaemons, refusal, served
 
 from food.core.state import transaction
 from food.gateway.api import Services
-from food.gateway.proto.errors import COMPACTED, DENIED, NO_LEADER, TIMED_OUT, EtcdError, refuse
+from food.gateway.proto.errors import COMPACTED, DENIED, NO_LEADER, TIMED_OUT, EtcdError, refuse_if
 from food.gateway.proto.messages import SCHEMAS, Message
 from food.gateway.services import kv
 from food.gateway.services.kv import PAGE_KEYS
@@ -163,7 +163,7 @@ async def test_a_serializable_read_shows_what_this_gateway_has_written(services,
     async def at_a_backup(op, *args, stale=False):
         if stale:
             return await backup.read(op, *args)
-        refuse(not reaches, NO_LEADER)
+        refuse_if(not reaches, NO_LEADER)
         await backup.write("put", b"k", state.state.rows[b"k"].value)
         return await read(op, *args)
 

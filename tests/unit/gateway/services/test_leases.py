@@ -10,7 +10,7 @@ import pytest
 from support.state_daemons import StateDaemons, served
 
 from food.gateway.api import Services
-from food.gateway.proto.messages import BadMessage
+from food.gateway.proto.messages import InvalidMessage
 from food.gateway.services import leases
 
 
@@ -43,7 +43,7 @@ async def test_renewals_of_a_stream_go_on_together_and_are_answered_in_order(ser
     async def requests():
         for number in range(count):
             yield {"ID": number}
-        raise BadMessage("the last one")
+        raise InvalidMessage("the last one")
 
     state.read = renew
     stream = services.leases.keep_alive(requests())
@@ -57,5 +57,5 @@ async def test_renewals_of_a_stream_go_on_together_and_are_answered_in_order(ser
             answers[number].set_result(number % 2 * 60_000)
         found = [await waiting, *[await anext(stream) for _ in numbers[1:]]]
         assert [(one["ID"], one["TTL"] > 0) for one in found] == [(number, number % 2 == 1) for number in numbers]
-    with pytest.raises(BadMessage):
+    with pytest.raises(InvalidMessage):
         await anext(stream)

@@ -170,13 +170,13 @@ async def test_who_waits_looks_again_if_the_history_was_lost(locks: Locks, state
 
     state.watch = watch  # type: ignore[method-assign]  # replaced
     await state.write("put", b"other", b"")
-    original = locks._watches.history.now
+    original = locks._watches.history.start_revision
 
     async def later(**how) -> int:  # other changes come between the waiter's look and its watch
         await state.write("put", b"other", b"")
         return await original(**how)
 
-    locks._watches.history.now = later  # type: ignore[method-assign]  # replaced
+    locks._watches.history.start_revision = later  # type: ignore[method-assign]  # replaced
     second = asyncio.create_task(locks.lock({"name": b"l", "lease": 2}))
     await lost.wait()
     await locks.unlock({"key": first["key"]})
@@ -234,7 +234,7 @@ def outage(locks, state):
         refused.append(op)
         raise EtcdError(*NO_LEADER)
 
-    with mock.patch.multiple(state, read=refuse, write=refuse), mock.patch.object(locks_module, "AGAIN_S", 0.001):
+    with mock.patch.multiple(state, read=refuse, write=refuse), mock.patch.object(locks_module, "RETRY_S", 0.001):
         locks._watches.feed.end_all(EtcdError(*STOPPED))
         yield refused
 

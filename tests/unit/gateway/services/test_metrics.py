@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 from prometheus_client import CollectorRegistry, Histogram
-from simulator.stage import paired
+from simulator.scripted import paired
 from support.state_daemons import StateDaemons
 from support.statuses import report
 
@@ -25,9 +25,9 @@ from food.core.replica_state import Recovered, ReplicaState
 from food.core.state.machine import State
 from food.daemon.net.transport import Transport
 from food.gateway.backend.identity import Identity
-from food.gateway.proto.errors import EtcdError, refuse
-from food.gateway.services import call_times
-from food.gateway.services.call_times import CallTimes
+from food.gateway.proto.errors import EtcdError, refuse_if
+from food.gateway.services import call_metrics
+from food.gateway.services.call_metrics import CallMetrics
 from food.gateway.services.metrics import Metrics
 from food.shared.codec import pack, unpack
 
@@ -62,7 +62,7 @@ def page(replica: Replica, transport: Transport, now_ms: int = 0) -> dict[str, f
         daemons = StateDaemons().as_daemons()
         identity = Identity(daemons)
         identity.status = parse(unpack(pack(report(replica, transport, now_ms)), 1 << 20))
-        return await Metrics(daemons, identity).page()
+        return await Metrics(daemons, identity).render()
 
     lines = asyncio.run(read()).decode().splitlines()
     return {name: float(value) for name, _, value in (line.rpartition(" ") for line in lines if line[0] != "#")}
@@ -119,14 +119,14 @@ def test_a_client_with_a_wrong_key(transport: Transport, reason: str, name: str)
 
 
 def test_the_calls_histogram_is_what_the_library_would_make(monkeypatch: pytest.MonkeyPatch) -> None:
-    now_s, times, registry = 0.0, CallTimes(), CollectorRegistry()
-    monkeypatch.setattr(call_times, "time", SimpleNamespace(monotonic=lambda: now_s, time=lambda: 0))
-    theirs = Histogram(call_times.NAME, "", ("call", "code"), buckets=call_times.BUCKETS_S, registry=registry)
+    now_s, times, registry = 0.0, CallMetrics(), CollectorRegistry()
+    monkeypatch.setattr(call_metrics, "time", SimpleNamespace(monotonic=lambda: now_s, time=lambda: 0))
+    theirs = Histogram(call_metrics.NAME, "", ("call", "code"), buckets=call_metrics.BUCKETS_S, registry=registry)
 
     async def call(request):
         nonlocal now_s
         now_s = request["took_s"]
-        refuse(request["code"], (request["code"], "no"))
+        refuse_if(request["code"], (request["code"], "no"))
 
     for took_s, code in ((0.0, 0), (0.001, 0), (0.0011, 0), (0.3, 3), (10.0, 0), (11.0, 0)):
         now_s = 0.0

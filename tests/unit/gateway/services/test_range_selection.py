@@ -11,7 +11,7 @@ import pytest
 from support.state_daemons import refusal, served
 from support.virtual_time import settled
 
-from food.gateway.proto.errors import FUTURE, EtcdError
+from food.gateway.proto.errors import FUTURE_REVISION, EtcdError
 from food.gateway.proto.messages import SCHEMAS
 from food.gateway.services import kv, range_selection
 
@@ -147,7 +147,7 @@ async def test_a_failed_range_cancels_the_other_ranges_of_its_transaction(servic
 
     state.read = hang_on_later_pages
     ranges = range_request(limit=1), range_request(), range_request(revision=2**60)
-    with pytest.raises(EtcdError, match=FUTURE[1]):
+    with pytest.raises(EtcdError, match=FUTURE_REVISION[1]):
         await services.kv.txn(message("TxnRequest", success=[{"request_range": one} for one in ranges]))
     await settled()
     assert asyncio.all_tasks() == tasks

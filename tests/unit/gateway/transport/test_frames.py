@@ -38,7 +38,7 @@ from food.gateway.transport.frames import (
     WINDOW_UPDATE,
     frame,
 )
-from food.gateway.transport.header_blocks import SOME_TIMEOUT, BlockDecoder, literal
+from food.gateway.transport.header_blocks import TIMEOUT_PLACEHOLDER, BlockDecoder, literal
 from food.gateway.transport.http2_streams import WINDOW_BYTES
 from food.gateway.transport.peer import Peer
 
@@ -285,5 +285,5 @@ def test_the_decoder_reads_what_hpack_writes(seed):
         fields += [(b"long", bytes(r.choice([126, 127, 128, 4_060, 4_061])))] * (r.random() < 0.02)
         r.shuffle(fields)
         sent = encoder.encode([(*field, r.random() < 0.1) for field in fields], huffman=r.random() < 0.5)
-        expected = tuple(SOME_TIMEOUT if field[0] == b"grpc-timeout" else field for field in fields)
+        expected = tuple(TIMEOUT_PLACEHOLDER if field[0] == b"grpc-timeout" else field for field in fields)
         assert decoder.decode(sent) == (expected, timeout)

@@ -10,7 +10,7 @@ from support.http2_wire import ECHO, EVENTS, PUT, UNARY, Waiter, Wire, echo, grp
 from support.virtual_time import VirtualLoop, now, until
 
 from food.gateway.api import Method
-from food.gateway.proto.deadlines import seconds_of
+from food.gateway.proto.deadlines import parse_timeout
 from food.gateway.proto.messages import SCHEMAS, decode, encode
 from food.gateway.transport import grpc_calls
 from food.gateway.transport.frames import CANCEL, DATA, HEADERS, NUMBER, RST_STREAM, frame
@@ -67,7 +67,7 @@ async def test_a_stream_does_not_succeed_with_a_broken_request(body, status):
 @pytest.mark.parametrize(("count", "status"), [(0, "12"), (1, "0"), (2, "12")])
 @running
 async def test_a_stream_of_responses_needs_its_one_request(count, status):
-    wire = Wire(observe=Method(PUT, EVENTS, streaming=echo, one_request=True))
+    wire = Wire(observe=Method(PUT, EVENTS, streaming=echo, server_streaming=True))
     wire.send(1, grpc_fields("/observe"), prefixed(KEY) * count)
     assert (await wire.answer())["grpc-status"] == status
 
@@ -155,6 +155,8 @@ async def test_calls_with_deadlines_share_one_timer(monkeypatch):
 
 
 def test_the_units_of_a_timeout():
-    found = [seconds_of(b"2" + bytes([unit])) for unit in b"HMSmun"]
+    found = [parse_timeout(b"2" + bytes([unit])) for unit in b"HMSmun"]
     assert found == pytest.approx([7200, 120, 2, 2e-3, 2e-6, 2e-9])
-    assert {seconds_of(bad) for bad in (b"", b"S", b"1", b"1s", b"-1S", b"1.5S", b" 1S", b"1" * 5_000 + b"S")} == {None}
+    assert {parse_timeout(bad) for bad in (b"", b"S", b"1", b"1s", b"-1S", b"1.5S", b" 1S", b"1" * 5_000 + b"S")} == {
+        None
+    }

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 from support.http2_wire import EVENTS, PUT, UNARY, Wire, echo, running, turns
 from support.virtual_time import until
-from support.waiting import PATIENCE_S
+from support.waiting import HANG_TIMEOUT_S
 
-from food.gateway.api import Method, converted
-from food.gateway.memory import answers as answers_module
-from food.gateway.memory.unfinished import Unfinished
+from food.gateway.api import Method, convert_response
+from food.gateway.memory import response_memory as answers_module
+from food.gateway.memory.request_buffers import RequestBuffers
 from food.gateway.proto.messages import SCHEMAS, Message, Schema, encode
 from food.gateway.services.kv import LARGE_KEYS
 from food.gateway.transport import frames, http2_streams
@@ -95,7 +95,7 @@ async def test_the_loop_goes_on_while_a_large_answer_is_converted() -> None:
     class Rows(list[Message]):
         def __iter__(self) -> Iterator[Message]:
             begun.set()
-            assert went_on.wait(PATIENCE_S), "the loop stands still"
+            assert went_on.wait(HANG_TIMEOUT_S), "the loop stands still"
             return super().__iter__()
 
     async def all_keys(request: Message) -> Message:
@@ -116,7 +116,7 @@ async def test_a_large_range_in_a_transaction_is_converted_in_a_thread() -> None
 
     for keys, in_another in ((1, False), (LARGE_KEYS, True)):
         response = {"responses": [{"response_put": {}}, {"response_range": {"kvs": [{}] * keys}}]}
-        assert (await converted(thread, Schema(""), response) != thread()) == in_another
+        assert (await convert_response(thread, Schema(""), response) != thread()) == in_another
 
 
 @running
@@ -156,7 +156,7 @@ async def test_a_client_gets_no_room_for_more_requests_than_are_taken() -> None:
 async def test_half_sent_messages_take_bounded_memory_and_hinder_nobody() -> None:
     """Two clients begin 20 messages of 1 MB each, and end none; there is room for 4."""
     methods: dict[str, Any] = {"put": UNARY, "echo": Method(PUT, EVENTS, streaming=echo)}
-    shared = Unfinished(4_000_000)
+    shared = RequestBuffers(4_000_000)
     wires = [Wire(shared=shared, **methods) for _ in range(2)]
     pieces = [b"\0" + (1_000_000).to_bytes(4, "big"), *[bytes(16_000)] * 62]
     tracemalloc.start()
@@ -249,7 +249,7 @@ def test_calls_wait_while_their_client_does_not_read_large_answers(window: int) 
         for _ in range(10):
             await turns()
         assert [payload for _, _, payload in wire.take()].count({"grpc-status": "0"}) == 39
-        assert wire.connection._streams.answer_memory["RangeResponse"].bytes == 0
+        assert wire.connection._streams.response_memory["RangeResponse"].bytes == 0
 
     asyncio.run(test())
 

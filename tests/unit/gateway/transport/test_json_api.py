@@ -16,7 +16,7 @@ from support.virtual_time import until
 from food.client.status import parse
 from food.gateway.api import Api, Method, Services
 from food.gateway.backend.identity import Identity
-from food.gateway.memory import answers as answers_module
+from food.gateway.memory import response_memory as answers_module
 from food.gateway.proto.messages import SCHEMAS
 from food.gateway.proto.responses import BODY_BYTES_MAX
 from food.gateway.transport import http1_requests
@@ -65,7 +65,7 @@ either = pytest.mark.parametrize("ask", [by_http1, by_http2])
 async def whole_api():
     state = StateDaemons()
     identity = Identity(state.as_daemons())
-    await identity.known()
+    await identity.wait_for_cluster()
     return Api(Services(state.as_daemons(), identity), lambda node, address: address), state
 
 
@@ -74,7 +74,7 @@ async def report(api, state, status):
         return status
 
     state.status = answer
-    await api.identity.ask()
+    await api.identity.refresh()
 
 
 @either
@@ -156,7 +156,7 @@ async def test_a_refused_body_is_not_executed_while_the_refusal_waits():
 @running
 async def test_nothing_is_kept_of_a_strangers_streams(window):
     wire = Wire(window=window, put=UNARY)
-    wire.connection.peer.unwelcome = "not in the group"
+    wire.connection.peer.rejection_reason = "not in the group"
     wire.connection.receive(wire.block(1, grpc_fields("/v3/put")[:3]) + frame(DATA, 0, 1, KEY))
     assert wire.take()[0][2][":status"] == "403" and not wire.connection._streams.open
 

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.fake_tools import write_secret
+from support.fake_cli import write_secret
 
-from food.guardian.parameters import BadParameter
-from food.guardian.startup.last_good import LastGood
+from food.guardian.parameters import InvalidParameter
+from food.guardian.startup.last_good import LastGoodParameters
 from food.shared.encryption_keys import INSECURE, KeyUnusable
 
 # Python 3.12 warns of a fork beside threads, which other tests in this process may have left.
@@ -25,14 +25,14 @@ def given(directory: Path, **more: str) -> dict[str, object]:
 def keep(directory: Path, **more: str) -> str:
     """What the guardian does at a good start with these parameters. Returns what goes wrong."""
     arguments = given(directory, **more)
-    last_good = LastGood(arguments)
-    last_good.keep(last_good.start(arguments).parameters, 0.0)
-    return last_good.ended(os.wait()[0], 0.0)
+    last_good = LastGoodParameters(arguments)
+    last_good.persist(last_good.start(arguments).parameters, 0.0)
+    return last_good.on_child_exit(os.wait()[0], 0.0)
 
 
 def chosen(directory: Path, name: str, **more: str) -> Any:
     arguments = given(directory, **more)
-    return LastGood(arguments).start(arguments).parameters[name]
+    return LastGoodParameters(arguments).start(arguments).parameters[name]
 
 
 @pytest.fixture
@@ -65,7 +65,7 @@ def test_a_file_of_another_user_is_not_read(directory: Path) -> None:
 def test_a_key_file_is_replaced_only_by_one_that_was_in_use(directory: Path) -> None:
     with pytest.raises(KeyUnusable, match="/nowhere is not there"):
         chosen(directory, "key_file", key_file="/nowhere")
-    with pytest.raises(BadParameter, match="must be an absolute path"):
+    with pytest.raises(InvalidParameter, match="must be an absolute path"):
         chosen(directory, "key_file", key_file="nowhere")
     keep(directory)
     for wrong in ("/nowhere", "nowhere"):
@@ -74,7 +74,7 @@ def test_a_key_file_is_replaced_only_by_one_that_was_in_use(directory: Path) -> 
 
 def test_what_is_not_reloadable_is_refused(directory: Path) -> None:
     keep(directory)
-    with pytest.raises(BadParameter, match="port is 'x'"):
+    with pytest.raises(InvalidParameter, match="port is 'x'"):
         chosen(directory, "port", port="x")
 
 
@@ -85,7 +85,7 @@ def test_a_disk_that_takes_no_file_is_named(directory: Path) -> None:
 
 def test_an_endless_wrong_value_is_cut(directory: Path) -> None:
     arguments = given(directory, watchdog_ms="9s" * 50_000)
-    (text,) = LastGood(arguments).start(arguments).refused
+    (text,) = LastGoodParameters(arguments).start(arguments).refused
     assert len(text) < 600 and text.endswith("…; using watchdog_ms=1500")
 
 
@@ -112,7 +112,7 @@ def test_a_broken_configuration_file_is_replaced_by_its_last_good_content(direct
     configured(directory, GOOD)
     assert keep(directory, config=f"{directory}/food.toml") == ""
     arguments = configured(directory, text)
-    choice = LastGood(arguments).start(arguments)
+    choice = LastGoodParameters(arguments).start(arguments)
     assert (choice.parameters["port"], choice.parameters["watchdog_ms"]) == (10002, 2000)
     (refused,) = choice.refused
     assert refused.endswith("; using its last good content")
@@ -120,8 +120,8 @@ def test_a_broken_configuration_file_is_replaced_by_its_last_good_content(direct
 
 def test_a_broken_configuration_file_without_a_good_one_before_is_refused(directory: Path) -> None:
     arguments = configured(directory, "port = ")
-    with pytest.raises(BadParameter, match="is not TOML"):
-        LastGood(arguments).start(arguments)
+    with pytest.raises(InvalidParameter, match="is not TOML"):
+        LastGoodParameters(arguments).start(arguments)
 
 
 def test_food_does_not_begin_anew_because_of_a_broken_configuration_file(directory: Path) -> None:
@@ -129,18 +129,18 @@ def test_food_does_not_begin_anew_because_of_a_broken_configuration_file(directo
     configured(directory, GOOD)
     keep(directory, config=f"{directory}/food.toml")
     arguments = configured(directory, "port = ")
-    with pytest.raises(BadParameter, match="is not TOML"):
-        LastGood(arguments).start(arguments)
+    with pytest.raises(InvalidParameter, match="is not TOML"):
+        LastGoodParameters(arguments).start(arguments)
     (directory / "data").mkdir()
-    with pytest.raises(BadParameter, match="is not TOML"):
-        LastGood(arguments).start(arguments)
+    with pytest.raises(InvalidParameter, match="is not TOML"):
+        LastGoodParameters(arguments).start(arguments)
 
 
 def test_a_single_reloadable_value_of_the_configuration_file_is_replaced_by_itself(directory: Path) -> None:
     configured(directory, GOOD)
     keep(directory, config=f"{directory}/food.toml")
     arguments = configured(directory, 'port = 10005\nwatchdog_ms = "2s"\n')
-    choice = LastGood(arguments).start(arguments)
+    choice = LastGoodParameters(arguments).start(arguments)
     assert (choice.parameters["port"], choice.parameters["watchdog_ms"]) == (10005, 2000)
     assert choice.refused[0].endswith("; using watchdog_ms=2000") and len(choice.refused) == 1
 
@@ -149,9 +149,9 @@ def test_plaintext_does_not_come_from_the_last_good_configuration_file(directory
     (directory / "data").mkdir()
     (directory / "data" / "food.db").touch()
     arguments = configured(directory, f'plaintext = "{INSECURE}"\n') | {"key_file": ""}
-    last_good = LastGood(arguments)
-    last_good.keep(last_good.start(arguments).parameters, 0.0)
-    assert last_good.ended(os.wait()[0], 0.0) == ""
+    last_good = LastGoodParameters(arguments)
+    last_good.persist(last_good.start(arguments).parameters, 0.0)
+    assert last_good.on_child_exit(os.wait()[0], 0.0) == ""
     arguments = configured(directory, None)
     choice = last_good.start(arguments)
     assert choice.parameters["plaintext"] == "no" and choice.secret

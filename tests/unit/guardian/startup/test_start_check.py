@@ -6,10 +6,10 @@ import os
 from pathlib import Path
 
 import pytest
-from support.fake_tools import write_secret
+from support.fake_cli import write_secret
 
 from food.conditions.catalog import Code, Condition
-from food.guardian.startup.last_good import LastGood
+from food.guardian.startup.last_good import LastGoodParameters
 from food.guardian.startup.preflight import keys_packet
 from food.guardian.startup.start_check import StartCheck
 
@@ -24,14 +24,14 @@ def complaints(directory: Path, before: str, after: str) -> list[Condition] | No
     (data_dir / "food.db").touch()
     config.write_text(f'data_dir = "{data_dir}"\n{before}')
     given = {"id": "food", "config": str(config), "key_file": ""}
-    last_good = LastGood(given | {"data_dir": str(data_dir)})
+    last_good = LastGoodParameters(given | {"data_dir": str(data_dir)})
     parameters = last_good.start(given).parameters
-    last_good.keep(parameters, 0.0)
-    last_good.ended(os.wait()[0], 0.0)
+    last_good.persist(parameters, 0.0)
+    last_good.on_child_exit(os.wait()[0], 0.0)
     config.write_text(after or config.read_text())
     check = StartCheck(last_good)
     check.begin_if_due(given, parameters, None, 1.0)
-    return check.ended(os.wait()[0])
+    return check.on_child_exit(os.wait()[0])
 
 
 def test_an_unchanged_file_is_no_complaint(tmp_path: Path) -> None:
@@ -49,13 +49,13 @@ def test_a_typo_with_which_food_would_begin_anew_is_named(tmp_path: Path) -> Non
 def test_a_changed_secret_is_named(tmp_path: Path) -> None:
     """A node that restarts would have other keys than the others."""
     given = {"id": "food", "data_dir": str(tmp_path / "data"), "key_file": str(write_secret(tmp_path / "secret"))}
-    last_good = LastGood(given)
+    last_good = LastGoodParameters(given)
     choice = last_good.start(given)
     keys = keys_packet(choice.secret, "food")
     check = StartCheck(last_good)
     for secret, complaints in ((bytes(range(64)), 0), (bytes(range(100, 164)), 1)):
         write_secret(tmp_path / "secret", secret)
-        check.soon()
+        check.expedite()
         check.begin_if_due(given, choice.parameters, keys, 1.0)
-        found = check.ended(os.wait()[0])
+        found = check.on_child_exit(os.wait()[0])
         assert [one.code for one in found] == complaints * [Code.SECRET_CHANGED]

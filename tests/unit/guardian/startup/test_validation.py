@@ -12,15 +12,15 @@ from pathlib import Path
 
 import pytest
 from support.certificates import issue
-from support.fake_tools import write_secret
-from support.saved_forms import FORMS
+from support.fake_cli import write_secret
+from support.text_encodings import FORMS
 
 from food.guardian.guardian import Guardian
-from food.guardian.parameters import IN_CONFIG, BadParameter
+from food.guardian.parameters import IN_CONFIG, InvalidParameter
 from food.guardian.startup import validation
-from food.guardian.startup.last_good import LastGood
-from food.guardian.startup.preflight import Refused, refused_as
-from food.guardian.startup.store_place import check_place
+from food.guardian.startup.last_good import LastGoodParameters
+from food.guardian.startup.preflight import StartRefused, refuse_on_os_error
+from food.guardian.startup.store_location import check_location
 from food.guardian.startup.validation import validate
 from food.shared import unit_options
 
@@ -58,7 +58,7 @@ def accepted(given):
 def refusal(given):
     texts = []
     for check in (validate, lambda given: Guardian(given, foreground=True)):
-        with pytest.raises((BadParameter, Refused)) as caught:
+        with pytest.raises((InvalidParameter, StartRefused)) as caught:
             check(given)
         texts.append((str(caught.value), getattr(caught.value, "status", None)))
     assert texts[0][0].endswith(texts[1][0]) and texts[0][1] == texts[1][1]
@@ -106,7 +106,7 @@ def test_a_data_directory_that_cannot_be_used_is_refused_by_both(given):
 
 
 def test_a_store_that_was_left_behind_is_found_by_both(given, tmp_path, monkeypatch):
-    monkeypatch.setattr(validation, "path_of_note", lambda *_: f"{tmp_path}/place")
+    monkeypatch.setattr(validation, "location_file", lambda *_: f"{tmp_path}/place")
     (tmp_path / "food.db").touch()
     (tmp_path / "place").write_text(json.dumps({"data_dir": str(tmp_path), "mount": "/"}))
     assert "has the one used last: move its files" in refusal(given())
@@ -125,14 +125,14 @@ def test_what_the_daemons_user_cannot_have_is_refused_by_both(given, monkeypatch
 
 def test_an_address_of_another_machine_does_not_pass(given):
     validate(given(address="127.0.0.1"))
-    with pytest.raises(BadParameter, match=r"address is 192\.0\.2\.1: .*set one of this node's"):
+    with pytest.raises(InvalidParameter, match=r"address is 192\.0\.2\.1: .*set one of this node's"):
         validate(given(address="192.0.2.1"))
 
 
 def test_options_that_systemd_would_drop_are_refused_by_both(given):
     assert "food@food: line 1 has no effect" in refusal(given(unit=b"port=10002\n", external="true"))
     assert accepted(given(unit=b"port=10002\n")), "without external=true, nobody reads that file"
-    with pytest.raises(BadParameter, match="port is 'many'"):
+    with pytest.raises(InvalidParameter, match="port is 'many'"):
         validate(given(unit=b'FOOD_OPTIONS="--port many"\n', external="true"))
 
 
@@ -150,9 +150,9 @@ def test_a_node_that_has_its_store_starts_with_such_options_and_tells_of_them(gi
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "food.db").touch()
     guardian = Guardian(external, foreground=True)
-    other, told = map(str, guardian.start_check._complaints(external, guardian.parameters, None))
+    other, told = map(str, guardian.start_check._conditions(external, guardian.parameters, None))
     assert "watchdog_ms" in other and "would not start" not in told
-    with pytest.raises(BadParameter) as caught:
+    with pytest.raises(InvalidParameter) as caught:
         validate(given(external="true"))
     assert str(caught.value).endswith(told) and told.startswith("/etc/default/food@food: ")
 
@@ -177,7 +177,7 @@ def test_the_certificates_are_checked_as_the_user_that_loads_them(given, monkeyp
         monkeypatch.setattr(validation, "start_child", late_change)
         files = {"etcd_cert": f"{name}/node.pem", "etcd_key": f"{name}/node.key", "etcd_ca": f"{name}/ca.pem"}
         parameters = given(user="nobody", etcd_port="2379", **files)
-        with pytest.raises(Refused, match=f"etcd_key {name}/node.key cannot be used: .*chown nobody") as caught:
+        with pytest.raises(StartRefused, match=f"etcd_key {name}/node.key cannot be used: .*chown nobody") as caught:
             validate(parameters)
         assert caught.value.status == 2
         assert Guardian(parameters, foreground=True), "the store starts, and the gateway reports the same fault"
@@ -190,27 +190,27 @@ def test_the_certificates_are_checked_as_the_user_that_loads_them(given, monkeyp
 
 def test_a_damaged_note_of_the_place_does_not_let_food_begin_anew(tmp_path):
     (tmp_path / "place").write_text('{"data_dir": "/srv/food",}')
-    with pytest.raises(BadParameter, match="place, which says where it is, is damaged; to go on"):
-        check_place(f"{tmp_path}/place", str(tmp_path))
+    with pytest.raises(InvalidParameter, match="place, which says where it is, is damaged; to go on"):
+        check_location(f"{tmp_path}/place", str(tmp_path))
     (tmp_path / "food.db").touch()
-    check_place(f"{tmp_path}/place", str(tmp_path))
+    check_location(f"{tmp_path}/place", str(tmp_path))
 
 
 @pytest.mark.parametrize("form", FORMS)
 def test_the_last_good_values_and_the_place_are_read_however_they_were_saved(given, tmp_path, form):
     (tmp_path / "data.parameters").write_bytes(FORMS[form]('{"watchdog_ms": 2000,\n"of a newer food": 1}\n'))
     wrong = given(watchdog_ms="2s")
-    assert LastGood(wrong).start(wrong).parameters["watchdog_ms"] == 2000
+    assert LastGoodParameters(wrong).start(wrong).parameters["watchdog_ms"] == 2000
     (tmp_path / "food.db").touch()
     (tmp_path / "place").write_bytes(FORMS[form](json.dumps({"data_dir": str(tmp_path)}, indent=1) + "\n"))
-    with pytest.raises(BadParameter, match="has the one used last"):
-        check_place(f"{tmp_path}/place", f"{tmp_path}/data")
+    with pytest.raises(InvalidParameter, match="has the one used last"):
+        check_location(f"{tmp_path}/place", f"{tmp_path}/data")
 
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.EROFS])
 def test_a_file_system_that_has_failed_is_named_with_the_remedy(number):
     with (
-        pytest.raises(Refused, match=r"/var/lib/food cannot be made ready: .*; see dmesg"),
-        refused_as("/var/lib/food"),
+        pytest.raises(StartRefused, match=r"/var/lib/food cannot be made ready: .*; see dmesg"),
+        refuse_on_os_error("/var/lib/food"),
     ):
         raise OSError(number, os.strerror(number))

@@ -18,7 +18,7 @@ async def burst(services, state, attempts):
     services.logins.tokens.use_secret(b"secret", "c")
     calls = [services.logins.authenticate({"name": name, "password": password}) for name, password in attempts]
     checks = mock.Mock(side_effect=bytes.__eq__)
-    with mock.patch.object(passwords, "matches", checks), mock.patch.object(logins, "PENALTY_S", 0):
+    with mock.patch.object(passwords, "verify_password", checks), mock.patch.object(logins, "PENALTY_S", 0):
         return await asyncio.gather(*calls, return_exceptions=True), checks.call_count
 
 

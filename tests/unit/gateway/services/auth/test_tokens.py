@@ -10,7 +10,7 @@ from food.gateway.services.auth import tokens
 from food.gateway.services.auth.tokens import INVALID, STEP_S, TOKEN_S, Tokens
 from food.gateway.services.leases import Leases
 from food.shared import credentials, token_expiry
-from food.shared.token_expiry import TokenEnds
+from food.shared.token_expiry import TokenExpiries
 
 
 def gateway(secret=b"secret", cluster="c"):
@@ -23,15 +23,15 @@ def test_a_token_names_its_user_until_its_end(monkeypatch):
     monkeypatch.setattr(tokens, "time", SimpleNamespace(time=lambda: 1_000))
     token, other = gateway().issue("é" * 64, 7), gateway()
     assert other.caller(token, "certificate") == other.caller(f"Bearer {token}", None)
-    assert other.caller(token, None) == (credentials.of_user("é" * 64, 7), "é" * 64, b"")
+    assert other.caller(token, None) == (credentials.for_user("é" * 64, 7), "é" * 64, b"")
     monkeypatch.setattr(tokens, "time", SimpleNamespace(time=lambda: 1_000 + TOKEN_S + STEP_S))
-    assert other.caller(token, "certificate") == INVALID._replace(expired=credentials.of_user("é" * 64, 7))
+    assert other.caller(token, "certificate") == INVALID._replace(expired=credentials.for_user("é" * 64, 7))
 
 
 def test_use_at_any_gateway_extends_a_token_and_no_restart_revives_one(monkeypatch):
     r, clock = Random(1), SimpleNamespace(time=lambda: now)
     monkeypatch.setattr(tokens, "time", clock)
-    now, gateways, daemons = 1_000, [gateway() for _ in range(3)], [TokenEnds() for _ in range(3)]
+    now, gateways, daemons = 1_000, [gateway() for _ in range(3)], [TokenExpiries() for _ in range(3)]
     used = {}  # when each token was last accepted
     for _ in range(1_000):
         now += r.choice([1, 5, 20])
@@ -46,17 +46,17 @@ def test_use_at_any_gateway_extends_a_token_and_no_restart_revives_one(monkeypat
         for _ in range(2):
             for one in gateways:
                 for daemon in daemons:
-                    daemon.merge(one.ends.pack(), now)
-                    one.ends.merge(daemon.pack(), now)
+                    daemon.merge(one.expiries.pack(), now)
+                    one.expiries.merge(daemon.pack(), now)
         if r.random() < 0.1:  # a node restarts, and its gateway asks before it serves
             at = r.randrange(3)
-            gateways[at], daemons[at] = gateway(), TokenEnds()
-            gateways[at].ends.merge(daemons[at - 1].pack(), now)
+            gateways[at], daemons[at] = gateway(), TokenExpiries()
+            gateways[at].expiries.merge(daemons[at - 1].pack(), now)
 
 
 def test_the_table_of_ends_is_bounded_and_takes_nothing_else(monkeypatch):
     monkeypatch.setattr(token_expiry, "TOKENS_MAX", 2)
-    table = TokenEnds({b"%012d" % end: end for end in (5, 30, 10, 20)})
+    table = TokenExpiries({b"%012d" % end: end for end in (5, 30, 10, 20)})
     for other in (None, b"cut off", [1], "x" * 20):
         table.merge(other, 7)
     assert sorted(table.values()) == [20, 30]
@@ -75,24 +75,24 @@ def test_no_other_token_counts():
 
 def test_without_a_token_the_certificate_names_the_user():
     assert [gateway().caller("", name) for name in ("alice", None)] == [
-        Caller(credentials.of_user("alice"), "alice"),
+        Caller(credentials.for_user("alice"), "alice"),
         NOBODY,
     ]
-    assert gateway().caller("", "x" * 129).claim == credentials.NOBODY
+    assert gateway().caller("", "x" * 129).credential == credentials.NOBODY
 
 
 def test_an_expired_token_renews_a_lease_as_its_user_and_does_nothing_else(monkeypatch):
     asked_as = []
 
     async def ask(*request):
-        asked_as.append(CALLER.get().claim)
+        asked_as.append(CALLER.get().credential)
         return 1_000
 
     async def calls(caller):
         async def requests():
             yield {"ID": 1}
 
-        leases = Leases(SimpleNamespace(ask=ask, execute=ask), Identity(None))
+        leases = Leases(SimpleNamespace(query=ask, execute=ask), Identity(None))
         CALLER.set(caller)
         assert [answer["ID"] async for answer in leases.keep_alive(requests())] == [1]
         await leases.revoke({"ID": 1})
@@ -101,4 +101,4 @@ def test_an_expired_token_renews_a_lease_as_its_user_and_does_nothing_else(monke
     monkeypatch.setattr(tokens, "TOKEN_S", -1 - STEP_S)
     for token in (own.issue("alice", 7), gateway(b"another").issue("alice", 7)):
         asyncio.run(calls(own.caller(token, None)))
-    assert asked_as == [credentials.of_user("alice", 7), *[INVALID.claim] * 3]
+    assert asked_as == [credentials.for_user("alice", 7), *[INVALID.credential] * 3]

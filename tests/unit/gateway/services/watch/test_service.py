@@ -364,7 +364,7 @@ async def test_without_fragments_a_revision_is_one_response_of_bounded_size(on: 
 
 
 def test_a_revision_beyond_a_daemons_answer_cancels_only_the_watches_that_it_is_too_large_for(monkeypatch):
-    monkeypatch.setattr(core_watches, "ANSWER_BYTES_MAX", 1_500)
+    monkeypatch.setattr(core_watches, "REPLY_BYTES_MAX", 1_500)
 
     async def test(on, state):
         client = Client(on)
@@ -413,13 +413,13 @@ async def test_a_new_watch_at_a_node_that_lags_misses_nothing(on: Watches, state
     async def now(resumed: bool) -> int:
         return revision - 1
 
-    on.history.now = now  # type: ignore[method-assign]  # replaced
+    on.history.start_revision = now  # type: ignore[method-assign]  # replaced
     assert await events(watch(on, key=b"k"), 1) == [(b"k", b"1")]
 
 
 def test_watches_of_other_keys_and_ranges_are_not_looked_at(monkeypatch):
-    asked, news = [], Watcher.news
-    monkeypatch.setattr(Watcher, "news", lambda self, batch: asked.append(self) or news(self, batch))
+    asked, news = [], Watcher.pending_events
+    monkeypatch.setattr(Watcher, "pending_events", lambda self, batch: asked.append(self) or news(self, batch))
 
     async def test(on, state):
         client = Client(on)

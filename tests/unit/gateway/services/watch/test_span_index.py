@@ -19,7 +19,7 @@ def test_it_finds_what_a_look_at_every_range_finds():
             gone = r.choice([*spans])
             index.remove(spans.pop(gone), gone)
         keys = [key() for _ in range(r.choice([0, 1, 1, 20]))]
-        found = index.near(keys)
+        found = index.candidates(keys)
         holding = {n for n, (first, end) in spans.items() if any(first <= k and (not end or k < end) for k in keys)}
         assert len(found) == len({*found}) and holding <= {*found} <= {*spans} == {*index}
     for number, span in spans.items():

@@ -1,0 +1,89 @@
+"""Commits that stand still although the primary lives: since when, why, and whether another member could do better.
+
+Heartbeats and reads are small, and pass where entries do not: a wrong MTU drops only large packets. So contact with a
+majority does not show that writes work. All this decides only about texts and scores; no write depends on it.
+"""
+
+from __future__ import annotations
+
+from food.conditions.catalog import Code, Condition
+from food.core.donor import Donor
+from food.core.peers import Peers
+from food.core.primary import Primary
+from food.core.replica_state import ReplicaState
+
+STALL_MS = 5_000  # without a commit, while an entry waits for one
+HEARD_AFTER_MS = 2_000  # a member that was heard only before that may have died at the beginning
+# If the fault is not this node's, the role would go round in a circle. So each offer takes twice as long as the last.
+OFFER_BACKOFF_MS_MAX, FORGET_MS = 600_000, 3_600_000
+YIELD_MS = 10_000  # after the demote. Its log is the longest, so it would have the best score
+
+
+class CommitStall:
+    def __init__(self, local: ReplicaState, peers: Peers, donor: Donor):
+        self._local, self._peers, self._donor = local, peers, donor
+        self.why: Condition | None = None  # None while commits go on
+        self.has_specific_cause = False  # `why` says more than that members are silent
+        self.offers_role = False  # its role, because another member would have a majority without this one
+        self._at: object = None  # the epoch and commit index at which an entry waits
+        self._since_ms = 0
+        self._progress: tuple[object, int] = None, 0  # what the members have of the log or a snapshot, and since when
+        self._offer_ms = STALL_MS
+        self._gave_way_ms: int | None = None
+
+    def tick(self, primary: Primary | None, now_ms: int) -> None:
+        local = self._local
+        at = (primary.epoch, local.commit) if primary and local.commit < local.log.last.index else None
+        if at != self._at:
+            self._at, self._since_ms = at, now_ms
+        self.why, self.has_specific_cause, self.offers_role = None, False, False
+        if primary and at:
+            self._judge(primary, now_ms)
+
+    def _judge(self, primary: Primary, now_ms: int) -> None:
+        local, donor = self._local, self._donor
+        stores = {*local.voters, *local.extra_quorum_stores} - {local.store}
+        lacking = [store for store in sorted(stores) if primary.matched(store) <= local.commit]
+        held = [(primary.matched(store), donor.snapshot_progress(store)) for store in lacking]
+        if held != self._progress[0] or now_ms == self._since_ms:
+            self._progress = held, now_ms
+        if now_ms - self._since_ms < STALL_MS or not lacking:
+            return
+        since_ms = max(self._since_ms + HEARD_AFTER_MS, now_ms - STALL_MS)
+        heard = [store for store in lacking if self._heard_ms(primary, store) >= since_ms]
+        names, idle_ms = ", ".join(map(self._name, heard or lacking)), now_ms - self._progress[1]
+        self.has_specific_cause = bool(heard)
+        if not heard:
+            self.why = Code.COMMITS_UNANSWERED(nodes=names)
+        elif idle_ms < STALL_MS:
+            self.why = Code.COMMITS_AWAIT_CATCH_UP(nodes=names)
+        else:
+            self.why = Code.ENTRIES_NOT_DELIVERED(nodes=names)
+            if self._gave_way_ms is not None and now_ms - self._gave_way_ms >= FORGET_MS:
+                self._offer_ms, self._gave_way_ms = STALL_MS, None
+            self.offers_role = idle_ms >= self._offer_ms and self._has_successor(now_ms)
+
+    def _heard_ms(self, primary: Primary, store: str) -> int:
+        peer = self._peers.known.get(store)
+        return max(primary.last_ack_ms(store), peer.polled_ms if peer else 0, self._donor.last_fetch_ms(store) or 0)
+
+    def _name(self, store: str) -> str:
+        peer, members = self._peers.known.get(store), self._local.log.members
+        return peer.member.node if peer else members.node_of(store) if members else store
+
+    def _has_successor(self, now_ms: int) -> bool:
+        """Whether Pacemaker may promote a member that has a majority without this one."""
+        answers = (peer.reply for peer in self._peers.recent(now_ms, STALL_MS).values())
+        return any(
+            answer.score is not None and not answer.failover_blocker and answer.independent for answer in answers
+        )
+
+    def on_demote(self, now_ms: int) -> None:
+        """Also if it was only isolated: where large packets are lost, connections break now and then."""
+        if self._at and now_ms - self._since_ms >= min(STALL_MS, self._local.environment.isolation_ms):
+            self._gave_way_ms, self._offer_ms = now_ms, min(2 * self._offer_ms, OFFER_BACKOFF_MS_MAX)
+
+    def has_yielded(self, now_ms: int) -> bool:
+        """Whether this former primary lets another member go first."""
+        lately = self._gave_way_ms is not None and now_ms - self._gave_way_ms < YIELD_MS
+        return lately and self._has_successor(now_ms)

@@ -1,0 +1,49 @@
+"""Runs the tools of Pacemaker and Corosync."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+
+from food.client.errors import Unavailable
+
+CLI_TIMEOUT_S = 20.0
+SBIN = "/usr/sbin:/sbin"  # which cron does not search
+
+
+class CliFailed(Unavailable):
+    """A tool exited with a status that its caller does not accept."""
+
+    def __init__(self, text: str, status: int) -> None:
+        super().__init__(text)
+        self.status = status
+
+
+def _path() -> str:
+    return f"{os.environ.get('PATH', os.defpath)}:{SBIN}"
+
+
+def is_installed(name: str) -> bool:
+    return shutil.which(name, path=_path()) is not None
+
+
+def environment() -> dict[str, str]:
+    return {**os.environ, "PATH": _path(), "LC_ALL": "C"}
+
+
+def run(*argv: str, accepted: tuple[int, ...] = (0,), timeout_s: float | None = None, **variables: str) -> str:
+    """Raises Unavailable. Its text never has the tool's output, which may have passwords."""
+    env, limit_s = environment() | variables, timeout_s or CLI_TIMEOUT_S
+    try:
+        done = subprocess.run(
+            argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=limit_s, env=env, check=False
+        )
+    except subprocess.TimeoutExpired:
+        raise Unavailable(f"{argv[0]}: no answer within {limit_s:g} s") from None
+    except OSError as error:
+        raise Unavailable(f"{argv[0]}: {error.strerror}") from None
+    if done.returncode not in accepted:
+        said = done.stderr.decode(errors="replace").strip().partition("\n")[0].removeprefix(f"{argv[0]}: ")
+        raise CliFailed(f"{argv[0]}: {said or f'exit code {done.returncode}'}", done.returncode)
+    return done.stdout.decode(errors="replace")

@@ -1,0 +1,211 @@
+"""Gathers the facts from Pacemaker, Corosync, food's daemons and this node's files. Changes nothing."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import re
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from xml.etree import ElementTree
+
+from food import __version__
+from food.client.client import Client
+from food.client.compat import predates_codes
+from food.client.errors import Unavailable
+from food.client.status import Status
+from food.foodctl.doctor import fencing, firewall, hardening, outage, sbd_config, scheduler
+from food.foodctl.doctor.cib import Cib, Resource, score
+from food.foodctl.doctor.cli import is_installed, run
+from food.foodctl.doctor.facts import Certificates, Facts, FoodResource, food_resources
+from food.foodctl.doctor.finding import Finding
+from food.foodctl.endpoints import COROSYNC_CONF, resolve_endpoints
+from food.foodctl.health import probe
+from food.foodctl.members import nodes_with_data
+from food.foodctl.parameters import in_effect, on_command_line
+from food.shared import x509
+from food.shared.pause_threshold import TOTEM_PREFIX
+from food.shared.pem import CERTIFICATE, read_pem
+from food.shared.text_file import CONFIG_BYTES_MAX, UnreadableFile, read_text
+
+DAEMONS_S = 3.0
+FAILOVER_S = 20.0  # food that does not serve for longer has an outage
+POLL_S = 0.5
+BOOTSTRAP_RECORD = (
+    "/etc/food/{}.founded"  # exists on a node that has held data: food/guardian/startup/bootstrap_record.py
+)
+NO_SUCH = (1, 78, 105)  # how attrd_updater ends for an attribute that no node has; Pacemaker 2.1.5 with 78
+
+
+def gather_facts(resource: str | None, timeout_s: float | None = None) -> Facts:
+    """About all of food's resources, or the one named. Raises Unavailable, and ValueError for an unknown name.
+
+    If one does not serve, wait for a failover to end, so that a brief one is not reported as an outage.
+    """
+    if os.geteuid() != 0:
+        raise Unavailable("only root can read the cluster's configuration: run `sudo foodctl doctor` on a node")
+    deadline = time.monotonic() + (timeout_s or FAILOVER_S)
+    facts = _read_with_daemons(resource, timeout_s or DAEMONS_S)
+    while any(outage.may_be_failing_over(facts, food) for food in facts.foods) and time.monotonic() < deadline:
+        time.sleep(POLL_S)
+        facts = _read_with_daemons(resource, timeout_s or DAEMONS_S)
+    foods = [food._replace(hidden_failures=hidden_failures(facts.cib, food.resource)) for food in facts.foods]
+    facts = scheduler.add_forecast(dataclasses.replace(facts, foods=foods))
+    votes = facts.has_quorum_device and device_votes(run("corosync-quorumtool", "-s", accepted=(0, 2)))  # 2: no quorum
+    facts = dataclasses.replace(facts, host_findings=[*examine_host(facts)])
+    with suppress(UnreadableFile):
+        facts = dataclasses.replace(facts, corosync_conf=read_text(COROSYNC_CONF, CONFIG_BYTES_MAX, strict=False))
+    return dataclasses.replace(facts, device_votes=votes, fencer=dict(ask_fencer(facts)))
+
+
+def examine_host(facts: Facts) -> Iterator[Finding]:
+    """Yield the findings about this node's operating system."""
+    yield from sbd_config.examine(facts)
+    for food in facts.foods:
+        parameters = parameters_of(food.resource)
+        yield from hardening.examine(facts, food, parameters)
+        yield from firewall.examine(facts, food, parameters)
+
+
+def _read_with_daemons(resource: str | None, timeout_s: float) -> Facts:
+    facts = _read_cluster_or_explain()
+    known = food_resources(facts.cib)
+    chosen = [one for one in known if resource is None or resource in one.family]
+    if resource is not None and not chosen:
+        raise ValueError(
+            f"{resource} is not a food resource; the cluster has {', '.join(one.id for one in known) or 'none'}"
+        )
+    foods = [ask_daemons(one, timeout_s) for one in chosen]
+    if any(food.outage_reason for food in foods):  # those queries took seconds, in which Pacemaker may have acted
+        facts = _read_cluster_or_explain()
+    return dataclasses.replace(facts, foods=foods)
+
+
+def _read_cluster_or_explain() -> Facts:
+    try:
+        return read_cluster()
+    except (Unavailable, ElementTree.ParseError) as error:
+        raise Unavailable(
+            f"the cluster's configuration cannot be read ({error}). Run this on a node where Pacemaker runs, or start "
+            f"it here: {start_command()}"
+        ) from None
+
+
+def start_command() -> str:
+    return "pcs cluster start" if is_installed("pcs") else "systemctl start pacemaker"
+
+
+def read_cluster(tool_s: float | None = None) -> Facts:
+    """Read the CIB and Corosync's keys, allowing each of the two tools `tool_s`. The result has no `foods` yet."""
+    cib = read_cib(tool_s)
+    corosync = parse_keys(run("corosync-cmapctl", "quorum.", "nodelist.", TOTEM_PREFIX, timeout_s=tool_s))
+    return Facts(cib, corosync, (), time.time(), __version__, has_pcs=is_installed("pcs"))
+
+
+def read_cib(timeout_s: float | None = None) -> Cib:
+    return Cib(ElementTree.fromstring(run("cibadmin", "--query", timeout_s=timeout_s)))
+
+
+def hidden_failures(cib: Cib, resource: Resource) -> list[tuple[str, str]] | None:
+    """The CIB loses a node's attributes when its controller exits. attrd keeps them, and writes them again later."""
+    intervals_ms = (round(resource.monitor_s(promoted) * 1000) for promoted in (True, False))
+    actions = {"start_0", "stop_0", "promote_0", "demote_0", "asyncmon_0", "monitor_0"}
+    counts: dict[tuple[str, str], int] = {}
+    try:
+        for action in sorted(actions | {f"monitor_{interval_ms}" for interval_ms in intervals_ms}):
+            name = f"fail-count-{resource.id}#{action}"
+            answer = run("attrd_updater", "--query", "--all", "--name", name, accepted=(0, *NO_SUCH))
+            counts |= {(node, name): score(value) for node, value in re.findall(r'host="(.*?)" value="(.*?)"', answer)}
+
+        def lacking(cib: Cib) -> set[tuple[str, str]]:
+            return {
+                (node, name) for (node, name), count in counts.items() if count > score(cib.attributes(node).get(name))
+            }
+
+        # The first CIB is older than attrd's answer, so it also lacks a failure that has just happened.
+        return sorted(lacking(cib) and lacking(cib) & lacking(read_cib()))
+    except (Unavailable, ElementTree.ParseError):
+        return None
+
+
+def parse_keys(output: str) -> dict[str, str]:
+    """Reads lines such as `quorum.two_node (u8) = 1`."""
+    return dict(re.findall(r"^(\S+) \(\w+\) = (.*)$", output, re.M))
+
+
+def device_votes(output: str) -> bool:
+    """corosync-quorumtool lists the device as the node 0, with the votes that it gives at present."""
+    return re.search(r"^\s*(?:0x)?0+\s+[1-9]\d*\s+Qdevice", output, re.M) is not None
+
+
+def ask_fencer(facts: Facts) -> Iterator[tuple[str, frozenset[str]]]:
+    """The fencer has the devices list their machines. It does not tell which ones can fence its own node."""
+    if all(map(fencing.has_host_list, fencing.devices(facts.cib))):
+        return
+    for node in facts.nodes:
+        if node != facts.local:
+            try:
+                answer = ElementTree.fromstring(run("stonith_admin", f"--list={node}", "--output-as=xml"))
+            except (Unavailable, ElementTree.ParseError):
+                return  # then the devices are given the benefit of the doubt
+            yield node, frozenset(item.text or "" for item in answer.iter("item"))
+
+
+def ask_daemons(resource: Resource, timeout_s: float) -> FoodResource:
+    def connect() -> Client:
+        endpoints, key_file = resolve_endpoints(None, resource.id, None, quiet=True)
+        return Client(endpoints, timeout_s=timeout_s, node_id=resource.id, key_file=key_file)
+
+    health = probe(connect, everybody=True)
+    food = from_status(resource, health.status)
+    return food._replace(
+        certificates=list(read_certificates(resource)),
+        unprotected_port=unprotected_port(resource),
+        outage_reason="" if health.serves else health.text,
+        had_data=food.had_data or os.path.exists(BOOTSTRAP_RECORD.format(resource.id)),
+    )
+
+
+def from_status(resource: Resource, status: Status | None) -> FoodResource:
+    """Summarize the daemons' replies. `status` is None if they could not be queried."""
+    if status is None:
+        return FoodResource(resource, {}, unreachable=True)
+    members = [one for one in status.best_informed.stores if one.voting or one.away] if status.best_informed else []
+    answering = {one.node for node in status.nodes.values() for one in node.stores if one.answers}
+    return FoodResource(
+        resource,
+        versions={one.node: one.version or "an older one" for one in status.nodes.values() if one.node},
+        members=sorted({one.node for one in members}),
+        primary=(status.primary.node or "") if status.primary else "",
+        conditions=[(node, one) for node, troubles in status.conditions.items() for one in troubles],
+        silent=sorted({one.node for one in members} - answering),
+        unreachable=bool(status.failed) and not status.nodes,
+        had_data=any(node.member_list or node.had_store for node in status.nodes.values()),
+        with_data=nodes_with_data(status),
+        outdated=sorted(one.node for one in status.nodes.values() if one.node and predates_codes(one)),
+    )
+
+
+def parameters_of(resource: Resource) -> dict[str, str]:
+    """Also those that come from `args`, from the unit's options and from the configuration file."""
+    for read_them in (in_effect, on_command_line):
+        with suppress(ValueError):  # food-state tells of these faults
+            return read_them(resource.id, resource.parameters)
+    return dict(resource.parameters)
+
+
+def unprotected_port(resource: Resource) -> str:
+    parameters = parameters_of(resource)
+    return parameters.get("etcd_port", "") if parameters.get("etcd_local", "open").strip().lower() == "open" else ""
+
+
+def read_certificates(resource: Resource) -> Iterator[Certificates]:
+    parameters = parameters_of(resource)
+    for name in ("etcd_cert", "etcd_ca") if "etcd_port" in parameters else ():
+        if path := parameters.get(name):
+            try:
+                found = Certificates(name, path, x509.expiry_times(read_pem(path, CERTIFICATE)))
+            except ValueError as error:
+                found = Certificates(name, path, (), str(error))
+            yield found

@@ -1,0 +1,27 @@
+"""Findings for what food itself says is amiss, in the food-state of any node."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from food.conditions.catalog import Code
+from food.conditions.entry import Severity
+from food.foodctl.doctor import installation
+from food.foodctl.doctor.facts import Facts, FoodResource
+from food.foodctl.doctor.finding import DANGER, WARNING, Finding
+
+MARKDOWN_LINK = re.compile(r"\[([^]]+)\]\(([^)#]+)[^)]*\)")
+
+
+def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
+    name = food.resource.id
+    for node, trouble in food.conditions:
+        if trouble.code is Code.SECRET_CHANGED:
+            remedy, command = installation.read_secret_again(facts, food.resource)
+        else:
+            explanation = MARKDOWN_LINK.sub(r"\1 (handbook/\2)", trouble.code.value.doc)
+            remedy, command = f"{explanation} To see all nodes", f"foodctl --id {name} status"
+        text = f"{name} on {node} says: {trouble.text.rstrip('.')}"
+        level = DANGER if trouble.severity is Severity.CRITICAL else WARNING
+        yield Finding(level, "trouble", text, remedy, command)

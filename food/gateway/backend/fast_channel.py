@@ -1,0 +1,88 @@
+"""A lone small request to this node's daemon goes by gateway.sock, at once and without ZeroMQ.
+
+A packet is a byte with the claim's length, the claim's frame, and the request. Only a first attempt goes this way. The
+retry rules know nothing of it: what is lost here is sent again by ZeroMQ, with the same session and seq.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+
+from food.aio.channels import POLL_S, Channels
+from food.client.channels import Settings
+from food.client.retry import Request, Requester, parse_reply
+from food.shared import credentials
+from food.shared.codec import PACKET_BYTES_MAX
+
+BUSY_S = 0.1  # for so long after two were under way, all go in batches: writes that share a save are faster
+CONNECT_EVERY_S = 1.0  # an older daemon has no such socket
+
+
+class FastChannel(Channels):
+    def __init__(self, settings: Settings):
+        super().__init__(settings)
+        self._own = settings.endpoints[0]
+        self._connection: socket.socket | None = None
+        self._connect_at = self._busy_until = 0.0
+        self._last = self._requesters[0]  # that had a small request
+
+    async def close(self) -> None:
+        self._disconnect()
+        await super().close()
+
+    def _send_soon(self, requester: Requester) -> None:
+        request = requester.request
+        if not (request and request.small and self._is_alone(requester) and self._send_now(requester, request)):
+            super()._send_soon(requester)
+
+    def _is_alone(self, requester: Requester) -> bool:
+        """Notes this small request, and says whether no two have overlapped within BUSY_S."""
+        last, self._last = self._last, requester
+        if last is not requester and last.request and last.request.small:
+            self._busy_until = requester.started + BUSY_S
+        return requester.started >= self._busy_until
+
+    def _send_now(self, requester: Requester, request: Request) -> bool:
+        now = time.monotonic()
+        if not request.credential or not requester.can_batch or requester.due(now) != self._own:
+            return False
+        if not (connection := self._connection or self._connect(now)):
+            return False
+        credential = credentials.frame(request.credential)
+        try:
+            connection.send(b"%c%b%b" % (len(credential), credential, requester.frame()))
+        except OSError:  # it is full, or its end is about to be read
+            return False
+        requester.on_sent(self._own, now)
+        self._tick_by(now + POLL_S, now)
+        return True
+
+    def _connect(self, now: float) -> socket.socket | None:
+        assert self._loop
+        if now >= self._connect_at and os.path.isabs(self._own):
+            self._connect_at = now + CONNECT_EVERY_S
+            try:
+                self._connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+                self._connection.connect(os.path.join(os.path.dirname(self._own), "gateway.sock"))
+                self._loop.add_reader(self._connection, self._receive_packet, self._connection)
+            except OSError:
+                self._disconnect()
+        return self._connection
+
+    def _receive_packet(self, connection: socket.socket) -> None:
+        try:
+            packet = connection.recv(PACKET_BYTES_MAX)
+        except OSError:  # after a reset, the next call finds the end
+            return
+        if not packet:
+            self._disconnect()
+        elif reply := parse_reply(packet):
+            self._take(self._own, reply, time.monotonic())
+
+    def _disconnect(self) -> None:
+        if self._connection and self._loop:
+            self._loop.remove_reader(self._connection)
+            self._connection.close()
+        self._connection = None

@@ -1,0 +1,77 @@
+"""The commonest calls without a task: the get of one key, the plain put, and the put that one compare guards.
+
+Each function takes a request, its user's claim and `done`. It returns what cancels the call, or None if the call is for
+kv.py. `done` gets the response that kv.py would give, perhaps encoded, or its error; or None: nothing has changed, and
+kv.py begins anew. No answer on this way is larger than a value in batched_gets.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from food.client.retry import KEY_BYTES_MAX, Outcome, Request
+from food.gateway.backend.batched_gets import VALUE_BYTES_MAX, GetResult
+from food.gateway.backend.daemons import Cancel, Daemons
+from food.gateway.backend.identity import Identity
+from food.gateway.proto.errors import EtcdError, to_etcd_error
+from food.gateway.proto.messages import Message, encode_put
+from food.gateway.services import kv
+from food.shared.queries import Txn
+
+Done = Callable[[Message | bytes | EtcdError | None], None]
+Start = Callable[[Message, bytes, Done], Cancel | None]
+
+
+class FastPath:
+    def __init__(self, daemons: Daemons, identity: Identity, ordinary: kv.Kv):
+        self._daemons, self._header = daemons, identity.header
+        self._gets, self._catch_up = ordinary.gets, ordinary.catch_up
+
+    def range(self, request: Message, credential: bytes, done: Done) -> Cancel | None:
+        stale = request["serializable"]
+        if not kv.is_get(request) or (stale and self._catch_up.is_due):
+            return None
+        return _read_on if self._gets.start(request["key"], stale, credential, partial(self._got, done)) else None
+
+    def _got(self, done: Done, found: GetResult | EtcdError | None) -> None:
+        done(kv.get_response(self._header(found[1]), found[0]) if isinstance(found, tuple) else found)
+
+    def put(self, request: Message, credential: bytes, done: Done) -> Cancel | None:
+        key, value = request["key"], request["value"]
+        if not key or request["lease"] or any(kv.BEYOND_A_PUT(request)):
+            return None
+        small = len(key) <= KEY_BYTES_MAX and len(value) <= VALUE_BYTES_MAX
+        write = Request("w", "put", (key, value), None, credential, False, small)
+        return self._daemons.start(write, partial(self._was_put, done))
+
+    def _was_put(self, done: Done, outcome: Outcome) -> None:
+        done(to_etcd_error(outcome.error) if outcome.error else encode_put(self._header(outcome.value), False))
+
+    def txn(self, request: Message, credential: bytes, done: Done) -> Cancel | None:
+        """If it would otherwise get that key, that is left out at first: the value may have any size."""
+        compares, then, otherwise = request["compare"], request["success"], request["failure"]
+        if len(compares) != 1 or len(then) != 1 or len(otherwise) > 1 or not (put := then[0]["request_put"]):
+            return None
+        key = put["key"]
+        if not key or any(kv.BEYOND_A_PUT(put)) or compares[0]["key"] != key or compares[0]["range_end"]:
+            return None
+        if otherwise and not ((get := otherwise[0]["request_range"]) and get["key"] == key and kv.is_get(get)):
+            return None
+        args = [kv.translate_compare(compares[0])], [["put", key, put["value"], put["lease"]]], ()
+        small = len(key) <= KEY_BYTES_MAX and len(put["value"]) + len(compares[0]["value"]) <= VALUE_BYTES_MAX
+        write = Request("w", "txn", args, None, credential, False, small)
+        return self._daemons.start(write, partial(self._ran, done, bool(otherwise)))
+
+    def _ran(self, done: Done, gets_otherwise: bool, outcome: Outcome) -> None:
+        if outcome.error:
+            return done(to_etcd_error(outcome.error))
+        answer: Txn = outcome.value
+        revision, succeeded, _ = answer
+        if succeeded:
+            return done(encode_put(self._header(revision), True))
+        return done(None if gets_otherwise else {"header": self._header(revision)})
+
+
+def _read_on() -> None:
+    """Others share its query."""

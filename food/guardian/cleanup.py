@@ -1,0 +1,57 @@
+"""Deletes the promotion score and the node attributes that a guardian left in Pacemaker when it was killed."""
+
+import contextlib
+import os
+import select
+import time
+
+from food.guardian import locks
+from food.guardian.cli_runner import CliRunner
+from food.guardian.controllers.attributes import prefixes
+from food.guardian.pacemaker import Instance
+from food.guardian.processes import SignalPipe, action_timeout_s, reap_children
+from food.guardian.reconciler import Reconciler
+from food.guardian.run_directory import RunDirectory
+
+NOT_CLEARED = "Pacemaker's tools did not delete the score and the attributes in time"
+ORPHANS_LIMIT_S = 2.0  # how long to wait for tools that the killed guardian had started
+# Nobody knows here how slow the tools are. So they get this part of the action's timeout, which an operator can raise.
+TIMEOUT_PART = 1 / 3
+
+
+def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "") -> bool:
+    """Returns whether everything was deleted. If not, the files stay, so that the next start or stop tries again."""
+    poller = select.poll()
+    signals = SignalPipe(poller)
+    alone = locks.wait_until_free(files.file(locks.TOOLS_LOCK), ORPHANS_LIMIT_S)
+    ticket = None
+    with contextlib.suppress(ValueError):
+        ticket = files.read_ticket("adopted")
+    resource, ticket_node = ticket or (identity, "")
+    files.load_attribute_names(prefixes(identity, resource))
+
+    now = time.monotonic()
+    reconciler = Reconciler(now, 0, Instance(resource, node or ticket_node or os.uname().nodename))
+    reconciler.attributes.restore_names(files.attributes)
+    reconciler.stop(now, TIMEOUT_PART * action_timeout_s())
+    reconciler.daemon_died("", now)
+    tools = CliRunner(reconciler, poller)
+    try:
+        while not reconciler.stopped(now):
+            while not tools.is_full() and (job := reconciler.next_job(now)):
+                tools.start(job, now)
+            poller.poll(max(0, reconciler.wake_at(now) - now) * 1000 + 1)
+            now = time.monotonic()
+            signals.termination_requested()  # ignored
+            tools.read()
+            for pid, status in reap_children():
+                tools.on_child_exit(pid, status, now)
+    finally:
+        tools.kill_all()
+
+    files.remove("moving")
+    if not alone or not reconciler.is_cleared(now):  # a tool that still runs may set again what was deleted
+        return False
+    files.remove("attributes")
+    files.remove("adopted")
+    return True

@@ -1,0 +1,126 @@
+"""Asks Pacemaker whether it would promote this node, and whether it is about to promote any
+(food/daemon/cluster_status.py).
+
+The result only ever becomes a text for operators: no decision of food rests on it. Pure: see base.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.pacemaker import EXIT_OK, INFINITY, Argv, Instance
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from food.shared.guardian_packets import ClusterStatus
+
+PROMOTED = ("Promoted", "Master")  # Pacemaker 2.1 can be built with the former names of the roles
+
+Fields = dict[str, str]
+Element = tuple[str, Fields, tuple[tuple[str, Fields], ...]]  # its name, its attributes, and the elements around it
+
+
+def get_crm_mon(instance: Instance) -> Argv:
+    """Without the histories of operations and of fencing, which can be large and slow."""
+    return ["crm_mon", "--output-as=xml", "--exclude=all", "--include=dc,nodes,resources,bans"]
+
+
+def parse_crm_mon(status: int, output: str) -> tuple[bool, list[Element] | None]:
+    if status != EXIT_OK:
+        return False, None
+    try:
+        return True, _nested_elements(output)
+    except (ValueError, ImportError):  # an update of the distribution may have removed the module
+        return False, None
+
+
+class ClusterStatusController(Controller):
+    def __init__(self, outbox: Outbox, instance: Instance) -> None:
+        super().__init__(outbox)
+        self._instance = instance
+        self._wanted = False
+        self._results: list[ClusterStatus | None] = []
+        self._tries = Backoff("asking Pacemaker whether it would promote this node", outbox)
+
+    def request(self, number: int) -> None:
+        """Answered at once. The result follows in `take_results`."""
+        self._wanted = True
+        self._outbox.reply(number)
+
+    def reset(self) -> None:
+        self._wanted = False
+
+    def jobs(self, now: float) -> Iterator[Job]:
+        if self._wanted:
+            yield Job("get_crm_mon")
+
+    def on_result(self, job: Job, answer: JobResult, now: float) -> None:
+        self._wanted = False
+        if isinstance(answer.value, list):
+            self._tries.on_success()
+            self._results.append(summarize_status(answer.value, self._instance))
+        else:
+            self._tries.on_failure(now, answer.error)
+            self._results.append(None)
+
+    def take_results(self) -> list[ClusterStatus | None]:
+        """What the daemon has not been sent yet. None: the tool failed."""
+        results, self._results = self._results, []
+        return results
+
+
+def summarize_status(elements: list[Element], instance: Instance) -> ClusterStatus:
+    promoted, here, within = list[Fields](), Fields(), dict[str, Fields]()
+    controller, bans, busy = Fields(), list[Fields](), False
+    for tag, fields, around in elements:
+        parent, of_parent = around[-1] if around else ("", {})
+        if tag == "current_dc":
+            controller = fields
+        elif tag == "ban":
+            bans.append(fields)
+        elif tag == "resource":
+            busy = busy or "pending" in fields
+        elif tag == "node" and parent == "nodes":
+            busy = busy or "true" in (fields.get("unclean"), fields.get("pending"))
+        elif tag == "node" and parent == "resource" and _plain_id(of_parent) == instance.resource:
+            if of_parent.get("role") in PROMOTED:
+                promoted.append(of_parent)
+            if fields.get("name", "").lower() == instance.node.lower():
+                here, within = of_parent, dict(around)
+    ids = {_plain_id(fields) for fields in within.values()}
+    ours = (ban for ban in bans if ban.get("resource") in ids and ban.get("node", "").lower() == instance.node.lower())
+    clone = within.get("clone", {})
+    return {
+        "clone": _plain_id(clone) if clone.get("multi_state") == "true" else "",
+        "managed": all(fields.get("managed") != "false" for fields in (here, *promoted)),
+        "busy": busy or controller.get("present") != "true",
+        "quorum": controller.get("with_quorum") == "true",
+        "promoted": bool(promoted),
+        "ban": next((ban.get("id", "") for ban in ours if ban.get("weight") == str(-INFINITY)), ""),
+    }
+
+
+def _plain_id(fields: Fields) -> str:
+    """Without the number of a clone's instance."""
+    return fields.get("id", "").partition(":")[0]
+
+
+def _nested_elements(text: str) -> list[Element]:
+    """In order. Raises ValueError if the text is no XML, or was cut short."""
+    from xml.parsers import expat  # food should start quickly
+
+    found: list[Element] = []
+    around: list[tuple[str, Fields]] = []
+
+    def begin(tag: str, fields: Fields) -> None:
+        found.append((tag, fields, tuple(around)))
+        around.append((tag, fields))
+
+    parser = expat.ParserCreate()
+    parser.StartElementHandler, parser.EndElementHandler = begin, lambda tag: around.pop()
+    try:
+        parser.Parse(text, True)
+    except expat.ExpatError as error:
+        raise ValueError(str(error)) from None
+    return found

@@ -1,0 +1,230 @@
+"""Corosync's node list: who the cluster's nodes are, and their numeric addresses.
+
+Pure: builds the tools' command lines and reads their answers. See base.py.
+"""
+
+from collections.abc import Iterator
+
+from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.pacemaker import EXIT_OK, Argv, Instance
+from food.shared.addresses import is_loopback, is_numeric_address
+from food.shared.ip_version import FAMILIES, family_of, preferred_address
+
+READ_AGAIN_S = 5.0
+RESOLVE_AGAIN_S = 60.0  # host names, which may have got new addresses
+LINKS = [f"ring{number}_addr" for number in range(8)]  # as many as Corosync allows
+
+
+class Node:
+    """A node in corosync.conf: its name in the cluster, and its address on each link, which may be a host name."""
+
+    __slots__ = ("hosts", "ip_version", "local", "name")
+
+    def __init__(self, name: str, hosts: list[str], local: bool, ip_version: str) -> None:
+        self.name = name
+        self.hosts = hosts
+        self.local = local
+        self.ip_version = ip_version  # the cluster's: it says which address of a host name is meant
+
+
+def list_nodes(instance: Instance) -> Argv:
+    return ["corosync-cmapctl", "nodelist", "totem.ip_version", "totem.transport"]
+
+
+def parse_nodes(status: int, output: str) -> tuple[bool, list[Node]]:
+    """Reads lines such as `nodelist.node.0.ring0_addr (str) = 10.0.0.1`; skips all others."""
+    found: dict[str, dict[str, str]] = {}
+    totem: dict[str, str] = {}
+    local_position = ""
+    for line in output.splitlines():
+        key, separator, value = line.partition(" = ")
+        parts = key.split(" ", 1)[0].split(".")
+        if parts[0] == "totem":
+            totem[parts[-1]] = value.strip()
+        if not separator or parts[0] != "nodelist":
+            continue
+        if parts[1:] == ["local_node_pos"]:
+            local_position = value.strip()
+        elif len(parts) == 4 and parts[1] == "node":
+            found.setdefault(parts[2], {})[parts[3]] = value.strip()
+    # The links that all nodes have: `pcs cluster link remove 0` leaves the others.
+    links = [link for link in LINKS if all(entry.get(link) for entry in found.values())] or LINKS[:1]
+    version = version_in_force(totem.get("ip_version", ""), totem.get("transport", ""))
+    nodes = [
+        Node(entry.get("name") or entry[links[0]], [entry[link] for link in links], place == local_position, version)
+        for place, entry in found.items()
+        if entry.get(links[0])
+    ]
+    return status == EXIT_OK, nodes
+
+
+def resolve(instance: Instance, host: str, database: str = "ahosts") -> Argv:
+    """In a process of its own, because a silent name server must not hold up the guardian."""
+    return ["getent", database, host]
+
+
+def parse_resolved(status: int, output: str) -> tuple[bool, str]:
+    words = output.split()
+    return status == EXIT_OK and bool(words), " ".join(words)
+
+
+def addresses_of(found: list[str], ip_version: str) -> list[str]:
+    """Which of a host name's addresses food uses: Corosync's, and perhaps a spare one of the other family.
+
+    The spare one is a further link. It keeps nodes together that have chosen differently: an older food takes the
+    resolver's first answer, and a food that runs keeps its address when the name gets one of a preferred family.
+    """
+    address = preferred_address(found, ip_version)
+    if not address:
+        return []
+    candidates = found if len(FAMILIES[ip_version]) > 1 else found[:1]
+    others = (other for other in candidates if family_of(other) not in (0, family_of(address)))
+    # Nobody else could reach the loopback address or a link-local one, which the node's own name often has.
+    return [address, *[other for other in others if not is_loopback(other) and not other.startswith("fe80:")][:1]]
+
+
+class NodeListController(Controller):
+    """Reads the list every few seconds, and resolves host names one at a time."""
+
+    def __init__(self, outbox: Outbox, instance: Instance, own_address: str) -> None:
+        super().__init__(outbox)
+        self._instance = instance
+        self._own_address = own_address  # the parameter `address` replaces Corosync's address of this node
+        # By node name: the address, or several with commas. Empty until the list is complete and fit for use.
+        self.addresses: dict[str, str] = {}
+        self.refusal = ""  # why this node could not start with the list as it is now
+        self._resolve_at = 0.0
+        self.error = ""  # why the list could not be read
+        self._listed: list[Node] = []
+        self._ip_version = version_in_force("", "")
+        self._resolved: dict[str, list[str]] = {}  # by host name: see `addresses_of`
+        self._resolved_before: dict[str, list[str]] = {}
+        self._wrong_family: dict[str, list[str]] = {}  # by host name: an answer without an address that is allowed
+        self._resolving = False  # whether to look up host names now
+        self._read_at = 0.0
+        self._tries = Backoff("reading Corosync's node list", outbox)
+
+    # Jobs
+
+    def lookups(self, now: float) -> Iterator[Job]:
+        """The next host name. After one that cannot be resolved, wait until the list is read again."""
+        if self._resolving:
+            for host in self._unresolved()[:1]:
+                # /etc/hosts may have one family and DNS the other: then only a question for the family finds it.
+                database = f"ahostsv{FAMILIES[self._ip_version][0]}" if host in self._wrong_family else None
+                yield Job("resolve", host, database)
+
+    def jobs(self, now: float) -> Iterator[Job]:
+        if now >= max(self._read_at, self._tries.at):
+            yield Job("list_nodes")
+
+    def wake_times(self) -> Iterator[float]:
+        yield max(self._read_at, self._tries.at)
+
+    # Answers
+
+    def on_listed(self, job: Job, answer: JobResult, now: float) -> None:
+        error = answer.error
+        if answer.succeeded and isinstance(answer.value, list):
+            self._take(answer.value, now)
+            error = ""
+            if not self.addresses and not self._unresolved():
+                error = f"no usable node list from Corosync for node {self._instance.node or 'unknown'}"
+        self.error = error
+        if error:
+            self._tries.on_failure(now, error)
+            if not self.addresses and not self.refusal:
+                self._outbox.reason = error
+        else:
+            self._read_at = now + READ_AGAIN_S
+            self._tries.on_success()
+
+    def on_resolved(self, job: Job, answer: JobResult, now: float) -> None:
+        host = job.name
+        found = self._wrong_family.pop(host, []) + (str(answer.value).split() if answer.succeeded else [])
+        before = self._resolved_before.get(host, [])
+        # A name server may change their order, or add some.
+        if addresses := before if before and before[0] in found else addresses_of(found, self._ip_version):
+            self._resolved[host] = addresses
+            self._update()
+        elif found and job.value is None:
+            self._wrong_family[host] = found
+        else:
+            self._resolving = False
+            self._outbox.log("debug" if self.addresses else "warning", f"{self._unresolvable(host)}; trying again")
+            if not self.addresses:
+                self._outbox.reason = self._unresolvable(host)
+
+    # The list
+
+    def describe_wait(self) -> str:
+        """Why the daemon cannot be told its first node list yet; empty if there is no reason."""
+        if self.error or self.addresses:
+            return self.error
+        return next(map(self._unresolvable, self._unresolved()), "")
+
+    def peer_names(self) -> list[str]:
+        return sorted(name for name in self.addresses if name != self._instance.node)
+
+    def _take(self, nodes: list[Node], now: float) -> None:
+        changed = [(node.name, node.hosts) for node in nodes] != [(node.name, node.hosts) for node in self._listed]
+        if changed or now > self._resolve_at:
+            self._resolved_before |= self._resolved
+            self._resolved.clear()  # until all are known again, the former addresses hold
+            self._resolve_at = now + RESOLVE_AGAIN_S
+        self._listed = nodes
+        self._resolving = True
+        for node in nodes:
+            self._ip_version = node.ip_version
+            if node.local and not self._instance.node:
+                self._instance.node = node.name
+        self._update()
+
+    def _unresolved(self) -> list[str]:
+        hosts = [host for node in self._listed for host in node.hosts]
+        return [host for host in hosts if not is_numeric_address(host) and host not in self._resolved]
+
+    def _unresolvable(self, host: str) -> str:
+        first, *others = FAMILIES[self._ip_version]
+        family = "" if others else f" to an IPv{first} address, which its ip_version asks for"
+        return f"Corosync's node address {host!r} cannot be resolved{family}"
+
+    def _links(self, node: Node) -> str:
+        """Corosync's addresses come first, because the first link that works is used."""
+        links = [self._resolved.get(host, [host]) for host in node.hosts]
+        return ",".join(dict.fromkeys([*(link[0] for link in links), *(link[-1] for link in links)]))
+
+    def _update(self) -> None:
+        own = self._instance.node
+        if not own or not self._listed or self._unresolved():
+            return
+        found = {node.name: self._links(node) for node in self._listed}
+        if self._own_address:
+            found[own] = self._own_address
+        before, self.refusal = self.refusal, check_addresses(own, found)
+        if not self.refusal:
+            self.addresses = found
+        elif self.refusal != before:
+            self._outbox.log("error", self.refusal)
+
+
+def check_addresses(own: str, addresses: dict[str, str]) -> str:
+    """Why this node cannot work with the others; empty if it can."""
+    if own not in addresses:
+        text = f"this node, {own}, is not in Corosync's node list ({', '.join(addresses)})"
+        nameless = any(map(is_numeric_address, addresses))  # Pacemaker uses `uname -n` then
+        return text + (f": add `name: {own}` to its entry in corosync.conf, on all nodes" if nameless else "")
+    for node, address in addresses.items():
+        if any(map(is_loopback, addresses[own].split(","))) and not any(map(is_loopback, address.split(","))):
+            return (
+                f"address is {addresses[own]}, which {node} ({address}) cannot reach: set this node's own, or leave it"
+                " unset"
+            )
+    return ""
+
+
+def version_in_force(ip_version: str, transport: str) -> str:
+    """Return the `ip_version` that Corosync uses. The arguments are empty if corosync.conf does not set them."""
+    if ip_version in FAMILIES:
+        return ip_version
+    return "ipv4" if transport == "udp" else "ipv6-4"

@@ -1,0 +1,139 @@
+"""Looks at another node in Pacemaker: one of two members has to know whether food has ended there (food/core/proof.py).
+
+Pure: see base.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, Outbox
+from food.guardian.node_state import FencingHistory, FencingRecord, Membership, NodeState
+from food.guardian.pacemaker import Instance
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from food.shared.guardian_packets import Moment, PeerCheck, Process
+
+FALLBACK_PAUSE_THRESHOLD_S = 1.0  # while Corosync's timeouts are unknown; a third of its default token timeout
+
+
+class PeerCheckController(Controller):
+    """A look asks for the fencing history first, and then for the node's state and Corosync's membership.
+
+    In the other order, the node could be fenced in between. The state would still show its process running, and the
+    history already the fencing that ended it, which would then seem to be older than the process.
+    """
+
+    def __init__(self, outbox: Outbox, instance: Instance, *, external: bool) -> None:
+        super().__init__(outbox)
+        self._instance = instance
+        self._external = external
+        self._node = ""  # to look at; empty if nobody has asked
+        self._began: Moment | None = None
+        # What the look has found so far:
+        self._fencing: FencingRecord | None = None
+        self._state: NodeState | None = None
+        self._membership: Membership | None = None
+        self._begun: list[Job] = []  # for this look. What a tool of an earlier one found may be older than the history
+        self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S  # a shorter pause cannot get this node fenced (T9)
+        self._started_outside: set[str] = set()  # nodes whose food was started outside Pacemaker, as they last showed
+        self._tries = Backoff("looking at another node in Pacemaker", outbox)
+
+    def request(self, number: int, node: str, began: Moment | None = None) -> None:
+        """Answered at once. The result follows in `Outbox.peer_checks`, and repeats `began`, by which the daemon dates
+        it.
+
+        A look that is under way goes on, with its own date: begun anew at each order, a slow one would never end.
+        """
+        if not self._node:
+            self._node, self._began = node, began
+            self._fencing, self._state, self._membership, self._begun = None, None, None, []
+        self._outbox.reply(number)
+
+    def reset(self) -> None:
+        self._node = ""
+
+    def jobs(self, now: float) -> Iterator[Job]:
+        begun = {job.kind for job in self._begun}
+        kinds = ("get_node_state", "get_membership") if self._fencing else ("get_fencing",)
+        if self._node:
+            yield from (Job(kind, self._node) for kind in kinds if kind not in begun)
+
+    def on_job_started(self, job: Job, now: float) -> None:
+        if job.kind in ("get_fencing", "get_node_state", "get_membership"):
+            self._begun.append(job)
+
+    def on_job_cancelled(self, job: Job) -> None:
+        self._begun = [other for other in self._begun if other is not job]
+
+    # Answers
+
+    def on_result(self, job: Job, answer: JobResult, now: float) -> None:
+        if not self._node or job not in self._begun:
+            return  # its look has failed, or was given up
+        found = answer.value
+        if isinstance(found, FencingHistory):
+            try:
+                self._fencing = found.of(self._node)
+            except ValueError as error:
+                self._failed(f"stonith_admin: {error}", now)
+        elif isinstance(found, NodeState):
+            self._state = found
+        elif isinstance(found, Membership):
+            self._membership = found
+            # A reload may have shortened the timeouts, so the previous threshold cannot stand in for an unknown one.
+            fallback_s = min(self.pause_threshold_s, FALLBACK_PAUSE_THRESHOLD_S)
+            self.pause_threshold_s = found.pause_threshold_s() or fallback_s
+        else:
+            self._failed(answer.error, now)
+        if self._fencing and self._state and self._membership:
+            self._tries.on_success()
+            self._outbox.peer_checks.append(self._describe(self._state, self._membership, self._fencing))
+            self._node = ""
+
+    def _failed(self, error: str, now: float) -> None:
+        self._tries.on_failure(now, error)
+        self._outbox.peer_checks.append(None)
+        self._node = ""
+
+    def _describe(self, state: NodeState, membership: Membership, fencing: FencingRecord) -> PeerCheck:
+        resource, node = self._instance.resource, self._node
+        shown = state.attributes.get(f"{resource}-store", "")
+        process, condition = parse_store_attribute(shown)
+        if condition == "external":
+            self._started_outside.add(node)
+        elif shown and condition != "ended":
+            self._started_outside.discard(node)
+        # A stop does not end a daemon that was started outside Pacemaker, nor does a probe find it.
+        may_go_on = self._external or node in self._started_outside
+        stopped = state.has_stopped(resource) and not may_go_on
+        unseen = state.probe_found_stopped(resource) and not may_go_on and not shown
+        return {
+            "node": node,
+            "process": process,
+            "ended": condition == "ended",
+            "stopped": stopped,
+            "off": state.off,
+            "absent": state.off or stopped or unseen,
+            "fenced": fencing.succeeded,
+            "fencing_failed": fencing.failed,
+            "fencing_disabled": state.fencing_disabled,
+            "operation": state.operation(resource),
+            "lost": membership.has_lost(state),
+            "joins": membership.joins(state),
+            "left": state.left,
+            "maintenance": state.maintenance,
+            "former": parse_store_attribute(state.attributes.get(f"{resource}-ended", ""))[0],
+            "began": self._began,
+        }
+
+
+def parse_store_attribute(text: str) -> tuple[Process | None, str]:
+    """The process that the attribute food-store names, and its condition: "external", "ended" or "".
+
+    The daemon writes the attribute: `store_text` in food/daemon/status.py.
+    """
+    store, _, rest = text.partition(", start ")
+    start, _, condition = rest.partition(", ")
+    return ((store, int(start)) if store and start.isdecimal() else None), condition

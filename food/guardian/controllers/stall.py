@@ -1,0 +1,155 @@
+"""A daemon that stands still: whether killing it would let other nodes go on.
+
+If it would not, the kill turns a stall into an outage. That is so when all nodes wait for the same storage, for
+example. Another node's promotion score alone does not show that it could go on, because a daemon that stands still
+keeps its score. So after half of `watchdog_ms` without a beat, each guardian marks its score, and reads those of the
+other members. The watchdog kills at `watchdog_ms` only if enough of them show a score without a mark. A primary is
+spared, too, if Pacemaker would promote none of them: in maintenance mode, or because of a ban.
+
+An older food never marks its score, and so counts as running. All this decides only when a daemon is killed: no
+acknowledged write depends on it.
+
+Pure: see base.py.
+"""
+
+from collections.abc import Iterator
+
+from food.guardian.controllers.base import Controller, Job, JobResult, Outbox
+from food.guardian.controllers.cluster_status import summarize_status
+from food.guardian.controllers.corosync import NodeListController
+from food.guardian.controllers.score import ScoreController, has_stall_mark
+from food.guardian.controllers.watchdog import EXTENDED_TIMEOUT_S, Watchdog
+from food.guardian.pacemaker import Instance
+
+ASK_S = 0.2  # between two rounds of questions
+FRESH_S = 0.4  # a kill rests on a round that began at most so long before the kill was due
+WAKING_S = 1.5  # daemons that stood still together do not wake at the same moment
+NEVER = float("-inf")
+
+
+class StallController(Controller):
+    def __init__(
+        self, outbox: Outbox, instance: Instance, nodes: NodeListController, score: ScoreController, watchdog: Watchdog
+    ) -> None:
+        super().__init__(outbox)
+        self._instance = instance
+        self._nodes = nodes
+        self._score = score
+        self._watchdog = watchdog
+        self._voters: list[str] = []  # the nodes of the other voting members
+        self._needed = 1  # how many of them can go on without this one
+        self.leads = False  # the daemon is the primary
+        self.stalled = False
+        self._begin(0.0)
+
+    def _begin(self, now: float) -> None:
+        # The others' marks take as long to reach the CIB as ours, however busy the cluster is. Until ours is there, a
+        # score without a mark means nothing.
+        self._mark_shown = False
+        self._barred: bool | None = None  # Pacemaker would promote no other member; None until it was asked
+        self._asking: Job | None = None
+        self._ask_at = self._round_at = now
+        self._to_ask: list[str] = []
+        self._running = 0  # in this round: nodes that show a score without a mark
+        self._enough_at = NEVER  # when the last round began that found enough of them
+        self._too_few_at = NEVER  # when the last one ended that did not
+        self._spared = False
+
+    def members_changed(self, voters: list[str], needed: int) -> None:
+        self._voters, self._needed = voters, max(1, needed)
+
+    def update(self, stalled: bool, now: float) -> None:
+        """Called in every turn of the guardian's loop."""
+        if stalled != self.stalled:
+            if self._spared and not self._watchdog.stalled(now):
+                self._outbox.log("notice", "the daemon runs again")
+            self.stalled = stalled
+            self._begin(now)
+        self._score.set_stall_mark(stalled)
+
+    def replaceable(self, now: float) -> bool:
+        """Whether other nodes would go on if the daemon were killed now."""
+        due_at = self._kill_due_at()
+        return now >= due_at and self._enough_at > self._too_few_at and self._enough_at >= due_at - FRESH_S
+
+    def _kill_due_at(self) -> float:
+        return max(self._watchdog.limit_at(), self._too_few_at + WAKING_S)
+
+    # Jobs
+
+    def jobs(self, now: float) -> Iterator[Job]:
+        """One question at a time."""
+        if (
+            not self.stalled
+            or self._asking
+            or now < self._ask_at
+            or self._watchdog.limit_ms >= EXTENDED_TIMEOUT_S * 1000
+        ):
+            return
+        voters = self._listed_voters()
+        if len(voters) < self._needed or self._barred:
+            self._too_few(now)
+        elif self.leads and self._barred is None:
+            yield Job("get_bans")
+        elif has_stall_mark(self._score.desired) and not self._mark_shown:
+            if self._score.observed == self._score.desired:
+                yield Job("get_mark", self._instance.node)
+        else:
+            if not self._to_ask:
+                self._to_ask, self._running, self._round_at = voters, 0, now
+            yield Job("get_mark", self._to_ask[0])
+
+    def _listed_voters(self) -> list[str]:
+        return [node for node in self._nodes.peer_names() if node in self._voters]
+
+    def on_job_started(self, job: Job, now: float) -> None:
+        if job.kind in ("get_bans", "get_mark"):
+            self._asking = job
+
+    def on_job_cancelled(self, job: Job) -> None:
+        if job is self._asking:
+            self._asking = None
+
+    def wake_times(self) -> Iterator[float]:
+        if self.stalled:
+            yield from (self._ask_at, self._kill_due_at())
+
+    # Answers
+
+    def on_bans_read(self, job: Job, answer: JobResult, now: float) -> None:
+        """If the tool fails, the scores alone decide."""
+        if job is not self._asking:
+            return
+        self._asking, self._barred = None, False
+        if isinstance(answer.value, list):
+            found = [
+                summarize_status(answer.value, Instance(self._instance.resource, node))
+                for node in self._listed_voters()
+            ]
+            self._barred = all(node["ban"] or not node["managed"] for node in found)
+
+    def on_checked(self, job: Job, answer: JobResult, now: float) -> None:
+        """A tool that fails counts as a node that could not go on."""
+        if job is not self._asking:
+            return  # asked during an earlier stall
+        self._asking = None
+        score = answer.value if answer.succeeded else None
+        if job.name == self._instance.node:
+            self._mark_shown = has_stall_mark(score)
+            self._ask_at = now if self._mark_shown else now + ASK_S
+            return
+        self._to_ask.pop(0)
+        self._running += isinstance(score, int) and score >= 0 and not has_stall_mark(score)
+        if self._running >= self._needed:
+            self._enough_at = self._round_at
+            self._to_ask, self._ask_at = [], self._round_at + ASK_S
+        elif self._running + len(self._to_ask) < self._needed:
+            self._too_few(now)
+
+    def _too_few(self, now: float) -> None:
+        self._too_few_at = now
+        self._to_ask, self._ask_at = [], now + ASK_S
+        if now >= self._watchdog.limit_at() and not self._spared:
+            self._spared = True
+            text = f"no other node could go on without it, so it is not killed before {EXTENDED_TIMEOUT_S:.0f} s"
+            self._outbox.log("warning", f"the daemon has stalled; {text}")

@@ -1,0 +1,77 @@
+"""What all cases on machines do: write while something happens, and judge the writes and the journals afterwards."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+
+from cluster.operations import Cluster, Load, assert_clean
+from machines.vm_lab import VmLab
+
+RESET = "emulator: RESET"
+GONE = "emulator: (RESET|SHUTDOWN)"
+FENCING = r"pacemaker-(schedulerd|controld).*(will be fenced|Requesting fencing|for fencing)"
+FENCED = r"pacemaker-controld.*Peer \S+ was terminated .*: OK"
+FAILED_ACTION = r"pacemaker-(schedulerd.*Unexpected result|controld.*Result of .* for food .*: (?i:error|timed out))"
+PROMOTED = r"pacemaker-controld.*Result of promote operation for food .*: (?i:ok)"
+LINES_SHOWN = 150
+DOCTOR_S = 600
+
+
+class Machines(Cluster):
+    lab: VmLab
+
+    def __init__(self, room: VmLab) -> None:
+        super().__init__(room)
+        self.directory = room.directory
+
+    def roles(self) -> tuple[str, str]:
+        """The primary, and the other server."""
+        primary = self.primary()
+        return primary, "n2" if primary == "n1" else "n1"
+
+    def node_as(self, role: str) -> tuple[str, str]:
+        """The server that is `primary` or `backup`, and the other one."""
+        primary, backup = self.roles()
+        return (primary, backup) if role == "primary" else (backup, primary)
+
+    @contextlib.contextmanager
+    def writing(self, *options: str, writers: int = 2, rate: int = 2) -> Iterator[Load]:
+        """Afterwards the cluster must become whole by itself, take writes, and have all that it acknowledged."""
+        with self.load("--timeout=900", *options, writers=writers, readers=1, rate=rate) as load:
+            yield load
+            self.wait_whole()
+            self.wait_written(load, time.monotonic())
+        assert_clean(load)
+
+    def wait_written(self, load: Load, since: float) -> float:
+        """Returns when the first write was acknowledged that had begun by then or later."""
+        self.wait(lambda: load.acknowledged(since), "an acknowledged write")
+        return min(write.end for write in load.history().writes if write.outcome == "ack" and write.end > since)
+
+    def wait_whole(self) -> None:
+        """Also until either node could be lost: the next case may do that at once."""
+        self.lab.wait_booted(*self.hosts)
+        self.wait(lambda: len(self.on()) == len(self.hosts) and self.healthy(), "all in sync")
+        self.wait(lambda: not self.lab.run("n1", ["foodctl", "check"], check=False).returncode, "a silent check")
+
+    def settle(self) -> None:
+        self.wait_whole()
+
+    def assert_doctor_silent(self, node: str) -> None:
+        """On one node only, since it takes half a minute here."""
+        done = self.lab.run(node, ["foodctl", "doctor", "--timeout=60"], check=False, timeout_s=DOCTOR_S)
+        said = done.stdout + done.stderr
+        assert (done.returncode, said) == (0, ""), said
+
+    def assert_undisturbed(self, since: float) -> None:
+        assert not self.lab.journal_matches(FENCING, since)
+        assert not self.lab.journal_matches(FAILED_ACTION, since)
+
+    def picture(self) -> Iterator[str]:
+        for node in self.on()[:1]:
+            yield self.lab.run(node, ["crm_mon", "-A1"], check=False).stdout
+        yield f"--- the end of the journals in {self.directory}"
+        now = time.monotonic()
+        yield from (f"{line.at - now:7.1f} s {line.node} {line.text}" for line in self.lab.lines[-LINES_SHOWN:])

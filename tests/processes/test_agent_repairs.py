@@ -1,0 +1,102 @@
+"""What the agent mends in Pacemaker's records after a start or a stop. tests/cluster/test_commands.py has real ones."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.agent_node import HOUR, AgentNode
+from support.paths import AGENT
+from support.waiting import eventually
+
+from food.guardian.startup.last_good import write
+
+# It ends only when the test lets it, however long that takes.
+HELD = """#!/bin/sh
+cd "$FAKE_TOOLS"
+echo "${{0##*/}} $*" >>calls
+case $* in *{question}*) while [ -e held ]; do sleep 0.02; done; echo '{answer}' ;; esac
+"""
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[AgentNode]:
+    found = AgentNode(tmp_path)
+    (found.cli.directory / "held").touch()
+    yield found
+    release(found)
+    found.close()
+
+
+def hold(node: AgentNode, tool: str, question: str, answer: str) -> None:
+    (node.cli.bin / tool).write_text(HELD.format(question=question, answer=answer))
+
+
+def release(node: AgentNode) -> None:
+    (node.cli.directory / "held").unlink(missing_ok=True)
+
+
+def test_a_start_lifts_a_ban_that_only_attrd_knows_and_does_not_wait_for_that(node: AgentNode) -> None:
+    hold(node, "attrd_updater", "-Q", 'name="fail-count-food#start_0" host="n1" value="INFINITY"')
+    assert node("start", **HOUR) == 0
+    release(node)
+    eventually("the deletion", lambda: node.cli.calls("attrd_updater -N n1 -n fail-count-food#start_0 -D"))
+
+
+def test_a_stop_deletes_untrue_entries_and_does_not_wait_for_that(node: AgentNode) -> None:
+    hold(node, "cibadmin", "--query", '<lrm_rsc_op id="food_last_failure_0" call-id="999999999"/>')
+    assert node("stop", **HOUR) == 0
+    release(node)
+    (deletion,) = eventually("the deletion", lambda: node.cli.calls("cibadmin --delete-all"))
+    assert "food_last_0" not in deletion and not node.cli.calls("crm_resource --refresh")
+    assert node("start") == 0
+    eventually("the refresh, now that no start is near", lambda: node.cli.calls("crm_resource --refresh"))
+
+
+def background_jobs(node: AgentNode) -> list[str]:
+    """Return the PIDs of the agent's processes for this node."""
+    marker, pids = f"FOOD_RUN_DIR={node.run_dir.parent}\0".encode(), []
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if bytes(AGENT) in (process / "cmdline").read_bytes() and marker in (process / "environ").read_bytes():
+                pids.append(process.name)
+    return pids
+
+
+@pytest.mark.parametrize(
+    ("action", "tool", "query"), [("start", "attrd_updater", "-Q"), ("stop", "cibadmin", "--query")]
+)
+def test_repeated_actions_share_one_job_that_runs_again_for_the_last(node: AgentNode, action, tool, query) -> None:
+    hold(node, tool, query, "")
+    assert node(action) == 0
+    eventually("the first job", lambda: node.cli.calls(tool, query))
+    for _ in range(3):
+        assert node(action) == 0
+    eventually("one job", lambda: len(background_jobs(node)) == 1)
+    release(node)
+    eventually("no job", lambda: not background_jobs(node))
+    assert len(node.cli.calls(tool, query)) == 2
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount")
+def test_failed_starts_share_one_waiter_that_cleans_up_once_the_last_disk_is_mounted(node: AgentNode, tmp_path) -> None:
+    disk, note = tmp_path / "late disk, which is not mounted", tmp_path / "food.place"
+    disk.mkdir()
+    command = Path(node.environment["FOOD_COMMAND"])  # the real guardian, with its note outside /etc
+    redirect = f"import food.guardian.startup.validation as v; v.location_file = lambda *_: {str(note)!r}\n"
+    command.write_text(command.read_text().replace("sys.exit(", f"{redirect}sys.exit("))
+    for mount in (tmp_path / "never mounted", disk, disk):
+        write(str(note), {"data_dir": str(mount), "mount": str(mount)})
+        assert node("start") == 2 and node.reason.startswith(f"the store is on {mount}")
+    eventually("one waiter", lambda: len(background_jobs(node)) == 1)
+    assert not node.cli.calls("crm_resource")
+    subprocess.run(["mount", "-t", "tmpfs", "late", disk], check=True)
+    try:
+        eventually("no waiter", lambda: not background_jobs(node))
+    finally:
+        subprocess.run(["umount", disk], check=True)
+    assert len(node.cli.calls("crm_resource --cleanup --resource food --node n1")) == 1

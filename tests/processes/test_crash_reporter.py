@@ -1,0 +1,157 @@
+"""A killed guardian: its successor takes over. The daemon and the cluster's tools are stand-ins."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.agent_node import HOUR, AgentNode
+from support.paths import SUPPORT
+from support.waiting import HOUR_S, ended, eventually
+
+from food.guardian import locks
+
+RECURRING = {"OCF_RESKEY_CRM_meta_interval": "10000"}
+CAP_SYS_RESOURCE = 24
+WILL = {"food-store": "a1, start 3, ended"}
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[AgentNode]:
+    """No failure that waits for anything is reported."""
+    found = AgentNode(tmp_path)
+    waits = (
+        "controllers.failure_report.ROLE_MOVE_LIMIT_S",
+        "controllers.failure_report.CANDIDATE_DELAY_S",
+        "cleanup.ORPHANS_LIMIT_S",
+    )
+    found.set_constants(dict.fromkeys(waits, HOUR_S))
+    yield found
+    found.close()
+
+
+def up(node: AgentNode, role: str, score: int) -> int:
+    """Starts food in this role. Returns the guardian's process id."""
+    assert node("start") == 0, node.errors
+    node.say({"role": role}, {"order": 1, "score": score, "why": "test"})
+    eventually("score", lambda: node.cli.score == str(score))
+    guardian = node.pid(locks.GUARDIAN_LOCK)
+    assert guardian
+    eventually("a successor", node.crash_reporters)
+    return guardian
+
+
+def test_a_killed_guardians_backup_is_reported_at_once(node: AgentNode) -> None:
+    guardian = up(node, "backup", 100)
+    os.kill(guardian, signal.SIGKILL)
+    eventually("failure", lambda: node.cli.calls("crm_resource --fail --resource food --node n1"))
+    assert node.cli.score is None
+    assert node("monitor") == 7 and "its guardian was killed" in node.reason
+
+
+def test_a_killed_guardians_primary_loses_its_score_at_once_and_its_role_moves_first(node: AgentNode) -> None:
+    guardian = up(node, "primary", 1000)
+    os.kill(guardian, signal.SIGKILL)
+    eventually("score gone", lambda: node.cli.score is None)
+    assert node("monitor", **RECURRING) == 8, "the role is being moved"
+    assert node("demote") == 0
+    assert not node.cli.calls("--fail")
+    node.count_waits()
+    assert node("monitor", **RECURRING) == 7
+    assert "its guardian was killed" in node.reason
+
+
+def test_a_stop_ends_the_successor_which_leaves_nothing(node: AgentNode) -> None:
+    guardian = up(node, "backup", 100)
+    [successor] = node.crash_reporters()
+    node.say({"order": 2, "attributes": {"food-state": "in sync"}})
+    eventually("attribute", lambda: node.cli.calls("attrd_updater", "food-state", "-U"))
+    os.kill(guardian, signal.SIGKILL)
+    eventually("its successor", lambda: node.pid(locks.GUARDIAN_LOCK) == successor)
+    assert node("stop", **HOUR) == 0, node.errors
+    eventually("the successor's end", ended(successor))
+    assert node.cli.score is None and not list(node.cli.directory.glob("attribute.*"))
+    assert node.pid(locks.GUARDIAN_LOCK) is None
+    assert node("start") == 0, node.errors
+
+
+def test_a_start_replaces_the_successor(node: AgentNode) -> None:
+    guardian = up(node, "backup", 100)
+    [successor] = node.crash_reporters()
+    os.kill(guardian, signal.SIGKILL)
+    assert node("start") == 0, node.errors
+    eventually("the successor's end", ended(successor))
+    assert node("monitor") == 0
+
+
+def test_a_successor_ends_with_a_guardian_that_ends_in_order(node: AgentNode) -> None:
+    up(node, "backup", 100)
+    [successor] = node.crash_reporters()
+    assert node("stop") == 0
+    eventually("the successor's end", ended(successor))
+    assert not node.cli.calls("--fail")
+
+
+def test_a_successor_that_is_killed_is_replaced(node: AgentNode) -> None:
+    guardian = up(node, "backup", 100)
+    [first] = node.crash_reporters()
+    os.kill(first, signal.SIGKILL)
+    eventually("another", lambda: node.crash_reporters() not in (set(), {first}))
+    assert node.cli.score == "100" and node("monitor") == 0
+    os.kill(guardian, signal.SIGKILL)
+    eventually("failure", lambda: node.cli.calls("crm_resource --fail"))
+
+
+def test_the_proof_that_the_daemon_has_ended_is_written_once_it_has(node: AgentNode, tmp_path: Path) -> None:
+    """One of two members may go on alone only after that (food/core/pair.py). Here the daemon's end takes a while:
+    a child of it keeps the daemon's lock."""
+    program, gone = tmp_path / "slow-to-end", tmp_path / "gone"
+    lines = [f"while [ ! -e {gone} ]; do sleep 0.05; done &", f'exec {sys.executable} {SUPPORT}/fake_daemon.py "$@"']
+    program.write_text("\n".join(["#!/bin/sh", *lines]))
+    program.chmod(0o755)
+    node.environment["OCF_RESKEY_daemon"] = str(program)
+    guardian = up(node, "primary", 1000)
+    node.say({"order": 2, "attributes": {"food-store": "a1, start 3"}, "will": WILL})
+    path = node.cli.directory / "attribute.food-store"
+    eventually("attribute", path.exists)
+    os.kill(guardian, signal.SIGKILL)
+    eventually("the successor is at work", lambda: node.pid(locks.GUARDIAN_LOCK) not in (None, guardian))
+    time.sleep(0.5)
+    shown = path.read_text().strip()
+    gone.touch()  # before the check, because the daemon's child waits for it
+    assert shown == "a1, start 3"
+    eventually("the will", lambda: path.read_text().strip() == WILL["food-store"])
+
+
+def test_a_tool_that_outlives_the_guardian_does_not_undo_what_a_stop_cleared(node: AgentNode) -> None:
+    guardian = up(node, "backup", 100)
+    slow = node.cli.directory / "slow.crm_master"
+    slow.touch()
+    node.say({"order": 2, "score": 20, "why": "test"})
+    eventually("the tool at work", lambda: node.cli.calls("crm_master", "-v 20"))
+    os.kill(guardian, signal.SIGKILL)
+    slow.unlink()
+    eventually("failure", lambda: node.cli.calls("crm_resource --fail"))
+    assert node("stop") == 0
+    time.sleep(1.4)
+    assert node.cli.score is None
+
+
+def may_lower_scores() -> bool:
+    """Root may, but not in every container."""
+    [line] = [line for line in Path("/proc/self/status").read_text().splitlines() if line.startswith("CapEff")]
+    return bool(int(line.split()[1], 16) >> CAP_SYS_RESOURCE & 1)
+
+
+def test_when_memory_is_short_the_kernel_kills_the_daemon_and_spares_the_others(node: AgentNode) -> None:
+    node.program = ["sh", "-c", 'echo 300 >/proc/self/oom_score_adj; exec "$@"', "sh", *node.program]
+    guardian = up(node, "backup", 100)
+    pids = [guardian, *node.crash_reporters(), node.pid(locks.DAEMON_LOCK)]
+    scores = [int(Path(f"/proc/{pid}/oom_score_adj").read_text()) for pid in pids]
+    spared = -1000 if may_lower_scores() else 300
+    assert scores == [spared, spared, 0]

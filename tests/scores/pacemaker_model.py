@@ -1,0 +1,319 @@
+"""food under Pacemaker's own scheduler, without any process of food's.
+
+Each node is a simulated member with the real AgentRequests and the real Reconciler. The guardian's command lines change
+a saved CIB. crm_simulate plans what Pacemaker would do then, and this is done to the members, until all is at rest.
+"""
+
+from __future__ import annotations
+
+import xml.etree.ElementTree as ET
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any, cast
+
+from scores.scheduler import RESOURCE, Scheduler
+from simulator.node import Node
+from simulator.scripted import ScriptedSimulation
+
+from food.core.messages import Append, Chunk, FetchReply, Message
+from food.daemon.agent_requests import OCF_RUNNING_PROMOTED, OCF_SUCCESS, AgentRequests
+from food.daemon.guardian_client import GuardianClient
+from food.guardian.guardian import Guardian
+from food.guardian.reconciler import Reconciler
+from food.guardian.run_directory import RunDirectory
+from food.shared.codec import pack, unpack
+from food.shared.encryption_keys import INSECURE
+
+TURN_MS = 50
+QUIET_MS = 5_000  # longer than any wait of food's before it tells Pacemaker something
+ROUNDS_MAX = 200
+TRANSITIONS_MAX = 8  # after one event: a cluster that does not come to rest flaps
+DETECTED_MS = 2_000
+LOOK_MS = 200  # about what Pacemaker needs for a transition
+ACTION_MS = 5_000
+INTERVALS_MS = {True: 10_000, False: 11_000}  # of the two monitors, by whether promoted
+NOT_RUNNING = 7
+
+
+class Links(ScriptedSimulation):
+    """A stage that can cut nodes off, or hold back the log on its way to some of them."""
+
+    cut: frozenset[str] = frozenset()
+    lagging: frozenset[str] = frozenset()
+
+    def carry(self, source: Node, target: str, message: Message, published: bool = False) -> None:
+        late = target in self.lagging and isinstance(message, Append | FetchReply | Chunk)
+        if not late and not self.cut & {source.name, target}:
+            super().carry(source, target, message, published)
+
+
+class Nowhere(RunDirectory):
+    def write_reason(self, text: str) -> None:
+        pass
+
+    def add_attribute_names(self, names: Iterable[str]) -> None:
+        pass
+
+
+class Deciding(Guardian):
+    """A guardian that writes no files and runs no tools. The world passes it the time."""
+
+    def __init__(self, name: str, nodes: list[str], now_s: float):
+        parameters = {"id": RESOURCE, "user": "root", "node": name, "plaintext": INSECURE}
+        super().__init__(parameters, foreground=True)
+        self.reconciler = Reconciler(now_s, 1_500, self.instance)
+        self.reconciler.nodes.addresses = dict.fromkeys(nodes, "10.0.0.1")
+        self.files = Nowhere("")
+        self.link = self.new_link()
+
+
+def _ignore(level: str, text: str) -> None:
+    pass
+
+
+class Instance:
+    """One node's guardian and its daemon. They call each other instead of using a pipe."""
+
+    def __init__(self, world: World, name: str):
+        self.world, self.name = world, name
+        self.guardian = Deciding(name, world.stage.names, world.now_s)
+        self.reconciler = self.guardian.reconciler
+        self._orders = 0
+        self._open: set[int] = set()
+        replica = world.stage.node(name).running
+        pipe = cast(Any, self)
+        self.orders = GuardianClient(replica, pipe, RESOURCE, _ignore, world.stage.now, external=False)
+        self.agent_requests = AgentRequests(replica, pipe, self.orders, _ignore)
+
+    # What AgentRequests sees of its GuardianPipe
+
+    def order(self, **fields: Any) -> int:
+        self._orders += 1
+        self._open.add(self._orders)
+        self.guardian.link.handle_request({"order": self._orders, **fields}, self.world.now_s)
+        return self._orders
+
+    def send(self, **fields: Any) -> None:
+        if "role" in fields:
+            self.reconciler.role_changed(fields["role"], self.world.now_s)
+
+    def is_pending(self, order: int) -> bool:
+        return order in self._open
+
+    # What the guardian does
+
+    def jobs(self) -> None:
+        reconciler, now = self.reconciler, self.world.now_s
+        while (job := reconciler.next_job(now)) is not None:
+            if job.kind == "list_nodes" or job.kind.endswith("attribute"):
+                if job.kind == "set_attribute":
+                    self.world.attributes[self.name, job.name] = str(job.value)
+                reconciler.on_job_done(job, 0, str(job.value), "", now)  # read from Corosync, or for people only
+                continue
+            if job.kind in ("get_membership", "get_crm_mon", "get_other_ban"):  # food can do without these
+                reconciler.on_job_done(job, 1, "", "not simulated", now)
+                continue
+            if job.kind in ("get_fencing", "get_node_state"):
+                shown = self.world.fencing_history() if job.kind == "get_fencing" else self.world.node_state(job.name)
+                reconciler.on_job_done(job, 0, shown, "", now)
+                continue
+            status, output = self.world.scheduler.run(reconciler.command(job))
+            reconciler.on_job_done(job, status, output, "", now)
+        for order, _ in reconciler.outbox.replies:
+            self._open.discard(order)
+        for look in reconciler.outbox.peer_checks:
+            self.orders.on_peer_check(look, self.world.stage.now)
+        reconciler.outbox.clear()
+
+
+class World:
+    def __init__(self, size: int, scratch: Path):
+        """A cluster at rest, with n1 promoted."""
+        self.stage = Links(size)
+        self.stage.cluster.answers = False  # the guardians look at the saved cluster
+        self.scheduler = Scheduler(size, scratch)
+        assert self.scheduler.nodes == self.stage.names
+        self.held = {"n1"}  # what Pacemaker believes promoted
+        self.attributes: dict[tuple[str, str], str] = {}  # by node and name: those that no score depends on
+        self.fencings: list[tuple[str, int]] = []  # which node, and when
+        self.instances = {name: Instance(self, name) for name in self.stage.names}
+        self.transitions: list[str] = []
+        self.run(1_000)
+        self.stage.node("n1").running.promote(self.stage.now, self.stage.now + ACTION_MS)
+        self.run(3_000)
+        assert self.stage.role("n1") == "primary"
+
+    @property
+    def now_s(self) -> float:
+        return self.stage.now / 1000
+
+    def score(self, node: str) -> int | None:
+        return self.scheduler.score(node)
+
+    def node_state(self, node: str) -> str:
+        """What cibadmin shows of a node."""
+        state = ET.fromstring(self.scheduler.node_state(node))
+        for (where, name), value in self.attributes.items():
+            if where == node:
+                ET.SubElement(state, "nvpair", name=name, value=value)
+        return ET.tostring(state, encoding="unicode")
+
+    def fencing_history(self) -> str:
+        """What stonith_admin shows."""
+        history = ET.Element("history")
+        for node, at_ms in self.fencings:
+            when = f"2026-01-01 00:{at_ms // 60_000:02}:{at_ms // 1000 % 60:02} +00:00"
+            ET.SubElement(history, "fence_event", action="reboot", target=node, status="success", completed=when)
+        return ET.tostring(history, encoding="unicode")
+
+    def run(self, ms: int) -> None:
+        """Time passes for daemons and guardians, but Pacemaker does nothing."""
+        stage = self.stage
+        for _ in range(0, ms, TURN_MS):
+            stage.tick(ms=TURN_MS)
+            stage.flow()
+            for instance in self.instances.values():
+                self._look_at(instance)
+
+    def _look_at(self, instance: Instance) -> None:
+        node, reconciler = self.stage.node(instance.name), instance.reconciler
+        if reconciler.daemon_alive and node.up and instance.agent_requests.replica is not node.running:
+            node.crash()  # the simulated member went on at once with an empty store; a daemon ends
+            reconciler.daemon_died("this store must not be used any more", self.now_s)
+        elif reconciler.daemon_alive and node.up:
+            reconciler.watchdog.on_heartbeat(self.now_s)
+            instance.orders.send_changes(self.stage.now, acting=instance.agent_requests.busy)
+            instance.agent_requests.reply_to_finished(self.stage.now)
+        instance.jobs()
+
+    # --- What happens ---
+
+    def cut(self, *nodes: str) -> None:
+        """Cuts these nodes off from all others, for food only. Pacemaker still reaches them."""
+        self.stage.cut = frozenset(nodes)
+
+    def lag(self, *nodes: str) -> None:
+        """From now on no log entries reach these nodes. Then writes something."""
+        self.stage.lagging = frozenset(nodes)
+        self.write()
+
+    def write(self) -> None:
+        primary = next(name for name in self.stage.names if self.stage.role(name) == "primary")
+        self.stage.propose(primary, b"value")
+        self.run(2_000)
+
+    def kill(self, node: str) -> None:
+        """The daemon dies, and its guardian notices."""
+        self.stage.node(node).crash()
+        self.instances[node].reconciler.daemon_died("killed by signal 9 (SIGKILL)", self.now_s)
+        self.instances[node].jobs()
+
+    def power_off(self, node: str) -> None:
+        """Corosync needs some time to notice it, and so does fencing."""
+        self._gone(node)
+        self.run(DETECTED_MS)
+        self.scheduler.fails(node)
+        self.scheduler.set_score(node, None)  # a node's transient attributes go with it
+        self.held.discard(node)
+
+    def power_on(self, node: str) -> None:
+        self.scheduler.returns(node)
+
+    def _gone(self, node: str) -> None:
+        self.attributes = {key: value for key, value in self.attributes.items() if key[0] != node}
+        self.stage.node(node).crash()
+        self.instances.pop(node, None)
+
+    # --- What Pacemaker does ---
+
+    def settle(self) -> list[str]:
+        """Runs until neither food nor Pacemaker does anything more, and returns Pacemaker's transitions in words."""
+        quiet_ms, looked, monitored = 0, b"", False
+        first = len(self.transitions)
+        for _ in range(ROUNDS_MAX):
+            state = self.scheduler.fingerprint()
+            plan = self.scheduler.plan() if state != looked else None
+            looked = self.scheduler.fingerprint()
+            if len(self.transitions) - first >= TRANSITIONS_MAX:
+                break
+            if plan and plan.steps:
+                self.transitions.append(str(plan))
+                for step in plan.steps:
+                    self._carry_out(*step.split(" "))
+                self.monitor({step.split(" ")[1] for step in plan.steps})  # begins at once, in the new role
+                quiet_ms, monitored = 0, False
+            elif quiet_ms >= QUIET_MS and not monitored:
+                self.monitor(self.instances)
+                quiet_ms, monitored = 0, True
+            elif quiet_ms >= QUIET_MS:
+                return self.transitions[first:]
+            self.run(LOOK_MS)
+            quiet_ms += LOOK_MS
+        raise AssertionError(f"it does not come to rest: {self.transitions[first:]}")
+
+    def monitor(self, names: Iterable[str]) -> None:
+        """Runs a recurring monitor on each node."""
+        for name in sorted(self.instances.keys() & names):
+            instance = self.instances[name]
+            promoted = name in self.held
+            code = self._code(instance)
+            if code != (OCF_RUNNING_PROMOTED if promoted else OCF_SUCCESS):
+                self.scheduler.result(name, "monitor", INTERVALS_MS[promoted], code)
+
+    def _code(self, instance: Instance) -> int:
+        """The status of the agent's monitor. While Pacemaker moves a dead primary's role, it still says "promoted"."""
+        if not self.stage.node(instance.name).up:
+            return OCF_RUNNING_PROMOTED if instance.reconciler.awaits_role_move() else NOT_RUNNING
+        return instance.agent_requests.monitor(self.stage.now)[0]
+
+    def _carry_out(self, action: str, node: str) -> None:
+        if action == "fence":
+            self._gone(node)
+            self.fencings.append((node, self.stage.now))
+        elif action == "start":
+            self.stage.start(node)
+            self.instances[node] = Instance(self, node)
+            self.run(1_000)
+        elif action == "stop":
+            self._stop(node)
+        else:
+            self._change_role(action, node)
+
+    def _stop(self, node: str) -> None:
+        if node in self.instances:  # else it was fenced
+            self.instances[node].reconciler.stop(self.now_s)
+            self.stage.node(node).crash()
+            self.instances[node].reconciler.daemon_died("", self.now_s)
+            self.run(TURN_MS)
+            self._gone(node)
+        self.held.discard(node)
+
+    def _change_role(self, action: str, node: str) -> None:
+        instance = self.instances.get(node)
+        if instance is None:
+            return  # stopped; Pacemaker believes that it runs
+        (self.held.add if action == "promote" else self.held.discard)(node)
+        if not self.stage.node(node).up:
+            if action == "promote":
+                self.scheduler.result(node, "promote", 0, NOT_RUNNING)
+            else:
+                instance.reconciler.role_moved(self.now_s)
+            return
+        answers: list[bytes] = []
+        instance.agent_requests.handle(
+            pack({"v": 1, "action": action, "timeout_ms": ACTION_MS}), answers.append, self.stage.now
+        )
+        for _ in range(0, ACTION_MS, TURN_MS):
+            if answers:
+                break
+            self.run(TURN_MS)
+        code = self._answered(answers)
+        if code:
+            self.scheduler.result(node, action, 0, code)
+
+    @staticmethod
+    def _answered(answers: list[bytes]) -> int:
+        assert answers, "an action must be answered in its time"
+        code = unpack(answers[0], 1 << 16)["rc"]
+        assert isinstance(code, int)
+        return code

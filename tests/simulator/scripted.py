@@ -1,0 +1,364 @@
+"""A world without chance, for scripts. Its nodes, disks and invariants are the simulator's.
+
+Messages wait on the wire until the script passes them on or drops them. Time stands still until the script lets it
+pass.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import msgpack
+
+from food.core.membership import MembershipChange
+from food.core.messages import Digest, Member, MemberList, Message, Poll, PollReply
+from food.core.proof import PeerCheck, ProcessId
+from food.core.state.machine import Result
+from food.core.state.rows import Row
+from simulator.clients import Operation
+from simulator.cluster import Cluster
+from simulator.histories import Histories
+from simulator.invariants import Invariants
+from simulator.limits import Sessions
+from simulator.node import Frame, Node
+
+
+class FixedRandom:
+    def randrange(self, *_: int) -> int:
+        return 0
+
+    def random(self) -> float:
+        return 0.0
+
+
+class InFlight:
+    """A message on the wire."""
+
+    def __init__(self, source: str, target: str, sender: Member, message: Message) -> None:
+        self.source, self.target, self.sender, self.message = source, target, sender, message
+
+    def __repr__(self) -> str:
+        return f"{self.source} -> {self.target} {type(self.message).__name__}"
+
+
+class ScriptedSimulation:
+    """The world of its nodes, in place of Simulation."""
+
+    def __init__(self, size: int, log_version: int = 1) -> None:
+        self.names = [f"n{number}" for number in range(1, size + 1)]
+        self.corosync = self.names
+        self.now = 1_000
+        self.rng: Any = FixedRandom()
+        self.sessions = Sessions(10_000, 256)
+        self.chaos = False
+        world: Any = self  # stands in for a Simulation: it has all that these four use
+        self.cluster = Cluster(world, 0)
+        self.histories = Histories(world, 0, small=False)
+        self.watch = Invariants(world)
+        self.clients = self
+        self.wire: list[InFlight] = []
+        self.fencings = 0
+        self.answers: list[tuple[Any, Result]] = []
+        self.log: list[str] = []
+        self.nodes = [Node(world, name) for name in self.names]
+        self._reads = self._commands = 0
+        for node in self.nodes:
+            node.log_version = log_version
+            node.start()
+
+    # --- What the nodes need ---
+
+    def node(self, name: str) -> Node:
+        return self.nodes[self.names.index(name)]
+
+    def may_start(self, node: Node) -> bool:
+        return True
+
+    def after(self, delay_ms: int, action: Callable[..., None], *args: Any) -> None:
+        """Ignored: nothing happens by itself."""
+
+    def mostly_short(self, max_ms: int) -> int:
+        return max_ms
+
+    def carry(self, source: Node, target: str, message: Message, published: bool = False) -> None:
+        self.wire.append(InFlight(source.name, target, source.disk.member, message))
+
+    def count(self, fault: str) -> None:
+        self.log.append(f"fault: {fault}")
+
+    def note(self, who: str, text: str) -> None:
+        self.log.append(f"{who}: {text}")
+
+    def answered(self, node: Node, request: Any, result: Result) -> None:
+        if isinstance(request, Operation) and request.read and result.status == 0:
+            assert request.floor is not None
+            self.watch.on_read_answer(node, request.key, request.floor, result.value)
+        elif isinstance(request, Operation) and request.seq:
+            self.watch.on_write_answer(node, request.session, request.seq, result)
+        self.answers.append((request, result))
+
+    # --- What scripts use ---
+
+    def run_iteration(self, *names: str) -> None:
+        for name in names or self.names:
+            if self.node(name).up:
+                self.node(name).run_iteration()
+
+    def tick(self, *names: str, ms: int = 50) -> None:
+        """Time passes for all nodes. The named ones, or all, have a turn with a tick."""
+        self.now += ms
+        self.run_iteration(*names)
+
+    def deliver(self, wired: InFlight) -> None:
+        self.wire.remove(wired)
+        node = self.node(wired.target)
+        if node.up:
+            node.take((wired.sender, wired.message))
+            node.run_iteration()
+
+    def deliver_next(self, source: str, target: str, kind: type[Any]) -> Any:
+        """Delivers the oldest such message and returns it. There must be one."""
+        wired = next(w for w in self.wire if (w.source, w.target) == (source, target) and type(w.message) is kind)
+        self.deliver(wired)
+        return wired.message
+
+    def is_in_flight(self, source: str, target: str, kind: type[Any]) -> bool:
+        """Whether such a message is on the wire."""
+        return any((w.source, w.target) == (source, target) and type(w.message) is kind for w in self.wire)
+
+    def intercept(self, source: str, target: str, kind: type[Any]) -> InFlight:
+        """Takes the oldest such message off the wire. `deliver_late` delivers it later."""
+        wired = next(w for w in self.wire if (w.source, w.target) == (source, target) and type(w.message) is kind)
+        self.wire.remove(wired)
+        return wired
+
+    def deliver_late(self, wired: InFlight) -> None:
+        self.wire.append(wired)
+        self.deliver(wired)
+
+    def drop(self, source: str = "", target: str = "", kind: type[Any] | None = None) -> None:
+        """Drops all messages of this source, target and kind. Without arguments it drops everything."""
+        self.wire = [
+            w
+            for w in self.wire
+            if (source and w.source != source)
+            or (target and w.target != target)
+            or (kind and not isinstance(w.message, kind))
+        ]
+
+    def flow(self, *names: str, most: int = 3_000) -> None:
+        """Delivers messages between the named nodes, or all, until none is left. Messages to others are lost."""
+        among = names or tuple(self.names)
+        for _ in range(most):
+            wired = next((w for w in self.wire if w.source in among and w.target in among), None)
+            if wired is None:
+                break
+            self.deliver(wired)
+        else:
+            raise AssertionError("the wire does not come to rest")
+        self.wire = []
+
+    def flow_until(self, source: str, target: str, kind: type[Any], *names: str) -> None:
+        """As `flow`, but stops as soon as such a message is on the wire, and leaves it there."""
+        among = names or tuple(self.names)
+        while not any((w.source, w.target) == (source, target) and isinstance(w.message, kind) for w in self.wire):
+            wired = next((w for w in self.wire if w.source in among and w.target in among), None)
+            assert wired is not None, f"{source} sends {target} no {kind.__name__}"
+            self.deliver(wired)
+
+    def flow_only_polls(self) -> None:
+        """Delivers only messages that promise nothing: questions, answers and digests."""
+        while wired := next((w for w in self.wire if isinstance(w.message, Poll | PollReply | Digest)), None):
+            self.deliver(wired)
+
+    def run(self, ms: int, *names: str) -> None:
+        """Time passes in ticks, and messages flow between the named nodes, or all."""
+        for _ in range(ms // 50):
+            self.tick(*names)
+            self.flow(*names)
+
+    def promote(self, name: str, *names: str, ms: int = 5_000) -> None:
+        """Promotes a node, and lets messages flow between the named nodes, or all."""
+        node = self.node(name)
+        node.running.promote(self.now, self.now + ms)
+        node.run_iteration()
+        self.flow(*names)
+
+    def demote(self, name: str) -> None:
+        self.node(name).running.demote(self.now, 0)
+        self.tick(name)
+
+    def propose(self, name: str, value: bytes, key: bytes = b"k") -> None:
+        """A write without a session arrives. `write_status` finds its answer by the value."""
+        self.node(name).take(Frame(value, msgpack.packb([0, 0, 0, "put", key, value]), None))
+        self.node(name).run_iteration()
+
+    def send(self, name: str, op: str, *args: Any) -> str:
+        """A command without a session arrives. Returns its name, for `result`."""
+        self._commands += 1
+        request = f"command {self._commands}"
+        self.node(name).take(Frame(request, msgpack.packb([0, 0, 0, op, *args]), None))
+        self.node(name).run_iteration()
+        return request
+
+    def read(self, name: str, op: str, *args: Any) -> str:
+        """A linearizable read of any kind arrives. Returns its name, for `result`."""
+        self._commands += 1
+        request = f"command {self._commands}"
+        self.node(name).running.read(request, op, list(args), self.node(name).now)
+        self.node(name).run_iteration()
+        return request
+
+    def update(self, name: str, log_version: int) -> None:
+        """A node stops, and starts with another food."""
+        self.node(name).crash()
+        self.node(name).log_version = log_version
+        self.start(name)
+
+    def read_key(self, name: str, key: bytes = b"k") -> int:
+        """A linearizable read arrives. Returns its number, for `read_result`."""
+        self._reads += 1
+        request = Operation(0, 0, 0, self._reads, key, self.watch.floor(key))
+        self.node(name).take(Frame(request, None, key))
+        self.node(name).run_iteration()
+        return self._reads
+
+    def write_status(self, value: bytes) -> Any:
+        """The status that the write of `value` was answered with, or None."""
+        return next((result.status for request, result in self.answers if request == value), None)
+
+    def read_result(self, number: int) -> Result | None:
+        return next((r for w, r in self.answers if isinstance(w, Operation) and w.read == number), None)
+
+    def change(self, name: str, *stores: str) -> str | None:
+        """Has that primary append a list of these stores, without the checks of an operator's command."""
+        node = self.node(name)
+        current = node.running.local.log.members
+        assert current and node.running.primary
+        members = tuple(Member(store.partition(".")[0], store) for store in stores)
+        refused = node.running.primary.change_members(MemberList(current.number + 1, current.cluster, members))
+        node.run_iteration()
+        return refused
+
+    def command(self, name: str, op: str, store: str, number: int | None = None, force: bool = False) -> str:
+        """An operator's change of members arrives. Returns its name, for `result`."""
+        members = self.node(name).running.local.log.members
+        if number is None:
+            number = members.number if members else 0
+        self._commands += 1
+        request = f"command {self._commands}"
+        change = MembershipChange(number, op, Member(store.partition(".")[0], store), force)
+        self.node(name).take(Frame(request, None, None, change=change))
+        self.node(name).run_iteration()
+        return request
+
+    def set_bootstrap_nodes(self, name: str, *names: str) -> str:
+        """An operator names the founding nodes. Returns the command's name, for `result`."""
+        self._commands += 1
+        request = f"command {self._commands}"
+        self.node(name).take(Frame(request, None, None, names=names))
+        self.node(name).run_iteration()
+        return request
+
+    def flip(self, name: str, key: bytes = b"k", value: bytes = b"flipped") -> None:
+        """Changes a key's value in that node's memory, with the hashes that depend on it."""
+        node = self.node(name)
+        state = node.running.local.state
+        self.watch.flipped.add(node.disk.member.store)
+        old = state.rows[key]
+        state.rows[key] = new = Row.of(key, value, old.revision)
+        state.hash ^= old.hash ^ new.hash
+
+    def tamper(self, name: str, key: bytes = b"k", value: bytes = b"tampered") -> None:
+        """Does the same in its saved state, and starts it again. No checksum tells."""
+        node, disk = self.node(name), self.node(name).disk
+        node.crash()
+        self.watch.flipped.add(disk.member.store)
+        old = disk.rows[key]
+        disk.rows[key] = new = Row.of(key, value, old.revision)
+        disk.numbers = disk.numbers._replace(hash=disk.numbers.hash ^ old.hash ^ new.hash)
+        self.start(name)
+
+    def result(self, asked: str) -> Result | None:
+        return next((result for request, result in self.answers if request == asked), None)
+
+    def start(self, name: str) -> None:
+        """Starts a node and delivers its questions, the answers, and nothing else."""
+        self.node(name).start()
+        self.tick(name)
+        self.flow_only_polls()
+
+    def restart(self, name: str) -> None:
+        self.node(name).crash()
+        self.start(name)
+
+    def show(self, observer: str, name: str) -> None:
+        """Pacemaker shows the observer which process runs on a node."""
+        node, seen = self.node(observer), self.node(name)
+        process = ProcessId(seen.disk.member.store, seen.disk.starts)
+        node.running.pair.on_peer_check(self.peer_check(name)._replace(process=process), node.now)
+
+    def show_terminated(self, observer: str, name: str, how: str = "fenced") -> None:
+        """Pacemaker shows the observer that food has ended on a node."""
+        self.fencings += 1
+        node = self.node(observer)
+        look = self.peer_check(name)._replace(stopped=how == "stopped", off=how == "fenced", lost=how == "fenced")
+        node.running.pair.on_peer_check(look._replace(absent=True), node.now)
+
+    def peer_check(self, name: str) -> PeerCheck:
+        """A look that shows nothing but the past: each end so far has left a fencing and an operation."""
+        fenced = tuple(range(self.fencings))
+        return PeerCheck(name, None, False, False, False, False, fenced, operation=(1, self.fencings), joins=1)
+
+    def power_off(self, name: str, observer: str, how: str = "fenced") -> None:
+        """A node loses its power, and Pacemaker confirms its end to the other one."""
+        self.node(name).crash()
+        self.run(1_000, observer)
+        self.show_terminated(observer, name, how)
+        self.run(200, observer)
+
+    def power_on(self, name: str, observer: str) -> None:
+        self.start(name)
+        self.show(observer, name)
+        self.show(name, observer)
+        self.run(1_000)
+
+    def role(self, name: str) -> str:
+        return self.node(name).running.role
+
+    def epochs(self, name: str) -> list[int]:
+        """The epoch's number of each entry in that node's log."""
+        log = self.node(name).running.local.log
+        return [entry.epoch.number for entry in log.after(log.base.index, 1 << 40)]
+
+    def values(self, name: str) -> list[Any]:
+        """The log as scripts write it: for each entry the value that it puts, or "barrier" or "list"."""
+        log = self.node(name).running.local.log
+        shown: list[Any] = []
+        for entry in log.after(log.base.index, 1 << 40):
+            shown.append(msgpack.unpackb(entry.data)[-1] if entry.kind == 0 else ("-", "barrier", "list")[entry.kind])
+        return shown
+
+
+def bootstrapped(size: int, log_version: int = 1) -> ScriptedSimulation:
+    """A cluster whose n1 is primary in epoch 1, and whose logs are equal."""
+    stage = ScriptedSimulation(size, log_version)
+    stage.run(1_000)
+    stage.promote("n1")
+    stage.run(500)
+    assert stage.role("n1") == "primary"
+    assert all(node.running.local.commit == min(2, log_version) for node in stage.nodes)
+    return stage
+
+
+def paired() -> ScriptedSimulation:
+    """Two members: n1 is primary and n2 its backup. Pacemaker has shown each of them to the other."""
+    stage = bootstrapped(2)
+    stage.run(500)
+    stage.show("n1", "n2")
+    stage.show("n2", "n1")
+    stage.propose("n1", b"old")
+    stage.run(200)
+    assert stage.write_status(b"old") == 0
+    return stage

@@ -1,0 +1,30 @@
+"""What the tests ask of random worlds."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from simulator.profiles import Profile
+from simulator.simulation import Outcome, counted
+
+
+def holding(seed: int, steer: Profile | None = None) -> Outcome:
+    """Runs a world, which must break no rule."""
+    command = f"tests/simulator/simulate --trace --seeds 1 --from {seed}" + (f" --steer {steer.name}" if steer else "")
+    try:
+        outcome = counted(seed, steer)
+    except Exception as error:
+        error.add_note(command)
+        raise
+    assert outcome.broken is None, f"{outcome.broken}\n{command} shows the schedule"
+    return outcome
+
+
+def never_met(kinds: Iterable[str], seeds: Iterable[int], steer: Profile | None = None) -> set[str]:
+    """The kinds of fault that none of these worlds meets. Give fixed seeds: others might miss a kind by chance."""
+    missing = set(kinds)
+    for seed in seeds:
+        missing -= holding(seed, steer).faults.keys()
+        if not missing:
+            break
+    return missing

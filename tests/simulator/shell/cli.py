@@ -1,0 +1,123 @@
+"""The cluster's tools, as the guardian calls them: on a CIB in memory, and in virtual time."""
+
+import re
+import signal
+from dataclasses import dataclass, field
+from math import inf
+
+from food.guardian.cli_runner import CliProcess
+from food.guardian.pacemaker import EXIT_NO_SUCH
+
+NAMES = (
+    "crm_master",
+    "crm_attribute",
+    "attrd_updater",
+    "cibadmin",
+    "stonith_admin",
+    "corosync-cmapctl",
+    "crm_resource",
+)
+SCORE = "master-food"
+
+
+@dataclass
+class NodeState:
+    """What Pacemaker knows of a node."""
+
+    attributes: dict = field(default_factory=dict)
+    default_score: str = ""
+    role: str = "stopped"  # or "backup", "promoted"
+    failed: int = 0  # how often it was told of the present failure
+    lost: bool = False
+    fenced: bool = False
+    fencings: int = 0
+    last: tuple = ("monitor", 7, 1)  # food's last operation, its exit status, and its number
+
+    @property
+    def score(self):
+        return int(self.attributes.get(SCORE, -1))
+
+    def record(self, operation, status):
+        self.last = operation, status, self.last[2] + 1
+
+
+def answer(cib, own, argv):
+    """Does what the command line says. Returns (exit status, output)."""
+    words = dict(zip(argv, [*argv[1:], ""], strict=True))
+    node = cib[words.get("-N", own)]
+    match argv[0]:
+        case "crm_attribute" if words["-l"] == "forever":
+            node.default_score = "-INFINITY" if "--update=-INFINITY" in words else node.default_score
+            return (0, node.default_score) if node.default_score else (EXIT_NO_SUCH, "")
+        case "crm_master" | "crm_attribute" | "attrd_updater":
+            name = words.get("-n", SCORE)
+            if "-G" in words:
+                return (0, node.attributes[name]) if name in node.attributes else (EXIT_NO_SUCH, "")
+            node.attributes.pop(name, None)
+            node.attributes |= {} if "-D" in words else {name: words.get("-v") or words["-U"]}
+        case "crm_resource":
+            node.failed += node.role != "stopped"
+        case "cibadmin" if "--no-children" in words:
+            return 0, _node_state(cib, re.search(r"@uname='(\w+)'", argv[-1])[1])
+        case "cibadmin":
+            return (EXIT_NO_SUCH if node.failed or node.role == "stopped" else 0), ""
+        case "stonith_admin":
+            event = '<fence_event action="off" target="{}" status="success" completed="2026-01-01 00:00:{:02} +00:00"/>'
+            events = (event.format(name, n) for name, state in cib.items() for n in range(state.fencings))
+            return 0, f"<history>{''.join(events)}</history>"
+        case "corosync-cmapctl" if "nodelist" in words:
+            entry = "nodelist.node.{0}.name (str) = {1}\nnodelist.node.{0}.ring0_addr (str) = 10.0.0.{0}\n"
+            return 0, "".join(entry.format(number, name) for number, name in enumerate(cib, 1))
+        case "corosync-cmapctl":
+            entry = "runtime.members.{0}.status (str) = {1}\nruntime.members.{0}.join_count (u32) = {2}\n"
+            return 0, "".join(entry.format(n, "left" if s.lost else "joined", s.fencings) for n, s in cib.items())
+        case "crm_mon":
+            return 0, "<pacemaker-result/>"
+    return 0, ""
+
+
+def _node_state(cib, name):
+    node = cib[name]
+    if node.fenced:
+        return f'<node_state id="{name}" in_ccm="false" crmd="offline" expected="down"/>'
+    operation, status, call = node.last
+    pairs = [f'<nvpair name="{key}" value="{node.attributes.get(key, "")}"/>' for key in ("food-store", "food-ended")]
+    return (
+        f'<node_state id="{name}" in_ccm="{str(not node.lost).lower()}" crmd="online" join="member" expected="member">'
+        f'{"" if node.lost else "".join(pairs)}<lrm/><lrm_rsc_op id="food_last_0" operation="{operation}"'
+        f' rc-code="{status}" op-status="0" call-id="{call}" last-rc-change="{call}"/></node_state>'
+    )
+
+
+class VirtualCliProcess(CliProcess):
+    """It does its work at some moment while it runs, so what it prints may be old."""
+
+    def __init__(self, world, node, argv, now, limit_s):
+        self.name, self.limit_s, self.deadline, self.status = argv[0], limit_s, now + limit_s, None
+        self.pid, self.output, self.errors, self._chunks = id(self), -1, -1, ([], [b"no connection"])
+        self._world, self._node, self.argv = world, node, argv
+        fault = world.tool_faults.get((node, self.name))
+        took_s = inf if fault == "hangs" else world.tool_s(self.name)
+        self._acts_at, self._ends_at = now + took_s * world.dice.uniform(0.1, 1), now + took_s
+        self._result = (1, "") if fault == "fails" else None
+        self._killed = False
+
+    def wait_status(self, now):
+        """None while it runs."""
+        if self._killed:
+            return signal.SIGKILL
+        if self._result is None and now >= self._acts_at:
+            self._result = answer(self._world.cib, self._node, self.argv)
+        return self._result[0] << 8 if now >= self._ends_at else None
+
+    def kill(self):
+        self._killed = True
+
+    def printed(self):
+        return "" if self._killed else self._result[1]
+
+    def read(self):
+        pass
+
+    def close(self):
+        pass

@@ -1,0 +1,403 @@
+"""The event loop of one simulated world: a phase full of faults, which tests safety, and one without, for liveness."""
+
+from __future__ import annotations
+
+import heapq
+import traceback
+from collections import Counter
+from collections.abc import Callable
+from random import Random
+from typing import Any, NamedTuple
+
+from support import linearizability as linear
+
+from food.core import donor
+from food.core.messages import Message
+from food.core.state.commands import LOG_VERSION, ON_DEMAND_VERSION
+from food.daemon.net.wire import decode, encode
+from simulator import histories
+from simulator.applications import LEASES_END_WITHIN_TICKS, TOLD_WITHIN_TICKS, Applications, Versions, has_users
+from simulator.budget import Budget
+from simulator.clients import Clients, Seen
+from simulator.cluster import Cluster
+from simulator.false_fencing import BeyondAnyRule
+from simulator.faults import Faults
+from simulator.invariants import Invariants, Violation
+from simulator.limits import ROOMY, SMALL, Limits, bounded, sessions
+from simulator.manager import Manager
+from simulator.network import FAIR, Held, Network
+from simulator.node import TICK_MS, Node
+from simulator.operators import Operators
+from simulator.profiles import Profile, profile
+from simulator.quotas import Quotas, has_quota
+from simulator.trace import Trace
+
+CHAOS_MS = 8_000
+# Liveness, in ticks of a node from the moment in which the faults stop.
+# Every client writes and reads. The scores' hysteresis, which doubles with every loss, comes on top.
+SERVE_WITHIN_TICKS = 160
+CONVERGE_WITHIN_TICKS = 120
+MEND_WITHIN_TICKS = 160  # members are changed one at a time, which takes seconds each
+PAIR_WITHIN_TICKS = 80
+LATE_COMMAND_MS = 500  # by then the last of the operators' commands has arrived
+MEND_MS = 100
+RESTORED = 0.1  # share of survivors whose disk is later restored from a copy
+OLD_LOGS = 50  # of a hundred worlds have a log of version 1, and no applications: tests/simulator/applications.py
+SMALL_HISTORIES = (0, 4, 7)  # of eight worlds with applications
+FRAMED = 0.05  # share of worlds whose messages are encoded and decoded as on the wire, which is slow
+
+
+class Outcome(NamedTuple):
+    seed: int
+    commits: int
+    acknowledged: int
+    reads: int
+    promotions: int
+    events: int  # that watches told
+    renewals: int  # of leases
+    leases_ended: int  # because their time was over
+    faults: dict[str, int]
+    served_ticks: int  # from the end of the faults until all clients were served
+    broken: str | None  # the broken rule, if any
+    ended_ms: int
+    trace: list[str]
+    useful: list[str]  # the part of it that explains what broke
+    history: list[Seen]  # what clients did and saw: tests/simulator/clients.py
+
+
+class Simulation:
+    def __init__(
+        self, seed: int, trace: bool = False, steer: Profile | None = None, limits: Limits | None = None
+    ) -> None:
+        self.seed = seed
+        self.rng = Random(seed)
+        self.now = 0
+        self._queue: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
+        self._ticket = 0
+        self._trace = Trace() if trace else None
+        self.counts: Counter[str] = Counter()
+        self.profile = steer or profile(self.rng)
+        self.chaos, self.mended = True, False
+        self.away: list[Node] = []  # nodes that stay broken when the faults stop
+        self.down: dict[str, None] = {}  # nodes that stay down for a while
+        self.names = [f"n{number}" for number in range(1, self.rng.choice(self.profile.sizes) + 1)]
+        self.corosync = self.names
+        self.late_ms = self.rng.randrange(1_000, CHAOS_MS)  # a node that was left out of the founding comes by then
+        self.network = Network(self.rng)
+        small = self.rng.random() < self.profile.small
+        self._limits = limits or (SMALL if small else ROOMY)
+        forgetful = seed % 100 >= OLD_LOGS and seed % 8 in SMALL_HISTORIES and not limits
+        self.histories = histories.Histories(self, seed, forgetful)
+        if self.histories.small:
+            self._limits = self._limits | histories.SMALL
+        self.sessions = sessions(self._limits)
+        self.watch = Invariants(self)
+        self.cluster = Cluster(self, seed)
+        self.nodes = [Node(self, name) for name in self.names]
+        self._by_name = {node.name: node for node in self.nodes}
+        self.newest_log = LOG_VERSION if has_users(seed) else ON_DEMAND_VERSION - 1  # other worlds stay as they are
+        self.applications = Applications(self, seed)
+        self.versions = Versions(self, seed) if seed % 100 >= OLD_LOGS else None
+        self.quotas = Quotas(self, seed) if has_quota(seed) else None
+        self.clients = self._new_clients()
+        self.manager = Manager(self)
+        self.faults = Faults(self)
+        self.operators = Operators(self)
+        self.budget = Budget(self)
+        self.served_ticks = 0
+        self._framed = self.rng.random() < FRAMED
+
+    def _new_clients(self) -> Clients:
+        return Clients(self, self.rng.choice((2, 3, 4)))
+
+    # --- What the parts of the world need ---
+
+    def node(self, name: str) -> Node:
+        return self._by_name[name]
+
+    def may_start(self, node: Node) -> bool:
+        return (
+            node.name in self.corosync
+            and node.name not in self.down
+            and (not self.chaos or self.operators.may_start(node))
+        )
+
+    def after(self, delay_ms: int, action: Callable[..., None], *args: Any) -> None:
+        self._ticket += 1
+        heapq.heappush(self._queue, (self.now + delay_ms, self._ticket, action, args))
+
+    def mostly_short(self, max_ms: int) -> int:
+        """A random time, mostly short, because long outages find few mistakes and take much time."""
+        return 10 + int(max_ms * self.rng.random() ** 4)
+
+    def carry(self, source: Node, target: str, message: Message, published: bool = False) -> None:
+        receiver, network = self._by_name[target], self.network
+        if network.held and (held := network.held.get((source.name, type(message)))) is not None:
+            held.append(Held(target, (source.disk.member, message)))
+            return
+        if published and network.queues:
+            delays = network.published(source.name, target, self.now)
+        else:
+            delays = network.delays(source.name, target)
+        if self._framed:
+            members = source.running.local.log.members
+            frame = encode(members.cluster if members else "", source.disk.member, message)
+            message = decode(frame).message
+        for delay in delays:
+            self.after(delay, receiver.take, (source.disk.member, message))
+        if self._trace is not None:
+            self._trace.sent(self.now, source.name, target, message)
+
+    def count(self, fault: str) -> None:
+        self.counts[fault] += 1
+        if self._trace is not None:
+            self._trace.note(self.now, "", f"fault: {fault}")
+
+    def note(self, who: str, text: str) -> None:
+        if self._trace is not None:
+            self._trace.note(self.now, who, text)
+
+    # --- Phases ---
+
+    def run(self) -> Outcome:
+        broken, index = None, None
+        with bounded(self._limits):
+            try:
+                self._run()
+            except BeyondAnyRule:
+                self.count("beyond any rule")
+            except Exception as error:
+                broken = f"{type(error).__name__}: {error}"
+                index = error.index if isinstance(error, Violation) else None
+                expected = isinstance(error, Violation)
+                self.note(self.watch.at, broken if expected else "".join(traceback.format_exception(error)))
+        history = self.clients.history.rows()
+        if broken is None and (why := linear.check(history, whole=self.versions is None)):
+            broken = f"Violation: what clients saw is not linearizable: {why}"
+            self.note("", broken)
+        network = self.network
+        messages = Counter(
+            {
+                "message lost": network.lost,
+                "message doubled": network.doubled,
+                "message late": network.slowed,
+                "published message dropped": network.dropped,
+            }
+        )
+        return Outcome(
+            self.seed,
+            len(self.watch.ledger),
+            self.watch.acknowledged,
+            self.clients.reads,
+            self.watch.promotions,
+            self.watch.events,
+            self.watch.renewals,
+            self.watch.ended,
+            dict(self.counts + messages),
+            self.served_ticks,
+            broken,
+            self.now,
+            self._trace.whole() if self._trace else [],
+            self._trace.useful(self.watch.at, index) if self._trace else [],
+            history,
+        )
+
+    def _begin(self) -> None:
+        for node in self.nodes:
+            self.after(self.rng.randrange(50), node.start)
+            if not self.operators.may_start(node):
+                self.after(self.late_ms + 1, node.start)
+        self.after(200, self._managing)
+        if self.quotas:
+            self.quotas.begin()
+        if self.versions:
+            self.applications.begin()
+            self.versions.begin()
+
+    def _run(self) -> None:
+        self._begin()
+        self._until(CHAOS_MS, lambda: False)
+        self._calm()
+        self._serve()
+        self._return()
+        self._must_within(CONVERGE_WITHIN_TICKS, self._level, "backups do not catch up")
+        self._mend("not every node is a member")
+        if self.versions:
+            left = self.applications.left_leases()
+            self._must_within(
+                LEASES_END_WITHIN_TICKS, lambda: not left & self.watch.model.leases.keys(), "a lease stays"
+            )
+            revision = self.watch.model.revision
+            told = self.applications.told
+            self._must_within(TOLD_WITHIN_TICKS, lambda: told(revision), "a watch does not tell what has changed")
+        if len(self.nodes) == 2:
+            self._survive()
+
+    def _survive(self) -> None:
+        """Two nodes: one dies and is fenced, the other one serves alone; then it returns, and counts again."""
+        self._until(self.now + LATE_COMMAND_MS, lambda: False)
+        self._mend("not every node is a member")
+        dead, survivor = self.rng.sample(self.nodes, 2)
+        if self.rng.random() < 0.3:  # its disk is lost, and food is back at once with an empty one
+            self._await_pairing(survivor, dead)
+            dead.wipe()
+            self.after(self.rng.randrange(600), dead.start)
+            self._serve()
+        else:
+            self._outlive(survivor, dead)
+            survivor.image = survivor.disk.copy()
+            survivor.crash()  # it restarts with its list of one, and leads again
+            survivor.start()
+            self._serve()
+            self.down = {}
+            dead.start()
+            if self.rng.random() < RESTORED:
+                self._mend("the returned node is no member")
+                self._restore(survivor, dead)
+        self._mend("the returned node is no member")
+
+    def _restore(self, node: Node, other: Node) -> None:
+        """A node dies, and comes back with a copy of its disk from when it was alone. It is cut off, and promoted."""
+        self._outlive(other, node)
+        self.count("restored from the time alone")
+        node.roll_back()
+        self.network.isolate(node.name, self.names, True, True)
+        self.down = {}
+        node.start()
+        self.manager.promote(node, 1_000)
+        self._until(self.now + 1_000, lambda: False)
+        self.network.cuts = {}
+        self._serve()
+
+    def _await_pairing(self, survivor: Node, dead: Node) -> None:
+        def paired() -> bool:  # the survivor may still be down, if the very last fault has stopped it
+            return survivor.up and survivor.running.pair.can_take_over()
+
+        self._must_within(PAIR_WITHIN_TICKS, paired, "the two are not paired")
+        self.note("", f"{dead.name} dies for the survivor's test")
+
+    def _outlive(self, survivor: Node, dead: Node) -> None:
+        self._await_pairing(survivor, dead)
+        self.down[dead.name] = None
+        dead.crash()
+        self._must_within(SERVE_WITHIN_TICKS, lambda: _is_alone(survivor), "the survivor does not go on alone")
+        self._serve()
+
+    def _serve(self) -> None:
+        """Every client must complete a write and a read."""
+        began_ms, clients = self.now, self.clients.all
+        before = [(client.done, client.has_read) for client in clients]
+
+        def served() -> bool:
+            return all(c.done > done and c.has_read > read for c, (done, read) in zip(clients, before, strict=True))
+
+        self._must_within(SERVE_WITHIN_TICKS + self._hold_ms() // TICK_MS, served, "not every client is served")
+        self.served_ticks = (self.now - began_ms) // TICK_MS
+
+    def _must_within(self, ticks: int, done: Callable[[], bool], otherwise: str) -> None:
+        if not self._until(self.now + ticks * TICK_MS, done):
+            raise Violation(f"liveness: {otherwise} within {ticks} ticks: {self._why()}")
+
+    def _mend(self, otherwise: str) -> None:
+        """An operator makes every node's store a member."""
+        self._mending()
+        self._must_within(MEND_WITHIN_TICKS, lambda: self.mended, otherwise)
+
+    def _mending(self) -> None:
+        self.mended = self.operators.repair()
+        if not self.mended:
+            self.after(MEND_MS, self._mending)
+
+    def _until(self, end: int, done: Callable[[], bool]) -> bool:
+        queue = self._queue
+        while queue and queue[0][0] <= end:
+            if queue[0][0] != self.now:
+                if done():
+                    return True
+                self.now = queue[0][0]
+            _, _, action, args = heapq.heappop(queue)
+            action(*args)
+        self.now = end
+        return done()
+
+    def _managing(self) -> None:
+        if self.chaos:
+            self.manager.step()
+            self.after(self.rng.randrange(20, self.profile.manage_ms), self._managing)
+        else:
+            self.manager.sane(budget_ms=2_000)
+            self.after(100, self._managing)
+
+    def _calm(self) -> None:
+        """The faults stop, except for those that may stay (tests/simulator/budget.py). All other nodes run."""
+        self.note("", "calm")
+        self.chaos = False
+        if self.quotas:
+            self.quotas.finish()
+        for node in self.nodes:
+            node.thaw(1.0)
+        self.cluster.settle()
+        donor.RANGE_BYTES_MAX = 2_000  # a backup must be able to catch up with the clients
+        network = self.network
+        network.cuts, network.queues, network.held, network.weather = {}, {}, {}, FAIR
+        if self.versions:
+            self.versions.finish()
+        self.corosync = self.names
+        self.away = away = self.budget.stay_broken() if self.rng.random() < 0.5 else []
+        for node in self.nodes:
+            node.armed, node.paused_until_ms, node.unreadable_until_ms, node.short_until_ms = None, 0, 0, 0
+            node.clock.change(self.now)
+            if away:
+                node.forget_changes()  # they were asked for before anybody could know which nodes stay away
+            node.start()
+            node.hear_of_nodes()
+        for node in away:
+            kind = self.rng.choice(("down", "down", "in", "out", "both"))
+            if self.watch.members and len(self.watch.members.members) <= 2:
+                kind = "down"  # a node that may have gone on alone must be known to be down
+            self.count(f"stays {'down' if kind == 'down' else 'cut off: ' + kind}")
+            if kind == "down":
+                node.crash()
+                self.down[node.name] = None
+            else:
+                network.isolate(node.name, self.names, kind != "out", kind != "in")
+        if not any(node.up and node.running.local.log.members for node in self.nodes):
+            self.operators.bootstrap_all()  # also if a founding list was lost before it was saved anywhere
+
+    def _return(self) -> None:
+        """The nodes that stayed broken come back."""
+        self.note("", "all return")
+        self.network.cuts, self.down, self.away = {}, {}, []
+        for node in self.nodes:
+            node.start()
+
+    def _hold_ms(self) -> int:
+        return max(node.running._score._hold_ms for node in self.nodes if node.up)
+
+    def _level(self) -> bool:
+        """Whether every node has applied almost everything that was committed, and there is a primary."""
+        behind = len(self.watch.ledger) - 20
+        return all(node.up and node.running.local.commit >= behind for node in self.nodes) and any(
+            node.up and node.running.role == "primary" for node in self.nodes
+        )
+
+    def _why(self) -> str:
+        return "; ".join(
+            f"{node.name} {node.running.role} commit {node.running.local.commit} {node.running.desired_score}"
+            for node in self.nodes
+            if node.up
+        )
+
+
+def _is_alone(node: Node) -> bool:
+    members = node.running.local.committed_members
+    return members is not None and members.members == (node.running.local.member,)
+
+
+def run(seed: int, trace: bool = False, steer: Profile | None = None) -> Outcome:
+    return Simulation(seed, trace, steer).run()
+
+
+def counted(seed: int, steer: Profile | None = None) -> Outcome:
+    """As `run`, without the history, which would take much memory over many worlds."""
+    return run(seed, steer=steer)._replace(history=[])

@@ -1,0 +1,182 @@
+"""Clients of etcd that watch a `watched_cluster`, and compare each response with the model of etcd."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing
+
+from support.etcd_model import TO_END, Row
+from support.virtual_time import now
+
+from food.core import watches as core_watches
+from food.core.replica_state import LOST_REVISIONS
+from food.gateway.proto.errors import STOPPED, EtcdError
+from food.gateway.proto.messages import SCHEMAS, decode, encode
+
+KEYS = [b"a/1", b"a/2", b"a/3", b"b/1", b"b/2", b"c", b"idle"]
+SPANS = [(b"a/", b"a0"), (b"b/", b"b0"), (b"a/2", b"b/2"), (b"\0", TO_END), (b"b", TO_END), (b"i", b"j")]
+SPANS += [(key, b"") for key in (b"a/1", b"b/2", b"c", b"idle")]
+REQUEST, RESPONSE = SCHEMAS["WatchRequest"], SCHEMAS["WatchResponse"]
+
+
+class Violation(AssertionError):
+    pass
+
+
+def require(condition, *what):
+    if not condition:
+        raise Violation(*what)
+
+
+def row_of(kv):
+    return kv and Row(**kv)
+
+
+class Watch:
+    """`next` is the first revision that it has not heard of; 0 until a watch from "now" is created."""
+
+    def __init__(self, cluster, start):
+        r = cluster.r
+        self.cluster, self.next = cluster, start
+        self.key, self.end = r.choice(SPANS)
+        self.prev_kv, self.fragment = r.random() < 0.5, r.random() < 0.5
+        self.hide = r.choice(["", "", "", "put", "delete"])
+        self.goes_by_header = r.random() < 0.5  # where it goes on: libraries differ
+        self.resume = start
+
+    def request(self, number):
+        self.next, self.asked_at, self.parts, self.created = self.resume, now(), [], False
+        filters = {"": [], "put": [0], "delete": [1]}[self.hide]
+        fields = {"key": self.key, "range_end": self.end, "start_revision": self.next, "watch_id": number}
+        return fields | {
+            "prev_kv": self.prev_kv,
+            "fragment": self.fragment,
+            "filters": filters,
+            "progress_notify": True,
+        }
+
+    def due(self, upto):
+        """What etcd would tell up to this revision."""
+        told = self.cluster.model.watch(self.key, self.end, self.next, self.prev_kv, self.hide)
+        return [event for events in told for event in events if event[0].mod_revision <= upto]
+
+    def on_created(self, revision):
+        self.next = self.resume = self.next or revision + 1
+        self.created, self.began_after = True, self.next - 1
+
+    def on_response(self, response):
+        """Events, or a progress report."""
+        self.parts += response["events"]
+        if response["fragment"]:
+            return require(self.fragment, "a fragment that was not asked for")
+        revision, events, self.parts = response["header"]["revision"], self.parts, []
+        require(self.next - 1 <= revision <= self.cluster.model.revision, "a wrong revision", revision, self.next)
+        for start, end in self.cluster.jumps:
+            if start < self.began_after < end - LOST_REVISIONS // 2:  # as far as another history can have come
+                require(revision < end, "a watch from another history goes on", self.began_after, revision)
+        due, told = self.due(revision), [(row_of(event["kv"]), row_of(event["prev_kv"])) for event in events]
+        require([row for row, _ in told] == [row for row, _ in due], "a gap, or a wrong event", told, due)
+        for event, (row, previous), (_, expected) in zip(events, told, due, strict=True):
+            require(event["type"] == (not row.version), "a wrong type", event)
+            may_lack = previous is None and row.mod_revision <= self.cluster.forgotten
+            require(previous == expected or may_lack, "a wrong previous value", row, previous, expected)
+        self.next = revision + 1
+        self.resume = told[-1][0].mod_revision + 1 if told and not self.goes_by_header else self.next
+        return None
+
+    def on_compacted(self):
+        after = self.next - 1
+        for member in self.cluster.members.values():
+            if member.is_well and member.well_since < self.asked_at and member.local.state.recent.since <= after:
+                skipped = any(start < after < end - 1 for start, end in self.cluster.jumps)
+                require(skipped or self._has_huge_revision(), "compacted, but a member has it all", member.name, after)
+
+    def _has_huge_revision(self):
+        for events in self.cluster.model.watch(self.key, self.end, self.next):
+            size = sum(core_watches.EVENT_BYTES + len(row.key) + len(row.value) for row, _ in events)
+            if size > core_watches.REPLY_BYTES_MAX - core_watches.EVENTS_BYTES_MAX:
+                return True
+        return False
+
+
+class Client:
+    """One stream at a time, at any gateway. A watch that is cancelled is replaced by one after a new read."""
+
+    def __init__(self, cluster, seen):
+        self.cluster, self.seen, self.r = cluster, seen, cluster.r
+        self.watches = {}
+        self.reads_from = 0.0  # until then it reads nothing
+        self.cancelled_at = 0.0
+        self._numbers, self._requests = 0, None
+        self.task = asyncio.create_task(self._run())
+
+    def add(self, start):
+        self._numbers += 1
+        watch = self.watches[self._numbers] = Watch(self.cluster, start)
+        self.send(create_request=watch.request(self._numbers))
+
+    def cancel_one(self):
+        if self.watches:
+            number = self.r.choice([*self.watches])
+            del self.watches[number]
+            self.send(cancel_request={"watch_id": number})
+
+    def send(self, **request):
+        if self._requests:
+            self._requests.put_nowait(decode(REQUEST, encode(REQUEST, request)))
+
+    async def _run(self):
+        while True:
+            await asyncio.sleep(self.r.choice([0.01, 0.1, 0.5]))
+            if watches := self.r.choice(self.cluster.gateways).watches:
+                self._requests = requests = asyncio.Queue()
+                for number, watch in self.watches.items():
+                    self.send(create_request=watch.request(number))
+                await self._read(watches.watch(each(requests)))
+                self._requests = None
+                self.seen["streams that ended"] += 1
+
+    async def _read(self, stream):
+        try:
+            async with aclosing(stream):
+                async for response in stream:
+                    data = response.protobuf() if hasattr(response, "protobuf") else encode(RESPONSE, response)
+                    self._take(decode(RESPONSE, data))
+                    if now() < self.reads_from:
+                        await asyncio.sleep(self.reads_from - now())
+        except EtcdError as error:
+            require(error.args == STOPPED, "a stream ends with an error after which clients give up", error)
+
+    def _take(self, response):
+        number = response["watch_id"]
+        watch = self.watches.get(number)
+        if number == -1:
+            require(not response["created"], "refused", response)
+            self.seen["progress reports"] += 1
+            for one in self.watches.values():
+                if one.created:
+                    one.on_response(response)
+        elif watch and response["created"]:
+            watch.on_created(response["header"]["revision"])
+        elif watch and response["canceled"]:
+            require(response["compact_revision"], "cancelled without a reason")
+            watch.on_compacted()
+            del self.watches[number]
+            self.seen["compacted"] += 1
+            self.cancelled_at = now()
+            self.add(self.cluster.model.revision + (self.r.random() < 0.3))  # Patroni includes that of its read
+        elif watch:
+            self.seen["events"] += len(response["events"])
+            self.seen["fragments"] += response["fragment"]
+            watch.on_response(response)
+
+    def check_complete(self):
+        if self.task.done():
+            self.task.result()
+        for watch in self.watches.values():
+            require(watch.created and not watch.due(self.cluster.model.revision), "a watch is silent", vars(watch))
+
+
+async def each(requests):
+    while True:
+        yield await requests.get()

@@ -1,0 +1,107 @@
+"""Stand-ins for the tools of Pacemaker and Corosync, for tests without a cluster: one shell script with many names.
+
+These files are in its directory:
+calls           one line for each call
+score           the promotion score of node n1; score.NODE is another node's
+floor           its permanent promotion score; floor.NODE is another node's
+attribute.NAME  a node attribute of n1; attribute.NAME.NODE is another node's
+output.TOOL     what that tool prints first
+hang.TOOL       makes that tool hang; slow.TOOL makes it take 1.2 s; fail.TOOL makes it fail with the file's text
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+SCRIPT = """#!/bin/sh
+tool=${0##*/}
+cd "$FAKE_TOOLS" || exit 1
+echo "$tool $*" >>calls
+[ ! -e "hang.$tool" ] || exec sleep 300
+[ ! -e "slow.$tool" ] || sleep 1.2
+if [ -e "fail.$tool" ]; then cat "fail.$tool" >&2; exit 1; fi
+[ ! -e "output.$tool" ] || cat "output.$tool"
+action= name= node= value= file=score
+while [ $# -gt 0 ]; do
+    case $1 in
+        -v | -U) action=set value=$2; shift ;;
+        --update=*) action=set value=${1#*=} ;;
+        -D) action=delete ;;
+        -G) action=get ;;
+        -N) node=$2; shift ;;
+        -n) name=$2; shift ;;
+        -l) [ "$2" != forever ] || file=floor; shift ;;
+        -r) shift ;;
+    esac
+    shift
+done
+case $tool in
+    corosync-cmapctl) cat nodelist; exit 0 ;;
+    crm_mon) echo "<pacemaker-result/>"; exit 0 ;;
+    crm_resource | getent | cibadmin | stonith_admin) exit 0 ;;
+esac
+[ -z "$name" ] || file=attribute.$name
+[ "$node" = n1 ] || file=$file.$node
+case $action in
+    set) echo "$value" >"$file" ;;
+    delete) rm -f "$file" ;;
+    get) [ -e "$file" ] || exit 105; cat "$file" ;;
+esac
+"""
+TOOLS = (
+    "crm_master",
+    "crm_attribute",
+    "attrd_updater",
+    "crm_resource",
+    "crm_mon",
+    "cibadmin",
+    "stonith_admin",
+    "corosync-cmapctl",
+    "getent",
+)
+NODE_LIST = """nodelist.local_node_pos (u32) = 0
+nodelist.node.0.name (str) = n1
+nodelist.node.0.ring0_addr (str) = 10.0.0.1
+nodelist.node.1.name (str) = n2
+nodelist.node.1.ring0_addr (str) = 10.0.0.2
+"""
+
+
+def write_secret(path: Path, secret: bytes = bytes(range(64)), mode: int = 0o400) -> Path:
+    """Writes a file for the parameter key_file."""
+    path.unlink(missing_ok=True)
+    path.write_bytes(secret)
+    path.chmod(mode)
+    return path
+
+
+class FakeCli:
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.bin = directory / "bin"
+        self.bin.mkdir(parents=True, exist_ok=True)
+        (directory / "nodelist").write_text(NODE_LIST)
+        (directory / "calls").touch()
+        for name in TOOLS:
+            (self.bin / name).write_text(SCRIPT)
+            (self.bin / name).chmod(0o755)
+
+    def environment(self) -> dict[str, str]:
+        return {"FAKE_TOOLS": str(self.directory), "PATH": f"{self.bin}:/usr/sbin:/usr/bin:/sbin:/bin"}
+
+    def n2_could_go_on(self) -> dict[str, object]:
+        """Gives n2 a score. Returns the packet with which a daemon says that n2 is the other one of two members."""
+        (self.directory / "score.n2").write_text("100\n")
+        return {"voters": ["n2"], "needed": 1, "away": []}
+
+    def calls(self, *words: str) -> list[str]:
+        """The calls so far that contain all these words."""
+        lines = (self.directory / "calls").read_text().splitlines()
+        return [line for line in lines if all(word in line for word in words)]
+
+    @property
+    def score(self) -> str | None:
+        try:
+            return (self.directory / "score").read_text().strip()
+        except FileNotFoundError:
+            return None

@@ -1,0 +1,20 @@
+"""What a node tells the others about why it could not take over."""
+
+from __future__ import annotations
+
+from simulator.scripted import bootstrapped
+
+from food.conditions.catalog import Code
+
+
+def test_a_backup_names_what_keeps_it_from_leading_and_a_primary_ignores_its_full_disk() -> None:
+    stage = bootstrapped(3)
+    for node in stage.nodes:
+        node.running.environment = node.running.environment._replace(no_space="no space: 3 MiB are left")
+    third = stage.node("n3").running
+    third.environment = third.environment._replace(adopted=False)
+    assert [node.running.failover_blocker(node.now) for node in stage.nodes] == [
+        None,
+        Code.BLOCKED_NO_SPACE(node="n2"),
+        Code.BLOCKED_NOT_ADOPTED(node="n3"),
+    ]

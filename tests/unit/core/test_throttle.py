@@ -1,0 +1,102 @@
+"""The rate of a catch-up follows what writes feel, and the size of its pieces what clients and link allow."""
+
+import pytest
+from support.blank import blank
+
+from food.core import throttle as module
+from food.core.environment import Environment
+from food.core.messages import Entry, Epoch, Kind, Member
+from food.core.replica_state import ReplicaState
+from food.core.throttle import (
+    BURST_BYTES,
+    CLIENTS_MS,
+    KIB,
+    SMALL_CHUNK_BYTES,
+    SPEEDUP_FIRST,
+    SPEEDUP_MAX,
+    CatchUpThrottle,
+    ReaderLink,
+)
+
+
+class Primary:
+    """Has one writer, which writes every 20 ms."""
+
+    def __init__(self):
+        self.local = ReplicaState(blank(Member("n1", "a")), "incarnation", Environment(("n1",), 1_000))
+        self.pace, self.now_ms = CatchUpThrottle(self.local), 0
+
+    def append(self, size=10):
+        self.local.append([Entry(self.local.log.last.index + 1, Epoch(1, "a"), Kind.COMMAND, bytes(size))])
+
+    def run(self, seconds, wait_ms, feeding):
+        """Returns the bytes that were sent in a millisecond. Without `wait_ms` nobody writes."""
+        sent = 0
+        for _ in range(int(seconds * 50)):
+            if wait_ms:
+                self.append()
+                self.pace.record_iteration(self.now_ms)
+                self.local.commit += 1
+                self.pace.record_iteration(self.now_ms + wait_ms)
+            self.now_ms += 20
+            self.pace.tick(self.now_ms)
+            while feeding and self.pace.allows(self.now_ms):
+                self.pace.spend(SMALL_CHUNK_BYTES)
+                sent += SMALL_CHUNK_BYTES
+        return sent / seconds / 1000
+
+
+@pytest.fixture
+def primary():
+    return Primary()
+
+
+def test_without_writers_only_the_burst_limits_a_catch_up(primary):
+    primary.run(1, 2, feeding=False)
+    assert primary.pace.speedup == SPEEDUP_FIRST
+    primary.run(1, 0, feeding=False)
+    assert primary.run(1, 0, feeding=True) == pytest.approx(BURST_BYTES / 20, rel=0.05)
+
+
+@pytest.mark.parametrize(("usual_ms", "unfelt_ms", "felt_ms"), [(1, 1, 3), (8, 10, 12)])
+def test_the_rate_falls_to_the_floor_while_writes_wait_longer_than_usual(primary, usual_ms, unfelt_ms, felt_ms):
+    primary.run(5, usual_ms, feeding=False)
+    primary.run(1, unfelt_ms, feeding=True)
+    assert primary.pace.speedup == SPEEDUP_MAX
+    primary.run(1, felt_ms, feeding=True)
+    assert primary.run(2, felt_ms, feeding=True) == pytest.approx(module.BYTES_PER_MS, rel=0.05)
+    primary.run(2, usual_ms, feeding=True)
+    assert primary.pace.speedup == SPEEDUP_MAX
+
+
+def test_clients_count_as_present_for_a_while(primary):
+    assert not primary.pace.has_clients(0)
+    primary.local.query("get", [b"key"])
+    primary.pace.tick(5_000)
+    assert primary.pace.has_clients(5_000 + CLIENTS_MS - 1) and not primary.pace.has_clients(5_000 + CLIENTS_MS)
+
+
+def carried(link, bytes_per_ms, round_ms):
+    """The sizes in KiB of ten pieces."""
+    sizes, now_ms = [], link.sent_ms
+    for number in range(10):
+        assert not link.is_in_flight(number, now_ms)
+        sizes.append(link.chunk_bytes(now_ms, gentle=False))
+        link.sent(number, sizes[-1], now_ms)
+        now_ms += round_ms + sizes[-1] // bytes_per_ms
+    return [size // KIB for size in sizes]
+
+
+def test_pieces_grow_on_a_fast_link_and_shrink_on_a_slow_one(primary):
+    link = ReaderLink(primary.local, 0)
+    assert carried(link, 125_000, 1) == [256, 512, 1024, 2048] + [4096] * 6
+    assert carried(link, 1_250, 100)[1:] == [256] * 9
+
+
+def test_a_piece_is_small_beside_clients_but_outruns_their_writes(primary):
+    link = ReaderLink(primary.local, 0)
+    assert link.chunk_bytes(0, gentle=True) == SMALL_CHUNK_BYTES
+    primary.append()
+    assert link.chunk_bytes(2, gentle=True) == SMALL_CHUNK_BYTES + 16 * KIB
+    primary.append(1024 * KIB)
+    assert link.chunk_bytes(2, gentle=True) > 2048 * KIB

@@ -1,0 +1,145 @@
+"""When a backup asks Pacemaker whether it would be promoted, and what it tells operators then."""
+
+from __future__ import annotations
+
+import pytest
+from simulator.scripted import ScriptedSimulation, bootstrapped, paired
+
+from food.daemon.cluster_status import IDLE_INTERVAL_MS, INTERVAL_MS, LONG_MS, ClusterStatus, ClusterStatusPoller
+
+IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban="")
+BANNED = IDLE._replace(ban="cli-ban-food-clone-on-n2")
+NOBODY_PROMOTED = "ready, but Pacemaker promotes nobody"
+BAN_TEXT = "cli-ban-food-clone-on-n2 bans n2, see pcs constraint; to lift it: pcs resource clear food-clone"
+UNMANAGED_TEXT = "food-clone is unmanaged or in maintenance, see pcs status"
+A_WHILE_MS = 8_000
+
+
+class Watched:
+    """n2 on a stage, with a Pacemaker that answers as the test says."""
+
+    def __init__(self, stage: ScriptedSimulation):
+        self.stage, self.node = stage, stage.node("n2")
+        self.surveys = ClusterStatusPoller(self.node.running, self.node.now)
+        self.said: set[str | None] = set()
+
+    def run(self, ms: int, *answers: ClusterStatus | None) -> int:
+        """The answers are given in turn. Returns how many surveys were ordered."""
+        count = 0
+        for _ in range(ms // 250):
+            self.stage.run(250)
+            if self.surveys.due(self.node.now):
+                self.surveys.on_result(answers[count % len(answers)], self.node.now)
+                count += 1
+            self.said.add(self.surveys.unpromoted and self.surveys.unpromoted.text)
+        return count
+
+
+def without_primary() -> Watched:
+    watched = Watched(bootstrapped(3))
+    watched.stage.node("n1").crash()
+    return watched
+
+
+@pytest.mark.parametrize(
+    ("survey", "why"),
+    [
+        (IDLE, "see pcs constraint, and the target-role of food-clone"),
+        (BANNED, BAN_TEXT),
+        (IDLE._replace(ban="mine"), "mine bans n2, see pcs constraint; to lift it: pcs constraint delete mine"),
+        (IDLE._replace(quorum=False), "it has no quorum, see pcs quorum status"),
+        (IDLE._replace(managed=False, promoted=True, busy=True), UNMANAGED_TEXT),
+    ],
+)
+def test_a_ready_node_says_why_nobody_is_promoted_until_somebody_is(survey: ClusterStatus, why: str) -> None:
+    watched = without_primary()
+    watched.run(A_WHILE_MS, survey)
+    assert watched.surveys.unpromoted.text == f"{NOBODY_PROMOTED}: {why}"
+    watched.stage.promote("n3")
+    watched.run(500, survey)
+    assert watched.surveys.unpromoted is None
+
+
+def test_nobody_is_told_to_lift_a_ban_that_is_meant() -> None:
+    watched = without_primary()
+    watched.run(A_WHILE_MS, IDLE._replace(ban="food-never-leads"))
+    assert (watched.said, watched.surveys.promotion_blocker.text) == ({None}, "n2 never leads")
+
+
+@pytest.mark.parametrize(
+    "answers",
+    [
+        [BANNED._replace(busy=True)],  # a fencing is awaited
+        [BANNED._replace(promoted=True)],  # the primary is only cut off, or its demote takes long
+        [IDLE, IDLE._replace(busy=True)],  # a slow failover
+        [IDLE._replace(clone="")],
+        [None],
+    ],
+)
+def test_nothing_is_said_while_pacemaker_may_still_act(answers: list[ClusterStatus | None]) -> None:
+    watched = without_primary()
+    assert watched.run(3 * A_WHILE_MS, *answers) > 3
+    assert watched.said == {None}
+
+
+def test_an_ordinary_failover_costs_no_survey() -> None:
+    watched = without_primary()
+    count = watched.run(INTERVAL_MS, IDLE)
+    watched.stage.promote("n2")
+    assert count + watched.run(2 * IDLE_INTERVAL_MS, IDLE) == 0
+
+
+def test_a_node_without_a_majority_is_not_ready() -> None:
+    watched = without_primary()
+    watched.stage.node("n3").crash()
+    assert watched.run(2 * A_WHILE_MS, BANNED) == 0 and watched.said == {None}
+
+
+def test_one_of_two_is_ready_only_once_the_others_end_is_proven() -> None:
+    watched = Watched(paired())
+    watched.stage.node("n1").crash()
+    watched.run(3 * IDLE_INTERVAL_MS, BANNED)
+    assert watched.node.running.desired_score.score and watched.said == {None}
+    watched.stage.show_terminated("n2", "n1")
+    watched.run(A_WHILE_MS, BANNED)
+    assert watched.surveys.unpromoted.text == f"{NOBODY_PROMOTED}: {BAN_TEXT}"
+
+
+def test_the_text_does_not_flap_and_the_surveys_become_rare() -> None:
+    """Other resources are started and stopped meanwhile."""
+    watched = without_primary()
+    watched.run(A_WHILE_MS, BANNED)
+    watched.said.clear()
+    watched.run(LONG_MS, BANNED, BANNED._replace(busy=True))
+    assert watched.run(2 * IDLE_INTERVAL_MS, BANNED) == 2
+    assert watched.said == {f"{NOBODY_PROMOTED}: {BAN_TEXT}"}
+
+
+@pytest.mark.parametrize(("survey", "why"), [(BANNED, BAN_TEXT), (IDLE._replace(managed=False), UNMANAGED_TEXT)])
+@pytest.mark.parametrize("later", [IDLE, None])
+def test_a_backup_knows_beforehand_that_it_would_not_be_promoted(
+    survey: ClusterStatus, why: str, later: ClusterStatus | None
+) -> None:
+    watched = Watched(bootstrapped(3))
+    assert watched.run(IDLE_INTERVAL_MS, survey._replace(promoted=True)) == 1
+    assert watched.surveys.promotion_blocker.text == why and watched.said == {None}
+    watched.run(INTERVAL_MS, later)
+    assert watched.surveys.promotion_blocker is None
+
+
+def test_a_node_that_never_leads_asks_rarely_from_the_start() -> None:
+    assert Watched(bootstrapped(3)).run(3 * IDLE_INTERVAL_MS, IDLE._replace(ban="food-never-leads", promoted=True)) == 3
+
+
+def test_a_tool_that_fails_now_and_then_does_not_keep_the_surveys_quick() -> None:
+    watched, answers = Watched(bootstrapped(3)), (BANNED._replace(promoted=True), None)
+    watched.run(IDLE_INTERVAL_MS + LONG_MS, *answers)
+    assert watched.run(3 * IDLE_INTERVAL_MS, *answers) == 3
+
+
+def test_a_slow_survey_is_followed_by_a_whole_pause() -> None:
+    watched = Watched(bootstrapped(3))
+    watched.run(IDLE_INTERVAL_MS, IDLE)
+    watched.stage.run(IDLE_INTERVAL_MS - 1_000)
+    watched.surveys.on_result(IDLE, watched.node.now)
+    assert watched.run(IDLE_INTERVAL_MS - 1_000, IDLE) == 0

@@ -1,0 +1,182 @@
+"""Backups on a schedule: which files stay, and what the node is told."""
+
+import errno
+import fcntl
+import re
+import shutil
+import time
+import zoneinfo
+from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+from support.paths import ROOT
+from unit.manual_timeouts import standing_in
+
+from food.client.client import Client
+from food.core.state.commands import LOG_VERSION
+from food.daemon.storage import store
+from food.foodctl import disk_space
+from food.foodctl.backups import alarm, directory, unit_settings
+from food.foodctl.backups.file import Writer
+from food.foodctl.command_line import main
+from food.install.files import LOCAL
+from food.shared.backup_status import read_backup_status
+from food.shared.restore_leases import RESTORE_LEASE
+
+
+class Series:
+    def __init__(self, cluster, client, directory):
+        self.cluster, self.client, self.directory, self.note = cluster, client, directory / "files", directory / "note"
+        self.directory.mkdir()
+
+    def run(self):
+        """The exit code, and the new files."""
+        before = self.files
+        self.client.raise_revision(self.cluster.state.revision + 1)  # so that files of one second differ
+        words = ["backup", "--keep=2", "--overdue-h=26", str(self.directory)]
+        return main(["--endpoints", self.cluster.endpoints[0], *words]), self.files - before
+
+    @property
+    def files(self):
+        return {*self.directory.glob("*")}
+
+    def trouble(self, after_h=0):
+        text, from_s = read_backup_status(self.note)
+        return text if time.time() + 3600 * after_h >= from_s else ""
+
+
+@pytest.fixture
+def series(tmp_path, monkeypatch):
+    monkeypatch.setattr(alarm, "BACKUP_STATUS_FILE", str(tmp_path / "note"))
+    monkeypatch.setattr(alarm, "local_clones", lambda: ["food"])
+    monkeypatch.setattr(directory, "MOUNT_RECORD", str(tmp_path / "mounts"))
+    monkeypatch.setattr(unit_settings, "PATH", str(tmp_path / "settings"))
+    with standing_in(1) as cluster, Client(cluster.endpoints) as client:
+        cluster.state.log_version = LOG_VERSION
+        for key in "abc":
+            client.put(key, "")
+        yield Series(cluster, client, tmp_path)
+
+
+def test_it_keeps_the_newest_and_all_that_it_has_not_made(series):
+    _, (first,) = series.run()
+    others = {first.with_name(name) for name in (first.name + ".keep", first.name[:-9] + "xx.backup", "notes")}
+    for other in others:
+        shutil.copy(first, other)
+    made = [series.run()[1] for _ in range(3)]
+    assert series.files == others | made[1] | made[2]
+    assert not series.trouble(25) and "overdue" in series.trouble(27)
+
+
+def test_an_emptied_or_refounded_store_rotates_no_good_backup_away(series, capsys):
+    good = series.run()[1] | series.run()[1]
+    series.client.delete_all("")
+    assert [series.run()[0] for _ in range(4)] == [0] * 4
+    assert len(series.files - good) == 2 and good < series.files and "twice the keys" in capsys.readouterr().err
+    for key in "abc":
+        series.client.put(key, "")
+    info = series.cluster._info
+    series.cluster._info = lambda node: info(node) | {"cluster": "another"}
+    assert [series.run()[0] for _ in range(3)] == [0] * 3 and good < series.files
+
+
+def test_a_backup_that_fails_deletes_nothing_leaves_nothing_and_is_told(series):
+    good = series.run()[1] | series.run()[1]
+    for fault, words in (
+        (mock.patch.object(Writer, "finish", side_effect=OSError(28, "No space left on device")), "No space left"),
+        (mock.patch.object(Writer, "finish"), "the checksum, is missing"),
+    ):
+        with fault:
+            assert series.run()[0] and series.files == good and words in series.trouble()
+    series.client.grant(600, number=RESTORE_LEASE)
+    assert series.run()[0] and series.files == good and "restore is unfinished" in series.trouble()
+    series.client.revoke(RESTORE_LEASE)
+    assert series.run()[0] == 0 and not series.trouble()
+    with mock.patch.object(Writer, "finish", side_effect=SystemExit), pytest.raises(SystemExit):
+        series.run()
+    assert not series.trouble() and "has not ended" in series.trouble(2)
+    shutil.rmtree(series.directory)
+    assert series.run()[0] and "make it, or mount it" in series.trouble()
+
+
+@pytest.mark.parametrize(
+    ("text", "is_ignored"),
+    [
+        (b"export KEEP=90", True),
+        (b"\xef\xbb\xbfKEEP=90", True),
+        ("KEEP=90".encode("utf-16"), True),
+        (b"KEEP=90\nOWNER=J\xf6rg", True),
+        (b"keep=90", True),
+        (b"KEEP: 90", True),
+        (b"KEEP_DAYS=90", True),
+        (b"export DIRECTORY=/mnt/share", True),
+        (b"BACKUP_DIR=/mnt/share", True),
+        (b"OVERDUE=50", True),
+        (b"# export KEEP=90\r\nKEEP = 2\r\nexport KEEP\r\nTMPDIR=/srv\r\n", False),
+        (b"export KEEP=2", False),
+    ],
+)
+def test_settings_that_systemd_ignores_are_found(tmp_path, monkeypatch, text, is_ignored):
+    monkeypatch.setattr(unit_settings, "PATH", str(tmp_path / "{}"))
+    (tmp_path / "food").write_bytes(text)
+    found = unit_settings.find_ignored_setting("food", {"DIRECTORY": "/srv", "KEEP": "2", "OVERDUE_H": "26"})
+    assert found.startswith(str(tmp_path / "food")) if is_ignored else found == ""
+
+
+def test_an_ignored_setting_stops_the_rotation_but_not_the_backup(series, tmp_path):
+    (tmp_path / "settings").write_text("export KEEP=90")
+    assert [series.run()[0] for _ in range(3)] == [0] * 3
+    assert len(series.files) == 3 and "line 1 has no effect" in series.trouble()
+
+
+@pytest.mark.parametrize("words", [["collect"], ["backup"], ["backup", "--format=etcd"]])
+def test_other_large_files_leave_the_store_its_space(series, words, capsys):
+    disk = SimpleNamespace(f_frsize=2**20, f_blocks=10_000, f_bavail=512)
+    with (
+        mock.patch("os.fstatvfs", return_value=disk),
+        mock.patch.object(disk_space, "_local_data_directories", return_value=[]),
+        mock.patch("food.foodctl.commands.collect", return_value={}),
+    ):
+        assert main(["--endpoints", series.cluster.endpoints[0], *words, str(series.directory / "file")]) == 6
+    assert not series.files
+    assert "file cannot be written: No space left on device: 512 MiB must stay free" in capsys.readouterr().err
+
+
+def test_a_system_error_names_its_path_and_a_remedy(series):
+    with mock.patch("os.posix_fadvise", side_effect=OSError(errno.EIO, "Input/output error")):
+        assert series.run()[0] == 6
+    assert f"failed: {series.directory}: Input/output error; check the disk" in series.trouble()
+
+
+def test_the_wait_for_another_run_is_bounded(series, monkeypatch):
+    monkeypatch.setattr(directory, "LOCK_WAIT_S", 0)
+    with mock.patch.object(fcntl, "flock", side_effect=BlockingIOError(errno.EAGAIN, "")):
+        assert series.run()[0] == 6
+    assert "another backup has held" in series.trouble()
+
+
+def test_a_share_without_locks_still_gets_its_backup(series, capsys):
+    with mock.patch.object(fcntl, "flock", side_effect=OSError(errno.ENOLCK, "No locks available")):
+        code, made = series.run()
+    assert (code, len(made)) == (0, 1) and "cannot be locked" in capsys.readouterr().err
+
+
+def test_foodctl_and_the_daemon_agree_on_the_reserve():
+    assert (disk_space.RESERVE_BYTES, disk_space.RESERVE_PART) == (store.RESERVE_BYTES, store.RESERVE_PART)
+
+
+def test_the_timers_hour_exists_on_every_day_in_every_time_zone():
+    hour = int(re.search(r"^OnCalendar=\*-\*-\* (\d\d):00$", (ROOT / "deploy/food-backup@.timer").read_text(), re.M)[1])
+    days = [datetime(2027, 1, 1, hour) + timedelta(days) for days in range(365)]
+    zones = [*map(zoneinfo.ZoneInfo, zoneinfo.available_timezones())]
+    assert zones, "install tzdata"
+    times = (day.replace(tzinfo=zone) for zone in zones for day in days)
+    assert [local for local in times if local.astimezone(UTC).astimezone(local.tzinfo).hour != hour] == []
+
+
+def test_the_handbooks_cron_job_finds_foodctl_however_it_was_installed():
+    page = (ROOT / "deploy/handbook/backup.md").read_text()
+    path = re.search(r"^PATH=(.*)\n0 4 \* \* \* root foodctl backup ", page, re.M)[1]
+    assert {f"{LOCAL.prefix}/bin", "/usr/bin"} <= {*path.split(":")}

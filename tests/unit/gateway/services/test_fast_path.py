@@ -1,0 +1,93 @@
+"""Calls without a task on a connection. test_like_etcd.py compares their answers with those of the ordinary way."""
+
+import asyncio
+
+from support.http2_wire import Wire, turns
+from support.state_daemons import served
+
+from food.gateway.api import Api
+from food.gateway.backend import batched_gets as gets
+from food.gateway.backend import daemons
+from food.gateway.proto.messages import SCHEMAS, decode, encode, encode_put
+from food.gateway.transport import frames
+from food.gateway.transport.http2_streams import FLUSH_BYTES
+
+RANGE, PUT, TXN = (f"/etcdserverpb.KV/{name}" for name in ("Range", "Put", "Txn"))
+KEY = encode(SCHEMAS["RangeRequest"], {"key": b"k"})
+
+
+def wire_to(services, window=2**30):
+    wire = Wire(window, api=Api(services, lambda node, address: address))
+    wire.connection.receive(frames.frame(frames.WINDOW_UPDATE, 0, 0, frames.NUMBER.pack(2**30)))
+    return wire
+
+
+def answered(wire):
+    return [found["grpc-status"] for kind, _, found in wire.take() if kind == frames.HEADERS and "grpc-status" in found]
+
+
+@served
+async def test_hundreds_of_gets_of_one_connection_are_under_way_at_once(services, state):
+    wire, read, sizes = wire_to(services), state.read, []
+    state.read = lambda op, *args, stale: sizes.append(len(args)) or read(op, *args)
+    for stream in range(1, 1_000, 2):
+        wire.call(stream, RANGE, KEY)
+    await turns()
+    assert sizes == [128, 128, 128, 116] and answered(wire) == ["0"] * 500
+
+
+@served
+async def test_a_client_that_does_not_read_holds_few_values_and_gets_all_later(services, state):
+    await state.write("put", b"k", bytes(gets.VALUE_BYTES_MAX - 1_000))
+    wire = wire_to(services)
+    wire.socket_bytes = 100_000
+    for stream in range(1, 2_000, 2):
+        wire.call(stream, RANGE, KEY)
+    await turns()
+    assert len(wire.sent) < FLUSH_BYTES + 25 * gets.VALUE_BYTES_MAX
+    wire.socket_bytes, statuses = 2**31, []
+    wire.connection.paused(False)
+    while len(statuses) < 1_000:
+        await turns()
+        statuses += answered(wire)
+    assert statuses == ["0"] * 1_000
+
+
+@served
+async def test_a_write_is_given_up_with_its_stream(services, state):
+    wire, cancelled = wire_to(services), []
+    state.start = lambda request, done: lambda: cancelled.append(request.op)
+    wire.call(1, PUT, KEY)
+    wire.connection.receive(frames.frame(frames.RST_STREAM, 0, 1, frames.NUMBER.pack(frames.CANCEL)))
+    wire.call(3, PUT, KEY, ("grpc-timeout", "1m"))
+    assert (await wire.answer())["grpc-status"] == "4" and cancelled == ["put", "put"]
+
+
+@served
+async def test_an_update_that_fails_gets_the_key_and_inherits_nothing_from_another_call(services, state):
+    await state.write("put", b"k", b"old")
+    wire, start, write, patient = wire_to(services), state.start, state.write, []
+
+    async def as_a_lock_does(request, done):
+        daemons.RETRY_UNTIL_KNOWN.set(True)
+        start(request, done)
+
+    state.start = lambda *args: asyncio.create_task(as_a_lock_does(*args)).cancel
+    state.write = lambda *args: patient.append(daemons.RETRY_UNTIL_KNOWN.get()) or write(*args)
+    update = {
+        "compare": [{"target": 2, "key": b"k", "mod_revision": 1}],
+        "success": [{"request_put": {"key": b"k", "value": b"new"}}],
+        "failure": [{"request_range": {"key": b"k"}}],
+    }
+    wire.call(1, TXN, encode(SCHEMAS["TxnRequest"], update))
+    found = decode(SCHEMAS["TxnResponse"], (await wire.answer())["body"], 5)
+    assert not found["succeeded"] and found["responses"][0]["response_range"]["kvs"][0]["value"] == b"old"
+    assert patient == [True, False]
+
+
+def test_the_answer_to_a_put_is_written_out_rightly_for_revisions_of_every_length():
+    for revision in (2**bits - less for bits in range(1, 63) for less in (0, 1)):
+        header = {"cluster_id": 2**64 - 1, "member_id": 2**64 - 1, "revision": revision, "raft_term": revision}
+        ran = {"header": header, "succeeded": True, "responses": [{"response_put": {"header": {"revision": revision}}}]}
+        assert encode_put(header, True) == encode(SCHEMAS["TxnResponse"], ran)
+        assert decode(SCHEMAS["PutResponse"], encode_put(header, False))["header"] == header

@@ -1,0 +1,95 @@
+"""What the guardian makes of crm_mon's XML. The files are what Pacemaker 2.1.5 printed on n2, which is banned."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from food.daemon.cluster_status import ClusterStatus
+from food.guardian.controllers.base import Job
+from food.guardian.pacemaker import Instance
+from food.guardian.reconciler import Reconciler
+
+BAN = "cli-ban-food-clone-on-n2"
+IDLE = ClusterStatus(clone="food-clone", managed=True, busy=False, quorum=True, promoted=False, ban=BAN)
+
+
+def printed(name: str) -> str:
+    return (Path(__file__).parent / "cib" / f"overview-{name}.xml").read_text()
+
+
+def asking(node: str = "n2") -> tuple[Reconciler, Job]:
+    reconciler = Reconciler(0.0, 1500, Instance("food", node))
+    reconciler.request_cluster_status(7)
+    assert reconciler.outbox.replies == [(7, None)]
+    (job,) = (job for job in iter(lambda: reconciler.next_job(0.0), None) if job.kind == "get_crm_mon")
+    assert reconciler.command(job)[0] == "crm_mon"
+    return reconciler, job
+
+
+def surveyed(output: str, node: str = "n2") -> ClusterStatus:
+    reconciler, job = asking(node)
+    reconciler.on_job_done(job, 0, output, "", 0.1)
+    (found,) = reconciler.cluster_status.take_results()
+    return ClusterStatus(**found)
+
+
+@pytest.mark.parametrize(
+    ("name", "survey"),
+    [
+        ("banned", IDLE),
+        ("promoted", IDLE._replace(promoted=True)),
+        ("unclean", IDLE._replace(promoted=True, busy=True)),
+        ("maintenance", IDLE._replace(promoted=True, managed=False)),
+    ],
+)
+def test_what_pacemaker_printed(name: str, survey: ClusterStatus) -> None:
+    assert surveyed(printed(name)) == survey
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "change"),
+    [
+        ('id="fencing"', 'id="fencing" pending="Starting"', {"busy": True}),
+        ('pending="false"', 'pending="true"', {"busy": True}),
+        ('present="true"', 'present="false"', {"busy": True}),
+        ('with_quorum="true"', 'with_quorum="false"', {"quorum": False}),
+        ('role="Unpromoted"', 'role="Master"', {"promoted": True}),
+        ('multi_state="true"', 'multi_state="false"', {"clone": ""}),
+        ('resource="food-clone"', 'resource="database-clone"', {"ban": ""}),
+        ('node="n2"', 'node="n1"', {"ban": ""}),
+        ('weight="-1000000"', 'weight="-5"', {"ban": ""}),
+        ('id="food"', 'id="food:0"', {}),
+        ('"n2"', '"N2"', {}),
+    ],
+)
+def test_each_part_counts(old: str, new: str, change: dict[str, object]) -> None:
+    assert old in printed("banned")
+    assert surveyed(printed("banned").replace(old, new)) == IDLE._replace(**change)
+
+
+def test_another_promoted_resource_is_not_food() -> None:
+    other = (
+        '<clone id="db-clone" multi_state="true"><resource id="db" role="Promoted"><node name="n2"/></resource></clone>'
+    )
+    assert surveyed(printed("banned").replace("</resources>", f"{other}</resources>")) == IDLE
+
+
+def test_maintenance_of_the_promoted_instance_alone_counts() -> None:
+    output = printed("maintenance").split('role="Unpromoted"')
+    output[1] = output[1].replace('managed="false"', 'managed="true"')
+    assert not surveyed('role="Unpromoted"'.join(output)).managed
+
+
+def test_a_node_without_an_instance_has_no_clone() -> None:
+    assert surveyed(printed("banned"), "n1") == IDLE._replace(clone="", ban="")
+
+
+@pytest.mark.parametrize(("status", "output"), [(102, ""), (0, ""), (0, printed("banned")[:900])])
+def test_a_tool_that_fails_gives_no_survey(status: int, output: str) -> None:
+    reconciler, job = asking()
+    reconciler.on_job_done(job, status, output, "crm_mon: not connected", 0.1)
+    assert reconciler.cluster_status.take_results() == [None]
+    assert "asking Pacemaker whether it would promote this node failed" in reconciler.outbox.lines[-1][1]
+    assert reconciler.next_job(0.2) is None, "the daemon asks again if it still wants to know"

@@ -1,0 +1,84 @@
+"""The permanent promotion score (food/guardian/controllers/default_score.py). tests/scores shows what Pacemaker makes
+of it."""
+
+from __future__ import annotations
+
+from support.guardians import Guardians
+
+from food.guardian.controllers.attributes import QUIET_S
+from food.guardian.controllers.default_score import CHECK_S
+from food.guardian.pacemaker import Instance
+from food.guardian.reconciler import Reconciler
+
+ALL = dict.fromkeys(("n1", "n2", "n3"), "-INFINITY")
+
+
+def test_it_is_written_only_where_it_is_missing():
+    """Each write is a change of the cluster's configuration."""
+    guardians = Guardians(3).run(5.0)
+    assert guardians.default_scores == ALL
+    guardians.jobs.clear()
+    guardians.run(2 * CHECK_S)
+    assert not guardians.ran("set_default_score") and len(guardians.ran("get_default_score")) == 2 * (3 + 1 + 1)
+
+
+def test_one_that_is_gone_or_has_another_value_is_restored():
+    guardians = Guardians(3).run(5.0)
+    guardians.default_scores = {"n1": "1000"}
+    assert guardians.run(CHECK_S).default_scores == ALL
+
+
+def test_it_waits_while_the_role_may_be_moving():
+    guardians = Guardians(1)
+    for _ in range(10):
+        guardians.of["n1"].role_changed("candidate", guardians.now)
+        assert not guardians.run(QUIET_S - 0.1).default_scores
+    assert guardians.run(0.5).default_scores
+
+
+def test_the_primary_keeps_those_of_members_that_cannot():
+    """n2 is away, n3 runs an older food, and n4 is no member. n9 has left Corosync."""
+    guardians = Guardians(4)
+    guardians.of = {"n1": guardians.of["n1"]}
+    guardians.of["n1"].members_changed(["n3"], 1, ["n2", "n9"])
+    assert guardians.run(5.0).default_scores == ALL
+
+
+def test_one_that_cannot_be_written_is_tried_again_and_holds_up_no_other():
+    guardians = Guardians(3)
+    guardians.of = {"n1": guardians.of["n1"]}
+    guardians.failing = {"set_default_score n2"}
+    assert [*guardians.run(60.0).default_scores] == ["n1", "n3"]
+    assert guardians.logged("n1", "permanent promotion score failed") == 1
+    assert len(guardians.ran("set_default_score n2")) < 15
+    guardians.failing = set()
+    assert guardians.run(11.0).default_scores == ALL
+    assert guardians.logged("n1", "works again") == 1
+
+
+def test_its_tool_delays_no_score():
+    guardians = Guardians(1)
+    guardians.hanging = {"set_default_score"}
+    assert guardians.run(2.0).ran("set_default_score")
+    guardians.of["n1"].request_score(2, 100, "demoted", False, guardians.now)
+    assert guardians.run(0.1).scores == {"n1": 100}
+
+
+def test_a_stop_leaves_it():
+    guardians = Guardians(1).run(5.0)
+    guardians.of["n1"].stop(guardians.now)
+    guardians.run(1.0)
+    assert (guardians.scores, guardians.default_scores) == ({"n1": None}, {"n1": "-INFINITY"})
+
+
+def test_started_outside_it_is_written_for_each_resource_that_adopts_the_daemon():
+    guardians = Guardians(1)
+    reconciler = guardians.of["n1"] = Reconciler(0.0, 1500, Instance("food", "n1"), external=True)
+    reconciler.role_changed("backup", 0.0)
+    for order in (1, 2):
+        guardians.default_scores = {}
+        assert not guardians.run(5.0).default_scores
+        reconciler.adopt()
+        assert guardians.run(5.0).default_scores == {"n1": "-INFINITY"}
+        reconciler.request_release(order, guardians.now)
+        assert reconciler.release_completed(guardians.run(0.5).now)

@@ -1,0 +1,284 @@
+"""What the guardian tells the daemon of another node (food/guardian/controllers/peer_check.py).
+
+The files in cib/ are what cibadmin and stonith_admin printed on real clusters: Pacemaker 2.1.5, and 3.0.0 where the
+name says so. n2 lost its power, came back, was put into standby, and so on.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from food.guardian.controllers.base import Job
+from food.guardian.node_state import get_node_state, parse_fencing
+from food.guardian.pacemaker import EXIT_NO_SUCH, Instance
+from food.guardian.reconciler import Reconciler
+
+CIB = Path(__file__).parent / "cib"
+STORE = "3505fa0806c04f0d987c2a53b83ace5a"
+RUNS = {"process": (STORE, 1), "ended": False, "stopped": False, "off": False, "absent": False}
+COROSYNC = """runtime.members.1.join_count (u32) = 1
+runtime.members.1.status (str) = joined
+runtime.members.2.config_version (u64) = 0
+runtime.members.2.ip (str) = r(0) ip(10.0.0.2)
+runtime.members.2.join_count (u32) = 3
+runtime.members.2.status (str) = joined
+runtime.config.totem.consensus (u32) = 4380
+runtime.config.totem.hold (u32) = 685
+runtime.config.totem.token (u32) = 3650
+runtime.config.totem.token_retransmit (u32) = 869
+"""
+UNKNOWN = {"process": None, "stopped": False, "off": False, "absent": False}
+
+
+def new(*, external: bool = False) -> Reconciler:
+    reconciler = Reconciler(0.0, 1500, Instance("food", "n1"), external=external)
+    reconciler.adopted = True
+    return reconciler
+
+
+def printed(name: str) -> str:
+    return (CIB / f"{name}.xml").read_text()
+
+
+def look(reconciler: Reconciler, state: str, history: str = printed("history"), status: int = 0, corosync="") -> Any:
+    """What the daemon is told after one look. `state`, `history` and `corosync` are the tools' output."""
+    reconciler.request_peer_check(1, "n2")
+    reconciler.on_job_done(next_look(reconciler, "get_fencing"), 0, history, "", 1.0)
+    if not reconciler.outbox.peer_checks:
+        jobs = next_look(reconciler, "get_node_state"), next_look(reconciler, "get_membership")
+        reconciler.on_job_done(jobs[0], status, state, "tool: broken", 1.0)
+        reconciler.on_job_done(jobs[1], 0, corosync, "", 1.0)
+    (found,) = reconciler.outbox.peer_checks
+    reconciler.outbox.clear()
+    assert found is None or found["node"] == "n2"
+    return found
+
+
+def next_look(reconciler: Reconciler, kind: str = "") -> Job:
+    while job := reconciler.next_job(1.0):
+        if job.kind in ("get_fencing", "get_node_state", "get_membership"):
+            assert kind in ("", job.kind)
+            return job
+    raise AssertionError("no look is due")
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    {
+        "running": RUNS,
+        "unclean": UNKNOWN,  # the node has lost its power, but nobody knows yet
+        "fenced": UNKNOWN | {"off": True, "absent": True},
+        "returning": UNKNOWN | {"off": True, "absent": True},  # Corosync is up again, and Pacemaker has not joined
+        "joined": UNKNOWN,  # Pacemaker knows of no operation at all, whatever runs there
+        "probing": UNKNOWN,
+        "probed": UNKNOWN | {"stopped": True, "absent": True},  # what ran there before has ended
+        "stopping": RUNS | {"process": (STORE, 2)},
+        "stopped": UNKNOWN | {"stopped": True, "absent": True},  # standby
+        "pacemaker-stopped": UNKNOWN,  # in maintenance mode: food goes on, although the node is expected to be down
+        "fencing-disabled": UNKNOWN,
+        "running-3.0": RUNS | {"process": ("dcf6bc2f16c1436ca9a54ac378449099", 1)},
+        "unclean-3.0": UNKNOWN,
+        "fenced-3.0": UNKNOWN | {"off": True, "absent": True},
+        "joined-3.0": UNKNOWN,
+        "probed-3.0": UNKNOWN | {"stopped": True, "absent": True},
+    }.items(),
+)
+def test_a_look_reads_what_pacemaker_shows(name: str, expected: dict[str, Any]) -> None:
+    found = look(new(), printed(name))
+    assert {field: found[field] for field in expected} == expected
+
+
+def test_a_node_that_pacemaker_never_saw_is_unknown() -> None:
+    found = look(new(), "", status=EXIT_NO_SUCH)
+    assert {field: found[field] for field in UNKNOWN} == UNKNOWN
+
+
+def test_a_node_where_food_is_not_to_run_has_none() -> None:
+    """Pacemaker knows of other resources there, but has never looked for food."""
+    others = printed("probed").replace("food_last_0", "other_last_0")
+    assert look(new(), others)["absent"]
+
+
+def test_a_node_that_leaves_in_order_runs_what_it_ran_before() -> None:
+    online, joined = 'in_ccm="true" crmd="online"', 'join="member" expected="member"'
+    without_food = printed("probed").replace(online, 'in_ccm="false" crmd="offline"')
+    without_food = without_food.replace(joined, 'join="down" expected="down"')
+    assert look(new(), without_food)["absent"]
+    with_food = printed("pacemaker-stopped").replace('in_ccm="true"', 'in_ccm="false"')
+    assert not look(new(), with_food)["absent"]
+
+
+def fenced(history: str) -> list[int]:
+    return look(new(), printed("running"), history)["fenced"]
+
+
+def test_a_fencing_is_the_same_one_in_every_time_zone() -> None:
+    """Else all would look new when daylight saving time ends."""
+    assert len(set(fenced(printed("history")))) == 4
+    assert fenced(printed("history-berlin")) == fenced(printed("history"))
+    assert fenced(printed("history-3.0"))
+    assert fenced(printed("history-none-3.0")) == []
+
+
+def test_two_fencings_within_a_second_are_two() -> None:
+    events = printed("history").replace("09:53:37Z", "09:55:31Z")
+    assert len(fenced(events)) == 4 and len(set(fenced(events))) == 3
+
+
+def test_only_what_ends_a_node_is_a_fencing() -> None:
+    events = printed("history")
+    assert fenced(events.replace('"reboot"', '"on"').replace('"off"', '"on"')) == []
+    assert fenced(events.replace('target="n2"', 'target="n3"')) == []
+
+
+def test_a_name_counts_in_any_case_of_its_ascii_letters() -> None:
+    assert fenced(printed("history").replace('target="n2"', 'target="N2"')) == fenced(printed("history"))
+    _, history = parse_fencing(0, printed("history").replace('target="n2"', 'target="Ärger"'))
+    assert history.of("ÄRGER").succeeded and not history.of("ärger").succeeded
+
+
+def test_an_odd_event_of_another_node_spoils_no_look() -> None:
+    odd = '<fence_event action="off" target="n3" status="success" completed="yesterday"/></list>'
+    assert fenced(printed("history").replace("</list>", odd)) == fenced(printed("history"))
+
+
+def test_a_look_says_whether_corosync_has_lost_the_node() -> None:
+    back = printed("fenced").replace('in_ccm="false"', 'in_ccm="true"')
+    found = look(new(), back, corosync=COROSYNC)
+    assert (found["off"], found["absent"], found["lost"], found["joins"]) == (True, True, False, 3)
+    assert not look(new(), printed("fenced"), corosync=COROSYNC)["lost"], "the CIB may be an old one that was pushed"
+    assert look(new(), back, corosync=COROSYNC.replace("joined", "left"))["lost"]
+    unseen = look(new(), printed("fenced"))
+    assert (unseen["lost"], unseen["joins"]) == (True, None)
+
+
+def test_each_peer_check_reads_the_pause_threshold_again() -> None:
+    reconciler, thresholds_s = new(), []
+    for corosync in (COROSYNC, COROSYNC.replace("= 4380", "= 600"), "", COROSYNC):
+        look(reconciler, printed("running"), corosync=corosync)
+        thresholds_s.append(reconciler.peer_checks.pause_threshold_s)
+    assert thresholds_s == [3.65, 2.565, 1.0, 3.65]
+
+
+def test_a_look_names_the_last_operation() -> None:
+    assert look(new(), printed("running"))["operation"] == (1797500947, 11)
+    assert look(new(), printed("joined"))["operation"] is None
+
+
+def test_a_look_names_what_keeps_this_node_from_taking_over() -> None:
+    found = look(new(), printed("running"))
+    assert (found["maintenance"], found["left"]) == (False, False)
+    more = '<nvpair name="maintenance-mode" value="true"/></xpath-query>'
+    found = look(new(), printed("pacemaker-stopped").replace("</xpath-query>", more))
+    assert (found["maintenance"], found["left"]) == (True, True)
+
+
+def test_a_look_says_why_fencing_may_never_succeed() -> None:
+    assert look(new(), printed("unclean"))["fencing_failed"] == ""
+    failed = look(new(), printed("unclean"), printed("history-failed"))
+    assert failed["fencing_failed"] > "2026-12-17 09:53:37.000000"
+    assert not failed["fencing_disabled"]
+    assert look(new(), printed("fencing-disabled"))["fencing_disabled"]
+    newer = printed("fencing-disabled").replace('name="stonith-enabled"', 'name="fencing-enabled"')
+    assert look(new(), newer)["fencing_disabled"], "newer versions of Pacemaker call it that"
+    assert "@name='fencing-enabled'" in get_node_state(Instance("food", "n1"), "n2")[-1]
+
+
+def test_a_guardian_says_that_its_daemon_has_ended() -> None:
+    found = look(new(), printed("running").replace("start 1", "start 1, ended"))
+    assert {field: found[field] for field in RUNS} == RUNS | {"ended": True}
+
+
+def test_a_stop_does_not_end_food_that_was_started_outside_pacemaker() -> None:
+    reconciler = new()
+    found = look(reconciler, printed("running").replace("start 1", "start 1, external"))
+    assert {field: found[field] for field in RUNS} == RUNS
+    for state in ("stopped", "probed"):
+        found = look(reconciler, printed(state))
+        assert {field: found[field] for field in UNKNOWN} == UNKNOWN, "food may go on there"
+    assert look(reconciler, printed("fenced"))["off"]
+    assert look(reconciler, printed("fenced"))["absent"]
+    look(reconciler, printed("running"))  # Pacemaker starts food there now
+    assert look(reconciler, printed("stopped"))["stopped"]
+
+
+def test_with_external_no_node_is_believed_to_have_stopped_food() -> None:
+    """The parameter is the same on all nodes. This process may not have seen the other one's attribute."""
+    found = look(new(external=True), printed("stopped"))
+    assert {field: found[field] for field in UNKNOWN} == UNKNOWN
+
+
+def test_a_tool_that_fails_is_no_look() -> None:
+    reconciler = new()
+    assert look(reconciler, "", status=1) is None
+    assert look(reconciler, printed("running")[:-20]) is None, "cut short"
+    assert parse_fencing(0, "") == (False, None)
+    assert parse_fencing(1, printed("history")) == (False, None)
+    assert look(reconciler, printed("running"), printed("history").replace("2026-12-17", "yesterday")) is None
+    reconciler.request_peer_check(1, "n2")
+    reconciler.on_job_done(next_look(reconciler), 1, "", "stonith_admin: broken", 1.0)
+    assert reconciler.outbox.peer_checks == [None]
+    assert all(job.kind != "get_node_state" for job in iter(lambda: reconciler.next_job(1.0), None))
+
+
+def test_a_look_delays_no_other_tool_and_waits_for_none() -> None:
+    reconciler = new()
+    reconciler.request_score(1, 100, "in sync", False, 1.0)
+    assert kind_of_next(reconciler) == "set_score"
+    reconciler.request_peer_check(2, "n2")
+    assert kind_of_next(reconciler) == "get_fencing", "although the score is being written"
+    reconciler = new()
+    reconciler.request_peer_check(1, "n2")
+    assert kind_of_next(reconciler) == "get_fencing"
+    reconciler.request_score(2, 100, "in sync", False, 1.0)
+    assert kind_of_next(reconciler) == "set_score"
+
+
+def kind_of_next(reconciler: Reconciler) -> str:
+    job = reconciler.next_job(1.0)
+    return job.kind if job else ""
+
+
+def test_a_look_that_is_under_way_goes_on_with_its_own_beginning() -> None:
+    reconciler = new()
+    reconciler.request_peer_check(1, "n2", [1_000, 4])
+    slow = next_look(reconciler)
+    reconciler.request_peer_check(2, "n2", [6_000, 24])
+    reconciler.on_job_done(slow, 0, printed("history"), "", 7.0)
+    reconciler.on_job_done(next_look(reconciler, "get_node_state"), 0, printed("running"), "", 7.0)
+    reconciler.on_job_done(next_look(reconciler, "get_membership"), 0, "", "", 7.0)
+    assert [found["began"] for found in reconciler.outbox.peer_checks] == [[1_000, 4]]
+
+
+def test_a_state_that_is_older_than_the_history_is_not_used() -> None:
+    reconciler = new()
+    reconciler.request_peer_check(1, "n2")
+    reconciler.on_job_done(next_look(reconciler), 0, printed("history"), "", 1.0)
+    late = next_look(reconciler, "get_node_state")
+    reconciler.peer_checks.reset()
+    reconciler.request_peer_check(2, "n2")
+    reconciler.on_job_done(next_look(reconciler), 0, printed("history"), "", 1.0)
+    reconciler.on_job_done(next_look(reconciler, "get_membership"), 0, "", "", 1.0)
+    reconciler.on_job_done(late, 0, printed("running"), "", 2.0)
+    assert reconciler.outbox.peer_checks == []
+    reconciler.on_job_done(next_look(reconciler, "get_node_state"), 0, printed("fenced"), "", 2.0)
+    assert reconciler.outbox.peer_checks[0]["off"]
+
+
+def test_nobody_looks_during_a_stop() -> None:
+    reconciler = new()
+    reconciler.request_peer_check(1, "n2")
+    reconciler.stop(1.0)
+    assert all("delete" in job.kind for job in iter(lambda: reconciler.next_job(1.0), None))
+    reconciler.request_peer_check(2, "n2")
+    assert reconciler.outbox.replies[-1] == (2, "a stop or a release is under way")
+
+
+def test_a_nodes_name_is_quoted() -> None:
+    instance = Instance("food", "n1")
+    assert "/node_state[@uname='n2'] |" in get_node_state(instance, "n2")[-1]
+    odd = get_node_state(instance, "n'2\"")[-1]
+    assert odd.startswith("""/cib/status/node_state[@uname=concat('n', "'", '2"')] |""")

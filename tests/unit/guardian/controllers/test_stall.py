@@ -1,0 +1,193 @@
+"""A daemon that stands still is killed early only if that lets other nodes go on
+(food/guardian/controllers/stall.py)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from support.guardians import Guardians
+
+from food.core.promotion_score import SCORE_ELIGIBLE, SCORE_IN_SYNC, SCORE_PRIMARY
+from food.guardian.controllers.score import has_stall_mark
+from food.guardian.controllers.stall import WAKING_S
+from food.guardian.controllers.watchdog import EXTENDED_TIMEOUT_S
+
+BEGIN_S = 5.0
+LIMIT_S = 1.5
+
+
+def killed_after(guardians):
+    return {name: pytest.approx(at - BEGIN_S, abs=0.03) for name, at in guardians.killed.items()}
+
+
+def test_every_score_of_the_daemons_can_be_marked():
+    for score in (SCORE_PRIMARY, SCORE_IN_SYNC, SCORE_ELIGIBLE):
+        assert has_stall_mark(score - 1) and not has_stall_mark(score)
+
+
+@pytest.mark.parametrize("nodes", [2, 3, 7])
+@pytest.mark.parametrize("name", ["n1", "n2"])
+def test_one_daemon_is_killed_at_watchdog_ms(nodes, name):
+    guardians = Guardians(nodes).run(BEGIN_S)
+    guardians.stall(4.0, name)
+    assert killed_after(guardians.run(6.0)) == {name: LIMIT_S}
+    assert guardians.scores[name] is None
+    assert not guardians.logged(name, "not killed")
+
+
+@pytest.mark.parametrize(("nodes", "names"), [(1, "n1"), (2, "n1 n2"), (3, "n1 n3"), (3, "n2 n3"), (5, "n1 n2 n4")])
+def test_nobody_is_killed_if_too_few_would_be_left(nodes, names):
+    guardians = Guardians(nodes).run(BEGIN_S)
+    scores = dict(guardians.scores)
+    guardians.stall(9.0, *names.split())
+    guardians.run(8.0)
+    assert [name for name, score in guardians.scores.items() if has_stall_mark(score)] == names.split()
+    guardians.run(10.0)
+    assert not guardians.killed and guardians.scores == scores
+    for name in names.split():
+        assert (guardians.logged(name, "not killed before 10 s"), guardians.logged(name, "runs again")) == (1, 1)
+        assert not guardians.logged(name, "restoring")
+
+
+@pytest.mark.parametrize(("watchdog_ms", "after_s"), [(1500, EXTENDED_TIMEOUT_S), (30_000, 30.0)])
+def test_a_daemon_that_hangs_for_good_is_killed_in_any_case(watchdog_ms, after_s):
+    guardians = Guardians(2, watchdog_ms=watchdog_ms).run(BEGIN_S)
+    guardians.stall(60.0, "n1", "n2")
+    assert killed_after(guardians.run(32.0)) == {"n1": after_s, "n2": after_s}
+    assert bool(guardians.ran("get_mark")) == (watchdog_ms == 1500), "it asks only if the answer matters"
+
+
+def test_daemons_need_not_wake_at_the_same_moment():
+    guardians = Guardians(2).run(BEGIN_S)
+    guardians.stall(4.0, "n1")
+    guardians.stall(3.2, "n2")
+    assert not guardians.run(8.0).killed
+
+
+def test_a_daemon_that_does_not_wake_with_the_other_one_is_killed():
+    guardians = Guardians(2).run(BEGIN_S)
+    guardians.stall(60.0, "n1")
+    guardians.stall(3.0, "n2")
+    guardians.run(8.0)
+    assert guardians.killed == {"n1": pytest.approx(BEGIN_S + 3.0 + WAKING_S, abs=0.25)}
+
+
+def test_only_members_count():
+    """Two members among five nodes: one other node is enough, and no node but that one."""
+    guardians = Guardians(5, voters=2).run(BEGIN_S)
+    guardians.stall(4.0, "n1")
+    assert killed_after(guardians.run(5.0)) == {"n1": LIMIT_S}
+    guardians = Guardians(5, voters=2).run(BEGIN_S)
+    for name in ("n3", "n4", "n5"):
+        guardians.of[name].request_score(2, 100, "a score that lies", False, guardians.now)
+    guardians.stall(4.0, "n1", "n2")
+    assert not guardians.run(5.0).killed
+
+
+def test_a_daemon_without_a_score_needs_no_mark():
+    guardians = Guardians(3, voters=2).run(BEGIN_S)
+    guardians.stall(4.0, "n3")
+    assert killed_after(guardians.run(5.0)) == {"n3": LIMIT_S}
+
+
+def test_a_member_without_a_score_could_not_take_over():
+    guardians = Guardians(2).run(BEGIN_S)
+    guardians.of["n2"].request_score(2, None, "isolated", False, guardians.now)
+    guardians.stall(4.0, "n1")
+    assert not guardians.run(5.0).killed
+
+
+@pytest.mark.parametrize(
+    ("overview", "nodes", "name", "killed"),
+    [
+        ("maintenance", 2, "n1", False),
+        ("maintenance", 3, "n1", False),
+        ("maintenance", 2, "n2", True),  # the primary goes on alone
+        ("promoted", 2, "n1", False),  # n2 is banned
+        ("promoted", 3, "n1", True),
+    ],
+)
+def test_a_primary_is_spared_if_pacemaker_would_promote_nobody(overview, nodes, name, killed):
+    guardians = Guardians(nodes).run(BEGIN_S)
+    guardians.crm_mon_output = (Path(__file__).parent / "cib" / f"overview-{overview}.xml").read_text()
+    guardians.stall(4.0, name)
+    assert killed_after(guardians.run(5.0)) == ({name: LIMIT_S} if killed else {})
+
+
+@pytest.mark.parametrize(("nodes", "failing", "score"), [(2, "", 1000), (3, "", None), (2, "get_other_ban", None)])
+def test_an_isolated_primary_keeps_its_score_if_only_a_banned_node_shows_one(nodes, failing, score):
+    guardians = Guardians(nodes).run(BEGIN_S)
+    guardians.crm_mon_output = (Path(__file__).parent / "cib" / "overview-promoted.xml").read_text()  # n2 is banned
+    guardians.failing = {failing}
+    guardians.of["n1"].request_score(2, None, "isolated", True, guardians.now)
+    assert guardians.run(5.0).scores["n1"] == score
+
+
+def test_without_crm_mon_the_scores_decide():
+    guardians = Guardians(2).run(BEGIN_S)
+    guardians.failing = {"get_bans"}
+    guardians.stall(4.0, "n1")
+    assert killed_after(guardians.run(5.0)) == {"n1": LIMIT_S}
+
+
+def test_an_older_node_never_marks_its_score_and_so_counts_as_running():
+    guardians = Guardians(2).run(BEGIN_S)
+    guardians.of["n2"].score.set_stall_mark = lambda stalled: None
+    guardians.stall(4.0, "n1", "n2")
+    assert killed_after(guardians.run(2.0)) == {"n1": LIMIT_S}
+
+
+@pytest.mark.parametrize(("tool_s", "lag_s"), [(0.03, 1.5), (0.8, 0.02), (0.6, 0.6)])
+def test_on_a_busy_cluster_the_kill_waits_for_the_marks(tool_s, lag_s):
+    for names, killed in ((("n1", "n2"), []), (("n1",), ["n1"])):
+        guardians = Guardians(2).run(BEGIN_S)
+        guardians.cli_s, guardians.lag_s = tool_s, lag_s
+        guardians.stall(6.0, *names)
+        assert [*guardians.run(9.0).killed] == killed
+
+
+@pytest.mark.parametrize("kind", ["get_mark n2", "get_mark n1", "set_score"])
+def test_a_tool_that_fails_counts_as_no(kind):
+    guardians = Guardians(2).run(BEGIN_S)
+    guardians.failing = {kind}
+    guardians.stall(60.0, "n1")
+    assert killed_after(guardians.run(11.0)) == {"n1": EXTENDED_TIMEOUT_S}
+
+
+def test_an_answer_that_is_old_kills_nobody():
+    guardians = Guardians(2, watchdog_ms=4000).run(BEGIN_S)
+    guardians.stall(5.0, "n1")
+    guardians.run(2.5)
+    assert any(job == "get_mark n2" for _, _, job in guardians.jobs)
+    guardians.hanging = {"get_mark"}
+    assert not guardians.run(5.0).killed
+
+
+def test_another_tool_that_hangs_does_not_delay_the_kill():
+    guardians = Guardians(2).run(BEGIN_S)
+    guardians.hanging = {"set_attribute"}
+    guardians.of["n1"].request_attributes(2, {"food-state": "primary"})
+    guardians.stall(4.0, "n1")
+    assert killed_after(guardians.run(2.0)) == {"n1": LIMIT_S}
+
+
+def test_the_mark_stays_although_the_guardian_overslept():
+    guardians = Guardians(2).run(BEGIN_S)
+    guardians.stall(4.0, "n1", "n2")
+    guardians.run(1.0).of["n1"].watchdog.on_guardian_pause(0.3, guardians.now)
+    assert guardians.run(0.5).scores == {"n1": 999, "n2": 99}
+
+
+def test_a_score_that_is_ordered_during_a_stall_is_marked_too():
+    """The guardian may read the daemon's last order late."""
+    guardians = Guardians(2).run(BEGIN_S)
+    guardians.stall(3.0, "n1", "n2")
+    guardians.run(1.0).of["n2"].request_score(2, 10, "catching up", False, guardians.now)
+    assert guardians.run(1.0).scores["n2"] == 9
+    assert guardians.run(2.0).scores["n2"] == 10
+
+
+def test_the_guardian_wakes_for_the_mark():
+    reconciler = Guardians(2).run(BEGIN_S).of["n1"]
+    assert reconciler.wake_at(BEGIN_S + 0.7) <= BEGIN_S + 0.751

@@ -1,0 +1,74 @@
+"""A store that stays behind is noticed: data_dir changes, or its disk is not mounted."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+
+import pytest
+
+from food.guardian.parameters import InvalidParameter
+from food.guardian.startup import store_location
+from food.guardian.startup.store_location import STORE_FILES, check_location, location_file, record_location
+
+
+def begin_store(directory: Path, written_at: float) -> None:
+    directory.mkdir(exist_ok=True)
+    (directory / STORE_FILES[0]).touch()
+    os.utime(directory / STORE_FILES[0], (written_at, written_at))
+
+
+def test_no_other_store_is_begun_beside_the_one_that_stayed_behind(tmp_path: Path) -> None:
+    note, old, new = str(tmp_path / "notes/food.place"), tmp_path / "old", tmp_path / "new"
+    old.mkdir()
+    check_location(note, str(old))  # the first start: nothing is noted yet
+    assert record_location(note, str(old)) == ""
+    check_location(note, str(new))  # there was never a store
+    begin_store(old, 1000.0)
+    check_location(note, str(old))
+    with pytest.raises(
+        InvalidParameter, match=f"data_dir={new} has no store, and {old} has the one used last: move its"
+    ):
+        check_location(note, str(new))
+    begin_store(new, 500.0)
+    with pytest.raises(InvalidParameter, match=f"data_dir={new} has an older store, and {old} has the one used last"):
+        check_location(note, str(new))
+    begin_store(new, 999.0)  # a copy that has the time in whole seconds
+    check_location(note, str(new))
+    assert record_location(note, str(new)) == ""
+    begin_store(new, 2000.0)
+    with pytest.raises(InvalidParameter, match="has an older store"):
+        check_location(note, str(old))
+
+
+def test_food_does_not_begin_anew_below_a_mount_point(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a power loss, the disk may not be mounted yet on any node."""
+    note, disk, new = str(tmp_path / "food.place"), tmp_path / "disk", tmp_path / "new"
+    with monkeypatch.context() as mounted:
+        mounted.setattr(store_location, "_mounts", lambda: {"/", str(disk)})
+        assert record_location(note, str(disk / "food")) == ""
+        check_location(note, str(disk / "food"))
+    with pytest.raises(InvalidParameter, match=f"the store is on {disk}, which is not mounted: mount it"):
+        check_location(note, str(disk / "food"))
+    begin_store(new, 1000.0)  # an old copy
+    with pytest.raises(InvalidParameter, match="is not mounted"):
+        check_location(note, str(new))
+    begin_store(new, time.time() + 10)  # the store itself was moved there, and the disk was taken out
+    check_location(note, str(new))
+
+
+def test_a_mount_is_found_above_the_directory() -> None:
+    assert store_location._mount_of("/proc/sys/nowhere") in ("/proc", "/proc/sys")
+    assert store_location._mount_of("/nowhere/at all") == "/"
+
+
+def test_a_note_that_cannot_be_written_is_reported(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    assert "File exists" in record_location(str(tmp_path / "file" / "food.place"), "/srv/food")
+
+
+def test_a_trial_beside_the_real_one_notes_nothing() -> None:
+    assert location_file("food", "/run/food/food") == "/etc/food/food.place"
+    assert location_file("food", "/tmp/run") == "" == record_location("", "/srv/food")
+    check_location("", "/srv/food")

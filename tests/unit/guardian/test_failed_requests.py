@@ -1,0 +1,45 @@
+"""What the daemon has ordered is tried until Pacemaker has it, and meanwhile the daemon is told why it has not."""
+
+from __future__ import annotations
+
+import pytest
+from support.guardians import Guardians
+
+from food.guardian.controllers.base import RETRY_S_MAX
+
+TEXTS = {"food-state": "in sync", "food-store": "a, start 3"}
+SET = {("n1", name): text for name, text in TEXTS.items()}
+
+
+@pytest.mark.parametrize(
+    ("kind", "words"), [("set_score", "writing the promotion score"), ("set_attribute", "writing node attributes")]
+)
+def test_a_tool_that_keeps_failing_is_named_until_it_works(kind, words):
+    guardians = Guardians(1)
+    reconciler, guardians.failing = guardians.of["n1"], {kind}
+    reconciler.request_attributes(2, TEXTS)
+    assert not guardians.run(0.2).of["n1"].cib_update_error(), "one failure is nothing unusual"
+    guardians.run(120.0)
+    assert reconciler.cib_update_error() == f"{words} fails: tool: broken"
+    guardians.failing = set()
+    guardians.run(RETRY_S_MAX + 2)
+    assert (guardians.scores, guardians.attributes, reconciler.cib_update_error()) == ({"n1": 1000}, SET, "")
+
+
+def test_an_attribute_that_always_fails_holds_up_no_other():
+    guardians = Guardians(1)
+    guardians.failing = {"set_attribute food-state"}
+    guardians.of["n1"].request_attributes(2, TEXTS)
+    assert guardians.run(10.0).attributes == {("n1", "food-store"): "a, start 3"}
+    assert guardians.of["n1"].cib_update_error()
+
+
+def test_attributes_wait_until_their_names_are_noted_but_the_will_does_not():
+    guardians = Guardians(1)
+    reconciler = guardians.of["n1"]
+    reconciler.request_attributes(2, TEXTS, {"food-store": "a, start 3, ended"})
+    reconciler.attributes.on_persist_failed(TEXTS, "no space", 0.0)
+    assert not guardians.run(20.0).attributes
+    assert reconciler.attributes.must_retry_persist(guardians.now)
+    reconciler.daemon_died("killed", guardians.now)
+    assert guardians.run(0.5).attributes == {("n1", "food-store"): "a, start 3, ended"}

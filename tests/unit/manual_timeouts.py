@@ -1,0 +1,52 @@
+"""Clients whose time runs out when the test says so, and not because the machine is busy."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from typing import Any
+from unittest.mock import patch
+
+from support.fake_cluster import FakeCluster
+from support.waiting import HANG_TIMEOUT_S
+
+from food.aio import keys as aio_keys
+from food.client import keys
+from food.client.channels import StatusQuery
+from food.client.retry import Outcome, Requester
+
+
+@contextmanager
+def standing_in(nodes: int = 3, endpoints: Sequence[str] = ()) -> Iterator[FakeCluster]:
+    """A FakeCluster. Default timeouts only detect hangs meanwhile, and a status waits for each node that is not
+    stopped."""
+    goes_on = StatusQuery.should_continue
+
+    def until_all_have_answered(query: StatusQuery) -> bool:
+        finder = query._sockets.finder
+        running = {_port(one) for node, one in enumerate(cluster.endpoints) if node not in cluster.stopped}
+        answered = finder.replies_since(query._started)
+        return goes_on(query) or any(_port(one) in running for one in finder.endpoints if one not in answered)
+
+    with FakeCluster(nodes, endpoints) as cluster, ExitStack() as stack:
+        stack.enter_context(patch.object(StatusQuery, "should_continue", until_all_have_answered))
+        stack.enter_context(patch("food.foodctl.command_line.TIMEOUT_S", HANG_TIMEOUT_S))
+        for begin in (keys.Keys.__init__, aio_keys.Keys.__init__):
+            usual = begin.__defaults__ or ()
+            begin.__defaults__ = tuple(HANG_TIMEOUT_S if one == keys.TIMEOUT_S else one for one in usual)
+            stack.callback(setattr, begin, "__defaults__", usual)
+        yield cluster
+
+
+def _port(endpoint: str) -> str:
+    return endpoint.rpartition(":")[2]
+
+
+def timing_out(when: Callable[[Requester], object]) -> AbstractContextManager[Any]:
+    """Meanwhile, a request's time is over as soon as `when` holds."""
+    expire = Requester.expire
+
+    def early(requester: Requester, now: float) -> Outcome | None:
+        return expire(requester, max(now, requester.deadline) if requester.call and when(requester) else now)
+
+    return patch.object(Requester, "expire", early)
