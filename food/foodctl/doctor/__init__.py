@@ -1,6 +1,6 @@
-"""`foodctl doctor`: what in a cluster's configuration endangers food's data or its failover.
+"""`foodctl doctor`: find cluster settings that endanger food's data or its failover.
 
 Only gather.py, diagnosis.py and scheduler.py run tools and open files, and so do the modules that
 examine this node's operating system: firewall.py, hardening.py, sbd_config.py and sbd_timeouts.py.
-The other modules are pure: they judge the `Facts`.
+The other modules are pure: they evaluate the `Facts`.
 """

@@ -1,4 +1,4 @@
-"""All findings about a cluster."""
+"""Run all of the doctor's checks on the gathered facts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from food.foodctl.doctor.locations import is_pair
 
 
 def run_checks(facts: Facts) -> list[Finding]:
-    """The worst come first, and none comes twice."""
+    """Return all findings about the cluster, most severe first and without duplicates."""
     pair = any(is_pair(facts, food) for food in facts.foods) if facts.foods else len(facts.nodes) == 2
     general = [*management.examine_cluster(facts), *fencing.examine(facts, pair), *quorum.examine(facts)]
     found = [*general, *consensus.examine(facts), *facts.host_findings]

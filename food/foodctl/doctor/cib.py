@@ -1,4 +1,4 @@
-"""Pacemaker's CIB, as far as the doctor needs it: options, nodes, and resources with what they inherit."""
+"""A read-only view of Pacemaker's CIB: cluster options, nodes, and resources with their inherited settings."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ INFINITY = 1_000_000
 PROMOTED = ("Promoted", "Master")
 LEGACY_ROLES = {"Promoted": "Master", "Unpromoted": "Slave"}
 NEW_ROLES_SCHEMA = (3, 7)  # older CIB schemas accept only the legacy names
-# Pacemaker 3.0.2 has new names for these options. If both are set, the new one holds.
+# Pacemaker 3.0.2 has new names for these options. If both are set, the new one applies.
 NEW_NAMES = {
     "stonith-enabled": "fencing-enabled",
     "stonith-action": "fencing-action",
@@ -30,7 +30,7 @@ def is_false(value: str | None) -> bool:
 
 
 def score(text: str | None) -> int:
-    """What is no score counts as 0, as in Pacemaker."""
+    """Parse a Pacemaker score. Invalid text counts as 0, as in Pacemaker."""
     found = re.fullmatch(r"([+-]?)(INFINITY|\d{1,18})", (text or "").strip())
     if not found:
         return 0
@@ -39,14 +39,14 @@ def score(text: str | None) -> int:
 
 
 def seconds(text: str | None) -> float:
-    """Reads 5, 5s, 500ms or PT5S. Anything else counts as 0."""
+    """Parse a duration such as 5, 5s, 500ms or PT5S into seconds. Invalid text counts as 0."""
     found = re.fullmatch(r"(?:pt)?(-?\d+(?:\.\d+)?) *([a-z]*)", (text or "").strip().lower())
     return float(found[1]) * UNITS_S.get(found[2], 0.0) if found else 0.0
 
 
-@dataclass(frozen=True, repr=False)  # the parameters may have passwords
+@dataclass(frozen=True, repr=False)  # the parameters may contain passwords
 class Resource:
-    """A primitive."""
+    """A primitive resource, with the settings that it inherits from its template, group, clone and the defaults."""
 
     family: tuple[str, ...]  # its id, and then those of the group and the clone around it
     standard: str
@@ -64,7 +64,7 @@ class Resource:
 
     @property
     def top(self) -> str:
-        """What constraints should name."""
+        """The ID of the outermost clone or group, or else the resource's own. Constraints should name this ID."""
         return self.family[-1]
 
     @property
@@ -75,12 +75,12 @@ class Resource:
         return self.meta.get(name, ("", ""))[0]
 
     def monitors(self, promoted: bool) -> list[dict[str, str]]:
-        """The recurring ones for a role, also those that are disabled."""
+        """Return the recurring monitor operations of the promoted or unpromoted role, including disabled ones."""
         found = (one for one in self.operations if one.get("name") == "monitor" and seconds(one.get("interval")))
         return [one for one in found if (one.get("role") in PROMOTED) == promoted]
 
     def monitor_s(self, promoted: bool) -> float:
-        """The interval of an enabled one; 0 if there is none."""
+        """Return the interval of the role's first enabled monitor, or 0 if there is none."""
         enabled = (one for one in self.monitors(promoted) if not is_false(one.get("enabled")))
         return seconds(next(enabled, {}).get("interval"))
 
@@ -90,22 +90,24 @@ class Cib:
         self.root = root
         self._by_id = {element.get("id"): element for element in root.iterfind("configuration//*[@id]")}
         sets = root.findall("configuration/crm_config/cluster_property_set")
-        self._options = self._pairs(sets, first="cib-bootstrap-options")
-        self.in_later_sets = self._pairs(sets[1:]).keys()
+        self._options = self._merge_nvpairs(sets, first="cib-bootstrap-options")
+        self.in_later_sets = self._merge_nvpairs(sets[1:]).keys()
         self.resources = list(self._resources(root.iterfind("configuration/resources/*"), []))
-        self._stands_for = {
+        self._referenced_ids = {
             tag.get("id", ""): [one.get("id", "") for one in tag] for tag in root.iterfind("configuration/tags/tag")
         }
         for one in root.iterfind("configuration/resources//primitive[@template]"):
-            self._stands_for.setdefault(one.get("template", ""), []).append(one.get("id", ""))
+            self._referenced_ids.setdefault(one.get("template", ""), []).append(one.get("id", ""))
         self.constraints = root.findall("configuration/constraints/*")
         self.levels = root.findall("configuration/fencing-topology/fencing-level")
         nodes = root.findall("configuration/nodes/node")
         self.names = {node.get("id", ""): node.get("uname", "") for node in nodes}  # by node id
         # Node attributes, by the node's name.
-        self.permanent = {node.get("uname", ""): self._pairs(node.findall("instance_attributes")) for node in nodes}
+        self.permanent = {
+            node.get("uname", ""): self._merge_nvpairs(node.findall("instance_attributes")) for node in nodes
+        }
         self.transient = {
-            state.get("uname", ""): self._pairs(state.findall("transient_attributes/instance_attributes"))
+            state.get("uname", ""): self._merge_nvpairs(state.findall("transient_attributes/instance_attributes"))
             for state in root.iterfind("status/node_state")
         }
 
@@ -115,30 +117,36 @@ class Cib:
         return LEGACY_ROLES[role] if schema and tuple(map(int, schema.groups())) < NEW_ROLES_SCHEMA else role
 
     def option_name(self, name: str) -> str:
-        """The name under which a cluster option is set."""
+        """Return a cluster option's Pacemaker 3.0.2 name if the CIB sets that one, and otherwise `name`."""
         return NEW_NAMES[name] if NEW_NAMES.get(name) in self._options else name
 
     def option(self, name: str) -> str:
         return self._options.get(self.option_name(name), "")
 
     def attributes(self, node: str) -> dict[str, str]:
-        """As the scheduler sees them."""
+        """Return a node's attributes. Transient values override permanent ones."""
         return self.permanent.get(node, {}) | self.transient.get(node, {})
 
     def remote_nodes(self) -> set[str]:
-        """Also guest nodes. Pacemaker keeps resources off bundles by itself."""
+        """Return the names of remote and guest nodes.
+
+        Bundle nodes are omitted, because Pacemaker keeps other resources off them by itself.
+        """
         found = {one.id for one in self.resources if (one.provider, one.agent) == ("pacemaker", "remote")}
         return found | {one.option("remote-node") for one in self.resources if one.option("remote-node")}
 
     def named(self, name: str) -> set[str]:
-        """The resources that an id in a constraint stands for: it may be that of a tag or of a template."""
-        return {name, *self._stands_for.get(name, ())}
+        """Return the resource IDs that an ID in a constraint refers to, expanding tags and templates."""
+        return {name, *self._referenced_ids.get(name, ())}
 
     def _resolved(self, element: Element) -> Element:
         return self._by_id.get(element.get("id-ref"), element)
 
-    def _pairs(self, sets: Iterable[Element], first: str = "") -> dict[str, str]:
-        """Of several values, the one in the set with the highest score holds. Sets with a rule are left out."""
+    def _merge_nvpairs(self, sets: Iterable[Element], first: str = "") -> dict[str, str]:
+        """Merge nvpair sets into one dictionary, skipping sets that have a rule.
+
+        The set with the ID `first` takes precedence, and then the set with the highest score.
+        """
         found: dict[str, str] = {}
         for one in sorted(
             map(self._resolved, sets), key=lambda one: (one.get("id") != first, -score(one.get("score")))
@@ -149,36 +157,38 @@ class Cib:
                     found.setdefault(pair.get("name") or source.get("name", ""), source.get("value", ""))
         return found
 
-    def _resources(self, elements: Iterable[Element], around: list[Element]) -> Iterator[Resource]:
+    def _resources(self, elements: Iterable[Element], ancestors: list[Element]) -> Iterator[Resource]:
         for element in elements:
             if element.tag == "primitive":
-                yield self._primitive(element, around)
+                yield self._primitive(element, ancestors)
             elif element.tag in ("group", "clone", "master"):
-                yield from self._resources(element, [element, *around])
+                yield from self._resources(element, [element, *ancestors])
 
-    def _primitive(self, element: Element, around: list[Element]) -> Resource:
+    def _primitive(self, element: Element, ancestors: list[Element]) -> Resource:
         template = self._by_id.get(element.get("template"))
         own = [element] if template is None else [element, template]
-        defaults = self._pairs(self.root.findall("configuration/rsc_defaults/meta_attributes"))
+        defaults = self._merge_nvpairs(self.root.findall("configuration/rsc_defaults/meta_attributes"))
         meta = {name: (value, "") for name, value in defaults.items()}
-        for source in reversed([*own, *around]):
+        for source in reversed([*own, *ancestors]):
             owner = (element if source is template else source).get("id", "")
-            meta |= {name: (value, owner) for name, value in self._pairs(source.findall("meta_attributes")).items()}
+            meta |= {
+                name: (value, owner) for name, value in self._merge_nvpairs(source.findall("meta_attributes")).items()
+            }
         for_operations = self.root.findall("configuration/op_defaults/meta_attributes")
-        clone = next((one for one in around if one.tag != "group"), Element("none"))
+        clone = next((one for one in ancestors if one.tag != "group"), Element("none"))
         return Resource(
-            family=tuple(one.get("id", "") for one in (element, *around)),
+            family=tuple(one.get("id", "") for one in (element, *ancestors)),
             standard=own[-1].get("class", ""),
             provider=own[-1].get("provider", ""),
             agent=own[-1].get("type", ""),
-            parameters=self._pairs(found for source in own for found in source.iterfind("instance_attributes")),
+            parameters=self._merge_nvpairs(found for source in own for found in source.iterfind("instance_attributes")),
             meta=meta,
             operations=[
-                self._pairs([*op.findall("meta_attributes"), *for_operations]) | op.attrib
+                self._merge_nvpairs([*op.findall("meta_attributes"), *for_operations]) | op.attrib
                 for source in own
                 for op in source.iterfind("operations/op")
             ],
             clone=clone.get("id", ""),
             promotable=clone.tag == "master"
-            or is_true(self._pairs(clone.findall("meta_attributes")).get("promotable")),
+            or is_true(self._merge_nvpairs(clone.findall("meta_attributes")).get("promotable")),
         )

@@ -33,7 +33,10 @@ def environment() -> dict[str, str]:
 
 
 def run(*argv: str, accepted: tuple[int, ...] = (0,), timeout_s: float | None = None, **variables: str) -> str:
-    """Raises Unavailable. Its text never has the tool's output, which may have passwords."""
+    """Run a command with extra environment variables, and return its standard output.
+
+    Raises Unavailable on failure. The error never quotes standard output, which may contain passwords.
+    """
     env, limit_s = environment() | variables, timeout_s or CLI_TIMEOUT_S
     try:
         done = subprocess.run(
@@ -44,6 +47,6 @@ def run(*argv: str, accepted: tuple[int, ...] = (0,), timeout_s: float | None = 
     except OSError as error:
         raise Unavailable(f"{argv[0]}: {error.strerror}") from None
     if done.returncode not in accepted:
-        said = done.stderr.decode(errors="replace").strip().partition("\n")[0].removeprefix(f"{argv[0]}: ")
-        raise CliFailed(f"{argv[0]}: {said or f'exit code {done.returncode}'}", done.returncode)
+        first_line = done.stderr.decode(errors="replace").strip().partition("\n")[0].removeprefix(f"{argv[0]}: ")
+        raise CliFailed(f"{argv[0]}: {first_line or f'exit code {done.returncode}'}", done.returncode)
     return done.stdout.decode(errors="replace")

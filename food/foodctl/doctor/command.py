@@ -41,7 +41,7 @@ def as_text(findings: list[Finding]) -> str:
 
 
 def report() -> str:
-    """For a bug report, about all of food's resources."""
+    """Return the findings for all food resources as text for `foodctl collect`, or why they cannot be gathered."""
     try:
         return as_text(run_checks(gather_facts(None))) or "no findings"
     except Unavailable as error:

@@ -1,4 +1,4 @@
-"""All that the doctor judges."""
+"""The data that the doctor's checks evaluate. gather.py collects it."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ from food.foodctl.doctor.finding import Finding
 
 
 class Certificates(NamedTuple):
-    """A PEM file on this node."""
+    """The expiry times of the certificates in one PEM file on this node."""
 
-    parameter: str  # the one that names the file
+    parameter: str  # the resource parameter that names the file
     path: str
     expiries: Sequence[float]  # when each of its certificates expires, in seconds since 1970
-    error: str = ""  # why there is none
+    error: str = ""  # why no certificate could be read
 
 
 class FoodResource(NamedTuple):
-    """One of food's resources, and what its daemons say."""
+    """A food resource in the CIB, together with the status that its daemons report."""
 
     resource: Resource
-    versions: Mapping[str, str]  # of the nodes that answer
-    members: Sequence[str] = ()  # also one of two that is away; empty if nobody has told
+    versions: Mapping[str, str]  # by node, for the nodes that reply
+    members: Sequence[str] = ()  # including a paired member that is away; empty if unknown
     primary: str = ""
     certificates: Sequence[Certificates] = ()
     unprotected_port: str = ""  # etcd_port, if it serves every local user
     conditions: Sequence[tuple[str, Condition]] = ()  # each with its node
-    # Node and name of the fail counts that attrd has and the CIB lacks. None if it could not be asked.
+    # Node and name of the fail counts that attrd has and the CIB lacks. None if it could not be queried.
     hidden_failures: Sequence[tuple[str, str]] | None = ()
     silent: Sequence[str] = ()  # the members that do not answer
     outage_reason: str = ""  # why it does not serve; empty if it does
@@ -42,43 +42,45 @@ class FoodResource(NamedTuple):
 
 
 class Location(NamedTuple):
-    """What a constraint says about one node."""
+    """The score that one location constraint gives a resource on one node."""
 
     id: str
     resource: str
     node: str
     score: int
-    promoted: bool  # it is about the promoted role only
+    promoted: bool  # the constraint applies to the promoted role only
     exclusive: bool  # the resource runs only on nodes that have such a constraint
 
 
 class Outage(NamedTuple):
-    """A failure that food would not get over."""
+    """A simulated failure from which food would not recover."""
 
     text: str
-    event: Sequence[str]  # the options with which crm_simulate shows it
+    event: Sequence[str]  # the options with which crm_simulate reproduces the failure
 
 
 class Forecast(NamedTuple):
-    """What Pacemaker's scheduler would do."""
+    """The results of simulating node and daemon failures with Pacemaker's scheduler."""
 
-    outages: Mapping[str, Sequence[Outage]]  # by food's id
-    fencing_delays_s: Mapping[str, int]  # how long the others would wait for a node's priority, before they fence it
+    outages: Mapping[str, Sequence[Outage]]  # by resource ID
+    fencing_delays_s: Mapping[str, int]  # by node: the priority-fencing-delay that applies before it is fenced
 
 
 @dataclass(frozen=True)
 class Facts:
+    """Everything that the doctor knows about the cluster and this node."""
+
     cib: Cib
     corosync: Mapping[str, str]  # the keys below quorum., nodelist. and runtime.config.totem.
     foods: Sequence[FoodResource]
     now: float
     version: str  # of the food that is installed here
     device_votes: bool | None = None  # whether a quorum device gives this node its vote; None if that was not queried
-    # By node: which devices this node's fencer would use against it. Only the fencer knows for those without a list.
+    # By node: which devices this node's fencer would use against it. Needed for devices without a host list.
     fencer: Mapping[str, frozenset[str]] = field(default_factory=dict)
     has_pcs: bool = True
     corosync_conf: str | None = None  # the text of this node's file; None if it was not read
-    # None if the scheduler could not be asked.
+    # None if the scheduler could not be queried.
     locations: Sequence[Location] | None = None
     forecast: Forecast | None = None
     host_findings: Sequence[Finding] = ()  # about this node's operating system
@@ -89,21 +91,22 @@ class Facts:
 
     @property
     def nodes(self) -> list[str]:
-        """Corosync's, since the CIB keeps nodes that were removed."""
-        places = {key.split(".")[2] for key in self.corosync if key.startswith("nodelist.node.")}
-        return [self._name(place) for place in sorted(places, key=int)]
+        """The node names in Corosync's node list. The CIB is not used, because it keeps nodes that were removed."""
+        positions = {key.split(".")[2] for key in self.corosync if key.startswith("nodelist.node.")}
+        return [self._name(position) for position in sorted(positions, key=int)]
 
     @property
     def local(self) -> str:
+        """The name of this node."""
         return self._name(self.corosync.get("nodelist.local_node_pos", ""))
 
     @property
     def has_quorum_device(self) -> bool:
         return "quorum.device.model" in self.corosync
 
-    def _name(self, place: str) -> str:
+    def _name(self, position: str) -> str:
         number, name, address = (
-            self.corosync.get(f"nodelist.node.{place}.{key}", "") for key in ("nodeid", "name", "ring0_addr")
+            self.corosync.get(f"nodelist.node.{position}.{key}", "") for key in ("nodeid", "name", "ring0_addr")
         )
         return name or self.cib.names.get(number) or address
 

@@ -1,4 +1,7 @@
-"""Findings for a failover that Pacemaker's scheduler would not make. The settings known here only supply remedies."""
+"""Findings for failovers that Pacemaker's scheduler would not perform.
+
+The simulation decides whether a failover works. The settings that this module knows only select the remedy.
+"""
 
 from __future__ import annotations
 
@@ -10,40 +13,43 @@ from food.foodctl.doctor.commands import crm_resource, modify
 from food.foodctl.doctor.facts import Facts, FoodResource
 from food.foodctl.doctor.finding import DANGER, WARNING, Finding
 
-# Other findings that are reason enough for the scheduler's answer, and have their own remedies.
+# Other findings that already explain a failed simulation, and have their own remedies.
 EXPLAINING = frozenset(
     {"ban", "colocation", "disabled", "failed", "left-by-move", "maintenance", "no-fence-device", "not-promotable"}
     | {"preference", "standby"}
 )
-# The clone's options that limit its instances, with the least that food needs.
+# The clone's options that limit its instances, with the minimum that food needs.
 LIMITS = {"promoted-max": 1, "promoted-node-max": 1, "master-max": 1, "master-node-max": 1, "clone-node-max": 1}
 
 
 def level(facts: Facts, resource: Resource) -> str:
-    """Of something that takes a node out: the scheduler knows whether the others are enough."""
+    """Return the severity of a finding that makes one node unavailable to the resource.
+
+    It is only a warning if the simulation shows that every failover still works.
+    """
     return WARNING if facts.forecast and not facts.forecast.outages[resource.id] else DANGER
 
 
 def examine(facts: Facts, food: FoodResource, others: Sequence[Finding]) -> Iterator[Finding]:
-    if len(food.members) == 1 and len(food.versions) > 1:  # the forecast takes a single member for intended
+    if len(food.members) == 1 and len(food.versions) > 1:  # the forecast assumes that a single member is intended
         name, learner = food.resource.id, min(food.versions.keys() - {food.primary or food.members[0]})
         text = f"{food.members[0]} is the only member of {name}, so there is no failover to {learner}"
         add = shlex.join(["foodctl", "--id", name, "member", "add", learner])
         remedy = ("Give it a vote", add) if food.primary else ("Give it a vote once there is a primary", "")
         yield Finding(DANGER, "one-member", text, *remedy)
     if facts.locations is None:
-        text = "crm_resource gives no answer, so the location constraints were not checked"
+        text = "crm_resource failed or timed out, so the location constraints were not checked"
         show = crm_resource(food.resource.top, "--constraints")
-        yield Finding(WARNING, "no-forecast", text, "See why", show)
+        yield Finding(WARNING, "no-forecast", text, "To see the cause", show)
     if facts.forecast is None:
-        text = "crm_simulate gives no answer, so the failover was not checked"
-        yield Finding(WARNING, "no-forecast", text, "See why", "crm_simulate --live-check --run")
+        text = "crm_simulate failed or timed out, so the failover was not checked"
+        yield Finding(WARNING, "no-forecast", text, "To see the cause", "crm_simulate --live-check --run")
         return
     for text, event in facts.forecast.outages[food.resource.id][:1]:
         remedies = list(_remedies(facts, food))
         if not remedies and not any(one.level == DANGER and one.name in EXPLAINING for one in others):
             show = shlex.join(["crm_simulate", "--live-check", "--run", "--show-scores", *event])
-            remedies = [("Look for the cause in its plan", show)]
+            remedies = [("Look for the cause in the scheduler's plan", show)]
         yield from (Finding(DANGER, "no-failover", text, *remedy) for remedy in remedies)
 
 
@@ -55,7 +61,10 @@ def _remedies(facts: Facts, food: FoodResource) -> Iterator[tuple[str, str]]:
             yield f"Replace on-fail={one['on-fail']} of the monitor {one.get('id')}", restart
     for name, least in (LIMITS | {"clone-max": len(food.members)}).items():
         if resource.option(name) and score(resource.option(name)) < max(least, 1):
-            yield f"Lift {name}={resource.option(name)}", commands.unset_meta(resource, name, str(max(least, 1)))
+            yield (
+                f"Remove the limit {name}={resource.option(name)}",
+                commands.unset_meta(resource, name, str(max(least, 1))),
+            )
     if is_true(cib.option("stop-all-resources")):
         yield "Unset stop-all-resources", commands.option("stop-all-resources", "")
     if cib.option("node-health-strategy") not in ("", "none") and not is_true(resource.option("allow-unhealthy-nodes")):
@@ -63,4 +72,4 @@ def _remedies(facts: Facts, food: FoodResource) -> Iterator[tuple[str, str]]:
             for name, value in cib.attributes(node).items():
                 if name.startswith("#health") and (value.lower() in ("red", "yellow") or score(value) < 0):
                     allow = commands.meta(resource.top, "allow-unhealthy-nodes", "true")
-                    yield f"Mend what makes {name} {value} on {node}, or let {resource.id} run there anyway", allow
+                    yield f"Fix the cause of {name}={value} on {node}, or let {resource.id} run there anyway", allow

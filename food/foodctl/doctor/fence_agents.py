@@ -9,15 +9,15 @@ def _agents(names: str) -> frozenset[str]:
     return frozenset(f"fence_{name}" for name in names.split())
 
 
-# They cut the node off from storage or a network.
+# These agents only cut the node off from storage or a network.
 FABRIC = _agents("aws_vpc_net brocade cisco_mds ifmib mpath sanbox2 scsi")
-# They do nothing to the node, or succeed also if they cannot reach it. Those without a prefix are cluster-glue's.
+# These agents do nothing to the node, or succeed even if it is unreachable. Names without a prefix are cluster-glue's.
 UNSURE = _agents("compute crosslink dummy evacuate heuristics_ping rcd_serial") | {"null", "ssh", "external/ssh"}
 KDUMP = "fence_kdump"  # succeeds only if the node's kernel has crashed
 WATCHDOG = "fence_watchdog"
 SBD = frozenset({"fence_sbd", "external/sbd"})  # with a shared disk
-CYCLE_BY_DEFAULT = _agents("gce")  # so is fence_sbd, but it waits until the node must have reset itself
-ALWAYS_MISSING_AS_OFF = _agents("zvmip")  # whatever its parameter says
+CYCLE_BY_DEFAULT = _agents("gce")  # fence_sbd also cycles, but it waits until the node must have reset itself
+ALWAYS_MISSING_AS_OFF = _agents("zvmip")  # regardless of the parameter missing_as_off
 VIRTUAL = _agents(
     "aliyun aws azure_arm docker ecloud gce hetzner_cloud ibm_powervs ibm_vpc kubevirt ldom lpar nutanix_ahv openstack "
     "ovm pve rhevm skalar vbox virsh virt vmware vmware_rest vmware_soap vmware_vcloud xenapi xvm zvm zvmip"
@@ -25,18 +25,18 @@ VIRTUAL = _agents(
 
 
 def action_of(device: Resource, ordered: str) -> str:
-    """What the agent is asked to do when Pacemaker orders `off` or `reboot`."""
+    """Return the action that the fence agent receives when Pacemaker requests `off` or `reboot`."""
     return device.parameters.get(f"pcmk_{ordered}_action", ordered).lower()
 
 
 def leaves_running(device: Resource, ordered: str) -> bool:
-    """Whether the node may still run after a success."""
+    """Return whether the node may still be running after this device reports success."""
     by_network = any(is_true(device.parameters.get(name)) for name in ("network_fencing", "network-fencing"))
     other_action = action_of(device, ordered) not in ("off", "reboot")
     return device.agent in FABRIC | UNSURE or by_network or other_action
 
 
 def cycles(device: Resource, ordered: str) -> bool:
-    """Whether it orders a reset, and does not check that the node has been off."""
+    """Return whether the device power-cycles the node without verifying that it was off."""
     method = device.parameters.get("method", "cycle" if device.agent in CYCLE_BY_DEFAULT else "onoff")
     return method.lower() == "cycle" and action_of(device, ordered) == "reboot" and device.agent not in SBD

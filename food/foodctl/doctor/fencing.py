@@ -1,7 +1,7 @@
-"""Findings about fencing: can every node be fenced, and has its food ended when Pacemaker says so?
+"""Findings about fencing: whether every node can be fenced, and whether a reported fencing has really stopped food.
 
-With three members or more, a majority protects the writes, whatever a fence agent reports. Of two, one goes on alone
-on the strength of that report.
+With three or more members, a majority protects the writes whatever a fence agent reports. With two, the survivor
+continues alone on the strength of that report.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class FencingMethod(NamedTuple):
 
     number: str
     ids: list[str]
-    own_id: str  # of a level that is for this node only
+    own_id: str  # the level's ID if it targets only this node, otherwise ""
 
 
 def devices(cib: Cib) -> list[Resource]:
@@ -45,7 +45,10 @@ def has_sbd_disk(cib: Cib) -> bool:
 
 
 def trusts_watchdog(cib: Cib) -> bool:
-    """Whether Pacemaker takes a lost node for fenced after some time. A negative time lets it choose how long."""
+    """Return whether Pacemaker assumes that a lost node has reset itself after stonith-watchdog-timeout.
+
+    A negative timeout also counts: Pacemaker then chooses the duration.
+    """
     return seconds(cib.option("stonith-watchdog-timeout")) != 0
 
 
@@ -54,14 +57,18 @@ def has_sbd(cib: Cib) -> bool:
 
 
 def usable(facts: Facts, node: str) -> list[list[Resource]]:
-    """The devices of each way in which another node can fence this one."""
+    """Return the devices of each fencing level that another node can use against this node."""
     return list(usable_by_level(facts, node).values())
 
 
 def usable_by_level(facts: Facts, node: str) -> dict[str, list[Resource]]:
     """Return the devices of each usable fencing level, by its index. Without levels, each device counts as one."""
-    able = _able(facts, node)
-    return {way.number: [able[name] for name in way.ids] for way in _ways(facts, node) if able.keys() >= {*way.ids}}
+    able = _usable_devices(facts, node)
+    return {
+        method.number: [able[name] for name in method.ids]
+        for method in _fencing_methods(facts, node)
+        if able.keys() >= {*method.ids}
+    }
 
 
 def has_levels(facts: Facts, node: str) -> bool:
@@ -79,10 +86,10 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
         )
     in_use: dict[str, Resource] = {}
     for node in facts.nodes if len(facts.nodes) > 1 else ():
-        ways = usable(facts, node)
-        in_use |= {device.id: device for way in ways for device in way}
-        if all(requires_kernel_crash(way) for way in ways) and not is_fenced_by_watchdog(facts, node):
-            yield _missing(facts, node)
+        methods = usable(facts, node)
+        in_use |= {device.id: device for method in methods for device in method}
+        if all(requires_kernel_crash(method) for method in methods) and not is_fenced_by_watchdog(facts, node):
+            yield _no_device_finding(facts, node)
         yield from _left_running(facts, node, pair)
     for device in in_use.values():
         yield from _unchecked(facts, device, pair)
@@ -97,10 +104,12 @@ def examine(facts: Facts, pair: bool) -> Iterator[Finding]:
 
 
 def ordered_action(cib: Cib) -> str:
+    """Return the fencing action that Pacemaker requests: "off" or "reboot"."""
     return "off" if cib.option("stonith-action") in ("off", "poweroff") else "reboot"
 
 
-def _is_for(facts: Facts, device: Resource, node: str) -> bool:
+def _can_target(facts: Facts, device: Resource, node: str) -> bool:
+    """Return whether the device can target the node. If that is unknown, assume that it can."""
     if has_host_list(device):
         mapped = (
             re.split("[:=]", entry)[0] for entry in re.split(r"[;\s]+", device.parameters.get("pcmk_host_map", ""))
@@ -119,20 +128,27 @@ def _others_may_use(facts: Facts, device: Resource, node: str) -> bool:
     return any(may_run(facts, device, other) for other in facts.nodes if other != node)
 
 
-def _able(facts: Facts, node: str) -> dict[str, Resource]:
-    found = (one for one in devices(facts.cib) if one.agent != fence_agents.WATCHDOG and _is_for(facts, one, node))
+def _usable_devices(facts: Facts, node: str) -> dict[str, Resource]:
+    """Return the enabled devices, other than the watchdog, that another node can use against this node, by ID."""
+    found = (one for one in devices(facts.cib) if one.agent != fence_agents.WATCHDOG and _can_target(facts, one, node))
     return {one.id: one for one in found if _is_enabled(one) and _others_may_use(facts, one, node)}
 
 
 def is_fenced_by_watchdog(facts: Facts, node: str) -> bool:
-    """A device with this agent limits the watchdog to its nodes."""
+    """Return whether watchdog self-fencing covers the node.
+
+    A fence_watchdog device, if there is one, limits self-fencing to the nodes that it lists.
+    """
     limits = [one for one in devices(facts.cib) if one.agent == fence_agents.WATCHDOG]
-    allowed = (_is_enabled(one) and (not has_host_list(one) or _is_for(facts, one, node)) for one in limits)
+    allowed = (_is_enabled(one) and (not has_host_list(one) or _can_target(facts, one, node)) for one in limits)
     return trusts_watchdog(facts.cib) and all(allowed)
 
 
-def _ways(facts: Facts, node: str) -> list[FencingMethod]:
-    """Levels that name the node hold instead of those for a pattern or an attribute."""
+def _fencing_methods(facts: Facts, node: str) -> list[FencingMethod]:
+    """Return the node's fencing levels in order, or one method per usable device if it has no levels.
+
+    Levels that name the node override those that match it by pattern or attribute.
+    """
     named = [level for level in facts.cib.levels if level.get("target", "").lower() == node.lower()]
     levels = named or [level for level in facts.cib.levels if _selects(facts, level, node)]
     if levels:
@@ -140,11 +156,12 @@ def _ways(facts: Facts, node: str) -> list[FencingMethod]:
             FencingMethod(one.get("index", ""), one.get("devices", "").split(","), one.get("id", "") if named else "")
             for one in levels
         )
-    single = sorted(_able(facts, node).values(), key=lambda device: device.agent != fence_agents.KDUMP)
+    single = sorted(_usable_devices(facts, node).values(), key=lambda device: device.agent != fence_agents.KDUMP)
     return [FencingMethod(str(index), [device.id], "") for index, device in enumerate(single, 1)]
 
 
 def _selects(facts: Facts, level: Element, node: str) -> bool:
+    """Return whether a fencing level applies to the node through its target pattern or target attribute."""
     if pattern := level.get("target-pattern"):
         return _matches(pattern, node)
     value = facts.cib.permanent.get(node, {}).get(level.get("target-attribute", ""))
@@ -152,7 +169,7 @@ def _selects(facts: Facts, level: Element, node: str) -> bool:
 
 
 def _matches(pattern: str, name: str) -> bool:
-    """Pacemaker's patterns are POSIX's. Python lacks their named classes."""
+    """Return whether a POSIX regular expression matches the name, translating the named classes that Python lacks."""
     for posix, python in CLASSES.items():
         pattern = pattern.replace(f"[:{posix}:]", python)
     try:
@@ -161,8 +178,8 @@ def _matches(pattern: str, name: str) -> bool:
         return False
 
 
-def requires_kernel_crash(way: list[Resource]) -> bool:
-    return any(device.agent == fence_agents.KDUMP for device in way)
+def requires_kernel_crash(method: list[Resource]) -> bool:
+    return any(device.agent == fence_agents.KDUMP for device in method)
 
 
 # --- Findings ---
@@ -172,12 +189,14 @@ def _listed(found: list[Resource]) -> str:
     return ", ".join(f"{device.id}: {device.agent}" for device in found)
 
 
-def _missing(facts: Facts, node: str) -> Finding:
+def _no_device_finding(facts: Facts, node: str) -> Finding:
+    """Return the finding for a node that cannot be fenced, with the remedy for the most specific cause."""
+
     def finding(why: str, remedy: str, command: str) -> Finding:
         return Finding(DANGER, "no-fence-device", f"{why}, so there is no failover if {node} dies", remedy, command)
 
     for device in devices(facts.cib):
-        if device.agent == fence_agents.KDUMP or not _is_for(facts, device, node):
+        if device.agent == fence_agents.KDUMP or not _can_target(facts, device, node):
             continue
         if not _is_enabled(device):
             return finding(
@@ -194,10 +213,12 @@ def _missing(facts: Facts, node: str) -> Finding:
             )
             why = f"no other node may use the fence device {device.id} against {node}"
             return finding(why, "Allow it", allow)
-    for device in _able(facts, node).values():
+    for device in _usable_devices(facts, node).values():
         if device.agent != fence_agents.KDUMP:  # so the node has levels
-            ways = _ways(facts, node)
-            index = next((str(index) for index in range(1, 10) if all(way.number != str(index) for way in ways)), "9")
+            methods = _fencing_methods(facts, node)
+            index = next(
+                (str(index) for index in range(1, 10) if all(method.number != str(index) for method in methods)), "9"
+            )
             why = f"no fencing level of {node} has only devices that can turn it off"
             return finding(why, "Add one", facts.commands.level(node, index, [device.id]))
     return finding(
@@ -208,10 +229,15 @@ def _missing(facts: Facts, node: str) -> Finding:
 
 
 def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
-    """The first way that succeeds ends the fencing. So each way needs a device that ends food."""
+    """Yield a finding if a fencing level can succeed while the node keeps running.
+
+    Fencing ends at the first level that succeeds, so every level needs a device that stops food.
+    """
     ordered, working = ordered_action(facts.cib), usable_by_level(facts, node)
     weak = {
-        index: way for index, way in working.items() if all(fence_agents.leaves_running(one, ordered) for one in way)
+        index: method
+        for index, method in working.items()
+        if all(fence_agents.leaves_running(one, ordered) for one in method)
     }
     if not weak:
         return
@@ -219,7 +245,9 @@ def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
     if not pair:
         yield Finding(NOTE, "node-left-running", f"{text}, {HARMLESS}", "Before you go down to two, add power fencing")
         return
-    strong = next((way for index, way in working.items() if index not in weak and not requires_kernel_crash(way)), None)
+    strong = next(
+        (method for index, method in working.items() if index not in weak and not requires_kernel_crash(method)), None
+    )
     if strong is None:
         remedy, command = (
             "Add a device that turns it off, then run the doctor again",
@@ -232,16 +260,22 @@ def _left_running(facts: Facts, node: str, pair: bool) -> Iterator[Finding]:
 
 
 def _with_devices(facts: Facts, node: str, indexes: list[str], added: list[str]) -> str:
-    """Adds devices to these ways. The weak devices stay, because other resources may need them for shared storage."""
+    """Return the commands that add devices to the node's fencing levels with these indexes.
+
+    The existing devices stay, because other resources may need them to protect shared storage.
+    """
     commands = (
-        facts.commands.level(node, way.number, way.ids + (added if way.number in indexes else []), way.own_id)
-        for way in _ways(facts, node)
-        if not way.own_id or way.number in indexes
+        facts.commands.level(
+            node, method.number, method.ids + (added if method.number in indexes else []), method.own_id
+        )
+        for method in _fencing_methods(facts, node)
+        if not method.own_id or method.number in indexes
     )
     return join_commands(*commands)
 
 
 def _unchecked(facts: Facts, device: Resource, pair: bool) -> Iterator[Finding]:
+    """Yield findings for device settings that report success without verifying that the node is off."""
     level, harm = (DANGER, LOSS) if pair else (NOTE, HARMLESS)
     ordered = ordered_action(facts.cib)
     if fence_agents.cycles(device, ordered) and not fence_agents.leaves_running(device, ordered):
@@ -252,4 +286,6 @@ def _unchecked(facts: Facts, device: Resource, pair: bool) -> Iterator[Finding]:
         remedy = f"{device.agent} always does: test the fencing of each node, and again whenever a machine is renamed"
         yield Finding(NOTE, "missing-as-off", text, remedy)
     elif is_true(device.parameters.get("missing_as_off")):
-        yield Finding(level, "missing-as-off", text, "Change it", facts.commands.parameters(device, missing_as_off=""))
+        yield Finding(
+            level, "missing-as-off", text, "Unset missing_as_off", facts.commands.parameters(device, missing_as_off="")
+        )

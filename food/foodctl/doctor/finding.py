@@ -1,25 +1,28 @@
-"""What the doctor says about one fault."""
+"""The result type of the doctor's checks, and its severity levels."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
 DANGER = "danger"  # endangers data or failover
-WARNING = "warning"  # should be mended, but endangers neither
-NOTE = "note"  # nothing to mend, but the operator must know it
+WARNING = "warning"  # should be fixed, but endangers neither
+NOTE = "note"  # nothing to fix, but the operator must know it
 LEVELS = (DANGER, WARNING, NOTE)
 
 
 class Finding(NamedTuple):
-    """No field may quote a fence device's parameters: findings go into bug reports, and devices have passwords."""
+    """One problem that the doctor found, with its remedy.
+
+    No field may quote a fence device's parameters: they can contain passwords, and findings go into bug reports.
+    """
 
     level: str
-    name: str  # of the kind of fault; scripts rely on it
+    name: str  # identifies the kind of problem; scripts rely on it
     text: str
     remedy: str
     command: str = ""  # for a shell. Words in capitals stand for what only the operator knows
 
     def line(self) -> str:
-        """The command comes last, so that it is easy to copy."""
+        """Format the finding as one line. The command comes last, so that it is easy to copy."""
         end = f": {self.command}" if self.command else "."
         return f"{self.level.upper()} {self.name}: {self.text}. {self.remedy}{end}"

@@ -35,13 +35,18 @@ POLL_S = 0.5
 BOOTSTRAP_RECORD = (
     "/etc/food/{}.founded"  # exists on a node that has held data: food/guardian/startup/bootstrap_record.py
 )
-NO_SUCH = (1, 78, 105)  # how attrd_updater ends for an attribute that no node has; Pacemaker 2.1.5 with 78
+NO_SUCH_ATTRIBUTE_CODES = (
+    1,
+    78,
+    105,
+)  # attrd_updater's exit codes for an attribute that no node has (78 in Pacemaker 2.1.5)
 
 
 def gather_facts(resource: str | None, timeout_s: float | None = None) -> Facts:
-    """About all of food's resources, or the one named. Raises Unavailable, and ValueError for an unknown name.
+    """Gather the facts about the named food resource, or about all of them.
 
-    If one does not serve, wait for a failover to end, so that a brief one is not reported as an outage.
+    If a resource does not serve, wait for a failover to end, so that a brief one is not reported as an outage. Raises
+    Unavailable, and ValueError for an unknown name.
     """
     if os.geteuid() != 0:
         raise Unavailable("only root can read the cluster's configuration: run `sudo foodctl doctor` on a node")
@@ -108,14 +113,17 @@ def read_cib(timeout_s: float | None = None) -> Cib:
 
 
 def hidden_failures(cib: Cib, resource: Resource) -> list[tuple[str, str]] | None:
-    """The CIB loses a node's attributes when its controller exits. attrd keeps them, and writes them again later."""
+    """Return (node, attribute) for each fail count that attrd has and the CIB lacks, or None if a query fails.
+
+    The CIB loses a node's attributes when its controller exits. attrd keeps them, and writes them again later.
+    """
     intervals_ms = (round(resource.monitor_s(promoted) * 1000) for promoted in (True, False))
     actions = {"start_0", "stop_0", "promote_0", "demote_0", "asyncmon_0", "monitor_0"}
     counts: dict[tuple[str, str], int] = {}
     try:
         for action in sorted(actions | {f"monitor_{interval_ms}" for interval_ms in intervals_ms}):
             name = f"fail-count-{resource.id}#{action}"
-            answer = run("attrd_updater", "--query", "--all", "--name", name, accepted=(0, *NO_SUCH))
+            answer = run("attrd_updater", "--query", "--all", "--name", name, accepted=(0, *NO_SUCH_ATTRIBUTE_CODES))
             counts |= {(node, name): score(value) for node, value in re.findall(r'host="(.*?)" value="(.*?)"', answer)}
 
         def lacking(cib: Cib) -> set[tuple[str, str]]:
@@ -130,17 +138,20 @@ def hidden_failures(cib: Cib, resource: Resource) -> list[tuple[str, str]] | Non
 
 
 def parse_keys(output: str) -> dict[str, str]:
-    """Reads lines such as `quorum.two_node (u8) = 1`."""
+    """Parse corosync-cmapctl's output, which has lines such as `quorum.two_node (u8) = 1`."""
     return dict(re.findall(r"^(\S+) \(\w+\) = (.*)$", output, re.M))
 
 
 def device_votes(output: str) -> bool:
-    """corosync-quorumtool lists the device as the node 0, with the votes that it gives at present."""
+    """Return whether corosync-quorumtool's output shows a vote from the quorum device, which it lists as node 0."""
     return re.search(r"^\s*(?:0x)?0+\s+[1-9]\d*\s+Qdevice", output, re.M) is not None
 
 
 def ask_fencer(facts: Facts) -> Iterator[tuple[str, frozenset[str]]]:
-    """The fencer has the devices list their machines. It does not tell which ones can fence its own node."""
+    """Yield each other node with the IDs of the devices that the local fencer would use against it.
+
+    The fencer queries devices that have no static host list. It does not report which ones can fence its own node.
+    """
     if all(map(fencing.has_host_list, fencing.devices(facts.cib))):
         return
     for node in facts.nodes:
@@ -153,6 +164,8 @@ def ask_fencer(facts: Facts) -> Iterator[tuple[str, frozenset[str]]]:
 
 
 def ask_daemons(resource: Resource, timeout_s: float) -> FoodResource:
+    """Query the resource's daemons, and combine their status with this node's certificates and settings."""
+
     def connect() -> Client:
         endpoints, key_file = resolve_endpoints(None, resource.id, None, quiet=True)
         return Client(endpoints, timeout_s=timeout_s, node_id=resource.id, key_file=key_file)
@@ -188,10 +201,10 @@ def from_status(resource: Resource, status: Status | None) -> FoodResource:
 
 
 def parameters_of(resource: Resource) -> dict[str, str]:
-    """Also those that come from `args`, from the unit's options and from the configuration file."""
-    for read_them in (in_effect, on_command_line):
-        with suppress(ValueError):  # food-state tells of these faults
-            return read_them(resource.id, resource.parameters)
+    """Return the resource's effective parameters, including `args`, the unit's options and the configuration file."""
+    for read_parameters in (in_effect, on_command_line):
+        with suppress(ValueError):  # food-state reports these errors
+            return read_parameters(resource.id, resource.parameters)
     return dict(resource.parameters)
 
 

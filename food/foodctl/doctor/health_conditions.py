@@ -1,4 +1,4 @@
-"""Findings for what food itself says is amiss, in the food-state of any node."""
+"""Findings for the health conditions that the daemons themselves report in food-state."""
 
 from __future__ import annotations
 

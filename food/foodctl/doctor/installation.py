@@ -29,12 +29,13 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
 
 
 def _by_value(values: Mapping[str, str]) -> str:
-    """n1, n3: 0.2.0; n2: 0.1.0"""
+    """Format per-node values with the nodes grouped by value, as in "n1, n3: 0.2.0; n2: 0.1.0"."""
     nodes = {value: sorted(node for node in values if values[node] == value) for value in values.values()}
     return "; ".join(sorted(f"{', '.join(names)}: {value}" for value, names in nodes.items()))
 
 
 def _restart(facts: Facts, resource: Resource, node: str) -> str:
+    """Return the command that restarts the instance on one node, through systemd if external=true."""
     if not is_true(resource.parameters.get("external")):
         return facts.commands.restart(resource.top, node)
     unit = ["systemctl", *(() if node == facts.local else ("--host", node)), "restart", f"food@{resource.id}"]
@@ -45,7 +46,7 @@ def _versions(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     name = food.resource.id
     if not food.versions:
         text = f"no daemon of {name} answers, so versions and members were not checked"
-        yield Finding(WARNING, "no-answer", text, "See why", "crm_mon -A1f")
+        yield Finding(WARNING, "no-answer", text, "To see the cause", "crm_mon -A1f")
     elif len({*food.versions.values()}) > 1:
         others = (node for node, version in food.versions.items() if version != facts.version)
         node = min(others, key=lambda node: (node == food.primary, node))
@@ -60,7 +61,10 @@ def _versions(facts: Facts, food: FoodResource) -> Iterator[Finding]:
 
 
 def _keys_in_use(facts: Facts, resource: Resource) -> tuple[dict[str, str], dict[str, str]]:
-    """Their names and files by node. From the CIB, because a daemon with other keys does not answer this node."""
+    """Return two dictionaries by node: the ID of its encryption keys, and the file that they come from.
+
+    Both are read from the CIB, because a daemon with different keys does not reply to this node.
+    """
     names, files = {}, {}
     for node in facts.nodes:
         text = facts.cib.attributes(node).get(f"{resource.id}-keys", "")
@@ -81,7 +85,7 @@ def _keys(facts: Facts, resource: Resource) -> Iterator[Finding]:
         text = f"{resource.id} runs without encryption keys, so whoever reaches its ports can read and write everything"
         command = facts.commands.parameters(resource, plaintext="no")
         yield Finding(
-            WARNING, "plaintext", text, "Turn them on, and give clients on other machines a key file", command
+            WARNING, "plaintext", text, "Enable encryption, and give clients on other machines a key file", command
         )
     if keys_differ(facts, resource):
         text = f"the nodes have different keys for {resource.id} ({_by_value(names)}), so they cannot replicate"
@@ -89,7 +93,10 @@ def _keys(facts: Facts, resource: Resource) -> Iterator[Finding]:
 
 
 def _same_keys(facts: Facts, resource: Resource, names: dict[str, str], files: dict[str, str]) -> tuple[str, str]:
-    """Rests on the CIB alone, so that every node advises the same."""
+    """Return the remedy and the command that give all nodes the same encryption keys.
+
+    Only the CIB is used, so that every node gives the same advice.
+    """
     if any(_has_outdated_secret(facts, resource, node) for node in names):  # so the files may be equal already
         return read_secret_again(facts, resource)
 
@@ -104,7 +111,7 @@ def _same_keys(facts: Facts, resource: Resource, names: dict[str, str], files: d
         return ("" if node == facts.local else f"{node}:") + files.get(node, files[right])
 
     copies = (shlex.join(["scp", "-3p", place(right), place(node)]) for node in wrong)
-    return f"Take those of {right}", join_commands(*copies, *(_restart(facts, resource, node) for node in wrong))
+    return f"Copy the keys from {right}", join_commands(*copies, *(_restart(facts, resource, node) for node in wrong))
 
 
 def _has_outdated_secret(facts: Facts, resource: Resource, node: str) -> bool:
@@ -114,7 +121,10 @@ def _has_outdated_secret(facts: Facts, resource: Resource, node: str) -> bool:
 
 
 def read_secret_again(facts: Facts, resource: Resource) -> tuple[str, str]:
-    """food reads the file when key_file changes, if only to another spelling of the same path."""
+    """Return the remedy and the command that make the daemons reload the cluster's secret.
+
+    A daemon rereads the file whenever key_file changes, even to another spelling of the same path.
+    """
     first = "Clients on other machines and users will need new key files. Once the new file is on every node"
     if is_true(resource.parameters.get("external")):
         return f"{first}, restart food@{resource.id} on all of them", ""
@@ -126,6 +136,7 @@ def read_secret_again(facts: Facts, resource: Resource) -> tuple[str, str]:
 
 
 def _open_port(facts: Facts, food: FoodResource) -> Finding:
+    """Return the finding for an etcd port that every local user can access."""
     name = food.resource.id
     text = f"every local user of a node can read and write every key of {name}, at port {food.unprotected_port}"
     remedy = "Add the users of its clients to the group food on every node. Then"
@@ -133,7 +144,7 @@ def _open_port(facts: Facts, food: FoodResource) -> Finding:
         remedy += f" add --etcd-local group to the options of food@{name}.service, and restart one node at a time"
         return Finding(WARNING, "etcd-open", text, remedy)
     command = facts.commands.parameters(food.resource, etcd_local="group")
-    return Finding(WARNING, "etcd-open", text, f"{remedy} close the port, which restarts food", command)
+    return Finding(WARNING, "etcd-open", text, f"{remedy} restrict access to the port, which restarts food", command)
 
 
 def _certificates(file: Certificates, now: float) -> Iterator[Finding]:

@@ -1,4 +1,4 @@
-"""Where location constraints let a resource run. Pacemaker has evaluated them: see scheduler.py."""
+"""Determine where location constraints let a resource run. scheduler.py has Pacemaker evaluate the constraints."""
 
 from __future__ import annotations
 
@@ -7,11 +7,14 @@ from xml.etree.ElementTree import Element
 from food.foodctl.doctor.cib import INFINITY, PROMOTED, Cib, Resource, is_false, score
 from food.foodctl.doctor.facts import Facts, FoodResource, Location
 
-MOVE_CONSTRAINT_PREFIXES = ("cli-prefer-", "cli-ban-")  # so begin the ids of the constraints that crm_resource makes
+MOVE_CONSTRAINT_PREFIXES = ("cli-prefer-", "cli-ban-")  # ID prefixes of the constraints that crm_resource creates
 
 
 def read(cib: Cib, resource: str, answer: Element) -> Location:
-    """crm_resource gives the id of a constraint or of its rule, and no role."""
+    """Build a Location from one rsc_location element of crm_resource's output.
+
+    That output has only the ID of the constraint or of its rule, so the role is looked up in the CIB.
+    """
     name = answer.get("id", "")
     owners = (one for one in cib.constraints if any(part.get("id") == name for part in one.iter()))
     constraint = next(owners, answer)
@@ -31,7 +34,10 @@ def locations(facts: Facts, resource: Resource, *nodes: str) -> list[Location]:
 
 
 def may_run(facts: Facts, resource: Resource, node: str, *, after_clear: bool = False) -> bool:
-    """`after_clear`: once the constraints that moves have left are gone."""
+    """Return whether the location constraints allow the resource on the node.
+
+    With `after_clear`, ignore the constraints that a move or ban has left behind.
+    """
     only = {one.node for one in facts.locations or () if one.resource in resource.family and one.exclusive}
     if only and node not in only:
         return False
@@ -46,16 +52,16 @@ def may_run(facts: Facts, resource: Resource, node: str, *, after_clear: bool = 
 
 
 def hosts(facts: Facts, resource: Resource) -> list[str]:
-    """The nodes that are meant to run it."""
+    """Return the nodes that are meant to run the resource, ignoring constraints left by a move or ban."""
     return [node for node in facts.nodes if may_run(facts, resource, node, after_clear=True)]
 
 
 def size(facts: Facts, food: FoodResource) -> int:
-    """How many members it has, or will have."""
+    """Return the number of members, or the expected number if no daemon has reported any."""
     limit = score(food.resource.option("clone-max")) or INFINITY
     return len(food.members) or min(len(hosts(facts, food.resource)), limit)
 
 
 def is_pair(facts: Facts, food: FoodResource) -> bool:
-    """Then its writes are only as safe as the fencing."""
+    """Return whether the resource has exactly two members, so that its writes are only as safe as the fencing."""
     return size(facts, food) == 2

@@ -1,4 +1,4 @@
-"""Findings about food's resource, and about states in which Pacemaker does not look after it."""
+"""Findings about the resource's definition, and about states in which Pacemaker does not manage it."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
     yield from _monitors(facts, resource)
     yield from _nodes(facts, food)
     if food.hidden_failures is None:
-        text = "attrd_updater or cibadmin gives no answer, so hidden fail counts were not checked"
+        text = "attrd_updater or cibadmin failed or timed out, so hidden fail counts were not checked"
         show = shlex.join(["attrd_updater", "--query", "--all", "--name", f"{resource.id}-state"])
-        yield Finding(WARNING, "no-forecast", text, "See why", show)
+        yield Finding(WARNING, "no-forecast", text, "To see the cause", show)
     for node, name in food.hidden_failures or ():
         text = f"attrd has a count {name} for {node} that crm_mon does not show, and that can stop {resource.id} there"
         delete = shlex.join(["attrd_updater", "--node", node, "--name", name, "--delete"])
@@ -63,12 +63,13 @@ def _options(facts: Facts, resource: Resource) -> Iterator[Finding]:
             f"with migration-threshold={threshold}, one or two failures keep {resource.id} off a node until a cleanup"
         )
         yield Finding(
-            WARNING, "migration-threshold", text, "Lift it", unset(resource, "migration-threshold", "INFINITY")
+            WARNING, "migration-threshold", text, "Remove the limit", unset(resource, "migration-threshold", "INFINITY")
         )
 
 
 def _monitors(facts: Facts, resource: Resource) -> Iterator[Finding]:
-    taken = {seconds(one.get("interval")) for one in resource.operations}  # Pacemaker tells monitors apart by these
+    """Yield a finding for each role that has no enabled monitor."""
+    taken = {seconds(one.get("interval")) for one in resource.operations}  # each monitor needs a unique interval
     for role, promoted in (("Promoted", True), ("Unpromoted", False)):
         if resource.monitor_s(promoted):
             continue
@@ -81,6 +82,7 @@ def _monitors(facts: Facts, resource: Resource) -> Iterator[Finding]:
 
 
 def _nodes(facts: Facts, food: FoodResource) -> Iterator[Finding]:
+    """Yield findings for the resource's nodes that are in maintenance or standby, or on which it has failed."""
     resource = food.resource
     level = failover.level(facts, resource)
     for node in hosts(facts, resource):
@@ -107,6 +109,7 @@ def _nodes(facts: Facts, food: FoodResource) -> Iterator[Finding]:
 
 
 def _external(facts: Facts, resource: Resource) -> Finding:
+    """Return the finding for external=true with two members, where food keeps running after the cluster stops."""
     unit, sbd, commands = f"food@{resource.id}", fencing.has_sbd(facts.cib), facts.commands
     if sbd:
         harm = f"sbd stops with the cluster while food keeps running, and then fencing resets nothing, {fencing.LOSS}"

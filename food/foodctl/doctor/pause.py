@@ -146,15 +146,18 @@ def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> t
             raise NoEstimate("fencing is off, so writes would wait until it returns")
         return Fencing(), False
     levels = fencing.usable_by_level(facts, node)
-    if not fencing.has_levels(facts, node) and len({_waits(facts, way, node, sbd) for way in levels.values()}) > 1:
+    if (
+        not fencing.has_levels(facts, node)
+        and len({_waits(facts, method, node, sbd) for method in levels.values()}) > 1
+    ):
         raise NoEstimate("its fence devices take different times, and no fencing levels give their order")
     # Pacemaker drops the priority's delay when it passes to a level above 1, even if there is no level 1.
     priority_s = facts.forecast.fencing_delays_s.get(node, 0) if facts.forecast and "1" in levels else 0
     tried = [Fencing(priority_fencing_delay=priority_s)]
-    for way in levels.values():
-        tried.append(_waits(facts, way, node, sbd))
-        if not fencing.requires_kernel_crash(way):
-            has_device = any(device.agent not in fence_agents.SBD for device in way)
+    for method in levels.values():
+        tried.append(_waits(facts, method, node, sbd))
+        if not fencing.requires_kernel_crash(method):
+            has_device = any(device.agent not in fence_agents.SBD for device in method)
             break
     else:
         if not fencing.is_fenced_by_watchdog(facts, node):
@@ -164,10 +167,10 @@ def _fencing(facts: Facts, food: FoodResource, node: str, sbd: SbdTimeouts) -> t
     return Fencing(*map(sum, zip(*tried, strict=True))), has_device
 
 
-def _waits(facts: Facts, way: list[Resource], node: str, sbd: SbdTimeouts) -> Fencing:
+def _waits(facts: Facts, method: list[Resource], node: str, sbd: SbdTimeouts) -> Fencing:
     """Return the waits of one fencing level. Its devices run in turn, and fence_kdump's failure ends the level."""
     kdump_s = msgwait_s = delay_s = 0.0
-    for device in way:
+    for device in method:
         delay_s += sum(quorum.delay_range_s([device], node)) / 2
         if device.agent == fence_agents.KDUMP:
             kdump_s = _kdump_timeout_s(facts.cib, device)

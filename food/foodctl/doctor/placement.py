@@ -1,4 +1,4 @@
-"""Findings about what keeps Pacemaker from putting food, and its promoted role, where food's scores say."""
+"""Findings about constraints that override food's own choice of where it runs and which node is promoted."""
 
 from __future__ import annotations
 
@@ -39,13 +39,14 @@ def examine(facts: Facts, food: FoodResource) -> Iterator[Finding]:
 
 
 def _by_constraint(found: Iterable[Location]) -> Iterator[tuple[Location, str]]:
-    """Each constraint once, with the names of its nodes."""
+    """Yield one Location per constraint, with the comma-separated names of all its nodes."""
     for _, same in itertools.groupby(sorted(found), key=lambda one: one.id):
         group = list(same)
         yield group[0], ", ".join(dict.fromkeys(one.node for one in group))
 
 
 def _left_by_moves(facts: Facts, moved: Resource, food: Resource) -> Iterator[Finding]:
+    """Yield a finding for each constraint that a move or ban left on food, or on a resource tied to its primary."""
     found = (one for one in locations(facts, moved, *facts.nodes) if one.id.startswith(MOVE_CONSTRAINT_PREFIXES))
     for one, nodes in _by_constraint(found):
         what = f"the promoted role of {one.resource}" if one.promoted else one.resource
@@ -60,7 +61,10 @@ def _left_by_moves(facts: Facts, moved: Resource, food: Resource) -> Iterator[Fi
 
 
 def _preferences(facts: Facts, resource: Resource, nodes: list[str], found: list[Location]) -> Iterator[Finding]:
-    """Equal scores for all nodes prefer none: a cluster with symmetric-cluster=false needs them."""
+    """Yield findings for location constraints that prefer some nodes over others.
+
+    Equal scores on all nodes are no preference: a cluster with symmetric-cluster=false needs them.
+    """
     totals = {node: sum(max(one.score, 0) for one in found if one.node == node) for node in nodes}
     least = min(totals.values(), default=0)
     for one, names in _by_constraint(one for one in found if one.score > 0 and totals[one.node] > least):
@@ -76,7 +80,10 @@ def _preferences(facts: Facts, resource: Resource, nodes: list[str], found: list
 
 
 def _bans(facts: Facts, resource: Resource, nodes: list[str], found: list[Location]) -> Iterator[Finding]:
-    """`nodes` are members or are meant to run food, so that it is no fault to keep food off the others."""
+    """Yield findings for constraints that keep the resource, or its promoted role, off one of `nodes`.
+
+    `nodes` are the members and the nodes meant to run food. A ban from any other node is harmless.
+    """
     stopped = {node for node in nodes if not may_run(facts, resource, node, after_clear=True)}
     bans = [one for one in found if (one.score <= -BEHIND if one.promoted else one.score < 0 and one.node in stopped)]
     if failover.level(facts, resource) == WARNING:  # every failover still works
@@ -87,11 +94,14 @@ def _bans(facts: Facts, resource: Resource, nodes: list[str], found: list[Locati
         else:
             text = f"the constraint {one.id} keeps {resource.top} off {names}, whose store is a member"
         remove = facts.commands.delete("rsc_location", one.id)
-        yield Finding(failover.level(facts, resource), "ban", text, "Unless you mean that, remove it", remove)
+        yield Finding(failover.level(facts, resource), "ban", text, "Unless that is intended, remove it", remove)
 
 
 def _colocated(facts: Facts, resource: Resource) -> Iterator[Finding]:
-    """food may follow a clone that runs everywhere, such as that of its file system."""
+    """Yield findings for colocations that make food's placement depend on another resource.
+
+    Following a clone that runs everywhere, such as that of food's file system, is allowed.
+    """
     cloned = {name for one in facts.cib.resources if one.clone for name in one.family}
     for one in _colocations(facts):
         everywhere = one.leader in cloned and not one.with_promoted and one.score > 0
@@ -107,7 +117,10 @@ def _colocated(facts: Facts, resource: Resource) -> Iterator[Finding]:
 
 
 def followers(facts: Facts, food: Resource) -> list[Resource]:
-    """Those that must be where the primary is. Pacemaker counts their preferences when it chooses the primary."""
+    """Return the resources that must run on the primary's node.
+
+    Pacemaker counts their location preferences when it chooses the primary.
+    """
     tied = (one for one in _colocations(facts) if one.with_promoted and one.score == INFINITY)
     names = {one.follower for one in tied if one.leader in food.family}
     return [one for one in facts.cib.resources if one is not food and names.intersection(one.family)]
@@ -117,13 +130,16 @@ def _colocations(facts: Facts) -> Iterator[Colocation]:
     for constraint in facts.cib.constraints:
         weight = score(constraint.get("score"))
         if constraint.tag == "rsc_colocation" and weight:
-            for follower, leader, role in _pairs(constraint):
+            for follower, leader, role in _colocation_pairs(constraint):
                 for names in itertools.product(sorted(facts.cib.named(follower)), sorted(facts.cib.named(leader))):
                     yield Colocation(constraint.get("id", ""), *names, role in PROMOTED, weight)
 
 
-def _pairs(constraint: Element) -> Iterator[tuple[str, str, str | None]]:
-    """Follower, leader, and the leader's role. Within a set each follows the one before it; a set follows the next."""
+def _colocation_pairs(constraint: Element) -> Iterator[tuple[str, str, str | None]]:
+    """Yield (rsc, with-rsc, with-rsc-role) for each dependency in a colocation constraint.
+
+    Within a resource set, each resource depends on the previous one. Each set depends on the next set.
+    """
     sets = [
         (one, [ref.get("id", "") for ref in one.iterfind("resource_ref")])
         for one in constraint.iterfind("resource_set")

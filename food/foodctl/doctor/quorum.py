@@ -1,4 +1,4 @@
-"""Findings about who goes on when nodes lose sight of each other: quorum, and the fence race of two nodes."""
+"""Findings about which side continues after a network partition: quorum, and the fence race of two nodes."""
 
 from __future__ import annotations
 
@@ -52,8 +52,13 @@ def examine(facts: Facts) -> Iterator[Finding]:
 
 
 def _two_node(facts: Facts) -> Iterator[Finding]:
+    """Yield a finding if Corosync's quorum options do not suit two nodes without a quorum device."""
+
     def update(*options: str) -> str:
-        """Whenever pcs changes these options, it also writes two_node if that fits, which implies wait_for_all."""
+        """Return the pcs commands that stop the cluster, update the quorum options and start it again.
+
+        With any update, pcs also writes two_node where it applies, which implies wait_for_all.
+        """
         stop, start = (pcs("cluster", verb, "--all") for verb in ("stop", "start"))
         return facts.commands.only_pcs(stop, pcs("quorum", "update", *options), start)
 
@@ -72,11 +77,14 @@ def _two_node(facts: Facts) -> Iterator[Finding]:
 
 
 def _race(facts: Facts) -> Iterator[Finding]:
-    """Both nodes keep their quorum when they are cut apart. One must wait before it fences the other."""
+    """Yield findings about the fencing delays of a two-node cluster.
+
+    Both nodes keep quorum in a partition, so one must wait before it fences the other.
+    """
     ways = [fencing.usable(facts, node) for node in facts.nodes]
     if not all(ways) or not facts.foods:
         return
-    # Of the first way that does more than wait for a crash, if there is one.
+    # For each node, the first level that does not need a kernel crash (fence_kdump), or else its first level.
     first = [next((way for way in found if not fencing.requires_kernel_crash(way)), found[0]) for found in ways]
     one, other = (delay_range_s(way, node) for way, node in zip(first, facts.nodes, strict=True))
     lead_s = max(one[1] - other[0], other[1] - one[0])  # by how much the devices' own delays can favour a node
@@ -90,17 +98,20 @@ def _race(facts: Facts) -> Iterator[Finding]:
     recipe = _as_in_the_recipe(facts, first, priority_s)
     if not lead_s and not waits:
         text = "neither node waits before it fences the other, so a broken link can turn both off"
-        yield Finding(DANGER, "no-fencing-delay", text, "Let one of them win", recipe)
+        yield Finding(DANGER, "no-fencing-delay", text, "Add a fencing delay, so that one node wins", recipe)
     elif not lead_s and _can_be_equal(weights):
         text = "a move can give both nodes the same priority, and then neither waits before it fences the other"
-        yield Finding(WARNING, "no-fencing-delay", text, "Let one of them win then", recipe)
+        yield Finding(WARNING, "no-fencing-delay", text, "Add a small fencing delay that breaks the tie", recipe)
     elif priority_s and weights and 2 * lead_s > priority_s:  # the margin that Pacemaker's manual asks for
         text = f"the fence devices' own delays are added to {PRIORITY_DELAY}, so the primary may lose a fence race"
-        yield Finding(WARNING, "competing-delays", text, "Keep only a small one", recipe)
+        yield Finding(WARNING, "competing-delays", text, "Keep only a small device delay", recipe)
 
 
 def _weights(cib: Cib) -> list[int]:
-    """What each resource adds to the priority of only one node. An instance adds to both, and 1 more if promoted."""
+    """Return how much each resource adds to one node's fencing priority over the other's.
+
+    A clone adds equally to both nodes, except for 1 more on the promoted one.
+    """
     weights: Counter[str] = Counter()
     for one in cib.resources:
         if priority := score(one.option("priority")):
@@ -109,6 +120,7 @@ def _weights(cib: Cib) -> list[int]:
 
 
 def _can_be_equal(weights: list[int]) -> bool:
+    """Return whether the weights can be split between two nodes so that their priorities tie."""
     sums = 1  # bit n is set if some of the weights add up to n
     for weight in weights:
         sums |= sums << weight
@@ -117,7 +129,10 @@ def _can_be_equal(weights: list[int]) -> bool:
 
 
 def _as_in_the_recipe(facts: Facts, first: list[list[Resource]], priority_s: float) -> str:
-    """The primary wins. If the priorities are equal, the first node does."""
+    """Return the commands that set the fencing delays of the two-node recipe.
+
+    With them the primary wins a fence race, or the first node if the priorities are equal.
+    """
     commands, food = [], facts.foods[0].resource
     if priority_s < 2 * TIE_DELAY_S:
         commands.append(facts.commands.option(PRIORITY_DELAY, f"{PRIORITY_DELAY_S}s"))
@@ -133,7 +148,7 @@ def _as_in_the_recipe(facts: Facts, first: list[list[Resource]], priority_s: flo
 
 
 def delay_range_s(way: list[Resource], node: str) -> tuple[float, float]:
-    """The least and the most that these devices wait before they fence the node."""
+    """Return the minimum and maximum time that these devices wait before they fence the node."""
     least = most = 0.0
     for device in way:
         base, limit, own = (device.parameters.get(name, "") for name in DELAYS)

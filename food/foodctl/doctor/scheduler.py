@@ -1,7 +1,7 @@
-"""Asks Pacemaker's scheduler where resources may run, and what it would do after a failure.
+"""Query Pacemaker's scheduler for where resources may run, and for what it would do after a failure.
 
-It gets a copy of the CIB in which every node is up and every member is in sync. During a catch-up there is no failover
-for a good reason, and `foodctl check` tells of that.
+The scheduler gets a copy of the CIB in which every node is up and every member is in sync. During a catch-up a failover
+is rightly blocked, and `foodctl check` reports that.
 """
 
 from __future__ import annotations
@@ -23,27 +23,30 @@ from food.foodctl.doctor.facts import Facts, FoodResource, Forecast, Location, O
 
 NOT_RUNNING = 7  # the result of a monitor that finds no daemon
 # crm_simulate aborts on a CIB whose feature set is newer than its own, and ignores the fail counts of a CIB that names
-# none. Every Pacemaker from 2.1 on takes this one.
+# none. Every Pacemaker from 2.1 on accepts this one.
 FEATURE_SET = "3.10.0"
 FAILED = (Unavailable, OSError, ElementTree.ParseError)
 
 
 class Outcome(NamedTuple):
-    """Of an event."""
+    """The result of simulating one event with crm_simulate."""
 
     graph: Element  # what Pacemaker does first
     status: Element  # as crm_mon would show it in the end
 
     def roles(self, resource: Resource) -> dict[str, bool]:
-        """Whether it is promoted, for each node on which it runs."""
-        instances = (one for one in self.status.iter("resource") if _is(one, resource))
+        """Map each node that runs the resource to whether it is promoted there."""
+        instances = (one for one in self.status.iter("resource") if _is_instance_of(one, resource))
         return {node.get("name", ""): one.get("role") in PROMOTED for one in instances for node in one.iterfind("node")}
 
     def recovers(self, resource: Resource, node: str) -> bool:
-        """A demote is enough: food's own report then leads to the restart."""
+        """Return whether the first transition fences the node, or stops or demotes the resource on it.
+
+        A demote is enough, because food's own failure report then leads to the restart.
+        """
         return any(
             action.get("operation") == "stonith"
-            or (action.get("operation") in ("stop", "demote") and any(_is(one, resource) for one in action))
+            or (action.get("operation") in ("stop", "demote") and any(_is_instance_of(one, resource) for one in action))
             for action in self.graph.iterfind("synapse/action_set/*")
             if action.get("on_node") == node
         )
@@ -54,12 +57,15 @@ class Outcome(NamedTuple):
         return max(delays, default=0)
 
 
-def _is(instance: Element, resource: Resource) -> bool:
+def _is_instance_of(instance: Element, resource: Resource) -> bool:
     return instance.get("id", "").partition(":")[0] == resource.id
 
 
 def add_forecast(facts: Facts) -> Facts:
-    """Adds the locations and the forecast, as far as Pacemaker's tools give them."""
+    """Return the facts with the evaluated location constraints and the failure simulations added.
+
+    Either stays None if Pacemaker's tools fail.
+    """
     # A CIB has passwords, so only this user may see the copies, and those that crm_simulate makes.
     with suppress(*FAILED), tempfile.TemporaryDirectory(prefix="foodctl-doctor-") as directory:
         scheduler = Scheduler(facts, directory)
@@ -70,6 +76,8 @@ def add_forecast(facts: Facts) -> Facts:
 
 
 class Scheduler:
+    """Runs Pacemaker's scheduler on a private copy of the CIB in `directory`."""
+
     def __init__(self, facts: Facts, directory: str) -> None:
         self._facts, self._directory = facts, directory
         self._cib, self._graph = f"{directory}/cib.xml", f"{directory}/graph.xml"
@@ -84,7 +92,10 @@ class Scheduler:
         self._write(root)
 
     def locations(self) -> list[Location]:
-        """With Pacemaker's verdict on each rule, pattern, tag and set."""
+        """Return the location scores of food, the resources colocated with its primary, and the fence devices.
+
+        Pacemaker evaluates each rule, pattern, tag and set.
+        """
         cib, foods = self._facts.cib, [food.resource for food in self._facts.foods]
         named = {one.get("rsc") for one in cib.constraints if one.tag == "rsc_location"}
         followers = (one for food in foods for one in placement.followers(self._facts, food))
@@ -99,30 +110,34 @@ class Scheduler:
         return found
 
     def forecast(self, facts: Facts) -> Forecast:
-        usual = self._after("--quorum", "true", *(f"--node-up={node}" for node in facts.nodes))
+        """Simulate the loss of each node and of each daemon, and return the failures that food would not survive."""
+        baseline = self._simulate("--quorum", "true", *(f"--node-up={node}" for node in facts.nodes))
         root = ElementTree.parse(self._cib).getroot()
         losses = {node: self._failure(root, node, facts.foods, "--node-fail", node) for node in facts.nodes}
-        outages = {food.resource.id: list(self._outages(facts, food, root, usual, losses)) for food in facts.foods}
+        outages = {food.resource.id: list(self._outages(facts, food, root, baseline, losses)) for food in facts.foods}
         return Forecast(outages, {node: loss.fencing_delay_s for node, loss in losses.items()})
 
     def move(self, resource: Resource, preference: Element, source: str, target: str) -> tuple[bool, bool]:
-        """Whether the constraint would move the role to the target, and whether it would stay there without it."""
+        """Simulate a switchover by a temporary location constraint.
+
+        Return whether the constraint would promote the target, and whether the role would stay there after its removal.
+        """
         root = ElementTree.parse(self._cib).getroot()
         root.findall("configuration/constraints")[0].append(preference)
         self._write(root)
-        moves = self._after().roles(resource).get(target, False)
+        moves = self._simulate().roles(resource).get(target, False)
         moved = ElementTree.parse(self._cib).getroot()
         constraints = moved.findall("configuration/constraints")[0]
         constraints[:] = [one for one in constraints if one.get("id") != preference.get("id")]
         for node, value in ((source, placement.IN_SYNC), (target, placement.PRIMARY)):
             set_attribute(moved, node, f"master-{resource.id}", str(value))
         self._write(moved)
-        return moves, self._after().roles(resource).get(target, False)
+        return moves, self._simulate().roles(resource).get(target, False)
 
     def _outages(
-        self, facts: Facts, food: FoodResource, root: Element, usual: Outcome, losses: dict[str, Outcome]
+        self, facts: Facts, food: FoodResource, root: Element, baseline: Outcome, losses: dict[str, Outcome]
     ) -> Iterator[Outage]:
-        name, size, roles = food.resource.id, locations.size(facts, food), usual.roles(food.resource)
+        name, size, roles = food.resource.id, locations.size(facts, food), baseline.roles(food.resource)
 
         def harm(outcome: Outcome, victim: str) -> str:
             after = outcome.roles(food.resource)
@@ -147,14 +162,18 @@ class Scheduler:
                     yield Outage(f"if the daemon on {node} died, {why}", event)
 
     def _failure(self, root: Element, victim: str, foods: Iterable[FoodResource], *event: str) -> Outcome:
+        """Simulate an event after which food cannot be promoted on the node `victim`."""
         root = copy.deepcopy(root)
         for food in foods:  # food deletes a dead daemon's score, and then the permanent one counts
             set_attribute(root, victim, f"master-{food.resource.id}", "-INFINITY")
         self._write(root)
-        return self._after(*event)
+        return self._simulate(*event)
 
-    def _after(self, *event: str) -> Outcome:
-        """Plays two transitions, since a promote may follow a probe or a restart only in the next one."""
+    def _simulate(self, *event: str) -> Outcome:
+        """Simulate an event on the copy of the CIB, and return the outcome.
+
+        Two transitions are run, because a promote may follow a probe or a restart only in the next one.
+        """
         play = ("crm_simulate", "--xml-file", self._cib, "--simulate", "--save-output", self._cib)
         run(*play, "--save-graph", self._graph, *event, CIB_shadow_dir=self._directory)
         answer = ElementTree.fromstring(run(*play, "--output-as=xml", CIB_shadow_dir=self._directory))
@@ -168,7 +187,10 @@ class Scheduler:
 
 
 def set_attribute(root: Element, node: str, name: str, value: str) -> None:
-    """Makes it a permanent one, since a node that is down has no others."""
+    """Set a permanent node attribute in a copy of the CIB, replacing any existing value.
+
+    It is permanent because a node that is down has no transient attributes.
+    """
     own = [
         one for one in (*root.iterfind("configuration/nodes/*"), *root.iter("node_state")) if one.get("uname") == node
     ]

@@ -222,7 +222,7 @@ def test_of_the_nodes_with_another_version_a_backup_is_restarted_first() -> None
 def test_the_keys_of_the_majority_are_the_right_ones() -> None:
     odd, usual = "keys 11111111 from /etc/key", "keys 22222222 from /etc/key"
     [finding] = judge(with_attribute(THREE, "food-keys", n1=odd, n2=usual, n3=usual))
-    assert (finding.level, finding.name, finding.remedy) == ("danger", "keys-differ", "Take those of n2")
+    assert (finding.level, finding.name, finding.remedy) == ("danger", "keys-differ", "Copy the keys from n2")
     assert names(with_attribute(TWO, "food-keys", n1=usual, n2=usual)) == ""
     assert (
         names(with_attribute(TWO, "food-keys", n1="PLAINTEXT, anyone", n2="PLAINTEXT, anyone")) == "warning plaintext"

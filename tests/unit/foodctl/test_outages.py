@@ -142,7 +142,7 @@ def test_of_two_different_keys_those_of_pacemakers_primary_are_kept(nodes: tuple
     facts = cluster(*nodes)
     for node in ("n1", "n2"):
         facts.cib.transient[node] = {"food-keys": f"keys {node} from /etc/key", "food-state": "reworded"}
-    assert (dangers(facts), run_checks(facts)[0].remedy) == (["keys-differ"], f"Take those of {right}")
+    assert (dangers(facts), run_checks(facts)[0].remedy) == (["keys-differ"], f"Copy the keys from {right}")
     assert [one.code for one in causes.of_outage(facts, facts.foods[0])] == [Code.KEYS_DIFFER]
 
 
