@@ -1,4 +1,4 @@
-"""The few lines of sh in front of the installed agent. They make one file that both sh and Python can run.
+"""The shell launcher that precedes the installed agent. Together they form one file that both sh and Python can run.
 
 - Workaround: sh prints the metadata, to keep that action short. Pacemaker's controller runs it before each start, and
   crashes if a cleanup arrives meanwhile.
@@ -17,7 +17,7 @@ import shlex
 import subprocess
 import sys
 
-# Python compares the copy with the file's time and size. A full /run can leave half of one.
+# Python validates the cached bytecode by the source's mtime and size. A full /run can leave a truncated cache file.
 LOADER = """import gc, sys
 gc.disable()
 from importlib.machinery import SourceFileLoader
@@ -59,8 +59,8 @@ if sys.version_info < (3, 11) and sys.argv[1:] not in (["start"], ["validate-all
 
 
 def with_launcher(agent: str, python: str) -> str:
-    """`agent` is the source without its first line."""
+    """Return the agent's source with the shell launcher prepended. `agent` must not include its shebang line."""
     metadata = subprocess.check_output([sys.executable, "-I", "-", "meta-data"], input=agent, encoding="utf-8")
-    words = {"metadata": shlex.quote(metadata), "python": shlex.quote(python), "loader": shlex.quote(LOADER)}
-    words |= {"spare_patterns": " ".join(SPARE_PYTHONS), "spare_tuple": repr(SPARE_PYTHONS)}
-    return f"{FRONT.format(last_line=LAST_LINE, **words)}{agent}{LAST_LINE}\n"
+    substitutions = {"metadata": shlex.quote(metadata), "python": shlex.quote(python), "loader": shlex.quote(LOADER)}
+    substitutions |= {"spare_patterns": " ".join(SPARE_PYTHONS), "spare_tuple": repr(SPARE_PYTHONS)}
+    return f"{FRONT.format(last_line=LAST_LINE, **substitutions)}{agent}{LAST_LINE}\n"

@@ -14,20 +14,20 @@ from food.install import Refused, files, node, python
 
 
 def parser(prog: str = "food install") -> argparse.ArgumentParser:
-    made = argparse.ArgumentParser(
+    result = argparse.ArgumentParser(
         prog=prog,
         description="Installs the resource agent, the commands, the systemd unit, the man pages and the user food on"
         " this node. Run it as root, and again after every upgrade with pip. It starts nothing.",
         epilog="Example: /opt/food/bin/food install",
         allow_abbrev=False,
     )
-    made.add_argument("--remove", action="store_true", help="remove all that again; data is kept")
-    made.add_argument("--python", default=sys.executable, help="the Python that runs food (default: this one)")
-    made.add_argument("--root", metavar="DIR", help="only write the files, below DIR; needs no root")
+    result.add_argument("--remove", action="store_true", help="uninstall food, but keep its data")
+    result.add_argument("--python", default=sys.executable, help="the Python that runs food (default: this one)")
+    result.add_argument("--root", metavar="DIR", help="only write the files, below DIR; needs no root")
     text = "with --root: lay the files out for a distribution's package, under /usr, with the library in SITE"
-    made.add_argument("--site", help=text)
-    made.add_argument("--as-version", metavar="TEXT", help="with --site: the package's version")
-    return made
+    result.add_argument("--site", help=text)
+    result.add_argument("--as-version", metavar="TEXT", help="with --site: the package's version")
+    return result
 
 
 def main(argv: Sequence[str], prog: str = "food install") -> int:
@@ -39,7 +39,7 @@ def main(argv: Sequence[str], prog: str = "food install") -> int:
         command.error("--site needs --root and an absolute path, and does not go with --remove")
     if args.as_version is not None and not args.site:
         command.error("--as-version needs --site")
-    os.umask(0o022)  # root's may be narrower, and the daemon's user must be able to read the library
+    os.umask(0o022)  # root's may be stricter, and the daemon's user must be able to read the library
     try:
         for line in _stage(args) if args.root else _on_this_node(args, argv):
             print(line)
@@ -57,19 +57,20 @@ def _on_this_node(args: argparse.Namespace, argv: Sequence[str]) -> Iterable[str
     interpreter = python.find(args.python)
     copy = Path(files.LOCAL.library, "food").resolve()
     if copy == files.PACKAGE and python.has_other_food(interpreter, copy):
-        # This is the installed copy, which root's PATH leads to. Whoever has just upgraded means pip's food.
+        # This is the installed copy, which root's PATH leads to. After an upgrade, pip's copy is the one to install.
         os.execv(interpreter, [interpreter, "-I", "-m", "food", "install", *argv])
     return node.install(interpreter)
 
 
 def _stage(args: argparse.Namespace) -> Iterable[str]:
+    """Write or remove the files below --root, without touching the system. Return the lines to print."""
     root = Path(args.root).resolve()
     if root == node.ROOT:
         raise Refused("--root / would leave out the checks and the user: for this machine, give no --root")
     if args.remove:
         files.remove(root, shared_with_package=True)
         return [f"food is removed from {root}"]
-    if args.site:  # its Python is that of another machine
+    if args.site:  # the interpreter is on the target machine, so it cannot be checked here
         layout = files.Layout("/usr", args.site, packaged=True)
         interpreter, version = args.python, args.as_version or __version__
     else:

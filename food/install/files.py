@@ -1,4 +1,4 @@
-"""Which of food's files goes where, on a node and in a package."""
+"""Define where food's files are installed, on a node or in a package, and write or remove them."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ LOCAL = Layout("/usr/local", "/usr/local/lib/food", packaged=False)
 
 
 def installed_paths(layout: Layout) -> Iterator[tuple[str, str]]:
-    """(path below SOURCE, installed path) of everything but the library and the commands."""
+    """Yield (path below SOURCE, installed path) for every file except the library and the commands."""
     units, shared = f"{layout.prefix}/lib/systemd/system", f"{layout.prefix}/share"
     for unit in ("food@.service", "food-backup@.service", "food-backup@.timer"):
         yield f"deploy/{unit}", f"{units}/{unit}"
@@ -71,7 +71,7 @@ def check_complete(layout: Layout) -> None:
 
 
 def version() -> str:
-    """With the commit, if this is a checkout."""
+    """Return food's version, with the commit ID appended if this is a Git checkout."""
     if (SOURCE / ".git").exists():
         with suppress(OSError, subprocess.CalledProcessError):
             argv = ["git", "-C", str(SOURCE), "rev-parse", "--short", "HEAD"]
@@ -80,9 +80,10 @@ def version() -> str:
 
 
 def put(root: Path, layout: Layout, python: str, version: str) -> None:
-    """Write food's files below `root`. Each replaces its predecessor in one step, since food may be running.
+    """Write food's files below `root`, replacing each one atomically because food may be running.
 
-    All are written beside their places first, so a full or read-only file system leaves the old installation whole.
+    All files are staged beside their destinations first, so a full or read-only file system leaves the old installation
+    intact.
     """
     first_line = f"#!{python} -Es\n"
     # Read before the library is replaced, which may be where they come from.
@@ -96,7 +97,7 @@ def put(root: Path, layout: Layout, python: str, version: str) -> None:
     for place, text in texts.items():
         text = text.replace(f"{LOCAL.prefix}/bin/food", f"{layout.prefix}/bin/food")
         if place == AGENT:
-            text = with_launcher(_assigned(text.partition("\n")[2], "VERSION", version), python)
+            text = with_launcher(_with_assignment(text.partition("\n")[2], "VERSION", version), python)
         contents[_below(root, place)] = text, 0o755 if place == AGENT else 0o644
     library = _below(root, layout.library)
     # Hidden, or Pacemaker would list the new agent as a second one.
@@ -136,7 +137,7 @@ def remove(root: Path, *, shared_with_package: bool) -> None:
 
 
 def _put_library(library: Path, layout: Layout, python: str, version: str) -> None:
-    """Complete beside the old one, then in its place."""
+    """Copy the Python package to a directory beside the installed one, and then swap the two."""
     final, fresh, old = library / "food", library / "food.new", library / "food.old"
     copies = {path: path.relative_to(PACKAGE) for path in (*PACKAGE.rglob("*.py"), PACKAGE / "py.typed")}
     if not layout.packaged:  # for `food install --remove`, when the checkout or pip's food is gone
@@ -149,7 +150,7 @@ def _put_library(library: Path, layout: Layout, python: str, version: str) -> No
         (fresh / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(path, fresh / name)
     first = fresh / "__init__.py"
-    first.write_text(_assigned(first.read_text("utf-8"), "__version__", version), "utf-8")
+    first.write_text(_with_assignment(first.read_text("utf-8"), "__version__", version), "utf-8")
     if not layout.packaged:  # the daemon's user cannot write here, and would compile it at every start
         argv = [python, "-I", "-m", "compileall", "-q", "-d", f"{layout.library}/food", str(fresh)]
         subprocess.run(argv, check=True)
@@ -161,7 +162,8 @@ def _put_library(library: Path, layout: Layout, python: str, version: str) -> No
     _remove_tree(old)
 
 
-def _assigned(program: str, name: str, value: str) -> str:
+def _with_assignment(program: str, name: str, value: str) -> str:
+    """Return the source with the one top-level assignment to `name` set to the string `value`."""
     changed, count = re.subn(f"^{name} = .*", f'{name} = "{value}"', program, flags=re.MULTILINE)
     assert count == 1, name
     return changed

@@ -22,7 +22,7 @@ SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"  # after `su`, root's PATH may lac
 
 
 def install(interpreter: str) -> Iterator[str]:
-    """Yields what the operator should know."""
+    """Install food on this node, and yield messages for the operator."""
     refuse_if_packaged()
     files.check_complete(files.LOCAL)
     warnings = python.check(interpreter, USER)
@@ -37,10 +37,10 @@ def install(interpreter: str) -> Iterator[str]:
         directory.chmod(0o755)
     version = files.version()
     files.put(ROOT, files.LOCAL, interpreter, version)
-    _read_units()
+    _reload_systemd()
     yield from warnings
     yield from hardening.warnings(interpreter)
-    if not _tool("crm_attribute"):
+    if not _find_command("crm_attribute"):
         yield "Pacemaker's commands are missing here: install Pacemaker and Corosync"
     for name in _running():
         yield f"{name} runs here, and keeps its version until it restarts: do that on one node at a time"
@@ -49,10 +49,10 @@ def install(interpreter: str) -> Iterator[str]:
 
 
 def remove() -> Iterator[str]:
-    """Yields what the operator should know."""
+    """Uninstall food from this node, keeping its data, and yield messages for the operator."""
     if _has_package():
         files.remove(ROOT, shared_with_package=False)
-        _read_units()
+        _reload_systemd()
         yield "removed what had been installed into /usr/local; food's package stays"
         return
     for name in _running():  # without the agent, Pacemaker cannot stop it, and fences the node
@@ -62,7 +62,7 @@ def remove() -> Iterator[str]:
         )
     purge = (files.SOURCE / "deploy/debian/food.postrm").read_text("utf-8")  # before it is removed with the library
     files.remove(ROOT, shared_with_package=True)
-    # As the package does, which also tells systemd. Its last line is about the user, whom a package never deletes.
+    # Run the package's purge script, which also reloads systemd. Drop its last line, which says that the user is kept.
     stores = _run("sh", "-c", purge, "food.postrm", "purge").splitlines()[:-1]
     yield from stores
     if DATA.is_dir():
@@ -86,12 +86,12 @@ def has_user_and_data_directory() -> bool:
 
 
 def _running() -> Iterator[str]:
-    """The resources whose guardian or daemon runs here."""
+    """Return the names of the resources whose guardian or daemon runs on this node."""
     return iter(sorted({lock.parent.name for lock in RUN.glob("*/*.lock") if _is_held(lock)}))
 
 
 def _is_held(lock: Path) -> bool:
-    try:  # the directory is the daemon's user's, who may put a link or a named pipe there
+    try:  # the directory belongs to the daemon's user, who could put a link or a named pipe there
         descriptor = os.open(lock, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
     except OSError:
         return False
@@ -105,16 +105,16 @@ def _is_held(lock: Path) -> bool:
 
 
 def _has_package() -> bool:
-    """Whether the agent belongs to food's package, which brings its own commands, unit and user."""
+    """Return whether a deb or RPM package owns the agent. The package has its own commands, unit and user."""
     for query in (("dpkg-query", "--search"), ("rpm", "--query", "--file")):
-        if os.path.exists(files.AGENT) and _tool(query[0]):
+        if os.path.exists(files.AGENT) and _find_command(query[0]):
             with suppress(Refused):
                 _run(*query, files.AGENT)
                 return True
     return False
 
 
-def _read_units() -> None:
+def _reload_systemd() -> None:
     if os.path.isdir("/run/systemd/system"):
         _run("systemctl", "daemon-reload")
 
@@ -127,14 +127,14 @@ def _exists(look_up: Callable[[str], object]) -> bool:
     return True
 
 
-def _tool(name: str) -> str | None:
+def _find_command(name: str) -> str | None:
     return shutil.which(name) or shutil.which(name, path=SYSTEM_PATH)
 
 
-def _run(name: str, *words: str) -> str:
-    if not (program := _tool(name)):
+def _run(name: str, *arguments: str) -> str:
+    if not (program := _find_command(name)):
         raise Refused(f"the command {name} is missing: install it")
-    done = subprocess.run([program, *words], capture_output=True, text=True, errors="replace", check=False)
+    done = subprocess.run([program, *arguments], capture_output=True, text=True, errors="replace", check=False)
     if done.returncode:
         raise Refused(f"{name} failed with exit code {done.returncode}: {done.stderr.strip()}")
     return done.stdout

@@ -1,4 +1,4 @@
-"""Whether a Python can run food on a node. Asked before anything is changed: later, the answer is a failed start."""
+"""Check that a Python interpreter can run food, before the installation changes anything."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from food.shared import blake2b_check, fapolicyd
 SYSTEM_PYTHON = "/usr/bin/python3"
 NEEDED = {"zmq": "pyzmq", "msgpack": "msgpack", "sortedcontainers": "sortedcontainers"}  # module: its name for pip
 FOR_ETCD = {"hpack": "hpack", "prometheus_client": "prometheus-client"}
-OF_PYTHON = ("sqlite3", "ctypes")  # a Python may be built or packaged without them
+STDLIB_MODULES = ("sqlite3", "ctypes")  # a Python may be built or packaged without them
 FIRST_LINE_BYTES_MAX = 127  # of a script, in kernels before 5.1
 NOBODY = 65534
-ANSWER_S = 120.0
+TIMEOUT_S = 120.0
 IMPORTS = """
 import sys
 for name in sys.argv[1:]:
@@ -31,7 +31,10 @@ PRINT_HASH_REFUSAL = "import runpy, sys; print(runpy.run_path(sys.argv[1])['blak
 
 
 def find(name: str) -> str:
-    """The path for a script's first line. Links are not followed: a virtual environment's Python is one."""
+    """Return the interpreter's path for a shebang line. Raises Refused if the interpreter is unsuitable.
+
+    Symbolic links are not resolved, because a virtual environment's Python is one.
+    """
     python = shutil.which(name)
     if not python:
         raise Refused(f"no such Python: {name}; give its path with --python")
@@ -39,7 +42,7 @@ def find(name: str) -> str:
         raise Refused("--python must be an absolute path")
     if any(letter.isspace() for letter in python) or len(os.fsencode(f"#!{python} -Es")) > FIRST_LINE_BYTES_MAX:
         raise Refused(
-            f"{python} cannot stand in a script's first line, which allows no space in the path and only"
+            f"{python} cannot be used in a script's first line, which allows no space in the path and only"
             f" {FIRST_LINE_BYTES_MAX} bytes: create the virtual environment in /opt/food"
         )
     if _run(python, "import sys; sys.exit(sys.version_info < (3, 11))").returncode:
@@ -51,8 +54,8 @@ def check(python: str, user: str) -> list[str]:
     """Raise Refused unless `python` has BLAKE2b, and root and `user` can import what food needs. Return warnings."""
     if refusal := _run(python, PRINT_HASH_REFUSAL, blake2b_check.__file__).stdout.strip():  # as in FIPS mode
         raise Refused(refusal)
-    found = _imported(python, [*OF_PYTHON, *NEEDED, *FOR_ETCD])
-    if missing := [name for name in OF_PYTHON if name not in found]:
+    found = _imported(python, [*STDLIB_MODULES, *NEEDED, *FOR_ETCD])
+    if missing := [name for name in STDLIB_MODULES if name not in found]:
         raise Refused(f"{python} lacks {' and '.join(missing)} of the standard library: install a complete Python")
     if missing := [name for name in NEEDED if name not in found]:
         raise Refused(_how_to_install(python, missing))
@@ -69,7 +72,7 @@ def check(python: str, user: str) -> list[str]:
 
 
 def has_other_food(python: str, package: Path) -> bool:
-    """Whether pip has installed a food for this Python that can install itself, and is not the one in `package`."""
+    """Return whether this interpreter has a complete, installable copy of food other than the one in `package`."""
     program = "import food.install.files as files; files.check_complete(files.LOCAL); print(files.PACKAGE)"
     return _run(python, program).stdout.strip() not in ("", str(package))
 
@@ -104,23 +107,30 @@ def _check_readable(python: str, found: dict[str, str], user: str) -> None:
     steps = (step for path in paths for step in (*reversed(path.parents), path))
     closed = next((step for step in steps if not step.stat().st_mode & (0o001 if step.is_dir() else 0o004)), None)
     home = Path(python).parent.parent
-    if closed and closed.is_relative_to(home) and (home / "pyvenv.cfg").exists():  # made with a narrow umask
-        raise Refused(f"{text}, because {closed} is closed to other users: chmod -R a+rX {home}")
+    if closed and closed.is_relative_to(home) and (home / "pyvenv.cfg").exists():  # created with a strict umask
+        raise Refused(f"{text}, because {closed} is not accessible to other users: chmod -R a+rX {home}")
     if not closed and fapolicyd.is_running():
         command = fapolicyd.command_to_trust(python)
         raise Refused(f"{text} while fapolicyd does not trust its files. Trust them, and install again: {command}")
-    because = f", because {closed} is closed to other users" if closed else ""
+    because = f", because {closed} is not accessible to other users" if closed else ""
     raise Refused(f"{text}{because}: create the virtual environment in /opt/food, from a Python that everybody can run")
 
 
-def _imported(python: str, modules: list[str], **whose: Any) -> dict[str, str]:
-    """The file of each module that can be imported."""
-    lines = _run(python, IMPORTS, *modules, **whose).stdout.splitlines()
+def _imported(python: str, modules: list[str], **credentials: Any) -> dict[str, str]:
+    """Map each of the modules that the interpreter can import to its file."""
+    lines = _run(python, IMPORTS, *modules, **credentials).stdout.splitlines()
     return {name: path for name, _, path in (line.partition(" ") for line in lines) if name in modules}
 
 
-def _run(python: str, program: str, *words: str, **whose: Any) -> subprocess.CompletedProcess[str]:
-    argv = [python, "-I", "-c", program, *words]  # -I: as the scripts run it, without PYTHONPATH and ~/.local
+def _run(python: str, program: str, *arguments: str, **credentials: Any) -> subprocess.CompletedProcess[str]:
+    argv = [python, "-I", "-c", program, *arguments]  # -I: as the scripts run it, without PYTHONPATH and ~/.local
     return subprocess.run(
-        argv, capture_output=True, text=True, errors="surrogateescape", cwd="/", timeout=ANSWER_S, check=False, **whose
+        argv,
+        capture_output=True,
+        text=True,
+        errors="surrogateescape",
+        cwd="/",
+        timeout=TIMEOUT_S,
+        check=False,
+        **credentials,
     )

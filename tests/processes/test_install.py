@@ -173,8 +173,10 @@ def test_a_virtual_environment_that_the_daemons_user_cannot_read_is_refused_befo
         """,
     )
     assert done.stdout.strip().endswith("complete"), done.stdout + done.stderr
-    assert "because /run/root is closed to other users: create the virtual environment in /opt/food" in done.stderr
-    assert "because /usr/local/venv is closed to other users: chmod -R a+rX /usr/local/venv" in done.stderr
+    assert (
+        "because /run/root is not accessible to other users: create the virtual environment in /opt/food" in done.stderr
+    )
+    assert "because /usr/local/venv is not accessible to other users: chmod -R a+rX /usr/local/venv" in done.stderr
 
 
 @only_long

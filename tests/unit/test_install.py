@@ -205,7 +205,7 @@ def test_the_installed_agent_is_compiled_once_and_works_without_that_copy(tmp_pa
 @pytest.mark.parametrize(
     ("name", "program", "text"),
     [
-        ("my python", "exit 0", "cannot stand in a script's first line"),
+        ("my python", "exit 0", "cannot be used in a script's first line"),
         ("p" * 128, "exit 0", "only 127 bytes"),
         ("python3.9", "exit 1", "is older than 3.11"),
     ],
