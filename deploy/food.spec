@@ -1,4 +1,4 @@
-# The package for RHEL 10 and its kin, with CentOS Stream's and EPEL's names. deploy/package --rpm builds it.
+# The package for RHEL 10 and derivatives, with the package names of CentOS Stream and EPEL. deploy/package --rpm builds it.
 %global site /usr/lib/python3.12/site-packages
 
 Name: food
@@ -29,7 +29,7 @@ a failover loses nothing. Two nodes and a fence device are enough.
 %install
 mkdir -p %{buildroot}
 cp -r tree/. %{buildroot}
-# Manual pages get another ending when they are compressed.
+# The wildcard matches the suffix that compression adds to man pages.
 find %{buildroot}/usr/share ! -path '*/doc/*' -type f -printf '/usr/share/%%P*\n' >shared
 echo '%%doc /usr/share/doc/food' >>shared
 

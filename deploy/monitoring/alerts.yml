@@ -1,5 +1,5 @@
-# Alert rules for Prometheus: what can break one of food's promises, or soon will. Each text says what to do. The pages that
-# they name are in /usr/share/doc/food/deploy on every node that has the package.
+# Prometheus alert rules for conditions that break one of food's guarantees, or soon will. Each has a remedy. The pages
+# that they name are in /usr/share/doc/food/deploy on every node that has the package.
 groups:
   - name: food
     rules:
@@ -24,7 +24,7 @@ groups:
             {{- range printf "max by (node, why) (food_trouble{kind='writes', job=%q, cluster=%q})" $labels.job $labels.cluster | query }}
             {{ .Labels.node }}: {{ .Labels.why }}.
             {{- end }}
-          remedy: Remove the cause that is named. Writes then go on by themselves.
+          remedy: Fix the cause in the summary. Writes then resume automatically.
 
       - alert: FoodTrouble
         expr: max by (job, cluster) (food_trouble{kind!="backup"}) == 1
@@ -32,7 +32,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            food-state says that something is amiss.
+            A node reports a health condition in food-state.
             {{- range printf "max by (node, why) (food_trouble{job=%q, cluster=%q}) == 1" $labels.job $labels.cluster | query | sortByLabel "node" }}
             {{ .Labels.node }}: {{ .Labels.why }}.
             {{- end }}
@@ -43,8 +43,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Two nodes that do not reach each other are both primary. Fencing reported one as off, but it runs. Of two nodes, both may take writes.
-          remedy: "`food-state` in `crm_mon -A1` of each names its epoch. Turn the one with the lower epoch off at its power. Of two nodes, move its data directory away before it starts again, and keep it: it may have writes that the other one lacks."
+          summary: Two nodes that do not reach each other are both primary. Fencing reported one as off, but it runs. In a two-node cluster, both may accept writes.
+          remedy: "Run `crm_mon -A1` on each node: `food-state` shows its epoch. Power off the node with the lower epoch. In a two-node cluster, move its data directory away before it starts again, and keep it: it may have writes that its peer lacks."
 
       - alert: FoodNodeDown
         expr: food_up == 0 or up{job="food"} == 0
@@ -66,11 +66,11 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} goes on alone: new writes are on one disk only."
-          remedy: Bring the other node back. It joins by itself, and copies what it lacks.
+          summary: "{{ $labels.instance }} continues alone: new writes are on one disk only."
+          remedy: Bring the other node back. It rejoins and catches up automatically.
 
       - alert: FoodNoFailover
-        # The reasons are looked up and are no labels of the alert, or each new one would start the waiting time again.
+        # The reasons are queried in the annotation. As labels of the alert, each new reason would restart the `for` period.
         expr: food_failover_ready == 0
         for: 2m
         labels: {severity: warning}
@@ -80,7 +80,7 @@ groups:
             {{- range printf "food_failover_blocked{instance=%q} == 1" $labels.instance | query | sortByLabel "lost" }}
             Losing {{ .Labels.lost }} would stop writes: {{ .Labels.why }}.
             {{- end }}
-          remedy: "Remove the cause that is named. `foodctl status` shows it too, and `foodctl doctor` checks the cluster's configuration."
+          remedy: "Fix the cause in the summary. `foodctl status` shows it too, and `foodctl doctor` checks the cluster's configuration."
 
       - alert: FoodMembersMissing
         expr: food_members_in_sync < food_members and on (instance) food_primary == 1
@@ -94,15 +94,15 @@ groups:
         expr: food_members_differing > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} finds other data on another node, for the same writes."
+          summary: "{{ $labels.instance }} and another node hold different data after applying the same writes."
           remedy: "Delete no data directory. Run `foodctl collect` on both nodes, then do what handbook/recovery.md says under \"States that differ\"."
 
       - alert: FoodNoSpace
         expr: food_no_space == 1
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is nearly full. As primary it takes only deletes."
-          remedy: Make room for the data directory, or move the primary to a node with more room.
+          summary: "The disk of {{ $labels.instance }} is nearly full. As primary, it accepts only deletes."
+          remedy: Free up space for the data directory, or move the primary to a node with more free space.
 
       - alert: FoodNearlyFull
         expr: food_size_bytes >= 0.8 * food_quota_bytes and food_primary == 1 and food_full == 0
@@ -116,7 +116,7 @@ groups:
         expr: food_full == 1 and food_primary == 1
         labels: {severity: critical}
         annotations:
-          summary: The store is at its quota, and refuses writes that need room.
+          summary: The store is at its quota, and rejects writes that would increase its size.
           remedy: "Delete keys, or raise the quota. `foodctl status` says what sets it."
 
       - alert: FoodImportUnfinished
@@ -132,7 +132,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }}: {{ $labels.why }}."
-          remedy: "`journalctl -u 'food-backup@*'` on that node shows each run. The next good backup ends the alert."
+          remedy: "`journalctl -u 'food-backup@*'` on that node shows each run. The next successful backup clears the alert."
 
       - alert: FoodCertificateExpires
         expr: food_etcd_certificate_renewal_timestamp_seconds < time()
@@ -161,8 +161,8 @@ groups:
         expr: changes(food_epoch[1h]) > 3
         labels: {severity: warning}
         annotations:
-          summary: The role has moved more than three times within an hour.
-          remedy: "`foodctl history` says why each time."
+          summary: The primary role has moved more than three times within an hour.
+          remedy: "`foodctl history` shows the reason for each move."
 
       - alert: FoodRefusesClients
         expr: sum by (job, cluster, instance) (food_refused_connections{reason=~"made for another key|key not admitted"}) > 0

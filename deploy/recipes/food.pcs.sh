@@ -1,7 +1,7 @@
-# food with pcs. Paste the lines on one node; `sh FILE` does the same.
+# Create the food clone with pcs. On one node, paste the lines or run `sh FILE`.
 #
-# Operations, their timeouts and the two monitors' intervals come from the agent. The very first start needs every node of
-# Corosync's list once.
+# Operations, their timeouts and the two monitors' intervals come from the agent. The very first start needs every node in
+# Corosync's list to be online.
 #
 # food cannot run on remote or guest nodes. If the cluster has any, add this rule. It uses cibadmin, because
 # pcs 0.11 and 0.12 differ in their syntax for rules:

@@ -13,14 +13,14 @@ kubernetesVersion: v1.34.3
 controlPlaneEndpoint: 192.0.2.100:6443
 etcd:
   external:
-    # Both, so that an API server outlives the food on its own node.
+    # List both nodes, so that an API server keeps working when food stops on its own node.
     endpoints:
       - https://192.0.2.1:2379
       - https://192.0.2.2:2379
     caFile: /etc/food/kubernetes/ca.pem
     certFile: /etc/food/kubernetes/client.pem
     keyFile: /etc/food/kubernetes/client.key
-# A leader exits if it cannot renew its lease in time. The default of 10 s is shorter than a fencing.
+# A leader exits if it cannot renew its lease in time. The default of 10 s is shorter than a failover with fencing.
 controllerManager:
   extraArgs:
     - {name: leader-elect-lease-duration, value: 60s}

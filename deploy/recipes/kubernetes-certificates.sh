@@ -4,7 +4,7 @@
 #   /etc/food/tls/                   food's certificate, for both nodes' addresses and loopback
 #   /etc/food/kubernetes/            the certificate of the API servers and of etcdctl
 #
-# To renew the last two, run it again beside food-ca.key.
+# To renew the last two, run it again in the directory that holds food-ca.key.
 set -eu
 [ $# = 2 ] || { echo "usage: sh $0 ADDRESS1 ADDRESS2 (the two nodes' numeric addresses)" >&2; exit 2; }
 tls=/etc/food/tls client=/etc/food/kubernetes

@@ -1,4 +1,4 @@
-# food as the store of Kubernetes, with pcs. Replace 192.0.2.100 with a free address of the nodes' network. Paste the lines
+# Use food as Kubernetes' etcd, with pcs. Replace 192.0.2.100 with a free address of the nodes' network. Paste the lines
 # on one node after those of food.pcs.sh and two-nodes.pcs.sh; `sh FILE` does the same. Both nodes need the files that
 # kubernetes-certificates.sh has made.
 #

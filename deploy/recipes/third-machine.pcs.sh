@@ -1,10 +1,10 @@
 # Two servers and a small third machine, here n3, without a fence device: see ../handbook/third-machine.md.
 # sbd must run on all three, with their watchdogs. Paste the lines on one node after those of food.pcs.sh.
 #
-# The first line lets Pacemaker take a lost node for fenced after twice SBD_WATCHDOG_TIMEOUT.
-# The second keeps the promoted role off n3. `pcs resource clear` would lift a `pcs resource ban`, but not this one; and
-# by the end of its id and its rule's id, food knows that it is meant. It is a rule because a CIB schema before 3.7
-# accepts the name Promoted only there.
+# The first line lets Pacemaker consider a lost node fenced after twice SBD_WATCHDOG_TIMEOUT.
+# The second keeps the promoted role off n3. `pcs resource clear` would lift a `pcs resource ban`, but not this constraint.
+# The suffix -never-leads in its ID and its rule's ID tells food that the ban is deliberate. It uses a rule because a CIB
+# schema before 3.7 accepts the role name Promoted only there.
 
 pcs property set stonith-watchdog-timeout=10s
 cibadmin --create --scope constraints --xml-text '<rsc_location id="food-never-leads" rsc="food-clone"><rule id="food-rule-never-leads" role="Promoted" score="-INFINITY"><expression id="food-third-machine" attribute="#uname" operation="eq" value="n3"/></rule></rsc_location>'

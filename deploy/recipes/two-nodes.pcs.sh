@@ -1,12 +1,12 @@
 # Two nodes, with pcs: paste the lines on one node after those of food.pcs.sh; `sh FILE` does the same.
 #
-# If the nodes lose sight of each other, each tries to fence the other. These lines let the primary win: whoever fences it
+# If the nodes lose contact, each tries to fence the other. These lines let the primary win: whoever fences it
 # waits for five seconds first. That is also how much longer writes wait when the primary's node really dies, so choose a
 # time that is little more than your fence device needs to switch a node off.
 #
 # The priorities of the two nodes can be equal, for example with a second clone whose primary is on the other node. Then
 # that delay does not apply. So the last line lets this node win a tie: its fencing always waits for one second more. It
-# replaces the devices' own delays, which Pacemaker adds to the five seconds. Keep them below half of those.
+# replaces the devices' own delays, which Pacemaker adds to the five seconds. Keep device delays below half of that.
 #
 # Afterwards, shorten the failover with two-nodes-consensus.sh and transition-delay.sh.
 #
@@ -14,7 +14,7 @@
 # `wait_for_all: 0`: with that, a node that boots alone has quorum and fences the other.
 #
 # With a quorum device (`pcs quorum device add`), there must be no `two_node`, and pcs removes it. The device decides which
-# node goes on, so you can leave out the lines below, and their delay. food still has two members, and needs fencing.
+# node continues, so you can leave out the lines below, and their delay. food still has two members, and needs fencing.
 #
 # With sbd, set SBD_DELAY_START=yes on both nodes: in /etc/sysconfig/sbd on RHEL and SLES, in /etc/default/sbd on Debian
 # and Ubuntu. sbd ignores the other file. With fence_ipmilan, set method=onoff. Before you go live, run
