@@ -1,1 +1,1 @@
-"""The operator's command `foodctl`. It reaches food by the client library, and Pacemaker by its tools."""
+"""The administration CLI `foodctl`, which uses the client library for food and the CLI tools for Pacemaker."""

@@ -1,10 +1,10 @@
-"""Starts foodctl. If a Python package is missing, this says which one to install instead of printing a traceback."""
+"""Entry point of foodctl. If a Python package is missing, it names the one to install instead of a traceback."""
 
 import gc
 import sys
 
 EXIT_UNAVAILABLE = 3  # "nothing was changed", as for a cluster that does not answer
-GC_THRESHOLD = 20_000  # a piece of a backup has up to 10,000 rows, which need not be searched for cycles
+GC_THRESHOLD = 20_000  # a backup chunk has up to 10,000 rows, which need not be scanned for cycles
 PACKAGES = {"zmq": ("python3-zmq", "pyzmq"), "msgpack": ("python3-msgpack", "msgpack")}
 
 
@@ -20,7 +20,10 @@ def main() -> int:
         return EXIT_UNAVAILABLE
     except ImportError as error:
         if error.name not in PACKAGES or not isinstance(error, ModuleNotFoundError):
-            print(f"foodctl: {sys.executable} is incomplete: {error}: reinstall what that names", file=sys.stderr)
+            print(
+                f"foodctl: {sys.executable} is incomplete: {error}: reinstall the package that provides it",
+                file=sys.stderr,
+            )
             return EXIT_UNAVAILABLE
         package, project = PACKAGES[error.name]
         print(
@@ -29,7 +32,7 @@ def main() -> int:
             file=sys.stderr,
         )
         return EXIT_UNAVAILABLE
-    gc.freeze()  # else the exit takes as long as a short command
+    gc.freeze()  # otherwise garbage collection at exit takes as long as a short command
     return run()
 
 

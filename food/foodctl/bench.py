@@ -1,4 +1,4 @@
-"""`foodctl bench`: measures how many requests food answers in a second, and how long each takes.
+"""`foodctl bench`: measure throughput and request latency.
 
 Every client has its own connection, session and key, and waits for each answer before it sends the next request. At the
 end the clients delete their keys and close their sessions.
@@ -27,6 +27,8 @@ ERRORS_SHOWN_MAX = 3
 
 @dataclass
 class BenchResult:
+    """Throughput, latency and errors of one benchmark run. The field names are JSON keys."""
+
     clients: int
     kind: str
     seconds: float
@@ -36,7 +38,7 @@ class BenchResult:
     p99_ms: float
     worst_ms: float
     errors: int
-    own_cpu_us: float  # processor time that this load generator itself used for each request
+    own_cpu_us: float  # CPU time that the load generator itself used per request
     error_texts: list[str] = field(default_factory=list)
 
     @classmethod
@@ -50,7 +52,7 @@ class BenchResult:
         errors: int,
         error_texts: Sequence[str],
     ) -> BenchResult:
-        """`took` holds how many seconds each request took, in any order."""
+        """Compute the result of a run from `took`, the request latencies in seconds, in any order."""
         times = sorted(took)
         return cls(
             clients=clients,
@@ -71,7 +73,7 @@ class BenchResult:
 
 
 class Stage:
-    """Measures with one number of clients. The clock starts when every client has had its first answer."""
+    """One benchmark run with a fixed number of clients. Timing starts once every client has had its first reply."""
 
     def __init__(self, pool: ClientPool, clients: int, value_bytes: int, reads: bool, timeout_s: float):
         self.pool = pool
@@ -82,26 +84,27 @@ class Stage:
         self.error_texts: list[str] = []
         self.first_error: FoodError | None = None
         self.measuring = False
-        self.working = 0  # clients with a request under way
+        self.working = 0  # number of clients with a request in flight
         run, value = os.urandom(4).hex(), os.urandom(value_bytes)
         keys = [f"bench/{run}/{number}".encode() for number in range(clients)]
         self.first = [Request("w", "put", (key, value)) for key in keys]
         self.requests = [Request("r", "get", (key,)) for key in keys] if reads else self.first
         self.last = [Request("w", "del", (key,)) for key in keys]
-        self.clients = [pool.add(self._done) for _ in keys]
+        self.clients = [pool.add(self._on_outcome) for _ in keys]
 
     def run(self, seconds: float) -> BenchResult:
-        self._all(self.first, self.timeout_s)
+        self._submit_all(self.first, self.timeout_s)
         if self.first_error:
             raise self.first_error
         self.measuring = True
         started, cpu = time.monotonic(), time.process_time()
         now = started
         try:
-            with defer_signals(signal.SIGINT) as came:  # in the middle of a round, answers would get lost
+            # An interrupt in the middle of a loop iteration would lose replies.
+            with defer_signals(signal.SIGINT) as interrupts:
                 for client in self.clients:
                     self._submit(client, self.requests[client.number], now, self.timeout_s)
-                while now < started + seconds and not came:
+                while now < started + seconds and not interrupts:
                     self.pool.run_once(0.1)
                     now = time.monotonic()
             cpu = time.process_time() - cpu
@@ -109,18 +112,19 @@ class Stage:
                 len(self.clients), self.kind, now - started, self.times, cpu, self.errors, self.error_texts
             )
         finally:  # also after Ctrl-C
-            self._clean()
+            self._clean_up()
 
-    def _clean(self) -> None:
+    def _clean_up(self) -> None:
+        """Wait for requests in flight, then delete the benchmark's keys and close the sessions."""
         self.measuring = False
         self._wait(self.timeout_s)
-        self._all(self.last, CLEAN_WAIT_S)
+        self._submit_all(self.last, CLEAN_WAIT_S)
         now = time.monotonic()
         self.working = sum(client.finish(now, CLEAN_WAIT_S) for client in self.clients)
         self._wait(CLEAN_WAIT_S)
 
-    def _all(self, requests: Sequence[Request], timeout_s: float) -> None:
-        """Sends one request from each client, and waits for the answers."""
+    def _submit_all(self, requests: Sequence[Request], timeout_s: float) -> None:
+        """Send one request from each client and wait for the replies."""
         now = time.monotonic()
         for client in self.clients:
             self._submit(client, requests[client.number], now, timeout_s)
@@ -135,7 +139,8 @@ class Stage:
         self.working += 1
         client.submit(request, now, timeout_s)
 
-    def _done(self, client: PooledClient, outcome: Outcome, now: float) -> None:
+    def _on_outcome(self, client: PooledClient, outcome: Outcome, now: float) -> None:
+        """Record a request's outcome and, while measuring, submit the client's next request."""
         self.working -= 1
         if outcome.error:
             self.errors += 1
@@ -159,22 +164,22 @@ def bench(
     key_file: str | None = None,
     node_id: str | None = None,
 ) -> list[BenchResult]:
-    """Runs a stage for each number of clients, and passes its figures to `show` as soon as it ends."""
+    """Run one benchmark per client count, and pass each result to `show` as soon as it is available."""
     results = []
     for count in clients:
         pool = ClientPool(endpoints, count, key_file=key_file, node_id=node_id)
         try:
-            figures = Stage(pool, count, value_bytes, reads, timeout_s).run(seconds)
+            result = Stage(pool, count, value_bytes, reads, timeout_s).run(seconds)
         finally:
             pool.close()
-        show(figures)
-        results.append(figures)
+        show(result)
+        results.append(result)
     return results
 
 
-def _percentile_ms(times: Sequence[float], part: float) -> float:
-    """`times` are sorted seconds. The nearest rank is taken, so the result is a time that was really measured."""
+def _percentile_ms(times: Sequence[float], fraction: float) -> float:
+    """Return the nearest-rank percentile, in milliseconds, of latencies that are sorted and in seconds."""
     if not times:
         return 0.0
-    rank = max(0, min(len(times) - 1, math.ceil(len(times) * part) - 1))
+    rank = max(0, min(len(times) - 1, math.ceil(len(times) * fraction) - 1))
     return round(times[rank] * 1000, 3)

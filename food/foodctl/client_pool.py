@@ -1,10 +1,10 @@
-"""Runs many clients in one thread, each with connections of its own: for `foodctl bench` and for load generators.
+"""Run many clients in one thread, each with its own connections, for `foodctl bench`, restores and load tests.
 
-All clients share one PrimaryFinder, so that a thousand waiting clients do not ask a thousand times who is primary.
+All clients share one PrimaryFinder, so that a thousand waiting clients do not each probe for the primary.
 
-The loop must cost little, because it usually shares the processors with the daemons that it measures. So it waits with
-epoll on the sockets' file descriptors (zmq.Poller calls into libzmq for every socket in every round), and asks the
-clients' retry rules only every TICK_S.
+The loop must be cheap, because it usually shares CPUs with the daemons that it measures. It therefore uses epoll on the
+sockets' file descriptors (zmq.Poller calls into libzmq for every socket in every iteration), and checks the clients'
+retry timers only every TICK_S.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from food.client.keyring import Keyring
 from food.client.retry import Outcome, Request, Requester
 
 TICK_S = 0.01
-DRAIN_MAX = 64  # frames taken from one socket before the others have their turn
-# Open a new connection if there has been none for this long: ZeroMQ may have given up. This must be longer than a
-# handshake may take (food/client/connection.py), because each new connection goes to the end of the servers' queue.
+DRAIN_MAX = 64  # frames read from one socket before the others are served
+# Reconnect after this long without a usable connection: ZeroMQ may have stopped retrying. This must exceed the
+# handshake timeout (food/client/connection.py), because a new connection goes to the end of the server's queue.
 REOPEN_S = 10.0
 FILES_PER_CLIENT = 4  # a socket has two descriptors, and during a failover a client has two sockets
 FILES_SPARE = 128
@@ -35,7 +35,7 @@ EVENTS, RCVMORE, READABLE, NOBLOCK = int(zmq.EVENTS), int(zmq.RCVMORE), int(zmq.
 
 
 class PooledConnection(Connection):
-    """A connection of one client. `client` is None if it only carries probes; only these report failures."""
+    """A connection in the pool. If `client` is None, it carries only probes; only such connections report failures."""
 
     def __init__(
         self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, keyring: Keyring, client: PooledClient | None
@@ -43,9 +43,9 @@ class PooledConnection(Connection):
         super().__init__(context, endpoint, keyring, monitor=client is None)
         self.client = client
         self.fd = int(self.socket.FD)
-        self.usable_at = time.monotonic()  # when something was last sent
-        self.probe_waits = False  # a probe is to be sent as soon as there is a connection
-        self.queued = False  # `run_once` will look for messages here
+        self.usable_at = time.monotonic()  # time of the last successful send
+        self.probe_waits = False  # send a probe as soon as the socket is connected
+        self.queued = False  # `run_once` will check this socket for messages
 
 
 class PooledClient:
@@ -66,7 +66,7 @@ class PooledClient:
             self.pool.send_due(self, now)
 
     def finish(self, now: float, timeout_s: float) -> bool:
-        """Starts closing the session. Returns False if there is none."""
+        """Start closing the client's session. Return False if it has none."""
         if not self.requester.finish(now, timeout_s):
             return False
         self.pool.send_due(self, now)
@@ -74,8 +74,10 @@ class PooledClient:
 
 
 class ClientPool:
-    """How to use it: add clients, submit their first requests, call `run_once` until all is done, and close the
-    pool."""
+    """An event loop that drives many clients in one thread.
+
+    Add clients, submit their first requests, call `run_once` until all are done, and close the pool.
+    """
 
     def __init__(
         self,
@@ -96,7 +98,7 @@ class ClientPool:
         self._for_probes: dict[str, PooledConnection] = {}
         self._queue: list[PooledConnection] = []  # connections that may have messages
         self._next_tick = 0.0
-        self._probe_requester = Requester(self.finder)  # only reads the answers to probes
+        self._probe_requester = Requester(self.finder)  # only parses probe replies
 
     def add(self, done: Callable[[PooledClient, Outcome, float], None]) -> PooledClient:
         client = PooledClient(self, len(self.clients), done)
@@ -108,7 +110,7 @@ class ClientPool:
         self._context.destroy(linger=0)
 
     def run_once(self, wait_s: float) -> None:
-        """Receives messages and sends what is due. Waits at most `wait_s` if there is nothing to do."""
+        """Receive replies and send due requests, waiting at most `wait_s` if there is nothing to do."""
         now = time.monotonic()
         if now >= self._next_tick:
             self._tick(now)
@@ -122,6 +124,7 @@ class ClientPool:
                 self._drain(connection)
 
     def send_due(self, client: PooledClient, now: float) -> None:
+        """Send the client's pending request if an attempt is due, connecting to the target node if necessary."""
         requester = client.requester
         target = requester.due(now)
         if target is None:
@@ -140,12 +143,14 @@ class ClientPool:
             return
         connection.usable_at = now
         requester.on_sent(target, now)
-        # `send` may have consumed the signal that a reply has arrived. epoll would then not wake, so look there anyway.
+        # `send` may have consumed the notification of a reply. epoll would then not wake up, so check the socket
+        # anyway.
         self._enqueue(connection)
 
-    # --- Inside ---
+    # --- Internals ---
 
     def _tick(self, now: float) -> None:
+        """Expire or retry pending requests, and send due probes for the primary."""
         self._next_tick = now + TICK_S
         for client in self.clients:
             if client.requester.busy:
@@ -166,7 +171,7 @@ class ClientPool:
         now = time.monotonic()
         try:
             connection.socket.send(self.finder.probe_frame(), zmq.NOBLOCK)
-        except zmq.Again:  # there is no connection yet, and the next tick tries again
+        except zmq.Again:  # not connected yet; the next tick retries
             if failure := connection.failure():
                 self.finder.on_failed(connection.endpoint, failure.text, now)
                 if failure.reached:
@@ -188,11 +193,11 @@ class ClientPool:
         get = socket.getsockopt
         requester = client.requester if client else self._probe_requester
         for _ in range(DRAIN_MAX):
-            # Ask before receiving: if there is no message, `recv` raises, which costs several times as much.
+            # Check before receiving: without a message, `recv` raises, which costs several times as much.
             if not int(get(EVENTS)) & READABLE:
                 return
             frame = socket.recv(NOBLOCK)
-            if get(RCVMORE):  # replies have one part, so this is none, even if its last part looks like one
+            if get(RCVMORE):  # replies have one part, so discard a multipart message, whatever its last part is
                 while get(RCVMORE):
                     socket.recv(NOBLOCK)
                 continue
@@ -216,11 +221,11 @@ class ClientPool:
     def _open(self, endpoint: str, client: PooledClient | None) -> PooledConnection:
         connection = PooledConnection(self._context, endpoint, self._keyring, client)
         self._by_fd[connection.fd] = connection
-        self._epoll.register(connection.fd, select.EPOLLIN)  # level-triggered, so that nothing is lost by looking late
+        self._epoll.register(connection.fd, select.EPOLLIN)  # level-triggered, so a late poll misses nothing
         return connection
 
     def _close_old(self, client: PooledClient, target: str) -> None:
-        """A client keeps its connections to the primary and to the previous one."""
+        """Close the client's oldest connections until two remain: to the target and to the previous primary."""
         while len(client.connections) > 2:
             self._close(client.connections.pop(next(e for e in client.connections if e != target)))
 
@@ -231,7 +236,7 @@ class ClientPool:
 
 
 def _allow_open_files(count: int) -> None:
-    """Raises this process's limit of open files if necessary. Raises OSError if the system does not allow so many."""
+    """Raise this process's open-file limit to `count` if necessary. Raise OSError if the hard limit is lower."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= count:
         return

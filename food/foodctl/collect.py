@@ -1,7 +1,7 @@
-"""`foodctl collect`: what a bug report needs from this node, as plain text that its sender can read before sending it.
+"""`foodctl collect`: gather this node's diagnostics for a bug report, as plain text that the sender can review.
 
-Neither keys nor values nor secrets get in. So of Pacemaker's configuration it takes only what is food's own (fence
-devices have passwords), and of files no line that may have a secret. Pacemaker's log quotes its configuration.
+The report contains no keys, values or secrets. It includes only selected parts of the CIB, because fence devices have
+passwords, and omits every line of a file that may contain a secret. Pacemaker's log quotes the CIB.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from food.foodctl.endpoints import COROSYNC_CONF, PACEMAKER_CIB
 from food.foodctl.parameters import on_command_line, read_clones
 
 COMMAND_S = 20.0
-LINES_MAX = 3_000  # of the journal
-FILE_BYTES_MAX = 2_000_000  # the end of each file. Pacemaker's log has about 7,000 lines in that
+LINES_MAX = 3_000  # journal lines to include
+FILE_BYTES_MAX = 2_000_000  # read from the end of each file; about 7,000 lines of Pacemaker's log
 FOOD_LOGS = "/var/log/food/*.log"
 PACEMAKER_LOG = "/var/log/pacemaker/pacemaker.log"
-# XML and changes of it in Pacemaker's log, `key: …` in corosync.conf, and what calls itself a password.
+# Matches XML and CIB diffs in Pacemaker's log, `key: …` in corosync.conf, and any mention of a password.
 MAY_HAVE_SECRET = re.compile(r'<\w[^>]*="|nvpair|cib_perform_op|stderr: \[|executing: /|passw|^\s*key\s*[:=]', re.I)
 
 COMMANDS = (
@@ -48,7 +48,7 @@ COMMANDS = (
 
 
 def collect() -> Iterator[tuple[str, str]]:
-    """Yields titles and texts."""
+    """Yield (title, text) for each section of the bug report."""
     from food.foodctl.doctor.command import report  # a dozen modules, which other commands need not load
 
     yield "versions", versions()
@@ -60,7 +60,7 @@ def collect() -> Iterator[tuple[str, str]]:
 
 
 def configuration_files() -> list[str]:
-    """Those that the parameter `config` names."""
+    """Return the configuration files that the `config` parameter of any food resource names."""
     try:
         clones = [on_command_line(name, clone) for name, clone in read_clones(PACEMAKER_CIB).items()]
         return sorted({clone["config"] for clone in clones if "config" in clone})
@@ -75,6 +75,7 @@ def versions() -> str:
 
 
 def output_of(command: str) -> str:
+    """Run a command and return its combined stdout and stderr, or the error if it cannot be run."""
     try:
         done = subprocess.run(
             command.split(),
@@ -90,13 +91,13 @@ def output_of(command: str) -> str:
 
 
 def last_lines(path: str) -> str:
-    """All that fit, without those that may have a secret."""
+    """Return the last FILE_BYTES_MAX bytes of a file, without the lines that may contain a secret."""
     try:
         with open(path, "rb") as file:
             before = max(0, file.seek(0, os.SEEK_END) - FILE_BYTES_MAX)
             file.seek(before)
             if before:
-                file.readline(FILE_BYTES_MAX)  # the rest of a line, which would not show that it has a secret
+                file.readline(FILE_BYTES_MAX)  # skip the partial line, in which a secret could go undetected
             lines = file.read(FILE_BYTES_MAX).decode(errors="replace").splitlines(keepends=True)
             return "".join(line for line in lines if not MAY_HAVE_SECRET.search(line))
     except OSError as error:

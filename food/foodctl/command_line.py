@@ -1,5 +1,7 @@
-"""The command line of foodctl: arguments, --help, exit codes. What each command does is in commands.py,
-coordination.py, users.py, switchover.py, backups/ and doctor/."""
+"""Argument parsing, --help texts and exit codes of foodctl.
+
+The commands are implemented in commands.py, coordination.py, users.py, switchover.py, backups/ and doctor/.
+"""
 
 from __future__ import annotations
 
@@ -33,12 +35,12 @@ from food.foodctl.wildcards import warn_about_wildcards
 from food.shared.text_file import format_size
 from food.shared.unpack import NUMBER_MAX
 
-WAIT_S_MAX = 1_000_000  # of a timeout
+WAIT_S_MAX = 1_000_000  # largest accepted timeout
 HOURS_MAX = 24 * 366
-ABOVE_MAX = 2**61  # half of what the revision can be raised to
-TTL_S_MAX = 10**10  # of a lease, as the servers have it
+ABOVE_MAX = 2**61  # half of the highest value to which the revision can be raised
+TTL_S_MAX = 10**10  # largest lease TTL; equals the servers' limit
 
-# For --help and the man page. A command that is not here is its own example.
+# Examples for --help and the man page. A command that is not listed is shown without arguments.
 EXAMPLES = {
     "compact": "compact 4711",
     "switchover": "switchover n2",
@@ -80,7 +82,7 @@ keys:
   list          show keys in a table
   txn           run several operations atomically, if conditions hold
   watch         print each change as it happens
-  compact       forget the history before a revision
+  compact       discard the history before a revision
 
 coordination:
   lease         grant, renew, revoke and show leases
@@ -90,23 +92,23 @@ coordination:
 the cluster:
   status        show the members, and whether a failover would work
   check         print one line for a monitoring system
-  doctor        find dangers in the cluster's configuration
+  doctor        find problems in the cluster's configuration
   history       show the last promotions
   switchover    make another node the primary
-  member        show and change the nodes that vote
-  collect       gather what a bug report needs
+  member        show and change the voting members
+  collect       gather diagnostics for a bug report
   bench         measure writes or reads per second
 
 backups:
   backup        save all keys to a file
-  check-backup  check such a file, or a snapshot of etcd
-  restore       write such a file into the cluster
+  check-backup  verify a backup or an etcd snapshot
+  restore       load a backup or an etcd snapshot into the cluster
 
 access:
   user          manage users
   role          manage roles and their permissions
-  auth          turn permissions on or off
-  client-key    make a key file for clients on other machines
+  auth          enable or disable authentication
+  client-key    create a key file for clients on other machines
 
 foodctl COMMAND --help shows a command's options, and an example.
 """
@@ -119,7 +121,7 @@ exit codes:
   3   no primary answered in time; nothing was changed. doctor: the configuration cannot be read
   4   outcome unknown: the write took effect once, still may, or never will
   5   put --if-revision: the key is at another revision; txn: a condition does not hold
-  6   refused (too large, no space, malformed, permission denied), or an answer that was not understood
+  6   refused (too large, no space, malformed, permission denied), or an invalid response
   130 interrupted; a write in progress has an unknown outcome
 lock and elect exit with the code of the command that they run
 check uses the codes of Nagios: 0 ok, 1 warning, 2 critical (or wrong usage), 3 unknown
@@ -128,14 +130,15 @@ check uses the codes of Nagios: 0 ok, 1 warning, 2 critical (or wrong usage), 3 
 
 class Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
-        super().error(escape_line(message))  # it quotes what was typed
+        super().error(escape_line(message))  # the message quotes user input
 
     def _parse_optional(self, arg_string: str) -> Any:
-        """A value such as "-w 5" is no option, although it begins like one."""
+        """Treat an argument such as "-w 5" as a value, although it starts like the option -w."""
         return None if arg_string.startswith("-w") and " " in arg_string else super()._parse_optional(arg_string)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
+    """Run the command in `argv` and return its exit code, mapping exceptions to the documented codes."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # for characters that the locale's encoding lacks
     options = parser().parse_args(argv)
@@ -146,7 +149,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return code
     except KeyboardInterrupt:
         return report_error(options, "interrupted", INTERRUPTED)
-    except BrokenPipeError:  # of the output: `warn` lets nobody notice that its own reader has gone
+    except BrokenPipeError:  # stdout was closed; `warn` suppresses this error for stderr
         sys.stderr.close()  # otherwise Python complains when it exits
         return 0
     except CompareFailed as error:
@@ -172,17 +175,17 @@ def parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     top.add_argument("--version", action="version", version=f"foodctl {__version__}")
-    _common(top, {})
+    _add_common_options(top, {})
     top.set_defaults(run=_list_commands)
     subparsers = top.add_subparsers(prog="foodctl", metavar="COMMAND", help=argparse.SUPPRESS)
 
     def command(name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
-        made = subparsers.add_parser(name, description=text, epilog=_example(name))
-        # The common options may stand before the command or after it. Without SUPPRESS the defaults of the second place
-        # would replace what was given in the first.
-        _common(made, {"default": argparse.SUPPRESS})
-        made.set_defaults(run=run)
-        return made
+        subparser = subparsers.add_parser(name, description=text, epilog=_example(name))
+        # Common options may come before or after the command. Without SUPPRESS, the subparser's defaults would override
+        # values given before the command.
+        _add_common_options(subparser, {"default": argparse.SUPPRESS})
+        subparser.set_defaults(run=run)
+        return subparser
 
     put = command("put", commands.do_put, "Sets a key.")
     put.add_argument("key")
@@ -224,27 +227,27 @@ def parser() -> argparse.ArgumentParser:
     compact = command(
         "compact",
         commands.do_compact,
-        "Forgets the history before a revision, which can then no longer be read or watched. No key changes.",
+        "Discards the history before a revision, which can then no longer be read or watched. No key changes.",
     )
-    compact.add_argument("revision", type=_whole(NUMBER_MAX, 1))
-    _coordination_parsers(command)
+    compact.add_argument("revision", type=_integer(NUMBER_MAX, 1))
+    _add_coordination_parsers(command)
     saving = command(
-        "backup", backup_commands.do_backup, "Saves the users, and all keys without a lease as of one moment."
+        "backup", backup_commands.do_backup, "Saves the users and all keys without a lease, at one revision."
     )
     saving.add_argument("file", help="must not exist yet; - writes to standard output. With --keep, a directory")
     saving.add_argument(
         "--keep",
-        type=_deferring_errors(_whole(NUMBER_MAX, 1)),
+        type=_deferring_errors(_integer(NUMBER_MAX, 1)),
         metavar="N",
-        help="add a checked backup to the directory, and keep the newest N of this node's",
+        help="add a verified backup to the directory, and keep this node's newest N backups",
     )
     saving.add_argument(
         "--overdue-h",
-        type=_deferring_errors(_whole(HOURS_MAX, 1)),
+        type=_deferring_errors(_integer(HOURS_MAX, 1)),
         metavar="HOURS",
-        help="with --keep, as root on a node: `check` warns if this backup fails, or none follows in time",
+        help="with --keep, as root on a node: `check` warns if this backup fails, or the next is not made in time",
     )
-    saving.add_argument("--no-users", action="store_true", help="leave out users and roles")
+    saving.add_argument("--no-users", action="store_true", help="omit users and roles")
     saving.add_argument(
         "--stale", action="store_true", help="if there is no primary: back up the only node that answers"
     )
@@ -252,18 +255,18 @@ def parser() -> argparse.ArgumentParser:
         "--format",
         choices=("food", "etcd"),
         default="food",
-        help="etcd: a snapshot that etcd restores, with leases and their keys; needs room in TMPDIR, or /var/tmp",
+        help="etcd: a snapshot that etcd restores, with leases and their keys; needs free space in TMPDIR, or /var/tmp",
     )
     checking = command(
         "check-backup",
         backup_commands.do_check_backup,
-        "Checks that a backup is complete and undamaged; of a snapshot of etcd, also that food can take it.",
+        "Checks that a backup is complete and undamaged, or that food can import an etcd snapshot.",
     )
     checking.add_argument("file", help="- reads from standard input")
     restoring = command(
         "restore",
         backup_commands.do_restore,
-        "Writes the keys of a backup, or of a snapshot of etcd, into a new, empty cluster.",
+        "Loads a backup or an etcd snapshot into a new, empty cluster.",
     )
     restoring.add_argument("file", nargs="?", help="- reads from standard input; a pipe is copied to TMPDIR first")
     restoring.add_argument(
@@ -274,27 +277,27 @@ def parser() -> argparse.ArgumentParser:
         action="append",
         default=[],
         metavar="PREFIX",
-        help="leave out the keys with this prefix; may be given several times",
+        help="skip the keys with this prefix (repeatable)",
     )
     checking.add_argument(
-        "--without", action="append", default=[], metavar="PREFIX", help="count the keys that restore would leave out"
+        "--without", action="append", default=[], metavar="PREFIX", help="count the keys that restore would skip"
     )
-    for made in (checking, restoring):
-        made.add_argument(
-            "--no-users", action="store_true", help="leave out users and roles, even if keys lie open then"
+    for subparser in (checking, restoring):
+        subparser.add_argument(
+            "--no-users", action="store_true", help="skip users and roles, even if that leaves the keys unprotected"
         )
-        made.add_argument(
+        subparser.add_argument(
             "--no-hash", action="store_true", help="accept a copy of etcd's member/snap/db, which has no SHA-256"
         )
     restoring.add_argument(
         "--above",
-        type=_whole(ABOVE_MAX),
+        type=_integer(ABOVE_MAX),
         default=0,
         metavar="REVISION",
-        help="the highest one that a client may have seen",
+        help="start above this revision: the highest that a client may have seen",
     )
     restoring.add_argument(
-        "--give-up", action="store_true", help="end an unfinished restore. The keys of a snapshot of etcd are deleted"
+        "--give-up", action="store_true", help="abort an unfinished restore; keys from an etcd snapshot are deleted"
     )
     status = command(
         "status", commands.do_status, "Shows every member: role, epoch, position, lag, score, time in role."
@@ -309,7 +312,7 @@ def parser() -> argparse.ArgumentParser:
     command(
         "check",
         commands.do_check,
-        "Prints one line for monitoring systems, with the exit codes of Nagios: 0 ok; 1 it serves, but a "
+        "Prints one line for monitoring systems, with the exit codes of Nagios: 0 ok; 1 food is serving, but a "
         "member is missing, for example; 2 no primary is serving, an import is unfinished, or the store or the "
         "primary's disk is full; 3 unknown.",
     )
@@ -328,23 +331,23 @@ def parser() -> argparse.ArgumentParser:
     switchover = command(
         "switchover",
         _do_switchover,
-        "Has Pacemaker move the primary to a node that is in sync, and waits until that one serves. It leaves no "
+        "Asks Pacemaker to promote another node that is in sync, and waits until it serves. It leaves no "
         "constraint behind. Run it as root on a node.",
     )
-    switchover.add_argument("node", nargs="?", help="default: any that may be promoted")
-    _member_parsers(
+    switchover.add_argument("node", nargs="?", help="the new primary (default: any node that may be promoted)")
+    _add_member_parsers(
         command("member", commands.do_member_list, "Shows and changes the member list: the nodes that vote on writes.")
     )
-    users.add_parsers(lambda name, text: _verbs(command(name, users.do_auth_status, text), name))
+    users.add_parsers(lambda name, text: _add_subcommands(command(name, users.do_auth_status, text), name))
     key = command(
         "client-key", commands.do_client_key, "Prints a key file for clients on other machines. Run it on a node."
     )
     key.add_argument(
         "file", nargs="?", help="write to this new file, readable only by its owner (default, or -: standard output)"
     )
-    key.add_argument("--user", help="make a new key that counts as this user, and can be withdrawn")
+    key.add_argument("--user", help="create a revocable key that authenticates as this user")
     report = command(
-        "collect", commands.do_collect, "Gathers what a bug report needs from this node, without data or secrets."
+        "collect", commands.do_collect, "Gathers this node's diagnostics for a bug report, without data or secrets."
     )
     report.add_argument(
         "file", nargs="?", help="write to this new file, readable only by its owner (default, or -: standard output)"
@@ -361,7 +364,7 @@ def parser() -> argparse.ArgumentParser:
     )
     measure.add_argument("--seconds", type=_positive, default=5.0, help="duration of each run (default: %(default)s)")
     measure.add_argument(
-        "--value-bytes", type=_whole(VALUE_BYTES_MAX), default=100, help="size of each value (default: %(default)s)"
+        "--value-bytes", type=_integer(VALUE_BYTES_MAX), default=100, help="size of each value (default: %(default)s)"
     )
     measure.add_argument("--reads", action="store_true", help="measure linearizable reads instead of writes")
     return top
@@ -379,7 +382,7 @@ def _do_doctor(options: argparse.Namespace) -> int:
 
 
 def _do_switchover(options: argparse.Namespace) -> int:
-    from food.foodctl.switchover import do_switchover  # which uses the doctor's modules
+    from food.foodctl.switchover import do_switchover  # imported late, because it loads the doctor's modules
 
     return do_switchover(options)
 
@@ -388,18 +391,18 @@ def _example(command: str) -> str:
     return f"Example: foodctl {EXAMPLES.get(command, command)}"
 
 
-def _common(to: argparse.ArgumentParser, suppress: dict[str, Any]) -> None:
+def _add_common_options(to: argparse.ArgumentParser, suppress: dict[str, Any]) -> None:
     to.add_argument(
         "--endpoints",
         metavar="HOST:PORT,…",
-        help="nodes to ask (the port is the clone's `port` + 2); default: FOOD_ENDPOINTS, else this machine's node",
+        help="nodes to contact (the port is the clone's `port` + 2); default: FOOD_ENDPOINTS, else this machine's node",
         **suppress,
     )
     to.add_argument(
         "--key-file",
         metavar="FILE",
         help="key file from `foodctl client-key`, for access from other machines; default: FOOD_KEY_FILE, else the key "
-        "of this machine's food",
+        "of this machine's instance",
         **suppress,
     )
     to.add_argument("--id", help="the resource's name, if several clones run on this machine", **suppress)
@@ -407,7 +410,7 @@ def _common(to: argparse.ArgumentParser, suppress: dict[str, Any]) -> None:
         "--timeout",
         type=_positive,
         metavar="SECONDS",
-        help=f"for each request (default: {TIMEOUT_S:g}); for the whole command with member "
+        help=f"timeout for each request (default: {TIMEOUT_S:g}); for the whole command with member "
         f"(default: {WAIT_S:g}) and switchover (default: {SWITCHOVER_S:g})",
         **suppress,
     )
@@ -415,8 +418,8 @@ def _common(to: argparse.ArgumentParser, suppress: dict[str, Any]) -> None:
     to.add_argument("-w", "--output", choices=["text", "json"], help=how, **(suppress or {"default": "text"}))
 
 
-def _verbs(group: argparse.ArgumentParser, group_name: str) -> Callable[..., argparse.ArgumentParser]:
-    """Returns a function that adds a subcommand."""
+def _add_subcommands(group: argparse.ArgumentParser, group_name: str) -> Callable[..., argparse.ArgumentParser]:
+    """Give a command subcommands, and return a function that adds one."""
     verbs = group.add_subparsers(metavar="WHAT")
 
     def list_verbs(options: argparse.Namespace) -> int:
@@ -426,15 +429,15 @@ def _verbs(group: argparse.ArgumentParser, group_name: str) -> Callable[..., arg
     group.set_defaults(run=list_verbs)
 
     def verb(name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
-        made = verbs.add_parser(name, help=text, description=text, epilog=_example(f"{group_name} {name}"))
-        _common(made, {"default": argparse.SUPPRESS})
-        made.set_defaults(run=run, op=name)
-        return made
+        subparser = verbs.add_parser(name, help=text, description=text, epilog=_example(f"{group_name} {name}"))
+        _add_common_options(subparser, {"default": argparse.SUPPRESS})
+        subparser.set_defaults(run=run, op=name)
+        return subparser
 
     return verb
 
 
-def _coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -> None:
+def _add_coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -> None:
     watch = command("watch", coordination.do_watch, "Prints each change to the keys as it happens.")
     watch.add_argument("prefix", nargs="?", default="", help="only keys with this prefix (default: all keys)")
     watch.add_argument("--exact", action="store_true", help="watch only this exact key")
@@ -445,7 +448,7 @@ def _coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -> No
         "--cluster",
         default="",
         metavar="NAME",
-        help="the cluster name that came with REVISION; fail if the cluster has been re-created since",
+        help="the cluster name that was reported with REVISION; fail if the cluster has been re-created since",
     )
     watch.add_argument("--count", type=_count, metavar="N", help="exit after N changes")
     txn = command(
@@ -462,7 +465,7 @@ def _coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -> No
         ("--else", "otherwise", "an operation to run otherwise"),
     ):
         txn.add_argument(option, dest=where, action="append", default=[], metavar="TEXT", help=f"{text} (repeatable)")
-    _lease_parsers(
+    _add_lease_parsers(
         command(
             "lease",
             coordination.do_lease_list,
@@ -490,8 +493,8 @@ def _coordination_parsers(command: Callable[..., argparse.ArgumentParser]) -> No
         )
 
 
-def _lease_parsers(lease: argparse.ArgumentParser) -> None:
-    verb = _verbs(lease, "lease")
+def _add_lease_parsers(lease: argparse.ArgumentParser) -> None:
+    verb = _add_subcommands(lease, "lease")
     verb("list", coordination.do_lease_list, "Prints the IDs of all leases.")
     grant = verb("grant", coordination.do_lease_grant, "Creates a lease and prints its ID, for `put --lease`.")
     grant.add_argument("seconds", type=_ttl, help="its time to live, at least 1")
@@ -503,23 +506,23 @@ def _lease_parsers(lease: argparse.ArgumentParser) -> None:
         verb(name, run, text).add_argument("lease", type=_lease)
 
 
-def _member_parsers(member: argparse.ArgumentParser) -> None:
-    verb = _verbs(member, "member")
-    verb("list", commands.do_member_list, "Shows the member list, and the stores that are not in it.")
+def _add_member_parsers(member: argparse.ArgumentParser) -> None:
+    verb = _add_subcommands(member, "member")
+    verb("list", commands.do_member_list, "Shows the member list, and the stores that are not members.")
     for name, text in (
         ("add", "Makes a node's current store a member, once it has caught up."),
         ("remove", "Removes a node's store from the voting members."),
         ("replace", "After a node has lost its disk: removes its old store from the members, and adds the new one."),
     ):
-        made = verb(name, commands.do_member_change, text)
-        made.add_argument("node")
-        made.add_argument(
+        subparser = verb(name, commands.do_member_change, text)
+        subparser.add_argument("node")
+        subparser.add_argument(
             "--force",
             action="store_true",
             help="even if writes must then wait for members to catch up, or the new one has too little memory",
         )
     for name, text in (
-        ("bootstrap", "Creates an empty cluster from only some of Corosync's nodes, or after every store was lost."),
+        ("bootstrap", "Creates an empty cluster from a subset of Corosync's nodes, or after every store was lost."),
         ("found", "The former name of bootstrap."),
     ):
         first = verb(name, commands.do_member_bootstrap, text)
@@ -527,12 +530,12 @@ def _member_parsers(member: argparse.ArgumentParser) -> None:
         first.add_argument(
             "--yes",
             action="store_true",
-            help="confirm that the other nodes never held this cluster's data, and that you give up lost stores",
+            help="confirm that the other nodes never held this cluster's data, and that lost stores may be abandoned",
         )
     last = verb(
         "survive",
         commands.do_member_survive,
-        "After all other disks are lost for good: lets the last node continue without them.",
+        "After all other disks are permanently lost: lets the last node continue without them.",
     )
     last.add_argument(
         "--yes",
@@ -541,18 +544,22 @@ def _member_parsers(member: argparse.ArgumentParser) -> None:
     )
 
 
-# argparse shows the text of an ArgumentTypeError. Of a ValueError it would only show this module's function names.
+# argparse prints the message of an ArgumentTypeError. For a ValueError it would only print the function's name.
 
 
-def _duration(most: int, zero: bool = False) -> Callable[[str], float]:
+def _duration(maximum: int, zero: bool = False) -> Callable[[str], float]:
+    """Return an argparse type for seconds up to `maximum`. The value 0 is accepted only with `zero`."""
+
     def seconds(text: str) -> float:
         try:
             value = float(text)
         except ValueError:
             value = -1.0
-        if not 0 <= value <= most or not (value or zero):
-            least = "from 0" if zero else "above 0"
-            raise argparse.ArgumentTypeError(f"{text}: expected a number of seconds {least} up to {most}, such as 2.5")
+        if not 0 <= value <= maximum or not (value or zero):
+            minimum = "from 0" if zero else "above 0"
+            raise argparse.ArgumentTypeError(
+                f"{text}: expected a number of seconds {minimum} up to {maximum}, such as 2.5"
+            )
         return value
 
     return seconds
@@ -561,14 +568,16 @@ def _duration(most: int, zero: bool = False) -> Callable[[str], float]:
 _positive, _seconds, _ttl = _duration(WAIT_S_MAX), _duration(WAIT_S_MAX, zero=True), _duration(TTL_S_MAX)
 
 
-def _whole(most: int, least: int = 0) -> Callable[[str], int]:
+def _integer(maximum: int, minimum: int = 0) -> Callable[[str], int]:
+    """Return an argparse type for integers from `minimum` to `maximum`."""
+
     def number(text: str) -> int:
         try:
             value = int(text)
         except ValueError:
-            value = least - 1
-        if not least <= value <= most:
-            raise argparse.ArgumentTypeError(f"{text}: expected a whole number from {least} to {most}")
+            value = minimum - 1
+        if not minimum <= value <= maximum:
+            raise argparse.ArgumentTypeError(f"{text}: expected a whole number from {minimum} to {maximum}")
         return value
 
     return number
@@ -586,10 +595,11 @@ def _deferring_errors(parse: Callable[[str], int]) -> Callable[[str], int | argp
     return value_or_error
 
 
-_count, _lease = _whole(NUMBER_MAX), _whole(NUMBER_MAX, -NUMBER_MAX - 1)
+_count, _lease = _integer(NUMBER_MAX), _integer(NUMBER_MAX, -NUMBER_MAX - 1)
 
 
 def _counts(text: str) -> list[int]:
+    """Parse the comma-separated client counts of `bench --clients`."""
     try:
         counts = [int(part) for part in text.split(",") if part.strip()]
     except ValueError:

@@ -1,4 +1,4 @@
-"""What each command of foodctl does and prints. food/client/client.py makes the requests."""
+"""The key, status, membership and diagnostic commands of foodctl. Each `do_*` function returns an exit code."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ from food.shared.plurals import pluralize
 if TYPE_CHECKING:
     from food.foodctl.doctor.diagnosis import Diagnosis
 
-CHECK_S = 5.0  # a monitoring system usually waits for 10 s
+CHECK_S = 5.0  # default timeout of `check`; monitoring systems usually wait 10 s
 WATCH_S = 1.0
 CLEAR = "\x1b[H\x1b[J"
 
@@ -107,7 +107,7 @@ def do_get(options: argparse.Namespace) -> int:
 
 
 def _get_prefix(options: argparse.Namespace, prefix: bytes) -> int:
-    """As etcdctl prints them: a line for each key, and one for its value."""
+    """Print all keys with a prefix. Text output follows etcdctl: one line for the key, one for its value."""
     with make_client(options) as client:
         items = client.items(prefix, stale=options.stale, at=options.rev or None)
         if not (first := next(items, None)):
@@ -116,11 +116,12 @@ def _get_prefix(options: argparse.Namespace, prefix: bytes) -> int:
             _print_json_items(chain([first], items), keys_only=False)
         else:
             for item in chain([first], items):
-                print(_whole(item.key), _whole(item.value), sep="\n")
+                print(_untruncated(item.key), _untruncated(item.value), sep="\n")
     return 0
 
 
-def _whole(data: bytes) -> str:
+def _untruncated(data: bytes) -> str:
+    """Decode and escape bytes for display, without truncating them."""
     return escape_line(data.decode("utf-8", "backslashreplace"))
 
 
@@ -151,16 +152,18 @@ def do_list(options: argparse.Namespace) -> int:
     }
     if options.count:
         return _print_count(options, where)
-    one_more = None if options.limit is None else options.limit + 1  # to see whether the list is cut
+    one_more = None if options.limit is None else options.limit + 1  # the extra key shows whether the list is truncated
     with make_client(options) as client:
         items = _items(client, where, one_more, options.keys_only)
         if options.output == "json":
             _print_json_items(islice(items, options.limit), options.keys_only)
         else:
-            _print_items(islice(items, options.limit), options.keys_only, _whole if options.whole else display_text)
+            _print_items(
+                islice(items, options.limit), options.keys_only, _untruncated if options.whole else display_text
+            )
         following = next(items, None)
     if following:
-        # --from would leave keys out if the end of its key were missing, or anything in it not as it is.
+        # Suggest --from only if the key is displayed exactly: a truncated or escaped key could skip keys.
         key = display_text(following.key, 4 * KEY_BYTES_MAX)
         remedy = "raise --limit" + (f", or continue with --from {quote(key)}" if key.encode() == following.key else "")
         warn(f"stopped after {pluralize(options.limit, 'key', grouped=False)}; {remedy}")
@@ -168,7 +171,10 @@ def do_list(options: argparse.Namespace) -> int:
 
 
 def _items(client: Client, where: dict[str, Any], limit: int | None, keys_only: bool) -> Iterator[Item]:
-    """During an upgrade, the primary may be too old for pages. `Client.range` then lists the keys, if it gets all."""
+    """Yield the selected keys, falling back to `Client.range` if the primary is too old for pagination.
+
+    That can happen during an upgrade. The fallback works only if all keys fit into one reply.
+    """
     start, end = where["start"], where["end"]
     try:
         for item in client.items(**where, limit=limit, keys_only=keys_only):
@@ -199,9 +205,9 @@ def _print_items(items: Iterable[Item], keys_only: bool, text: Callable[[bytes],
 
 
 def _print_json_items(items: Iterable[Item], keys_only: bool) -> None:
-    """Prints a list, one item a line, as the items come: they may be more than fit into memory.
+    """Stream items as a JSON array, one per line, because they may not all fit into memory.
 
-    If the last ones cannot be fetched, the list is not closed, and no JSON parser takes it for whole.
+    If fetching fails midway, the array stays unclosed, so no JSON parser accepts it as complete.
     """
     before = "["
     for item in items:
@@ -228,11 +234,12 @@ def do_status(options: argparse.Namespace) -> int:
     if status.nodes:
         return 0 if status.leader else NOT_FOUND
     if options.output == "text":
-        warn(_nobody(status))
+        warn(_no_answer_message(status))
     return UNAVAILABLE
 
 
-def _nobody(status: Status) -> str:
+def _no_answer_message(status: Status) -> str:
+    """Return the error message for a status query that no node answered."""
     reasons = (f"{one}: {status.failed[one]}" if one in status.failed else one for one in status.answers)
     return "no node answered: " + "; ".join(reasons)
 
@@ -241,16 +248,16 @@ def _show_status(options: argparse.Namespace, status: Status, *, clear: bool = F
     if options.output == "json":
         whole = {**summary(status), "leader": status.leader, "answers": status.answers}
         if not status.nodes:
-            whole |= {"error": _nobody(status), "code": UNAVAILABLE}
+            whole |= {"error": _no_answer_message(status), "code": UNAVAILABLE}
         print(json.dumps(as_json(whole)), flush=True)
         return
     first, *rest = describe(status).split("\n")
-    text = "\n".join([_coloured(first, evaluate_status(status).level), *rest])
+    text = "\n".join([_colorize(first, evaluate_status(status).level), *rest])
     print(f"{CLEAR}{time.strftime('%H:%M:%S')}  {text}" if clear else text, flush=True)
 
 
-def _coloured(text: str, level: int) -> str:
-    """Green, yellow or red. Only a terminal gets colours, and not if the user does not want them (no-color.org)."""
+def _colorize(text: str, level: int) -> str:
+    """Color text green, yellow or red by health level, if stdout is a terminal and NO_COLOR is not set."""
     if not sys.stdout.isatty() or os.environ.get("NO_COLOR"):
         return text
     return f"\x1b[{(32, 33, 31, 31)[level]}m{text}\x1b[0m"
@@ -267,11 +274,12 @@ def do_history(options: argparse.Namespace) -> int:
 
 
 def do_check(options: argparse.Namespace) -> int:
+    """Print a one-line health report, and return the Nagios exit code."""
     options.timeout = options.timeout or CHECK_S
     diagnosis, causes = _diagnosis(options), []
     with diagnosis.overlapping(options.timeout + STATUS_WAIT_S) if diagnosis else nullcontext():
         health = probe(lambda: make_client(options))
-    if health.level == UNKNOWN and not _names_endpoints(options) and is_deleted(options.id):
+    if health.level == UNKNOWN and not _has_explicit_endpoints(options) and is_deleted(options.id):
         health = Health(CRITICAL, "the clone was deleted from Pacemaker: create it again with the same name")
     elif diagnosis and (causes := diagnosis.causes(health.status, serves=health.serves)):
         health = health._replace(text="; ".join([health.text, *map(str, causes)]))
@@ -282,13 +290,16 @@ def do_check(options: argparse.Namespace) -> int:
     return health.level
 
 
-def _names_endpoints(options: argparse.Namespace) -> bool:
+def _has_explicit_endpoints(options: argparse.Namespace) -> bool:
     return bool(options.endpoints or os.environ.get("FOOD_ENDPOINTS"))
 
 
 def _diagnosis(options: argparse.Namespace) -> Diagnosis | None:
-    """Return None unless this is root on one of the cluster's nodes. Named endpoints may be another cluster's."""
-    if _names_endpoints(options) or os.geteuid() != 0 or not os.path.exists(PACEMAKER_CIB):
+    """Return a Diagnosis of the local cluster, or None unless running as root on one of its nodes.
+
+    Also return None if endpoints were specified, because they may belong to another cluster.
+    """
+    if _has_explicit_endpoints(options) or os.geteuid() != 0 or not os.path.exists(PACEMAKER_CIB):
         return None
     from food.foodctl.doctor.diagnosis import Diagnosis  # a dozen modules, which other commands need not load
 
@@ -297,7 +308,7 @@ def _diagnosis(options: argparse.Namespace) -> Diagnosis | None:
 
 def do_client_key(options: argparse.Namespace) -> int:
     if options.endpoints or options.key_file:
-        raise ValueError("client-key asks this machine's own food: leave out --endpoints and --key-file")
+        raise ValueError("client-key queries the local instance: leave out --endpoints and --key-file")
     with zmq.Context() as context:
         keys = request_keys(context, local_socket(options.id), LOCAL_WAIT_MS_MAX)
     if keys is None:
@@ -317,7 +328,7 @@ def do_client_key(options: argparse.Namespace) -> int:
 
 
 def _add_key(options: argparse.Namespace, keys: ClientKeys, text: str) -> None:
-    """A file that cannot be written must leave no key behind that nobody has."""
+    """Register a user's new key and write its key file. Unregister the key if the file cannot be written."""
     public = public_key_of(keys.secret)
     with make_client(options) as client:
         client.change_users("add_key", options.user, public)
@@ -327,7 +338,7 @@ def _add_key(options: argparse.Namespace, keys: ClientKeys, text: str) -> None:
             client.change_users("remove_key", options.user, public)
             raise
         if not client.users_on():
-            warn("users are off, so this key can do everything until you run foodctl auth enable")
+            warn("authentication is disabled, so this key can do everything until you run foodctl auth enable")
 
 
 def do_collect(options: argparse.Namespace) -> int:
@@ -355,15 +366,15 @@ def do_collect(options: argparse.Namespace) -> int:
 
 
 def do_bench(options: argparse.Namespace) -> int:
-    def show_figures(figures: BenchResult) -> None:
+    def print_row(result: BenchResult) -> None:
         if options.output == "text":
-            if figures.clients == options.clients[0]:
+            if result.clients == options.clients[0]:
                 print(
-                    f"{'CLIENTS':>7} {figures.kind.upper() + '/S':>10} {'P50 MS':>8} {'P99 MS':>8} {'WORST':>8}  ERRORS"
+                    f"{'CLIENTS':>7} {result.kind.upper() + '/S':>10} {'P50 MS':>8} {'P99 MS':>8} {'WORST':>8}  ERRORS"
                 )
             print(
-                f"{figures.clients:>7} {figures.per_second:>10,.0f} {figures.p50_ms:>8.2f} {figures.p99_ms:>8.2f} "
-                f"{figures.worst_ms:>8.1f}  {figures.errors}",
+                f"{result.clients:>7} {result.per_second:>10,.0f} {result.p50_ms:>8.2f} {result.p99_ms:>8.2f} "
+                f"{result.worst_ms:>8.1f}  {result.errors}",
                 flush=True,
             )
 
@@ -375,13 +386,13 @@ def do_bench(options: argparse.Namespace) -> int:
         options.value_bytes,
         options.reads,
         options.timeout or TIMEOUT_S,
-        show_figures,
+        print_row,
         key_file,
         options.id,
     )
     if options.output == "json":
-        print(json.dumps([figures.as_map() for figures in results]))
-    for text in {text for figures in results for text in figures.error_texts}:
+        print(json.dumps([result.as_map() for result in results]))
+    for text in {text for result in results for text in result.error_texts}:
         warn(text)
     return 0
 
@@ -403,7 +414,7 @@ def do_member_list(options: argparse.Namespace) -> int:
 
 def do_member_change(options: argparse.Namespace) -> int:
     with make_client(options) as client:
-        done = change(client, options.op, options.node, options.force, options.timeout or WAIT_S, _progress_line())
+        done = change(client, options.op, options.node, options.force, options.timeout or WAIT_S, _progress_printer())
     if isinstance(done, Done):
         print_result(options, done.text, {"done": done.text})
     else:
@@ -416,7 +427,7 @@ def do_member_change(options: argparse.Namespace) -> int:
 
 
 def _warn_of_short_consensus() -> None:
-    """Warn if Corosync still has the consensus of the recipe for two nodes. Only root on a node can see that."""
+    """Warn if Corosync's `consensus` timeout is still the short one for two nodes. This needs root on a node."""
     from xml.etree.ElementTree import ParseError
 
     from food.foodctl.doctor import consensus, gather  # a dozen modules, which other commands need not load
@@ -430,16 +441,16 @@ def _warn_of_short_consensus() -> None:
 def do_member_bootstrap(options: argparse.Namespace) -> int:
     nodes = sorted(set(options.nodes))
     with make_client(options) as client:
-        view = bootstrap_cluster(client, nodes, options.yes, options.timeout or WAIT_S, _progress_line())
+        view = bootstrap_cluster(client, nodes, options.yes, options.timeout or WAIT_S, _progress_printer())
     voters = sorted(view.voting)
-    text = f"founded: member list {view.number}: {', '.join(voters)}; {describe_fault_tolerance(voters)}"
+    text = f"bootstrapped: member list {view.number}: {', '.join(voters)}; {describe_fault_tolerance(voters)}"
     print_result(options, text, {"number": view.number, "members": voters})
     return 0
 
 
 def do_member_survive(options: argparse.Namespace) -> int:
     with make_client(options) as client:
-        view = survive(client, options.yes, options.timeout or WAIT_S, _progress_line())
+        view = survive(client, options.yes, options.timeout or WAIT_S, _progress_printer())
     voters = sorted(view.voting)
     print_result(
         options,
@@ -449,8 +460,8 @@ def do_member_survive(options: argparse.Namespace) -> int:
     return 0
 
 
-def _progress_line() -> Callable[[str], None]:
-    """Returns a function that says what the command waits for, but never twice the same."""
+def _progress_printer() -> Callable[[str], None]:
+    """Return a function that prints progress messages to stderr, skipping consecutive duplicates."""
     last = ""
 
     def warn_once(text: str) -> None:

@@ -1,4 +1,4 @@
-"""The commands with which scripts coordinate: watch, txn, lease, lock and elect."""
+"""The coordination commands of foodctl: watch, txn, lease, lock and elect."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ from food.foodctl.messages import warn
 from food.foodctl.quoting import split_arguments
 from food.shared.plurals import pluralize
 
-LOOK_S = 0.2  # at a lock while its command runs
-GRACE_S = 5.0  # for a command to end after SIGTERM
-# If the lease cannot be renewed, the command is ended so long before the lease ends, or a fifth of a short one's time.
-# It has two thirds of that to end, so it has ended when another machine gets the lock.
+LOCK_POLL_S = 0.2  # how often the lock is checked while the command runs
+GRACE_S = 5.0  # time for the command to exit after SIGTERM
+# If the lease cannot be renewed, stop the command this long before expiry (at most a fifth of the TTL). The command
+# gets two thirds of that time to exit, so it has exited before another machine acquires the lock.
 END_BEFORE_S = 1.5
-END_LOOK_S = 0.02  # whether it has ended
+EXIT_POLL_S = 0.02  # how often to check whether the command has exited
 TARGETS = ("value", "revision", "created", "version", "lease")
 CONDITION = f"a condition is 'KEY absent', 'KEY exists' or 'KEY {'|'.join(TARGETS)} =|!=|<|> WHAT'"
 OPERATION = "an operation is 'put KEY VALUE [LEASE]', 'del KEY' or 'get KEY'"
 
 
 def do_watch(options: argparse.Namespace) -> int:
-    with make_client(options) as client, suppress(KeyboardInterrupt):  # Ctrl-C is the usual end
+    with make_client(options) as client, suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop
         events = client.watch(
             argument_bytes(options.prefix),
             start=argument_bytes(options.start),
@@ -49,12 +49,12 @@ def do_watch(options: argparse.Namespace) -> int:
             exact=options.exact,
         )
         for event in islice(events, options.count):
-            print_result(options, _told(event), _as_fields(event))
+            print_result(options, _format_event(event), _as_fields(event))
             sys.stdout.flush()
     return 0
 
 
-def _told(event: Event) -> str:
+def _format_event(event: Event) -> str:
     what = "deleted" if event.value is None else f"= {display_text(event.value)}"
     return f"{event.revision}  {display_text(event.key)} {what}"
 
@@ -69,19 +69,19 @@ def _as_fields(event: Event) -> dict[str, Any]:
 
 
 def do_txn(options: argparse.Namespace) -> int:
-    when = [_condition(text) for text in options.when]
-    then, otherwise = ([_operation(text) for text in texts] for texts in (options.then, options.otherwise))
+    when = [_parse_condition(text) for text in options.when]
+    then, otherwise = ([_parse_operation(text) for text in texts] for texts in (options.then, options.otherwise))
     with make_client(options) as client:
         done = client.txn(when, then, otherwise)
     ran = then if done else otherwise
-    answers = [_answer(op, answer) for op, answer in zip(ran, done.answers or [], strict=False)]
+    answers = [_result_fields(op, answer) for op, answer in zip(ran, done.answers or [], strict=False)]
     lines = [f"revision {done.revision}; {'the conditions hold' if done else 'a condition does not hold'}"]
     lines += [", ".join(f"{name} {value}" for name, value in answer.items()) for answer in answers]
     print_result(options, lines, {"succeeded": bool(done), "revision": done.revision, "answers": answers})
     return 0 if done else COMPARE
 
 
-def _condition(text: str) -> Condition:
+def _parse_condition(text: str) -> Condition:
     match split_arguments(text):
         case [key, "absent"]:
             return absent(argument_bytes(key))
@@ -96,7 +96,7 @@ def _condition(text: str) -> Condition:
     raise ValueError(f"--if {text!r}: {CONDITION}")
 
 
-def _operation(text: str) -> Operation:
+def _parse_operation(text: str) -> Operation:
     match split_arguments(text):
         case ["put", key, value]:
             return Put(argument_bytes(key), argument_bytes(value))
@@ -109,7 +109,8 @@ def _operation(text: str) -> Operation:
     raise ValueError(f"{text!r}: {OPERATION}")
 
 
-def _answer(op: Operation, answer: Any) -> dict[str, Any]:
+def _result_fields(op: Operation, answer: Any) -> dict[str, Any]:
+    """Convert the result of one transaction operation to JSON fields."""
     match op, answer:
         case Put(), revision:
             return {"revision": revision}
@@ -175,8 +176,8 @@ def do_lock(options: argparse.Namespace) -> int:
     _refuse_late_options(options)
     with make_client(options) as client, client.lease(options.ttl) as lease:
         with (
-            _ending_after_sigterm(),
-            client.lock(argument_bytes(options.key), lease, _name(options), options.wait) as term,
+            _interrupt_on_sigterm(),
+            client.lock(argument_bytes(options.key), lease, _holder_name(options), options.wait) as term,
         ):
             code = _run(options, term, lease)
         if code is None:
@@ -189,32 +190,37 @@ def do_lock(options: argparse.Namespace) -> int:
 
 def do_elect(options: argparse.Namespace) -> int:
     _refuse_late_options(options)
-    with make_client(options) as client, client.lease(options.ttl) as lease, _ending_after_sigterm():
+    with make_client(options) as client, client.lease(options.ttl) as lease, _interrupt_on_sigterm():
         while True:
             try:
-                for term in client.elect(argument_bytes(options.key), _name(options), lease):
+                for term in client.elect(argument_bytes(options.key), _holder_name(options), lease):
                     code = _run(options, term, lease)
                     if code is not None:
                         return code
                     warn(f"{options.key}: no longer elected; campaigning again")
                     with suppress(LeaseLost):
                         term.end()  # the lease may be renewed at the last moment
-            except (OutcomeUnknown, Unavailable) as error:  # nobody serves: others would not take over either
+            # No primary is serving, so no other candidate can take over either.
+            except (OutcomeUnknown, Unavailable) as error:
                 warn(f"{error}; campaigning again")
 
 
-def _name(options: argparse.Namespace) -> bytes:
+def _holder_name(options: argparse.Namespace) -> bytes:
+    """Return the value to store in the lock key: --name, or else the host name and PID."""
     return argument_bytes(options.name or f"{os.uname().nodename}:{os.getpid()}")
 
 
 def _refuse_late_options(options: argparse.Namespace) -> None:
-    """After the key, an option would be taken for the command, and only after the wait that it was meant to limit."""
+    """Raise ValueError if an option follows the key.
+
+    It would be run as the command, and only after the wait that it was meant to limit.
+    """
     if options.command and options.command[0].startswith("-") and options.command[0] != "--":
         raise ValueError(f"{options.command[0]} would be run as the command: put options before the key")
 
 
 def _run(options: argparse.Namespace, term: Term, lease: Lease) -> int | None:
-    """Runs the command while the term goes on, and returns its exit code. None: the term was over first."""
+    """Run the command while the lock is held. Return its exit code, or None if the lock was lost first."""
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     if not command:
         try:  # whoever reads this line may interrupt at once
@@ -228,56 +234,60 @@ def _run(options: argparse.Namespace, term: Term, lease: Lease) -> int | None:
         except KeyboardInterrupt:
             return 0
         return None
-    # If this process is killed, nobody renews the lease any more. So the kernel then ends the command.
+    # If foodctl is killed, the lease is no longer renewed, so have the kernel terminate the command.
     argv = ["setpriv", "--pdeathsig", "TERM", "--", *command]
     process = subprocess.Popen(argv, env={**os.environ, "FOOD_TOKEN": str(term.token)})
     grace_s, margin_s = GRACE_S, min(END_BEFORE_S, lease.ttl_s / 5)
     try:
         while term.held and lease.remaining_s > margin_s:
             with suppress(subprocess.TimeoutExpired):
-                code = process.wait(min(LOOK_S, max(0.0, lease.remaining_s - margin_s)))
-                return code if code >= 0 else 128 - code  # as shells do
+                code = process.wait(min(LOCK_POLL_S, max(0.0, lease.remaining_s - margin_s)))
+                return code if code >= 0 else 128 - code  # shell convention for death by a signal
         grace_s = margin_s * 2 / 3
         return None
     finally:
-        _end(process, grace_s)
+        _terminate(process, grace_s)
 
 
-def _end(process: subprocess.Popen[bytes], grace_s: float) -> None:
-    """Ends the command, unless it has ended. A second Ctrl-C must not free the lock before that."""
+def _terminate(process: subprocess.Popen[bytes], grace_s: float) -> None:
+    """Terminate the command and its descendants with SIGTERM, and with SIGKILL after `grace_s`.
+
+    Signals are deferred meanwhile, so that a second Ctrl-C cannot release the lock while the command runs.
+    """
     with defer_signals(signal.SIGINT, signal.SIGTERM):
         family = _family([process.pid]) if process.poll() is None else []
-        _send(signal.SIGTERM, family[:1])  # it may need what it has started, to end in order
+        _send(signal.SIGTERM, family[:1])  # the command first: it may need its children to shut down cleanly
         others, deadline = family[1:], time.monotonic() + grace_s
-        while (process.poll() is None or any(map(_runs, family))) and time.monotonic() < deadline:
+        while (process.poll() is None or any(map(_is_running, family))) and time.monotonic() < deadline:
             if process.poll() is not None or time.monotonic() > deadline - grace_s / 2:
                 _send(signal.SIGTERM, others)
                 others = []
-            time.sleep(END_LOOK_S)
-        if late := [*filter(_runs, family)]:
-            _send(signal.SIGKILL, _family(late))  # also what they have started to clean up
+            time.sleep(EXIT_POLL_S)
+        if late := [*filter(_is_running, family)]:
+            _send(signal.SIGKILL, _family(late))  # includes processes started during shutdown
         process.wait()
 
 
 def _family(pids: list[int]) -> list[int]:
-    """The processes and all that they have started: when a script ends, its programs would go on without the lock."""
+    """Return the given PIDs followed by all their descendants, which must not outlive the lock either."""
     parents: dict[int, int] = {}
     for path in glob.glob("/proc/[0-9]*/stat"):
         with suppress(OSError), open(path, "rb") as file:
             parents[int(path.split("/")[2])] = int(file.read().rpartition(b")")[2].split()[1])
     family = [*pids]
-    for member in family:  # which grows meanwhile
+    for member in family:  # the list grows during iteration
         family += [child for child, parent in parents.items() if parent == member]
     return family
 
 
 def _send(number: signal.Signals, pids: Iterable[int]) -> None:
     for pid in pids:
-        with suppress(OSError):  # it has ended
+        with suppress(OSError):  # the process has exited
             os.kill(pid, number)
 
 
-def _runs(pid: int) -> bool:
+def _is_running(pid: int) -> bool:
+    """Return whether the process exists and is not a zombie."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
             return file.read().rpartition(b")")[2].split()[0] != b"Z"
@@ -286,8 +296,8 @@ def _runs(pid: int) -> bool:
 
 
 @contextmanager
-def _ending_after_sigterm() -> Iterator[None]:
-    """SIGTERM does what Ctrl-C does: the command ends, and then the lock is free."""
+def _interrupt_on_sigterm() -> Iterator[None]:
+    """Treat SIGTERM like Ctrl-C within the block, so that the command stops before the lock is released."""
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         yield

@@ -64,7 +64,7 @@ def explain_write_errors(path: str) -> Iterator[None]:
 
 
 class SpaceGuard:
-    """Decides whether more bytes may be written to the file system of an open file or directory."""
+    """A free-space check for the file system of an open file or directory."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -160,8 +160,8 @@ def _local_data_directories() -> list[str]:
     """Return the data directories of this machine's stores, or none if any of them cannot be determined."""
     directories = glob.glob(f"{glob.escape(dev_run_dir())}/*/data")  # the link that `food dev` makes
     try:
-        for note in glob.glob(STORE_LOCATION_FILE.format("*")):
-            directories.append(str(json.loads(Path(note).read_bytes())["data_dir"]))
+        for record in glob.glob(STORE_LOCATION_FILE.format("*")):
+            directories.append(str(json.loads(Path(record).read_bytes())["data_dir"]))
     except (OSError, ValueError, LookupError, TypeError):
         return []
     return directories

@@ -1,8 +1,8 @@
-"""Whom foodctl asks: the nodes that the user names, else this machine's food, else, if that is down, the other nodes.
+"""Choose the nodes that foodctl contacts: those specified, else the local daemon, else the other nodes.
 
-That last one works for root only, and without any setting: Corosync's configuration names the nodes. Pacemaker's, and
-the file that the parameter `config` names, have the clone's port and key file. All are read from the disk, so neither
-Corosync nor Pacemaker has to run.
+The fallback to the other nodes needs root but no settings. Corosync's configuration lists the nodes. The CIB, and the
+file that the `config` parameter names, give the clone's port and key file. All are read from disk, so neither Corosync
+nor Pacemaker has to be running.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ NO_OTHERS = "food is down on this machine, and the other nodes cannot be asked"
 def resolve_endpoints(
     named: str | None, resource: str | None, key_file: str | None, *, quiet: bool = False
 ) -> tuple[list[str], str | None]:
-    """The endpoints and the key file. Raises Unavailable, ValueError."""
+    """Return the endpoints and key file to use, falling back to the other nodes if the local daemon is down.
+
+    Raises Unavailable if no node can be determined, and ValueError for invalid endpoints.
+    """
     try:
         endpoints = split_endpoints(named) if named else default_endpoints(resource)
         if not endpoints:
@@ -51,7 +54,7 @@ def resolve_endpoints(
 
 
 def is_deleted(resource: str | None) -> bool:
-    """Whether food has run on this node, and Pacemaker has no such clone any more. Only root can tell."""
+    """Return whether food has run on this node but its clone is no longer in the CIB. This needs root."""
     try:
         clones = read_clones(PACEMAKER_CIB)
     except UnreadableFile:
@@ -61,14 +64,15 @@ def is_deleted(resource: str | None) -> bool:
 
 
 def find(resource: str | None) -> tuple[list[str], str | None]:
-    """The clients' ports of all nodes, and a key file (None: plaintext). ([], None) if this user or machine has none.
+    """Derive all nodes' client endpoints and a key file from the cluster's configuration files.
 
-    `resource` chooses one of several clones. Raises Unavailable if the port, the nodes or the key cannot be found out.
+    `resource` selects one of several clones. The key file is None in plaintext mode. Returns ([], None) if the CIB is
+    inaccessible or has no such clone. Raises Unavailable if the port, nodes or key cannot be determined.
     """
     try:
         clones = read_clones(PACEMAKER_CIB)
     except UnreadableFile as error:
-        if error.errno:  # no node of a cluster, or not root
+        if error.errno:  # not a cluster node, or not root
             return [], None
         raise Unavailable(f"{NO_OTHERS}: {PACEMAKER_CIB} cannot be read: {error}") from None
     name = resource or (next(iter(clones)) if len(clones) == 1 else "")
@@ -95,7 +99,7 @@ def find(resource: str | None) -> tuple[list[str], str | None]:
 
 
 def read_addresses(path: str) -> list[str]:
-    """The address of each node's first link. The numbers of the links may begin above 0. Raises Unreadable."""
+    """Return each node's address on the lowest-numbered link in corosync.conf, or raise UnreadableFile."""
     try:
         text = read_text(path, CONFIG_BYTES_MAX, strict=False)
     except UnreadableFile as error:
@@ -107,17 +111,23 @@ def read_addresses(path: str) -> list[str]:
 
 
 def for_clients(host: str, only_ipv6: bool) -> str:
-    """A client prefers a host name's IPv4 address. So a name at which food has no such address becomes a number."""
+    """Return the host name, or its IPv6 address if that is where food listens.
+
+    Clients prefer a name's IPv4 address, so they could not reach food by the name.
+    """
     try:
         answers = [] if is_numeric_address(host) else socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError:
-        return host  # the client says so
+        return host  # the client reports the resolution failure
     address = preferred_address((str(answer[4][0]) for answer in answers), "ipv6" if only_ipv6 else "ipv4-6")
     return address if ":" in address else host
 
 
 def memory_file(text: str) -> str:
-    """A file that only this process has, since a key does not belong on a disk. It is gone when the process ends."""
+    """Write text to an anonymous in-memory file, and return a path that is valid until this process exits.
+
+    This keeps encryption keys off the disk.
+    """
     if hasattr(os, "memfd_create"):
         descriptor = os.memfd_create("food-key")
     else:  # a Python that was built for an old C library, as conda-forge's are

@@ -1,4 +1,4 @@
-"""Judges a status: does food serve, and what is missing? For `foodctl check` and the JSON of `foodctl status`."""
+"""Evaluate the cluster's health for `foodctl check` and for the JSON output of `foodctl status`."""
 
 from __future__ import annotations
 
@@ -25,30 +25,35 @@ from food.shared.x509 import DAY_S, format_date
 
 OK, WARNING, CRITICAL, UNKNOWN = range(4)  # the exit codes that Nagios and its successors expect
 LEVEL_NAMES = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
-READ_KEY = b"foodctl check"  # which need not exist
-# In the order of the line. A new one goes to the end, because some monitoring systems store them by position.
+READ_KEY = b"foodctl check"  # the key need not exist
+# Performance data in output order. Append new names, because some monitoring systems store them by position.
 FIGURES = ("members", "in_sync", "lag", "read_s", "failover_ready", "size", "quota", "certificate_days")
 READY = (Code.IN_SYNC, Code.CATCHING_UP)
 NO_PROMOTION_HINT = "Pacemaker has not promoted one yet: crm_mon -A1 shows what it is doing"
 
 
 class Health(NamedTuple):
+    """The result of a health check: a Nagios level, its explanation, and performance data."""
+
     level: int
     text: str
     perfdata: Mapping[str, float] = MappingProxyType({})
-    status: Status | None = None  # what `probe` judged
+    status: Status | None = None  # the status that `probe` evaluated
     serves: bool = False  # whether a primary answered `probe` and acknowledges writes
 
     def line(self) -> str:
-        """One line as monitoring systems want it: the text, and after a | the figures."""
+        """Format the result as a Nagios plugin line: the text, then `|` and the performance data."""
         text = f"FOOD {LEVEL_NAMES[self.level]} - {self.text.replace('|', '/')}"
         names = sorted(self.perfdata, key=FIGURES.index)
-        figures = " ".join(f"{name}={self.perfdata[name]}" for name in names)
-        return f"{text} | {figures}" if figures else text
+        perfdata_fields = " ".join(f"{name}={self.perfdata[name]}" for name in names)
+        return f"{text} | {perfdata_fields}" if perfdata_fields else text
 
 
 def probe(connect: Callable[[], Client], *, everybody: bool = False) -> Health:
-    """Reads a key, because only that shows that a majority stands behind the primary. Waits for a failover to end."""
+    """Check the cluster's health with a linearizable read and a status query.
+
+    Only a read proves that a majority follows the primary. The read waits for a failover in progress.
+    """
     unserved, is_importing = "", False
     try:
         with connect() as client:
@@ -58,7 +63,7 @@ def probe(connect: Callable[[], Client], *, everybody: bool = False) -> Health:
             except Unavailable as error:
                 unserved = str(error)
             except PermissionDenied:
-                pass  # a majority has confirmed that answer, too
+                pass  # a denial is confirmed by a majority, too
             except Refused as error:
                 if error.reason != Reason.IMPORTING:
                     raise
@@ -78,68 +83,74 @@ def probe(connect: Callable[[], Client], *, everybody: bool = False) -> Health:
 
 
 def evaluate_status(status: Status) -> Health:
-    """What the nodes say. Only a read shows whether the primary really serves."""
+    """Evaluate health from the nodes' status alone. Unlike `probe`, this does not prove that the primary serves."""
     primary = status.primary
     if primary is None:
         return _without_primary(status)
     voters = [member for member in primary.stores if member.voting]
-    late = [member for member in voters if not member.in_sync]
+    lagging = [member for member in voters if not member.in_sync]
     away = [member for member in primary.members if member.away]
     full = [node for node in status.nodes.values() if node.no_space]
-    figures: dict[str, float] = {
+    perfdata_fields: dict[str, float] = {
         "members": len(voters) + len(away),
-        "in_sync": len(voters) - len(late),
+        "in_sync": len(voters) - len(lagging),
         "lag": max((member.lag or 0 for member in voters), default=0),
     }
-    text = f"{_name(primary.node)} is primary, {figures['in_sync']} of {figures['members']} in sync"
+    text = f"{_name(primary.node)} is primary, {perfdata_fields['in_sync']} of {perfdata_fields['members']} in sync"
     if len(voters) == 1 and away:
         text += ", ALONE: on one disk only"
-    text = "; ".join([text, *(f"{_name(member.node)}: {printable(member.state)}" for member in late + away)])
+    text = "; ".join([text, *(f"{_name(member.node)}: {printable(member.state)}" for member in lagging + away)])
     text = "; ".join([text, *(f"{_name(node.node)}: {printable(node.no_space)}" for node in full)])
     text = "; ".join([text, *(printable(member.advice) for member in voters if member.advice)])
-    obstacles = describe_failover_blockers(primary)
-    troubles = (trouble for trouble in other_conditions(status) if trouble not in "; ".join(obstacles))
-    text = "; ".join([text, *dict.fromkeys(troubles), *obstacles])
+    blockers = describe_failover_blockers(primary)
+    warnings = (warning for warning in other_conditions(status) if warning not in "; ".join(blockers))
+    text = "; ".join([text, *dict.fromkeys(warnings), *blockers])
     if primary.failover_ready is not None:
-        figures["failover_ready"] = int(primary.failover_ready)
-    usage, tight = primary.usage, ""
+        perfdata_fields["failover_ready"] = int(primary.failover_ready)
+    usage, quota_warning = primary.usage, ""
     if usage:
-        figures |= {"size": usage.size, "quota": usage.quota}
-        tight = describe_quota_warning(usage)
-        text = "; ".join(filter(None, [text, tight]))
+        perfdata_fields |= {"size": usage.size, "quota": usage.quota}
+        quota_warning = describe_quota_warning(usage)
+        text = "; ".join(filter(None, [text, quota_warning]))
     certificates = _certificates(status, time.time())
-    text, figures = "; ".join(filter(None, [text, certificates.text])), {**figures, **certificates.perfdata}
+    text, perfdata_fields = (
+        "; ".join(filter(None, [text, certificates.text])),
+        {**perfdata_fields, **certificates.perfdata},
+    )
     text = "; ".join(filter(None, [text, unfinished_import(primary)]))
     critical = any(one.severity is Severity.CRITICAL for one in primary.conditions.get(primary.node or "", ()))
     if critical or primary.no_space or primary.full or primary.importing:
-        return Health(CRITICAL, text, figures)
-    amiss = late or away or full or obstacles or tight or status.conditions
-    return Health(max(WARNING if amiss else OK, certificates.level), text, figures)
+        return Health(CRITICAL, text, perfdata_fields)
+    is_degraded = lagging or away or full or blockers or quota_warning or status.conditions
+    return Health(max(WARNING if is_degraded else OK, certificates.level), text, perfdata_fields)
 
 
 def _certificates(status: Status, now: float) -> Health:
-    """Those of the etcd port, on the nodes that have answered."""
-    level, texts, ends = OK, [], []
+    """Evaluate the expiry of the etcd port's TLS certificates on the nodes that answered."""
+    level, texts, expiries = OK, [], []
     for node in status.nodes.values():
         for parameter, (renew, end) in node.expiries.items():
-            ends.append(end)
+            expiries.append(end)
             if now >= renew:
                 level = max(level, CRITICAL if now >= end else WARNING)
                 verb = "expired" if now >= end else "expires"
                 texts.append(f"{_name(node.node)}: {_name(parameter)} {verb} on {format_date(end)}")
-    return Health(level, "; ".join(texts), {"certificate_days": int((min(ends) - now) // DAY_S)} if ends else {})
+    return Health(
+        level, "; ".join(texts), {"certificate_days": int((min(expiries) - now) // DAY_S)} if expiries else {}
+    )
 
 
 def _without_primary(status: Status) -> Health:
+    """Explain why the status shows no primary: CRITICAL, or UNKNOWN if only connection failures are known."""
     if status.nodes:
         reasons = [f"{_name(node.node)}: {printable(node.why or '?')}" for node in status.nodes.values()]
-        told = "; ".join(reasons)
-        reasons += [text for text in other_conditions(status) if text.partition(": ")[2] not in told]
+        reported = "; ".join(reasons)
+        reasons += [text for text in other_conditions(status) if text.partition(": ")[2] not in reported]
         # Every node could be promoted, and none has found a cause in Pacemaker yet.
         if all(node.why_code in READY and not _has_broken_agent(node) for node in status.nodes.values()):
             reasons.append(NO_PROMOTION_HINT)
         return Health(CRITICAL, f"nobody is primary; {'; '.join(reasons)}")
-    if status.failed:  # for example a wrong key: that says nothing about food
+    if status.failed:  # for example a wrong key, which says nothing about the cluster's health
         return Health(UNKNOWN, "; ".join(f"{endpoint}: {why}" for endpoint, why in status.failed.items()))
     return Health(CRITICAL, f"no node answers: {', '.join(status.answers)}")
 
@@ -149,7 +160,7 @@ def _has_broken_agent(node: NodeStatus) -> bool:
 
 
 def summary(status: Status) -> dict[str, Any]:
-    """The stable part of the JSON of `foodctl status`, which deploy/handbook/monitoring.md describes."""
+    """Return the stable fields of the JSON status, as documented in deploy/handbook/monitoring.md."""
     health, primary = evaluate_status(status), status.primary
     usage = status.best_informed.usage if status.best_informed else None
     return {

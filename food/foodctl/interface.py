@@ -1,4 +1,4 @@
-"""What all commands of foodctl have in common: whom they ask, how they read what was typed, and how they answer."""
+"""Helpers shared by all foodctl commands: exit codes, client creation, input, output and signals."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def make_client(options: argparse.Namespace) -> Client:
 
 
 def write_private_file(path: str | None, text: str) -> None:
-    """To a new file that only its owner can read, or to standard output."""
+    """Write text to a new file with mode 0600, or to standard output if `path` is None or "-"."""
     if path in (None, STANDARD_STREAM):
         print(text, end="")
         return
@@ -44,12 +44,16 @@ def standard_input() -> IO[bytes]:
 
 
 def print_result(options: argparse.Namespace, text: str | list[str], fields: dict[str, Any]) -> None:
-    """`text` is one line, or a list of lines. Whatever it quotes cannot add a line, or steer the terminal."""
+    """Print `fields` as JSON or `text` as lines, depending on --output.
+
+    Control characters are escaped, so quoted data cannot add lines or control the terminal.
+    """
     lines = [text] if isinstance(text, str) else text
     print(json.dumps(fields) if options.output == "json" else "\n".join(map(escape_line, lines)))
 
 
 def report_error(options: argparse.Namespace, text: str, code: int, **fields: Any) -> int:
+    """Print an error, as JSON to stdout or as text to stderr, and return the exit code."""
     if options.output == "json":
         print(json.dumps({"error": text, "code": code, **fields}))
     else:
@@ -59,25 +63,28 @@ def report_error(options: argparse.Namespace, text: str, code: int, **fields: An
 
 @contextmanager
 def defer_signals(*numbers: signal.Signals) -> Iterator[list[int]]:
-    """Ctrl-C, or whichever signals these are, takes effect after the block. The list shows whether one has come."""
-    came: list[int] = []
-    before = {number: signal.signal(number, lambda caught, _: came.append(caught)) for number in numbers}
+    """Defer the given signals, and raise KeyboardInterrupt after the block if any arrived.
+
+    Yields the list of the signals received so far.
+    """
+    received: list[int] = []
+    previous_handlers = {number: signal.signal(number, lambda caught, _: received.append(caught)) for number in numbers}
     try:
-        yield came
+        yield received
     finally:
-        for number, handler in before.items():
+        for number, handler in previous_handlers.items():
             signal.signal(number, handler)
-    if came:
+    if received:
         raise KeyboardInterrupt
 
 
 def argument_bytes(argument: str) -> bytes:
-    """The bytes that were typed, even if they are not valid UTF-8."""
+    """Return a command-line argument's original bytes, even if they are not valid UTF-8."""
     return argument.encode("utf-8", "surrogateescape")
 
 
 def as_json(value: Any, levels: int = 8) -> Any:
-    """Something that a server sent, in a form that JSON can represent."""
+    """Convert a value from a server to JSON-compatible types, down to a depth of `levels`."""
     if isinstance(value, dict) and levels:
         return {printable(name): as_json(part, levels - 1) for name, part in value.items()}
     if isinstance(value, list | tuple) and levels:

@@ -1,7 +1,7 @@
-"""`foodctl member`: changes who votes, one step at a time.
+"""`foodctl member`: change the voting membership, one step at a time.
 
-Each step follows from the primary's current status alone, so an operator whose command was interrupted can just run it
-again. The primary checks that a step is safe (food/core/membership.py); this module only decides which one comes next.
+Each step is derived from the primary's current status alone, so an interrupted command can simply be run again. The
+primary checks that a step is safe (food/core/membership.py); this module only chooses the next one.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from food.client.text import printable
 from food.conditions.catalog import Code
 from food.shared.addresses import is_numeric_address
 
-WAIT_S = 300.0  # for a new disk to catch up, unless --timeout says otherwise
-REMIND_FIRST_S, REMIND_S = 5.0, 30.0  # a command that waits says for how much longer: first, and then again
-FOUNDING_S = 3.0  # until then, nodes may still say why they did not found a cluster by themselves
-LOOK_S = 1.0  # between two looks at the status
-# A store counts as answering for 1.5 s after its last answer. So if a disk was replaced just now, the primary may still
-# say that nothing is to be done. After this time it is right.
-SURE_S = 2.0
-IN_SYNC_ENTRIES = 1_000  # a new disk that lacks no more entries than this may replace the old one
-ANY_STORE = "any"  # a node that is away is removed whatever store it has; this process may never have heard of one
+WAIT_S = 300.0  # default time for a new store to catch up
+REMIND_FIRST_S, REMIND_S = 5.0, 30.0  # when a waiting command first prints its remaining time, and how often afterwards
+BOOTSTRAP_QUIET_S = 3.0  # for this long, nodes may still report why they did not bootstrap automatically
+LOOK_S = 1.0  # interval between status polls
+# A store counts as responsive for 1.5 s after its last reply. Right after a disk was replaced, the primary may
+# therefore still report that there is nothing to do. After this delay its status is reliable.
+STATUS_SETTLE_S = 2.0
+IN_SYNC_ENTRIES = 1_000  # maximum lag at which a new store may replace the old one
+ANY_STORE = "any"  # wildcard for removing a node that is away, whose store may be unknown
 SURVIVE = "foodctl member survive on the remaining node, which loses any writes that it lacks"
 STORES_MISSING = (Code.STORE_MISSING, Code.LAST_STORE, Code.LAST_ANSWERING_STORE)
 DOCTOR_HINT = "for the cause, such as a lost quorum, run foodctl doctor as root on a node"
@@ -40,8 +40,8 @@ class MembershipView(NamedTuple):
     number: int
     voting: dict[str, MemberStatus]  # by node: the store that votes
     learners: dict[str, MemberStatus]  # by node: a store that answers, but does not vote
-    away: dict[str, MemberStatus]  # by node: no member at present, but one by itself once it returns
-    nodes: tuple[str, ...] = ()  # all, whether they answer or not: Corosync's, and members that have left its list
+    away: dict[str, MemberStatus]  # by node: currently not a member, but rejoins automatically
+    nodes: tuple[str, ...] = ()  # all nodes, responsive or not: Corosync's, and members no longer in its list
     pending: bool = False  # the list is not committed yet
     silent: tuple[str, ...] = ()  # nodes whose store does not answer
 
@@ -60,7 +60,7 @@ class MembershipView(NamedTuple):
 
 
 class ChangeStep(NamedTuple):
-    """Ask the primary for this change."""
+    """A membership change to request from the primary."""
 
     op: str
     node: str
@@ -68,26 +68,26 @@ class ChangeStep(NamedTuple):
 
 
 class WaitStep(NamedTuple):
-    """Wait, for the reason in `why`."""
+    """A step that waits, with the reason to show to the operator."""
 
     why: str
 
 
 class Done(NamedTuple):
-    """There is nothing left to do."""
+    """The final step: nothing is left to do."""
 
     text: str
 
 
 def next_step(op: str, node: str, view: MembershipView) -> ChangeStep | WaitStep | Done:
-    """What to do next for the operator's command `op` (add, remove, replace). Raises Refused."""
-    if view.pending:  # it may still be undone
+    """Return the next step of `member add`, `remove` or `replace`, or raise Refused if it is impossible."""
+    if view.pending:  # an uncommitted change may still be rolled back
         return WaitStep(_not_committed(view))
     member, learner = view.voting.get(node), view.learners.get(node)
     if op == "remove":
         if member := member or view.away.get(node):
             return ChangeStep("remove", node, member.store or ANY_STORE)
-        if meant := _meant(node, view):
+        if meant := _intended_member(node, view):
             members = ", ".join(map(printable, sorted({*view.voting, *view.away})))
             raise Refused(
                 f"no member is called {node}, so nothing was removed. The members are {members}; did you mean"
@@ -113,10 +113,10 @@ def next_step(op: str, node: str, view: MembershipView) -> ChangeStep | WaitStep
     return ChangeStep("remove", node, member.store)
 
 
-def _meant(node: str, view: MembershipView) -> str:
-    """The member that the operator may mean by a name that is not in the member list; empty if there is none.
+def _intended_member(node: str, view: MembershipView) -> str:
+    """Return the member that a mistyped node name probably refers to, or "" if there is none.
 
-    Removing a node that is not a member succeeds, so that the command can be repeated. A slip must not succeed, too.
+    Removing a non-member succeeds, so that the command is idempotent. A typo must not succeed in the same way.
     """
     for name, member in (view.voting | view.away).items():
         host = (member.endpoint or "").rpartition(":")[0].strip("[]")
@@ -128,15 +128,16 @@ def _meant(node: str, view: MembershipView) -> str:
 
 
 def _similar(typed: str, name: str) -> bool:
-    """Whether they differ only in case, domain or spaces, or `typed` is a list that has the name."""
-    return _short(name) in map(_short, typed.replace(",", " ").split())
+    """Return whether `typed` is `name` apart from case, domain and spaces, or is a list that contains it."""
+    return _short_name(name) in map(_short_name, typed.replace(",", " ").split())
 
 
-def _short(name: str) -> str:
+def _short_name(name: str) -> str:
     return name if is_numeric_address(name) else name.casefold().partition(".")[0]
 
 
 def _not_committed(view: MembershipView) -> str:
+    """Explain why the member list is not committed yet, with a remedy where one is known."""
     text = f"member list {view.number} is not committed yet"
     silent = ", ".join(map(printable, view.silent))
     if not silent:
@@ -153,7 +154,7 @@ def _not_committed(view: MembershipView) -> str:
 
 
 def _no_primary(status: Status) -> str:
-    """Why there is no primary, which alone can change the members, and what brings one back."""
+    """Explain why there is no primary to change the membership, and how to get one back."""
     node = status.best_informed
     if node is None:
         return f"no node answers: {', '.join(status.answers)}; {DOCTOR_HINT}"
@@ -163,7 +164,8 @@ def _no_primary(status: Status) -> str:
             return f"{text}; {printable(other)}: {printable(missing.text)}"
     voters = [member for member in node.stores if member.voting]
     lost = [member.node for member in voters if not member.answers]
-    if len(voters) <= 2 or 2 * len(lost) < len(voters):  # one of two may go on alone, and says what it needs for that
+    # One of two members may continue alone, and its status says what that requires.
+    if len(voters) <= 2 or 2 * len(lost) < len(voters):
         return f"{text}; {name}: {printable(node.why or '?')}; see crm_mon -A1"
     emptied = MembershipView.of(node).learners
     remedies = [
@@ -188,9 +190,9 @@ def nodes_with_data(status: Status) -> list[str]:
 
 
 def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn: Warn) -> Members | Done:
-    """Takes all steps of `op`, and waits between them where necessary. Raises FoodError."""
-    waiting, sure_at = Waiting(wait_s, warn), time.monotonic() + SURE_S
-    begun = False  # whether the list has changed, or may have
+    """Run `member add`, `remove` or `replace` to completion, waiting between steps. Raise FoodError on failure."""
+    waiting, sure_at = Waiting(wait_s, warn), time.monotonic() + STATUS_SETTLE_S
+    begun = False  # whether the membership may already have changed
     while True:
         status = client.status()
         primary = status.primary
@@ -221,23 +223,25 @@ def change(client: Client, op: str, node: str, force: bool, wait_s: float, warn:
         waiting.wait(step.why, begun)
 
 
-# --- The first start ---
+# --- Bootstrap ---
 
 
 def bootstrap_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: float, warn: Warn) -> MembershipView:
-    """Founds the cluster with these nodes: tells each of them, and waits until Pacemaker promotes one.
+    """Ask each of the nodes to bootstrap a new cluster, and wait until one reports a member list.
 
-    `sure` confirms that Corosync's other nodes never had data of this cluster, and that a store which a named node had
-    is given up. Raises FoodError.
+    `sure` confirms that Corosync's other nodes never held this cluster's data, and that any former store of a listed
+    node may be abandoned. Raises FoodError.
     """
-    waiting = Waiting(wait_s, warn, quiet_s=FOUNDING_S)
+    waiting = Waiting(wait_s, warn, quiet_s=BOOTSTRAP_QUIET_S)
     status = client.status()
     if not status.nodes:
         raise Unavailable(f"no node answered: {', '.join(status.answers)}")
-    if view := _founded(status):
+    if view := _existing_membership(status):
         if {*view.voting} == {*nodes}:
             return view  # an earlier run of the same command has done it
-        raise Refused(f"the cluster is already founded: member list {view.number} is {', '.join(sorted(view.voting))}")
+        raise Refused(
+            f"the cluster is already bootstrapped: member list {view.number} is {', '.join(sorted(view.voting))}"
+        )
     endpoints = _endpoints(status)
     lost = [node for node in nodes if node not in endpoints]
     for node, known in product(lost, sorted(_known_nodes(status))):
@@ -248,27 +252,30 @@ def bootstrap_cluster(client: Client, nodes: Sequence[str], sure: bool, wait_s: 
     without = ", ".join(sorted(_known_nodes(status) - {*nodes}))
     if without and not sure:
         raise Refused(
-            f"this would found an empty cluster without {without}: add --yes if none of them ever held its data"
+            f"this would bootstrap an empty cluster without {without}: add --yes if none of them ever held its data"
         )
     if not sure and (emptied := sorted(printable(node.node) for node in status.nodes.values() if node.had_store)):
         raise Refused(
-            f"this would found an empty cluster although {', '.join(emptied)} had data: bring that back as"
-            " food-state says, or add --yes to give it up"
+            f"this would bootstrap an empty cluster although {', '.join(emptied)} had data: restore that data as"
+            " food-state says, or add --yes to abandon it"
         )
-    _ask_nodes_to_found(client, nodes, endpoints, warn)
+    _request_bootstrap(client, nodes, endpoints, warn)
     while True:
         status = client.status()
-        if view := _founded(status):
+        if view := _existing_membership(status):
             return view
         reasons = [f"{printable(node.node or '?')}: {printable(node.why or '?')}" for node in status.nodes.values()]
         waiting.wait("; ".join(reasons) or "no node answers", True)
 
 
-# --- When the other disks are lost for good ---
+# --- Recovery after the other disks are permanently lost ---
 
 
 def survive(client: Client, sure: bool, wait_s: float, warn: Warn) -> MembershipView:
-    """The only node that has data goes on without the others, as a new cluster. Raises FoodError."""
+    """Make the only node with data continue as a new cluster, and wait for its promotion.
+
+    `sure` confirms that writes which this node lacks may be lost. Raises FoodError.
+    """
     waiting = Waiting(wait_s, warn)
     status = client.status()
     with_data = [endpoint for endpoint, node in status.nodes.items() if node.member_list]
@@ -293,33 +300,33 @@ def survive(client: Client, sure: bool, wait_s: float, warn: Warn) -> Membership
         waiting.wait(f"nobody is primary yet: see crm_mon -A1; without quorum: {remedy}", True)
 
 
-def _ask_nodes_to_found(client: Client, nodes: Sequence[str], endpoints: dict[str, str], warn: Warn) -> None:
-    told: list[str] = []
+def _request_bootstrap(client: Client, nodes: Sequence[str], endpoints: dict[str, str], warn: Warn) -> None:
+    accepted: list[str] = []
     for node in nodes:
         try:
             client.found_cluster(endpoints[node], nodes)
         except (OutcomeUnknown, Refused, Unavailable) as error:
-            take_back = "name every node of Corosync's list instead, or restart food there, to take it back"
-            so_far = f"; already accepted by {', '.join(told)}: {take_back}" if told else ""
-            kind = OutcomeUnknown if told and isinstance(error, Unavailable) else type(error)
+            undo = "name every node of Corosync's list instead, or restart food there, to undo it"
+            so_far = f"; already accepted by {', '.join(accepted)}: {undo}" if accepted else ""
+            kind = OutcomeUnknown if accepted and isinstance(error, Unavailable) else type(error)
             raise kind(f"{node}: {error}{so_far}") from None
-        told.append(node)
+        accepted.append(node)
         warn(f"{node} accepted the request")
 
 
 def _endpoints(status: Status) -> dict[str, str]:
-    """Where each node can be asked: at the endpoint that just answered, or else where the other nodes reach it."""
+    """Return each node's endpoint: the one that just answered, or else the one that its peers report."""
     named = {member.node: member.endpoint for member in _members(status) if member.endpoint}
     return named | {node.node: endpoint for endpoint, node in status.nodes.items() if node.node}
 
 
-def _founded(status: Status) -> MembershipView | None:
-    """The member list, if any node has one."""
+def _existing_membership(status: Status) -> MembershipView | None:
+    """Return the membership of the first node that has one, or None if the cluster is not bootstrapped."""
     return next((MembershipView.of(node) for node in status.nodes.values() if node.member_list), None)
 
 
 def _known_nodes(status: Status) -> set[str]:
-    """The nodes in Corosync's list, as the nodes that answered know it."""
+    """Return the nodes in Corosync's list, according to the nodes that answered."""
     return {member.node for member in _members(status)}
 
 
@@ -329,7 +336,7 @@ def _members(status: Status) -> Iterator[MemberStatus]:
 
 
 class Waiting:
-    """The time that one command may wait. Tells the operator for what, and now and then for how much longer."""
+    """The deadline of a membership command. It prints why the command waits, and periodically the time left."""
 
     def __init__(self, wait_s: float, warn: Warn, quiet_s: float = 0.0):
         self._quiet_until = time.monotonic() + quiet_s
@@ -341,7 +348,11 @@ class Waiting:
         return time.monotonic() >= self._deadline
 
     def wait(self, why: str, begun: bool) -> None:
-        """`begun`: something has changed already, or may have. Unavailable would deny that."""
+        """Print the reason and sleep for one poll interval, or raise if the deadline has passed.
+
+        `begun` means that something may have changed already. The error is then OutcomeUnknown, because Unavailable
+        promises that nothing changed.
+        """
         if self.over:
             raise (OutcomeUnknown if begun else Unavailable)(f"{why}; run the same command again to continue")
         now = time.monotonic()
@@ -355,7 +366,7 @@ class Waiting:
 
 
 def describe_fault_tolerance(members: Sequence[str]) -> str:
-    """What a member list of this size means for writes."""
+    """Describe how many of these members a write needs."""
     if len(members) == 1:
         return f"{members[0]} is alone: what is written is on one disk only"
     if len(members) == 2:

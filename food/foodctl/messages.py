@@ -1,4 +1,4 @@
-"""What foodctl says beside its output."""
+"""Diagnostic messages of foodctl, which go to standard error."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from food.client.text import escape_line
 
 
 def warn(text: str) -> None:
-    """Says on standard error what the command is doing. If nobody reads that any more, it goes on: its work may be half
-    done."""
+    """Print a warning or progress message to stderr.
+
+    Write errors are ignored, so that a closed pipe does not abort a command halfway.
+    """
     with suppress(OSError):
         print(f"foodctl: {escape_line(text)}", file=sys.stderr, flush=True)

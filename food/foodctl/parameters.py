@@ -1,7 +1,7 @@
-"""Reads a resource's parameters as the agent and the guardian do, from all places where they can be set.
+"""Resolve a resource's parameters from all their sources, as the agent and the guardian do.
 
-From the weakest to the strongest: the configuration file, the resource, its `args`. With external=true, the unit's
-options take the place of `args`. A test compares the result with the guardian's, which foodctl does not import.
+In increasing precedence: the configuration file, the resource's attributes, its `args`. With external=true, the systemd
+unit's options replace `args`. A test compares the result with the guardian's, which foodctl does not import.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ YES = ("true", "yes", "on", "1")
 
 
 def read_clones(path: str) -> dict[str, dict[str, str]]:
-    """The parameters of each of food's resources in Pacemaker's configuration, by its name. Raises Unreadable."""
+    """Return the parameters of each food resource in a CIB file, by resource ID, or raise UnreadableFile."""
     try:
         cib = ElementTree.fromstring(read_bytes(path, CIB_BYTES_MAX)[0])
     except ElementTree.ParseError as error:
@@ -36,17 +36,17 @@ def is_external(parameters: Mapping[str, str]) -> bool:
 
 
 def on_command_line(resource: str, parameters: Mapping[str, str]) -> dict[str, str]:
-    """Those that the guardian is started with. An empty value counts as unset. Raises ValueError."""
+    """Return the parameters that the guardian is started with, omitting empty ones. May raise ValueError."""
     found = {name: value.strip() for name, value in parameters.items()}
-    words = iter(shlex.split(read_options(resource) if is_external(found) else found.get("args", "")))
-    for word in words:
-        option, joined, value = word.partition("=")
-        found[option.removeprefix("--").replace("-", "_")] = value if joined else next(words, "")
+    arguments = iter(shlex.split(read_options(resource) if is_external(found) else found.get("args", "")))
+    for argument in arguments:
+        option, joined, value = argument.partition("=")
+        found[option.removeprefix("--").replace("-", "_")] = value if joined else next(arguments, "")
     return {name: value for name, value in found.items() if value}
 
 
 def in_effect(resource: str, parameters: Mapping[str, str]) -> dict[str, str]:
-    """Also those of the configuration file. Raises ValueError."""
+    """Return a resource's effective parameters, including those of its configuration file. May raise ValueError."""
     given = on_command_line(resource, parameters)
     return _read_config(given["config"]) | given if "config" in given else given
 

@@ -1,11 +1,7 @@
-"""How far long work has got, and how long the rest will take, on standard error.
+"""Show the progress and estimated remaining time of long operations on standard error.
 
-    with Progress("saved", keys) as progress:
-        for piece in pieces:
-            progress.add(len(piece))
-
-A terminal gets one line, which is rewritten and in the end erased. A file, a pipe or the journal gets a line from time
-to time. Short work shows nothing. Nor does a job of cron, which would mail it, unless its output goes to a log file.
+A terminal gets one line, which is redrawn and finally erased. A file, a pipe or the journal gets a line periodically.
+Short operations show nothing. Neither do cron jobs, whose output would be mailed, unless it goes to a log file.
 """
 
 from __future__ import annotations
@@ -22,8 +18,8 @@ from typing import Self
 from food.foodctl.messages import warn
 
 TERMINAL_AFTER_S, TERMINAL_EVERY_S = 1.0, 0.25
-LOG_EVERY_S, LOG_EVERY_S_MAX = 5.0, 60.0  # between these, a tenth of the time so far
-RATE_REPORTS = 40  # the time left follows from the pace since so many reports ago
+LOG_EVERY_S, LOG_EVERY_S_MAX = 5.0, 60.0  # within these bounds, the interval is a tenth of the elapsed time
+RATE_REPORTS = 40  # the remaining time is estimated from the rate over this many reports
 MAILERS = ("cron", "crond", "anacron", "atd")
 ANCESTORS_MAX = 32
 ERASE = "\r\x1b[K"
@@ -31,7 +27,10 @@ MIB = 1024 * 1024
 
 
 class Progress:
-    """Say nothing else on standard error within its block: a terminal's line is not ended."""
+    """A progress indicator, used as a context manager.
+
+    Write nothing else to stderr within the block, because the line on a terminal has no newline.
+    """
 
     def __init__(
         self,
@@ -43,7 +42,10 @@ class Progress:
         warn: Callable[[str], None] = warn,
         shown: bool = True,
     ):
-        """`total` is None if nobody knows it. The unit "bytes" is shown in MiB. `done`: by an earlier run."""
+        """Start measuring. `total` is None if unknown, and `done` counts work from an earlier run.
+
+        The unit "bytes" is displayed in MiB.
+        """
         self._warn, self._shown = warn, shown
         self.done = done
         self._verb, self._total, self._unit = verb, total, unit
@@ -61,7 +63,7 @@ class Progress:
             _draw("")
 
     def add(self, more: int) -> None:
-        """Call it with 0 while you wait, so that the time left grows."""
+        """Count `more` units as done, and report if due. Pass 0 while waiting, to update the estimate."""
         self.done += more
         now_s = monotonic()
         if now_s < self._next_s or not self._shown:
@@ -89,7 +91,7 @@ class Progress:
 
 
 def duration(seconds: float) -> str:
-    """No more exact than an estimate is."""
+    """Format an estimated duration coarsely, in seconds, minutes or hours."""
     if seconds < 100:
         return f"{max(1, round(seconds))} s"
     minutes = round(seconds / 60)
@@ -101,9 +103,9 @@ def _is_terminal() -> bool:
 
 
 def _draw(text: str) -> None:
-    with suppress(OSError):  # the work goes on without its terminal
+    with suppress(OSError):  # continue if the terminal has closed
         descriptor = sys.stderr.fileno()
-        if _is_in_background(descriptor):  # the line is the shell's
+        if _is_in_background(descriptor):  # do not overwrite the shell's prompt
             return
         columns = os.get_terminal_size(descriptor).columns or 80
         print(ERASE + text[: columns - 1], end="", file=sys.stderr, flush=True)  # a wrapped line cannot be erased
@@ -117,14 +119,18 @@ def _is_in_background(terminal: int) -> bool:
 
 
 def _is_mailed() -> bool:
-    """Cron collects a job's output in a pipe, or in a file without a name. It sets no variable that would tell."""
+    """Return whether cron or at would mail this process's stderr.
+
+    Cron collects output in a pipe or an unnamed file. It sets no identifying variable, so check the ancestors' names.
+    """
     with suppress(OSError, ValueError, AttributeError):
         found = os.fstat(sys.stderr.fileno())
         if stat.S_ISREG(found.st_mode) and found.st_nlink:
             return False
         pid = os.getppid()
         for _ in range(ANCESTORS_MAX):
-            with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:  # there is no process 0
+            # Fails at PID 0, which ends the search.
+            with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
                 name, rest = file.read().partition("(")[2].rsplit(")", 1)
             if name.lower() in MAILERS:
                 return True

@@ -1,6 +1,6 @@
-"""Shows a status as text: `foodctl status` and `foodctl member list`.
+"""Format the text output of `foodctl status`, `history` and `member list`.
 
-Names and texts come from the servers. They are cut short here, and control characters are escaped.
+Names and texts come from the servers, so they are truncated and their control characters are escaped.
 """
 
 from __future__ import annotations
@@ -18,25 +18,25 @@ from food.shared.roles import Role
 NAME_CHARS_MAX = 60
 STATE_CHARS_MAX = 400  # a member's state may name a remedy, and what that can lose
 NO_SPACE_CHARS_MAX = 300
-OBSTACLE_CHARS_MAX = 1_000  # the reasons of several nodes, each with its remedy
+BLOCKER_CHARS_MAX = 1_000  # the reasons of several nodes, each with its remedy
 REFUSALS_SHOWN_MAX = 40
 SINCE_S_MAX = 10**12
 NEARLY_FULL_PERCENT = 80
 MIB = 1024 * 1024
 
 
-def table(head: list[str], rows: list[list[str]]) -> str:
-    widths = [*(max(len(row[column]) for row in [head, *rows]) for column in range(len(head) - 1)), 0]
-    lines = ("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)) for row in [head, *rows])
+def table(header: list[str], rows: list[list[str]]) -> str:
+    widths = [*(max(len(row[column]) for row in [header, *rows]) for column in range(len(header) - 1)), 0]
+    lines = ("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)) for row in [header, *rows])
     return "\n".join(line.rstrip() for line in lines)
 
 
 def describe(status: Status) -> str:
-    """The whole answer to `foodctl status`: one line on the cluster, a table of the members, and warnings."""
+    """Format the output of `foodctl status`: a headline, a table of the members, and warnings."""
     parts = [_headline(status)]
     if members := members_of(status):
-        head = ["NODE", "ROLE", "EPOCH", "POSITION", "LAG", "SCORE", "SINCE", "STATE"]
-        parts.append(table(head, [_member_row(member) for member in members]))
+        header = ["NODE", "ROLE", "EPOCH", "POSITION", "LAG", "SCORE", "SINCE", "STATE"]
+        parts.append(table(header, [_member_row(member) for member in members]))
     if unfinished := unfinished_import(status.best_informed):
         parts.append(f"Import: {unfinished}.")
     parts.append("\n".join(f"{text}." for text in other_conditions(status)))
@@ -54,7 +54,7 @@ def describe(status: Status) -> str:
 
 
 def describe_history(promotions: Sequence[Promotion]) -> str:
-    """The whole answer to `foodctl history`, the newest promotion last."""
+    """Format the output of `foodctl history`, with the newest promotion last."""
     rows = [
         [
             time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(promotion.at_ms / 1000)),
@@ -65,14 +65,18 @@ def describe_history(promotions: Sequence[Promotion]) -> str:
         ]
         for promotion in promotions
     ]
-    head = ["PROMOTED", "EPOCH", "PRIMARY", "PREVIOUS PRIMARY", "DOWNTIME"]
-    return table(head, rows) if rows else "The node that answered knows of no promotion since the cluster was founded."
+    header = ["PROMOTED", "EPOCH", "PRIMARY", "PREVIOUS PRIMARY", "DOWNTIME"]
+    return (
+        table(header, rows)
+        if rows
+        else "The node that answered knows of no promotion since the cluster was bootstrapped."
+    )
 
 
 def describe_members(node: NodeStatus, view: MembershipView, has_primary: bool) -> str:
-    """The whole answer to `foodctl member list`. `node` is the one that knows most."""
+    """Format the output of `foodctl member list`. `node` is the best-informed node's status."""
     if not view.number:
-        return f"No member list: the cluster is not founded yet, according to {_name(node.node)}."
+        return f"No member list: the cluster is not bootstrapped yet, according to {_name(node.node)}."
     source = "" if has_primary else f", according to {_name(node.node)}; nobody is primary"
     pending = " (not committed yet)" if has_primary and view.pending else ""  # only a primary knows for certain
     rows = [_voter_row(member) for member in sorted_members(view)]
@@ -107,13 +111,16 @@ def _headline(status: Status) -> str:
 
 
 def members_of(status: Status) -> list[MemberStatus]:
-    """One row for each store. A node whose disk was replaced has two: the store that votes, and the one in use now."""
+    """Merge the nodes' reports into one row per store.
+
+    A node whose disk was replaced has two rows: the store that votes, and the one now in use.
+    """
     best = status.best_informed
     rows = {(member.node, member.store): member for member in best.stores} if best else {}
     for key, row in rows.items():
-        if row.received.get("answers") is False:  # an older food repeats what a silent node said last
+        if row.received.get("answers") is False:  # older versions repeat a silent node's last report
             rows[key] = replace(row, role=None, score=None, since_s=None)
-    for node in status.nodes.values():  # every node knows best how far it is itself
+    for node in status.nodes.values():  # a node's own report of its position takes precedence
         key = (node.node or "?", node.store)
         row = rows.get(key, MemberStatus(*key))
         own = next((member for member in node.members if (member.node, member.store) == key), None)
@@ -129,38 +136,39 @@ def members_of(status: Status) -> list[MemberStatus]:
 
 
 def other_conditions(status: Status) -> list[str]:
-    """What the nodes' food-state tells, but for what the status has in more detail."""
-    primary, asked = status.primary, {node.node for node in status.nodes.values()}
-    known = {(node, Kind.SPACE) for node in asked}
+    """Return the nodes' health conditions as text, except those that the status shows in more detail elsewhere."""
+    primary, queried = status.primary, {node.node for node in status.nodes.values()}
+    known = {(node, Kind.SPACE) for node in queried}
     if primary:
         known |= {(primary.node, Kind.IMPORT)}
         known |= {(primary.node, Kind.QUOTA)} if primary.usage and describe_quota_warning(primary.usage) else set()
-        amiss = (member.away or member.advice or (member.voting and not member.in_sync) for member in primary.stores)
-        known |= {(primary.node, Kind.MEMBERS)} if any(amiss) else set()
+        degraded = (member.away or member.advice or (member.voting and not member.in_sync) for member in primary.stores)
+        known |= {(primary.node, Kind.MEMBERS)} if any(degraded) else set()
     return [
-        f"{_name(node)}: {printable(trouble.text, OBSTACLE_CHARS_MAX)}"
-        for node, troubles in status.conditions.items()
-        for trouble in troubles
-        if (node, trouble.kind) not in known
+        f"{_name(node)}: {printable(condition.text, BLOCKER_CHARS_MAX)}"
+        for node, conditions in status.conditions.items()
+        for condition in conditions
+        if (node, condition.kind) not in known
     ]
 
 
 def describe_failover_blockers(primary: NodeStatus) -> list[str]:
-    """One sentence for each reason why the loss of a node would stop writes."""
+    """Return one sentence for each reason why losing a node would stop writes."""
     nodes: dict[str, list[str]] = {}
     for node, why in primary.failover.items():
         if why:
-            nodes.setdefault(printable(why, OBSTACLE_CHARS_MAX), []).append(_name(node))
+            nodes.setdefault(printable(why, BLOCKER_CHARS_MAX), []).append(_name(node))
     return [f"losing {' or '.join(names)} would stop writes: {why}" for why, names in nodes.items()]
 
 
 def unfinished_import(node: NodeStatus | None) -> str:
+    """Describe an unfinished import of an etcd snapshot with its remedy, or return "" if there is none."""
     if node is None or node.importing is None:
         return ""
     keys, announced = node.importing.keys, node.importing.announced
     if node.importing.giving_up:
         left = "1 key is" if keys == 1 else f"{keys:,} keys are"
-        return f"an import is being given up, {left} left, and none is served: run foodctl restore --give-up"
+        return f"an import is being aborted, {left} left, and none is served: run foodctl restore --give-up"
     return (
         f"an import is UNFINISHED at {keys:,} of {announced:,} keys, and none is served: if foodctl restore has ended,"
         " run it again, or foodctl restore --give-up, which deletes the imported keys"
@@ -168,20 +176,20 @@ def unfinished_import(node: NodeStatus | None) -> str:
 
 
 def describe_quota_warning(usage: Usage) -> str:
-    """What to tell of a store that is full or nearly so; "" if there is room enough."""
+    """Return a warning if the store is at or near its quota, or "" otherwise."""
     if not usage.full and usage.percent < NEARLY_FULL_PERCENT:
         return ""
-    state = "FULL, and refuses writes that need room" if usage.full else "nearly full"
-    return f"the store is {state}: {_share(usage)}: {printable(usage.remedy, NO_SPACE_CHARS_MAX)}"
+    state = "FULL, and refuses writes that need space" if usage.full else "nearly full"
+    return f"the store is {state}: {_format_usage(usage)}: {printable(usage.remedy, NO_SPACE_CHARS_MAX)}"
 
 
 def _size(node: NodeStatus | None) -> str:
     if node is None or node.usage is None:
         return ""
-    return f"Size: {describe_quota_warning(node.usage) or _share(node.usage)}."
+    return f"Size: {describe_quota_warning(node.usage) or _format_usage(node.usage)}."
 
 
-def _share(usage: Usage) -> str:
+def _format_usage(usage: Usage) -> str:
     size, quota, reason = usage.size / MIB, usage.quota / MIB, printable(usage.reason, STATE_CHARS_MAX)
     return f"{size:.1f} MiB, {usage.percent} % of the quota of {quota:.1f} MiB, {reason}"
 
@@ -200,12 +208,12 @@ def _unanswered(status: Status) -> list[str]:
     lines = [f"No answer from {one}: {status.failed[one]}." for one in missing if one in status.failed]
     unexplained = [one for one in missing if one not in status.failed]
     if unexplained:
-        lines.append("No answer from " + ", ".join(unexplained) + " (stopped, cut off, or not food).")
+        lines.append("No answer from " + ", ".join(unexplained) + " (stopped, unreachable, or not food).")
     return lines
 
 
 def _warnings(nodes: Iterable[NodeStatus]) -> list[str]:
-    """What an operator must not overlook: a cluster without keys, and connections that were refused."""
+    """Return warnings about nodes that run without encryption or have recently refused connections."""
     lines = []
     for node in nodes:
         if node.plaintext:
@@ -218,7 +226,7 @@ def _warnings(nodes: Iterable[NodeStatus]) -> list[str]:
 
 
 def _versions(nodes: Iterable[NodeStatus]) -> str:
-    """Shows during an update which nodes still run the old version."""
+    """List the nodes by version if their versions differ, as during an upgrade, or return ""."""
     running: dict[str, list[str]] = {}
     for node in nodes:
         running.setdefault(_name(node.version or "an older one"), []).append(_name(node.node))
@@ -257,7 +265,7 @@ def _number(number: int | None) -> str:
 
 
 def _since(seconds: float | None) -> str:
-    if seconds is None or not abs(seconds) < SINCE_S_MAX:  # infinity and "not a number" can arrive, too
+    if seconds is None or not abs(seconds) < SINCE_S_MAX:  # a server may also send infinity or NaN
         return "?"
     whole = int(seconds)
     if whole < 120:

@@ -1,6 +1,6 @@
-"""`foodctl switchover`: has Pacemaker move the promoted role, by a constraint that lasts as long as the command.
+"""`foodctl switchover`: move the Promoted role with a location constraint that lasts as long as the command.
 
-The constraint prefers the target, and bans nobody. So it cannot stand in the way of a failover: a node without a score
+The constraint prefers the target and bans no node. It cannot block a failover, because a node without a promotion score
 is never promoted (food/guardian/controllers/default_score.py).
 """
 
@@ -33,8 +33,8 @@ from food.foodctl.doctor.scheduler import Scheduler
 from food.foodctl.interface import SWITCHOVER_S, make_client, print_result
 
 CHECK_EVERY_S = 0.1
-# It creates the constraint, and deletes it once its input ends: also if foodctl is killed, at whatever moment.
-# A create that fails may have taken effect, unless it fails with 108: then the constraint is another foodctl's.
+# This script creates the constraint and deletes it when its stdin closes, even if foodctl is killed. A failed create
+# may still have taken effect, except with exit code 108: then the constraint belongs to another foodctl.
 HOLDER = """trap '' HUP INT PIPE TERM
 cibadmin --create --scope constraints --xml-text "$CONSTRAINT" >/dev/null
 case $? in
@@ -48,7 +48,7 @@ def do_switchover(options: argparse.Namespace) -> int:
     if options.endpoints or options.key_file:
         raise ValueError("switchover asks this machine's Pacemaker: run it on a node, without --endpoints, --key-file")
     if os.geteuid() != 0:
-        raise Refused("only root can have Pacemaker move the role: run `sudo foodctl switchover` on a node")
+        raise Refused("only root can move the Promoted role: run `sudo foodctl switchover` on a node")
     cib, wait_s = read_cib(), options.timeout or SWITCHOVER_S
     resource = _resource(cib, options.id)
     options.id, options.timeout = resource.id, None
@@ -68,7 +68,7 @@ def do_switchover(options: argparse.Namespace) -> int:
         food = food._replace(members=[one.node for one in primary.stores if one.voting])
         target = _target(replace(read_cluster(), foods=[food]), resource, primary, options.node)
         until = time.monotonic() + wait_s
-        with _held(_preference(resource, target, wait_s)):
+        with _temporary_constraint(_preference(resource, target, wait_s)):
             while not _has_moved(client, resource, source, target):
                 if time.monotonic() > until:
                     raise OutcomeUnknown(f"{target} has not become the primary within {wait_s:g} s: see crm_mon -A1")
@@ -86,23 +86,26 @@ def _resource(cib: Cib, name: str | None) -> Resource:
 
 
 def _has_moved(client: Client, resource: Resource, source: str, target: str) -> bool:
-    """Also by the scores, or the role might go back without the constraint: a demoted node keeps its for a moment."""
+    """Return whether the target is primary and the promotion scores agree.
+
+    A demoted node keeps its score for a moment, so removing the constraint earlier could move the role back.
+    """
     try:
         primary = client.status(everybody=True).primary
         if primary is None or primary.node != target:
             return False
         cib = read_cib()
-    except Unavailable:  # which would tell the operator that nothing was changed
+    except Unavailable:  # if propagated, this would wrongly say that nothing was changed
         return False
     old, new = (score(cib.attributes(node).get(f"master-{resource.id}")) for node in (source, target))
     return old <= IN_SYNC and new >= PRIMARY
 
 
-# --- Which node ---
+# --- Choosing the target ---
 
 
 def _target(facts: Facts, resource: Resource, primary: NodeStatus, named: str | None) -> str:
-    """Raises Refused."""
+    """Return the named node, or else the promotable member with the least lag. Raise Refused if there is none."""
     others = [one for one in primary.stores if (one.voting or one.away) and one.node != primary.node]
     chosen = [one for one in others if named is None or one.node.lower() == named.lower()]
     if not chosen:
@@ -122,6 +125,7 @@ def _joined(conditions: list[Condition]) -> str:
 
 
 def _why_unready(member: MemberStatus) -> str:
+    """Return why a member is not ready to become primary, or "" if it is."""
     if not member.answers:
         return f"{member.node} does not answer, although Pacemaker runs food there: check the network, and its log"
     if not (member.voting and member.in_sync):
@@ -130,6 +134,7 @@ def _why_unready(member: MemberStatus) -> str:
 
 
 def _why_unpromoted(facts: Facts, resource: Resource, primary: NodeStatus, node: str) -> str:
+    """Simulate the move, and return why Pacemaker would not keep the node promoted, or "" if it would."""
     with tempfile.TemporaryDirectory(prefix="foodctl-switchover-") as directory:
         scheduler = Scheduler(facts, directory)
         moves, stays = scheduler.move(resource, _preference(resource, node, SWITCHOVER_S), primary.node or "", node)
@@ -159,7 +164,7 @@ def _date(from_now_s: float) -> str:
 
 
 def _preference(resource: Resource, node: str, lifetime_s: float) -> Element:
-    """It ends by itself, for the case that this whole machine dies."""
+    """Build a location constraint that prefers `node` for promotion. It expires in case this machine dies."""
     name = _name(resource)
     constraint = Element("rsc_location", id=name, rsc=resource.top)
     rule = SubElement(constraint, "rule", id=f"{name}-rule", role="Promoted", score="INFINITY")
@@ -173,34 +178,37 @@ def _reference(name: str) -> str:
 
 
 def _delete_leftover(cib: Cib, resource: Resource) -> None:
-    """Deletes a constraint that has ended. Raises Refused for one that has not."""
+    """Delete an expired switchover constraint. Raise Refused if one is still in effect."""
     name = _name(resource)
     found = cib.root.find(f"configuration/constraints//date_expression[@id='{name}-end']")
     if found is None:
         return
     if found.get("end", "") > _date(0):
-        raise Refused(f"another switchover is under way, until {found.get('end')} at the latest: wait for it")
+        raise Refused(f"another switchover is in progress, until {found.get('end')} at the latest: wait for it")
     cli.run("cibadmin", "--delete", "--scope", "constraints", "--xml-text", _reference(name))
 
 
 @contextmanager
-def _held(constraint: Element) -> Iterator[None]:
+def _temporary_constraint(constraint: Element) -> Iterator[None]:
+    """Keep the constraint in the CIB during the block, through a helper process that outlives foodctl."""
     name = constraint.get("id", "")
-    # Not as arguments: `pkill -f switchover` must not find the holder.
+    # Pass these in the environment, so that `pkill -f switchover` does not match the helper process.
     texts = {"CONSTRAINT": ElementTree.tostring(constraint, "unicode"), "REFERENCE": _reference(name)}
     env = cli.environment() | texts
     with subprocess.Popen(
         ["sh", "-c", HOLDER], stdin=PIPE, stdout=PIPE, stderr=STDOUT, text=True, env=env, start_new_session=True
     ) as holder:
         assert holder.stdout
-        said: list[str] = []
+        output: list[str] = []
         while (line := holder.stdout.readline()) != "created\n":
             if not line:
-                raise Refused(f"Pacemaker has not taken the constraint {name}: {' '.join(said)}")
-            said.append(line.strip())
+                raise Refused(f"Pacemaker did not accept the constraint {name}: {' '.join(output)}")
+            output.append(line.strip())
         try:
             yield
         finally:
             why, _ = holder.communicate()
             if holder.returncode:
-                raise OutcomeUnknown(f"{name} is left ({why.strip()}): run pcs constraint delete {name}")
+                raise OutcomeUnknown(
+                    f"the constraint {name} could not be deleted ({why.strip()}): run pcs constraint delete {name}"
+                )

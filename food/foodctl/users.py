@@ -1,4 +1,4 @@
-"""`foodctl user`, `role` and `auth`, and a user's own key. All of them need the role root."""
+"""`foodctl user`, `role` and `auth`: manage users, their keys, and roles. These commands need the root role."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ KEY_ID_BYTES = 6
 PASSWORD_FILE_BYTES_MAX = 4 * passwords.PASSWORD_BYTES_MAX + 16  # as UTF-32, with a line end
 SHARED_IS_ROOT = (
     f"the clients' shared key and the group food can still do everything: foodctl user revoke-role {SHARED} {ROOT}"
-    " ends that"
+    " prevents that"
 )
 NO_PASSWORD_FILE = (
     "there is no such password file in this directory. A password itself is never an argument, where every local user"
@@ -50,51 +50,55 @@ Verb = Callable[..., argparse.ArgumentParser]
 
 
 def add_parsers(group: Callable[[str, str], Verb]) -> None:
-    """`group` adds a command, and returns the function that adds its subcommands."""
+    """Add the `user`, `role` and `auth` parsers. `group` adds a command and returns its subcommand factory."""
     verb = group("user", "Manages users. Permissions apply after `foodctl auth enable`.")
     verb("list", do_user_list, "Prints each user with its roles.")
     verb("show", do_user_show, "Shows a user's roles, keys and permissions.").add_argument("user")
     for name, run, text in (
         ("add", do_user_add, "Adds a user, and asks for its password."),
-        ("passwd", do_user_passwd, "Sets a user's password. A new one ends all its logins."),
+        ("passwd", do_user_passwd, "Sets a user's password. Changing it invalidates the user's logins."),
     ):
-        made = verb(name, run, text)
-        made.add_argument("user")
-        how = made.add_mutually_exclusive_group()
+        subparser = verb(name, run, text)
+        subparser.add_argument("user")
+        how = subparser.add_mutually_exclusive_group()
         how.add_argument("--password-file", metavar="FILE", help="a file with the password; - is standard input")
         how.add_argument("--no-password", action="store_true", help="for a user with only a key or a certificate")
-    verb("delete", _changing("delete_user", "user"), "Deletes a user, its keys and its logins.").add_argument("user")
-    for name, text in (("grant-role", "Gives a user a role."), ("revoke-role", "Takes a role from a user.")):
-        made = verb(name, _changing(name.replace("-", "_"), "user", "role"), text)
-        made.add_argument("user")
-        made.add_argument("role")
-    made = verb("revoke-key", do_user_revoke_key, "Withdraws a key that `foodctl client-key --user` has made.")
-    made.add_argument("user")
-    made.add_argument("key", help="its ID, as `foodctl user show` and the key file's first line have it")
+    verb("delete", _change_handler("delete_user", "user"), "Deletes a user, its keys and its logins.").add_argument(
+        "user"
+    )
+    for name, text in (("grant-role", "Grants a role to a user."), ("revoke-role", "Revokes a role from a user.")):
+        subparser = verb(name, _change_handler(name.replace("-", "_"), "user", "role"), text)
+        subparser.add_argument("user")
+        subparser.add_argument("role")
+    subparser = verb("revoke-key", do_user_revoke_key, "Revokes a key created by `foodctl client-key --user`.")
+    subparser.add_argument("user")
+    subparser.add_argument("key", help="its ID, as shown by `foodctl user show` and in the key file's first line")
 
     verb = group("role", "Manages roles: what their users may read and write. The role root may do everything.")
     verb("list", do_role_list, "Prints the names of all roles.")
     verb("show", do_role_show, "Shows a role's permissions.").add_argument("role")
-    verb("add", _changing("add_role", "role"), "Adds a role without permissions.").add_argument("role")
-    verb("delete", _changing("delete_role", "role"), "Deletes a role, also from its users.").add_argument("role")
+    verb("add", _change_handler("add_role", "role"), "Adds a role with no permissions.").add_argument("role")
+    verb(
+        "delete", _change_handler("delete_role", "role"), "Deletes a role and revokes it from its users."
+    ).add_argument("role")
     for name, run, text in (
         ("grant", do_role_grant, "Allows a role to read or write a key, or a range of keys."),
-        ("revoke", do_role_revoke, "Withdraws a permission, and ends the watches that needed it."),
+        ("revoke", do_role_revoke, "Revokes a permission, and cancels the watches that needed it."),
     ):
-        made = verb(name, run, text)
-        made.add_argument("role")
+        subparser = verb(name, run, text)
+        subparser.add_argument("role")
         if name == "grant":
-            made.add_argument("access", choices=KINDS)
-        made.add_argument("key")
-        how = made.add_mutually_exclusive_group()
+            subparser.add_argument("access", choices=KINDS)
+        subparser.add_argument("key")
+        how = subparser.add_mutually_exclusive_group()
         how.add_argument("--prefix", action="store_true", help="all keys with the prefix KEY")
         how.add_argument("--to", metavar="END", help="all keys from KEY on and before END")
         how.add_argument("--from-key", action="store_true", help="all keys from KEY on")
 
-    verb = group("auth", "Turns users and roles on and off. Root on a node can always do that.")
-    verb("status", do_auth_status, "Says whether users are on.")
-    verb("enable", do_auth_enable, "Turns users on. Adds the user root, without a password, if there is none.")
-    verb("disable", do_auth_disable, "Turns users off: every client that gets in may do everything.")
+    verb = group("auth", "Enables or disables authentication. Root on a node can always do that.")
+    verb("status", do_auth_status, "Shows whether authentication is enabled.")
+    verb("enable", do_auth_enable, "Enables authentication. Adds the user root, without a password, if there is none.")
+    verb("disable", do_auth_disable, "Disables authentication: every client that connects may do everything.")
 
 
 def _change(options: argparse.Namespace, change: str, *args: Any) -> int:
@@ -104,11 +108,13 @@ def _change(options: argparse.Namespace, change: str, *args: Any) -> int:
     return 0
 
 
-def _changing(change: str, *names: str) -> Callable[[argparse.Namespace], int]:
+def _change_handler(change: str, *names: str) -> Callable[[argparse.Namespace], int]:
+    """Return a command handler that applies `change`, with the options in `names` as its arguments."""
     return lambda options: _change(options, change, *(_name(getattr(options, name)) for name in names))
 
 
 def _name(text: str) -> str:
+    """Return a user or role name unchanged, or raise ValueError if it is not valid UTF-8."""
     try:
         text.encode()
     except UnicodeError:
@@ -118,7 +124,7 @@ def _name(text: str) -> str:
     return text
 
 
-def _table(options: argparse.Namespace) -> Users:
+def _fetch_users(options: argparse.Namespace) -> Users:
     with make_client(options) as client:
         return client.users()
 
@@ -127,7 +133,7 @@ def _table(options: argparse.Namespace) -> Users:
 
 
 def do_user_list(options: argparse.Namespace) -> int:
-    users = sorted(_table(options).users.items())
+    users = sorted(_fetch_users(options).users.items())
     lines = [f"{name}  {', '.join(user.roles)}".rstrip() for name, user in users]
     print_result(options, lines, {"users": [_user_fields(*user) for user in users]})
     return 0
@@ -144,7 +150,7 @@ def _user(table: Users, name: str) -> User:
 
 
 def do_user_show(options: argparse.Namespace) -> int:
-    table = _table(options)
+    table = _fetch_users(options)
     user = _user(table, options.user)
     fields = _user_fields(options.user, user)
     permissions = sorted({one for role in user.roles for one in table.roles.get(role, ())})
@@ -171,9 +177,13 @@ def do_user_add(options: argparse.Namespace) -> int:
 
 
 def do_user_passwd(options: argparse.Namespace) -> int:
-    """The same password again, as tools for configuration set it, ends no login. But it replaces etcd's hash."""
+    """Set a user's password.
+
+    Setting the same password again, as configuration management tools do, keeps the user's logins valid, unless it
+    replaces a bcrypt hash imported from etcd.
+    """
     name, password = _name(options.user), _password(options)
-    user = _table(options).users.get(name)
+    user = _fetch_users(options).users.get(name)
     if (
         password
         and user
@@ -186,14 +196,17 @@ def do_user_passwd(options: argparse.Namespace) -> int:
 
 
 def _password(options: argparse.Namespace) -> bytes:
-    """Empty for none. A password is never an argument, because every local user could read it there."""
+    """Read the password from a file or a prompt. Return b"" with --no-password.
+
+    A password is never an argument, because every local user could read it there.
+    """
     if options.no_password:
         return b""
     password = _read_password(options.password_file) if options.password_file else _ask_password(options.user)
     if not 0 < len(data := argument_bytes(password)) <= passwords.PASSWORD_BYTES_MAX or "\n" in password:
         raise ValueError(f"a password is one line of 1 to {passwords.PASSWORD_BYTES_MAX} bytes; or give --no-password")
     if password != password.strip():
-        warn("the password begins or ends with a blank, which counts: if that is not meant, run foodctl user passwd")
+        warn("the password begins or ends with a blank, which counts: if that is unintended, run foodctl user passwd")
     return data
 
 
@@ -217,7 +230,7 @@ def _ask_password(user: str) -> str:
         raise ValueError("there is no terminal to ask for a password: give --password-file or --no-password")
     try:
         password = getpass(f"Password of {display_text(argument_bytes(user))}: ", sys.stderr)
-        if getpass("The same again: ", sys.stderr) == password:
+        if getpass("Repeat the password: ", sys.stderr) == password:
             return password
     except EOFError:
         raise ValueError("no password was typed") from None
@@ -229,7 +242,7 @@ def key_id(public: bytes) -> str:
 
 
 def do_user_revoke_key(options: argparse.Namespace) -> int:
-    keys = _user(_table(options), options.user).keys
+    keys = _user(_fetch_users(options), options.user).keys
     wanted = [key for key in keys if options.key.lower() in (key_id(key), key.hex())]
     if len(wanted) != 1:
         has = ", ".join(key.hex() if wanted else key_id(key) for key in keys) or "none"
@@ -241,13 +254,13 @@ def do_user_revoke_key(options: argparse.Namespace) -> int:
 
 
 def do_role_list(options: argparse.Namespace) -> int:
-    names = sorted({ROOT, *_table(options).roles})
+    names = sorted({ROOT, *_fetch_users(options).roles})
     print_result(options, names, {"roles": names})
     return 0
 
 
 def do_role_show(options: argparse.Namespace) -> int:
-    roles = {ROOT: [], **_table(options).roles}
+    roles = {ROOT: [], **_fetch_users(options).roles}
     if options.role not in roles:
         raise Refused(f"there is no role {options.role!r}: foodctl role list shows them")
     permissions = roles[options.role]
@@ -257,7 +270,7 @@ def do_role_show(options: argparse.Namespace) -> int:
 
 
 def _permission_text(permission: Permission) -> str:
-    """In the words of `foodctl role grant`."""
+    """Format a permission in the argument syntax of `foodctl role grant`."""
     key, end, kind = permission
     if (key, end) == (TO_END, TO_END):
         return f"{KINDS[kind]} '' --prefix"
@@ -280,11 +293,12 @@ def _permission_fields(permission: Permission) -> dict[str, str]:
 
 
 def _range(options: argparse.Namespace) -> tuple[bytes, bytes]:
+    """Return the (key, range end) that a permission's options select, in etcd's encoding."""
     key = argument_bytes(options.key)
     if options.to == "" or not (key or options.prefix or options.from_key or options.to):
         raise ValueError("no key is empty: write '' --prefix for all keys")
     end = prefix_range_end(key) if options.prefix else TO_END if options.from_key else argument_bytes(options.to or "")
-    return key or TO_END, end  # which is also the least key
+    return key or TO_END, end  # TO_END is also the smallest key
 
 
 def do_role_grant(options: argparse.Namespace) -> int:
@@ -300,14 +314,16 @@ def do_role_revoke(options: argparse.Namespace) -> int:
     return _change(options, "revoke", _name(options.role), *_range(options))
 
 
-# --- On and off ---
+# --- Enabling and disabling authentication ---
 
 
 def do_auth_status(options: argparse.Namespace) -> int:
     with make_client(options) as client:
         enabled = client.users_on()
     print_result(
-        options, "users are on" if enabled else "users are off: every client may do everything", {"enabled": enabled}
+        options,
+        "authentication is enabled" if enabled else "authentication is disabled: every client may do everything",
+        {"enabled": enabled},
     )
     return 0
 
@@ -322,12 +338,12 @@ def do_auth_enable(options: argparse.Namespace) -> int:
         client.change_users("enable")
     if ROOT in table.users[SHARED].roles:
         warn(SHARED_IS_ROOT)
-    print_result(options, "users are on", {"enabled": True})
+    print_result(options, "authentication is enabled", {"enabled": True})
     return 0
 
 
 def do_auth_disable(options: argparse.Namespace) -> int:
     with make_client(options) as client:
         client.change_users("disable")
-    print_result(options, "users are off: every client may do everything", {"enabled": False})
+    print_result(options, "authentication is disabled: every client may do everything", {"enabled": False})
     return 0

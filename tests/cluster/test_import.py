@@ -44,7 +44,7 @@ def test_an_import_is_finished_after_a_failover(tmp_path):
         cluster.wait_state(cluster.primary(), "import unfinished")
         said = lab.run(here, ["foodctl", "--timeout", "60", "restore", FILE], timeout_s=300).stdout
         cluster.say(said)
-        assert said.startswith("200,000 keys and 5 leases imported; an earlier run had brought")
+        assert said.startswith("200,000 keys and 5 leases imported; an earlier run had imported")
         cluster.repair()
         cluster.assert_converged()
         listed = json.loads(lab.run(old, ["foodctl", "--output", "json", "list", "--keys-only"], timeout_s=300).stdout)

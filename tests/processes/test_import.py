@@ -93,7 +93,7 @@ def test_a_sample_with_users_comes_through_a_pipe(tmp_path, capsys):
         done = subprocess.run([*argv, "restore", "-"], input=path.read_bytes(), capture_output=True, cwd=ROOT)
         assert done.stdout == b"117 keys and 2 leases imported, and the users and roles\n", done.stderr
         assert b"revoke-role shared root" in done.stderr and b"open" not in done.stderr
-        assert foodctl(cluster, "restore", path) == 0 and "an earlier run had brought 117" in capsys.readouterr().out
+        assert foodctl(cluster, "restore", path) == 0 and "an earlier run had imported 117" in capsys.readouterr().out
         del os.environ["FOOD_KEY_FILE"]  # a gateway gets its keys from its daemon
         with gateway_of(cluster["n1"]) as gateway:
             assert gateway.call("kv/range", key=b"/app/one")["message"] == "etcdserver: user name is empty"

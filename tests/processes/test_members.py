@@ -122,15 +122,18 @@ def test_two_of_three_found_and_the_third_is_added(capsys: pytest.CaptureFixture
         foodctl(cluster, "found", "n1", "n9", code=6)
         assert "the address of n9 is not known" in capsys.readouterr().err
         foodctl(cluster, "list")
-        assert capsys.readouterr().out == "No member list: the cluster is not founded yet, according to n2.\n"
+        assert capsys.readouterr().out == "No member list: the cluster is not bootstrapped yet, according to n2.\n"
         words = ["--endpoints", n2.endpoint, "--timeout", "2", "member", "found", "n1", "n2", "--yes"]
         # The members are known, but Pacemaker has not promoted anybody yet.
         eventually("it is ready", lambda: main(words) == 4 and "ready for the first start" in capsys.readouterr().err)
         cluster.promote("n1")
         foodctl(cluster, "found", "n1", "n2")  # again: done already
-        assert capsys.readouterr().out == f"founded: member list 1: n1, n2; {describe_fault_tolerance(['n1', 'n2'])}\n"
+        assert (
+            capsys.readouterr().out
+            == f"bootstrapped: member list 1: n1, n2; {describe_fault_tolerance(['n1', 'n2'])}\n"
+        )
         foodctl(cluster, "found", "n1", code=6)
-        assert "already founded: member list 1 is n1, n2" in capsys.readouterr().err
+        assert "already bootstrapped: member list 1 is n1, n2" in capsys.readouterr().err
         refused = ask(n1, [0, "m", ["found", ["n1"]]])
         assert refused == [0, "refused", {"text": "n1 has a log: its cluster is founded already"}]
         n3.start()

@@ -77,7 +77,9 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
         cluster.promote("n1")
         root = Root(cluster, capsys, monkeypatch)
         root("put secret 1")
-        assert root("auth disable").startswith("users are off") and "no user 'bob'" in root("user delete bob", 6)
+        assert root("auth disable").startswith("authentication is disabled") and "no user 'bob'" in root(
+            "user delete bob", 6
+        )
         root(f"backup {backup}")
         assert "food backup 1" in backup.read_text(), "without users, an older foodctl can restore it"
         backup.unlink()
@@ -88,7 +90,7 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
             assert root(line) == "OK"
         root("role grant app read a --to c")
         root("user grant-role alice app")
-        assert "users are off" in root(f"client-key --user alice {key}")
+        assert "authentication is disabled" in root(f"client-key --user alice {key}")
         assert "exists" in root(f"client-key --user alice {key}", 6) and len(root.table().users["alice"].keys) == 1
         assert "revoke-role shared root" in root("auth enable")
         root("user revoke-role shared root")
@@ -97,7 +99,7 @@ def test_users_from_the_first_one_to_a_restore(capsys, monkeypatch, tmp_path):
         assert root("user list") == "alice  app\nroot  root\nshared"
         shared = f"--endpoints {cluster['n1'].endpoint} --key-file {cluster.key_file}"
         assert "the user 'shared' may not read 'secret'" in root(f"{shared} get secret", 6)
-        assert root(f"{shared} auth status") == "users are on"
+        assert root(f"{shared} auth status") == "authentication is enabled"
         level(cluster)
         table = root.table()
         assert passwords.verify_password("sésame".encode(), table.users["alice"].password)

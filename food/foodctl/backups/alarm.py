@@ -1,7 +1,7 @@
 """Report the outcome of scheduled backups to the guardian, and so to `foodctl check`, a metric and an alert.
 
-Each guardian reads only the backup note that has its clone's name. If a run cannot be attributed
-to a clone of this node, its failure is therefore reported to all of them.
+Each guardian reads only the backup status file of its own clone. If a run cannot be attributed to a clone on this node,
+its failure is therefore reported to all of them.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def _clone_to_back_up(options: argparse.Namespace, clones: list[str]) -> str | N
 
 
 class Alarm:
-    """The backup note of the clone that a run is for. Nothing is written without --overdue-h."""
+    """The writer of a clone's backup status file. Nothing is written without --overdue-h."""
 
     def __init__(self, options: argparse.Namespace) -> None:
         self._is_enabled = options.overdue_h is not None
@@ -98,5 +98,5 @@ class Alarm:
             path = BACKUP_STATUS_FILE.format(clone)
             try:
                 write_backup_status(path, text, from_s)
-            except OSError as error:  # that must not cost the backup
-                warn(f"{path} cannot be written, so foodctl check will not tell of backups: {error.strerror}")
+            except OSError as error:  # this must not fail the backup
+                warn(f"{path} cannot be written, so foodctl check will not report on backups: {error.strerror}")

@@ -1,4 +1,4 @@
-"""What `foodctl backup`, `check-backup` and `restore` do and print."""
+"""The command handlers of `foodctl backup`, `check-backup` and `restore`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def do_backup(options: argparse.Namespace) -> int:
 
         return do_rotating_backup(options)
     if options.overdue_h:
-        raise ValueError("--overdue-h is for a series of backups: add --keep N")
+        raise ValueError("--overdue-h applies only to rotating backups: add --keep N")
     if options.format == "etcd":
         from food.foodctl.backups.etcd_save import do_etcd_backup  # other commands need not load its modules
 
@@ -37,8 +37,8 @@ def do_backup(options: argparse.Namespace) -> int:
             warn(_summary(stream(client, warn, options.stale, not options.no_users)))
         return 0
     with make_client(options) as client:
-        about = save(client, options.file, warn, options.stale, not options.no_users)
-    print_result(options, _summary(about), about._asdict())
+        header = save(client, options.file, warn, options.stale, not options.no_users)
+    print_result(options, _summary(header), header._asdict())
     return 0
 
 
@@ -50,26 +50,26 @@ def do_check_backup(options: argparse.Namespace) -> int:
 
     without, left_out = tuple(map(argument_bytes, options.without)), 0
 
-    def count_left_out(piece: list[Pair]) -> None:
+    def count_skipped(chunk: list[Pair]) -> None:
         nonlocal left_out
-        left_out += sum(key.startswith(without) for key, _ in piece)
+        left_out += sum(key.startswith(without) for key, _ in chunk)
 
     with open_input(options.file) as (file, name):
         file, is_etcd = file_kind.detect_format(file)
         if is_etcd:
             return etcd_import.check(options, file, name)
-        about = check(file, name, look=count_left_out if without else None)
+        header = check(file, name, on_chunk=count_skipped if without else None)
     if without:
         print_result(
-            options, f"{_summary(about)}; {left_out:,} would be left out", about._asdict() | {"left_out": left_out}
+            options, f"{_summary(header)}; {left_out:,} would be left out", header._asdict() | {"left_out": left_out}
         )
     else:
-        print_result(options, _summary(about), about._asdict())
+        print_result(options, _summary(header), header._asdict())
     return 0
 
 
-def _summary(about: BackupHeader) -> str:
-    return f"{pluralize(about.keys, 'key')} at revision {about.revision}, saved {about.made}"
+def _summary(header: BackupHeader) -> str:
+    return f"{pluralize(header.keys, 'key')} at revision {header.revision}, saved {header.made}"
 
 
 def do_restore(options: argparse.Namespace) -> int:
@@ -80,7 +80,7 @@ def do_restore(options: argparse.Namespace) -> int:
 
     if options.give_up:
         if options.file is not None:  # it would look as if that file had been restored
-            raise ValueError(f"--give-up takes no file: give the import up first, then restore {options.file}")
+            raise ValueError(f"--give-up takes no file: abort the import first, then restore {options.file}")
         return etcd_import.abort_import(options)
     if options.file is None:
         raise ValueError("restore needs a file, or - for standard input")
@@ -92,25 +92,26 @@ def do_restore(options: argparse.Namespace) -> int:
 
 
 def _restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
+    """Verify a backup in food's format, restore it, and print the result."""
     without, size = tuple(map(argument_bytes, options.without)), 0
 
-    def wanted(piece: list[Pair]) -> list[Pair]:
-        return [pair for pair in piece if not pair[0].startswith(without)] if without else piece
+    def wanted(chunk: list[Pair]) -> list[Pair]:
+        return [pair for pair in chunk if not pair[0].startswith(without)] if without else chunk
 
-    def measure(piece: list[Pair]) -> None:
+    def measure(chunk: list[Pair]) -> None:
         nonlocal size
-        size += restore_steps.size_of(wanted(piece))
+        size += restore_steps.size_of(wanted(chunk))
 
     with verified_backup(file, name, measure) as read, make_client(options) as client:
 
-        def pieces() -> Iterator[list[Pair]]:
+        def chunks() -> Iterator[list[Pair]]:
             return map(wanted, read().chunks())
 
         reader = read()
         endpoints, key_file = resolve_endpoints(options.endpoints, options.id, options.key_file)
         is_root = partial(is_root_on_node, endpoints, key_file, options.id)
         how = restore_steps.Options(options.missing, options.no_users, options.above, is_root)
-        with restore_steps.restoring(client, reader.header, reader.users, size, pieces, how) as with_users:
+        with restore_steps.restoring(client, reader.header, reader.users, size, chunks, how) as with_users:
             done = _write_keys(options, endpoints, key_file, read())
     text = f"{pluralize(done.written, 'key')} written" + (f", {done.present:,} already existed" if done.present else "")
     fields = {"written": done.written, "present": done.present}

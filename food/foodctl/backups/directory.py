@@ -75,7 +75,7 @@ def exclusive_lock(path: Path) -> Iterator[None]:
     deadline = time.monotonic() + LOCK_WAIT_S
     while descriptor is None:
         if time.monotonic() > deadline:
-            raise Refused(f"another backup has held {path} for {LOCK_WAIT_S:,} s: end that process, and try again")
+            raise Refused(f"another backup has held {path} for {LOCK_WAIT_S:,} s: stop that process, and try again")
         time.sleep(LOCK_POLL_S)
         descriptor = _try_lock(path)
     try:

@@ -1,4 +1,4 @@
-"""What food takes of an etcd snapshot, and what it cannot take. No cluster is asked."""
+"""Determine offline what food would import from an etcd snapshot, and what blocks the import."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from food.shared import passwords
 from food.shared.codec import InvalidFrame, pack, unpack
 from food.shared.credentials import NAME_BYTES_MAX
 
-# The daemons' limits. tests/unit/foodctl/backups/test_etcd_import.py compares.
+# Copies of the daemon's limits. tests/unit/foodctl/backups/test_etcd_import.py checks that they match.
 LEASES_MAX, LEASE_KEYS_MAX = 16_000, 10_000
 TTL_MS_MIN, TTL_MS_MAX = 1_000, 10**13
 TABLE_BYTES_MAX, TABLE_ITEMS_MAX = 512 * 1024, 16_000
-REVISION_MAX = 2**61  # half of what the revision can be raised to
-NUMBER_BYTES = 8  # by which a packed number may grow
+REVISION_MAX = 2**61  # half of the highest value to which the revision can be raised
+NUMBER_BYTES = 8  # maximum growth of a packed number
 READ_WRITE = KINDS.index("readwrite")
 
 LEAVE_OUT = "delete it in etcd, or leave it out with --without"
@@ -32,30 +32,32 @@ NO_USERS_INSTEAD = "change that in etcd, or use --no-users"
 
 
 class ImportBlocker(NamedTuple):
+    """A reason why a snapshot cannot be imported."""
+
     text: str
-    key: bytes | None = None  # whole, where the text has only its beginning
+    key: bytes | None = None  # the full key, which the text may truncate
 
 
 class Contents:
-    """The snapshot can be restored if there are no `blockers`."""
+    """The keys, leases and users to import from a snapshot. The import is possible if `blockers` is empty."""
 
     def __init__(self, snapshot: reader.Snapshot, without: Sequence[bytes], with_users: bool, need_hash: bool):
-        """`without`: prefixes of keys that are left out."""
+        """Analyze the snapshot, skipping keys with a prefix in `without`."""
         self.snapshot = snapshot
         self._without = tuple(sorted({*without}))
         self.name = sha256(pack([snapshot.digest, self._without])).hexdigest()  # equal if the same keys are imported
         self.blockers: list[ImportBlocker] = []
         self.keys = self.bytes = 0
         if need_hash and not snapshot.has_hash:
-            self._note(
-                "it has no SHA-256 at its end, so it is cut off, or a copy of member/snap/db, which may lack the last"
+            self._add_blocker(
+                "it has no SHA-256 at its end, so it is truncated, or a copy of member/snap/db, which may lack the last"
                 " writes: use etcdctl snapshot save, or accept this file with --no-hash"
             )
         if snapshot.revision > REVISION_MAX:
-            self._note(f"its revision is {snapshot.revision}, the limit is {REVISION_MAX}")
+            self._add_blocker(f"its revision is {snapshot.revision}, the limit is {REVISION_MAX}")
         self._measure_keys()
         self.leases = self._leases()
-        self.users = (self._own_users() or self._users()) if with_users else NO_USERS
+        self.users = (self._embedded_users() or self._users()) if with_users else NO_USERS
 
     @property
     def skipped(self) -> int:
@@ -63,14 +65,14 @@ class Contents:
 
     @property
     def size(self) -> int:
-        """As the quota counts it."""
+        """The bytes that the import counts against the quota."""
         return self.bytes + KEY_BYTES * self.keys + LEASE_BYTES * len(self.leases)
 
     def rows(self) -> Iterator[Row]:
-        """Raises InvalidSnapshot."""
+        """Iterate over the rows that are not skipped. Raise InvalidSnapshot if the file is damaged."""
         return (row for row in self.snapshot.rows() if not row[0].startswith(self._without))
 
-    def _note(self, text: str, key: bytes | None = None) -> None:
+    def _add_blocker(self, text: str, key: bytes | None = None) -> None:
         self.blockers.append(ImportBlocker(text, key))
 
     def _measure_keys(self) -> None:
@@ -89,23 +91,26 @@ class Contents:
                 self._refuse_key(key, f"is beyond the {LEASE_KEYS_MAX:,} keys that its lease {lease} may have")
 
     def _refuse_key(self, key: bytes, why: str) -> None:
-        self._note(f"the key {display_text(key)} {why}: {LEAVE_OUT}", key)
+        self._add_blocker(f"the key {display_text(key)} {why}: {LEAVE_OUT}", key)
 
     def _leases(self) -> list[tuple[int, int]]:
-        """Numbers, and times to live in ms. etcd, too, gives a lease its least time if it was stored with less."""
+        """Return (lease ID, TTL in ms) pairs, and record blockers. As in etcd, short TTLs are raised to the minimum."""
         leases = [(number, max(TTL_MS_MIN, ttl_s * 1000)) for number, ttl_s in sorted(self.snapshot.leases.items())]
         if len(leases) > LEASES_MAX:
-            self._note(f"it has {len(leases):,} leases, the limit is {LEASES_MAX:,}: revoke some in etcd")
+            self._add_blocker(f"it has {len(leases):,} leases, the limit is {LEASES_MAX:,}: revoke some in etcd")
         for number, ttl_ms in leases:
             if ttl_ms > TTL_MS_MAX:
                 text = f"lease {number} lives for {ttl_ms // 1000:,} s, the limit is {TTL_MS_MAX // 1000:,}"
-                self._note(f"{text}: revoke it in etcd")
+                self._add_blocker(f"{text}: revoke it in etcd")
         return leases
 
     # --- Users and roles ---
 
-    def _own_users(self) -> Users | None:
-        """Those that food has saved, with all passwords and keys. etcd keeps them, even if its own are changed."""
+    def _embedded_users(self) -> Users | None:
+        """Return the user table that food embedded in the snapshot, with all passwords and keys, or None.
+
+        etcd preserves that table even when its own users change, so it is used only if both still match.
+        """
         snapshot = self.snapshot
         with suppress(InvalidFrame, ProtocolError):
             found = parse_users(unpack(snapshot.table, TABLE_BYTES_MAX))
@@ -114,16 +119,16 @@ class Contents:
         return None
 
     def _users(self) -> Users:
-        """The built-in user keeps the role root, as after `foodctl auth enable`."""
+        """Convert etcd's users and roles. The built-in user keeps the root role, as after `foodctl auth enable`."""
         snapshot = self.snapshot
         roles = {self._name("role", name): self._permissions(name, given) for name, given in snapshot.roles.items()}
         users = dict(NO_USERS.users)
         for name, user in snapshot.users.items():
             if name == SHARED.encode():
-                self._note(f"the user {SHARED} is built into food: {NO_USERS_INSTEAD}")
+                self._add_blocker(f"the user {SHARED} is built into food: {NO_USERS_INSTEAD}")
             if user.password and not passwords.is_bcrypt(user.password):
                 text = f"the password of the user {display_text(name)} is not hashed by bcrypt"
-                self._note(f"{text} with a cost of at most {passwords.BCRYPT_COST_MAX}: {NO_USERS_INSTEAD}")
+                self._add_blocker(f"{text} with a cost of at most {passwords.BCRYPT_COST_MAX}: {NO_USERS_INSTEAD}")
             # A role that does not exist allows nothing.
             held = {role.decode(errors="replace") for role in user.roles if role in snapshot.roles or role == b"root"}
             users[self._name("user", name)] = User(user.password, sorted(held), [])
@@ -131,27 +136,32 @@ class Contents:
         size = len(pack(found.for_loading())) + NUMBER_BYTES * (len(users) + 1)
         if size > TABLE_BYTES_MAX or max(len(users), len(roles), *map(len, roles.values())) > TABLE_ITEMS_MAX:
             text = f"users and roles take {size:,} bytes; the limits are {TABLE_BYTES_MAX:,}"
-            self._note(f"{text}, and {TABLE_ITEMS_MAX:,} items in a list: {NO_USERS_INSTEAD}")
+            self._add_blocker(f"{text}, and {TABLE_ITEMS_MAX:,} items in a list: {NO_USERS_INSTEAD}")
         if found.enabled and not (ROOT in users and ROOT in users[ROOT].roles):
-            self._note(f"users are on, but there is no user root with the role root: {NO_USERS_INSTEAD}")
+            self._add_blocker(
+                f"authentication is enabled, but there is no user root with the role root: {NO_USERS_INSTEAD}"
+            )
         return found
 
     def _name(self, what: str, name: bytes) -> str:
         text = name.decode(errors="replace")
         if text.encode() != name or not 0 < len(name) <= NAME_BYTES_MAX:
-            self._note(
+            self._add_blocker(
                 f"the {what} {display_text(name)} needs a name of 1 to {NAME_BYTES_MAX} bytes in UTF-8: "
                 f"{NO_USERS_INSTEAD}"
             )
         return text
 
     def _permissions(self, role: bytes, given: Sequence[auth.Permission]) -> list[Permission]:
-        """Older etcds also store an empty key, which is before all others, and ranges that hold no key."""
+        """Convert a role's permissions, merging duplicates.
+
+        Older etcd versions also store empty ranges, which are dropped, and an empty key, which sorts before all others.
+        """
         kinds: dict[tuple[bytes, bytes], int] = {}
         for kind, key, end in given:
             if max(len(key), len(end)) > KEY_BYTES_MAX + 1:
                 text = f"the role {display_text(role)} has a permission for {display_text(key)}, whose bounds exceed"
-                self._note(f"{text} {KEY_BYTES_MAX + 1:,} bytes: {NO_USERS_INSTEAD}")
+                self._add_blocker(f"{text} {KEY_BYTES_MAX + 1:,} bytes: {NO_USERS_INSTEAD}")
             elif (key or end) and (end in (b"", TO_END) or (key or b"\0") < end):
                 keys = key or b"\0", end
                 kinds[keys] = kind if kinds.get(keys, kind) == kind else READ_WRITE

@@ -1,6 +1,6 @@
-"""`foodctl restore` and `check-backup` for a snapshot of etcd. food/core/state/imports.py has the daemons' side.
+"""`foodctl restore` and `check-backup` for etcd snapshots. The daemon's side is in food/core/state/imports.py.
 
-Every step may be repeated. So after any interruption the same command sends everything again.
+Every step is idempotent, so after an interruption the same command simply sends everything again.
 """
 
 from __future__ import annotations
@@ -33,22 +33,22 @@ from food.shared.codec import pack
 from food.shared.plurals import pluralize
 from food.shared.restore_leases import RESTORE_LEASES
 
-CHUNK_BYTES, CHUNK_ITEMS = 256 * 1024, 4_000  # a piece ends with the row that reaches either
+CHUNK_BYTES, CHUNK_ITEMS = 256 * 1024, 4_000  # a chunk ends with the row that reaches either limit
 ROW_BYTES = 40  # of a packed row, besides its key and value
-OBSTACLES_SHOWN = 20  # by `restore`
+BLOCKERS_SHOWN = 20  # blockers that `restore` lists in its error
 
 UNFINISHED = "the import is unfinished: run the same command again, or foodctl restore --give-up"
 OPEN = (
-    "users are off, so the cluster is open: every client that gets in can read and write every key."
-    " foodctl auth enable turns them on"
+    "authentication is disabled, so the cluster is open: every client that connects can read and write every key."
+    " foodctl auth enable restricts access"
 )
 IMPORTED_WITHOUT_USERS = (
     "this snapshot has been imported already, but without its users and roles, so the cluster is open: add them with"
     " foodctl user and foodctl role, or delete all keys and leases and restore again"
 )
 SHARED_IS_ROOT = (
-    "users are on. The clients' shared key and the group food may still do everything:"
-    " foodctl user revoke-role shared root ends that"
+    "authentication is enabled. The clients' shared key and the group food may still do everything:"
+    " foodctl user revoke-role shared root prevents that"
 )
 
 
@@ -57,7 +57,7 @@ SHARED_IS_ROOT = (
 
 @contextmanager
 def _contents(options: argparse.Namespace, file: IO[bytes], name: str) -> Iterator[tuple[Contents, float]]:
-    """Checks the whole file. Also gives when it was made, as far as that is known."""
+    """Verify a snapshot, and yield its contents and creation time (the file's mtime if it records none)."""
     if refusal := blake2b_error():
         raise Unavailable(refusal)
     with ExitStack() as stack:
@@ -78,12 +78,12 @@ def _contents(options: argparse.Namespace, file: IO[bytes], name: str) -> Iterat
 
 
 def _copied(pipe: IO[bytes], name: str, copy: IO[bytes]) -> IO[bytes]:
-    """A snapshot is a tree of pages, which cannot be read from front to back."""
+    """Copy a pipe to a temporary file, because a snapshot is a B+tree and cannot be read sequentially."""
     try:
         shutil.copyfileobj(pipe, copy)
         copy.seek(0)
     except OSError as error:
-        with suppress(OSError):  # it fails again, which would hide this error
+        with suppress(OSError):  # closing fails too, which would hide the original error
             copy.close()
         raise OSError(f"{name} cannot be copied to a temporary file: {error.strerror}; set TMPDIR") from None
     return copy
@@ -91,15 +91,16 @@ def _copied(pipe: IO[bytes], name: str, copy: IO[bytes]) -> IO[bytes]:
 
 def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
     with _contents(options, file, name) as (contents, _):
-        snapshot, obstacles = contents.snapshot, contents.blockers
+        snapshot, blockers = contents.snapshot, contents.blockers
     users = f"{pluralize(len(snapshot.users), 'user')} and {pluralize(len(snapshot.roles), 'role')}"
     lines = [
         f"a snapshot of etcd: {pluralize(snapshot.keys, 'key')} at revision {snapshot.revision},"
-        f" {pluralize(len(snapshot.leases), 'lease')}, {users}; users are {'on' if snapshot.auth_enabled else 'off'}",
+        f" {pluralize(len(snapshot.leases), 'lease')}, {users};"
+        f" authentication is {'enabled' if snapshot.auth_enabled else 'disabled'}",
         *([f"{pluralize(contents.skipped, 'key')} would be left out"] if options.without else []),
         f"it needs {contents.size / MIB:,.1f} MiB of the quota",
-        *(["food cannot restore it:"] if obstacles else []),
-        *(f"  {obstacle.text}" for obstacle in obstacles),
+        *(["food cannot restore it:"] if blockers else []),
+        *(f"  {blocker.text}" for blocker in blockers),
     ]
     fields = {
         "format": "etcd",
@@ -111,12 +112,12 @@ def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         "users_on": snapshot.auth_enabled,
         "left_out": contents.skipped,
         "size": contents.size,
-        "obstacles": [{"text": text, **(json_field("key", key) if key else {})} for text, key in obstacles],
+        "obstacles": [{"text": text, **(json_field("key", key) if key else {})} for text, key in blockers],
     }
-    if obstacles:
-        fields |= {"error": f"food cannot restore {name}: {obstacles[0].text}", "code": REFUSED}
+    if blockers:
+        fields |= {"error": f"food cannot restore {name}: {blockers[0].text}", "code": REFUSED}
     print_result(options, lines, fields)
-    return REFUSED if obstacles else 0
+    return REFUSED if blockers else 0
 
 
 # --- The import ---
@@ -124,14 +125,14 @@ def check(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
 
 def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
     if options.missing:
-        raise ValueError(f"{name} is a snapshot of etcd, which only an empty cluster takes: leave out --missing")
-    with _contents(options, file, name) as (contents, made_s):
-        _require_fit(contents, name)
+        raise ValueError(f"{name} is a snapshot of etcd, which needs an empty cluster: leave out --missing")
+    with _contents(options, file, name) as (contents, created_at_s):
+        _require_importable(contents, name)
         with make_client(options) as client:
             present = client.users()
             loads = plan.loads_users(contents.users, present, in_use=False)
-            _remove_lone_mark(client, contents)
-            saved = plan.BackupOrigin(contents.snapshot.revision, made_s)
+            _remove_stale_marker(client, contents)
+            saved = plan.BackupOrigin(contents.snapshot.revision, created_at_s)
             had = _import(client, contents, plan.first_revision(saved, time.time(), options.above), loads)
     users = contents.users if loads else present
     has_users = not contents.users.empty and users == contents.users
@@ -141,7 +142,7 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
         text, fields = f"{text}, and the users and roles", fields | {"users": True}
     if options.without:
         text, fields = f"{text}, {contents.skipped:,} left out", fields | {"left_out": contents.skipped}
-    print_result(options, text + (f"; an earlier run had brought {had:,} of the keys" if had else ""), fields)
+    print_result(options, text + (f"; an earlier run had imported {had:,} of the keys" if had else ""), fields)
     if not contents.users.empty and not has_users:
         warn(plan.KEPT)
     if not users.enabled or (loads and ROOT in users.users[SHARED].roles):
@@ -149,23 +150,26 @@ def restore(options: argparse.Namespace, file: IO[bytes], name: str) -> int:
     return 0
 
 
-def _require_fit(contents: Contents, name: str) -> None:
-    if texts := [obstacle.text for obstacle in contents.blockers[:OBSTACLES_SHOWN]]:
+def _require_importable(contents: Contents, name: str) -> None:
+    if texts := [blocker.text for blocker in contents.blockers[:BLOCKERS_SHOWN]]:
         more = len(contents.blockers) - len(texts)
         texts += [f"foodctl check-backup names {more:,} more"] if more else []
         raise Refused(f"{name} cannot be restored, and nothing was changed: {'; '.join(texts)}")
 
 
-def _remove_lone_mark(client: Client, contents: Contents) -> None:
-    """A restore of food's own backup has not got as far as a key, or its keys were deleted. Its mark would bar this."""
-    with suppress(Refused):  # an import is under way
+def _remove_stale_marker(client: Client, contents: Contents) -> None:
+    """Revoke the marker leases of an unfinished restore if the cluster has no keys; they would block the import.
+
+    They remain if a restore of food's own backup stopped before its first key, or if its keys were deleted.
+    """
+    with suppress(Refused):  # an import is in progress
         leases = {*client.leases()}
         if leases and leases <= {*RESTORE_LEASES} - dict(contents.leases).keys() and not client.count():
             restore_steps.abort_restore(client)
 
 
 def _import(client: Client, contents: Contents, revision: int, with_users: bool) -> int:
-    """Returns how many keys the cluster had from an earlier run."""
+    """Import the snapshot, and return how many of its keys the cluster already had from an earlier run."""
     users = pack(contents.users.for_loading()) if with_users else b""
     announced = contents.keys, len(contents.leases), contents.bytes, revision, users
     try:
@@ -178,7 +182,7 @@ def _import(client: Client, contents: Contents, revision: int, with_users: bool)
                 raise Refused(IMPORTED_WITHOUT_USERS) from None
             return contents.keys
         raise Refused(f"{error}, or use --no-users") if error.reason == Reason.PLAINTEXT else error from None
-    with _telling(UNFINISHED):
+    with _with_remedy(UNFINISHED):
         _send(client, contents)
         client.import_step("end", contents.name)
     return had
@@ -189,32 +193,32 @@ def _send(client: Client, contents: Contents) -> None:
     for at in range(0, len(contents.leases), CHUNK_ITEMS):
         client.import_step("rows", contents.name, pack(contents.leases[at : at + CHUNK_ITEMS]), none)
     with Progress("imported", contents.keys) as progress:
-        for piece in _pieces(contents.rows()):
-            client.import_step("rows", contents.name, none, pack(piece))
-            progress.add(len(piece))
+        for chunk in _chunks(contents.rows()):
+            client.import_step("rows", contents.name, none, pack(chunk))
+            progress.add(len(chunk))
 
 
-def _pieces(rows: Iterable[Row]) -> Iterator[list[Any]]:
-    piece, size = list[Row](), 0
+def _chunks(rows: Iterable[Row]) -> Iterator[list[Any]]:
+    chunk, size = list[Row](), 0
     for row in rows:
-        piece.append(row)
+        chunk.append(row)
         size += ROW_BYTES + len(row[0]) + len(row[1])
-        if size >= CHUNK_BYTES or len(piece) >= CHUNK_ITEMS:
-            yield piece
-            piece, size = [], 0
-    if piece:
-        yield piece
+        if size >= CHUNK_BYTES or len(chunk) >= CHUNK_ITEMS:
+            yield chunk
+            chunk, size = [], 0
+    if chunk:
+        yield chunk
 
 
 @contextmanager
-def _telling(remedy: str) -> Iterator[None]:
-    """Whatever fails here leaves a cluster that serves nobody, and the operator must know that."""
+def _with_remedy(remedy: str) -> Iterator[None]:
+    """Add `remedy` to failures in the block, because they leave a cluster that serves no requests."""
     try:
         yield
     except KeyboardInterrupt:
         warn(remedy)
         raise
-    except (Unavailable, OutcomeUnknown) as error:  # the first would mean that nothing was changed
+    except (Unavailable, OutcomeUnknown) as error:  # Unavailable would wrongly say that nothing was changed
         raise OutcomeUnknown(f"{error}; {remedy}") from None
     except (FoodError, OSError, reader.InvalidSnapshot) as error:
         interference = Reason.IMPORTED, Reason.NO_IMPORT, Reason.GIVING_UP, Reason.OTHER_IMPORT
@@ -230,14 +234,14 @@ def abort_import(options: argparse.Namespace) -> int:
         except Refused as error:
             if error.reason != Reason.NO_IMPORT or not restore_steps.abort_restore(client):
                 raise
-            print_result(options, "the restore was given up: the keys that it has written stay", {"given_up": True})
+            print_result(options, "the restore was aborted: the keys that it has written remain", {"given_up": True})
             return 0
         with (
-            _telling("the import is not quite given up: run the same command again"),
+            _with_remedy("the import is only partly aborted: run the same command again"),
             Progress("deleted", left) as done,
         ):
             while left:
                 before, left = left, client.import_step("give_up")
                 done.add(before - left)
-    print_result(options, "the import was given up: the cluster is empty, and serves again", {"given_up": True})
+    print_result(options, "the import was aborted: the cluster is empty, and serves again", {"given_up": True})
     return 0

@@ -1,7 +1,7 @@
-"""`foodctl backup --format etcd`: all keys and leases at one revision, as a snapshot that etcd restores.
+"""`foodctl backup --format etcd`: save all keys and leases at one revision as a snapshot that etcd restores.
 
-No byte can be written before all keys are there (food/etcd_snapshot/writer.py). So it can begin again after a change of
-the primary even if it writes into a pipe, and a slow reader of that pipe holds no export open.
+Nothing is written until all keys are fetched (food/etcd_snapshot/writer.py). The backup can therefore restart after a
+failover even when it writes to a pipe, and a slow reader of that pipe does not keep an export open.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
             raise ValueError("- means standard output, which is closed or a terminal: pipe it on, or name a file")
     with guarded_stdout() if piped else atomic_create(options.file) as file:
         with make_client(options) as client:
-            writer, users = _fetched(client, options)
+            writer, users = _fetch(client, options)
         with closing(writer):
             _write(writer, file)
     if users.enabled:
@@ -57,7 +57,8 @@ def do_etcd_backup(options: argparse.Namespace) -> int:
     return 0
 
 
-def _fetched(client: Client, options: argparse.Namespace, tries: int = TRIES_MAX) -> tuple[Writer, Users]:
+def _fetch(client: Client, options: argparse.Namespace, tries: int = TRIES_MAX) -> tuple[Writer, Users]:
+    """Fetch an export into a snapshot writer, retrying if it is refused. Return the writer and the users."""
     try:
         with (
             open_export(client, options.stale, whole=True) as (export, users),
@@ -65,17 +66,17 @@ def _fetched(client: Client, options: argparse.Namespace, tries: int = TRIES_MAX
         ):
             table = () if users.empty or options.no_users else users.for_loading()
             return writer_from_export(
-                export.revision, export.keys, export.leases, _counted(export.pieces, done), table
+                export.revision, export.keys, export.leases, _with_progress(export.pieces, done), table
             ), users
     except Refused as error:
-        if tries == 1 or options.stale or error.reason == Reason.IMPORTING:  # an import outlasts the next tries
+        if tries == 1 or options.stale or error.reason == Reason.IMPORTING:  # an import would outlast the retries
             raise
         warn(str(error))
-    return _fetched(client, options, tries - 1)
+    return _fetch(client, options, tries - 1)
 
 
-def _counted(pieces: Iterable[list[Any]], progress: Progress) -> Iterator[list[Any]]:
-    for rows in pieces:
+def _with_progress(chunks: Iterable[list[Any]], progress: Progress) -> Iterator[list[Any]]:
+    for rows in chunks:
         yield rows
         progress.add(len(rows))
 
@@ -87,5 +88,5 @@ def _write(writer: Writer, file: IO[bytes]) -> None:
                 file.write(chunk)
                 progress.add(len(chunk))
         file.flush()
-    except BrokenPipeError:  # which other commands take for the normal end of `| head`
+    except BrokenPipeError:  # `main` would treat this as the normal end of `| head`
         raise FoodError("the snapshot is incomplete: the program that reads standard output has closed it") from None

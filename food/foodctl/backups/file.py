@@ -1,13 +1,13 @@
-"""The format of a backup file, and how it is read.
+"""Read and write food's backup format.
 
-The file has one JSON object a line: first what the file is, then each key as `foodctl list --output json` shows it, and
-last the checksum of all lines before. The checksum is that of the lines as foodctl writes them: UTF-8, ended by LF.
-So a file still passes after an editor or a transfer has changed its line ends, its Unicode encoding or blank lines.
+The file has one JSON object per line: a header, then each key as `foodctl list --output json` shows it, and finally a
+checksum of all preceding lines. The checksum covers the lines as foodctl writes them, in UTF-8 with LF. A file
+therefore stays valid if an editor or a transfer changes its line endings, Unicode encoding or blank lines.
 
-If there are users or roles, the file says KIND_WITH_USERS, and its second line has them: an older foodctl must not
-restore the keys without them.
+If there are users or roles, they are on the second line and the header says KIND_WITH_USERS, so that an older foodctl
+cannot restore the keys without them.
 
-A file may have any size. It is written and read a piece at a time.
+Files are written and read in chunks, so they may have any size.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from food.shared.text_file import encoding_of, format_size
 
 KIND, KIND_WITH_USERS = "food backup 1", "food backup 2"
 KINDS = KIND, KIND_WITH_USERS
-USERS_BYTES_MAX = 1024 * 1024  # twice what the servers take
+USERS_BYTES_MAX = 1024 * 1024  # twice the servers' limit
 FIRST_LINE_BYTES_MAX = 1_000
 LINE_BYTES_MAX = 10 * 1024 * 1024  # JSON takes up to six bytes for each byte of a key and its value
 READ_BYTES = 64 * 1024
@@ -57,12 +57,12 @@ class BackupHeader(NamedTuple):
 
     @property
     def created_s(self) -> float:
-        """Since 1970."""
+        """The backup's creation time, as a Unix timestamp."""
         return datetime.fromisoformat(self.made).timestamp()
 
 
 def json_field(name: str, data: bytes) -> dict[str, str]:
-    """{name: text}, or {name_base64: …} for bytes that are no text."""
+    """Return {name: text} for UTF-8 data, and {name_base64: encoded} for any other bytes."""
     try:
         return {name: data.decode("utf-8")}
     except UnicodeDecodeError:
@@ -70,22 +70,25 @@ def json_field(name: str, data: bytes) -> dict[str, str]:
 
 
 def _data(row: dict[str, str], name: str) -> bytes:
-    """What `json_field` was given."""
+    """Decode a field that `json_field` encoded."""
     return row[name].encode() if name in row else base64.b64decode(row[f"{name}_base64"])
 
 
 class Writer:
-    def __init__(self, file: IO[bytes], about: BackupHeader, users: Users = NO_USERS):
+    """A streaming writer of a backup file. Call `finish` to append the checksum."""
+
+    def __init__(self, file: IO[bytes], header: BackupHeader, users: Users = NO_USERS):
         self._file = file
         self._checksum = blake2b(digest_size=16)
-        # Elsewhere the text stays as it is, so that grep finds every key. A terminal would obey control characters.
+        # Escape non-ASCII text only for a terminal, which would interpret control characters. In a file, grep must find
+        # every key.
         self._quoted = encode_basestring_ascii if file.isatty() else encode_basestring
-        self._write(_line({"kind": KIND if users.empty else KIND_WITH_USERS, **about._asdict()}))
+        self._write(_line({"kind": KIND if users.empty else KIND_WITH_USERS, **header._asdict()}))
         if not users.empty:
             self._write(_line({"users_base64": base64.b64encode(pack(users.for_loading())).decode()}))
 
     def add(self, rows: Sequence[Sequence[Any]]) -> None:
-        """Each is a key, its value and its revision. json.dumps gives the same lines, in many times the time."""
+        """Write (key, value, revision) rows. The output equals that of json.dumps, which is many times slower."""
         parts = [*chain.from_iterable(rows)]
         if rows and (keys := _escaped(parts[::3])) and (values := _escaped(parts[1::3])):
             parts[::3], parts[1::3] = keys, values
@@ -100,7 +103,7 @@ class Writer:
         self._file.flush()
 
     def _field(self, name: str, data: bytes) -> str:
-        """`json_field`, as JSON."""
+        """Format a key or value as a JSON object member, in the encoding of `json_field`."""
         try:
             return f'"{name}": {self._quoted(data.decode())}'
         except UnicodeDecodeError:
@@ -112,10 +115,10 @@ class Writer:
 
 
 def _escaped(texts: list[bytes]) -> list[bytes] | None:
-    """As they stand in JSON's strings, all at once. None unless they are lines of printable ASCII, as most are."""
+    """Escape all texts for JSON strings at once. Return None unless they have only printable ASCII and newlines."""
     joined = b"\0".join(texts)
     special = joined.translate(None, PLAIN)
-    if len(special) < len(texts):  # only what joins them
+    if len(special) < len(texts):  # only the separators are special
         return texts
     if special.translate(None, b'"\\\n') != bytes(len(texts) - 1):
         return None
@@ -131,9 +134,12 @@ def _last_line(checksum: str) -> bytes:
 
 
 def _plain_pairs(lines: list[bytes]) -> list[Pair] | None:
-    """All lines at once, in a third of the time. None if anything is unusual: then each is read on its own."""
+    """Parse key lines in one JSON call, which is three times as fast as one by one.
+
+    Returns None if anything is unusual; the caller then parses each line separately.
+    """
     try:
-        rows = json.loads(b"".join([b"[", b"\n,".join(lines), b"]"]).decode())  # no string can go on over a line end
+        rows = json.loads(b"".join([b"[", b"\n,".join(lines), b"]"]).decode())  # a string cannot span a newline
         if len(rows) != len(lines):
             return None
         try:
@@ -147,30 +153,32 @@ def _plain_pairs(lines: list[bytes]) -> list[Pair] | None:
 
 
 class Reader:
-    """Reads from where the file stands. Raises InvalidBackup. `copy` gets each line that was read, in its clean
-    form."""
+    """A streaming reader of a backup, starting at the file's current position.
+
+    Raises InvalidBackup if the file is damaged. Each line read is also written to `copy`, in normalized form.
+    """
 
     def __init__(self, file: IO[bytes], name: str, copy: IO[bytes] | None = None):
         self._name, self._copy = name, copy
         self._checksum = blake2b(digest_size=16)
-        self._number = 0  # of the line that was read last
+        self._number = 0  # number of the last line read
         self._line_bytes_max = FIRST_LINE_BYTES_MAX
         self._chunks = self._split(file)
         self._unread: Iterator[bytes] = iter(())  # lines of the last chunk
-        kind, self.header = self._about(self._next())
+        kind, self.header = self._parse_header(self._next())
         self._line_bytes_max = LINE_BYTES_MAX
         self.users = self._users(self._next()) if kind == KIND_WITH_USERS else NO_USERS
 
     def chunks(self) -> Iterator[list[Pair]]:
-        """The keys, as many at a time as one read brings. The checksum is compared after the last one."""
+        """Yield the key-value pairs in chunks, and verify the checksum after the last one."""
         done = 0
         while done < self.header.keys:
             lines = self._take(self.header.keys - done)
             if not lines:
                 raise self._damaged(f"it ends after {done:,} of {pluralize(self.header.keys, 'key')}")
-            piece = _plain_pairs(lines) or self._pairs(lines)
-            done += len(piece)
-            yield piece
+            pairs = _plain_pairs(lines) or self._pairs(lines)
+            done += len(pairs)
+            yield pairs
         expected = _last_line(self._checksum.hexdigest())
         if (last := self._next()) != expected:
             raise self._damaged("its checksum does not match" if last else "its last line, the checksum, is missing")
@@ -178,8 +186,8 @@ class Reader:
             raise self._damaged(f"line {self._number:,} comes after the checksum")
 
     def _pairs(self, lines: list[bytes]) -> list[Pair]:
-        """Of the lines that were taken last."""
-        piece = []
+        """Parse the lines just read one by one, so that an error can name its line."""
+        pairs = []
         for number, line in enumerate(lines, self._number - len(lines) + 1):
             if not line:
                 continue
@@ -193,8 +201,8 @@ class Reader:
             if not 0 < len(key) <= KEY_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
                 error = check(Request("w", "put", pair))
                 raise InvalidBackup(f"{self._name} cannot be restored: line {number:,}: {error}")
-            piece.append(pair)
-        return piece
+            pairs.append(pair)
+        return pairs
 
     def _users(self, line: bytes) -> Users:
         try:
@@ -202,7 +210,7 @@ class Reader:
         except (ValueError, LookupError, TypeError, RecursionError, FoodError):
             raise self._damaged(f"line {self._number:,} is not the table of users and roles") from None
 
-    def _about(self, line: bytes) -> tuple[str, BackupHeader]:
+    def _parse_header(self, line: bytes) -> tuple[str, BackupHeader]:
         if not line:
             raise InvalidBackup(f"{self._name} is not a backup: it is empty")
         try:
@@ -222,19 +230,19 @@ class Reader:
         raise self._no_backup()
 
     def _next(self) -> bytes:
-        """The next line that is not blank, as foodctl has written it; empty at the end."""
+        """Return the next non-blank line in normalized form, or b"" at the end of the file."""
         while lines := self._take(1):
             if lines[0]:
                 return lines[0] + b"\n"
         return b""
 
     def _take(self, most: int) -> list[bytes]:
-        """The next lines without their ends, blank ones included. Empty at the end."""
+        """Read and checksum up to `most` lines. Return them stripped, including blank ones, or [] at the end."""
         lines = [*islice(self._unread, min(most, READ_BYTES))]
         if not lines:
             self._unread = iter(next(self._chunks, ()))
             lines = [*islice(self._unread, min(most, READ_BYTES))]
-        if lines and len(lines[0]) >= self._line_bytes_max:  # only the first one can have come in several reads
+        if lines and len(lines[0]) >= self._line_bytes_max:  # only the first line can span several reads
             raise self._too_long()
         self._number += len(lines)
         lines = [line.strip(BLANKS) for line in lines]
@@ -245,7 +253,7 @@ class Reader:
         return lines
 
     def _split(self, file: IO[bytes]) -> Iterator[list[bytes]]:
-        """The lines that each read completes. JSON has no raw CR or LF within a value, so each of them ends a line."""
+        """Yield the lines that each read completes. JSON values contain no raw CR or LF, so either one ends a line."""
         begun, after_cr = bytearray(), False
         for chunk in self._as_utf8(file):
             rest = chunk.removeprefix(b"\n") if after_cr else chunk

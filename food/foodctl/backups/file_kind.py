@@ -1,4 +1,4 @@
-"""Tells a snapshot of etcd from a backup of food's own, also in a pipe, which can be read only once."""
+"""Distinguish an etcd snapshot from a food backup, even in a pipe, which can be read only once."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ BEGINNING_BYTES = 20
 
 
 def detect_format(file: IO[bytes]) -> tuple[IO[bytes], bool]:
-    """What to read in place of `file`, from the same byte on, and whether it is etcd's."""
+    """Return a stream to read instead of `file`, at the same position, and whether it is an etcd snapshot."""
     beginning = file.read(BEGINNING_BYTES)
     if file.seekable():
         file.seek(-len(beginning), io.SEEK_CUR)
@@ -21,6 +21,8 @@ def detect_format(file: IO[bytes]) -> tuple[IO[bytes], bool]:
 
 
 class _Rejoined(io.RawIOBase):
+    """A stream that replays the bytes already read from a pipe, and then continues with the pipe."""
+
     def __init__(self, beginning: bytes, rest: IO[bytes]):
         self._beginning, self._rest = beginning, rest
 

@@ -1,4 +1,4 @@
-"""Writes the keys of a backup into a cluster, many in each transaction.
+"""Write the keys of a backup into a cluster, in batched transactions.
 
 Invariant: every put is guarded by a compare that its key is absent, in the same transaction. So no key is ever
 overwritten. restore_steps.py has what comes before and after.
@@ -21,39 +21,39 @@ from food.foodctl.progress import Progress
 from food.shared.plurals import pluralize
 
 CLIENTS = 8  # transactions in one round
-BATCH_KEYS, BATCH_BYTES = TXN_PARTS_MAX, 384 * 1024  # of a transaction. The last key may add the largest value
-CAREFUL_KEYS = 64  # with a compare for each: the servers keep no more answers for a repeated transaction
-CAREFUL_ROUNDS = 16  # after a key was in the way
-LOOK_EVERY_S = 0.5  # for clients that only read
+BATCH_KEYS, BATCH_BYTES = TXN_PARTS_MAX, 384 * 1024  # per transaction; the last key may exceed the size by one value
+CAREFUL_KEYS = 64  # batch size with one compare per key: the servers keep no more results for a retried transaction
+CAREFUL_ROUNDS = 16  # rounds with one compare per key, after a batch hit an existing key
+READER_CHECK_EVERY_S = 0.5  # how often to check for clients that only read
 CLOSE_WAIT_S = 5.0
 
 
 class Restore:
-    """Goes in rounds: a few transactions at once, and the next ones when all are answered."""
+    """The writer of a backup's keys. Each round sends a few transactions at once and waits for all replies."""
 
     def __init__(self, pool: ClientPool, reader: Reader, timeout_s: float, without: Sequence[bytes] = ()):
-        """`without`: prefixes of keys that are left out."""
+        """Prepare to restore the keys from `reader`, skipping those with a prefix in `without`."""
         self.written = self.present = self.skipped = 0
         self._pool, self._timeout_s, self._without = pool, timeout_s, tuple(without)
-        self._keys, self._pieces = reader.header.keys, reader.chunks()
+        self._keys, self._chunks = reader.header.keys, reader.chunks()
         self._waiting: deque[Pair] = deque()  # read from the file, and not sent yet
         self._clients = [pool.add(self._on_outcome) for _ in range(CLIENTS)]
         self._checker = pool.add(self._on_outcome)
         self._outcomes: dict[PooledClient, Outcome] = {}
-        self._pace = RestoreThrottle()
+        self._throttle = RestoreThrottle()
         self._careful_rounds = 0
-        self._revision = 0  # of the store, after the last round
-        self._reads: Any = None  # how many the primary had answered at the last look
+        self._revision = 0  # the store's revision after the last round
+        self._reads: Any = None  # the primary's read counter at the last check
         self._check_at_s = 0.0
 
     def run(self) -> None:
-        """Raises a round's error once all its transactions have ended."""
+        """Write all keys. If a transaction fails, raise its error once the rest of its round has finished."""
         try:
             with Progress("restored", self._keys) as progress:
                 while batches := self._next_batches():
                     self._round(batches)
                     progress.add(self.written + self.present + self.skipped - progress.done)
-        except (Unavailable, OutcomeUnknown) as error:  # the first would mean that nothing was changed
+        except (Unavailable, OutcomeUnknown) as error:  # Unavailable would wrongly say that nothing was changed
             raise OutcomeUnknown(f"{error}; {self._remedy}") from None
         except (FoodError, KeyboardInterrupt):
             warn(self._remedy)
@@ -68,14 +68,16 @@ class Restore:
     # --- From the file ---
 
     def _next_batches(self) -> list[dict[bytes, bytes]]:
-        """Those of one round. No key is in a batch twice, whatever the file holds."""
-        batches, left = list[dict[bytes, bytes]](), self._pace.bytes
+        """Return the batches of the next round. No batch contains a key twice, even if the file does."""
+        batches, left = list[dict[bytes, bytes]](), self._throttle.bytes
         most = CAREFUL_KEYS if self._careful_rounds else BATCH_KEYS
         waiting = self._waiting
-        while left > 0 and len(batches) < CLIENTS and (waiting or self._read_on()):
+        while left > 0 and len(batches) < CLIENTS and (waiting or self._read_chunk()):
             batch, size = dict[bytes, bytes](), 0
             size_max = min(left, BATCH_BYTES)
-            while size < size_max and len(batch) < most and (waiting or self._read_on()) and waiting[0][0] not in batch:
+            while (
+                size < size_max and len(batch) < most and (waiting or self._read_chunk()) and waiting[0][0] not in batch
+            ):
                 key, value = waiting.popleft()
                 batch[key] = value
                 size += KEY_BYTES + len(key) + len(value)
@@ -83,11 +85,11 @@ class Restore:
             left -= size
         return batches
 
-    def _read_on(self) -> bool:
-        """Returns False at the end of the file."""
-        for piece in self._pieces:
-            wanted = [pair for pair in piece if not pair[0].startswith(self._without)] if self._without else piece
-            self.skipped += len(piece) - len(wanted)
+    def _read_chunk(self) -> bool:
+        """Queue the next chunk of wanted keys from the file. Return False at the end of the file."""
+        for chunk in self._chunks:
+            wanted = [pair for pair in chunk if not pair[0].startswith(self._without)] if self._without else chunk
+            self.skipped += len(chunk) - len(wanted)
             if wanted:
                 self._waiting += wanted
                 return True
@@ -96,6 +98,7 @@ class Restore:
     # --- To the cluster ---
 
     def _round(self, batches: list[dict[bytes, bytes]]) -> None:
+        """Send one transaction per batch, count the results, and update the throttle."""
         careful, self._careful_rounds = self._careful_rounds > 0, max(0, self._careful_rounds - 1)
         sent = dict(zip(self._clients, batches, strict=False))
         began_s = time.monotonic()
@@ -105,23 +108,24 @@ class Restore:
         now_s = time.monotonic()
         errors, revisions, own = [], [self._revision], 0
         for client, batch in reversed(sent.items()):
-            answer, error = outcomes[client]
-            if error and (careful or not isinstance(error, TooLarge)):  # too many keys may lie between its keys
+            reply, error = outcomes[client]
+            # TooLarge: the compared range may hold too many keys.
+            if error and (careful or not isinstance(error, TooLarge)):
                 errors.append(error)
             elif error:
-                self._again(batch)
+                self._requeue(batch)
             else:
-                revision, written = _read_answer(answer, len(batch), careful)
+                revision, written = _parse_reply(reply, len(batch), careful)
                 self._count(batch, written, careful)
                 revisions.append(revision)
                 own += written > 0
         if errors:
-            raise max(errors, key=lambda error: bool(error.executed))  # rather one that leaves the outcome open
+            raise max(errors, key=lambda error: bool(error.executed))  # prefer an error whose outcome is unknown
         if self._revision and max(revisions) > self._revision + own:
-            self._pace.on_other_writes(now_s)
-            self._check_at_s = now_s + LOOK_EVERY_S
+            self._throttle.on_other_writes(now_s)
+            self._check_at_s = now_s + READER_CHECK_EVERY_S
         self._revision = max(revisions)
-        self._pace.on_round(now_s - began_s, now_s)
+        self._throttle.on_round(now_s - began_s, now_s)
         if now_s >= self._check_at_s:
             self._check_for_readers(now_s)
 
@@ -133,20 +137,21 @@ class Restore:
             self.present += len(batch) - written
             self._careful_rounds = CAREFUL_ROUNDS
         else:
-            self._again(batch)
+            self._requeue(batch)
 
-    def _again(self, batch: dict[bytes, bytes]) -> None:
+    def _requeue(self, batch: dict[bytes, bytes]) -> None:
+        """Requeue a batch, and switch to one compare per key."""
         self._waiting.extendleft(reversed(batch.items()))
         self._careful_rounds = CAREFUL_ROUNDS
 
     def _check_for_readers(self, now_s: float) -> None:
-        """Writers show in the revisions, but readers only in the primary's status."""
-        self._check_at_s = now_s + LOOK_EVERY_S
+        """Notify the throttle if other clients are reading. Only the primary's status shows that."""
+        self._check_at_s = now_s + READER_CHECK_EVERY_S
         self._checker.submit(Request("i", "", ()), now_s, self._timeout_s)
         status = self._wait(1)[self._checker].value
         before, self._reads = self._reads, status.get("reads") if isinstance(status, dict) else None
         if before and self._reads and before != self._reads:
-            self._pace.on_other_writes(now_s)
+            self._throttle.on_other_writes(now_s)
 
     def _wait(self, count: int) -> dict[PooledClient, Outcome]:
         while len(self._outcomes) < count:
@@ -159,19 +164,20 @@ class Restore:
 
 
 def _all_if_absent(batch: dict[bytes, bytes]) -> Request:
-    """One compare for all: there is no key from the first to the last."""
+    """Build a transaction that writes the batch only if no key exists from its first key to its last."""
     absent = ["created", "=", 0, min(batch), max(batch) + b"\0"]
     return Request("w", "txn", ([absent], [["put", key, value, 0] for key, value in batch.items()], []))
 
 
 def _each_if_absent(batch: dict[bytes, bytes]) -> Request:
+    """Build a transaction that writes each key of the batch only if that key is absent."""
     puts = [["txn", [["created", "=", 0, key]], [["put", key, value, 0]], []] for key, value in batch.items()]
     return Request("w", "txn", ([], puts, []))
 
 
-def _read_answer(answer: Any, keys: int, careful: bool) -> tuple[int, int]:
-    """The store's revision, and how many keys were written."""
-    match answer:
+def _parse_reply(reply: Any, keys: int, careful: bool) -> tuple[int, int]:
+    """Parse a transaction's reply into the store's revision and the number of keys written."""
+    match reply:
         case [int(revision), bool(succeeded), _] if not careful:
             return revision, keys * succeeded
         case [int(revision), True, [*each]] if len(each) == keys and all(type(one) is list and one for one in each):

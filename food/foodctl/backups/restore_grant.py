@@ -21,7 +21,7 @@ from food.client.keyring import LOCAL_WAIT_MS_MAX, request_keys
 from food.client.users import ROOT, SHARED, Users
 
 OUTSTANDING = (
-    "the shared key and the group food may have the role root until this restore is finished, or given up with"
+    "the shared key and the group food may have the role root until this restore is finished, or aborted with"
     " foodctl restore --give-up"
 )
 REVOKED = "revoked the role root from the shared key and the group food: the unfinished restore had granted it"

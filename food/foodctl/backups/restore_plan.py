@@ -1,7 +1,7 @@
-"""Decides before a restore's first write whether it keeps its promises, whatever the file's format. Asks nobody.
+"""Check, before its first write and without I/O, that a restore of either format keeps these guarantees.
 
 - It fits, so it ends whole unless it is interrupted.
-- Keys that users protected do not lie open afterwards.
+- Keys that users protected are not left unprotected.
 - The clients of a cluster that is in use are not locked out.
 - A cluster that is in use gets no deleted user back, and nobody keeps more access than the file or the operator gave.
 - It begins above the revisions that clients can have seen.
@@ -16,29 +16,29 @@ from food.client.status import Usage
 from food.client.users import Users
 from food.foodctl.progress import MIB
 
-KEY_BYTES, LEASE_BYTES = 320, 1024  # that the quota counts for each, besides the bytes of keys and values
+KEY_BYTES, LEASE_BYTES = 320, 1024  # quota overhead per key and per lease, besides keys and values
 WRITES_S_MAX = 100_000
 MARGIN = 10**10
 CLOCK_BEGINS_S = 1_767_225_600  # 2026-01-01
 
 OPEN_INSTEAD = "or accept an open cluster with --no-users"
 OWN_ARE_OFF = (
-    "the file's keys are protected by its users, but the cluster has users or roles of its own, which are off: turn"
-    f" them on, or delete them, {OPEN_INSTEAD}"
+    "the file's keys are protected by its users, but the cluster has users or roles of its own, with"
+    f" authentication disabled: run foodctl auth enable, or delete them, {OPEN_INSTEAD}"
 )
 IN_USE = (
-    "the file's keys are protected by its users, but this cluster has none, and turning them on would lock its clients"
-    f" out: give it users and turn them on first, {OPEN_INSTEAD}"
+    "the file's keys are protected by its users, but this cluster has none, and enabling authentication would lock"
+    f" its clients out: add users and run foodctl auth enable first, {OPEN_INSTEAD}"
 )
 KEPT = "the cluster has users or roles of its own, and keeps them: those of the file were not restored"
 NOT_RECREATED = "the file's users and roles were not restored: in a cluster that has been in use, only keys are added"
 
 
 class BackupOrigin(NamedTuple):
-    """When a file was made."""
+    """The revision and time at which a backup or snapshot was created."""
 
     revision: int
-    created_s: float  # since 1970
+    created_s: float  # Unix timestamp
 
 
 def loads_users(saved: Users, present: Users, in_use: bool) -> bool:
@@ -55,7 +55,7 @@ def loads_users(saved: Users, present: Users, in_use: bool) -> bool:
 
 
 def fits(size: int, usage: Usage | None) -> bool:
-    """Whether the store may grow by so much. A primary that tells no quota has none."""
+    """Return whether the store can grow by `size` bytes within its quota. A primary that reports none has none."""
     return usage is None or not size or usage.size + size <= usage.quota
 
 
@@ -70,12 +70,14 @@ def require_space(size: int, usage: Usage | None) -> None:
 
 
 def first_revision(saved: BackupOrigin, now_s: float, above: int) -> int:
-    """Above all that clients can have seen since the file was made: in its cluster, in etcd, or after other restores.
+    """Return a starting revision above any that clients can have seen since the file was created.
 
-    A restore begins at the clock, which runs at WRITES_S_MAX revisions a second, so that no store keeps up with it. So
-    a later restore begins higher, of whichever file. A margin above the file's revision would break that: an older
-    file would begin higher than a newer one. So only a file that is ahead of the clock gets one: the clock is wrong, or
-    `member survive` has added three hours' worth soon after a restore. `above` is for all that this does not cover.
+    That covers the original cluster, etcd, and other restores. The revision is derived from the clock, at WRITES_S_MAX
+    revisions per second, which no store keeps up with. A later restore therefore starts higher, whichever file it uses.
+
+    Always adding a margin to the file's revision would break that: an older file could start higher than a newer one.
+    So only a file that is ahead of the clock gets a margin. That happens if the clock is wrong, or if `member survive`
+    added three hours' worth of revisions soon after a restore. `above` covers all other cases.
     """
     by_clock = round(WRITES_S_MAX * (now_s - CLOCK_BEGINS_S))
     by_age = saved.revision + round(WRITES_S_MAX * max(0.0, now_s - saved.created_s - 1))  # a date has whole seconds

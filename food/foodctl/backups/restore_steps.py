@@ -1,10 +1,10 @@
-"""The steps around the keys in a restore of food's own backup, which goes on while the cluster serves.
+"""The steps before and after writing the keys when a food backup is restored into a serving cluster.
 
-From before its first key until after its last step, the cluster holds a mark: a lease without keys, which practically
-never ends. Its time to live says which restore that is. So food-state tells of an unfinished restore, and the same
-command may go on with it although the cluster has keys.
+From before the first key until after the last step, the cluster holds a mark: a lease without keys that practically
+never expires. Its TTL identifies the restore. This lets food-state report an unfinished restore, and lets the same
+command resume although the cluster has keys.
 
-The users come before the keys, so that those are never open to everybody. If that takes a temporary grant
+Users are loaded before keys, so that the keys are never unprotected. If that needs a temporary grant
 (restore_grant.py), a second lease records it, and every way to end the restore revokes the grant.
 """
 
@@ -28,7 +28,7 @@ from food.shared.codec import pack
 from food.shared.plurals import pluralize
 from food.shared.restore_leases import RESTORE_GRANT_LEASE, RESTORE_LEASE, RESTORE_LEASES
 
-MARK_S_MIN, MARK_S_MAX = 10**9, 9 * 10**9  # etcd takes no longer one
+MARK_S_MIN, MARK_S_MAX = 10**9, 9 * 10**9  # etcd accepts no longer TTL
 
 
 class Options(NamedTuple):
@@ -44,7 +44,7 @@ class _Marks(NamedTuple):
     leases: list[int]
     mark_s: float | None  # the time to live of RESTORE_LEASE
     is_same_file: bool
-    may_have_granted: bool  # a restore of this file. food 0.2.0 and 0.3.0 granted without RESTORE_GRANT_LEASE
+    may_have_granted: bool  # by a restore of this file; food 0.2.0 and 0.3.0 granted without RESTORE_GRANT_LEASE
 
 
 class _Steps(NamedTuple):
@@ -55,21 +55,21 @@ class _Steps(NamedTuple):
     owns_marks: bool  # False: they belong to the restore of another file, which stays unfinished
     inherits_grant: bool  # from an earlier run
     has_grant: bool  # inherited or new
-    warnings: list[str]  # for the end
+    warnings: list[str]  # printed when the restore has finished
 
 
 def _digest(*parts: object) -> int:
     return int.from_bytes(blake2b(b"%a" % parts, digest_size=8).digest(), "big")
 
 
-def _mark_s(about: BackupHeader, with_grant: bool) -> int:
+def _mark_s(header: BackupHeader, with_grant: bool) -> int:
     """Return the mark's time to live. food 0.3.0 set the flag whenever the restore brought the file's users."""
-    return MARK_S_MIN + _digest((*about, with_grant)) % (MARK_S_MAX - MARK_S_MIN)
+    return MARK_S_MIN + _digest((*header, with_grant)) % (MARK_S_MAX - MARK_S_MIN)
 
 
-def _former_mark(about: BackupHeader) -> int:
-    """The lease by which food 0.2.0 knows a restore that it has begun."""
-    return (_digest(tuple(about)) >> 2) + 1
+def _legacy_mark(header: BackupHeader) -> int:
+    """Return the lease ID with which food 0.2.0 marks an unfinished restore of this backup."""
+    return (_digest(tuple(header)) >> 2) + 1
 
 
 def size_of(pairs: Iterable[Pair]) -> int:
@@ -79,18 +79,18 @@ def size_of(pairs: Iterable[Pair]) -> int:
 @contextmanager
 def restoring(
     client: Client,
-    about: BackupHeader,
+    header: BackupHeader,
     saved: Users,
     size: int,
-    pieces: Callable[[], Iterable[Sequence[Pair]]],
+    chunks: Callable[[], Iterable[Sequence[Pair]]],
     options: Options,
 ) -> Iterator[bool]:
     """Begin or resume a restore, and finish it after the block has written the keys.
 
-    Yields whether the cluster gets the file's users. `size` is that of the keys that `pieces` gives. A restore that
+    Yields whether the cluster gets the file's users. `size` is that of the keys that `chunks` gives. A restore that
     would break a promise of restore_plan.py raises Refused, and changes nothing.
     """
-    keys, marks = client.count(), _read_marks(client, about)
+    keys, marks = client.count(), _read_marks(client, header)
     if keys and not (options.missing or marks.is_same_file):
         unfinished = ", from an unfinished restore of another file" if marks.leases else ""
         raise Refused(
@@ -101,17 +101,17 @@ def restoring(
     steps = _plan_steps(client, saved, bool(keys), marks, options)
     needed = RESTORE_LEASES if steps.has_grant else [RESTORE_LEASE]
     size += plan.LEASE_BYTES * len({*needed} - {*marks.leases})
-    _require_space(client, size, pieces if keys else None)
+    _require_space(client, size, chunks if keys else None)
     try:
-        with _under_way("no key was written"):
+        with _resumable("no key was written"):
             if steps.owns_marks:
-                _load_users_and_mark(client, about, bool(keys), marks, steps)
+                _load_users_and_mark(client, header, bool(keys), marks, steps)
             revision = plan.first_revision(
-                plan.BackupOrigin(about.revision, about.created_s), time.time(), options.above
+                plan.BackupOrigin(header.revision, header.created_s), time.time(), options.above
             )
             client.raise_revision(revision)
         yield steps.with_users
-        with _under_way("all keys were written"):
+        with _resumable("all keys were written"):
             was_revoked = steps.has_grant and grant.revoke(client)
     except BaseException as error:
         if steps.has_grant and not isinstance(error, _UsersRefused):
@@ -121,19 +121,19 @@ def restoring(
         warn(grant.REVOKED)
     if steps.owns_marks:
         # From here on, the shared key may be unable to run the command again.
-        with _under_way("all keys were written", " as root on a node" if steps.has_grant else ""):
+        with _resumable("all keys were written", " as root on a node" if steps.has_grant else ""):
             _revoke_marks(client, {*needed, *marks.leases})
     for warning in steps.warnings:
         warn(warning)
 
 
-def _read_marks(client: Client, about: BackupHeader) -> _Marks:
+def _read_marks(client: Client, header: BackupHeader) -> _Marks:
     leases = client.leases()
     found = {lease: info.ttl_s for lease in RESTORE_LEASES if lease in leases and (info := client.lease_info(lease))}
-    former = [_former_mark(about)] if _former_mark(about) in leases else []
+    former = [_legacy_mark(header)] if _legacy_mark(header) in leases else []
     ttl_s = found.get(RESTORE_LEASE, found.get(RESTORE_GRANT_LEASE))
-    may_have_granted = bool(former) or ttl_s == _mark_s(about, True)
-    is_same_file = may_have_granted or ttl_s == _mark_s(about, False)
+    may_have_granted = bool(former) or ttl_s == _mark_s(header, True)
+    is_same_file = may_have_granted or ttl_s == _mark_s(header, False)
     return _Marks([*former, *found], found.get(RESTORE_LEASE), is_same_file, may_have_granted)
 
 
@@ -143,7 +143,7 @@ def _plan_steps(client: Client, saved: Users, has_keys: bool, marks: _Marks, opt
     never_had_keys = not has_keys and client.revision() <= 1
     in_use = has_keys
     if options.missing and not has_keys:
-        # Empty is not new: keys may have been deleted by mistake, and users on purpose.
+        # An empty cluster may not be new: keys may have been deleted by mistake, and users on purpose.
         is_new = marks.may_have_granted or (never_had_keys and not users.enabled)
         in_use = not is_new or (present.empty and client.users_ever_changed())
     has_them = not users.empty and present in (users, users.with_shared_as_root(True))
@@ -169,9 +169,9 @@ def _plan_steps(client: Client, saved: Users, has_keys: bool, marks: _Marks, opt
     return _Steps(load, with_users, owns_marks, inherits_grant, inherits_grant or grants, warnings)
 
 
-def _load_users_and_mark(client: Client, about: BackupHeader, has_keys: bool, marks: _Marks, steps: _Steps) -> None:
+def _load_users_and_mark(client: Client, header: BackupHeader, has_keys: bool, marks: _Marks, steps: _Steps) -> None:
     """Record the grant, load the users, and create the mark, in this order."""
-    mark_s, is_recorded = _mark_s(about, steps.has_grant), RESTORE_GRANT_LEASE in marks.leases
+    mark_s, is_recorded = _mark_s(header, steps.has_grant), RESTORE_GRANT_LEASE in marks.leases
     if steps.has_grant and not is_recorded:
         client.grant(mark_s, number=RESTORE_GRANT_LEASE)
     elif is_recorded and not steps.has_grant:  # an earlier run did not get as far as the users
@@ -190,18 +190,18 @@ def _load_users_and_mark(client: Client, about: BackupHeader, has_keys: bool, ma
         client.grant(mark_s, number=RESTORE_LEASE)
 
 
-def _require_space(client: Client, size: int, pieces: Callable[[], Iterable[Sequence[Pair]]] | None) -> None:
-    """Only if it is tight does it look which keys are there already."""
+def _require_space(client: Client, size: int, chunks: Callable[[], Iterable[Sequence[Pair]]] | None) -> None:
+    """Raise Refused if the restore would exceed the quota. Existing keys are subtracted only if it would otherwise."""
     primary = client.status().primary
     usage = primary.usage if primary else None
-    if pieces and not plan.fits(size, usage):
+    if chunks and not plan.fits(size, usage):
         present = {item.key for item in client.items(keys_only=True)}
-        size -= sum(size_of(pair for pair in piece if pair[0] in present) for piece in pieces())
+        size -= sum(size_of(pair for pair in chunk if pair[0] in present) for chunk in chunks())
     plan.require_space(size, usage)
 
 
 class _UsersRefused(Refused):
-    """The cluster cannot take users at present, so nothing was loaded."""
+    """The cluster cannot accept users at present, so nothing was loaded."""
 
 
 def _load(client: Client, users: Users) -> None:
@@ -221,10 +221,11 @@ def _revoke_marks(client: Client, leases: set[int]) -> None:
 
 
 @contextmanager
-def _under_way(how_far: str, where: str = "") -> Iterator[None]:
+def _resumable(how_far: str, where: str = "") -> Iterator[None]:
+    """Turn a timeout in the block into OutcomeUnknown, with the progress so far and how to resume."""
     try:
         yield
-    except (Unavailable, OutcomeUnknown) as error:  # the first would mean that nothing was changed
+    except (Unavailable, OutcomeUnknown) as error:  # Unavailable would wrongly say that nothing was changed
         raise OutcomeUnknown(f"{error}; {how_far}: run the same command again{where} to finish") from None
 
 

@@ -1,9 +1,9 @@
-"""How much a restore writes at a time. It reads no clock: it is told how long each round took.
+"""Throttle a restore by adapting the size of each round of transactions. The caller supplies all times.
 
-A round takes the same way as other clients' writes, which wait for it. So the time of a round is what they feel, and
-that of a probe, a round of one key, is what they would feel without the restore. While there are others, rounds are
-kept to a little more than that, however slow the disks are and however busy the nodes. Otherwise they grow to their
-limit, unless the link is so narrow that they would come near a timeout.
+Other clients' writes queue behind a round, so its duration is the latency that they see. A probe, a round of one key,
+shows their latency without the restore. While other clients are active, rounds may take only slightly longer than a
+probe, however slow the disks or busy the nodes. Otherwise rounds grow to their limit, unless a slow link would bring
+them close to a timeout.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from __future__ import annotations
 from collections import deque
 from math import inf
 
-KEY_BYTES = 2 * 1024  # writing a key takes as long as this many more bytes
-ROUND_BYTES_MAX = 2 * 1024 * 1024  # a small node has little room for writes under way
+KEY_BYTES = 2 * 1024  # the fixed cost of writing a key, expressed in bytes
+ROUND_BYTES_MAX = 2 * 1024 * 1024  # a small node has little memory for writes in flight
 FIRST_ROUND_BYTES = 16 * KEY_BYTES
-SLOWER = 1.3  # than a probe a round may be, while there are other clients
+SLOWER = 1.3  # allowed ratio of a round's duration to a probe's, while other clients are active
 ALONE_ROUND_S = 0.25
 ALONE_AFTER_S = 2.0
-PROBE_EVERY, PROBES = 8, 7  # rounds; the median of so many counts
-STEP = 1.25  # from one round to the next, so that a single slow save changes little
+PROBE_EVERY, PROBES = 8, 7  # probe every 8th round, and use the median of the last 7 probes
+STEP = 1.25  # maximum factor between rounds, so that a single slow disk sync changes little
 
 
 class RestoreThrottle:
@@ -30,7 +30,7 @@ class RestoreThrottle:
 
     @property
     def bytes(self) -> int:
-        """Of the next round, with KEY_BYTES for each key. It ends with the key that takes it to so many."""
+        """The size of the next round, counting KEY_BYTES extra per key. The key that reaches it is the last."""
         return 1 if self._is_probe else int(self._bytes)
 
     @property
@@ -44,11 +44,12 @@ class RestoreThrottle:
         self._others_s = now_s
 
     def on_round(self, took_s: float, now_s: float) -> None:
+        """Record a round's duration, and adjust the size of the next rounds."""
         if self._is_probe:
             self._probes_s.append(took_s)
         elif self._probes_s:
-            usual_s = sorted(self._probes_s)[len(self._probes_s) // 2]
-            allowed_s = max(SLOWER * usual_s, ALONE_ROUND_S if self.is_alone(now_s) else 0.0)
+            baseline_s = sorted(self._probes_s)[len(self._probes_s) // 2]
+            allowed_s = max(SLOWER * baseline_s, ALONE_ROUND_S if self.is_alone(now_s) else 0.0)
             step = min(max(allowed_s / max(took_s, 1e-6), 1 / STEP), STEP)
             self._bytes = min(max(self._bytes * step, KEY_BYTES), ROUND_BYTES_MAX)
         self._rounds += 1

@@ -1,13 +1,14 @@
-"""`foodctl backup --keep N DIRECTORY`, which the timer food-backup@ runs: one more checked backup, and fewer old ones.
+"""`foodctl backup --keep N DIRECTORY`, run by the food-backup@ timer: add a verified backup and delete old ones.
 
-A file is deleted only if all of this holds:
-- A new backup was written, and read back without a fault.
+A file is deleted only if all of the following hold:
+- A new backup was written and read back without error.
 - The unit's settings file has no line that systemd ignores.
-- Its name says that it is of this node and this cluster, and has a digest of its first line, which no other file has.
-  A cluster that is founded again has another identity.
-- It is not among the newest N, and has at most twice the keys of the new one. So no emptied store replaces a full one.
+- The file's name identifies this node and this cluster, and contains a digest of its header, which no other file
+  matches. A cluster that is bootstrapped again has a new identity.
+- The file is not among the newest N, and has at most twice as many keys as the new one. Backups of an emptied store
+  therefore never displace those of a full one.
 
-Runs of one series hold a lock from the first write to the last deletion, so none deletes what another has just made.
+Runs of one rotation hold a lock from the first write to the last deletion, so none deletes what another just created.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from food.foodctl.messages import warn
 from food.shared.plurals import pluralize
 from food.shared.restore_leases import RESTORE_LEASE
 
-SHRUNK_TO = 2  # a part of the keys
+SHRUNK_TO = 2  # spare old backups that have more than this multiple of the new one's keys
 STAMP = "%Y%m%dT%H%M%SZ"
 
 
@@ -48,7 +49,7 @@ def do_rotating_backup(options: argparse.Namespace) -> int:
         warn(f"no old backups are deleted: {ignored}")
     try:
         _validate(options)
-        about, path, deleted, spared = _add(options, ExpectedMounts(clone), rotate=not ignored)
+        header, path, deleted, spared = _add(options, ExpectedMounts(clone), rotate=not ignored)
     except (FoodError, OSError, ValueError) as error:
         alarm.fail(f"failed: {ignored}; {error}" if ignored else f"failed: {error}")
         raise
@@ -60,9 +61,9 @@ def do_rotating_backup(options: argparse.Namespace) -> int:
         warn(
             f"{len(spared)} older backups have more than twice the keys, and stay until you delete them: {spared[0]} …"
         )
-    keys = pluralize(about.keys, "key")
-    text = f"{keys} at revision {about.revision}, saved and checked: {path}; {deleted} older deleted"
-    print_result(options, text, about._asdict() | {"file": str(path), "deleted": deleted})
+    keys = pluralize(header.keys, "key")
+    text = f"{keys} at revision {header.revision}, saved and checked: {path}; {deleted} older deleted"
+    print_result(options, text, header._asdict() | {"file": str(path), "deleted": deleted})
     return 0
 
 
@@ -72,7 +73,7 @@ def _validate(options: argparse.Namespace) -> None:
         if isinstance(value, argparse.ArgumentTypeError):
             raise ValueError(f"argument {flag}: {value}")
     if options.format == "etcd" or options.stale or options.no_users:
-        raise ValueError("--keep makes whole backups in food's format: leave out --format, --stale and --no-users")
+        raise ValueError("--keep makes complete backups in food's format: leave out --format, --stale and --no-users")
     if not options.file:  # an empty variable, which Path would take for the current directory
         raise ValueError("the directory's name is empty: set DIRECTORY, or name one")
 
@@ -84,17 +85,17 @@ def _add(
     directory = Path(options.file)
     try:
         if not directory.is_dir():  # its file system may not be mounted
-            raise ValueError(f"{directory} is no directory: make it, or mount it")
+            raise ValueError(f"{directory} is not a directory: create it, or mount it")
         mounts.require_mounted(directory)
         # File names depend on --id only, whatever the clone is called: existing files must stay in the rotation.
         prefix = f"{options.id or DEFAULT_RESOURCE}-{socket.gethostname().partition('.')[0]}-"
         with make_client(options) as client, exclusive_lock(directory / f".{prefix}lock"):
             mounts.require_mounted(directory)  # again, now that the open lock file keeps it mounted
             mounts.record(directory)
-            series = f"{prefix}{_cluster(client)}-"
-            about, path = _saved(client, directory, series)
+            series = f"{prefix}{_cluster_digest(client)}-"
+            header, path = _save_verified(client, directory, series)
             older = _files(directory, series, but=path)[options.keep - 1 :] if rotate else []
-            spared = [file for file, keys in older if keys > SHRUNK_TO * about.keys]
+            spared = [file for file, keys in older if keys > SHRUNK_TO * header.keys]
             for file, _ in older:
                 if file not in spared:
                     file.unlink(missing_ok=True)
@@ -102,54 +103,57 @@ def _add(
         if error.errno is None:  # already explained
             raise
         raise OSError(describe_os_error(error, str(error.filename or directory))) from None
-    return about, path, len(older) - len(spared), spared
+    return header, path, len(older) - len(spared), spared
 
 
-def _cluster(client: Client) -> str:
-    """Raises Refused if the store is no good for a backup."""
+def _cluster_digest(client: Client) -> str:
+    """Return a digest of the cluster's identity. Raise Refused if a restore is unfinished."""
     if client.lease_info(RESTORE_LEASE):
         raise Refused("a restore is unfinished, so the store lacks keys: finish it, or run foodctl restore --give-up")
     known = client.status().best_informed
     if not (known and known.cluster):
-        raise Unavailable("no node says which cluster this is")
+        raise Unavailable("no node reports the cluster's identity")
     return _digest(known.cluster)
 
 
-def _saved(client: Client, directory: Path, series: str) -> tuple[BackupHeader, Path]:
-    """It gets its name only once it was checked."""
+def _save_verified(client: Client, directory: Path, series: str) -> tuple[BackupHeader, Path]:
+    """Write a backup under a temporary name, verify it, and rename it. Return its header and path."""
     unchecked = directory / f".{series}unchecked"
-    for left in directory.iterdir():  # by a run that was killed
+    for left in directory.iterdir():  # left over from a run that was killed
         if re.fullmatch(rf"{re.escape(unchecked.name)}(\.part-\d+)?", left.name):
             left.unlink()
     try:
         with atomic_create(str(unchecked)) as file:
             save_to(client, file, warn)
         with unchecked.open("rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # so that the disk is asked
-            about = check(file, "the new backup")
-        path = unchecked.rename(directory / _name(series, about))
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # verify what is on disk, not the page cache
+            header = check(file, "the new backup")
+        path = unchecked.rename(directory / _name(series, header))
     finally:
         with suppress(OSError):
             unchecked.unlink()
     sync_directory(str(path))
-    return about, path
+    return header, path
 
 
 def _digest(text: str) -> str:
     return blake2b(text.encode(), digest_size=4).hexdigest()
 
 
-def _name(series: str, about: BackupHeader) -> str:
-    stamp = datetime.fromtimestamp(about.created_s, UTC).strftime(STAMP)
-    return f"{series}{stamp}-{_digest(f'{series}{tuple(about)}')}.backup"
+def _name(series: str, header: BackupHeader) -> str:
+    stamp = datetime.fromtimestamp(header.created_s, UTC).strftime(STAMP)
+    return f"{series}{stamp}-{_digest(f'{series}{tuple(header)}')}.backup"
 
 
 def _files(directory: Path, series: str, but: Path) -> list[tuple[Path, int]]:
-    """Those of this series, with their numbers of keys. The newest is the first, also after a clock was set back."""
+    """Return (path, key count) for the rotation's backups other than `but`, newest first.
+
+    They are ordered by revision, so the order holds even if the clock was set back.
+    """
     found = []
     for path in directory.iterdir():
         if path.name.startswith(series) and path != but and path.is_file() and not path.is_symlink():
             with suppress(InvalidBackup, OSError), path.open("rb") as file:
-                if path.name == _name(series, about := Reader(file, path.name).header):
-                    found.append((about.revision, about.created_s, path, about.keys))
+                if path.name == _name(series, header := Reader(file, path.name).header):
+                    found.append((header.revision, header.created_s, path, header.keys))
     return [(path, keys) for _, _, path, keys in sorted(found, reverse=True)]

@@ -1,4 +1,4 @@
-"""`foodctl backup` and `check-backup`: all keys at one revision, in a file (file.py)."""
+"""Save and verify backups in food's format (file.py), which hold the keys at one revision."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from food.foodctl.interface import STANDARD_STREAM, standard_input
 from food.foodctl.progress import Progress
 from food.shared.blake2b_check import blake2b_error
 
-TRIES_MAX = 3  # a backup begins again if the primary changes
-# While the output takes nothing, the export is kept open so often and so many times: ten minutes. A node has only four.
+TRIES_MAX = 3  # a backup restarts if the primary changes
+# While the output is blocked, keep the export open for up to ten minutes. A node allows only four open exports.
 KEEPALIVE_INTERVAL_S, KEEPALIVES_MAX = 2.0, 300
 
 Warn = Callable[[str], None]
 
 
 def _require_hash() -> None:
-    """Raises Unavailable, which says nothing about the file."""
+    """Raise Unavailable if this Python's BLAKE2b is unusable. That error does not imply a damaged file."""
     if refusal := blake2b_error():
         raise Unavailable(refusal)
 
@@ -37,17 +37,18 @@ def _require_hash() -> None:
 
 
 def save(client: Client, path: str, warn: Warn, stale: bool = False, with_users: bool = True) -> BackupHeader:
-    """`stale`: without a primary, what the only node that answers has."""
+    """Save a backup to a new file. With `stale`, read from the only node that answers, without a primary."""
     with atomic_create(path) as file:
         return save_to(client, file, warn, stale, with_users)
 
 
 def save_to(client: Client, file: IO[bytes], warn: Warn, stale: bool = False, with_users: bool = True) -> BackupHeader:
+    """Write a backup to a seekable file, restarting if the export is refused, as after a failover."""
     for _ in range(0 if stale else TRIES_MAX - 1):
         try:
             return _save(client, file, warn, stale, with_users)
         except Refused as error:
-            if error.reason == Reason.IMPORTING:  # that takes longer
+            if error.reason == Reason.IMPORTING:  # an import would outlast the retries
                 raise
             warn(str(error))
             file.seek(0)
@@ -72,14 +73,14 @@ def atomic_create(path: str) -> Iterator[IO[bytes]]:
                 file.flush()
                 os.fsync(file.fileno())
                 _rename(part, path)
-            finally:  # also if somebody interrupts it
+            finally:  # also on an interrupt
                 with suppress(FileNotFoundError):
                     os.unlink(part)
         sync_directory(path)
 
 
 def _rename(part: str, path: str) -> None:
-    """Raises FileExistsError if somebody else has made that file meanwhile."""
+    """Give the finished file its final name. Raise FileExistsError if that file was created in the meantime."""
     try:
         os.link(part, path)
     except FileExistsError:
@@ -93,7 +94,7 @@ def _rename(part: str, path: str) -> None:
 def sync_directory(path: str) -> None:
     directory = os.open(os.path.dirname(os.path.abspath(path)), os.O_RDONLY)
     try:
-        os.fsync(directory)  # else the name may be lost with the power
+        os.fsync(directory)  # otherwise a power failure may lose the directory entry
     finally:
         os.close(directory)
 
@@ -108,33 +109,36 @@ def require_one_node(client: Client) -> None:
 
 @contextmanager
 def open_export(client: Client, stale: bool = False, whole: bool = False) -> Iterator[tuple[ChunkedExport, Users]]:
-    """An export that stays open while the output stalls: ssh may ask for a password, or an upload be tried again."""
+    """Yield an export and the users, sending keepalives while the output is blocked.
+
+    For example, ssh may prompt for a password, or an upload may be retried.
+    """
     if stale:
         require_one_node(client)
     export, users = client.export_with_users(stale, whole)
-    ended, keeps = threading.Event(), 0
+    ended, keepalives = threading.Event(), 0
 
-    def pieces() -> Iterator[list[list[Any]]]:
-        nonlocal keeps
-        for piece in export.pieces:
-            keeps = 0
-            yield piece
+    def chunks() -> Iterator[list[list[Any]]]:
+        nonlocal keepalives
+        for chunk in export.pieces:
+            keepalives = 0
+            yield chunk
 
     def keep_open() -> None:
-        nonlocal keeps
+        nonlocal keepalives
         while not ended.wait(KEEPALIVE_INTERVAL_S):
-            keeps += 1
-            if 1 < keeps <= KEEPALIVES_MAX:
-                with suppress(FoodError):  # the next piece fails, too, and says why
+            keepalives += 1
+            if 1 < keepalives <= KEEPALIVES_MAX:
+                with suppress(FoodError):  # fetching the next chunk fails too, and reports why
                     client.keep_export(export.name, stale)
 
-    keeper = threading.Thread(target=keep_open, daemon=True)
-    keeper.start()
+    keepalive_thread = threading.Thread(target=keep_open, daemon=True)
+    keepalive_thread.start()
     try:
-        yield export._replace(pieces=pieces()), users
+        yield export._replace(pieces=chunks()), users
     finally:
         ended.set()
-        keeper.join()
+        keepalive_thread.join()
 
 
 def _save(client: Client, file: IO[bytes], warn: Warn, stale: bool, with_users: bool) -> BackupHeader:
@@ -143,25 +147,25 @@ def _save(client: Client, file: IO[bytes], warn: Warn, stale: bool, with_users: 
 
 
 def write(export: ChunkedExport, file: IO[bytes], warn: Warn, users: Users = NO_USERS) -> BackupHeader:
-    about = BackupHeader(export.revision, export.keys, datetime.now(UTC).isoformat(timespec="seconds"))
-    writer = Writer(file, about, users)
-    with Progress("saved", about.keys, warn=warn, shown=not file.isatty()) as progress:
-        for piece in export.pieces:
-            writer.add(piece)
-            progress.add(len(piece))
-    if progress.done != about.keys:
-        raise FoodError(f"the primary sent {progress.done} keys, but had announced {about.keys}")
+    header = BackupHeader(export.revision, export.keys, datetime.now(UTC).isoformat(timespec="seconds"))
+    writer = Writer(file, header, users)
+    with Progress("saved", header.keys, warn=warn, shown=not file.isatty()) as progress:
+        for chunk in export.pieces:
+            writer.add(chunk)
+            progress.add(len(chunk))
+    if progress.done != header.keys:
+        raise FoodError(f"the primary sent {progress.done} keys, but had announced {header.keys}")
     writer.finish()
-    return about
+    return header
 
 
 def stream(client: Client, warn: Warn, stale: bool = False, with_users: bool = True) -> BackupHeader:
-    """Writes to standard output. That cannot be taken back, so a failure leaves a backup without its checksum."""
+    """Write a backup to standard output. It cannot restart, so a failure leaves output without a checksum."""
     _require_hash()
     try:
         with guarded_stdout() as file:
             return _save(client, file, warn, stale, with_users)
-    except BrokenPipeError:  # which other commands take for the normal end of `| head`
+    except BrokenPipeError:  # `main` would treat this as the normal end of `| head`
         raise FoodError("the backup is incomplete: the program that reads standard output has closed it") from None
 
 
@@ -170,7 +174,7 @@ def stream(client: Client, warn: Warn, stale: bool = False, with_users: bool = T
 
 @contextmanager
 def open_input(path: str) -> Iterator[tuple[IO[bytes], str]]:
-    """The file or standard input, and what to call it."""
+    """Open a file, or standard input for "-", and yield it with its name for messages."""
     if path != STANDARD_STREAM:
         with _open(path) as file:
             yield file, path
@@ -188,18 +192,20 @@ def _open(path: str) -> IO[bytes]:
 
 
 def check(
-    file: IO[bytes], name: str, copy: IO[bytes] | None = None, look: Callable[..., None] | None = None
+    file: IO[bytes], name: str, copy: IO[bytes] | None = None, on_chunk: Callable[..., None] | None = None
 ) -> BackupHeader:
-    """Reads the whole file. Raises InvalidBackup if a byte is wrong or missing, Unavailable if this machine cannot
-    tell."""
+    """Verify a whole backup and return its header. Pass each chunk to `on_chunk`, and each line to `copy`.
+
+    Raises InvalidBackup if the file is damaged, and Unavailable if this machine cannot verify it.
+    """
     _require_hash()
     try:
         reader = Reader(file, name, copy)
         with Progress("checked", reader.header.keys) as progress:
-            for piece in reader.chunks():
-                progress.add(len(piece))
-                if look:
-                    look(piece)
+            for chunk in reader.chunks():
+                progress.add(len(chunk))
+                if on_chunk:
+                    on_chunk(chunk)
     except MemoryError:
         raise Unavailable(f"out of memory: {name} was not checked: free memory, and try again") from None
     return reader.header
@@ -207,27 +213,28 @@ def check(
 
 @contextmanager
 def verified_backup(
-    file: IO[bytes], name: str, look: Callable[..., None] | None = None
+    file: IO[bytes], name: str, on_chunk: Callable[..., None] | None = None
 ) -> Iterator[Callable[[], Reader]]:
-    """Checks the whole backup. Yields what reads it again: nothing of a damaged one may be restored.
+    """Verify a whole backup, then yield a function that returns a new Reader for it.
 
-    It is opened once, so that what is restored is what was checked. A pipe is copied to a temporary file meanwhile.
+    No part of a damaged backup may be restored. The file is opened only once, so what is restored is what was verified.
+    A pipe is copied to a temporary file during verification.
     """
     with ExitStack() as stack:
         copy = None if file.seekable() else stack.enter_context(guarded_temporary_file())
         start = 0 if copy else file.tell()
         try:
-            check(file, name, copy, look)
+            check(file, name, copy, on_chunk)
             (copy or file).seek(start)
         except OSError as error:
             if copy is None:
                 raise
-            with suppress(OSError):  # it fails again, which would hide this error
+            with suppress(OSError):  # closing fails too, which would hide the original error
                 copy.close()
             raise OSError(f"{name} cannot be copied to a temporary file: {error.strerror}; set TMPDIR") from None
 
-        def again() -> Reader:
+        def reopen() -> Reader:
             (copy or file).seek(start)
             return Reader(copy or file, name)
 
-        yield again
+        yield reopen

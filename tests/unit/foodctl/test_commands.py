@@ -186,7 +186,7 @@ def test_status_of_nodes_that_do_not_answer(foodctl: Foodctl, cluster: FakeClust
     cluster.stopped.add(2)
     status = foodctl("status")
     assert status.code == 0
-    assert status.out.endswith(f"\nNo answer from {cluster.endpoints[2]} (stopped, cut off, or not food).\n")
+    assert status.out.endswith(f"\nNo answer from {cluster.endpoints[2]} (stopped, unreachable, or not food).\n")
     nobody = foodctl("--endpoints", NOBODY, "status")
     assert (nobody.code, nobody.err) == (3, f"foodctl: no node answered: {NOBODY}\n")
 

@@ -275,7 +275,7 @@ def unfounded(*rows: dict[str, Any], why: str = "waiting for n3") -> dict[str, A
 def test_every_named_node_is_told_where_it_answers(
     monkeypatch: pytest.MonkeyPatch, quiet_s: int, reasons: list[str]
 ) -> None:
-    monkeypatch.setattr("food.foodctl.members.FOUNDING_S", quiet_s)
+    monkeypatch.setattr("food.foodctl.members.BOOTSTRAP_QUIET_S", quiet_s)
     far = row("n2", "s2", False, endpoint="10.0.0.2:10001")
     client = Scripted(
         [Status(None, {A: unfounded(far)}), Status(None, {A: unfounded(), B: {"node": "n2"}}), look(VOTER, number=1)],
@@ -306,13 +306,13 @@ def test_a_node_that_nobody_knows_and_a_cluster_that_does_not_answer() -> None:
 def test_what_is_founded_already_is_done_or_refused() -> None:
     ruling = look(row("n1", "s1"), row("n2", "s2"), number=1)
     assert bootstrap_cluster(Scripted([ruling], []), ["n2", "n1"], False, 5, print).number == 1
-    with pytest.raises(Refused, match="already founded: member list 1 is n1, n2"):
+    with pytest.raises(Refused, match="already bootstrapped: member list 1 is n1, n2"):
         bootstrap_cluster(Scripted([ruling], []), ["n1"], False, 5, print)
 
 
 def test_founding_without_a_known_node_needs_yes() -> None:
     looks = [Status(None, {A: unfounded(row("n1", "s1"), row("n3", "", False, False), {"node": 7})})]
-    with pytest.raises(Refused, match="found an empty cluster without n3: add --yes if none of them ever held its"):
+    with pytest.raises(Refused, match="bootstrap an empty cluster without n3: add --yes if none of them ever held its"):
         bootstrap_cluster(Scripted(looks, []), ["n1"], False, 5, print)
     client = Scripted([*looks, look(VOTER, number=1)], [Members(0, [])])
     assert bootstrap_cluster(client, ["n1"], True, 5, lambda text: None).number == 1
@@ -449,7 +449,7 @@ def test_list_without_a_primary_a_founding_or_an_answer(
     assert "Member list 3, according to n2; nobody is primary: n2 is alone" in capsys.readouterr().out
     status(Status(None, {A: unfounded()}))
     assert main(["--endpoints", A, "member", "list"]) == 0
-    assert "not founded yet, according to n1" in capsys.readouterr().out
+    assert "not bootstrapped yet, according to n1" in capsys.readouterr().out
     status(Status(None, {A: None}))
     assert main(["--endpoints", A, "member", "list"]) == 3
     assert "no node answered: a:1" in capsys.readouterr().err
@@ -464,7 +464,7 @@ def test_list_says_that_it_is_not_committed(
 
 
 def test_progress_is_printed_when_it_changes(capsys: pytest.CaptureFixture[str]) -> None:
-    tell = commands._progress_line()
+    tell = commands._progress_printer()
     for text in ("a", "a", "b"):
         tell(text)
     assert capsys.readouterr().err == "foodctl: a\nfoodctl: b\n"

@@ -47,7 +47,9 @@ def test_the_limits_are_the_daemons():
 def test_check_backup_says_what_is_in_it(tmp_path, capsys):
     assert main(["check-backup", str(sample("history-auth-3.5", tmp_path)[0])]) == 0
     said = capsys.readouterr().out
-    assert said.startswith("a snapshot of etcd: 117 keys at revision 20, 2 leases, 3 users and 3 roles; users are on\n")
+    assert said.startswith(
+        "a snapshot of etcd: 117 keys at revision 20, 2 leases, 3 users and 3 roles; authentication is enabled\n"
+    )
 
 
 @pytest.mark.parametrize("command", ["check-backup", "restore"])
@@ -187,4 +189,4 @@ def test_an_import_that_was_done_without_users_does_not_claim_them(
     code = main(["restore", str(sample("history-auth-3.5", tmp_path)[0])])
     said = "".join(capsys.readouterr())
     assert code == (0 if came_meanwhile else 6)
-    assert ("users are on" in said, "the cluster is open" in said) == (came_meanwhile, not came_meanwhile)
+    assert ("authentication is enabled" in said, "the cluster is open" in said) == (came_meanwhile, not came_meanwhile)

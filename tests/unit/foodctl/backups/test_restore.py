@@ -112,7 +112,7 @@ def test_wherever_it_is_interrupted_the_same_command_finishes_it(cluster, run):
 def test_it_notices_other_writers_and_readers_but_not_itself(cluster, run, monkeypatch):
     noticed, on_round, info = [], RestoreThrottle.on_round, cluster._info
     monkeypatch.setattr(RestoreThrottle, "on_other_writes", lambda _, now_s: noticed.append(now_s))
-    monkeypatch.setattr(restore, "LOOK_EVERY_S", 0.0)
+    monkeypatch.setattr(restore, "READER_CHECK_EVERY_S", 0.0)
     monkeypatch.setattr(cluster, "_info", lambda node: info(node) | {"reads": [cluster.requests.count((0, "r")), 0.0]})
     assert run(ROWS[:200])[0] == 0 and not noticed
     with Client(cluster.endpoints) as other:

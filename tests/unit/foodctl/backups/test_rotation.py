@@ -98,7 +98,7 @@ def test_a_backup_that_fails_deletes_nothing_leaves_nothing_and_is_told(series):
         series.run()
     assert not series.trouble() and "has not ended" in series.trouble(2)
     shutil.rmtree(series.directory)
-    assert series.run()[0] and "make it, or mount it" in series.trouble()
+    assert series.run()[0] and "create it, or mount it" in series.trouble()
 
 
 @pytest.mark.parametrize(
