@@ -413,6 +413,8 @@ def do_member_list(options: argparse.Namespace) -> int:
 
 
 def do_member_change(options: argparse.Namespace) -> int:
+    if options.op == "add" and not options.endpoints:
+        _warn_of_short_consensus()  # it imports modules, which an upgrade may replace while the change waits
     with make_client(options) as client:
         done = change(client, options.op, options.node, options.force, options.timeout or WAIT_S, _progress_printer())
     if isinstance(done, Done):
@@ -421,8 +423,6 @@ def do_member_change(options: argparse.Namespace) -> int:
         nodes = [node for node, _ in done.members]
         text = f"member list {done.number}: {', '.join(nodes)}; {describe_fault_tolerance(nodes)}"
         print_result(options, text, {"number": done.number, "members": [list(member) for member in done.members]})
-    if options.op == "add" and not options.endpoints:
-        _warn_of_short_consensus()
     return 0
 
 

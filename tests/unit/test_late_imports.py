@@ -22,7 +22,7 @@ AT_THE_START = {
     "foodctl/__main__.py": {"main"},
     "foodctl/command_line.py": {"_do_doctor", "_do_switchover"},
     "foodctl/collect.py": {"collect"},
-    "foodctl/commands.py": {"_diagnosis"},
+    "foodctl/commands.py": {"_diagnosis", "_warn_of_short_consensus"},
     "foodctl/backups/commands.py": {"do_backup", "do_check_backup", "do_restore"},
 }
 PREFACE_AND_SETTINGS = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
