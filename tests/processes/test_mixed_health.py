@@ -38,6 +38,18 @@ def wait_for_check(tree, primary, level):
     eventually(f"{level} from the foodctl in {tree}", matches)
 
 
+def wait_for_only_condition(primary, expected):
+    """The condition must be listed exactly once at all times. Others, such as a backup's lag, must clear."""
+
+    def is_only_condition():
+        conditions = foodctl(ROOT, primary, "status")["conditions"]
+        print(conditions)
+        assert [one for one in conditions if PROBLEM in one["text"]] == [expected]
+        return conditions == [expected]
+
+    eventually("no other condition", is_only_condition)
+
+
 @only_long
 @pytest.mark.parametrize("release", [*HAS_CHECK, "6071b96", "979db28"])
 def test_each_nodes_problem_is_reported_while_versions_differ(release, tmp_path):
@@ -50,8 +62,8 @@ def test_each_nodes_problem_is_reported_while_versions_differ(release, tmp_path)
             node.send(complaints=[PROBLEM])
             for tree in foodctl_trees:
                 wait_for_check(tree, primary, "WARNING" if tree in reporting else "OK")
-            (condition,) = foodctl(ROOT, primary, "status")["conditions"]
-            assert condition == {"node": node.name, "code": "backup_failed", "severity": "warning", "text": PROBLEM}
+            expected = {"node": node.name, "code": "backup_failed", "severity": "warning", "text": PROBLEM}
+            wait_for_only_condition(primary, expected)
             node.send(complaints=[])
             wait_for_check(ROOT, primary, "OK")
         for tree in foodctl_trees:
