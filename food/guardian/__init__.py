@@ -1,10 +1,10 @@
-"""The guardian (root): the daemon's parent, which talks to Pacemaker and Corosync for it.
+"""The guardian: the daemon's parent process, which runs as root and talks to Pacemaker and Corosync on its behalf.
 
-Begin with guardian.py, the loop. ../GLOSSARY.md explains the words.
+Start with the main loop in guardian.py. ../GLOSSARY.md defines the terms.
 
-decisions (pure)      reconciler, patience, controllers/
-the cluster's tools   pacemaker, node_state, tool_runner, clearing
-processes             daemon_process, daemon_link, gateway_process, successor, child_task, processes, pauses
+decisions (pure)      reconciler, adaptive_timeout, controllers/
+cluster CLI tools     pacemaker, node_state, cli_runner, cleanup
+processes             daemon_process, daemon_link, gateway_process, crash_reporter, child_task, processes, pauses
 parameters, start-up  __main__, parameters, startup/
 run files             run_directory, locks, adoption
 """

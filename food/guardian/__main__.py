@@ -1,4 +1,4 @@
-"""The command `food`: reads the command line, and runs the guardian."""
+"""The guardian's entry point: parse the command line, then run the guardian, `--check` or `--clear`."""
 
 import os
 import sys
@@ -46,7 +46,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         print(error, file=sys.stderr)
         return EXIT_ARGUMENTS
     except KeyMissing as error:
-        # Not status 6, which would stop the resource on every node, although it is only this one that lacks a file.
+        # Exit status 6 would stop the resource on every node, although only this node lacks the file.
         print(f"{error}, or {PLAINTEXT_HINT}", file=sys.stderr)
         return EXIT_INSTALLED
     except StartRefused as refused:
@@ -55,10 +55,10 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def run(given: dict[str, str], switches: set[str]) -> int:
-    os.umask(0o022)  # Pacemaker's own is narrower; where a mode matters, it is given
+    os.umask(0o022)  # Pacemaker's umask is stricter; modes that matter are set explicitly
     os.environ.update(PATH=environment(os.environ)["PATH"])  # posix_spawnp looks for the tools here
     if "clear" in switches:
-        # A stop must work with any parameters, so look only at those that it needs.
+        # A stop must work with any parameters, so resolve only the ones that the cleanup needs.
         found = resolve_parameters({name: given[name] for name in ("id", "node", "run_dir") if name in given}, {})
         if not clear_pacemaker_state(RunDirectory(str(found["run_dir"])), str(found["id"]), str(found["node"] or "")):
             raise StartRefused(EXIT_GENERIC, NOT_CLEARED)

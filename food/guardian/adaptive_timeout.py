@@ -1,35 +1,34 @@
-"""How long a tool may run before it is killed, and tried again.
+"""Adaptive timeouts for the cluster's CLI tools, after which a tool is killed and retried.
 
-With a fixed limit, a machine on which the tools are slower than that would never get an answer. So the limit follows
-the time that they take.
-
-Pure: the time is passed in.
+With a fixed timeout, no tool would ever finish on a machine that is slower than that. So the timeout follows the
+observed durations. This module does no I/O.
 """
 
-BASE_TIMEOUT_S = 3.0  # the least limit. A tool that runs for longer is overdue, and holds up no other one
+BASE_TIMEOUT_S = 3.0  # the minimum timeout. A tool that runs longer is overdue and no longer blocks other jobs
 LIMIT_S_MAX = 120.0  # twice the longest timeout of the agent's actions, unless an operator has raised that
-TIMES = 3  # as long as it took last
+TIMEOUT_FACTOR = 3  # the timeout is this multiple of the recent duration
 
 
 class AdaptiveTimeout:
     def __init__(self) -> None:
-        self._took_s: dict[str, float] = {}  # by kind of job, also if it was killed; halves with each quick run
-        # Of any tool that has worked: the next one is probably as slow. One that hangs says nothing of the others.
+        self._took_s: dict[str, float] = {}  # recent duration by job kind, even if killed; decays by half per run
+        # Recent duration of any successful tool, which predicts the next one. A hanging tool says nothing about the
+        # others.
         self._worked_s = 0.0
-        self._score_s = 0.0  # of the last write of a score. Its tool runs seldom, so quick ones must not hide its time
+        self._score_s = 0.0  # duration of the last score write; these are rare, so quicker tools must not mask it
 
     def timeout_s(self, kind: str) -> float:
-        return min(max(BASE_TIMEOUT_S, TIMES * self._took_s.get(kind, 0.0), self.working_s), LIMIT_S_MAX)
+        return min(max(BASE_TIMEOUT_S, TIMEOUT_FACTOR * self._took_s.get(kind, 0.0), self.working_s), LIMIT_S_MAX)
 
     @property
     def working_s(self) -> float:
-        """What suffices for a tool that works, by those of late."""
-        return min(TIMES * self._worked_s, LIMIT_S_MAX)
+        """A sufficient timeout for any tool that does not hang, based on recent successful runs."""
+        return min(TIMEOUT_FACTOR * self._worked_s, LIMIT_S_MAX)
 
     @property
     def cleanup_timeout_s(self) -> float:
-        """What suffices for the deletion of score and attributes."""
-        return min(max(self.working_s, TIMES * self._score_s), LIMIT_S_MAX)
+        """A sufficient timeout for deleting the promotion score and the node attributes."""
+        return min(max(self.working_s, TIMEOUT_FACTOR * self._score_s), LIMIT_S_MAX)
 
     def record_duration(self, kind: str, took_s: float, *, worked: bool) -> None:
         self._took_s[kind] = max(took_s, self._took_s.get(kind, 0.0) / 2)

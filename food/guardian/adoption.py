@@ -1,11 +1,12 @@
-"""With `external`, somebody outside Pacemaker starts food. A resource adopts the daemon when it starts, and releases it
-when it stops.
+"""Adoption and release of an instance that was started outside Pacemaker (the `external` parameter).
 
-Before its adoption the guardian knows no resource. The agent's start action leaves a ticket, the file `adopting`, and
-asks the daemon, which asks the guardian. Renaming that file to `adopted` is the adoption. Because this is one step, a
+A resource adopts the daemon when it starts, and releases it when it stops. Until then the guardian knows no resource.
+
+The agent's start action leaves a ticket, the file `adopting`, and
+asks the guardian through the daemon. Renaming that file to `adopted` is the adoption. Because a rename is atomic, a
 start that was killed leaves nothing half done, and neither does a stop after it, which removes the ticket.
 
-A guardian that finds `adopted` when it starts follows one that was killed. It clears what that one left in Pacemaker.
+A guardian that finds `adopted` when it starts knows that its predecessor was killed, and clears its Pacemaker state.
 """
 
 import os
@@ -25,14 +26,17 @@ class Adoption:
         self._files = files
         self._reconciler = reconciler
         self._log = log
-        self.cleanup_pending = False  # the guardian before this one left something that could not be cleared
+        self.cleanup_pending = False  # the previous guardian left state in Pacemaker that could not be cleared
 
     def clear_predecessor(self, identity: str) -> None:
-        """Clears what a killed guardian left in Pacemaker, which would go on promoting this node by that old score."""
+        """Delete the score and attributes that a killed guardian left in Pacemaker.
+
+        Otherwise Pacemaker could keep promoting this node based on the stale score.
+        """
         if not self._files.has("adopted"):
             return
-        self._log("warning", "the guardian before this one was killed: clearing its score and attributes")
-        pid = os.fork()  # because the clearing has signal handlers and child processes of its own
+        self._log("warning", "the previous guardian was killed: clearing its score and attributes")
+        pid = os.fork()  # the cleanup has its own signal handlers and child processes
         if pid == 0:
             os._exit(0 if clear_pacemaker_state(self._files, identity) else 1)
         _, status = os.waitpid(pid, 0)
@@ -42,7 +46,7 @@ class Adoption:
         self._files.remove("adopted")
 
     def adopt(self) -> str | None:
-        """The daemon belongs to the resource that the ticket names from now on. Returns an error, or None."""
+        """Assign the daemon to the resource named in the agent's ticket file. Return an error message, or None."""
         if self._reconciler.adopted:
             return None
         if self._reconciler.phase == "stopping":
@@ -53,27 +57,27 @@ class Adoption:
             self._log("error", str(error))
             ticket = None
         if ticket is None:
-            return "the start that asked for it has ended"
+            return "the start action that requested the adoption is no longer running"
         resource, node = ticket
         own = self._instance.node
         if node and node != own:
             return f"this node is {node} in Pacemaker and {own} in Corosync: their names must be the same"
         try:
-            # before the adoption, because from then on there may be something to clear
+            # Create this file first: its existence tells a stop that there may be state to clear.
             self._files.write_attribute_names()
         except OSError as error:
             return f"{error.filename or 'attributes'}: {error.strerror}"
         try:
             self._files.consume_ticket()
         except OSError as error:
-            return f"the start that asked for it has ended ({error.strerror})"
+            return f"the start action that requested the adoption is no longer running ({error.strerror})"
         self._instance.resource = resource
         self._reconciler.adopt()
         self._log("notice", f"adopted by resource {resource}")
         return None
 
     def release(self) -> None:
-        """Called once nothing of this node is left in Pacemaker. The daemon goes on without the resource."""
+        """Detach the running daemon from its resource, after its score and attributes have been deleted."""
         self._log("notice", f"released by resource {self._instance.resource}")
         self._instance.resource, self.cleanup_pending = "", False
         self._files.remove_attribute_names()

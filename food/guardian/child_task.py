@@ -1,28 +1,31 @@
-"""Work on files that a child process does, because a disk may hang and the guardian's loop must not wait."""
+"""Run file I/O in a forked child process, so that a hanging disk cannot block the guardian's loop."""
 
 import os
 import signal
 from collections.abc import Callable
 
-RESULT_BYTES_MAX = 64 * 1024  # what a pipe holds: the child need not wait for a reader
+RESULT_BYTES_MAX = 64 * 1024  # a pipe's capacity, so the child never waits for a reader
 
 
 class ChildTask:
     def __init__(self) -> None:
-        self._pid = 0  # 0 while nothing is done
-        self._answer = -1
+        self._pid = 0  # 0 while no task is running
+        self._result_pipe = -1
 
     @property
     def is_running(self) -> bool:
         return self._pid != 0
 
     def start(self, work: Callable[[], str]) -> None:
-        """Raises OSError if there is no memory for it, or too many processes."""
-        answer, writing = os.pipe()
+        """Fork a child process that runs `work` and writes the returned string to a pipe.
+
+        Raises OSError if the fork fails, for lack of memory or because of too many processes.
+        """
+        result, writing = os.pipe()
         try:
             pid = os.fork()
         except OSError:
-            os.close(answer)
+            os.close(result)
             os.close(writing)
             raise
         if pid == 0:
@@ -33,15 +36,15 @@ class ChildTask:
                 os.closerange(1, os.sysconf("SC_OPEN_MAX"))
                 os.write(0, work().encode()[:RESULT_BYTES_MAX])
             finally:
-                os._exit(0)  # it must never return into the guardian's loop
+                os._exit(0)  # the child must never return into the guardian's loop
         os.close(writing)
-        self._pid, self._answer = pid, answer
+        self._pid, self._result_pipe = pid, result
 
     def on_child_exit(self, pid: int) -> str | None:
-        """What `work` returned, if this was its process; "" if it was killed."""
+        """Return the task's result if `pid` is its process, or else None. The result is "" if the child was killed."""
         if pid != self._pid:
             return None
-        answer = os.read(self._answer, RESULT_BYTES_MAX).decode()
-        os.close(self._answer)
-        self._pid, self._answer = 0, -1
-        return answer
+        result = os.read(self._result_pipe, RESULT_BYTES_MAX).decode()
+        os.close(self._result_pipe)
+        self._pid, self._result_pipe = 0, -1
+        return result

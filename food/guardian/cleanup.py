@@ -1,4 +1,4 @@
-"""Deletes the promotion score and the node attributes that a guardian left in Pacemaker when it was killed."""
+"""Delete the promotion score and the node attributes that a killed guardian left in Pacemaker."""
 
 import contextlib
 import os
@@ -15,15 +15,18 @@ from food.guardian.run_directory import RunDirectory
 
 NOT_CLEARED = "Pacemaker's tools did not delete the score and the attributes in time"
 ORPHANS_LIMIT_S = 2.0  # how long to wait for tools that the killed guardian had started
-# Nobody knows here how slow the tools are. So they get this part of the action's timeout, which an operator can raise.
+# No tool durations are known here, so the tools get this fraction of the action's timeout, which operators can raise.
 TIMEOUT_PART = 1 / 3
 
 
 def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "") -> bool:
-    """Returns whether everything was deleted. If not, the files stay, so that the next start or stop tries again."""
+    """Delete this node's promotion score and attributes from Pacemaker, and return whether that succeeded.
+
+    On failure the files in the run directory are kept, so that the next start or stop retries.
+    """
     poller = select.poll()
     signals = SignalPipe(poller)
-    alone = locks.wait_until_free(files.file(locks.TOOLS_LOCK), ORPHANS_LIMIT_S)
+    no_orphans = locks.wait_until_free(files.file(locks.TOOLS_LOCK), ORPHANS_LIMIT_S)
     ticket = None
     with contextlib.suppress(ValueError):
         ticket = files.read_ticket("adopted")
@@ -42,7 +45,7 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "") ->
                 tools.start(job, now)
             poller.poll(max(0, reconciler.wake_at(now) - now) * 1000 + 1)
             now = time.monotonic()
-            signals.termination_requested()  # ignored
+            signals.termination_requested()  # drain the signal pipe; the cleanup is not interruptible
             tools.read()
             for pid, status in reap_children():
                 tools.on_child_exit(pid, status, now)
@@ -50,7 +53,7 @@ def clear_pacemaker_state(files: RunDirectory, identity: str, node: str = "") ->
         tools.kill_all()
 
     files.remove("moving")
-    if not alone or not reconciler.is_cleared(now):  # a tool that still runs may set again what was deleted
+    if not no_orphans or not reconciler.is_cleared(now):  # an orphaned tool may restore what was deleted
         return False
     files.remove("attributes")
     files.remove("adopted")

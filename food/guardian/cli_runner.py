@@ -1,6 +1,6 @@
-"""Runs the cluster's tools as child processes: starts them, reads what they print, and kills those that hang.
+"""Run the cluster's CLI tools as subprocesses: start them, collect their output, and kill those that hang.
 
-Nothing here waits, and nothing here knows what the tools are for: the reconciler names the jobs and takes the answers.
+Nothing here blocks. The reconciler decides which jobs to run and interprets their results.
 """
 
 import contextlib
@@ -13,7 +13,7 @@ from food.guardian.controllers.base import Job
 from food.guardian.processes import environment
 from food.guardian.reconciler import Reconciler
 
-TOOLS_MAX = 32  # more than one of each kind, so that tools which hang leave room for a score's deletion
+TOOLS_MAX = 32  # more than one per job kind, so that hanging tools cannot block the deletion of the score
 OUTPUT_BYTES_MAX = 1024 * 1024
 READ_BYTES = 65536
 EXIT_FAILED = 1
@@ -21,12 +21,15 @@ EXIT_NOT_FOUND = 127
 
 
 class CliProcess:
-    """A running tool. It has a process group of its own, because crm_master is a shell script with children."""
+    """A running CLI tool. It gets its own process group, because crm_master is a shell script with children."""
 
     __slots__ = ("_chunks", "deadline", "errors", "limit_s", "name", "output", "pid", "status")
 
     def __init__(self, argv: Sequence[str], now: float, limit_s: float, lock: int = -1) -> None:
-        """The tool holds the descriptor `lock` open while it runs. Raises OSError if no descriptors are left."""
+        """Spawn the tool, which holds the descriptor `lock` open while it runs.
+
+        Raises OSError if no file descriptors are left.
+        """
         self.name = argv[0]
         self.limit_s, self.deadline = limit_s, now + limit_s
         self.status: int | None = None
@@ -74,7 +77,7 @@ class CliProcess:
 
     def kill(self) -> None:
         if not self.pid:
-            return  # it could not be run, and killpg(0) would kill our own group
+            return  # the spawn failed, and killpg(0) would kill our own group
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.pid, signal.SIGKILL)
 
@@ -82,7 +85,7 @@ class CliProcess:
         return b"".join(self._chunks[0]).decode(errors="replace")
 
     def error(self) -> str:
-        """What went wrong, if the tool failed."""
+        """Return an error message for a failed tool: the timeout, its last line of stderr, or its exit status."""
         if self.status == -signal.SIGKILL:
             return f"{self.name}: no answer within {self.limit_s:.0f} s"
         last_line = b"".join(self._chunks[1]).decode(errors="replace").strip().split("\n")[-1]
@@ -94,14 +97,14 @@ class CliProcess:
 
 
 def _pipe() -> tuple[int, int]:
-    """(non-blocking end to read, end to write). No other child inherits them."""
+    """Create a non-inheritable pipe and return (non-blocking read end, write end)."""
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
     return reading, writing
 
 
 class CliRunner:
-    """The tools that run, each for a job of the reconciler's."""
+    """The set of running CLI subprocesses, each of which executes one of the reconciler's jobs."""
 
     def __init__(self, reconciler: Reconciler, poller: select.poll) -> None:
         self._reconciler = reconciler
@@ -122,7 +125,7 @@ class CliRunner:
         self._poller.register(tool.output, select.POLLIN)
         self._poller.register(tool.errors, select.POLLIN)
         self._running.append((job, tool))
-        if tool.status is not None:  # it could not be run
+        if tool.status is not None:  # the spawn failed
             self._finish(job, tool, now)
 
     def read(self) -> None:
@@ -130,7 +133,7 @@ class CliRunner:
             tool.read()
 
     def on_child_exit(self, pid: int, status: int, now: float) -> None:
-        """A child process ended with this wait status. It may be a tool that was dropped."""
+        """Finish the job whose tool exited with this wait status. Ignore other PIDs, such as a canceled tool's."""
         for job, tool in list(self._running):
             if tool.pid == pid:
                 tool.status = os.waitstatus_to_exitcode(status)
@@ -149,7 +152,7 @@ class CliRunner:
         tool.close()
 
     def cancel(self, is_unwanted: Callable[[Job], bool]) -> None:
-        """Kills the tools of these jobs. Nobody takes their answers."""
+        """Kill the tools whose jobs match `is_unwanted`, and discard their results."""
         for job, tool in list(self._running):
             if is_unwanted(job):
                 tool.kill()
@@ -157,7 +160,7 @@ class CliRunner:
                 self._reconciler.on_job_cancelled(job)
 
     def kill_overdue(self, now: float) -> None:
-        """The end of a tool that is killed is noticed like any other."""
+        """Kill the tools that exceeded their timeout. Their jobs finish normally, in `on_child_exit`."""
         for _, tool in self._running:
             if now >= tool.deadline:
                 tool.kill()

@@ -1,11 +1,11 @@
-"""The successor: a small process that waits, and takes the guardian's place if that one is killed.
+"""The crash reporter: a standby process that takes the guardian's place if the guardian is killed.
 
-The daemon dies with its guardian, and nobody else would tell Pacemaker. The successor is a fork of the guardian: it
-costs little memory, and is ready at once even if the machine has none left.
+The daemon dies with its guardian, and nothing else would tell Pacemaker. The crash reporter is a fork of the guardian,
+so it needs little memory and is ready even if the machine has none left. Its process name is food-successor.
 
-It shares the guardian's lock. So the agent never sees a moment without a guardian, and a stop ends the successor like
-any other guardian. No newer guardian can start before that, so the successor never deletes the score of a newer one.
-If systemd started the guardian, it starts another one, and the successor ends as soon as the score is gone.
+It shares the guardian's lock. So the agent never sees a moment without a guardian, and a stop terminates it like any
+other guardian. No newer guardian can start before that, so it never deletes a newer guardian's score. If systemd
+started the guardian, systemd starts another one, and the crash reporter exits as soon as the score is deleted.
 """
 
 import os
@@ -15,21 +15,21 @@ from collections.abc import Callable
 
 from food.guardian.daemon_process import PACKET_BYTES_MAX
 
-RESTART_S = 1.0  # between two tries to start one
+RESTART_S = 1.0  # minimum interval between attempts to start a crash reporter
 NAME = b"food-successor"  # for ps and top; the command line is the guardian's
 
 
 class CrashReporter:
-    """As its guardian sees it."""
+    """The guardian's handle on the crash reporter, the forked process that takes over if the guardian is killed."""
 
     def __init__(self) -> None:
-        self.pid = 0  # 0 while there is none
+        self.pid = 0  # 0 while no crash reporter is running
         self.start_at = 0.0
         self._pipe: socket.socket | None = None
-        self._told = b""
+        self._last_sent = b""
 
     def start(self, now: float, take_over: Callable[[socket.socket], int]) -> None:
-        """The new process calls `take_over`, and ends with the exit status that this returns. Raises OSError."""
+        """Fork the crash reporter, which calls `take_over` and exits with the returned status. May raise OSError."""
         self.start_at = now + RESTART_S
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         pid = os.fork()
@@ -37,22 +37,22 @@ class CrashReporter:
             status = 1
             try:
                 ours.close()
-                signal.set_wakeup_fd(-1)  # the guardian would take a signal to this process for one of its own
+                signal.set_wakeup_fd(-1)  # otherwise the guardian would mistake this process's signals for its own
                 status = take_over(theirs)
             finally:
-                os._exit(status)  # it must never return into the guardian's loop
+                os._exit(status)  # the child must never return into the guardian's loop
         theirs.close()
         ours.setblocking(False)
-        self.pid, self._pipe, self._told = pid, ours, b""
+        self.pid, self._pipe, self._last_sent = pid, ours, b""
 
     def send_state(self, handover: bytes) -> None:
-        """What the successor must know if the guardian dies now."""
-        if self._pipe is not None and handover != self._told:
+        """Send the crash reporter the state that it needs if the guardian dies now, unless that is unchanged."""
+        if self._pipe is not None and handover != self._last_sent:
             try:
                 self._pipe.send(handover)
-            except OSError:  # it is dead, or stands still: the next turn tries again
+            except OSError:  # the process is dead or stalled; the next iteration retries
                 return
-            self._told = handover
+            self._last_sent = handover
 
     def on_exit(self) -> None:
         if self._pipe is not None:
@@ -60,7 +60,7 @@ class CrashReporter:
         self.pid, self._pipe = 0, None
 
     def stop(self) -> None:
-        """Ends it, because the guardian ends in order."""
+        """Kill and reap the crash reporter when the guardian exits cleanly."""
         if self.pid:
             os.kill(self.pid, signal.SIGKILL)
             os.waitpid(self.pid, 0)
@@ -68,7 +68,7 @@ class CrashReporter:
 
 
 def wait_for_guardian_exit(guardian: socket.socket) -> bytes:
-    """Waits until the guardian has ended. Returns what it said last, or nothing."""
+    """Block until the guardian exits, and return the last state packet that it sent, or b""."""
     with open("/proc/self/comm", "wb") as file:
         file.write(NAME)
     handover = b""

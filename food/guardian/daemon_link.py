@@ -1,4 +1,8 @@
-"""What guardian and daemon say to each other. guardian_packets.py has the fields, daemon_process.py the pipe."""
+"""The guardian's side of its protocol with the daemon.
+
+shared/guardian_packets.py defines the fields, and daemon_process.py holds the socket. In packets, "order" is a request,
+"look" a peer check, "survey" a cluster status poll, "will" the exit attributes, and "complaints" health conditions.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +26,14 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from food.shared.guardian_packets import Addresses, Hello, Keys, Settings, ToDaemon, ToGuardian
 
-TEXT_CHARS_MAX = 200  # of a tool's error, which the daemon passes on to the other nodes
+TEXT_CHARS_MAX = 200  # length limit for a tool's error, which the daemon passes on to the other nodes
 
 
 class DaemonLink:
-    """`reload` takes over the agent's parameters, and `would_change` says whether they are new."""
+    """Dispatcher of the daemon's packets, and sender of replies, settings and status changes to the daemon.
+
+    The callback `reload` applies the agent's parameters, and `would_change` returns whether they differ.
+    """
 
     def __init__(
         self,
@@ -48,21 +55,21 @@ class DaemonLink:
         self._identity, self._external = identity, external
         self._reload, self._would_change, self._log = reload, would_change, log
         self._pauses = RecentPauses()
-        # As the daemon knows them:
-        self.addresses: Addresses = {}  # empty until it was greeted
+        # The values last sent to the daemon:
+        self.addresses: Addresses = {}  # empty until the hello packet is sent
         self.keys: Keys = None
         self._conditions: list[Condition] = []
         self._expiries: object = None
-        self._unreported = ""
+        self._cib_update_error = ""
 
-    # What the daemon sends
+    # Packets from the daemon
 
     def read(self, now: float) -> None:
         for packet in self._daemon.packets():
             try:
                 self.handle_packet(packet, now)
             except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
-                self._log("error", f"a packet of the daemon's is not understood ({error!r}): {packet[:200]!r}")
+                self._log("error", f"invalid packet from the daemon ({error!r}): {packet[:200]!r}")
 
     def handle_packet(self, packet: bytes, now: float) -> None:
         if len(packet) > PACKET_BYTES_MAX:
@@ -91,51 +98,58 @@ class DaemonLink:
             self.handle_request(message, now)
 
     def handle_request(self, message: ToGuardian, now: float) -> None:
-        """Every order is answered, by its number. The daemon is not trusted: it runs as another user."""
-        order = message["order"]
-        if not isinstance(order, int):
+        """Validate and dispatch one numbered request. The daemon runs as another user and is not trusted."""
+        number = message["order"]
+        if not isinstance(number, int):
             raise ValueError("order is not a number")
         why = str(message.get("why", ""))
         if "score" in message:
             score = message["score"]
             if score is not None and not (isinstance(score, int) and abs(score) <= pacemaker.INFINITY):
                 raise ValueError("score is not a number that Pacemaker knows")
-            self._reconciler.request_score(order, score, why, bool(message.get("if_replaceable")), now)
+            self._reconciler.request_score(number, score, why, bool(message.get("if_replaceable")), now)
         elif "attributes" in message:
-            self._order_attributes(order, message["attributes"], message.get("will") or {})
+            self._request_attributes(number, message["attributes"], message.get("will") or {})
             self.persist_attribute_names(now)
         elif "look" in message:
-            self._reconciler.request_peer_check(order, escape_control_chars(str(message["look"])), message.get("began"))
+            self._reconciler.request_peer_check(
+                number, escape_control_chars(str(message["look"])), message.get("began")
+            )
         elif "survey" in message:
-            self._reconciler.request_cluster_status(order)
+            self._reconciler.request_cluster_status(number)
         elif "fail" in message:
             reason = str(message["fail"])
             self._files.write_reason(reason)
-            self._reconciler.request_failure_report(order, reason, now)
+            self._reconciler.request_failure_report(number, reason, now)
         elif "adopt" in message:
-            self._adopt(order, message["adopt"])
+            self._adopt(number, message["adopt"])
         elif "release" in message:
-            self._reconciler.request_release(order, now)
+            self._reconciler.request_release(number, now)
         else:
-            raise ValueError("an order for nothing")
+            raise ValueError("unknown request")
 
-    def _order_attributes(self, order: int, attributes: object, will: object) -> None:
-        if not isinstance(attributes, dict) or not isinstance(will, dict):
+    def _request_attributes(self, number: int, attributes: object, exit_attributes: object) -> None:
+        if not isinstance(attributes, dict) or not isinstance(exit_attributes, dict):
             raise ValueError("attributes or will is not a map")
         texts = {
             escape_control_chars(name): None if text is None else escape_control_chars(str(text))
             for name, text in attributes.items()
         }
-        last_texts = {escape_control_chars(name): escape_control_chars(str(text)) for name, text in will.items()}
-        names = texts | last_texts
+        exit_texts = {
+            escape_control_chars(name): escape_control_chars(str(text)) for name, text in exit_attributes.items()
+        }
+        names = texts | exit_texts
         if not all(name.startswith(prefixes(self._identity, self._instance.resource)) for name in names):
-            raise ValueError("an attribute's name begins with the resource's")
+            raise ValueError("an attribute's name must begin with the resource's name")
         if texts and (failure := self._files.last_failure):
             texts[f"{self._instance.resource}-last-failure"] = escape_control_chars(failure)
-        self._reconciler.request_attributes(order, texts, last_texts)
+        self._reconciler.request_attributes(number, texts, exit_texts)
 
     def persist_attribute_names(self, now: float) -> None:
-        """Before they are set: the stop that follows a killed guardian deletes only what is noted."""
+        """Record the node attributes' names in the run directory.
+
+        Call this before setting them: after a guardian is killed, the stop action deletes only the recorded ones.
+        """
         attributes = self._reconciler.attributes
         try:
             self._files.add_attribute_names(attributes.names)
@@ -145,26 +159,26 @@ class DaemonLink:
         else:
             attributes.on_names_persisted()
 
-    def _adopt(self, order: int, parameters: object) -> None:
+    def _adopt(self, number: int, parameters: object) -> None:
         if not isinstance(parameters, dict):
             raise ValueError("adopt is not a map")
         error = self._adoption.adopt()
         if error is None:
             self._reload(parameters)
             self._daemon.send({"adopted": self._instance.resource})
-        self._reconciler.outbox.reply(order, error)
+        self._reconciler.outbox.reply(number, error)
 
-    # What the daemon is told
+    # Packets to the daemon
 
-    def send_hello(self, settings: Settings, keys: Keys, complaints: list[Condition]) -> None:
-        self.addresses, self.keys, self._conditions = self._reconciler.nodes.addresses, keys, complaints
+    def send_hello(self, settings: Settings, keys: Keys, conditions: list[Condition]) -> None:
+        self.addresses, self.keys, self._conditions = self._reconciler.nodes.addresses, keys, conditions
         hello: Hello = {
             "settings": settings,
             "node": self._instance.node,
             "nodes": self.addresses,
             "keys": keys,
-            "complaints": [complaint.text for complaint in complaints],
-            "complaint_codes": [str(complaint.code) for complaint in complaints],
+            "complaints": [condition.text for condition in conditions],
+            "complaint_codes": [str(condition.code) for condition in conditions],
             "failures": self._files.failures,
             "had_store": self._had_store.had_store,
         }
@@ -177,19 +191,19 @@ class DaemonLink:
             self.addresses = addresses
             self._daemon.send({"nodes": addresses})
 
-    def send_changes(self, complaints: list[Condition], expiries: object) -> None:
-        """What the daemon shows to operators, in food-state and to `foodctl`."""
+    def send_changes(self, conditions: list[Condition], expiries: object) -> None:
+        """Send the daemon any changed health conditions, certificate expiries and CIB error, to show to operators."""
         if not self.addresses:
             return
-        if complaints != self._conditions:
-            self._conditions = complaints
-            texts, codes = [one.text for one in complaints], [str(one.code) for one in complaints]
+        if conditions != self._conditions:
+            self._conditions = conditions
+            texts, codes = [one.text for one in conditions], [str(one.code) for one in conditions]
             self._daemon.send({"complaints": texts, "complaint_codes": codes})
         if expiries != self._expiries:
             self._expiries = expiries
             self._daemon.send({"expiries": expiries})
-        if (text := self._reconciler.cib_update_error()[:TEXT_CHARS_MAX]) != self._unreported:
-            self._unreported = text
+        if (text := self._reconciler.cib_update_error()[:TEXT_CHARS_MAX]) != self._cib_update_error:
+            self._cib_update_error = text
             self._daemon.send({"unreported": text})
 
     def send_settings(self, settings: Settings, keys: Keys) -> None:
@@ -199,16 +213,20 @@ class DaemonLink:
         self._daemon.send(packet)
 
     def send_replies(self, paused_s: float) -> None:
-        """`paused_s`: for how long the machine has stood still since the last call."""
+        """Send the daemon the queued replies, any significant pause, and the results of peer checks and status polls.
+
+        `paused_s` is how long the machine was paused since the last call.
+        """
         outbox = self._reconciler.outbox
-        for order, error in outbox.replies:
-            self._daemon.send({"done": order, "error": error})
-        # Before any look: what that proves may be newer than writes which the other node has made during the pause.
+        for number, error in outbox.replies:
+            self._daemon.send({"done": number, "error": error})
+        # Report a pause before any peer check, whose proof may be newer than writes that the peer made during the
+        # pause.
         if self.addresses:
             threshold_s = self._reconciler.peer_checks.pause_threshold_s
             if longest_s := self._pauses.take_reportable(paused_s, threshold_s, check_ended=any(outbox.peer_checks)):
                 self._daemon.send({"paused_s": longest_s})
-        for look in outbox.peer_checks:
-            self._daemon.send({"look": look})
-        for survey in self._reconciler.cluster_status.take_results():
-            self._daemon.send({"survey": survey})
+        for peer_check in outbox.peer_checks:
+            self._daemon.send({"look": peer_check})
+        for status in self._reconciler.cluster_status.take_results():
+            self._daemon.send({"survey": status})

@@ -1,4 +1,4 @@
-"""The daemon as its parent sees it: a child process, a pipe of packets, and its standard error. Nothing here waits."""
+"""Manage the daemon as a child process, with its packet socket and its standard error. Nothing here blocks."""
 
 from __future__ import annotations
 
@@ -20,28 +20,28 @@ if TYPE_CHECKING:
 
 PR_SET_PDEATHSIG = 1
 PACKET_BYTES_MAX = 64 * 1024
-PACKETS_A_TURN = 64
-ERRORS_A_TURN = 16
-DAEMON_NICE = -10  # if it gets no processor for as long as its watchdog waits, a failover follows
+PACKETS_PER_ITERATION = 64
+STDERR_READS_PER_ITERATION = 16
+DAEMON_NICE = -10  # high priority, because CPU starvation beyond the watchdog timeout causes a failover
 UNSENT_MAX = 256  # a daemon that leaves this many packets unread is as good as dead
 
 
 def start_daemon(argv: Sequence[str], owner: Owner, pipe: int, lock: int, stderr: int) -> int:
-    """Runs the daemon and returns its pid."""
+    """Start the daemon with raised priority, passing it the `pipe` and `lock` descriptors, and return its PID."""
 
     def prepare() -> None:
         locks.write_holder(lock, os.getpid())
         os.set_inheritable(pipe, True)
         os.set_inheritable(lock, True)
-        set_oom_score(0)  # it holds the memory, so it is the one to be killed if there is too little
-        with contextlib.suppress(OSError):  # only root may
+        set_oom_score(0)  # the daemon uses the most memory, so the OOM killer may choose it
+        with contextlib.suppress(OSError):  # only root may raise the priority
             os.setpriority(os.PRIO_PROCESS, 0, DAEMON_NICE)
 
     return start_child(argv, owner, stderr, prepare)
 
 
 def start_child(argv: Sequence[str], owner: Owner, stderr: int, prepare: Callable[[], None]) -> int:
-    """Runs a program as the owner, and returns its pid. The kernel kills it when the guardian dies.
+    """Start a program as the user `owner`, and return its PID. The kernel kills it when the guardian dies.
 
     The new process calls `prepare` while it is still root.
     """
@@ -63,7 +63,7 @@ def start_child(argv: Sequence[str], owner: Owner, stderr: int, prepare: Callabl
             os.setgroups([owner.gid])
             os.setgid(owner.gid)
             os.setuid(owner.uid)
-        # Only now, because a change of user clears it.
+        # Set the parent death signal after setuid, which would clear it.
         libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         if os.getppid() != parent:
             os._exit(1)  # the guardian died before prctl, so the kernel would not send the signal any more
@@ -80,13 +80,16 @@ class DaemonProcess:
         self._log = log
         self.pid = 0  # 0 while it does not run
         self.exit_status = 0
-        self.last_error = ""  # the last line of its standard error: of a traceback, it says best what went wrong
+        self.last_error = ""  # the last line of its standard error, which is the most useful one in a traceback
         self._pipe: socket.socket | None = None
         self._errors = -1
         self._unsent: list[bytes] = []
 
     def start(self, argv: Sequence[str], owner: Owner, lock: int, *, foreground: bool) -> None:
-        """The daemon gets `lock` and its end of the pipe. Our copies are closed, so that its death frees both."""
+        """Start the daemon, and pass it `lock` and its end of the packet socket.
+
+        The guardian's copies are closed, so that the daemon's death releases both.
+        """
         self._pipe, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._pipe.setblocking(False)
         self._errors, errors_end = os.pipe()
@@ -108,7 +111,7 @@ class DaemonProcess:
         self.pid, self.exit_status = 0, os.waitstatus_to_exitcode(status)
 
     def close(self) -> None:
-        """For a process that has only a copy of the pipes."""
+        """Close the descriptors that lead to the daemon, in a forked process that only inherited them."""
         if self._pipe is not None:
             self._pipe.close()
         if self._errors >= 0:
@@ -117,8 +120,8 @@ class DaemonProcess:
     # Packets
 
     def packets(self) -> Iterator[bytes]:
-        """What the daemon has sent."""
-        for _ in range(PACKETS_A_TURN):
+        """Yield a bounded number of packets received from the daemon, without blocking."""
+        for _ in range(PACKETS_PER_ITERATION):
             if self._pipe is None:
                 return
             try:
@@ -126,7 +129,7 @@ class DaemonProcess:
             except BlockingIOError:
                 return
             except ConnectionResetError:
-                continue  # it died without reading all our packets; its own last ones can still be read
+                continue  # the daemon died with unread packets; those that it sent can still be read
             except OSError:
                 packet = b""
             if not packet:  # the daemon has closed its end: it is dying
@@ -137,7 +140,7 @@ class DaemonProcess:
             yield packet
 
     def send(self, message: ToDaemon) -> None:
-        """Sent by `flush`."""
+        """Queue a packet for `flush` to send to the daemon. Drop it if the socket is closed or the queue is full."""
         if self._pipe is not None and len(self._unsent) < UNSENT_MAX:
             self._unsent.append(json.dumps(message, separators=(",", ":")).encode())
 
@@ -157,7 +160,7 @@ class DaemonProcess:
     # Standard error
 
     def read_stderr(self) -> None:
-        for _ in range(ERRORS_A_TURN):
+        for _ in range(STDERR_READS_PER_ITERATION):
             if self._errors < 0:
                 return
             try:

@@ -1,4 +1,4 @@
-"""Starts the gateway, the guardian's second child, and starts it again whenever it ends. Nothing here waits.
+"""Supervise the etcd gateway, the guardian's second child, and restart it whenever it exits. Nothing here blocks.
 
 Role, score and monitor do not depend on the gateway. If it is down, `food-state` says so.
 """
@@ -14,60 +14,63 @@ from food.guardian.controllers.base import Backoff, Outbox
 from food.guardian.daemon_process import start_child
 from food.guardian.processes import Owner, describe_exit_status, set_oom_score
 
-HEARTBEAT_TIMEOUT_S = 3.5  # without a heartbeat for so long, it is killed: its clients shall notice within 5 s
-START_S_MAX = 60.0  # until its first heartbeat
-STEADY_S = 10.0  # after running for so long, it counts as working
-WARNING_PREFIX = "trouble: "  # so begins a line about a fault that the gateway goes on with, and repeats each 30 s
-NOTICE_PREFIX = "note: "  # a line for the log, which is no reason for a later end
-EXPIRES_PREFIX = "expires: "  # JSON follows: when its certificates do
-WARNING_TTL_S = 70.0  # a fault that was not repeated for so long is over
+HEARTBEAT_TIMEOUT_S = 3.5  # then the gateway is killed, so that its clients notice a stall within 5 s
+START_S_MAX = 60.0  # time allowed until the gateway's first heartbeat
+STEADY_S = 10.0  # a restarted gateway counts as recovered after running this long
+WARNING_PREFIX = "trouble: "  # marks a non-fatal error, which the gateway repeats every 30 s
+NOTICE_PREFIX = "note: "  # marks a line that is only logged, and never used as an exit reason
+EXPIRES_PREFIX = "expires: "  # followed by the certificates' expiry times as JSON
+WARNING_TTL_S = 70.0  # a warning that is not repeated for this long is cleared
 ERRORS_BYTES_MAX = 64 * 1024
-OOM_EARLY = 1000  # if memory runs out, the kernel kills it before a daemon of any size
+OOM_EARLY = 1000  # if memory runs out, the kernel kills the gateway before a daemon of any size
 
 
 class GatewayProcess:
     def __init__(self, owner: Owner, outbox: Outbox, log: Callable[[str, str], None]) -> None:
         self.pid = 0  # 0 while it does not run
-        self.condition: Condition | None = None  # why it is down, or what it complains of
+        self.condition: Condition | None = None  # why the gateway is down or degraded
         self.expiries: object = None
-        self._trouble_until = 0.0
+        self._warning_until = 0.0
         self._owner = owner
         self._log = log
-        self._tries = Backoff("the etcd gateway", outbox)
+        self._backoff = Backoff("the etcd gateway", outbox)
         self._argv: Sequence[str] = ()
-        self._started_at = self._beats_until = 0.0
+        self._started_at = self._heartbeat_deadline = 0.0
         self._errors = -1
         self._last_error = ""
 
     def reconcile(self, argv: Sequence[str], now: float) -> None:
-        """Makes it run with this command line, or not at all if that is empty. Call it in each turn."""
+        """Start, restart or kill the gateway so that it runs with `argv`, or not at all if `argv` is empty.
+
+        Call this in every loop iteration. It also kills a gateway whose heartbeats have stopped.
+        """
         if self.pid:
             self._read_errors(now)
-            stands_still = now > self._beats_until
-            if stands_still:
+            is_stalled = now > self._heartbeat_deadline
+            if is_stalled:
                 self._last_error = "it stalled"
-            if stands_still or argv != self._argv:
+            if is_stalled or argv != self._argv:
                 os.kill(self.pid, signal.SIGKILL)
-            elif self._tries.failures and now - self._started_at > STEADY_S:
-                self._tries.on_success()
-            elif not self._tries.failures and now > self._trouble_until:
+            elif self._backoff.failures and now - self._started_at > STEADY_S:
+                self._backoff.on_success()
+            elif not self._backoff.failures and now > self._warning_until:
                 self.condition = None
-        elif argv and (argv != self._argv or now >= self._tries.at):
+        elif argv and (argv != self._argv or now >= self._backoff.at):
             self._start(argv, now)
         elif not argv:
             self.condition = None
 
     def on_guardian_pause(self, late_s: float) -> None:
-        """The guardian itself stood still, perhaps with the whole machine."""
-        self._beats_until += late_s
+        """Extend the gateway's heartbeat deadline by the time for which the guardian itself was paused."""
+        self._heartbeat_deadline += late_s
 
     def _start(self, argv: Sequence[str], now: float) -> None:
-        self._argv, self._started_at, self._beats_until, self._last_error = argv, now, now + START_S_MAX, ""
+        self._argv, self._started_at, self._heartbeat_deadline, self._last_error = argv, now, now + START_S_MAX, ""
         self._errors, theirs = os.pipe()
         os.set_blocking(self._errors, False)
         try:
             self.pid = start_child(argv, self._owner, theirs, lambda: set_oom_score(OOM_EARLY))
-        except OSError as error:  # there is no memory for it, or there are too many processes
+        except OSError as error:  # the fork failed: out of memory, or too many processes
             os.close(self._errors)
             self._failed(str(error.strerror), now)
             return
@@ -76,7 +79,7 @@ class GatewayProcess:
         self._log("info", f"started the etcd gateway as process {self.pid}")
 
     def on_exit(self, status: int, wanted: Sequence[str], now: float) -> None:
-        """Call it when the process has ended. `wanted` is the command line with which it should run now."""
+        """Handle the gateway's exit, which is a failure unless the desired command line `wanted` has changed."""
         self._read_errors(now)
         os.close(self._errors)
         self.pid = 0
@@ -84,15 +87,15 @@ class GatewayProcess:
             self._failed(describe_exit_status(status) + (f": {self._last_error}" if self._last_error else ""), now)
 
     def _failed(self, why: str, now: float) -> None:
-        self._tries.on_failure(now, why)
+        self._backoff.on_failure(now, why)
         self.condition = Code.GATEWAY_DOWN(cause=why)
 
     def _read_errors(self, now: float) -> None:
-        """Reads its standard error. An empty line is a heartbeat."""
+        """Process the gateway's standard error: heartbeats (empty lines), certificate expiries and warnings."""
         with contextlib.suppress(BlockingIOError):
             lines = os.read(self._errors, ERRORS_BYTES_MAX).decode(errors="replace").splitlines()
             if "" in lines:
-                self._beats_until = now + HEARTBEAT_TIMEOUT_S
+                self._heartbeat_deadline = now + HEARTBEAT_TIMEOUT_S
             for line in filter(None, map(str.strip, lines)):
                 if line.startswith(EXPIRES_PREFIX):
                     with contextlib.suppress(ValueError):
@@ -103,7 +106,7 @@ class GatewayProcess:
                     continue
                 if line.startswith(WARNING_PREFIX):
                     self.condition = Code.GATEWAY_DEGRADED(detail=line.removeprefix(WARNING_PREFIX))
-                    self._trouble_until = now + WARNING_TTL_S
+                    self._warning_until = now + WARNING_TTL_S
                 if line != self._last_error:
                     self._last_error = line
                     self._log("warning", f"the etcd gateway says: {line}")

@@ -1,8 +1,8 @@
-"""The guardian's loop: it tells the reconciler what has happened, and does what the reconciler decides.
+"""The guardian's main loop, which feeds events to the reconciler and carries out its decisions.
 
 The guardian is the daemon's parent, and the only process that talks to Pacemaker and Corosync. Nothing in the loop may
-wait, because the daemon must be watched, and its death handled, even while a tool hangs. The guardian must start
-quickly, and survive what the daemon does not. So it is small, and uses neither pyzmq nor msgpack.
+block, because the daemon must be watched, and its death handled, even while a CLI tool hangs. The guardian must start
+quickly, and survive failures that kill the daemon. So it is small, and uses neither pyzmq nor msgpack.
 """
 
 import json
@@ -59,17 +59,19 @@ from food.guardian.startup.validation import check_start, gateway_options
 from food.shared.encryption_keys import INSECURE
 from food.shared.logger import Logger
 
-OVERSLEPT_S = 0.2
+PAUSE_THRESHOLD_S = 0.2
 UNIT_START_S = 600.0  # TimeoutStartSec in deploy/food@.service
-DAEMON_ENDS_PAUSE_S = 0.005  # between two looks whether the daemon of a killed guardian has ended
+DAEMON_EXIT_POLL_S = 0.005  # interval of polling whether a killed guardian's daemon has exited
 
 
 class Guardian:
     def __init__(self, given: Mapping[str, object], foreground: bool) -> None:
-        """`given` are the parameters from the command line. Raises Refused, InvalidParameter, KeyMissing,
-        KeyUnusable."""
-        self.given = given  # with these it was started
-        self.arguments = given  # with these it would be started now
+        """Resolve and check the command-line parameters `given`.
+
+        Raises StartRefused, InvalidParameter, KeyMissing or KeyUnusable.
+        """
+        self.given = given  # the arguments at startup
+        self.arguments = given  # the arguments that a start would get now, including reloaded values
         self.last_good = LastGoodParameters(given)
         self.start_check = StartCheck(self.last_good)
         choice = self.last_good.start(given)
@@ -86,10 +88,13 @@ class Guardian:
         self.instance = Instance("" if self.external else self.identity, str(self.parameters["node"] or ""))
         self.had_store = BootstrapRecord(location_file(self.identity, self.files.path), self.files.path)
         self.crash_reporter = CrashReporter()
-        self.begin_anew()
+        self.create_components()
 
-    def begin_anew(self) -> None:
-        """For a guardian that starts, and for a successor, which must not go on with the guardian's descriptors."""
+    def create_components(self) -> None:
+        """Create the poller, the reconciler and the process handles.
+
+        The crash reporter calls this again after its fork, because it must not use the guardian's descriptors.
+        """
         self.poller = select.poll()
         self.reconciler = Reconciler(
             time.monotonic(),
@@ -124,23 +129,23 @@ class Guardian:
     # Start
 
     def prepare(self) -> None:
-        """Makes directories, log and locks ready. Raises Refused."""
+        """Create the directories, open the log and acquire the locks. Raises StartRefused on failure."""
         if self.owner.uid is not None:
             parent = os.path.dirname(self.files.path)
             with refuse_on_os_error(parent):
                 os.makedirs(parent, 0o755, exist_ok=True)
         make_owned_directory(self.files.path, 0o750, self.owner)
-        data_dir, note = str(self.parameters["data_dir"]), location_file(self.identity, self.files.path)
+        data_dir, location_path = str(self.parameters["data_dir"]), location_file(self.identity, self.files.path)
         make_owned_directory(data_dir, 0o700, self.owner)
         prepare_log(self.identity, self.owner)
         self.journal = Logger(self.identity, "guardian", str(self.parameters["log_level"]), foreground=self.foreground)
         self.had_store.load(data_dir)
-        if error := record_location(note, data_dir):
+        if error := record_location(location_path, data_dir):
             self.log("warning", error)
         self.lock = acquire_lock(self.files.file(locks.GUARDIAN_LOCK), "food is already running: {}")
         if not self.foreground and not self.external and is_parent_gone():
             # The start was killed. The stop after it may have found this lock free, so food must not come up any more.
-            raise StartRefused(EXIT_GENERIC, "the start that asked for food has ended")
+            raise StartRefused(EXIT_GENERIC, "the start action that launched food is no longer running")
         if self.external:
             locks.write_holder(
                 self.lock, os.getpid(), "external clearing"
@@ -150,10 +155,10 @@ class Guardian:
             locks.write_holder(self.lock, os.getpid(), "external" if self.external else "")
         for condition in self.refused:
             self.log("error", condition.text)
-        self.load_leftover_state()  # after the clearing, which waits for the tools' lock
+        self.load_leftover_state()  # after the cleanup, which waits for the tools' lock
 
     def load_leftover_state(self) -> None:
-        """Notes what an earlier guardian may have left in Pacemaker."""
+        """Acquire the tools' lock, and load the names of attributes that an earlier guardian may have left."""
         self.cli_runner.lock = acquire_shared_lock(self.files.file(locks.TOOLS_LOCK))
         self.files.load_attribute_names(prefixes(self.identity, self.instance.resource))
         self.reconciler.attributes.restore_names(self.files.attributes)
@@ -162,6 +167,7 @@ class Guardian:
         return self.work(self.start_daemon)
 
     def work(self, begin: Callable[[], None]) -> int:
+        """Call `begin`, run the main loop until it stops, clean up, and return the exit status."""
         self.signals = SignalPipe(self.poller)
         try:
             begin()
@@ -182,7 +188,7 @@ class Guardian:
             self.files.remove(name)
         if self.reconciler.is_cleared(time.monotonic()) and not self.adoption.cleanup_pending:
             self.files.remove("attributes")
-            self.files.remove("adopted")  # last: while it is there, the next guardian looks for something to clear
+            self.files.remove("adopted")  # last, because this file tells the next guardian to clean up
         self.crash_reporter.stop()
         reason = self.reconciler.reason
         self.log("warning" if reason else "notice", "the guardian ends" + (f": {reason}" if reason else ""))
@@ -194,14 +200,14 @@ class Guardian:
         return EXIT_INSTALLED if self.daemon.exit_status == EXIT_INSTALLED else EXIT_GENERIC
 
     def start_daemon(self) -> None:
-        """Starts the daemon."""
-        set_oom_score(OOM_NEVER)  # also of the successor and the tools, which inherit it
+        """Acquire the daemon's lock and start the daemon process."""
+        set_oom_score(OOM_NEVER)  # the crash reporter and the CLI tools inherit this
         self.files.remove_stale_files()
         held = "another food daemon still runs: {}; stop the resource first"
         lock = acquire_lock(self.files.file(locks.DAEMON_LOCK), held)
         self.daemon_lock = os.fstat(lock)
         self.daemon.start(self.daemon_command(), self.owner, lock, foreground=self.foreground)
-        if not self.external and not self.files.attributes:  # with names, the file is there already
+        if not self.external and not self.files.attributes:  # if names were loaded, the file exists already
             with refuse_on_os_error(self.files.path):
                 self.files.write_attribute_names()
         self.log("info", f"started the daemon as process {self.daemon.pid}, user {self.owner.name}")
@@ -213,7 +219,7 @@ class Guardian:
         return [*python_command(), str(program)] if str(program).endswith(".py") else [str(program)]
 
     def gateway_command(self) -> list[str]:
-        """Empty while there shall be no gateway. There is one only beside a daemon."""
+        """Return the gateway's command line, or [] if no gateway is configured or the daemon is not up."""
         addresses, given = dict(self.link.addresses), self.parameters
         own = addresses.pop(self.instance.node, "")
         wanted = given["etcd_port"] or given["metrics_port"]
@@ -228,7 +234,10 @@ class Guardian:
         return [*command, *gateway_options(given), *(["--plaintext"] if given["plaintext"] == INSECURE else [])]
 
     def detach(self) -> None:
-        """From here on errors go to the log only. The agent's start reads our standard error until we close it."""
+        """Redirect the standard streams to /dev/null, unless running in the foreground.
+
+        The agent's start action reads standard error until it is closed. Later errors go only to the log.
+        """
         if self.foreground:
             return
         null = os.open(os.devnull, os.O_RDWR)
@@ -249,7 +258,7 @@ class Guardian:
             self.poller.poll(timeout_ms)
             late_s = time.monotonic() - now - timeout_ms / 1000
             now = time.monotonic()
-            if late_s > OVERSLEPT_S:
+            if late_s > PAUSE_THRESHOLD_S:
                 self.reconciler.watchdog.on_guardian_pause(late_s, now)
                 self.gateway.on_guardian_pause(late_s)
             self.read(now)
@@ -257,20 +266,29 @@ class Guardian:
             self.act(now)
 
     def stop_if_lock_file_removed(self, now: float) -> None:
-        """Without a lock file, the agent takes food for stopped, but cannot start another: the store is in use."""
+        """Shut down if the guardian's lock file was removed or replaced, or kill the daemon if its lock file was.
+
+        The agent would report food as stopped, yet could not start a new instance while this one holds the store.
+        """
         if self.stop_requested:
             return
         if not self.files.is_same(locks.GUARDIAN_LOCK, os.fstat(self.lock)):
-            self.log("error", f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}: ending, to be started again")
+            self.log(
+                "error",
+                f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}: exiting, so that food can be restarted",
+            )
             self.stop(now)
             self.files.write_reason(f"somebody removed {self.files.file(locks.GUARDIAN_LOCK)}")
         elif self.daemon.pid and self.daemon_lock and not self.files.is_same(locks.DAEMON_LOCK, self.daemon_lock):
             self.daemon_lock = None
             self.reconciler.on_daemon_exiting(f"somebody removed {self.files.file(locks.DAEMON_LOCK)}")
-            self.daemon.signal(signal.SIGKILL)  # at once: to the agent it is dead, so a demote would not reach it
+            self.daemon.signal(signal.SIGKILL)  # now: the agent considers it dead, so no demote would reach it
 
     def read(self, now: float) -> None:
-        """Takes everything that has come in. The daemon's packets come first, so that the watchdog knows all beats."""
+        """Process pending input: the daemon's packets, subprocess output, signals and child exits.
+
+        The packets come first, so that the watchdog has seen every heartbeat.
+        """
         self.link.read(now)
         self.daemon.read_stderr()
         self.cli_runner.read()
@@ -289,12 +307,12 @@ class Guardian:
                 continue
             elif pid == self.crash_reporter.pid:
                 self.crash_reporter.on_exit()
-                self.log("warning", f"the successor is gone ({describe_exit_status(status)}): starting another")
+                self.log("warning", f"the crash reporter exited ({describe_exit_status(status)}): starting another")
             else:
                 self.cli_runner.on_child_exit(pid, status, now)
 
     def act(self, now: float) -> None:
-        """Does what the reconciler decides."""
+        """Carry out the reconciler's decisions: update the daemon, supervise the children and run the due jobs."""
         self.send_hello()
         self.link.send_addresses()
         self.gateway.reconcile(self.gateway_command(), now)
@@ -307,7 +325,7 @@ class Guardian:
             self.start_check.begin_if_due(self.arguments, self.parameters, self.link.keys, now)
         if self.reconciler.must_kill(now):
             if self.reconciler.phase == "up" and self.reconciler.role == "primary" and self.reconciler.adopted:
-                self.files.write_moving(now)  # before its death, which a disk that hangs may delay
+                self.files.write_moving(now)  # before the exit, which a hanging disk may delay
             self.daemon.signal(signal.SIGKILL)
         if self.reconciler.awaits_role_move() and self.files.has("demoted"):
             self.log("notice", "Pacemaker has demoted the dead daemon")
@@ -321,17 +339,17 @@ class Guardian:
         self.cli_runner.kill_overdue(now)
         self.run_tools(now)
         self.flush()
-        self.provide_for_own_death(now)
+        self.maintain_crash_reporter(now)
 
     def run_tools(self, now: float) -> None:
         self.reconciler.failure_report.time_of_day_s = time.time() - time.monotonic()
         while not self.cli_runner.is_full() and (job := self.reconciler.next_job(now)):
-            if job.kind == "get_history":  # a report begins, and may never get through: let a monitor tell, too
+            if job.kind == "get_history":  # the failure report may never succeed, so let monitors report too
                 self.files.remove("moving")
             self.cli_runner.start(job, now)
 
     def flush(self) -> None:
-        """Sends and logs what the reconciler has to say."""
+        """Deliver the reconciler's outbox: send replies to the daemon, write log lines and record failures."""
         outbox = self.reconciler.outbox
         paused_s = max(
             self.pauses.since_last(read_clocks()), self.pauses.by_hardware_clock() if outbox.peer_checks else 0
@@ -353,20 +371,20 @@ class Guardian:
             return
         self.stop_requested = True
         if self.external and self.reconciler.adopted and self.daemon.pid:
-            self.files.write_reason("stopped from outside Pacemaker, while a resource had it")
+            self.files.write_reason("stopped from outside Pacemaker, while adopted by a resource")
         self.reconciler.stop(now)
         self.daemon.signal(signal.SIGTERM)
 
     def daemon_died(self, status: int, now: float) -> None:
         self.daemon.on_exit(status)
-        self.link.read(now)  # its last packets: role, reason
+        self.link.read(now)  # the daemon's last packets carry its role and exit reason
         self.daemon.read_stderr()
         self.recover(
             describe_exit_status(status) + (f": {self.daemon.last_error}" if self.daemon.last_error else ""), now
         )
 
     def recover(self, text: str, now: float) -> None:
-        """Has Pacemaker promote another node and restart the dead daemon."""
+        """Start the recovery from the daemon's death, so that Pacemaker promotes another node and restarts this one."""
         self.reconciler.daemon_died(text, now)
         if self.reconciler.awaits_role_move():
             self.files.write_moving(now)  # before the reason, because that is what a monitor waits for
@@ -375,34 +393,35 @@ class Guardian:
         if not self.stop_requested:
             self.cli_runner.cancel(lambda job: not self.reconciler.may_outlive_daemon(job))
 
-    # The guardian's own death
+    # Crash reporter
 
-    def provide_for_own_death(self, now: float) -> None:
+    def maintain_crash_reporter(self, now: float) -> None:
+        """Start the crash reporter if it is needed, and send it the current state."""
         if self.reconciler.phase == "up" and not self.crash_reporter.pid:
             if now < self.crash_reporter.start_at:
                 return
             try:
                 self.crash_reporter.start(now, self.take_over)
             except OSError as error:
-                self.log("warning", f"no successor can be started: {error.strerror}; will be tried again")
+                self.log("warning", f"cannot start the crash reporter: {error.strerror}; will be tried again")
         self.crash_reporter.send_state(self.handover())
 
     def handover(self) -> bytes:
-        """What the successor needs to know."""
+        """Serialize the state that the crash reporter needs to take over from this guardian."""
         reconciler = self.reconciler
         return json.dumps(
             [reconciler.role, reconciler.reason, reconciler.attributes.exit_attributes, self.stop_requested]
         ).encode()
 
     def take_over(self, guardian: socket.socket) -> int:
-        """All that the successor does: it waits for the guardian's end, and is the guardian from then on.
+        """Run the crash reporter process: wait for the guardian to die, then take its place. Return the exit status.
 
-        With `external`, systemd starts another guardian. Then it only does what should not wait for that one.
+        With `external`, systemd starts another guardian, so this only clears the score and the attributes.
         """
         handover = self.handover()
-        os.close(self.cli_runner.lock)  # else this process would seem to be a tool
+        os.close(self.cli_runner.lock)  # otherwise this process would look like an orphaned tool
         self.daemon.close()
-        self.begin_anew()
+        self.create_components()
         handover = wait_for_guardian_exit(guardian) or handover
         if self.external:
             locks.write_holder(self.lock, os.getpid(), "external clearing")
@@ -413,42 +432,46 @@ class Guardian:
         return self.work(lambda: self.inherit(handover))
 
     def inherit(self, handover: bytes) -> None:
-        """Goes on like a guardian whose daemon has just died. The kernel has killed it, together with its guardian."""
+        """Restore a killed guardian's state in the crash reporter, and start the recovery of its daemon.
+
+        The kernel kills the daemon together with its guardian.
+        """
         locks.write_holder(self.lock, os.getpid())
-        role, reason, will, stop_asked = json.loads(handover)
-        self.log("error", "the guardian is gone: its successor takes over")
+        role, reason, exit_values, stop_requested = json.loads(handover)
+        self.log("error", "the guardian is gone: the crash reporter takes over")
         while locks.holder(self.files.file(locks.DAEMON_LOCK)) is not None:
-            time.sleep(DAEMON_ENDS_PAUSE_S)
+            time.sleep(DAEMON_EXIT_POLL_S)
         # A tool of the killed guardian may still set what is deleted now. Then the agent's stop has to clear once more.
         self.adoption.cleanup_pending = not locks.wait_until_free(self.files.file(locks.TOOLS_LOCK), 0)
         self.load_leftover_state()
         now = time.monotonic()
         self.reconciler.role_changed(role, now)
-        self.reconciler.attributes.exit_attributes = will
-        if stop_asked:
+        self.reconciler.attributes.exit_attributes = exit_values
+        if stop_requested:
             self.stop(now)
         self.recover(reason or "its guardian was killed", now)
 
-    # What the daemon is told
+    # Packets to the daemon
 
     def send_hello(self) -> None:
-        """It gets its first packet as soon as Corosync's nodes are known."""
+        """Send the daemon its first packet, with settings, nodes and keys, once Corosync's node list is known."""
         addresses = self.reconciler.nodes.addresses
         if self.link.addresses or not addresses or not self.daemon.pid:
             return
         self.files.remove("reason")
-        if self.external:  # from now on it reads its store
+        if self.external:  # the daemon now loads its store, within the unit's start timeout
             self.reconciler.watchdog.set_start_timeout(UNIT_START_S)
         keys, self.secret = keys_packet(self.secret, self.identity), None  # while the daemon still imports its modules
         self.link.send_hello(self.parameters, keys, self.conditions())
 
     def conditions(self) -> list[Condition]:
-        """Wrong parameters, the gateway's trouble, and a node list of Corosync's that a start would refuse."""
+        """Return the guardian's health conditions: about parameters, gateway, node list and bootstrap record."""
         nodes = self.reconciler.nodes
-        unfit = Code.START_WOULD_FAIL(detail=nodes.refusal) if nodes.refusal else None
-        return [*self.refused, *filter(None, [self.gateway.condition, unfit, self.had_store.condition])]
+        node_list_error = Code.START_WOULD_FAIL(detail=nodes.refusal) if nodes.refusal else None
+        return [*self.refused, *filter(None, [self.gateway.condition, node_list_error, self.had_store.condition])]
 
     def reloaded(self, changed: dict[str, object]) -> dict[str, str]:
+        """Return the arguments for all reloadable parameters, given the agent's values in `changed`."""
         fallback = self.given if self.external else {}
         return {name: str(changed.get(name) or fallback.get(name) or "") for name in RELOADABLE}
 
@@ -456,16 +479,16 @@ class Guardian:
         return any(str(self.arguments.get(name) or "") != value for name, value in self.reloaded(changed).items())
 
     def reload(self, changed: dict[str, object]) -> None:
-        """Takes over the agent's new values, which come through the daemon.
+        """Apply the reloadable parameters that the agent sent through the daemon.
 
         A parameter that the agent does not set falls back to the configuration file. With `external`, it falls back to
-        the command line first. Instead of a wrong value another one holds (last_good.py).
+        the command line first. An invalid value is replaced by the last good one (last_good.py).
         """
         self.arguments = {**self.given, **self.reloaded(changed)}
         self.start_check.expedite()
         try:
             choice = self.last_good.choose(self.arguments)
-        except ValueError as error:  # it goes on with the old ones
+        except ValueError as error:  # keep running with the old parameters
             self.report_invalid_parameters([Code.START_WOULD_FAIL(detail=shortened(error))])
             return
         parameters, keys = choice.parameters, keys_packet(choice.secret, self.identity)
@@ -479,7 +502,7 @@ class Guardian:
         self.link.send_settings(parameters, keys)
 
     def report_invalid_parameters(self, conditions: list[Condition]) -> None:
-        """food-state names every wrong parameter, and what holds instead."""
+        """Store the conditions about invalid parameters for food-state, and log those that are new."""
         for condition in conditions:
             if condition not in self.refused:
                 self.log("error", condition.text)
@@ -487,7 +510,7 @@ class Guardian:
 
 
 def error_location(error: BaseException) -> str:
-    """The file and line that raised it."""
+    """Return "file:line" of the place where the exception was raised."""
     trace = error.__traceback__
     while trace and trace.tb_next:
         trace = trace.tb_next

@@ -1,9 +1,9 @@
-"""The locks in the run directory. They show whether the guardian, the daemon, or one of Pacemaker's tools is running.
+"""Lock files in the run directory, which show whether the guardian, the daemon or a Pacemaker CLI tool is running.
 
 They are taken with flock, because that lock belongs to the open file and not to a process. So the guardian can take the
 daemon's lock, and the daemon inherits it. Each file has its holder's pid inside, so that the agent can kill it. The
 guardian's has the word `external` after the pid if the guardian was started outside Pacemaker, because the agent must
-not end that one.
+not terminate such a guardian.
 
 The guardian and the tools that it starts share the third lock. If the guardian is killed, a tool may still run, and set
 a score again that the next guardian has just deleted. So the next guardian first waits until this lock is free.
@@ -17,15 +17,15 @@ import time
 GUARDIAN_LOCK = "guardian.lock"
 DAEMON_LOCK = "daemon.lock"
 TOOLS_LOCK = "tools.lock"
-# To see whether a lock is held, a process takes it shared for a moment. So try again before you believe it is held.
+# Other processes test a lock by taking it briefly in shared mode, so retry before concluding that it is held.
 ACQUIRE_TIMEOUT_S = 0.2
-TAKE_PAUSE_S = 0.01
+RETRY_INTERVAL_S = 0.01
 TEXT_BYTES_MAX = 32
 SHARED_DESCRIPTOR_MIN = 10  # above the descriptors that a tool gets
 
 
 class LockHeld(Exception):
-    """Another process holds the lock. `pid` is 0 if the file has none inside."""
+    """Another process holds the lock. `pid` is 0 if the lock file contains no PID."""
 
     def __init__(self, path: str, pid: int) -> None:
         super().__init__(f"{path} is held by process {pid or 'unknown'}")
@@ -33,7 +33,7 @@ class LockHeld(Exception):
 
 
 def acquire(path: str) -> int:
-    """Takes the lock and returns its descriptor. Raises OSError and Held.
+    """Acquire the lock file exclusively and return its descriptor. Raises OSError or LockHeld.
 
     Never follows a symbolic link, because the directory may belong to the daemon's user.
     """
@@ -48,18 +48,18 @@ def acquire(path: str) -> int:
 
 
 def _lock(descriptor: int, how: int, limit_s: float) -> bool:
-    give_up = time.monotonic() + limit_s
+    deadline = time.monotonic() + limit_s
     while True:
         with contextlib.suppress(BlockingIOError):
             fcntl.flock(descriptor, how | fcntl.LOCK_NB)
             return True
-        if time.monotonic() > give_up:
+        if time.monotonic() > deadline:
             return False
-        time.sleep(TAKE_PAUSE_S)
+        time.sleep(RETRY_INTERVAL_S)
 
 
 def acquire_shared(path: str) -> int:
-    """Takes the lock shared and returns its descriptor. Raises OSError and Held."""
+    """Acquire the lock file in shared mode and return its descriptor. Raises OSError or LockHeld."""
     found = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o644)
     descriptor: int = fcntl.fcntl(found, fcntl.F_DUPFD_CLOEXEC, SHARED_DESCRIPTOR_MIN)
     os.close(found)
@@ -70,7 +70,7 @@ def acquire_shared(path: str) -> int:
 
 
 def wait_until_free(path: str, limit_s: float) -> bool:
-    """Waits until nobody shares the lock. Returns whether that happened within the limit."""
+    """Wait up to `limit_s` until no process holds the lock, and return whether it became free."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -82,18 +82,18 @@ def wait_until_free(path: str, limit_s: float) -> bool:
 
 
 def write_holder(descriptor: int, pid: int, note: str = "") -> None:
-    """Writes who holds the lock."""
+    """Write the holder's PID and an optional note into the lock file."""
     _overwrite(descriptor, f"{pid} {note}".rstrip().encode() + b"\n")
 
 
 def _overwrite(descriptor: int, text: bytes) -> None:
-    """The file is never emptied: it would lose its block, and a full /run has no other."""
+    """Replace the file's content in place. Emptying it would free its block, and a full /run may have no other."""
     os.pwrite(descriptor, text.ljust(min(os.fstat(descriptor).st_size, TEXT_BYTES_MAX)), 0)
     os.ftruncate(descriptor, len(text))
 
 
 def holder(path: str) -> int | None:
-    """The pid of the lock's holder, 0 if it has not written it yet, or None if nobody holds the lock."""
+    """Return the PID of the lock's holder, 0 if the PID is not written yet, or None if the lock is free."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
     except FileNotFoundError:

@@ -1,7 +1,6 @@
-"""The three tools of a look at another node (controllers/peer_check.py): their command lines, and what their answers
-mean.
+"""Command lines and output parsers for the three queries of a peer check (controllers/peer_check.py).
 
-Pure: builds lists of arguments and reads text; the tool runner runs them.
+They read the fencing history, the node's state in the CIB, and Corosync's membership. This module does no I/O.
 """
 
 from food.guardian.pacemaker import EXIT_NO_SUCH, EXIT_OK, Argv, Instance, xpath_literal
@@ -10,7 +9,7 @@ from food.shared.pause_threshold import TOTEM_PREFIX, pause_threshold_ms
 FENCING_ENABLED = "fencing-enabled", "stonith-enabled"  # a cluster option's names; the newer one counts if both are set
 MAINTENANCE = "maintenance-mode"
 OCF_NOT_INSTALLED, OCF_NOT_RUNNING = "5", "7"  # an agent's exit status, as the CIB shows it
-EVENTS_MAX = 1_000  # of one node, so that a look fits into a packet. Pacemaker keeps 500 of all nodes together
+EVENTS_MAX = 1_000  # per node, so that a peer check fits into a packet. Pacemaker keeps 500 for all nodes together
 
 Elements = list[tuple[str, dict[str, str]]]
 
@@ -19,12 +18,12 @@ Elements = list[tuple[str, dict[str, str]]]
 
 
 class FencingRecord:
-    """What is known of a node's fencing."""
+    """One node's fencing history: checksums of the successful events, and the time of a final failed attempt."""
 
     __slots__ = ("failed", "succeeded")
 
     def __init__(self, events: list[dict[str, str]]) -> None:
-        """Raises ValueError if a time cannot be read."""
+        """Summarize the node's fence events. Raises ValueError if a timestamp is invalid."""
         from zlib import crc32
 
         timed = sorted(((_utc(event["completed"]), event) for event in events), key=lambda pair: pair[0])
@@ -37,7 +36,7 @@ class FencingRecord:
 
 
 class FencingHistory:
-    """All attempts to end what runs on a node, which only `off` and `reboot` do."""
+    """The completed fencing attempts of all nodes. Only `off` and `reboot` count, as they terminate processes."""
 
     __slots__ = ("_events",)
 
@@ -49,7 +48,7 @@ class FencingHistory:
         ]
 
     def of(self, node: str) -> FencingRecord:
-        """Raises ValueError, but not for another node's events.
+        """Return the fencing record of `node`. Raises ValueError only if one of that node's events is invalid.
 
         The history has each name as somebody typed it, and Pacemaker ignores the case of ASCII letters.
         """
@@ -58,13 +57,16 @@ class FencingHistory:
 
 
 def get_fencing(instance: Instance, node: str) -> Argv:
-    """Of all nodes, because the fencer would compare the name exactly. `--verbose`, because without it Pacemaker 2.1.5
-    merges repeated events and shows the oldest time."""
+    """Return the stonith_admin command that lists the fencing history.
+
+    It covers all nodes, because the fencer would compare the name case-sensitively. Without `--verbose`, Pacemaker
+    2.1.5 merges repeated events and shows the oldest time.
+    """
     return ["stonith_admin", "--history=*", "--verbose", "--output-as=xml"]
 
 
 def parse_fencing(status: int, output: str) -> tuple[bool, FencingHistory | None]:
-    # Not only for the first event: by then, an update of the distribution may have removed the modules.
+    # Import these now, not at the first fence event: by then a distribution upgrade may have removed them.
     import datetime  # noqa: F401
     import zlib  # noqa: F401
 
@@ -75,7 +77,7 @@ def parse_fencing(status: int, output: str) -> tuple[bool, FencingHistory | None
 
 
 def _utc(text: str) -> str:
-    """From 2026-12-17 10:52:33.674652 +01:00, or without a fraction. Local times jump with daylight saving time."""
+    """Convert a timestamp such as "2026-12-17 10:52:33.674652 +01:00" to UTC, which has no daylight saving jumps."""
     from datetime import UTC, datetime
 
     time = datetime.fromisoformat(text.replace(" +", "+").replace(" -", "-"))
@@ -86,7 +88,7 @@ def _utc(text: str) -> str:
 
 
 class NodeState:
-    """What the CIB holds of a node, and the cluster's options that decide whether it would be fenced."""
+    """A node's status in the CIB, and the cluster options that decide whether it would be fenced."""
 
     __slots__ = ("_operations", "attributes", "id", "left", "lost", "off", "online")
 
@@ -104,11 +106,11 @@ class NodeState:
                 has_history = True
             elif tag == "lrm_rsc_op":
                 self._operations[fields.get("id", "")] = fields
-        self.id = state.get("id", "")  # Corosync's
+        self.id = state.get("id", "")  # Corosync's node ID
         # Since Pacemaker 2.1.7 `in_ccm` and `crmd` are times, and 0 while the node is away.
         self.lost = state.get("in_ccm") in ("false", "0")
         offline = state.get("crmd") in ("offline", "0")
-        # Stopped in order, or fenced. After a stop, what Pacemaker last knew of food there still holds.
+        # Shut down cleanly, or fenced. After a shutdown, Pacemaker's last knowledge of the resource is still valid.
         self.left = state.get("expected") == "down" and offline
         # Only fencing erases the history. The node's Corosync may be back by the time that the fencing is reported.
         self.off = state.get("expected") == "down" and (offline or self.lost) and not has_history
@@ -124,7 +126,10 @@ class NodeState:
         return self.attributes.get(MAINTENANCE, "").lower() in ("true", "on", "yes", "y", "1")
 
     def operation(self, resource: str) -> tuple[int, int] | None:
-        """When the resource's last operation ended, and its call. Both are that node's own, and rise together."""
+        """Return (completion time, call ID) of the resource's last operation on this node, or None.
+
+        Both values come from that node, and increase together.
+        """
         found = self._operations.get(f"{resource}_last_0", {})
         try:
             return int(found["last-rc-change"]), int(found["call-id"])
@@ -132,15 +137,15 @@ class NodeState:
             return None
 
     def has_stopped(self, resource: str) -> bool:
-        """Whether Pacemaker knows that what ran there has ended.
+        """Return whether Pacemaker knows that the resource's instance on this node has terminated.
 
-        The last thing that it did with the resource was to stop it; or to look for it after the node had returned, and
-        to find none. In maintenance mode it neither fences a node nor starts anything there.
+        That is so if the last operation was a successful stop, or a probe that found nothing after the node returned.
+        In maintenance mode, Pacemaker neither fences a node nor starts anything there.
         """
         return self._last(resource) == ("stop", "0", "0") or self._probed(resource) == OCF_NOT_RUNNING
 
     def probe_found_stopped(self, resource: str) -> bool:
-        """Whether Pacemaker has looked for the resource there and found none, or has no reason to look for it.
+        """Return whether a probe found the resource not running on this node, or Pacemaker has no reason to probe it.
 
         A node that has just joined has no operations at all yet, whatever runs there.
         """
@@ -149,19 +154,21 @@ class NodeState:
         return self.online and not self._last(resource)[0] and bool(self._operations)
 
     def _probed(self, resource: str) -> str:
-        """What a probe found there: an agent's exit status; empty if something else came later, or the node is lost."""
+        """Return the probe's OCF exit status, or "" if the last operation was no probe or the node is lost."""
         operation, code, _ = self._last(resource)
         return code if operation == "monitor" and (self.online or self.left) else ""
 
     def _last(self, resource: str) -> tuple[str, str, str]:
-        """Operation, exit status of the agent, and whether the operation itself worked. Recurring monitors have other
-        ids."""
+        """Return (operation, rc-code, op-status) of the resource's last operation, excluding recurring monitors."""
         found = self._operations.get(f"{resource}_last_0", {})
         return found.get("operation", ""), found.get("rc-code", ""), found.get("op-status", "")
 
 
 def get_node_state(instance: Instance, node: str) -> Argv:
-    """Single elements, all of the same moment: a node's whole state has more than a kilobyte for each resource."""
+    """Return the cibadmin command that reads a node's status and the fencing options in one atomic query.
+
+    It selects single elements, because a node's full status takes more than a kilobyte per resource.
+    """
     state, resource = f"/cib/status/node_state[@uname={xpath_literal(node)}]", instance.resource
     options = " or ".join(f"@name='{name}'" for name in (*FENCING_ENABLED, MAINTENANCE))
     paths = (
@@ -170,7 +177,7 @@ def get_node_state(instance: Instance, node: str) -> Argv:
         f"{state}/transient_attributes/*/nvpair[@name={xpath_literal(f'{resource}-ended')}]",
         f"{state}/lrm",
         f"{state}/lrm/*/*/lrm_rsc_op[@id={xpath_literal(f'{resource}_last_0')}]",
-        f"({state}/lrm/*/*/lrm_rsc_op)[1]",  # whether there is any
+        f"({state}/lrm/*/*/lrm_rsc_op)[1]",  # shows whether the node has any operation history
         f"/cib/configuration/crm_config/cluster_property_set/nvpair[{options}]",
     )
     return ["cibadmin", "--query", "--no-children", "--xpath", " | ".join(paths)]
@@ -189,7 +196,7 @@ def parse_node_state(status: int, output: str) -> tuple[bool, NodeState | None]:
 
 
 class Membership:
-    """What Corosync knows. Unlike the CIB's copy of it, nobody can replace it by an older one."""
+    """Corosync's runtime membership. Unlike the copy in the CIB, it cannot be replaced by an older version."""
 
     __slots__ = ("_values",)
 
@@ -197,7 +204,7 @@ class Membership:
         self._values = values
 
     def has_lost(self, state: NodeState) -> bool:
-        """Corosync has no entry for a node that it has not seen since its start."""
+        """Return whether Corosync has lost the node. Use the CIB's view if Corosync has not seen it since starting."""
         status = self._values.get(f"runtime.members.{state.id}.status")
         return state.lost if status is None else status == "left"
 
@@ -219,14 +226,14 @@ def get_membership(instance: Instance, node: str) -> Argv:
 
 
 def parse_membership(status: int, output: str) -> tuple[bool, Membership]:
-    """Reads lines such as `runtime.members.2.join_count (u32) = 1`. A look can do without them."""
+    """Parse lines such as `runtime.members.2.join_count (u32) = 1`. A failed query yields an empty membership."""
     lines = [line.split() for line in output.splitlines()] if status == EXIT_OK else []
     return True, Membership({words[0]: words[3] for words in lines if len(words) == 4})
 
 
 def _elements(text: str) -> Elements:
-    """Every element's name and attributes, in order. Raises ValueError if the text is no XML, or was cut short."""
-    from xml.parsers import expat  # only few clusters need it, and food should start quickly
+    """Parse XML into (tag, attributes) pairs in document order. Raises ValueError if it is invalid or truncated."""
+    from xml.parsers import expat  # imported late, for a fast start: few clusters need it
 
     found: Elements = []
     parser = expat.ParserCreate()

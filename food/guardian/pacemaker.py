@@ -1,18 +1,18 @@
-"""The command lines of Pacemaker's tools, and what their answers mean. Those of a look are in node_state.py.
+"""Command lines and output parsers for Pacemaker's CLI tools. Those for peer checks are in node_state.py.
 
-Pure: builds lists of arguments and reads text; the tool runner runs them.
+Each parser takes the exit status and the output, and returns (success, value). This module does no I/O.
 """
 
 Argv = list[str]
 
 INFINITY = 1_000_000  # the greatest score
 EXIT_OK = 0
-EXIT_NO_SUCH = 105  # CRM_EX_NOSUCH: there is no such attribute, which is an answer and not a failure
+EXIT_NO_SUCH = 105  # CRM_EX_NOSUCH: there is no such attribute, which is a valid result and not a failure
 EXIT_NOT_FOUND = 127  # the tool itself is missing
 
 
 class Instance:
-    """This node's instance of the resource, as Pacemaker's tools must be told. A name is empty while it is unknown."""
+    """The resource and node names that identify an instance to Pacemaker's tools. A name is empty while unknown."""
 
     __slots__ = ("has_crm_master", "node", "resource")
 
@@ -23,7 +23,7 @@ class Instance:
 
 
 def parse_change(status: int, output: str) -> tuple[bool, None]:
-    """Like all functions named read_…: (whether the tool did its work, what it found out)."""
+    """Return (success, None) for a tool that changes something and has no output of interest."""
     return status == EXIT_OK, None
 
 
@@ -32,7 +32,7 @@ def parse_deletion(status: int, output: str) -> tuple[bool, None]:
 
 
 # The promotion score. Its lifetime is `reboot`. crm_master's default is `forever`, and a score that outlives a
-# reboot promotes a node that knows nothing. Only the floor is permanent, and it promotes nobody
+# reboot promotes a node that knows nothing. Only the default score is permanent, and it promotes nobody
 # (controllers/default_score.py).
 
 
@@ -45,9 +45,9 @@ def delete_score(instance: Instance) -> Argv:
 
 
 def get_score(instance: Instance, node: str = "") -> Argv:
-    """The score of this node, or of another one.
+    """Return the command that reads the promotion score of `node` (by default this node) from the CIB.
 
-    Reads the CIB. `attrd_updater -Q` would ask attrd, which may still believe what the CIB has lost.
+    `attrd_updater -Q` would query attrd instead, which may still have a value that the CIB has lost.
     """
     return [
         "crm_attribute",
@@ -62,14 +62,14 @@ def get_score(instance: Instance, node: str = "") -> Argv:
 
 
 def set_default_score(instance: Instance, node: str) -> Argv:
-    return [*_floor_tool(instance, node), "--update=-INFINITY"]
+    return [*_default_score_tool(instance, node), "--update=-INFINITY"]
 
 
 def get_default_score(instance: Instance, node: str) -> Argv:
-    return [*_floor_tool(instance, node), "-G", "-q"]
+    return [*_default_score_tool(instance, node), "-G", "-q"]
 
 
-def _floor_tool(instance: Instance, node: str) -> Argv:
+def _default_score_tool(instance: Instance, node: str) -> Argv:
     return ["crm_attribute", f"--promotion={instance.resource}", "-N", node, "-l", "forever"]
 
 
@@ -80,7 +80,7 @@ def _score_tool(instance: Instance) -> Argv:
 
 
 def parse_score(status: int, output: str) -> tuple[bool, int | None]:
-    """None: there is no score."""
+    """Parse crm_attribute's output into (success, score). The score is None if it is not set."""
     if status == EXIT_NO_SUCH:
         return True, None
     text = output.strip()
@@ -112,7 +112,7 @@ def get_attribute(instance: Instance, name: str) -> Argv:
 
 
 def parse_attribute(status: int, output: str) -> tuple[bool, str | None]:
-    """None: there is no such attribute."""
+    """Parse crm_attribute's output into (success, value). The value is None if the attribute does not exist."""
     if status == EXIT_NO_SUCH:
         return True, None
     return (True, output.strip("\n")) if status == EXIT_OK else (False, None)
@@ -122,13 +122,19 @@ def parse_attribute(status: int, output: str) -> tuple[bool, str | None]:
 
 
 def fail(instance: Instance) -> Argv:
-    """Must run as root or hacluster. For any other user, crm_resource prints success and does nothing."""
+    """Return the command that marks this instance as failed in Pacemaker.
+
+    It must run as root or hacluster. For any other user, crm_resource prints success and does nothing.
+    """
     return ["crm_resource", "--fail", "--resource", instance.resource, "--node", instance.node]
 
 
 def get_history(instance: Instance, since: int) -> Argv:
-    """Finds the resource's actions on this node, if Pacemaker takes it for healthy by them. What it knew before the
-    node joined is void. A failure counts from `since`, a time of day: an older one may be of an earlier start."""
+    """Return a cibadmin query that finds the instance's operation history only if it shows the instance as healthy.
+
+    History from before the node joined is ignored. A failure counts only from the wall-clock time `since`, because an
+    older one may belong to an earlier start.
+    """
     resource = instance.resource
     history = f"//node_state[@uname={xpath_literal(instance.node)}][@join='member']//lrm_resource[@id='{resource}']"
     # A probe that finds food running is listed as a failure, too.
@@ -138,12 +144,12 @@ def get_history(instance: Instance, since: int) -> Argv:
 
 
 def parse_history(status: int, output: str) -> tuple[bool, bool]:
-    """True: a failure would be news."""
+    """Return (success, healthy) for `get_history`. Healthy means that Pacemaker does not know of the failure yet."""
     return status in (EXIT_OK, EXIT_NO_SUCH), status == EXIT_OK
 
 
 def xpath_literal(text: str) -> str:
-    """XPath has no escapes: a text with both kinds of quotes has to be put together."""
+    """Quote text as an XPath string. XPath has no escapes, so text with a single quote needs concat()."""
     if "'" not in text:
         return f"'{text}'"
     parts = ', "\'", '.join(f"'{part}'" for part in text.split("'"))

@@ -28,7 +28,7 @@ UNSPECIFIED = ("0.0.0.0", "::")
 LOG_LEVELS = ("debug", "info", "notice", "warning", "error")
 YES = ("true", "yes", "on", "1")
 NO = ("false", "no", "off", "0")
-FACTORS: dict[str, dict[str, float]] = {  # by a parameter's unit, and by one that people write
+FACTORS: dict[str, dict[str, float]] = {  # conversion factors, by the parameter's unit and the input's suffix
     "MiB": {f"{unit}{end}": 1024**power for power, unit in enumerate("mgt") for end in ("", "b", "i", "ib")},
     "ms": {"ms": 1, "s": 1_000, "sec": 1_000, "m": 60_000, "min": 60_000},
     "s": {"ms": 0.001, "s": 1, "sec": 1, "m": 60, "min": 60, "h": 3_600},
@@ -36,7 +36,7 @@ FACTORS: dict[str, dict[str, float]] = {  # by a parameter's unit, and by one th
 
 
 class InvalidParameter(ValueError):
-    """Why a parameter cannot be used, in words for the operator."""
+    """A parameter's value is invalid. The message is meant for the operator."""
 
 
 class Parameter:
@@ -82,7 +82,7 @@ class Parameter:
 
 
 def _in_unit(text: str, unit: str) -> int | None:
-    """What a number with a unit of its own, such as 2G or 1.5s, is in this unit; None unless that is a whole one."""
+    """Convert a number with a suffix, such as 2G or 1.5s, to `unit`. Return None unless the result is an integer."""
     number = text.strip().lower().rstrip("abcdefghijklmnopqrstuvwxyz")
     factor = FACTORS.get(unit, {}).get(text.strip().lower().removeprefix(number))
     try:
@@ -142,7 +142,7 @@ def flag(name: str, raw: object) -> Value:
 
 
 def word(name: str, raw: object) -> Value:
-    """Text without spaces or control characters."""
+    """Check that a value is non-empty text without spaces or control characters."""
     if not isinstance(raw, str) or not raw or not raw.isprintable() or " " in raw:
         raise InvalidParameter(f"{name} is {raw!r}: must be text without spaces")
     return raw
@@ -172,7 +172,7 @@ def numeric_address(name: str, raw: object) -> Value:
 
 
 def numeric_addresses(name: str, raw: object) -> Value:
-    """Addresses separated by commas. This node need not have them yet."""
+    """Check and normalize a comma-separated list of IP addresses. This node need not have them yet."""
     found = [part.strip() for part in raw.split(",")] if isinstance(raw, str) else []
     if not found or len(found) > ADDRESSES_MAX or not all(map(is_numeric_address, found)):
         raise InvalidParameter(
@@ -184,7 +184,7 @@ def numeric_addresses(name: str, raw: object) -> Value:
 
 
 def host_names(name: str, raw: object) -> Value:
-    """Names separated by commas."""
+    """Check and normalize a comma-separated list of host names."""
     found = [part.strip().lower() for part in raw.split(",")] if isinstance(raw, str) else [""]
     named = all(part.isascii() and part[:1].isalnum() and part.translate(IN_HOST_NAMES).isalnum() for part in found)
     if not named or len(found) > HOSTS_MAX or max(map(len, found)) > HOST_CHARS_MAX:
@@ -305,7 +305,7 @@ IN_CONFIG = tuple(parameter.name for parameter in PARAMETERS if CONFIG_FILE in p
 
 
 def parse_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
-    """`--name value`, `--name=value` and `--switch`, as (parameters by name, switches). The last value counts."""
+    """Parse `--name value`, `--name=value` and `--switch` into (values by name, switches). The last value wins."""
     values: dict[str, str] = {}
     switches: set[str] = set()
     words = iter(argv)
@@ -327,8 +327,7 @@ def parse_arguments(argv: Sequence[str]) -> tuple[dict[str, str], set[str]]:
 
 
 def parse_config(text: str) -> dict[str, object]:
-    """The parameters in the configuration file's text. Their names are checked here, and their values in
-    `resolve_parameters`."""
+    """Parse the TOML configuration file and check its parameter names. `resolve_parameters` checks the values."""
     import tomllib  # takes 10 ms
 
     try:
@@ -337,7 +336,7 @@ def parse_config(text: str) -> dict[str, object]:
         raise InvalidParameter("the configuration file is not TOML that food reads: it is nested too deeply") from None
     except ValueError as error:
         form = 'write lines such as port = 9999 and data_dir = "/srv/food"'
-        if "\u00a0" in text:  # as text from a web page has them
+        if "\u00a0" in text:  # common in text copied from a web page
             form = "replace the no-break spaces with ordinary ones"
         raise InvalidParameter(f"the configuration file is not TOML: {error}; {form}") from None
     for name in found:
@@ -359,8 +358,11 @@ def resolve_parameters(
     config: Mapping[str, object],
     replace: Callable[[Parameter, InvalidParameter], Value] = refuse,
 ) -> dict[str, Value]:
-    """The value of every parameter. Raises InvalidParameter, unless `replace` has another value for a wrong one."""
-    settled: dict[str, Value] = {}
+    """Return every parameter's checked value: from the arguments, else the configuration file, else the default.
+
+    Raises InvalidParameter, unless `replace` returns a substitute for the invalid value.
+    """
+    resolved: dict[str, Value] = {}
     for parameter in BY_NAME.values():
         value = parameter.default
         for source in (config, arguments):
@@ -369,35 +371,35 @@ def resolve_parameters(
                     value = parameter.check(parameter.name, source[parameter.name])
                 except InvalidParameter as error:
                     value = replace(parameter, error)
-        settled[parameter.name] = value
-    if settled["id"] is None:
+        resolved[parameter.name] = value
+    if resolved["id"] is None:
         raise InvalidParameter("id is missing: give the resource's name with --id")
-    if settled["plaintext"] == INSECURE and settled["key_file"]:
+    if resolved["plaintext"] == INSECURE and resolved["key_file"]:
         both = InvalidParameter(f"key_file and plaintext={INSECURE} exclude each other: unset one of them")
-        settled["plaintext"] = replace(BY_NAME["plaintext"], both)
-    certificates = [bool(settled[name]) for name in ("etcd_cert", "etcd_key", "etcd_ca")]
+        resolved["plaintext"] = replace(BY_NAME["plaintext"], both)
+    certificates = [bool(resolved[name]) for name in ("etcd_cert", "etcd_key", "etcd_ca")]
     if any(certificates) and not all(certificates):
         raise InvalidParameter("etcd_cert, etcd_key and etcd_ca belong together: set all three, or none")
-    port = int(settled["port"] or 0)
-    if settled["etcd_port"] in range(port, port + 3):
+    port = int(resolved["port"] or 0)
+    if resolved["etcd_port"] in range(port, port + 3):
         raise InvalidParameter(
-            f"etcd_port is {settled['etcd_port']}: food itself uses {port} to {port + 2}; choose another, usually 2379"
+            f"etcd_port is {resolved['etcd_port']}: food itself uses {port} to {port + 2}; choose another, usually 2379"
         )
-    if settled["metrics_port"] and settled["metrics_port"] in (*range(port, port + 3), settled["etcd_port"]):
+    if resolved["metrics_port"] and resolved["metrics_port"] in (*range(port, port + 3), resolved["etcd_port"]):
         raise InvalidParameter(
-            f"metrics_port is {settled['metrics_port']}: food uses that port; choose another, say 2381"
+            f"metrics_port is {resolved['metrics_port']}: food uses that port; choose another, say 2381"
         )
-    if not any(certificates) and (settled["etcd_crl"] or settled["etcd_local"] == "certificate"):
-        which = "etcd_crl" if settled["etcd_crl"] else "etcd_local=certificate"
+    if not any(certificates) and (resolved["etcd_crl"] or resolved["etcd_local"] == "certificate"):
+        which = "etcd_crl" if resolved["etcd_crl"] else "etcd_local=certificate"
         raise InvalidParameter(f"{which} needs certificates: set etcd_cert, etcd_key and etcd_ca")
-    settled["run_dir"] = settled["run_dir"] or f"/run/food/{settled['id']}"
-    settled["data_dir"] = settled["data_dir"] or f"/var/lib/food/{settled['id']}"
-    if len((str(settled["run_dir"]) + LONGEST_SOCKET_NAME).encode()) > SOCKET_PATH_LIMIT_BYTES:
+    resolved["run_dir"] = resolved["run_dir"] or f"/run/food/{resolved['id']}"
+    resolved["data_dir"] = resolved["data_dir"] or f"/var/lib/food/{resolved['id']}"
+    if len((str(resolved["run_dir"]) + LONGEST_SOCKET_NAME).encode()) > SOCKET_PATH_LIMIT_BYTES:
         raise InvalidParameter(
-            f"run_dir is {settled['run_dir']!r}: too long for a socket's path, which is at most"
+            f"run_dir is {resolved['run_dir']!r}: too long for a socket's path, which is at most"
             f" {SOCKET_PATH_LIMIT_BYTES} bytes; use a shorter directory or resource name"
         )
-    return settled
+    return resolved
 
 
 def usage() -> str:
@@ -410,7 +412,7 @@ def usage() -> str:
         "  --clear               remove this node's promotion score and attributes, start nothing",
         "  --version, --help",
         "",
-        "food dev [DIR]          one node for development, without root and Pacemaker; the data is in DIR",
+        "food dev [DIR]          run one node for development, without root and Pacemaker; the data is in DIR",
         "food install            install the agent, the unit and the man pages on this node; --remove removes them",
         "food salvage DIR FILE   write the keys of a stopped node to a backup file, with little memory",
     ]

@@ -1,7 +1,8 @@
-"""Notices that this machine stood still: the other one of two nodes may have fenced it meanwhile, with an agent that
-takes a suspended machine for off (PROTOCOL.md, T9).
+"""Detect pauses of the whole machine.
 
-It is the guardian's job, because a daemon that waits for its disk is no suspended node.
+During a pause, the peer of a two-node cluster may have fenced this node with a fence agent that mistakes a suspended
+machine for one that is off (PROTOCOL.md, T9). The guardian measures this, because a daemon that waits for its disk does
+not mean that the node was suspended.
 """
 
 import time
@@ -14,12 +15,18 @@ Clocks = tuple[float, ...]
 
 
 def read_clocks() -> Clocks:
-    """Which of them goes on, or is set forward afterwards, depends on the hypervisor and on the kind of suspension."""
+    """Read the monotonic, boot-time and wall clocks.
+
+    Which of them reveals a pause depends on the hypervisor and on the kind of suspension.
+    """
     return time.monotonic(), time.clock_gettime(time.CLOCK_BOOTTIME), time.time()
 
 
 def read_lead() -> float | None:
-    """How far the hardware clock is ahead of the monotonic one. QEMU stops all of the kernel's clocks, but not that."""
+    """Return how many seconds the hardware clock is ahead of the monotonic clock, or None if it is unreadable.
+
+    QEMU stops all of the kernel's clocks during a pause, but not the hardware clock.
+    """
     try:
         with open(HARDWARE_CLOCK, encoding="ascii") as file:
             return int(file.read()) - time.monotonic()
@@ -32,20 +39,23 @@ class PauseDetector:
         self._clocks, self._lead = clocks, read_lead()
 
     def by_hardware_clock(self) -> float:
-        """The pause that only it shows, since it was last read. That can take milliseconds, so not in every turn."""
+        """Return the seconds of pause that only the hardware clock shows since the last call.
+
+        Reading that clock can take milliseconds, so do not call this in every loop iteration.
+        """
         if (lead := read_lead()) is None:
             return 0.0
         gained, self._lead = 0.0 if self._lead is None else lead - self._lead, lead
         return gained if gained >= HARDWARE_S_MIN else 0.0
 
     def since_last(self, clocks: Clocks) -> float:
-        """The greatest step forward that any clock has made since the last call, in seconds."""
+        """Return the largest advance of any clock since the last call, in seconds."""
         before, self._clocks = self._clocks, clocks
         return max(now - then for now, then in zip(clocks, before, strict=True))
 
 
 class RecentPauses:
-    """Remembers pauses below the threshold, in case a reload of corosync.conf has lowered the threshold meanwhile.
+    """Recent pauses below the threshold, kept in case a reload of corosync.conf has lowered the threshold.
 
     Each peer check reads the threshold again. Invariant: a pause is forgotten only after it was compared with the
     threshold from a check that began after it. That is the second check to end, because checks do not overlap.

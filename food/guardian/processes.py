@@ -1,4 +1,4 @@
-"""What the guardian needs to start child processes and to notice what becomes of them."""
+"""Helpers for starting child processes, handling signals and reaping children."""
 
 import contextlib
 import os
@@ -25,7 +25,7 @@ class Owner:
 
 
 class SignalPipe:
-    """Turns SIGTERM, SIGINT and SIGCHLD into something that a poll object can wait for."""
+    """A self-pipe that makes SIGTERM, SIGINT and SIGCHLD wake a poll object."""
 
     def __init__(self, poller: select.poll) -> None:
         self._descriptor, self._writing = os.pipe()
@@ -38,7 +38,7 @@ class SignalPipe:
         poller.register(self._descriptor, select.POLLIN)
 
     def termination_requested(self) -> bool:
-        """Whether SIGTERM or SIGINT came since the last call."""
+        """Return whether SIGTERM or SIGINT arrived since the last call."""
         with contextlib.suppress(BlockingIOError):
             numbers = os.read(self._descriptor, 4096)
             return signal.SIGTERM in numbers or signal.SIGINT in numbers
@@ -46,7 +46,7 @@ class SignalPipe:
 
 
 def reap_children() -> Iterator[tuple[int, int]]:
-    """(pid, wait status) of each child process that has ended."""
+    """Reap the child processes that have exited, and yield (PID, wait status) for each."""
     while True:
         try:
             pid, status = os.waitpid(-1, os.WNOHANG)
@@ -58,13 +58,13 @@ def reap_children() -> Iterator[tuple[int, int]]:
 
 
 def set_oom_score(score: int) -> None:
-    """When memory is short, the kernel kills the process with the highest score, and none with OOM_NEVER."""
+    """Set this process's oom_score_adj, ignoring errors. OOM_NEVER exempts it from the OOM killer."""
     with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as file:  # only root may lower it
         file.write(str(score))
 
 
 def describe_exit_status(status: int) -> str:
-    """A wait status in words."""
+    """Describe a wait status, for example as "exit status 1" or "killed by signal 9 (SIGKILL)"."""
     if os.WIFSIGNALED(status):
         number = os.WTERMSIG(status)
         try:
@@ -75,7 +75,10 @@ def describe_exit_status(status: int) -> str:
 
 
 def environment(source: Mapping[str, str]) -> dict[str, str]:
-    """Leaves out the agent's variables: crm_attribute would take its resource and its node from them."""
+    """Return the environment for child processes, with the system PATH, a fixed locale and no OCF_ variables.
+
+    crm_attribute would otherwise take its resource and its node from those variables.
+    """
     kept = {name: value for name, value in source.items() if not name.startswith("OCF_")}
     kept["PATH"] = f"{kept['PATH']}:{SYSTEM_PATH}" if kept.get("PATH") else SYSTEM_PATH
     kept["LC_ALL"] = "C.UTF-8"
@@ -83,13 +86,13 @@ def environment(source: Mapping[str, str]) -> dict[str, str]:
 
 
 def python_command() -> list[str]:
-    """This interpreter with the options that it was started with."""
+    """Return the command that starts this Python interpreter with the same -E and -s options."""
     options = ["-E"] if sys.flags.ignore_environment else []
     return [sys.executable, *options, *(["-s"] if sys.flags.no_user_site else [])]
 
 
 def package_command(package: str) -> list[str]:
-    """Runs the `main` of one of food's packages."""
+    """Return the command line that runs `main` of one of food's packages in a new interpreter."""
     # Not by the file's path, which would put the package's own directory first on the module search path.
     parent = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
     code = f"import sys; sys.path.insert(0, {parent!r}); from {package}.__main__ import main; sys.exit(main())"
@@ -97,7 +100,7 @@ def package_command(package: str) -> list[str]:
 
 
 def notify_systemd() -> None:
-    """Ends the start of a unit with Type=notify. Only the first call does something, because it forgets the socket."""
+    """Send READY=1 to systemd, for a unit with Type=notify. Only the first call has an effect."""
     name = os.environ.pop("NOTIFY_SOCKET", "")
     if name:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
@@ -105,6 +108,6 @@ def notify_systemd() -> None:
 
 
 def action_timeout_s() -> float:
-    """Of the agent's action that has started this process; 0 if there is none."""
+    """Return the timeout of the agent action that started this process, in seconds, or 0 if there is none."""
     timeout_ms = os.environ.get("OCF_RESKEY_CRM_meta_timeout", "")  # noqa: SIM112  # the name is Pacemaker's
     return int(timeout_ms) / 1000 if timeout_ms.isdecimal() else 0.0

@@ -1,9 +1,9 @@
-"""What the guardian decides: which tool to run next, when to kill the daemon, and when to end.
+"""The guardian's decision logic: which CLI tool to run next, when to kill the daemon, and when to exit.
 
-Pure: events and the time go in; jobs, answers and log lines come out. It knows no processes and no files.
+This module does no I/O. Events and the time go in; jobs, replies and log lines come out.
 
-What food desires of Pacemaker and Corosync is kept by controllers/. To add another one, create it in
-`__init__`, add its kinds of jobs to the table in `_all_kinds`, and give it a place in `_due_jobs`.
+The desired state of Pacemaker and Corosync is held in controllers/. To add a controller, create it in `__init__`, add
+its job kinds to the table in `_all_kinds`, and give it a priority in `_due_jobs`.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
 
 CLEANUP_TIMEOUT_S = 2.0  # how long a stop or a release waits for Pacemaker's tools, unless they were seen to be slow
 # With `external`, whoever started the daemon must start it again after it died, even if Pacemaker asks for no stop (in
-# maintenance, for example). So the guardian ends by itself, but only after it has reported the failure.
+# maintenance, for example). So the guardian exits by itself, but only after it has reported the failure.
 EXIT_DELAY_S = 15.0
-LOOK_FOR_DEMOTE_S = 0.05
+DEMOTE_POLL_S = 0.05
 SLEEP_S_MAX = 1.0
 
 SETS, DELETES, QUERIES = "sets", "deletes", "asks"
@@ -55,7 +55,7 @@ OPPOSITES |= {delete: write for write, delete in OPPOSITES.items()}
 
 
 class JobKind:
-    """A kind of job."""
+    """How to run one kind of job: its effect, command builder, output parser and result handler."""
 
     __slots__ = ("command", "effect", "on_result", "parse")
 
@@ -63,18 +63,21 @@ class JobKind:
         self,
         effect: str,
         command: Callable[..., Argv],
-        read: Callable[[int, str], tuple[bool, object]],
-        take: Callable[[Job, JobResult, float], None],
+        parse: Callable[[int, str], tuple[bool, object]],
+        on_result: Callable[[Job, JobResult, float], None],
     ) -> None:
-        self.effect = effect  # whether the tool sets, deletes or only asks
-        self.command = command  # its command line, from the instance and the job's arguments
-        self.parse = read  # its exit status and output as (whether it did its work, what it found out)
-        self.on_result = take  # who gets the answer
+        self.effect = effect  # SETS, DELETES or QUERIES
+        self.command = command  # builds the command line from the instance and the job's arguments
+        self.parse = parse  # turns exit status and output into (success, value)
+        self.on_result = on_result  # the controller method that handles the result
 
 
 class Reconciler:
-    """With `external`, the daemon was started outside Pacemaker. Then the guardian tells Pacemaker nothing, and reports
-    no failure, except while a resource has adopted the daemon."""
+    """The state machine that schedules the controllers' jobs and tracks the daemon's life cycle.
+
+    With `external`, the daemon was started outside Pacemaker. Then the guardian tells Pacemaker nothing, and reports no
+    failure, except while a resource has adopted the daemon.
+    """
 
     def __init__(
         self, now: float, watchdog_ms: int, instance: Instance, address: str = "", *, external: bool = False
@@ -86,13 +89,13 @@ class Reconciler:
         self.role = "starting"
         self.daemon_alive = True
         self.reason = ""  # why the daemon died
-        self._last_words = ""  # why it exits, in the daemon's own words
+        self._exit_reason = ""  # the exit reason that the daemon reported
         self._killed = False
         self._role_moved = False  # Pacemaker has demoted the dead primary
-        self._leave_at: float | None = None
-        self._release: int | None = None  # the daemon's order to release it, until it is answered
-        self._give_up_at = 0.0  # when the stop or the release ends in any case
-        self._running: dict[Job, float] = {}  # and since when
+        self._exit_at: float | None = None
+        self._release: int | None = None  # number of the daemon's release request, until the reply
+        self._cleanup_deadline = 0.0  # the deadline of the stop or release
+        self._running: dict[Job, float] = {}  # start time of each running job
         self.timeouts = AdaptiveTimeout()
         self.watchdog = Watchdog(now, watchdog_ms)
         self.outbox = Outbox()
@@ -114,12 +117,12 @@ class Reconciler:
             self.default_score,
             self.stalls,
         )
-        self._other_members: list[str] = []  # their nodes, also of those that are away
+        self._other_members: list[str] = []  # node names, including members that are away
         self._kinds = self._all_kinds()
 
     def _all_kinds(self) -> dict[str, JobKind]:
-        """The one place that says what a kind of job is."""
-        score, attributes, report, nodes, looks = (
+        """Return the table that defines every kind of job, by name."""
+        score, attributes, report, nodes, checks = (
             self.score,
             self.attributes,
             self.failure_report,
@@ -153,9 +156,13 @@ class Reconciler:
             ),
             "fail": JobKind(SETS, pacemaker.fail, pacemaker.parse_change, report.on_reported),
             "get_history": JobKind(QUERIES, pacemaker.get_history, pacemaker.parse_history, report.on_history_read),
-            "get_fencing": JobKind(QUERIES, node_state.get_fencing, node_state.parse_fencing, looks.on_result),
-            "get_node_state": JobKind(QUERIES, node_state.get_node_state, node_state.parse_node_state, looks.on_result),
-            "get_membership": JobKind(QUERIES, node_state.get_membership, node_state.parse_membership, looks.on_result),
+            "get_fencing": JobKind(QUERIES, node_state.get_fencing, node_state.parse_fencing, checks.on_result),
+            "get_node_state": JobKind(
+                QUERIES, node_state.get_node_state, node_state.parse_node_state, checks.on_result
+            ),
+            "get_membership": JobKind(
+                QUERIES, node_state.get_membership, node_state.parse_membership, checks.on_result
+            ),
             "get_crm_mon": JobKind(
                 QUERIES, cluster_status.get_crm_mon, cluster_status.parse_crm_mon, self.cluster_status.on_result
             ),
@@ -163,7 +170,7 @@ class Reconciler:
             "resolve": JobKind(QUERIES, corosync.resolve, corosync.parse_resolved, nodes.on_resolved),
         }
 
-    # What the daemon sends
+    # Messages from the daemon
 
     def role_changed(self, role: str, now: float) -> None:
         self.role = role
@@ -174,84 +181,84 @@ class Reconciler:
         self.default_score.set_peers(self._other_members if role == "primary" else [])
 
     def members_changed(self, voters: list[str], needed: int, away: list[str]) -> None:
-        """The other members' nodes, and how many of the voters can go on without this one."""
+        """Pass on the other members' node names, and how many voters are needed to continue without this node."""
         self.stalls.members_changed(voters, needed)
         self._other_members = [*voters, *away]
         self.default_score.set_peers(self._other_members if self.role == "primary" else [])
 
     def on_daemon_exiting(self, why: str) -> None:
-        self._last_words = why
+        self._exit_reason = why
 
-    def request_score(self, order: int, score: int | None, why: str, if_replaceable: bool, now: float) -> None:
-        if not self._accepts(order):
+    def request_score(self, number: int, score: int | None, why: str, if_replaceable: bool, now: float) -> None:
+        if not self._accepts(number):
             return
         if score is None and if_replaceable:
-            self.score.request_clear_if_replaceable(order, why, now)
+            self.score.request_clear_if_replaceable(number, why, now)
             return
         if score is not None:
             self.failure_report.cancel("the daemon may be promoted again")
-        self.score.request(order, score, why, now)
+        self.score.request(number, score, why, now)
 
     def request_attributes(
-        self, order: int, attributes: dict[str, str | None], will: dict[str, str] | None = None
+        self, number: int, attributes: dict[str, str | None], exit_attributes: dict[str, str] | None = None
     ) -> None:
-        """`will` is what the attributes shall say once the daemon has died."""
-        if self._accepts(order):
-            self.attributes.request(order, attributes, will or {})
+        """Request node attributes for the daemon. `exit_attributes` are set after the daemon dies."""
+        if self._accepts(number):
+            self.attributes.request(number, attributes, exit_attributes or {})
 
-    def request_failure_report(self, order: int, why: str, now: float) -> None:
-        if self._accepts(order):
-            self.failure_report.request(order, why, now)
+    def request_failure_report(self, number: int, why: str, now: float) -> None:
+        if self._accepts(number):
+            self.failure_report.request(number, why, now)
 
-    def request_peer_check(self, order: int, node: str, began: Moment | None = None) -> None:
-        if self._accepts(order):
-            self.peer_checks.request(order, node, began)
+    def request_peer_check(self, number: int, node: str, began: Moment | None = None) -> None:
+        if self._accepts(number):
+            self.peer_checks.request(number, node, began)
 
-    def request_cluster_status(self, order: int) -> None:
-        if self._accepts(order):
-            self.cluster_status.request(order)
+    def request_cluster_status(self, number: int) -> None:
+        if self._accepts(number):
+            self.cluster_status.request(number)
 
-    def request_release(self, order: int, now: float) -> None:
-        """Answered when score and attributes are gone, or when that took too long."""
+    def request_release(self, number: int, now: float) -> None:
+        """Start detaching the daemon from its resource. Reply once score and attributes are deleted, or on timeout."""
         if not self.adopted or self.phase == "stopping":
-            self.outbox.reply(order)
+            self.outbox.reply(number)
             return
-        self._release = order
+        self._release = number
         self._clear(now)
 
-    def _accepts(self, order: int) -> bool:
-        """Whether Pacemaker may be told anything of this daemon. An order that is refused is answered here.
+    def _accepts(self, number: int) -> bool:
+        """Return whether the daemon's request may be passed on to Pacemaker. If not, reply with an error.
 
-        The daemon may send an order before it learns of a stop or a release. Nobody would delete what it sets then.
+        The daemon may send a request before it learns of a stop or a release. Nothing would delete what it sets then.
         """
         if not self.adopted:
-            self.outbox.reply(order, "no resource has adopted this daemon")
+            self.outbox.reply(number, "no resource has adopted this daemon")
         elif self._killed or not self.daemon_alive:
-            self.outbox.reply(order, "the daemon is gone")
+            self.outbox.reply(number, "the daemon is gone")
         elif self.withdrawing:
-            self.outbox.reply(order, "a stop or a release is under way")
+            self.outbox.reply(number, "a stop or a release is in progress")
         else:
             return True
         return False
 
     def cib_update_error(self) -> str:
-        """Why Pacemaker lacks this node's score or attributes; empty unless that lasts."""
+        """Return the persistent error that keeps this node's score or attributes out of Pacemaker, or ""."""
         return self.score.persistent_error or self.attributes.persistent_error
 
     # Adoption, release and stop
 
     def adopt(self) -> None:
-        """A resource takes the daemon over. What is desired of Pacemaker follows from the daemon's next orders."""
+        """Mark the daemon as adopted by a resource. Its next requests determine the desired state in Pacemaker."""
         self.adopted = True
         self.score.reset()
         self.default_score.reset()
 
     def release_completed(self, now: float) -> bool:
-        """Whether a release has just ended well, so that the resource's name is not needed any more."""
+        """Finish a pending release if it is done or timed out, and return whether it has just succeeded."""
         if self._release is None:
             return False
         done = self.is_cleared(now)
-        if not done and now < self._give_up_at:
+        if not done and now < self._cleanup_deadline:
             return False
         self.outbox.reply(self._release, None if done else "score and attributes could not be deleted in time")
         self._release = None
@@ -262,7 +269,7 @@ class Reconciler:
         return done
 
     def stop(self, now: float, limit_s: float = 0.0) -> None:
-        """It waits for Pacemaker's tools for `limit_s` at least."""
+        """Begin shutting down: delete the score and attributes, and allow at least `limit_s` for that."""
         if self.phase == "stopping":
             return
         self.phase = "stopping"
@@ -270,24 +277,24 @@ class Reconciler:
         self._clear(now, limit_s)
 
     def stopped(self, now: float) -> bool:
-        """Whether the guardian may end."""
+        """Return whether the guardian may exit: the daemon is dead, and the cleanup has finished or timed out."""
         if self.phase != "stopping" or self.daemon_alive:
             return False
-        return now >= self._give_up_at or self.is_cleared(now)
+        return now >= self._cleanup_deadline or self.is_cleared(now)
 
     @property
     def withdrawing(self) -> bool:
-        """Whether nothing of this node shall remain in Pacemaker."""
+        """Whether a stop or release is in progress, which removes this node's score and attributes from Pacemaker."""
         return self.phase == "stopping" or self._release is not None
 
     def is_cleared(self, now: float) -> bool:
-        """Whether nothing of this node remains in Pacemaker, and no tool that runs could change that."""
+        """Return whether the score and attributes have no pending writes, and no running tool could change them."""
         writing = any(self._kinds[job.kind].effect != QUERIES for job in self._running)
-        later = now + RETRY_S_MAX  # what waits for its next try is not done
+        later = now + RETRY_S_MAX  # include the writes that are waiting for a retry
         return not writing and not [*self.score.writes(later), *self.attributes.writes(later)]
 
     def _clear(self, now: float, limit_s: float = 0.0) -> None:
-        self._give_up_at = now + max(limit_s, CLEANUP_TIMEOUT_S, self.timeouts.cleanup_timeout_s)
+        self._cleanup_deadline = now + max(limit_s, CLEANUP_TIMEOUT_S, self.timeouts.cleanup_timeout_s)
         if self.adopted:
             self.peer_checks.reset()
             self.cluster_status.reset()
@@ -298,15 +305,15 @@ class Reconciler:
     # The daemon's death
 
     def must_kill(self, now: float) -> bool:
-        """Whether the daemon must be killed now. True only once."""
-        lives = self.daemon_alive and not self._killed
-        watched = lives and self.phase == "up" and self.adopted  # else Pacemaker can tell nothing of the other nodes
+        """Update the stall tracking and return whether the daemon must be killed now. Returns True only once."""
+        is_alive = self.daemon_alive and not self._killed
+        watched = is_alive and self.phase == "up" and self.adopted  # otherwise peers' scores cannot be queried
         self.stalls.update(watched and self.watchdog.stalled(now), now)
-        if not lives:
+        if not is_alive:
             return False
         self.watchdog.timeout_extended = watched and not self.stalls.replaceable(now)
         if self.nodes.refusal and not self.nodes.addresses:
-            self._last_words = self.nodes.refusal
+            self._exit_reason = self.nodes.refusal
         else:
             self.reason = self.watchdog.reason_to_kill(now, self.nodes.describe_wait())
             if not self.reason:
@@ -314,8 +321,8 @@ class Reconciler:
             self.outbox.log("error", f"{self.reason}: killing it")
         self._killed = True
         if self.phase == "up" and self.adopted:
-            # Not only once it has died: with a dead disk, it may hang in the kernel. It does nothing any more, so its
-            # role can move, and the other one of two members may go on alone.
+            # Do not wait for the exit: with a dead disk, the process may hang in the kernel. It runs no more code, so
+            # its role can move, and the peer in a two-member cluster may continue alone.
             self.score.daemon_died()
             self.attributes.daemon_died()
         return True
@@ -327,7 +334,7 @@ class Reconciler:
             return
         came_up = self.phase == "up"
         self.phase = "dead"
-        self.reason = self._last_words or self.reason or text
+        self.reason = self._exit_reason or self.reason or text
         self.outbox.log("error", f"the daemon is gone ({self.role}): {self.reason}")
         if not came_up or not self.adopted:
             # There is nothing to report. Either the agent's start is still waiting, finds the daemon's lock free and
@@ -339,29 +346,30 @@ class Reconciler:
         self.failure_report.daemon_died(self.role, self.reason, now)
         if releasing:
             self.failure_report.cancel("the daemon is being released")
-        self._leave_at = now + EXIT_DELAY_S if self.external else None
+        self._exit_at = now + EXIT_DELAY_S if self.external else None
 
     def awaits_role_move(self) -> bool:
-        """Whether a primary died, and Pacemaker has not demoted it yet."""
+        """Return whether the daemon died as the primary and Pacemaker has not demoted it yet."""
         return self.phase == "dead" and self.role == "primary" and not self._role_moved
 
     def role_moved(self, now: float) -> None:
-        """Pacemaker has demoted the dead primary."""
+        """Record that Pacemaker has demoted the dead primary, and reschedule the failure report."""
         if self.awaits_role_move():
             self._role_moved = True
             self.failure_report.role_moved(now)
 
     def exit_if_due(self, now: float) -> None:
-        if self._leave_at is not None and now >= self._leave_at and self.phase == "dead":
+        if self._exit_at is not None and now >= self._exit_at and self.phase == "dead":
             self.stop(now)
 
     # Jobs
 
     def next_job(self, now: float) -> Job | None:
-        """The most pressing job that may run now. The caller must run it, and then call `done` or `on_job_cancelled`.
+        """Return the most urgent job that may run now, or None, and mark it as running.
 
-        One tool runs at a time, with four exceptions: while food withdraws from Pacemaker, for the score of a daemon
-        that died or stands still, for the kinds in RUN_BESIDE, and beside a tool that is overdue.
+        The caller must run it, and then call `on_job_done` or `on_job_cancelled`. One tool runs at a time, with four
+        exceptions: during a stop or release, for the score of a dead or stalled daemon, for the kinds in RUN_BESIDE,
+        and while the running tool is overdue.
         """
         busy = any(job.kind not in RUN_BESIDE and not self._is_overdue(job, now) for job in self._running)
         for job in self._due_jobs(now):
@@ -371,8 +379,8 @@ class Reconciler:
             if any(other.kind in rivals and other.name == job.name for other in self._running):
                 continue
             self._running[job] = now
-            for keeper in self._controllers:
-                keeper.on_job_started(job, now)
+            for controller in self._controllers:
+                controller.on_job_started(job, now)
             return job
         return None
 
@@ -383,7 +391,7 @@ class Reconciler:
         return self.stalls.stalled if job.kind == "set_score" else job.kind == "delete_score" and not self.daemon_alive
 
     def _due_jobs(self, now: float) -> Iterator[Job]:
-        """The most pressing first."""
+        """Yield the due jobs of all controllers, most urgent first."""
         if self.withdrawing:
             yield from self.score.writes(now)
             yield from self.attributes.writes(now)
@@ -396,7 +404,7 @@ class Reconciler:
             yield from self.stalls.jobs(now)
         yield from self.score.writes(now)
         urgent = [self.attributes.urgent_writes(now), self.failure_report.jobs(now)]
-        if self.role == "primary":  # its report is due late: if the will is not written by then, attrd hangs
+        if self.role == "primary":  # its report is due late: if the exit attributes are unwritten by then, attrd hangs
             urgent.reverse()
         for jobs in urgent:
             yield from jobs
@@ -411,44 +419,47 @@ class Reconciler:
         return self._kinds[job.kind].command(self._instance, *job.arguments())
 
     def on_job_done(self, job: Job, status: int, output: str, error: str, now: float) -> None:
-        """The job's tool ended with this exit status. `error` says what went wrong, if it did."""
+        """Parse the output of a job's finished tool, record its duration, and pass the result to its controller."""
         kind = self._kinds[job.kind]
         worked, value = kind.parse(status, output)
         self.timeouts.record_duration(job.kind, now - self._running.pop(job), worked=worked and status >= 0)
         kind.on_result(job, JobResult(worked, value, status, error), now)
 
     def is_obsolete(self, job: Job, now: float) -> bool:
-        """Whether the job's tool must be killed, because it is in the way of a deletion.
+        """Return whether a running job must be killed because it conflicts with a deletion.
 
-        It sets what is to be deleted, or it reports the failure of what is being stopped.
+        Such a job sets what is to be deleted, or reports the failure of an instance that is being stopped.
         """
         if job.kind == "set_score" and self.score.desired is None and self._is_overdue(job, now):
             return True
         return self.withdrawing and self._kinds[job.kind].effect == SETS
 
     def may_outlive_daemon(self, job: Job) -> bool:
-        """When the daemon dies, all other tools are killed, so that they do not delay the deletion of its score."""
+        """Return whether a job may keep running after the daemon's death.
+
+        All other jobs are killed then, so that they do not delay the deletion of the score.
+        """
         return job.kind in ("delete_score", "fail")
 
     def on_job_cancelled(self, job: Job) -> None:
-        """The job's tool was killed."""
+        """Remove a job whose tool was killed from the running jobs, and notify the controllers."""
         del self._running[job]
-        for keeper in self._controllers:
-            keeper.on_job_cancelled(job)
+        for controller in self._controllers:
+            controller.on_job_cancelled(job)
 
     # Time
 
     def wake_at(self, now: float) -> float:
-        """When to look again although nothing happened. A job that is due may wait for a tool, whose end wakes us."""
+        """Return when the loop must wake up even without an event. A tool's exit wakes it for jobs that are blocked."""
         times = [now + SLEEP_S_MAX, *(since + BASE_TIMEOUT_S for since in self._running.values())]
-        for keeper in self._controllers:
-            times += keeper.wake_times()
+        for controller in self._controllers:
+            times += controller.wake_times()
         if self.daemon_alive:
             times += [self.watchdog.deadline(), self.watchdog.stalls_at()]
         if self.withdrawing:
-            times.append(self._give_up_at)
-        if self._leave_at is not None:
-            times.append(self._leave_at)
+            times.append(self._cleanup_deadline)
+        if self._exit_at is not None:
+            times.append(self._exit_at)
         if self.awaits_role_move():
-            times.append(now + LOOK_FOR_DEMOTE_S)
+            times.append(now + DEMOTE_POLL_S)
         return min(time for time in times if time > now)

@@ -1,4 +1,4 @@
-"""The files in the run directory, with which guardian and agent inform each other and the next guardian.
+"""The files in the run directory, through which the guardian, the agent and the next guardian communicate.
 
 reason      why the daemon died, or why it does not come up
 moving      a primary's daemon died or was killed, and its role has time to move; it says when, by the monotonic clock
@@ -27,7 +27,7 @@ FAILURES_DIGITS_MAX = 9
 SAFE = os.O_NOFOLLOW | os.O_NONBLOCK  # somebody may have put a named pipe there; opening it must not wait
 WRITE = os.O_WRONLY | os.O_CREAT | SAFE
 READ = os.O_RDONLY | SAFE
-LAST_DAEMONS = ("reason", "demoted", "moving", "control.sock", "monitor.sock", "client.sock", "gateway.sock")
+STALE_FILES = ("reason", "demoted", "moving", "control.sock", "monitor.sock", "client.sock", "gateway.sock")
 
 
 class RunDirectory:
@@ -42,7 +42,7 @@ class RunDirectory:
         return os.path.exists(self.file(name))
 
     def is_same(self, name: str, opened: os.stat_result) -> bool:
-        """Whether this name still leads to a file that was opened by it."""
+        """Return whether the file `name` is still the one described by `opened`, and not removed or replaced."""
         try:
             return os.path.samestat(os.stat(self.file(name)), opened)
         except FileNotFoundError:
@@ -53,23 +53,23 @@ class RunDirectory:
             os.unlink(self.file(name))
 
     def remove_stale_files(self) -> None:
-        """Raises OSError."""
-        for name in LAST_DAEMONS:
+        """Remove the previous daemon's marker files and sockets. Raises OSError on failure."""
+        for name in STALE_FILES:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self.file(name))
 
     def write_reason(self, text: str) -> None:
-        """For the monitor that finds the daemon gone, or the start that waits for it."""
+        """Record why the daemon died or is not up yet, for the agent's monitor or start action to report."""
         with contextlib.suppress(OSError):
             self._replace("reason", text.encode(errors="replace")[:REASON_BYTES_MAX])
 
     def write_moving(self, now: float) -> None:
-        """While this file is there, a monitor does not report the dead primary: that would delay the move."""
+        """Create the `moving` marker, which stops monitors from delaying failover by reporting the dead primary."""
         try:
             self._replace("moving", b"%.3f" % now)
         except OSError:
             with contextlib.suppress(OSError):
-                self._replace("moving", b"")  # a full /run still takes an empty file, and a time for it
+                self._replace("moving", b"")  # a full /run still accepts an empty file with a timestamp
                 os.utime(self.file("moving"), (now, now), follow_symlinks=False)
 
     @property
@@ -80,7 +80,7 @@ class RunDirectory:
             return ""
 
     def write_last_failure(self, text: str) -> None:
-        self.remove("failed")  # if there is no room for this one, the one before must not pass for it
+        self.remove("failed")  # if this write fails, the previous failure must not appear to be the latest
         with contextlib.suppress(OSError):
             self._replace("failed", text.encode(errors="replace")[:REASON_BYTES_MAX])
 
@@ -95,10 +95,13 @@ class RunDirectory:
         with contextlib.suppress(OSError):
             self._replace("failures", b"%d" % (self.failures + number))
 
-    # The ticket
+    # Adoption ticket
 
     def read_ticket(self, name: str) -> tuple[str, str] | None:
-        """(the resource, this node's name in Pacemaker or ""), or None if there is no ticket. Raises ValueError."""
+        """Read an adoption ticket and return (resource, Pacemaker's node name or ""), or None if there is none.
+
+        Raises ValueError if the file is malformed.
+        """
         try:
             text = self._read(name, TICKET_BYTES_MAX)
         except OSError:
@@ -107,22 +110,25 @@ class RunDirectory:
             resource, node = text.removesuffix("\n").split("\n")
             return str(identifier("the resource's name", resource)), node
         except ValueError as error:
-            raise ValueError(f"{name} in {self.path} is not understood: {error}") from None
+            raise ValueError(f"{name} in {self.path} is malformed: {error}") from None
 
     def consume_ticket(self) -> None:
-        """This is the adoption. Raises OSError if the agent has taken the ticket away."""
+        """Adopt the daemon by renaming `adopting` to `adopted`. Raises OSError if the agent has removed the ticket."""
         os.rename(self.file("adopting"), self.file("adopted"))
 
     # Names of attributes
 
     def load_attribute_names(self, prefixes: tuple[str, ...]) -> None:
-        """Reads the names that a killed guardian left, and skips those that are not food's."""
+        """Load the node attribute names that a killed guardian recorded, keeping only those with one of `prefixes`."""
         with contextlib.suppress(OSError):
             lines = self._read("attributes", NAMES_BYTES_MAX).splitlines()
             self.attributes = [line for line in lines if line.startswith(prefixes)][:ATTRIBUTES_MAX]
 
     def add_attribute_names(self, names: Iterable[str]) -> None:
-        """Call this before any of them is set, because a stop deletes only what is noted here. Raises OSError."""
+        """Add node attribute names to the `attributes` file. Raises OSError on failure.
+
+        Call this before setting them, because a stop deletes only the recorded attributes.
+        """
         new = [name for name in names if name not in self.attributes]
         if not new:
             return
@@ -134,17 +140,17 @@ class RunDirectory:
             raise
 
     def write_attribute_names(self) -> None:
-        """Raises OSError."""
+        """Write the current node attribute names to the `attributes` file. Raises OSError on failure."""
         self._replace("attributes", "\n".join(self.attributes).encode())
 
     def remove_attribute_names(self) -> None:
         self.attributes = []
         self.remove("attributes")
 
-    # Whole files
+    # File I/O
 
     def _read(self, name: str, bytes_max: int) -> str:
-        """Raises OSError."""
+        """Read up to `bytes_max` bytes of a file in the run directory as text. Raises OSError on failure."""
         descriptor = os.open(self.file(name), READ)
         try:
             return os.read(descriptor, bytes_max).decode(errors="replace")
@@ -152,7 +158,7 @@ class RunDirectory:
             os.close(descriptor)
 
     def _replace(self, name: str, data: bytes) -> None:
-        """Nobody sees a file that is half written. Raises OSError."""
+        """Replace a file in the run directory atomically. Raises OSError on failure."""
         temporary = self.file(f"{name}.new")
         with contextlib.suppress(FileNotFoundError):
             os.unlink(temporary)

@@ -1,4 +1,4 @@
-"""Each keeper looks after one thing in Pacemaker or Corosync, by comparing what is wanted with what is there.
+"""Controllers, each of which reconciles the desired and the observed state of one thing in Pacemaker or Corosync.
 
-They are pure: base.py says how they are driven, and ../reconciler.py drives them.
+They do no I/O. base.py defines their interface, and ../reconciler.py drives them.
 """

@@ -1,9 +1,9 @@
-"""The node attributes that crm_mon shows, such as food-state. They are for people.
+"""Maintain the node attributes that crm_mon shows to operators, such as food-state.
 
-Only `food-store` and `food-ended` are read by food itself: they tell one of two members that the other one's daemon
-has ended.
+food itself reads only `food-store` and `food-ended`. In a two-member cluster, they tell a node that its peer's daemon
+has exited.
 
-Pure: see base.py.
+This module does no I/O; base.py explains how controllers are driven.
 """
 
 from collections.abc import Iterable, Iterator
@@ -12,13 +12,13 @@ from food.guardian.controllers.base import LOST, UNKNOWN, Backoff, Controller, J
 
 ATTRIBUTES_MAX = 64
 CHECK_S = 15.0
-# Each write of an attribute makes Pacemaker compute a new transition, which delays a role that is just moving.
+# Each write of an attribute makes Pacemaker compute a new transition, which delays a promotion in progress.
 QUIET_S = 1.5
 WAIT_S_MAX = 10.0
 
 
 def prefixes(*names: str) -> tuple[str, ...]:
-    """How the names of food's own attributes begin, for a resource of any of these names. All others are not food's."""
+    """Return the name prefixes of the node attributes that food owns, for the given resource names."""
     return tuple(f"{name}-" for name in names if name)
 
 
@@ -26,79 +26,86 @@ class AttributeController(Controller):
     def __init__(self, outbox: Outbox) -> None:
         super().__init__(outbox)
         self._desired: dict[str, str | None] = {}  # None: there must be no such attribute
-        self.exit_attributes: dict[str, str] = {}  # what the daemon wants to be written once it has died
-        self._urgent: dict[str, str] = {}  # the part of `_desired` that somebody waits for
-        self._believed: dict[str, object] = {}
-        self._tries = Backoff("writing node attributes", outbox)
-        self._unnoted: set[str] = set()  # not in the run directory, and so not set yet: no stop would know them
-        self._noting = Backoff("noting the node attributes", outbox)
+        self.exit_attributes: dict[str, str] = {}  # attributes to write after the daemon has died
+        self._urgent: dict[str, str] = {}  # the part of `_desired` that the peer may be waiting for
+        self._observed: dict[str, object] = {}
+        self._backoff = Backoff("writing node attributes", outbox)
+        # Names not yet recorded in the run directory; not set until then, or a stop would miss them.
+        self._unrecorded: set[str] = set()
+        self._persist_backoff = Backoff("recording the node attribute names", outbox)
         self._check_at = 0.0
         self._to_check: list[str] = []
-        self._checking = ""  # the attribute that is being read, unless a write has overtaken that
+        self._checking = ""  # the attribute being read; reset if a write to it starts meanwhile
         self.quiet_until = 0.0
-        self._waiting_since: float | None = None  # since when there has been something to write
+        self._waiting_since: float | None = None  # since when writes have been pending
 
-    # Orders
+    # Requests
 
     def has_capacity(self, names: Iterable[str]) -> bool:
         return len({*self._desired, *names}) <= ATTRIBUTES_MAX
 
-    def request(self, number: int, attributes: dict[str, str | None], will: dict[str, str]) -> None:
-        """Answered at once, because nothing waits for attributes, except for those in the will."""
-        if not self.has_capacity(attributes | will):
+    def request(self, number: int, attributes: dict[str, str | None], exit_attributes: dict[str, str]) -> None:
+        """Accept the daemon's desired attributes and its exit attributes, and reply immediately.
+
+        The reply does not wait for the writes, because nothing depends on them except on the exit attributes.
+        """
+        if not self.has_capacity(attributes | exit_attributes):
             self._outbox.reply(number, f"more than {ATTRIBUTES_MAX} attributes")
             return
         self._desired.update(attributes)
-        self.exit_attributes = will
+        self.exit_attributes = exit_attributes
         self._outbox.reply(number)
 
     @property
     def names(self) -> list[str]:
-        """Those that may get set. The guardian notes them in the run directory before that."""
+        """The names of all attributes that may be set. The guardian records them in the run directory first."""
         return [*{name: text for name, text in (self._desired | self.exit_attributes).items() if text is not None}]
 
     def on_names_persisted(self) -> None:
-        self._unnoted = set()
-        self._noting.on_success()
+        self._unrecorded = set()
+        self._persist_backoff.on_success()
 
     def on_persist_failed(self, names: Iterable[str], error: str, now: float) -> None:
-        self._unnoted = {*names}
-        self._noting.on_failure(now, error)
+        self._unrecorded = {*names}
+        self._persist_backoff.on_failure(now, error)
 
     def must_retry_persist(self, now: float) -> bool:
-        return bool(self._unnoted) and now >= self._noting.at
+        return bool(self._unrecorded) and now >= self._persist_backoff.at
 
     @property
     def persistent_error(self) -> str:
-        """Why Pacemaker lacks attributes that are desired; empty unless that has failed several times."""
-        return self._noting.persistent_error or self._tries.persistent_error
+        """The error that keeps the desired attributes out of Pacemaker; empty unless writing has failed repeatedly."""
+        return self._persist_backoff.persistent_error or self._backoff.persistent_error
 
     def daemon_died(self) -> None:
-        """Writes the will at once: the other one of two members may wait for this proof that the daemon has ended."""
+        """Schedule the exit attributes as urgent writes, because the peer may be waiting for proof of the exit."""
         self._desired.update(self.exit_attributes)
         self._urgent = self.exit_attributes
 
     def restore_names(self, names: Iterable[str]) -> None:
-        """A guardian that was killed may have left these in Pacemaker."""
-        self._believed = dict.fromkeys(names, UNKNOWN)
+        """Mark attributes that a killed guardian may have left in Pacemaker as having an unknown value."""
+        self._observed = dict.fromkeys(names, UNKNOWN)
 
     def clear(self) -> None:
-        """The proof of a backup's death stays, for a primary that has not looked yet. The next daemon deletes it."""
+        """Schedule the deletion of all attributes except the proof of the daemon's exit (`food-ended`).
+
+        That proof stays for a primary that has not checked its peer yet. The next daemon deletes it.
+        """
         proofs = {name for name in self._urgent if name.endswith("-ended")}
-        self._desired = dict.fromkeys(name for name in [*self._desired, *self._believed] if name not in proofs)
+        self._desired = dict.fromkeys(name for name in [*self._desired, *self._observed] if name not in proofs)
         self._urgent = {}
-        self._tries.reset()
+        self._backoff.reset()
 
     def reset(self) -> None:
         self._desired.clear()
-        self._believed.clear()
+        self._observed.clear()
         self._to_check.clear()
         self.exit_attributes = {}
-        self._unnoted = set()
-        self._noting.reset()
+        self._unrecorded = set()
+        self._persist_backoff.reset()
 
     def defer_writes(self, now: float) -> None:
-        """Delays writes and checks, because the role may be moving."""
+        """Delay attribute writes and checks briefly, because Pacemaker may be moving the promoted role."""
         self.quiet_until = now + QUIET_S
 
     def check(self, now: float) -> None:
@@ -107,24 +114,29 @@ class AttributeController(Controller):
     # Jobs
 
     def writes(self, now: float) -> Iterator[Job]:
-        if now < self._tries.at:
+        if now < self._backoff.at:
             return
         for name, value in self._desired.items():
-            believed = self._believed.get(name, UNKNOWN)
-            if believed == value:
+            observed = self._observed.get(name, UNKNOWN)
+            if observed == value:
                 continue
-            if value is None or believed is LOST:
+            if value is None or observed is LOST:
                 yield Job("delete_attribute", name)
-            elif name not in self._unnoted or name in self._urgent:  # a failover must not wait for room in /run
+            elif (
+                name not in self._unrecorded or name in self._urgent
+            ):  # a failover must not wait for free space in /run
                 yield Job("set_attribute", name, value)
 
     def urgent_writes(self, now: float) -> Iterator[Job]:
-        """The writes that do not wait until the role has settled."""
+        """Yield the writes of exit attributes, which do not wait for the promoted role to settle."""
         yield from (job for job in self.writes(now) if job.name in self._urgent)
 
     def jobs(self, now: float) -> Iterator[Job]:
-        """Writes, once the role has settled or they have waited long enough. Then checks, one attribute at a time."""
-        if now < self._tries.at:
+        """Yield pending attribute writes, or else the next check of an attribute against the CIB.
+
+        Writes wait until the promoted role has settled, but at most WAIT_S_MAX.
+        """
+        if now < self._backoff.at:
             return
         pending = list(self.writes(now))
         if pending:
@@ -134,7 +146,7 @@ class AttributeController(Controller):
                 yield from pending
             return
         self._waiting_since = None
-        self._tries.reset()  # what failed is not desired any more
+        self._backoff.reset()  # no failed write is pending any more
         if not self._to_check and now >= self._check_at:
             self._check_at = now + CHECK_S
             self._to_check = [name for name, value in self._desired.items() if value is not None]
@@ -152,39 +164,40 @@ class AttributeController(Controller):
 
     def on_job_cancelled(self, job: Job) -> None:
         if job.kind == "set_attribute":
-            self._believed[job.name] = UNKNOWN
+            self._observed[job.name] = UNKNOWN
 
     def wake_times(self) -> Iterator[float]:
-        yield self._tries.at
-        yield self._noting.at
+        yield self._backoff.at
+        yield self._persist_backoff.at
         if self._waiting_since is not None:
             yield self._write_at(self._waiting_since)
 
-    # Answers
+    # Job results
 
-    def on_written(self, job: Job, answer: JobResult, now: float) -> None:
-        if not answer.succeeded:
-            self._believed[job.name] = UNKNOWN
-            if job.name in self._desired:  # to the end of the line: one that always fails must not hold up the others
+    def on_written(self, job: Job, result: JobResult, now: float) -> None:
+        if not result.succeeded:
+            self._observed[job.name] = UNKNOWN
+            # Move it to the end, so that a write that always fails cannot block the others.
+            if job.name in self._desired:
                 self._desired[job.name] = self._desired.pop(job.name)
-            self._tries.on_failure(now, answer.error)
+            self._backoff.on_failure(now, result.error)
             return
-        self._tries.on_success()
-        self._believed[job.name] = job.value if job.kind == "set_attribute" else None
+        self._backoff.on_success()
+        self._observed[job.name] = job.value if job.kind == "set_attribute" else None
         self._check_at = max(self._check_at, now + QUIET_S)
 
-    def on_checked(self, job: Job, answer: JobResult, now: float) -> None:
+    def on_checked(self, job: Job, result: JobResult, now: float) -> None:
         if self._to_check and self._to_check[0] == job.name:
             self._to_check.pop(0)
         desired = self._desired.get(job.name)
         if (
-            not answer.succeeded
+            not result.succeeded
             or desired is None
-            or self._believed.get(job.name) != desired
+            or self._observed.get(job.name) != desired
             or job.name != self._checking
         ):
             return
-        if answer.value != desired:
-            text = f"node attribute {job.name} was {desired!r}, and is {answer.value!r} in the CIB: restoring it"
+        if result.value != desired:
+            text = f"node attribute {job.name} was {desired!r}, and is {result.value!r} in the CIB: restoring it"
             self._outbox.log("warning", text)
-            self._believed[job.name] = LOST
+            self._observed[job.name] = LOST

@@ -1,11 +1,11 @@
-"""What the reconciler's keepers have in common.
+"""The interface and the helper classes that all controllers share.
 
-A keeper looks after one thing: the promotion score, its floor, the node attributes, the report of a failure, Corosync's
-node list, the look at another node, or a daemon that stands still. It compares what food desires with what it believes
-to be true, and names the jobs that close the difference. So a new order, a tool that failed and a value that Pacemaker
-lost are all the same case.
+A controller manages one thing: the promotion score, the default score, the node attributes, the failure report,
+Corosync's node list, peer checks, cluster status polls, or a stalled daemon. It compares the desired state with the
+observed state and yields the jobs that remove the difference. So a new request, a failed tool and a value that
+Pacemaker lost are all handled in the same way.
 
-Pure: the time is passed in, and nothing here runs a tool or writes a log.
+Controllers do no I/O: they get the time as an argument, and neither run tools nor write to the log.
 """
 
 from __future__ import annotations
@@ -18,26 +18,28 @@ if TYPE_CHECKING:
 
 RETRY_FIRST_S = 0.2
 RETRY_S_MAX = 10.0
-ORDER_TRIES = 3  # after this many failed tries the daemon gets an error as its answer; the tries go on
-ORDER_S = 8.0  # or after failing for so long: a tool that hangs gets more time with each try
+PERSISTENT_FAILURES = 3  # after this many failures the daemon gets an error reply; the retries continue
+PERSISTENT_FAILURE_S = (
+    8.0  # or after failing for this long, because a hanging tool gets a longer timeout with each retry
+)
 
-UNKNOWN = object()  # we do not know what Pacemaker has
-LOST = object()  # the CIB has lost what attrd still believes: setting it again does nothing, unless it is deleted first
+UNKNOWN = object()  # the value in Pacemaker is unknown
+LOST = object()  # the CIB lost a value that attrd still has: it must be deleted before setting it has any effect
 
 
 class Job:
-    """One call of a tool. `kind` is a row of the reconciler's table."""
+    """One invocation of a CLI tool. `kind` is a key of the reconciler's table of job kinds."""
 
     __slots__ = ("kind", "name", "value", "why")
 
     def __init__(self, kind: str, name: str = "", value: int | str | None = None, *, why: str = "") -> None:
         self.kind = kind
-        self.name = name  # of an attribute, a node or a host
-        self.value = value  # to be set
+        self.name = name  # the attribute, node or host that the job is about
+        self.value = value  # the value to set, or another argument
         self.why = why
 
     def arguments(self) -> list[int | str]:
-        """What the tool must be told, beside the resource and the node."""
+        """Return the job's name and value, where set, as arguments for the function that builds its command line."""
         return [*([self.name] if self.name else []), *([self.value] if self.value is not None else [])]
 
     def __repr__(self) -> str:
@@ -45,7 +47,7 @@ class Job:
 
 
 class JobResult:
-    """What came of a job. `value` is what a question found out, `error` says what went wrong."""
+    """The outcome of a job. `value` is the parsed output of a query, and `error` describes a failure."""
 
     __slots__ = ("error", "status", "succeeded", "value")
 
@@ -57,19 +59,19 @@ class JobResult:
 
 
 class Outbox:
-    """What the keepers and the reconciler have to say. The guardian sends and logs it."""
+    """Replies, log lines and results that the controllers and the reconciler queue for the guardian to deliver."""
 
     __slots__ = ("failures", "lines", "peer_checks", "reason", "replies")
 
     def __init__(self) -> None:
-        self.replies: list[tuple[int, str | None]] = []  # (number of the daemon's order, error or None)
+        self.replies: list[tuple[int, str | None]] = []  # (number of the daemon's request, error or None)
         self.lines: list[tuple[str, str]] = []  # (log level, text)
-        self.peer_checks: list[PeerCheck | None] = []  # what the daemon wanted to know; None if a tool failed
-        self.reason = ""  # why the daemon is not up yet, for an agent whose start runs out of time
-        self.failures = 0  # how many there were, for the operators' metrics
+        self.peer_checks: list[PeerCheck | None] = []  # results for the daemon; None if a tool failed
+        self.reason = ""  # why the daemon is not up yet, for the agent to report if its start times out
+        self.failures = 0  # number of new daemon failures, for the metrics
 
-    def reply(self, order: int, error: str | None = None) -> None:
-        self.replies.append((order, error))
+    def reply(self, number: int, error: str | None = None) -> None:
+        self.replies.append((number, error))
 
     def log(self, level: str, text: str) -> None:
         self.lines.append((level, text))
@@ -82,7 +84,7 @@ class Outbox:
 
 
 class Backoff:
-    """When something that failed may be tried again. Logs the first failure and the success after it, not every try."""
+    """Exponential backoff for a failing operation. Logs the first failure and the recovery, not every retry."""
 
     __slots__ = ("_error", "_is_slow", "_outbox", "_since", "_what", "at", "failures", "is_persistent")
 
@@ -91,14 +93,14 @@ class Backoff:
         self._outbox = outbox
         self.at = 0.0
         self.failures = 0
-        self.is_persistent = False  # a single failure is nothing unusual
-        self._is_slow = False  # its tool was killed: the next tries may take half a minute
+        self.is_persistent = False  # the failures have lasted long enough to be reported
+        self._is_slow = False  # the tool timed out, so the next retries may take half a minute
         self._since = 0.0
         self._error = ""
 
     @property
     def persistent_error(self) -> str:
-        """What keeps failing, and why."""
+        """A message with the operation and its last error, if it keeps failing or timed out; otherwise empty."""
         return f"{self._what} fails: {self._error}" if self.is_persistent or self._is_slow else ""
 
     def on_failure(self, now: float, error: str, *, is_slow: bool = False) -> None:
@@ -108,7 +110,7 @@ class Backoff:
         if self.failures == 1:
             self._since = now
             self._outbox.log("warning", f"{self._what} failed: {error}; will be tried again")
-        self.is_persistent = self.failures >= ORDER_TRIES or now - self._since >= ORDER_S
+        self.is_persistent = self.failures >= PERSISTENT_FAILURES or now - self._since >= PERSISTENT_FAILURE_S
 
     def on_success(self) -> None:
         if self.failures:
@@ -116,30 +118,30 @@ class Backoff:
         self.reset()
 
     def reset(self) -> None:
-        """Something else is to be done now, which has not failed yet."""
+        """Clear the failure count and the delay, so that the next attempt can run immediately."""
         self.at, self.failures, self.is_persistent, self._is_slow = 0.0, 0, False, False
 
 
 class Controller:
-    """The shape of a keeper. Each kind of job has, in the reconciler's table, a method that takes its answer."""
+    """Base class of controllers. The reconciler's table of job kinds names the method that handles each result."""
 
     def __init__(self, outbox: Outbox) -> None:
         self._outbox = outbox
 
     def writes(self, now: float) -> Iterable[Job]:
-        """Due jobs that make Pacemaker have what is desired. Only these run while food withdraws from Pacemaker."""
+        """Return the due jobs that write the desired state to Pacemaker. Only these run during a stop or release."""
         return ()
 
     def jobs(self, now: float) -> Iterable[Job]:
-        """All other jobs that are due, the most pressing first. Asked only while nothing more pressing is due."""
+        """Return the due jobs other than `writes`, most urgent first. Called only if nothing more urgent is due."""
         return ()
 
     def on_job_started(self, job: Job, now: float) -> None:
-        """The tool of this job, which may be another keeper's, is about to run."""
+        """Handle the start of a job, which may belong to another controller."""
 
     def on_job_cancelled(self, job: Job) -> None:
-        """The tool was killed because of something more pressing. It may have done its work all the same."""
+        """Handle a job whose tool was killed for something more urgent. Its change may still have taken effect."""
 
     def wake_times(self) -> Iterable[float]:
-        """When there may be something to do. Times in the past do not count."""
+        """Return the times at which this controller may have work to do. Times in the past are ignored."""
         return ()

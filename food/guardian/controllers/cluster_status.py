@@ -1,7 +1,8 @@
-"""Asks Pacemaker whether it would promote this node, and whether it is about to promote any
-(food/daemon/cluster_status.py).
+"""Poll crm_mon to learn whether Pacemaker would promote this node, and whether it is about to promote any node.
 
-The result only ever becomes a text for operators: no decision of food rests on it. Pure: see base.py.
+The result (see food/daemon/cluster_status.py) only feeds status messages for operators.
+
+This module does no I/O; base.py explains how controllers are driven.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ if TYPE_CHECKING:
 PROMOTED = ("Promoted", "Master")  # Pacemaker 2.1 can be built with the former names of the roles
 
 Fields = dict[str, str]
-Element = tuple[str, Fields, tuple[tuple[str, Fields], ...]]  # its name, its attributes, and the elements around it
+Element = tuple[str, Fields, tuple[tuple[str, Fields], ...]]  # tag, attributes and ancestors
 
 
 def get_crm_mon(instance: Instance) -> Argv:
-    """Without the histories of operations and of fencing, which can be large and slow."""
+    """Return the crm_mon command line. It excludes the operation and fencing histories, which can be large and slow."""
     return ["crm_mon", "--output-as=xml", "--exclude=all", "--include=dc,nodes,resources,bans"]
 
 
@@ -41,10 +42,10 @@ class ClusterStatusController(Controller):
         self._instance = instance
         self._wanted = False
         self._results: list[ClusterStatus | None] = []
-        self._tries = Backoff("asking Pacemaker whether it would promote this node", outbox)
+        self._backoff = Backoff("asking Pacemaker whether it would promote this node", outbox)
 
     def request(self, number: int) -> None:
-        """Answered at once. The result follows in `take_results`."""
+        """Schedule a cluster status poll and reply immediately. `take_results` returns the result later."""
         self._wanted = True
         self._outbox.reply(number)
 
@@ -55,26 +56,27 @@ class ClusterStatusController(Controller):
         if self._wanted:
             yield Job("get_crm_mon")
 
-    def on_result(self, job: Job, answer: JobResult, now: float) -> None:
+    def on_result(self, job: Job, result: JobResult, now: float) -> None:
         self._wanted = False
-        if isinstance(answer.value, list):
-            self._tries.on_success()
-            self._results.append(summarize_status(answer.value, self._instance))
+        if isinstance(result.value, list):
+            self._backoff.on_success()
+            self._results.append(summarize_status(result.value, self._instance))
         else:
-            self._tries.on_failure(now, answer.error)
+            self._backoff.on_failure(now, result.error)
             self._results.append(None)
 
     def take_results(self) -> list[ClusterStatus | None]:
-        """What the daemon has not been sent yet. None: the tool failed."""
+        """Return and clear the poll results not yet sent to the daemon. None stands for a failed poll."""
         results, self._results = self._results, []
         return results
 
 
 def summarize_status(elements: list[Element], instance: Instance) -> ClusterStatus:
+    """Extract from crm_mon's XML the facts that decide whether Pacemaker can promote `instance`."""
     promoted, here, within = list[Fields](), Fields(), dict[str, Fields]()
     controller, bans, busy = Fields(), list[Fields](), False
-    for tag, fields, around in elements:
-        parent, of_parent = around[-1] if around else ("", {})
+    for tag, fields, ancestors in elements:
+        parent, parent_fields = ancestors[-1] if ancestors else ("", {})
         if tag == "current_dc":
             controller = fields
         elif tag == "ban":
@@ -83,11 +85,11 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
             busy = busy or "pending" in fields
         elif tag == "node" and parent == "nodes":
             busy = busy or "true" in (fields.get("unclean"), fields.get("pending"))
-        elif tag == "node" and parent == "resource" and _plain_id(of_parent) == instance.resource:
-            if of_parent.get("role") in PROMOTED:
-                promoted.append(of_parent)
+        elif tag == "node" and parent == "resource" and _plain_id(parent_fields) == instance.resource:
+            if parent_fields.get("role") in PROMOTED:
+                promoted.append(parent_fields)
             if fields.get("name", "").lower() == instance.node.lower():
-                here, within = of_parent, dict(around)
+                here, within = parent_fields, dict(ancestors)
     ids = {_plain_id(fields) for fields in within.values()}
     ours = (ban for ban in bans if ban.get("resource") in ids and ban.get("node", "").lower() == instance.node.lower())
     clone = within.get("clone", {})
@@ -102,23 +104,26 @@ def summarize_status(elements: list[Element], instance: Instance) -> ClusterStat
 
 
 def _plain_id(fields: Fields) -> str:
-    """Without the number of a clone's instance."""
+    """Return an element's ID without the clone instance suffix, such as ":0"."""
     return fields.get("id", "").partition(":")[0]
 
 
 def _nested_elements(text: str) -> list[Element]:
-    """In order. Raises ValueError if the text is no XML, or was cut short."""
-    from xml.parsers import expat  # food should start quickly
+    """Parse XML into a list of elements with their ancestors, in document order.
+
+    Raises ValueError if the text is invalid or truncated.
+    """
+    from xml.parsers import expat  # imported late, for a fast start
 
     found: list[Element] = []
-    around: list[tuple[str, Fields]] = []
+    ancestors: list[tuple[str, Fields]] = []
 
     def begin(tag: str, fields: Fields) -> None:
-        found.append((tag, fields, tuple(around)))
-        around.append((tag, fields))
+        found.append((tag, fields, tuple(ancestors)))
+        ancestors.append((tag, fields))
 
     parser = expat.ParserCreate()
-    parser.StartElementHandler, parser.EndElementHandler = begin, lambda tag: around.pop()
+    parser.StartElementHandler, parser.EndElementHandler = begin, lambda tag: ancestors.pop()
     try:
         parser.Parse(text, True)
     except expat.ExpatError as error:

@@ -1,6 +1,6 @@
-"""Corosync's node list: who the cluster's nodes are, and their numeric addresses.
+"""Track Corosync's node list: the names of the cluster's nodes and their numeric addresses.
 
-Pure: builds the tools' command lines and reads their answers. See base.py.
+This module does no I/O; base.py explains how controllers are driven.
 """
 
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ from food.shared.addresses import is_loopback, is_numeric_address
 from food.shared.ip_version import FAMILIES, family_of, preferred_address
 
 READ_AGAIN_S = 5.0
-RESOLVE_AGAIN_S = 60.0  # host names, which may have got new addresses
+RESOLVE_AGAIN_S = 60.0  # host names are resolved periodically, because their addresses may change
 LINKS = [f"ring{number}_addr" for number in range(8)]  # as many as Corosync allows
 
 
@@ -24,7 +24,7 @@ class Node:
         self.name = name
         self.hosts = hosts
         self.local = local
-        self.ip_version = ip_version  # the cluster's: it says which address of a host name is meant
+        self.ip_version = ip_version  # the cluster's setting, which selects among a host name's addresses
 
 
 def list_nodes(instance: Instance) -> Argv:
@@ -32,7 +32,10 @@ def list_nodes(instance: Instance) -> Argv:
 
 
 def parse_nodes(status: int, output: str) -> tuple[bool, list[Node]]:
-    """Reads lines such as `nodelist.node.0.ring0_addr (str) = 10.0.0.1`; skips all others."""
+    """Parse corosync-cmapctl's output into (success, nodes).
+
+    The relevant lines look like `nodelist.node.0.ring0_addr (str) = 10.0.0.1`.
+    """
     found: dict[str, dict[str, str]] = {}
     totem: dict[str, str] = {}
     local_position = ""
@@ -47,7 +50,7 @@ def parse_nodes(status: int, output: str) -> tuple[bool, list[Node]]:
             local_position = value.strip()
         elif len(parts) == 4 and parts[1] == "node":
             found.setdefault(parts[2], {})[parts[3]] = value.strip()
-    # The links that all nodes have: `pcs cluster link remove 0` leaves the others.
+    # Use the links that all nodes have. Link 0 may be missing: `pcs cluster link remove 0` leaves the others.
     links = [link for link in LINKS if all(entry.get(link) for entry in found.values())] or LINKS[:1]
     version = version_in_force(totem.get("ip_version", ""), totem.get("transport", ""))
     nodes = [
@@ -59,7 +62,7 @@ def parse_nodes(status: int, output: str) -> tuple[bool, list[Node]]:
 
 
 def resolve(instance: Instance, host: str, database: str = "ahosts") -> Argv:
-    """In a process of its own, because a silent name server must not hold up the guardian."""
+    """Return the getent command that resolves `host`. A subprocess keeps slow DNS from blocking the guardian."""
     return ["getent", database, host]
 
 
@@ -69,28 +72,28 @@ def parse_resolved(status: int, output: str) -> tuple[bool, str]:
 
 
 def addresses_of(found: list[str], ip_version: str) -> list[str]:
-    """Which of a host name's addresses food uses: Corosync's, and perhaps a spare one of the other family.
+    """Select from a host's resolved addresses the one that Corosync uses, plus at most one of the other IP family.
 
-    The spare one is a further link. It keeps nodes together that have chosen differently: an older food takes the
-    resolver's first answer, and a food that runs keeps its address when the name gets one of a preferred family.
+    The second address is an extra link that connects nodes which chose differently: a legacy version uses the
+    resolver's first result, and a running instance keeps its address when the name gains one of a preferred family.
     """
     address = preferred_address(found, ip_version)
     if not address:
         return []
     candidates = found if len(FAMILIES[ip_version]) > 1 else found[:1]
     others = (other for other in candidates if family_of(other) not in (0, family_of(address)))
-    # Nobody else could reach the loopback address or a link-local one, which the node's own name often has.
+    # Skip loopback and link-local addresses, to which a node's own name often resolves: peers cannot reach them.
     return [address, *[other for other in others if not is_loopback(other) and not other.startswith("fe80:")][:1]]
 
 
 class NodeListController(Controller):
-    """Reads the list every few seconds, and resolves host names one at a time."""
+    """Controller that reads Corosync's node list every few seconds and resolves its host names one at a time."""
 
     def __init__(self, outbox: Outbox, instance: Instance, own_address: str) -> None:
         super().__init__(outbox)
         self._instance = instance
         self._own_address = own_address  # the parameter `address` replaces Corosync's address of this node
-        # By node name: the address, or several with commas. Empty until the list is complete and fit for use.
+        # Comma-separated addresses by node name. Empty until the list is fully resolved and valid.
         self.addresses: dict[str, str] = {}
         self.refusal = ""  # why this node could not start with the list as it is now
         self._resolve_at = 0.0
@@ -99,51 +102,51 @@ class NodeListController(Controller):
         self._ip_version = version_in_force("", "")
         self._resolved: dict[str, list[str]] = {}  # by host name: see `addresses_of`
         self._resolved_before: dict[str, list[str]] = {}
-        self._wrong_family: dict[str, list[str]] = {}  # by host name: an answer without an address that is allowed
+        self._wrong_family: dict[str, list[str]] = {}  # by host name: results that had no address of an allowed family
         self._resolving = False  # whether to look up host names now
         self._read_at = 0.0
-        self._tries = Backoff("reading Corosync's node list", outbox)
+        self._backoff = Backoff("reading Corosync's node list", outbox)
 
     # Jobs
 
     def lookups(self, now: float) -> Iterator[Job]:
-        """The next host name. After one that cannot be resolved, wait until the list is read again."""
+        """Yield a job for the next unresolved host name. After a failed lookup, wait until the list is read again."""
         if self._resolving:
             for host in self._unresolved()[:1]:
-                # /etc/hosts may have one family and DNS the other: then only a question for the family finds it.
+                # /etc/hosts may have one family and DNS the other. Only a query for that family finds it then.
                 database = f"ahostsv{FAMILIES[self._ip_version][0]}" if host in self._wrong_family else None
                 yield Job("resolve", host, database)
 
     def jobs(self, now: float) -> Iterator[Job]:
-        if now >= max(self._read_at, self._tries.at):
+        if now >= max(self._read_at, self._backoff.at):
             yield Job("list_nodes")
 
     def wake_times(self) -> Iterator[float]:
-        yield max(self._read_at, self._tries.at)
+        yield max(self._read_at, self._backoff.at)
 
-    # Answers
+    # Job results
 
-    def on_listed(self, job: Job, answer: JobResult, now: float) -> None:
-        error = answer.error
-        if answer.succeeded and isinstance(answer.value, list):
-            self._take(answer.value, now)
+    def on_listed(self, job: Job, result: JobResult, now: float) -> None:
+        error = result.error
+        if result.succeeded and isinstance(result.value, list):
+            self._set_nodes(result.value, now)
             error = ""
             if not self.addresses and not self._unresolved():
                 error = f"no usable node list from Corosync for node {self._instance.node or 'unknown'}"
         self.error = error
         if error:
-            self._tries.on_failure(now, error)
+            self._backoff.on_failure(now, error)
             if not self.addresses and not self.refusal:
                 self._outbox.reason = error
         else:
             self._read_at = now + READ_AGAIN_S
-            self._tries.on_success()
+            self._backoff.on_success()
 
-    def on_resolved(self, job: Job, answer: JobResult, now: float) -> None:
+    def on_resolved(self, job: Job, result: JobResult, now: float) -> None:
         host = job.name
-        found = self._wrong_family.pop(host, []) + (str(answer.value).split() if answer.succeeded else [])
+        found = self._wrong_family.pop(host, []) + (str(result.value).split() if result.succeeded else [])
         before = self._resolved_before.get(host, [])
-        # A name server may change their order, or add some.
+        # Keep the previous choice, because a name server may reorder the addresses or add some.
         if addresses := before if before and before[0] in found else addresses_of(found, self._ip_version):
             self._resolved[host] = addresses
             self._update()
@@ -155,10 +158,10 @@ class NodeListController(Controller):
             if not self.addresses:
                 self._outbox.reason = self._unresolvable(host)
 
-    # The list
+    # Node list
 
     def describe_wait(self) -> str:
-        """Why the daemon cannot be told its first node list yet; empty if there is no reason."""
+        """Return why the first node list is not available for the daemon yet, or "" if no cause is known."""
         if self.error or self.addresses:
             return self.error
         return next(map(self._unresolvable, self._unresolved()), "")
@@ -166,11 +169,11 @@ class NodeListController(Controller):
     def peer_names(self) -> list[str]:
         return sorted(name for name in self.addresses if name != self._instance.node)
 
-    def _take(self, nodes: list[Node], now: float) -> None:
+    def _set_nodes(self, nodes: list[Node], now: float) -> None:
         changed = [(node.name, node.hosts) for node in nodes] != [(node.name, node.hosts) for node in self._listed]
         if changed or now > self._resolve_at:
             self._resolved_before |= self._resolved
-            self._resolved.clear()  # until all are known again, the former addresses hold
+            self._resolved.clear()  # the previous addresses stay in use until all are resolved again
             self._resolve_at = now + RESOLVE_AGAIN_S
         self._listed = nodes
         self._resolving = True
@@ -190,7 +193,7 @@ class NodeListController(Controller):
         return f"Corosync's node address {host!r} cannot be resolved{family}"
 
     def _links(self, node: Node) -> str:
-        """Corosync's addresses come first, because the first link that works is used."""
+        """Return a node's addresses, separated by commas. Corosync's come first, as the first working link is used."""
         links = [self._resolved.get(host, [host]) for host in node.hosts]
         return ",".join(dict.fromkeys([*(link[0] for link in links), *(link[-1] for link in links)]))
 
@@ -209,7 +212,7 @@ class NodeListController(Controller):
 
 
 def check_addresses(own: str, addresses: dict[str, str]) -> str:
-    """Why this node cannot work with the others; empty if it can."""
+    """Return an error if node `own` is not in the node list or has an address that its peers cannot reach, else ""."""
     if own not in addresses:
         text = f"this node, {own}, is not in Corosync's node list ({', '.join(addresses)})"
         nameless = any(map(is_numeric_address, addresses))  # Pacemaker uses `uname -n` then

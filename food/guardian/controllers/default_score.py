@@ -1,11 +1,11 @@
-"""The floor: a permanent promotion score of -INFINITY, which counts whenever a node has no other one.
+"""Maintain the default score: a permanent promotion score of -INFINITY that applies when a node has no other score.
 
-Pacemaker takes a missing score for -1. A location constraint for the promoted role, such as the one that a move leaves
+Pacemaker treats a missing score as -1. A location constraint for the promoted role, such as the one that a move leaves
 behind, outweighs that: Pacemaker would demote a healthy primary for a node that must not lead. No constraint outweighs
 -INFINITY. It has to be permanent, because Pacemaker plans that demote as the node joins, before food runs there. So
 neither a stop nor a release deletes it.
 
-Pure: see base.py.
+This module does no I/O; base.py explains how controllers are driven.
 """
 
 from collections.abc import Iterator
@@ -15,12 +15,15 @@ from food.guardian.controllers.base import Backoff, Controller, Job, JobResult, 
 from food.guardian.controllers.corosync import NodeListController
 from food.guardian.pacemaker import INFINITY, Instance
 
-CHECK_S = 60.0  # an operator may push a configuration without it
+CHECK_S = 60.0  # an operator may push a configuration that lacks the default score
 
 
 class DefaultScoreController(Controller):
-    """Reads first, and writes only what is missing, once the role has settled: the floor is part of the configuration,
-    and each change of that makes Pacemaker abort its transition."""
+    """Controller that reads the permanent promotion scores and writes only the missing ones.
+
+    It waits until the promoted role has settled, because these scores are part of the configuration, and every
+    configuration change makes Pacemaker abort its transition.
+    """
 
     def __init__(
         self, outbox: Outbox, instance: Instance, nodes: NodeListController, attributes: AttributeController
@@ -31,18 +34,21 @@ class DefaultScoreController(Controller):
         self._attributes = attributes
         self._others: list[str] = []
         self._to_check: list[str] = []
-        self._missing = ""  # the node that was just found without one
+        self._missing = ""  # the node that was just found to lack a default score
         self._check_at = 0.0
-        self._tries = Backoff("writing the permanent promotion score", outbox)
+        self._backoff = Backoff("writing the permanent promotion score", outbox)
 
     def set_peers(self, others: list[str]) -> None:
-        """The primary keeps the floors of the other members, too: their nodes may be off, or run an older food."""
+        """Set the other nodes whose default scores this node maintains.
+
+        The primary does this for all members, because their nodes may be off or run a legacy version.
+        """
         if {*others} - {*self._others}:
             self._check_at = 0.0
         self._others = others
 
     def reset(self) -> None:
-        """The next resource may have another name."""
+        """Restart the checks, because the next resource that adopts the daemon may have a different name."""
         self._to_check, self._missing, self._check_at = [], "", 0.0
 
     # Jobs
@@ -57,30 +63,30 @@ class DefaultScoreController(Controller):
         yield Job("set_default_score" if node == self._missing else "get_default_score", node)
 
     def _due_at(self) -> float:
-        return max(self._attributes.quiet_until, self._tries.at, 0.0 if self._to_check else self._check_at)
+        return max(self._attributes.quiet_until, self._backoff.at, 0.0 if self._to_check else self._check_at)
 
     def wake_times(self) -> Iterator[float]:
         yield self._due_at()
 
-    # Answers
+    # Job results
 
-    def on_checked(self, job: Job, answer: JobResult, now: float) -> None:
-        if answer.succeeded and answer.value != -INFINITY:
+    def on_checked(self, job: Job, result: JobResult, now: float) -> None:
+        if result.succeeded and result.value != -INFINITY:
             self._missing = job.name
         else:
-            self._ended(job.name, answer, now)
+            self._finish_node(job.name, result, now)
 
-    def on_written(self, job: Job, answer: JobResult, now: float) -> None:
-        if answer.succeeded:
+    def on_written(self, job: Job, result: JobResult, now: float) -> None:
+        if result.succeeded:
             self._outbox.log("notice", f"set the permanent promotion score of {job.name} to -INFINITY")
-        self._ended(job.name, answer, now)
+        self._finish_node(job.name, result, now)
 
-    def _ended(self, node: str, answer: JobResult, now: float) -> None:
-        """A node whose tool fails does not hold up the others. The next round tries it again."""
+    def _finish_node(self, node: str, result: JobResult, now: float) -> None:
+        """Move on to the next node. A failure does not block the other nodes, and is retried in the next round."""
         self._missing = ""
         self._to_check = [other for other in self._to_check if other != node]
-        if not answer.succeeded:
-            self._tries.on_failure(now, answer.error)
+        if not result.succeeded:
+            self._backoff.on_failure(now, result.error)
             self._check_at = now
         elif not self._to_check and self._check_at > now:
-            self._tries.on_success()
+            self._backoff.on_success()

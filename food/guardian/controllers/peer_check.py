@@ -1,6 +1,6 @@
-"""Looks at another node in Pacemaker: one of two members has to know whether food has ended there (food/core/proof.py).
+"""Run peer checks, which tell a node of a two-member cluster whether its peer's daemon has terminated.
 
-Pure: see base.py.
+food/core/proof.py evaluates the results. This module does no I/O; base.py explains how controllers are driven.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ FALLBACK_PAUSE_THRESHOLD_S = 1.0  # while Corosync's timeouts are unknown; a thi
 
 
 class PeerCheckController(Controller):
-    """A look asks for the fencing history first, and then for the node's state and Corosync's membership.
+    """Controller that queries a peer's fencing history first, and then its CIB state and Corosync membership.
 
     In the other order, the node could be fenced in between. The state would still show its process running, and the
     history already the fencing that ended it, which would then seem to be older than the process.
@@ -29,22 +29,22 @@ class PeerCheckController(Controller):
         super().__init__(outbox)
         self._instance = instance
         self._external = external
-        self._node = ""  # to look at; empty if nobody has asked
+        self._node = ""  # the node being checked; empty if no check is in progress
         self._began: Moment | None = None
-        # What the look has found so far:
+        # Results of the current check so far:
         self._fencing: FencingRecord | None = None
         self._state: NodeState | None = None
         self._membership: Membership | None = None
-        self._begun: list[Job] = []  # for this look. What a tool of an earlier one found may be older than the history
+        self._begun: list[Job] = []  # jobs of this check; results of an earlier check may predate the fencing history
         self.pause_threshold_s = FALLBACK_PAUSE_THRESHOLD_S  # a shorter pause cannot get this node fenced (T9)
-        self._started_outside: set[str] = set()  # nodes whose food was started outside Pacemaker, as they last showed
-        self._tries = Backoff("looking at another node in Pacemaker", outbox)
+        self._started_outside: set[str] = set()  # nodes whose food-store attribute last said "external"
+        self._backoff = Backoff("checking the peer's state in Pacemaker", outbox)
 
     def request(self, number: int, node: str, began: Moment | None = None) -> None:
-        """Answered at once. The result follows in `Outbox.peer_checks`, and repeats `began`, by which the daemon dates
-        it.
+        """Start a peer check of `node` unless one is in progress, and reply immediately.
 
-        A look that is under way goes on, with its own date: begun anew at each order, a slow one would never end.
+        The result appears in `Outbox.peer_checks` and echoes `began`, the daemon's timestamp for the check. A check in
+        progress keeps its own timestamp: if every request restarted it, a slow check would never finish.
         """
         if not self._node:
             self._node, self._began = node, began
@@ -67,12 +67,12 @@ class PeerCheckController(Controller):
     def on_job_cancelled(self, job: Job) -> None:
         self._begun = [other for other in self._begun if other is not job]
 
-    # Answers
+    # Job results
 
-    def on_result(self, job: Job, answer: JobResult, now: float) -> None:
+    def on_result(self, job: Job, result: JobResult, now: float) -> None:
         if not self._node or job not in self._begun:
-            return  # its look has failed, or was given up
-        found = answer.value
+            return  # the job's check has failed or was aborted
+        found = result.value
         if isinstance(found, FencingHistory):
             try:
                 self._fencing = found.of(self._node)
@@ -86,14 +86,14 @@ class PeerCheckController(Controller):
             fallback_s = min(self.pause_threshold_s, FALLBACK_PAUSE_THRESHOLD_S)
             self.pause_threshold_s = found.pause_threshold_s() or fallback_s
         else:
-            self._failed(answer.error, now)
+            self._failed(result.error, now)
         if self._fencing and self._state and self._membership:
-            self._tries.on_success()
+            self._backoff.on_success()
             self._outbox.peer_checks.append(self._describe(self._state, self._membership, self._fencing))
             self._node = ""
 
     def _failed(self, error: str, now: float) -> None:
-        self._tries.on_failure(now, error)
+        self._backoff.on_failure(now, error)
         self._outbox.peer_checks.append(None)
         self._node = ""
 
@@ -105,10 +105,10 @@ class PeerCheckController(Controller):
             self._started_outside.add(node)
         elif shown and condition != "ended":
             self._started_outside.discard(node)
-        # A stop does not end a daemon that was started outside Pacemaker, nor does a probe find it.
-        may_go_on = self._external or node in self._started_outside
-        stopped = state.has_stopped(resource) and not may_go_on
-        unseen = state.probe_found_stopped(resource) and not may_go_on and not shown
+        # A stop action does not terminate a daemon that was started outside Pacemaker, and a probe does not find it.
+        is_external = self._external or node in self._started_outside
+        stopped = state.has_stopped(resource) and not is_external
+        unseen = state.probe_found_stopped(resource) and not is_external and not shown
         return {
             "node": node,
             "process": process,
@@ -130,7 +130,7 @@ class PeerCheckController(Controller):
 
 
 def parse_store_attribute(text: str) -> tuple[Process | None, str]:
-    """The process that the attribute food-store names, and its condition: "external", "ended" or "".
+    """Parse the food-store attribute into the daemon process that it names and its state: "external", "ended" or "".
 
     The daemon writes the attribute: `store_text` in food/daemon/status.py.
     """

@@ -1,6 +1,6 @@
-"""The promotion score, with which food tells Pacemaker whether it may promote this node.
+"""Maintain the promotion score, which tells Pacemaker whether it may promote this node.
 
-Pure: see base.py.
+This module does no I/O; base.py explains how controllers are driven.
 """
 
 from collections.abc import Iterator
@@ -13,19 +13,25 @@ from food.guardian.pacemaker import EXIT_NOT_FOUND, Instance
 
 CHECK_S = 2.0
 CHECK_FIRST_S = 0.5
-CHECK_CALM_S = 10.0  # between two checks while there is no score; no pause is longer
-RESTS = 4  # the pause after a check is this many times its duration, so that a slow machine has time for other work
+CHECK_CALM_S = 10.0  # the check interval while there is no score, and the maximum interval
+CHECK_PAUSE_FACTOR = 4  # pause for this multiple of a check's duration, to leave a slow machine time for other work
 CIB_LAG_S = 5.0  # on a busy cluster the CIB may show an older score than attrd for this long
 PEER_POLL_S = 0.5
 
 
 def has_stall_mark(score: object) -> bool:
-    """The daemon's scores are multiples of ten. While it stands still, its score is lower by one (stall.py)."""
+    """Return whether a promotion score marks its daemon as stalled.
+
+    Normal scores are multiples of ten. The guardian subtracts one while the daemon is stalled (see stall.py).
+    """
     return isinstance(score, int) and score > 0 and score % 10 == 9
 
 
 class ScoreController(Controller):
-    """`desired` and `observed` are a number, None for no score (Pacemaker does not promote this node), or UNKNOWN."""
+    """Controller that writes the daemon's promotion score and restores it if the CIB loses it.
+
+    `desired` and `observed` are a number, None for no score (Pacemaker does not promote this node), or UNKNOWN.
+    """
 
     def __init__(
         self, outbox: Outbox, instance: Instance, nodes: NodeListController, attributes: AttributeController
@@ -34,48 +40,50 @@ class ScoreController(Controller):
         self._instance = instance
         self._nodes = nodes
         self._attributes = attributes
-        self.desired: object = UNKNOWN  # until the daemon's first order
+        self.desired: object = UNKNOWN  # until the daemon's first request
         self.observed: object = UNKNOWN
         self._why = ""
-        self._order: int | None = None  # the daemon's order that is not answered yet
-        self._tries = Backoff("writing the promotion score", outbox)
+        self._pending_request: int | None = None  # number of the daemon's request that awaits a reply
+        self._backoff = Backoff("writing the promotion score", outbox)
         self._unmarked: int | None = None  # the daemon's own score, while `desired` is the marked one
         self._written_at = 0.0
         self._check_began_at = 0.0
         self._check_at = 0.0
-        self._mismatches = 0  # checks in a row that found another score than the one written
-        # An isolated primary gives its score up only for a node that can take over: it shows one, and is not banned.
-        self._gives_up = False
+        self._mismatches = 0  # consecutive checks that found a score other than the one written
+        # An isolated primary clears its score only if another node can take over: one with a score and no ban.
+        self._clear_if_replaceable = False
         self._ask_at = 0.0
         self._to_ask: list[str] = []
-        self._shown: int | None = None  # the score of the first of these, until its bans are known
+        self._peer_score: int | None = (
+            None  # the score of the first peer in `_to_ask`, while its bans are being queried
+        )
 
-    # Orders
+    # Requests
 
     def request(self, number: int, score: int | None, why: str, now: float) -> None:
-        """The daemon wants this score, or none."""
-        self._reply(None)  # the order before this one is superseded
+        """Set the desired promotion score (None deletes it). Reply to the request once the score is written."""
+        self._reply(None)  # the previous request is superseded
         self._attributes.defer_writes(now)
         if score != self.desired:
-            # At level debug, because the daemon logs its orders itself.
+            # Debug level, because the daemon logs its own requests.
             self._outbox.log("debug", f"promotion score {score if score is not None else 'deleted'}: {why}")
-        self._order = number
-        self._desire(score, why)
+        self._pending_request = number
+        self._set_desired(score, why)
         if self._settled():
             self._reply(None)
-            # The daemon repeats an order when Pacemaker probes the node, because that may have lost the score.
+            # The daemon repeats its request when Pacemaker probes the node, because the score may have been lost then.
             self._check_at = min(self._check_at, max(now, self._written_at + CHECK_FIRST_S))
 
     def request_clear_if_replaceable(self, number: int, why: str, now: float) -> None:
-        """The daemon wants no score any more, but only once another node shows one."""
+        """Start polling the peers, and delete this node's score once a peer has a score and no ban."""
         self._reply(None)
         self._attributes.defer_writes(now)
-        self._gives_up, self._ask_at, self._to_ask, self._shown = True, now, [], None
+        self._clear_if_replaceable, self._ask_at, self._to_ask, self._peer_score = True, now, [], None
         self._why = why
         self._outbox.reply(number)
 
     def set_stall_mark(self, stalled: bool) -> None:
-        """The mark moves no role, and the other guardians can see it."""
+        """Add or remove the stall mark, which lowers the score by one. Other guardians see it, but it moves no role."""
         if stalled and isinstance(self.desired, int) and has_stall_mark(self.desired - 1):
             self._unmarked, self.desired, self._mismatches = self.desired, self.desired - 1, 0
         elif not stalled and self._unmarked is not None:
@@ -83,41 +91,41 @@ class ScoreController(Controller):
 
     @property
     def persistent_error(self) -> str:
-        """Why Pacemaker lacks the score that is desired; empty unless that has failed several times, or is slow."""
-        return "" if self._settled() else self._tries.persistent_error
+        """The error that keeps the desired score out of Pacemaker; empty unless writes keep failing or time out."""
+        return "" if self._settled() else self._backoff.persistent_error
 
     def clear(self) -> None:
-        self._desire(None, self._why)
+        self._set_desired(None, self._why)
 
     def daemon_died(self) -> None:
-        """Delete the score even if we believe that there is none: a tool that is killed now may still have set it."""
-        self._order = None
-        self._desire(None, "the daemon is gone")
+        """Schedule the deletion of the score, even if none was observed: a tool killed now may still have set it."""
+        self._pending_request = None
+        self._set_desired(None, "the daemon is gone")
         self.observed = UNKNOWN
 
     def reset(self) -> None:
-        """No resource has the daemon: nothing is desired of Pacemaker until the next order."""
+        """Stop managing the score until the daemon's next request, after an adoption or a release."""
         self.desired = self.observed = UNKNOWN
         self._unmarked = None
 
-    def _desire(self, score: int | None, why: str) -> None:
-        self._gives_up, self._unmarked = False, None
+    def _set_desired(self, score: int | None, why: str) -> None:
+        self._clear_if_replaceable, self._unmarked = False, None
         self.desired, self._why = score, why
-        self._tries.reset()
-        self._mismatches = 0  # the CIB may still show the score before this one, which is no loss
+        self._backoff.reset()
+        self._mismatches = 0  # the CIB may still show the previous score, which does not mean a loss
 
     def _settled(self) -> bool:
         return self.desired is UNKNOWN or self.desired == self.observed
 
     def _reply(self, error: str | None) -> None:
-        if self._order is not None:
-            self._outbox.reply(self._order, error)
-            self._order = None
+        if self._pending_request is not None:
+            self._outbox.reply(self._pending_request, error)
+            self._pending_request = None
 
     # Jobs
 
     def writes(self, now: float) -> Iterator[Job]:
-        if self._settled() or now < self._tries.at:
+        if self._settled() or now < self._backoff.at:
             return
         if isinstance(self.desired, int) and self.observed is not LOST:
             yield Job("set_score", value=self.desired)
@@ -125,11 +133,11 @@ class ScoreController(Controller):
             yield Job("delete_score", why=self._why)
 
     def jobs(self, now: float) -> Iterator[Job]:
-        if self._gives_up and isinstance(self.desired, int):
+        if self._clear_if_replaceable and isinstance(self.desired, int):
             if not self._to_ask and now >= self._ask_at:
                 self._to_ask, self._ask_at = self._nodes.peer_names(), now + PEER_POLL_S
             if self._to_ask:
-                yield Job("get_other_score", self._to_ask[0]) if self._shown is None else Job("get_other_ban")
+                yield Job("get_other_score", self._to_ask[0]) if self._peer_score is None else Job("get_other_ban")
         if self.desired is not UNKNOWN and self._settled() and now >= self._check_at:
             yield Job("get_score")
 
@@ -142,74 +150,77 @@ class ScoreController(Controller):
             self.observed = UNKNOWN
 
     def wake_times(self) -> Iterator[float]:
-        yield self._tries.at
-        if self._gives_up:
+        yield self._backoff.at
+        if self._clear_if_replaceable:
             yield self._ask_at
         if self.desired is not UNKNOWN:
             yield self._check_at
 
-    # Answers
+    # Job results
 
-    def on_written(self, job: Job, answer: JobResult, now: float) -> None:
-        if answer.status == EXIT_NOT_FOUND and self._instance.has_crm_master:
+    def on_written(self, job: Job, result: JobResult, now: float) -> None:
+        if result.status == EXIT_NOT_FOUND and self._instance.has_crm_master:
             self._outbox.log("notice", "crm_master is missing: using crm_attribute --promotion")
             self._instance.has_crm_master = False
-        if not answer.succeeded:
+        if not result.succeeded:
             if self.observed is not LOST:
                 self.observed = UNKNOWN
-            self._tries.on_failure(now, answer.error, is_slow=answer.status < 0)
-            if self._tries.is_persistent:
-                self._reply(answer.error)
+            self._backoff.on_failure(now, result.error, is_slow=result.status < 0)
+            if self._backoff.is_persistent:
+                self._reply(result.error)
             return
-        self._tries.on_success()
+        self._backoff.on_success()
         self.observed = job.value if job.kind == "set_score" else None
         self._written_at, self._check_at = now, now + CHECK_FIRST_S
         self._attributes.defer_writes(now)
         if self._settled():
             self._reply(None)
 
-    def on_checked(self, job: Job, answer: JobResult, now: float) -> None:
-        """Restores a score that the CIB shows differently than it was written."""
+    def on_checked(self, job: Job, result: JobResult, now: float) -> None:
+        """Compare the score read from the CIB with the desired one, and schedule a rewrite if they differ."""
         if self.desired is UNKNOWN:
             return  # the daemon was released in the meantime
-        pause_s = max(CHECK_CALM_S if self.desired is None else CHECK_S, RESTS * (now - self._check_began_at))
+        pause_s = max(
+            CHECK_CALM_S if self.desired is None else CHECK_S, CHECK_PAUSE_FACTOR * (now - self._check_began_at)
+        )
         self._check_at = now + min(pause_s, CHECK_CALM_S)
-        if not answer.succeeded or not self._settled() or self._check_began_at < self._written_at:  # a mark overtook it
+        # A stall mark was written meanwhile.
+        if not result.succeeded or not self._settled() or self._check_began_at < self._written_at:
             return
-        if answer.value == self.desired:
+        if result.value == self.desired:
             self._mismatches = 0
             return
-        lost = answer.value is None
+        lost = result.value is None
         if self._mismatches and not lost and now - self._written_at < CIB_LAG_S:
             self._check_at = now + CHECK_FIRST_S
             return
         was = "deleted" if self.desired is None else f"set to {self.desired}"
-        found = "gone" if lost else answer.value
+        found = "gone" if lost else result.value
         self._outbox.log("warning", f"the promotion score was {was}, and is {found} in the CIB: restoring it")
         if lost:
             self._attributes.check(now)  # whatever lost the score has probably lost the attributes, too
         # LOST deletes the score before it is set, which would take the role from a healthy primary. So only where there
         # is nothing left to delete, or where setting it did not help: attrd does not write a value that it believes to
         # be in the CIB already.
-        self.observed = LOST if lost or self._mismatches else answer.value
+        self.observed = LOST if lost or self._mismatches else result.value
         self._mismatches += 1
 
-    def on_peer_score(self, job: Job, answer: JobResult, now: float) -> None:
+    def on_peer_score(self, job: Job, result: JobResult, now: float) -> None:
         if self._to_ask[:1] != [job.name]:
-            return  # asked for an earlier order
-        if answer.succeeded and isinstance(answer.value, int) and answer.value >= 0:
-            self._shown = answer.value
+            return  # the query belongs to an earlier request
+        if result.succeeded and isinstance(result.value, int) and result.value >= 0:
+            self._peer_score = result.value
         else:
             self._to_ask.pop(0)
 
-    def on_peer_ban(self, job: Job, answer: JobResult, now: float) -> None:
-        """If the tool fails, the score alone decides."""
-        if not self._gives_up or self._shown is None:
+    def on_peer_ban(self, job: Job, result: JobResult, now: float) -> None:
+        """Delete this node's score unless the peer that showed a score is banned. A failed query counts as no ban."""
+        if not self._clear_if_replaceable or self._peer_score is None:
             return
-        node, shown, self._shown = self._to_ask.pop(0), self._shown, None
+        node, shown, self._peer_score = self._to_ask.pop(0), self._peer_score, None
         if (
-            not isinstance(answer.value, list)
-            or not summarize_status(answer.value, Instance(self._instance.resource, node))["ban"]
+            not isinstance(result.value, list)
+            or not summarize_status(result.value, Instance(self._instance.resource, node))["ban"]
         ):
             self._outbox.log("warning", f"promotion score deleted, {node} shows {shown}: {self._why}")
-            self._desire(None, self._why)
+            self._set_desired(None, self._why)

@@ -1,15 +1,15 @@
-"""A daemon that stands still: whether killing it would let other nodes go on.
+"""Decide whether killing a stalled daemon would let the other nodes continue.
 
-If it would not, the kill turns a stall into an outage. That is so when all nodes wait for the same storage, for
-example. Another node's promotion score alone does not show that it could go on, because a daemon that stands still
-keeps its score. So after half of `watchdog_ms` without a beat, each guardian marks its score, and reads those of the
-other members. The watchdog kills at `watchdog_ms` only if enough of them show a score without a mark. A primary is
-spared, too, if Pacemaker would promote none of them: in maintenance mode, or because of a ban.
+If not, the kill would turn a stall into an outage, for example when all nodes wait for the same storage. A peer's
+promotion score alone does not show that it could continue, because a stalled daemon keeps its score. So after half of
+`watchdog_ms` without a heartbeat, each guardian marks its score and reads the scores of the other members. The watchdog
+kills at `watchdog_ms` only if enough of them have an unmarked score. A primary is also spared if Pacemaker would
+promote none of them, because of maintenance mode or a ban.
 
-An older food never marks its score, and so counts as running. All this decides only when a daemon is killed: no
+Legacy versions never mark their score, and so count as running. All this decides only when a daemon is killed: no
 acknowledged write depends on it.
 
-Pure: see base.py.
+This module does no I/O; base.py explains how controllers are driven.
 """
 
 from collections.abc import Iterator
@@ -21,9 +21,9 @@ from food.guardian.controllers.score import ScoreController, has_stall_mark
 from food.guardian.controllers.watchdog import EXTENDED_TIMEOUT_S, Watchdog
 from food.guardian.pacemaker import Instance
 
-ASK_S = 0.2  # between two rounds of questions
-FRESH_S = 0.4  # a kill rests on a round that began at most so long before the kill was due
-WAKING_S = 1.5  # daemons that stood still together do not wake at the same moment
+ASK_S = 0.2  # between two rounds of score queries
+FRESH_S = 0.4  # a kill requires a round that began at most this long before the kill was due
+WAKING_S = 1.5  # daemons that stalled together do not resume at the same moment
 NEVER = float("-inf")
 
 
@@ -37,29 +37,29 @@ class StallController(Controller):
         self._score = score
         self._watchdog = watchdog
         self._voters: list[str] = []  # the nodes of the other voting members
-        self._needed = 1  # how many of them can go on without this one
+        self._needed = 1  # how many of them are needed to continue without this node
         self.leads = False  # the daemon is the primary
         self.stalled = False
         self._begin(0.0)
 
     def _begin(self, now: float) -> None:
-        # The others' marks take as long to reach the CIB as ours, however busy the cluster is. Until ours is there, a
+        # The peers' marks take as long to reach the CIB as ours, however busy the cluster is. Until ours is there, a
         # score without a mark means nothing.
         self._mark_shown = False
-        self._barred: bool | None = None  # Pacemaker would promote no other member; None until it was asked
+        self._promotion_blocked: bool | None = None  # Pacemaker would promote no other member; None until queried
         self._asking: Job | None = None
         self._ask_at = self._round_at = now
         self._to_ask: list[str] = []
         self._running = 0  # in this round: nodes that show a score without a mark
-        self._enough_at = NEVER  # when the last round began that found enough of them
-        self._too_few_at = NEVER  # when the last one ended that did not
+        self._enough_at = NEVER  # start of the last round that found enough running nodes
+        self._too_few_at = NEVER  # end of the last round that found too few
         self._spared = False
 
     def members_changed(self, voters: list[str], needed: int) -> None:
         self._voters, self._needed = voters, max(1, needed)
 
     def update(self, stalled: bool, now: float) -> None:
-        """Called in every turn of the guardian's loop."""
+        """Start or stop tracking a stall, and set the score's stall mark accordingly. Call in every loop iteration."""
         if stalled != self.stalled:
             if self._spared and not self._watchdog.stalled(now):
                 self._outbox.log("notice", "the daemon runs again")
@@ -68,7 +68,7 @@ class StallController(Controller):
         self._score.set_stall_mark(stalled)
 
     def replaceable(self, now: float) -> bool:
-        """Whether other nodes would go on if the daemon were killed now."""
+        """Return whether the kill of the stalled daemon is due and enough other nodes could continue without it."""
         due_at = self._kill_due_at()
         return now >= due_at and self._enough_at > self._too_few_at and self._enough_at >= due_at - FRESH_S
 
@@ -78,7 +78,7 @@ class StallController(Controller):
     # Jobs
 
     def jobs(self, now: float) -> Iterator[Job]:
-        """One question at a time."""
+        """Yield the next query during a stall: the bans, then this node's own mark, then each peer's score."""
         if (
             not self.stalled
             or self._asking
@@ -87,9 +87,9 @@ class StallController(Controller):
         ):
             return
         voters = self._listed_voters()
-        if len(voters) < self._needed or self._barred:
+        if len(voters) < self._needed or self._promotion_blocked:
             self._too_few(now)
-        elif self.leads and self._barred is None:
+        elif self.leads and self._promotion_blocked is None:
             yield Job("get_bans")
         elif has_stall_mark(self._score.desired) and not self._mark_shown:
             if self._score.observed == self._score.desired:
@@ -114,26 +114,26 @@ class StallController(Controller):
         if self.stalled:
             yield from (self._ask_at, self._kill_due_at())
 
-    # Answers
+    # Job results
 
-    def on_bans_read(self, job: Job, answer: JobResult, now: float) -> None:
-        """If the tool fails, the scores alone decide."""
+    def on_bans_read(self, job: Job, result: JobResult, now: float) -> None:
+        """Record whether bans or unmanaged resources prevent every peer's promotion. A failed query counts as no."""
         if job is not self._asking:
             return
-        self._asking, self._barred = None, False
-        if isinstance(answer.value, list):
+        self._asking, self._promotion_blocked = None, False
+        if isinstance(result.value, list):
             found = [
-                summarize_status(answer.value, Instance(self._instance.resource, node))
+                summarize_status(result.value, Instance(self._instance.resource, node))
                 for node in self._listed_voters()
             ]
-            self._barred = all(node["ban"] or not node["managed"] for node in found)
+            self._promotion_blocked = all(node["ban"] or not node["managed"] for node in found)
 
-    def on_checked(self, job: Job, answer: JobResult, now: float) -> None:
-        """A tool that fails counts as a node that could not go on."""
+    def on_checked(self, job: Job, result: JobResult, now: float) -> None:
+        """Count a node's score in the current round. If the query failed, the node counts as unable to continue."""
         if job is not self._asking:
-            return  # asked during an earlier stall
+            return  # the query belongs to an earlier stall
         self._asking = None
-        score = answer.value if answer.succeeded else None
+        score = result.value if result.succeeded else None
         if job.name == self._instance.node:
             self._mark_shown = has_stall_mark(score)
             self._ask_at = now if self._mark_shown else now + ASK_S

@@ -1,1 +1,1 @@
-"""What a start checks (validation.py, preflight.py), and what it remembers of earlier ones: values, and the store."""
+"""Startup checks, and the records of earlier starts: last good parameters, store location and bootstrap."""

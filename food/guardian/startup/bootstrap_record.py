@@ -1,8 +1,8 @@
-"""Remembers that this node had a store of a founded cluster, in a place that does not vanish with the store.
+"""Record, outside the data directory, that this node has had a store of a bootstrapped cluster.
 
-Empty stores on all nodes look like a first start. A node that knows better takes part in no founding until an operator
-asks for one (food/core/promotion_score.py). The note is a file of its own, because the remedy for a store that was left
-behind is to remove the note of store_location.py, and because an older food replaces that one.
+Empty stores on all nodes look like a first start. A node with this record takes part in no bootstrap until an operator
+requests one (food/core/promotion_score.py). The record is separate from store_location.py's, because operators remove
+that file to abandon a store, and because legacy versions overwrite it.
 """
 
 import contextlib
@@ -17,55 +17,58 @@ WRITE_AGAIN_S = 10.0
 
 
 class BootstrapRecord:
-    def __init__(self, place_note: str, run_dir: str) -> None:
-        """`place_note` is the path of store_location.py's note, which a trial beside the real food does not have."""
-        self._place_note = place_note
-        # In the run directory the note lasts until the next boot: for a trial, and if /etc cannot be written.
-        self._spare = os.path.join(run_dir, "founded")
-        self._path = f"{os.path.splitext(place_note)[0]}.founded" if place_note else self._spare
+    def __init__(self, location_path: str, run_dir: str) -> None:
+        """Choose the record's path, next to the store location record `location_path` (empty for a trial instance)."""
+        self._location_path = location_path
+        # The fallback in the run directory lasts until the next boot. It serves trial instances and an unwritable /etc.
+        self._fallback_path = os.path.join(run_dir, "founded")
+        self._path = f"{os.path.splitext(location_path)[0]}.founded" if location_path else self._fallback_path
         self._writer = ChildTask()
         self._written, self._write_at = False, 0.0
-        self.had_store = False  # whether this node had such a store; never taken back
+        self.had_store = False  # whether this node had such a store; never reset
         self.condition: Condition | None = None  # for food-state
 
     def load(self, data_dir: str) -> None:
-        """At the start, before the place of the store is noted and a store is made. May wait for the disk."""
-        notes = [path for path in (self._path, self._spare) if os.path.lexists(path)]
-        founded = {path: read(path).get("founded") is not False for path in notes}  # a damaged note counts
+        """Load the record, and write it if it is missing. May block on the disk.
+
+        Call this at startup, before the store's location is recorded and before a store is created.
+        """
+        records = [path for path in (self._path, self._fallback_path) if os.path.lexists(path)]
+        founded = {path: read(path).get("founded") is not False for path in records}  # a damaged file means yes
         self._written = founded.get(self._path, False)
-        # An older food noted only the place. If its store is there, the daemon finds out what that holds.
-        lost = not notes and os.path.lexists(self._place_note) and not _has_store(data_dir)
+        # Legacy versions recorded only the location. If the store exists, the daemon finds out what it holds.
+        lost = not records and os.path.lexists(self._location_path) and not _has_store(data_dir)
         self.had_store = lost or any(founded.values())
-        if not self._written and (self.had_store or (self._place_note and not notes)):
-            self._take(self._write())
+        if not self._written and (self.had_store or (self._location_path and not records)):
+            self._on_write_result(self._write())
 
     def persist_if_due(self, now: float) -> None:
-        """Writes the note once it is due. Does not wait for the disk; call it again later."""
+        """Write the record in a child process if a write is due. Call this repeatedly; it does not block."""
         if self.had_store and not self._written and not self._writer.is_running and now >= self._write_at:
             with contextlib.suppress(OSError):  # the next call tries again
                 self._writer.start(self._write)
 
     def on_child_exit(self, pid: int, now: float) -> bool:
-        """A child process ended. Returns whether it was the one that wrote the note."""
-        answer = self._writer.on_child_exit(pid)
-        if answer is not None:
+        """Handle a child's exit, and return whether it was the process that wrote the record."""
+        result = self._writer.on_child_exit(pid)
+        if result is not None:
             self._write_at = now + WRITE_AGAIN_S
-            self._take(answer or "killed")
-        return answer is not None
+            self._on_write_result(result or "killed")
+        return result is not None
 
     def _write(self) -> str:
-        """Returns WRITTEN, or what went wrong."""
-        with contextlib.suppress(OSError):  # `write` says what is wrong
+        """Write the record, falling back to the run directory. Return WRITTEN, or the error for the main path."""
+        with contextlib.suppress(OSError):  # `write` reports the error
             os.makedirs(os.path.dirname(self._path), exist_ok=True)
-        answer = write(self._path, {"founded": self.had_store})
-        if answer != WRITTEN:
-            write(self._spare, {"founded": self.had_store})
-        return answer
+        result = write(self._path, {"founded": self.had_store})
+        if result != WRITTEN:
+            write(self._fallback_path, {"founded": self.had_store})
+        return result
 
-    def _take(self, answer: str) -> None:
+    def _on_write_result(self, result: str) -> None:
         if self.had_store:
-            self._written = answer == WRITTEN
-            self.condition = None if self._written else Code.BOOTSTRAP_RECORD_UNWRITABLE(file=self._path, error=answer)
+            self._written = result == WRITTEN
+            self.condition = None if self._written else Code.BOOTSTRAP_RECORD_UNWRITABLE(file=self._path, error=result)
 
 
 def _has_store(data_dir: str) -> bool:

@@ -1,16 +1,16 @@
-"""Which value holds if a parameter is wrong: the last good one, which root keeps in a file beside data_dir.
+"""Fall back to the last good value of an invalid parameter. Root keeps these values in a file next to data_dir.
 
-A wrong value does not disturb a running food. So it may still be there when food starts again, perhaps on all nodes at
+An invalid value does not disturb a running instance. So it may persist when food starts again, perhaps on all nodes at
 once after a power loss, and that start must not fail because of it. Starts and reloads choose in the same way, so
-what food-state says after `pcs resource update` is what holds after the next start, too.
+what food-state says after `pcs resource update` also applies after the next start.
 
-- **A reloadable parameter** is replaced by itself.
-- **The configuration file** is replaced as a whole if it cannot be read, or is wrong in anything else. But food must
-  not begin anew in another directory, for which the file may have been changed. So this needs a data_dir with data.
+- **A reloadable parameter** is replaced individually.
+- **The configuration file** is replaced as a whole if it cannot be read, or has any other error. But food must
+  not start empty in another directory, for which the file may have been changed. So this needs a data_dir with data.
 - **All other parameters** are refused.
 
 Two parameters are special. `plaintext` is never taken from the file of last good values: unless it is asked for,
-traffic is encrypted. `key_file` has no default here, because strangers may know another secret than the chosen one. The
+traffic is encrypted. `key_file` has no default here, because outsiders may know a secret other than the chosen one. The
 file has its path only.
 """
 
@@ -35,14 +35,14 @@ from food.shared.encryption_keys import INSECURE
 PERSISTED = tuple(name for name in RELOADABLE if name != "plaintext")
 KEPT_OF_CONFIG = tuple(name for name in IN_CONFIG if name != "plaintext")
 FILE_BYTES_MAX = 64 * 1024
-# An error quotes the wrong value, however long that is, and the daemon gets all errors in one packet.
+# An error quotes the invalid value, however long that is, and the daemon gets all errors in one packet.
 ERROR_CHARS_MAX = 500
 WRITE_AGAIN_S = 600.0
 WRITTEN = "written"
 
 
 class EffectiveParameters:
-    """The parameters that hold, the cluster's secret, and for each wrong parameter why it is refused."""
+    """The parameter values in effect, the cluster's secret, and a message for each value that was replaced."""
 
     __slots__ = ("parameters", "refused", "secret")
 
@@ -54,7 +54,7 @@ class EffectiveParameters:
 
 class LastGoodParameters:
     def __init__(self, given: Mapping[str, object]) -> None:
-        # Only these: whether the others fit together depends on the configuration file, which was not read yet.
+        # Resolve only these, because checking the others needs the configuration file, which is not read yet.
         place = resolve_parameters({name: given.get(name) for name in ("id", "run_dir", "data_dir")}, {})
         self.path = f"{str(place['data_dir']).rstrip('/')}.parameters"
         found = read(self.path)
@@ -62,30 +62,32 @@ class LastGoodParameters:
         self._values = valid_values(found, PERSISTED)
         self._last_config = (
             valid_values(config, KEPT_OF_CONFIG) if isinstance(config, dict) else None
-        )  # None: not known
-        self._config: Mapping[str, object] = {}  # what the configuration file says, or what holds instead
+        )  # None if no last good content is known
+        self._config: Mapping[str, object] = {}  # the configuration file's content, or its last good content
         self._written: object = self._values, self._last_config
         self._writer, self._write_at = ChildTask(), 0.0
 
     def start(self, given: Mapping[str, object]) -> EffectiveParameters:
-        """What holds if food starts now. Raises InvalidParameter, KeyMissing or KeyUnusable for what cannot be
-        replaced."""
-        before, wrong = self._config, self._read_config(given)
-        if wrong is None:
+        """Read the configuration file and return the parameters that would be in effect if food started now.
+
+        Raises InvalidParameter, KeyMissing or KeyUnusable for an error that no last good value can replace.
+        """
+        before, config_error = self._config, self._read_config(given)
+        if config_error is None:
             return self.choose(given)
         try:
             choice = self.choose(given)
         except ValueError:
-            raise wrong from None
+            raise config_error from None
         if not has_files(str(choice.parameters["data_dir"])):
-            raise wrong
+            raise config_error
         encrypted = before.get("plaintext") == INSECURE and choice.parameters["plaintext"] != INSECURE
         without = " with plaintext=no" if encrypted else ""
-        choice.refused.insert(0, f"{shortened(wrong)}; using its last good content{without}")
+        choice.refused.insert(0, f"{shortened(config_error)}; using its last good content{without}")
         return choice
 
     def _read_config(self, given: Mapping[str, object]) -> InvalidParameter | None:
-        """Returns what is wrong with the configuration file, if its last good content replaces it."""
+        """Load the configuration file. If it is invalid, use its last good content and return the error."""
         try:
             config = read_config_file(str(given.get("config") or ""))
             resolve_with_config(given, config, default)
@@ -98,7 +100,10 @@ class LastGoodParameters:
         return None
 
     def choose(self, given: Mapping[str, object]) -> EffectiveParameters:
-        """The same for a reload, which does not read the configuration file again."""
+        """Resolve the parameters and read the secret, replacing invalid reloadable values with the last good ones.
+
+        This does not read the configuration file again.
+        """
         errors: dict[str, ValueError] = {}
 
         def replace(parameter: Parameter, error: InvalidParameter) -> Value:
@@ -121,8 +126,8 @@ class LastGoodParameters:
         return EffectiveParameters(parameters, secret, refused)
 
     def persist(self, parameters: Mapping[str, Value], now: float) -> None:
-        """Writes the values that hold now, if they have changed. Does not wait for the disk; call it again later."""
-        encrypted = parameters["plaintext"] != INSECURE  # otherwise nobody has tried the key file
+        """Save changed values as the last good ones, in a child process. Call this repeatedly."""
+        encrypted = parameters["plaintext"] != INSECURE  # otherwise the key file is untested
         values = self._values | {name: parameters[name] for name in PERSISTED if encrypted or name != "key_file"}
         config = valid_values(self._config, KEPT_OF_CONFIG)
         if self._writer.is_running or now < self._write_at or (values, config) == self._written:
@@ -133,13 +138,15 @@ class LastGoodParameters:
             self._written = values, config
 
     def on_child_exit(self, pid: int, now: float) -> str:
-        """A child process ended. Returns what went wrong, if it was to write the file."""
-        answer = self._writer.on_child_exit(pid)
-        if answer in (None, WRITTEN):
+        """Handle a child's exit. Return an error message if it failed to write the last good values, or else ""."""
+        result = self._writer.on_child_exit(pid)
+        if result in (None, WRITTEN):
             return ""
         self._written, self._write_at = None, now + WRITE_AGAIN_S
-        why = answer or "killed"
-        return f"{self.path} cannot be written ({why}): if a parameter is wrong at the next start, its default holds"
+        why = result or "killed"
+        return (
+            f"{self.path} cannot be written ({why}): if a parameter is invalid at the next start, its default is used"
+        )
 
 
 def resolve_with_config(
@@ -181,7 +188,7 @@ def has_files(directory: str) -> bool:
 
 
 def read(path: str) -> dict[str, object]:
-    """Its content as it was written; empty if it is not there, damaged, or another user's."""
+    """Read a JSON object from a file. Return {} if it is missing, damaged, or owned by neither root nor this user."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
     except OSError:
@@ -197,7 +204,7 @@ def read(path: str) -> dict[str, object]:
 
 
 def valid_values(found: Mapping[str, object], names: Sequence[str]) -> dict[str, Value]:
-    """The values of these parameters, without those that are wrong."""
+    """Return the checked values of the parameters `names` in `found`, omitting invalid ones."""
     values: dict[str, Value] = {}
     for name in names:
         if name in found:
@@ -208,7 +215,7 @@ def valid_values(found: Mapping[str, object], names: Sequence[str]) -> dict[str,
 
 
 def write(path: str, values: Mapping[str, object]) -> str:
-    """Returns WRITTEN, or what went wrong."""
+    """Write `values` to a JSON file atomically, with fsync. Return WRITTEN, or an error message."""
     try:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(f"{path}.new")

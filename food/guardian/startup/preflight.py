@@ -1,4 +1,4 @@
-"""What must be in order before the guardian starts anything. Each fault is refused with its remedy."""
+"""Checks and preparations that precede the daemon's start. Each error message names its remedy."""
 
 import contextlib
 import errno
@@ -24,10 +24,10 @@ NEEDED_MODULES = ("zmq", "msgpack", "sortedcontainers")
 PLAINTEXT_HINT = f"plaintext={encryption_keys.INSECURE} if anyone may read and write"
 PACKAGE_HINT = "python3-zmq, python3-msgpack and python3-sortedcontainers on Debian"
 
-FILES_OF_FOOD = ("food.db", "set-aside-", "guardian.lock")  # so begins a name in each directory that food has used
+FILES_OF_FOOD = ("food.db", "set-aside-", "guardian.lock")  # name prefixes that identify a directory as food's
 
 Secret = tuple[bytes, str]  # the cluster's secret, and the file that it was read from
-# An ext4 that has turned read-only at an error may answer with either of the last two.
+# An ext4 file system that became read-only after an error may return either EIO or EROFS.
 REMEDIES: dict[int | None, str] = {
     errno.ENOSPC: "make room there",
     errno.EIO: "see dmesg, and repair the file system",
@@ -36,7 +36,7 @@ REMEDIES: dict[int | None, str] = {
 
 
 class StartRefused(Exception):
-    """Why the guardian does not start. The agent passes the exit status on to Pacemaker."""
+    """The guardian cannot start. The agent passes the exit status on to Pacemaker."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -91,7 +91,7 @@ def read_config_file(path: str | None) -> dict[str, object]:
 
 
 def read_secret(settled: Mapping[str, parameters.Value]) -> Secret | None:
-    """None only if plaintext is asked for. Raises KeyMissing and KeyUnusable."""
+    """Read the cluster's secret, or return None if encryption is disabled. Raises KeyMissing or KeyUnusable."""
     path = settled["key_file"]
     return (
         None
@@ -108,7 +108,7 @@ def keys_packet(secret: Secret | None, resource: str) -> dict[str, str] | None:
 
 
 def make_owned_directory(path: str, mode: int, owner: Owner) -> None:
-    """Makes a directory that belongs to the owner."""
+    """Create a directory if necessary, and make `owner` its owner."""
     check_directory(path, owner)
     with refuse_on_os_error(path):
         os.makedirs(path, mode, exist_ok=True)
@@ -120,8 +120,11 @@ def make_owned_directory(path: str, mode: int, owner: Owner) -> None:
 
 
 def check_directory(path: str, owner: Owner) -> None:
-    """Refuses to take over a directory in which another user has files, or one of root's that is not food's: with
-    data_dir=/tmp, for example, nobody else could use /tmp any more."""
+    """Raise StartRefused if `path` is not a directory that `owner` can safely take over.
+
+    That excludes a non-empty directory of another user, and one of root's with files but none of food's. With
+    data_dir=/tmp, for example, nobody else could use /tmp any more.
+    """
     with refuse_on_os_error(path), contextlib.suppress(FileNotFoundError):
         if os.path.lexists(path) and not os.path.isdir(path):
             raise FileExistsError
@@ -138,7 +141,7 @@ def check_directory(path: str, owner: Owner) -> None:
 
 @contextlib.contextmanager
 def refuse_on_os_error(path: str) -> Iterator[None]:
-    """Turns an OSError into a refusal with its remedy."""
+    """Convert an OSError about the directory `path` into StartRefused, with a remedy."""
     try:
         yield
     except OSError as error:
@@ -148,7 +151,7 @@ def refuse_on_os_error(path: str) -> Iterator[None]:
 
 
 def prepare_log(resource: str, owner: Owner) -> None:
-    """Without journald and syslog, food logs to a file, which the daemon's user must be able to append to."""
+    """Create the log file and give it to the daemon's user, if neither journald nor syslog is available."""
     if sockets():
         return
     with contextlib.suppress(OSError):
@@ -164,7 +167,7 @@ def prepare_log(resource: str, owner: Owner) -> None:
 
 
 def is_parent_gone() -> bool:
-    """Whether the process that started us is gone. It reads our standard error until we are up."""
+    """Return whether the agent that started this process has exited, which closes the reader of standard error."""
     poller = select.poll()
     poller.register(2, 0)
     return any(events & select.POLLERR for _, events in poller.poll(0))
@@ -183,7 +186,7 @@ def acquire_shared_lock(path: str) -> int:
     try:
         return locks.acquire_shared(path)
     except locks.LockHeld as held:
-        raise StartRefused(EXIT_GENERIC, f"{held}, which is not food: end it") from None
+        raise StartRefused(EXIT_GENERIC, f"{held}, which is not food: terminate that process") from None
     except OSError as error:
         raise _cannot_lock(path, error) from None
 

@@ -1,8 +1,10 @@
-"""Tries out now and then what a start would refuse, and so finds files that were broken or removed while food runs: the
-configuration file, the unit's options and the secret. Otherwise nobody would notice before the next start, perhaps of
-all nodes at once. A fault in the unit's options does not keep a node with a store down, so only this check tells of it.
+"""Periodically check whether a restart would fail or use different settings.
 
-It also reads the note that a scheduled backup has left, since it runs in a process that may wait for a disk.
+This finds files that were broken or removed while food runs: the configuration file, the unit's options and the secret.
+Otherwise nobody would notice before the next start, perhaps of all nodes at once. An error in the unit's options does
+not stop a node that has a store from starting, so only this check reports it.
+
+The check also reads the status file of scheduled backups, because it runs in a child process that may block on a disk.
 """
 
 import contextlib
@@ -26,25 +28,28 @@ class StartCheck:
         self._last_good = last_good
         self._task = ChildTask()
         self._at = 0.0
-        self._is_outdated = False  # the check under way has the former parameters
+        self._is_outdated = False  # the running check uses parameters that have changed since
 
     def begin_if_due(
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None, now: float
     ) -> None:
-        """`given` are the parameters that a start would get now; `running` and `keys` are those in use."""
+        """Start the check in a child process if it is due.
+
+        `given` holds the parameters that a start would get now; `running` and `keys` are those in use.
+        """
         if now >= self._at and not self._task.is_running:
             self._at, self._is_outdated = now + EVERY_S, False
             with contextlib.suppress(OSError):
-                self._task.start(lambda: _pack(self._conditions(given, running, keys) + _of_backups(running)))
+                self._task.start(lambda: _pack(self._conditions(given, running, keys) + _backup_conditions(running)))
 
     def expedite(self) -> None:
-        """The parameters have changed."""
+        """Make the next check due now and discard the running check's result, because the parameters have changed."""
         self._at, self._is_outdated = 0.0, True
 
     def on_child_exit(self, pid: int) -> list[Condition] | None:
-        """What a start would refuse or do differently now, if this was the check's process."""
-        answer = self._task.on_child_exit(pid)
-        return [Condition.parse(*pair) for pair in json.loads(answer)] if answer and not self._is_outdated else None
+        """Return the conditions that the check found, or None if `pid` is not its process or has no current result."""
+        result = self._task.on_child_exit(pid)
+        return [Condition.parse(*pair) for pair in json.loads(result)] if result and not self._is_outdated else None
 
     def _conditions(
         self, given: Mapping[str, object], running: Mapping[str, Value], keys: Mapping[str, str] | None
@@ -62,14 +67,14 @@ class StartCheck:
         found = keys_packet(choice.secret, str(running["id"]))
         if found and keys and found["source"] == keys["source"] and found["name"] != keys["name"]:
             conditions.append(Code.SECRET_CHANGED(file=keys["source"]))
-        # With a misspelt data_dir, for example, all nodes would begin with an empty store after a power loss.
+        # With a misspelled data_dir, for example, all nodes would begin with an empty store after a power loss.
         changes = [in_use(name, choice.parameters) for name in IN_CONFIG if choice.parameters[name] != running[name]]
         return [*conditions, Code.CONFIGURATION_CHANGED(settings=", ".join(changes))] if changes else conditions
 
 
-def _of_backups(running: Mapping[str, Value]) -> list[Condition]:
-    note = read_backup_status(BACKUP_STATUS_FILE.format(running["id"]))
-    return [Code.BACKUP_FAILED(detail=note[0])] if note and time.time() >= note[1] else []
+def _backup_conditions(running: Mapping[str, Value]) -> list[Condition]:
+    status = read_backup_status(BACKUP_STATUS_FILE.format(running["id"]))
+    return [Code.BACKUP_FAILED(detail=status[0])] if status and time.time() >= status[1] else []
 
 
 def _pack(conditions: list[Condition]) -> str:

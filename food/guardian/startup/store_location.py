@@ -1,8 +1,8 @@
-"""Notices a store that was left behind: on a disk that is not mounted, or where data_dir was before.
+"""Detect a store that was left behind on an unmounted disk or in a previous data_dir.
 
-If that happened on every node, food would take it for the cluster's first start: it would serve an empty or an old
-store, and applications would write into that one. So the guardian notes where the store is, in a place that does not
-depend on the store's disk, and refuses to begin another one.
+If that happened on every node, food would mistake it for the cluster's first start: it would serve an empty or outdated
+store, and applications would write to it. So the guardian records the store's location in a file that does not depend
+on the store's disk, and refuses to start with another store.
 """
 
 import os
@@ -11,7 +11,7 @@ from food.guardian.parameters import InvalidParameter, resolve_parameters
 from food.guardian.startup.last_good import WRITTEN, read, write
 
 STORE_FILES = ("food.db", "food.db-wal")
-COPIED_S = 2.0  # by how much a copy may look older: some programs and file systems round times
+COPIED_S = 2.0  # tolerance for a copied store's mtime: some programs and file systems round times
 
 
 class NotMounted(InvalidParameter):
@@ -23,45 +23,45 @@ class NotMounted(InvalidParameter):
 
 
 def location_file(resource: str, run_dir: str) -> str:
-    """Empty for a food with a run directory of its own: that is a trial beside the real one."""
+    """Return the path of the store location record, or "" for a trial instance (one with a custom run directory)."""
     return f"/etc/food/{resource}.place" if run_dir == resolve_parameters({"id": resource}, {})["run_dir"] else ""
 
 
-def check_location(note: str, data_dir: str) -> None:
-    """Raises InvalidParameter if this is not the store that was used last."""
-    noted = read(note)
-    former, mount = str(noted.get("data_dir", data_dir)), str(noted.get("mount", "/"))
-    there, here = _written_at(former), _written_at(data_dir)
-    otherwise = f"to go on without that store, remove {note}"
-    if not noted and not here and os.path.lexists(note):
+def check_location(record_path: str, data_dir: str) -> None:
+    """Raise InvalidParameter if the record file `record_path` shows that the store used last is not in `data_dir`."""
+    record = read(record_path)
+    former, mount = str(record.get("data_dir", data_dir)), str(record.get("mount", "/"))
+    former_mtime, current_mtime = _written_at(former), _written_at(data_dir)
+    otherwise = f"to go on without that store, remove {record_path}"
+    if not record and not current_mtime and os.path.lexists(record_path):
         raise InvalidParameter(
-            f"data_dir={data_dir} has no store, and {note}, which says where it is, is damaged; {otherwise}"
+            f"data_dir={data_dir} has no store, and {record_path}, which says where it is, is damaged; {otherwise}"
         )
-    # The note is as old as the place of the store. So a newer store was moved here, and an older one was left behind.
-    if mount not in _mounts() and here + COPIED_S < _changed_at(note):
+    # The record dates from when the store got its location. So a newer store was moved here, and an older one is stale.
+    if mount not in _mounts() and current_mtime + COPIED_S < _changed_at(record_path):
         raise NotMounted(mount, f"the store is on {mount}, which is not mounted: mount it; {otherwise}")
-    if there > here + COPIED_S:
-        found = "an older store" if here else "no store"
+    if former_mtime > current_mtime + COPIED_S:
+        found = "an older store" if current_mtime else "no store"
         raise InvalidParameter(
             f"data_dir={data_dir} has {found}, and {former} has the one used last: move its files; {otherwise}"
         )
 
 
-def record_location(note: str, data_dir: str) -> str:
-    """Returns what went wrong."""
-    place: dict[str, object] = {"data_dir": data_dir, "mount": _mount_of(data_dir)}
-    if not note or read(note) == place:
+def record_location(record_path: str, data_dir: str) -> str:
+    """Write `data_dir` and its mount point to the record file `record_path`. Return an error message, or ""."""
+    location: dict[str, object] = {"data_dir": data_dir, "mount": _mount_of(data_dir)}
+    if not record_path or read(record_path) == location:
         return ""
     try:
-        os.makedirs(os.path.dirname(note), exist_ok=True)
+        os.makedirs(os.path.dirname(record_path), exist_ok=True)
     except OSError as error:
-        return f"{note} cannot be written: {error.strerror}"
-    answer = write(note, place)
-    return "" if answer == WRITTEN else f"{note} cannot be written: {answer}"
+        return f"{record_path} cannot be written: {error.strerror}"
+    result = write(record_path, location)
+    return "" if result == WRITTEN else f"{record_path} cannot be written: {result}"
 
 
 def _mounts() -> set[str]:
-    """os.path.ismount takes a btrfs subvolume for a mount, and does not see every bind mount."""
+    """Return all mount points. os.path.ismount would include btrfs subvolumes and miss some bind mounts."""
     with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
         return {"/", *(line.split()[4].replace("\\040", " ") for line in file)}
 
@@ -74,7 +74,7 @@ def _mount_of(directory: str) -> str:
 
 
 def _written_at(directory: str) -> float:
-    """When the store in this directory was last written to; 0 if there is none."""
+    """Return the modification time of the store in `directory`, or 0 if there is none."""
     return max(_changed_at(os.path.join(directory, name)) for name in STORE_FILES)
 
 

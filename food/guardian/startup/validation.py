@@ -1,9 +1,9 @@
-"""The check of the parameters against this node. A start runs it, and so does `food --check`, the agent's validate-all.
+"""Validate the parameters against this node, at startup and for `food --check` (the agent's validate-all).
 
-The two differ only in what a fault leads to. `validate` refuses every one. A start replaces a wrong reloadable value
-(last_good.py). And it leaves the address to the daemon, which waits for it a while, and the certificates to the
-gateway, which reports their faults in food-state and loads them again: a certificate must not keep the store down. Nor
-must a line that systemd skips, with which a node has been running: start_check.py reports that.
+`validate` rejects every error, whereas a start tolerates some. It replaces an invalid reloadable value (last_good.py).
+It leaves the address to the daemon, which waits a while for it. It leaves the certificates to the gateway, which
+reports errors in food-state and reloads them, because a certificate must not keep the store down. Nor must a line in
+the unit's options that systemd skips, if the node has been running with it: start_check.py reports that.
 """
 
 import contextlib
@@ -35,40 +35,46 @@ PRIVILEGED_PORTS = 1024  # unless that file says otherwise
 ERRORS_BYTES_MAX = 64 * 1024
 
 
-def check_start(settled: Mapping[str, Value]) -> Owner:
-    """Returns the daemon's user. Changes nothing. Raises Refused, InvalidParameter."""
-    resource, data_dir = str(settled["id"]), str(settled["data_dir"])
-    if settled["external"] and not has_store(data_dir):  # a skipped line may name the directory that has it
+def check_start(resolved: Mapping[str, Value]) -> Owner:
+    """Check that food can start with these parameters, without changing anything, and return the daemon's user.
+
+    Raises StartRefused or InvalidParameter.
+    """
+    resource, data_dir = str(resolved["id"]), str(resolved["data_dir"])
+    if resolved["external"] and not has_store(data_dir):  # a skipped line may name the directory that has it
         unit_options(resource)
-    owner = find_owner(str(settled["user"]))
-    check_program(settled["daemon"])
-    _check_ports(settled, owner)
-    check_location(location_file(resource, str(settled["run_dir"])), data_dir)
+    owner = find_owner(str(resolved["user"]))
+    check_program(resolved["daemon"])
+    _check_ports(resolved, owner)
+    check_location(location_file(resource, str(resolved["run_dir"])), data_dir)
     check_directory(data_dir, owner)
     return owner
 
 
 def validate(given: Mapping[str, object]) -> None:
-    """Refuses every wrong parameter, also those that a start would replace or report. Raises what a start raises."""
-    settled = _settled(given)
-    if settled["external"]:  # the daemon is started with the unit's options, not with these
+    """Check all parameters strictly, rejecting even those that a start would replace or only report.
+
+    Raises StartRefused, InvalidParameter, KeyMissing or KeyUnusable.
+    """
+    resolved = _resolve(given)
+    if resolved["external"]:  # the daemon is started with the unit's options, not with these
         import shlex
 
         try:
-            options, _ = parse_arguments(shlex.split(unit_options(str(settled["id"]))))
+            options, _ = parse_arguments(shlex.split(unit_options(str(resolved["id"]))))
         except ValueError as error:
-            raise InvalidParameter(f"the options of food@{settled['id']}.service: {error}") from None
+            raise InvalidParameter(f"the options of food@{resolved['id']}.service: {error}") from None
         if not options:
             return  # a drop-in file of the unit may set them
-        settled = _settled({"id": settled["id"], "external": True, **options})
-    owner = check_start(settled)
-    read_secret(settled)
-    _check_address(str(settled["address"] or ""))
-    if settled["etcd_port"] or settled["etcd_cert"] or settled["metrics_port"]:
-        _check_gateway(settled, owner)
+        resolved = _resolve({"id": resolved["id"], "external": True, **options})
+    owner = check_start(resolved)
+    read_secret(resolved)
+    _check_address(str(resolved["address"] or ""))
+    if resolved["etcd_port"] or resolved["etcd_cert"] or resolved["metrics_port"]:
+        _check_gateway(resolved, owner)
 
 
-def _settled(given: Mapping[str, object]) -> dict[str, Value]:
+def _resolve(given: Mapping[str, object]) -> dict[str, Value]:
     return resolve_parameters(given, read_config_file(str(given.get("config") or "")))
 
 
@@ -77,7 +83,10 @@ def has_store(data_dir: str) -> bool:
 
 
 def unit_options(resource: str) -> str:
-    """Raises InvalidParameter if the unit's file sets something that systemd does not pass on."""
+    """Return the options of the resource's systemd unit.
+
+    Raises InvalidParameter if the options file sets something that systemd does not pass on.
+    """
     try:
         return read_options(resource, BY_NAME)
     except ValueError as error:
@@ -86,10 +95,10 @@ def unit_options(resource: str) -> str:
         raise InvalidParameter(f"{OPTIONS_PATH.format(resource)}: {error}") from None
 
 
-def _check_ports(settled: Mapping[str, Value], owner: Owner) -> None:
+def _check_ports(resolved: Mapping[str, Value], owner: Owner) -> None:
     for name in (name for name, parameter in BY_NAME.items() if isinstance(parameter.check, Port)):
-        port = int(settled[name] or PRIVILEGED_PORTS)
-        if port < PRIVILEGED_PORTS and owner.uid and not settled["daemon"] and port < (first := _first_free_port()):
+        port = int(resolved[name] or PRIVILEGED_PORTS)
+        if port < PRIVILEGED_PORTS and owner.uid and not resolved["daemon"] and port < (first := _first_free_port()):
             raise InvalidParameter(f"{name} is {port}: user {owner.name} may listen only on ports from {first} on")
 
 
@@ -112,25 +121,25 @@ def _check_address(address: str) -> None:
         raise InvalidParameter(f"address is {address}: {error.strerror}; set one of this node's, or unset it") from None
 
 
-def gateway_options(settled: Mapping[str, Value]) -> list[str]:
+def gateway_options(resolved: Mapping[str, Value]) -> list[str]:
     """Return the gateway's arguments for the parameters that it uses."""
-    arguments = ["--port", str(settled["etcd_port"] or 0)]
+    arguments = ["--port", str(resolved["etcd_port"] or 0)]
     for name, parameter in BY_NAME.items():
-        value = settled[name]
+        value = resolved[name]
         if parameter.gateway_option and value is not None and value is not False:
             arguments += [parameter.gateway_option] if value is True else [parameter.gateway_option, str(value)]
     return arguments
 
 
-def _check_gateway(settled: Mapping[str, Value], owner: Owner) -> None:
-    """The gateway itself loads its modules and certificates, as the user that it runs as."""
-    argv = [*package_command("food.gateway"), "--check", "--daemons", "", *gateway_options(settled)]
+def _check_gateway(resolved: Mapping[str, Value], owner: Owner) -> None:
+    """Run the gateway with --check as the daemon's user, to verify that it can load its modules and certificates."""
+    argv = [*package_command("food.gateway"), "--check", "--daemons", "", *gateway_options(resolved)]
     reading, writing = os.pipe()
     pid = start_child(argv, owner, writing, lambda: None)
     os.close(writing)
     with open(reading, "rb") as errors:
-        said = errors.read(ERRORS_BYTES_MAX).decode(errors="replace").strip()
+        message = errors.read(ERRORS_BYTES_MAX).decode(errors="replace").strip()
     if status := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]):
         raise StartRefused(
-            EXIT_ARGUMENTS if status == EXIT_ARGUMENTS else EXIT_INSTALLED, said or "the etcd gateway failed"
+            EXIT_ARGUMENTS if status == EXIT_ARGUMENTS else EXIT_INSTALLED, message or "the etcd gateway failed"
         )
