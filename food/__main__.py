@@ -1,4 +1,4 @@
-"""The command `food`: `dev` is for developers, `install` and `salvage` for operators; all else starts a guardian."""
+"""The `food` command, which dispatches to `dev`, `install` or `salvage`, and otherwise runs the guardian."""
 
 import sys
 

@@ -1,7 +1,7 @@
-"""`food dev [DIR]`: one food on a developer's machine, without root, Pacemaker or Corosync.
+"""`food dev [DIR]`: run a single node for development, without root, Pacemaker or Corosync.
 
-The daemon is the one that clusters run. This process does what its guardian and the agent do elsewhere: it confirms the
-daemon's orders, and promotes it as soon as it may be. There is only one node, so what this disk loses is lost.
+The daemon is the same as in a cluster. This process stands in for the guardian and the agent: it acknowledges the
+daemon's requests, and promotes it as soon as it has a score. There is no replica, so data that this disk loses is lost.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from food.shared.guardian_packets import Hello, ToDaemon, ToGuardian
 
 NAME, ADDRESS = "dev", "127.0.0.1"
 PYTHON = (sys.executable, "-P")  # -P: a secrets.py in the current directory must not replace Python's own
-PORTS = 3  # next to each other: for the log, between nodes, for clients
+PORTS = 3  # consecutive ports, for log replication, peer requests and clients
 PACKET_BYTES_MAX = 64 * 1024
 PROMOTE_MS = 10_000
 OPTIONS = ("etcd_port", "etcd_hosts", "etcd_progress_s", "metrics_port", "quota_mib", "history_mib")
@@ -38,12 +38,14 @@ OPTIONS = ("etcd_port", "etcd_hosts", "etcd_progress_s", "metrics_port", "quota_
 def main(argv: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="food dev",
-        description="Runs one food for development. Clients of the same user find it by themselves.",
+        description="Run a single node for development. Clients of the same user find it automatically.",
         epilog="Example: food dev /tmp/food",
     )
-    parser.add_argument("directory", nargs="?", type=Path, default=Path("~/.local/share/food-dev"), help="for the data")
     parser.add_argument(
-        "--etcd-local", choices=("open", "group"), default="open", help="group: only you, your group and root use it"
+        "directory", nargs="?", type=Path, default=Path("~/.local/share/food-dev"), help="data directory"
+    )
+    parser.add_argument(
+        "--etcd-local", choices=("open", "group"), default="open", help="group: allow only you, your group and root"
     )
     for name in OPTIONS:
         parser.add_argument(BY_NAME[name].option(), metavar="VALUE", help=BY_NAME[name].help())
@@ -81,19 +83,19 @@ def main(argv: Sequence[str]) -> int:
     argv = [*PYTHON, "-m", "food.daemon", "--guardian-fd", str(theirs.fileno()), "--lock-fd", str(lock)]
     root = Path(__file__).resolve().parents[1]
     environment = {**os.environ, "PYTHONPATH": str(root), "FOOD_LOG_DIRECTORY": str(data_dir)}
-    # In a session of its own it does not get the terminal's Ctrl-C, and so ends in order.
+    # In its own session the daemon does not get the terminal's Ctrl-C, so it can be shut down cleanly.
     children = [subprocess.Popen(argv, pass_fds=(theirs.fileno(), lock), env=environment, start_new_session=True)]
     theirs.close()
     gateway = None
     if etcd_port or metrics_port:
         argv = [*PYTHON, "-m", "food.gateway", "--daemons", f"{run_dir}/client.sock", *gateway_options(settings)]
-        gateway, its_end = os.pipe()  # which closes when it ends
-        children.append(subprocess.Popen(argv, pass_fds=(its_end,), env=environment, start_new_session=True))
-        os.close(its_end)
+        gateway, write_end = os.pipe()  # the pipe closes when the gateway exits
+        children.append(subprocess.Popen(argv, pass_fds=(write_end,), env=environment, start_new_session=True))
+        os.close(write_end)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         reason = serve(ours, gateway, run_dir, f"one node, data in {data_dir}. Try: foodctl put lamp on")
-        return _failed(reason or f"the daemon has ended; {data_dir}/{NAME}.log may say why")
+        return _failed(reason or f"the daemon has exited; {data_dir}/{NAME}.log may say why")
     except KeyboardInterrupt:
         return 0
     finally:
@@ -122,7 +124,7 @@ def _why_no_gateway(etcd_port: int, metrics_port: int) -> str:
 
 
 def serve(pipe: socket.socket, gateway: int | None, run_dir: Path, welcome: str) -> str:
-    """Does the guardian's and the agent's work until the daemon ends, or the gateway. Returns the reason."""
+    """Act as guardian and agent for the daemon until it or the gateway exits, and return the reason."""
     reason, promoted = "", False
     with zmq.Context() as context, context.socket(zmq.REQ) as agent:
         agent.setsockopt(zmq.LINGER, 0)
@@ -135,11 +137,11 @@ def serve(pipe: socket.socket, gateway: int | None, run_dir: Path, welcome: str)
         while True:
             ready = dict(poller.poll())
             if gateway in ready:
-                return "the gateway has ended, so its ports are not served"
+                return "the gateway has exited, so its ports are not served"
             if agent in ready:
-                answer = unpack(agent.recv(), PACKET_BYTES_MAX)
-                promoted = answer["rc"] == 0
-                print(f"food dev: {welcome if promoted else answer['reason']}", flush=True)
+                reply = unpack(agent.recv(), PACKET_BYTES_MAX)
+                promoted = reply["rc"] == 0
+                print(f"food dev: {welcome if promoted else reply['reason']}", flush=True)
             if pipe.fileno() not in ready:
                 continue
             packet = _receive(pipe)
@@ -149,10 +151,10 @@ def serve(pipe: socket.socket, gateway: int | None, run_dir: Path, welcome: str)
             if "order" in packet:
                 _send(pipe, {"done": packet["order"], "error": None})
             if not promoted and (state := packet.get("attributes", {}).get(f"{NAME}-state")):
-                print(f"food dev: {state}", flush=True)  # what it waits for
+                print(f"food dev: {state}", flush=True)  # shows what the daemon is waiting for
             if packet.get("score") is not None and not promoted:
                 agent.send(pack({"v": 1, "action": "promote", "timeout_ms": PROMOTE_MS}))
-                promoted = True  # until the answer says otherwise
+                promoted = True  # unless the reply reports a failure
 
 
 def _send(pipe: socket.socket, packet: ToDaemon) -> None:
@@ -169,7 +171,7 @@ def _receive(pipe: socket.socket) -> ToGuardian | None:
 
 
 def _hello(data_dir: Path, run_dir: Path, parameters: dict[str, Value]) -> Hello:
-    """The guardian's first packet. Clients get the key, which is a new one each time, through client.sock."""
+    """Build the hello packet that configures the daemon, with new random keys that clients get through client.sock."""
     settings = {
         **parameters,
         "id": NAME,
@@ -184,7 +186,7 @@ def _hello(data_dir: Path, run_dir: Path, parameters: dict[str, Value]) -> Hello
 
 
 def _free_ports() -> int:
-    """The first one."""
+    """Find PORTS consecutive free TCP ports on loopback, and return the first."""
     while True:
         with socket.socket() as first:
             first.bind((ADDRESS, 0))

@@ -1,4 +1,4 @@
-"""`food salvage`: makes a backup file from the files of a store that no daemon can start on, for lack of memory."""
+"""`food salvage`: write a backup file from a store that is too large for the daemon to load into memory."""
 
 from __future__ import annotations
 
@@ -26,33 +26,33 @@ from food.shared.plurals import pluralize
 
 PREFIX = re.compile(rb"/?[^/]*/(?:[^/]*/)?")  # up to two levels: /registry/events/
 PREFIXES_SHOWN = 10
-PREFIXES_MAX = 10_000  # that are counted. Beyond that the smaller half is forgotten
+PREFIXES_MAX = 10_000  # prefixes tracked; beyond that, the smaller half is discarded
 MIB = 1024 * 1024
 
 
 def main(argv: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="food salvage",
-        description="Writes all keys of a stopped node, except those with a lease, to a file for foodctl restore. Needs"
-        " little memory, and changes no key. Beside the file it needs free space of about three times the keys' size.",
+        description="Write all keys of a stopped node, except those with a lease, to a file for foodctl restore. Needs"
+        " little memory, and changes no key. Beside the file it needs free space of header three times the keys' size.",
         epilog="Example: food salvage /var/lib/food/food /mnt/backup/food.backup",
     )
     parser.add_argument("data_dir", type=Path, help="the directory with food.db")
-    parser.add_argument("file", help="must not exist yet")
+    parser.add_argument("file", help="the backup file to create; must not exist yet")
     args = parser.parse_args(argv)
     try:
         print("\n".join(_salvage(args.data_dir, args.file)))
     except (StoreBroken, LogTooNew, FoodError, OSError) as error:
         return _failed(str(error))
     except (ScratchFailed, sqlite3.Error) as error:
-        return _failed(f"the scratch copy beside {args.file} failed: {error}: choose a disk with more room")
+        return _failed(f"the scratch copy beside {args.file} failed: {error}: choose a disk with more free space")
     except KeyboardInterrupt:
         return _failed("interrupted")
     return 0
 
 
 def _salvage(data_dir: Path, path: str) -> list[str]:
-    """Returns the lines for the operator."""
+    """Write the store in `data_dir` to the backup file `path`, and return the summary lines to print."""
     sizes: dict[bytes, int] = {}
     with (
         atomic_create(path) as file,
@@ -60,19 +60,22 @@ def _salvage(data_dir: Path, path: str) -> list[str]:
         contextlib.closing(DiskRows(Path(scratch) / "keys.db")) as rows,
     ):
         store = Salvage(data_dir, rows)
-        keys = ChunkedExport(store.revision, len(rows) - store.leased_keys, _pieces(rows, sizes))
+        keys = ChunkedExport(store.revision, len(rows) - store.leased_keys, _chunks(rows, sizes))
         users = parse_users(store.users)
-        about = write(keys, file, _warn, users.with_shared_as_root(False) if store.has_restore_grant else users)
+        header = write(keys, file, _warn, users.with_shared_as_root(False) if store.has_restore_grant else users)
     return [
-        f"{pluralize(about.keys, 'key')} at revision {about.revision} saved in {path}",
+        f"{pluralize(header.keys, 'key')} at revision {header.revision} saved in {path}",
         f"EPOCH {store.last.epoch.number}, POSITION {store.last.index}: of several nodes' files, use the highest",
         "the largest prefixes, as the quota counts them:",
         *(f"{sizes[prefix] / MIB:10,.1f} MiB  {display_text(prefix)}" for prefix in _largest(sizes, PREFIXES_SHOWN)),
     ]
 
 
-def _pieces(rows: DiskRows, sizes: dict[bytes, int]) -> Iterator[list[list[Any]]]:
-    """One key each, since memory is short. Adds to `sizes`. A key without a slash is its own prefix."""
+def _chunks(rows: DiskRows, sizes: dict[bytes, int]) -> Iterator[list[list[Any]]]:
+    """Yield each key without a lease as a chunk of its own, to save memory, and add its size to `sizes` by prefix.
+
+    A key without a slash is its own prefix.
+    """
     for key in rows:
         if not (row := rows[key]).lease:
             prefix = found[0] if (found := PREFIX.match(key)) else key
