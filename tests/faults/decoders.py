@@ -565,7 +565,7 @@ def guardian(data: bytes) -> bool:
     assert len(one.guardian.files.attributes) <= ATTRIBUTES_MAX, "the number of names has no bound"
     one.guardian.files.write_attribute_names()
     assert all(isinstance(line, str) for line in one.lines)
-    return not any("not understood" in line for line in one.lines)
+    return not any("invalid packet" in line for line in one.lines)
 
 
 CMAP = (

@@ -254,7 +254,7 @@ POINTS = [
         "",
         "before",
         "os EAGAIN",
-        "no successor can be started",
+        "cannot start the crash reporter",
     ),
     Point("guardian", "names", RUN_DIR + "write_attribute_names", "start", "", "before", "os ENOSPC", "No space left"),
     Point(

@@ -93,7 +93,7 @@ def test_it_ends_with_an_error_if_the_etcd_port_cannot_be_served(tmp_path, monke
         assert "--etcd-port 23793: Address already in use: choose another port" in capsys.readouterr().err
         _, gateway = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
         os.kill(int(gateway), signal.SIGKILL)
-        assert process.wait(HANG_TIMEOUT_S) == 1 and "the gateway has ended" in process.stderr.read()
+        assert process.wait(HANG_TIMEOUT_S) == 1 and "the gateway has exited" in process.stderr.read()
     monkeypatch.setitem(sys.modules, "hpack", None)
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "third"))
     assert main([str(tmp_path / "data"), "--etcd-port", "23793"]) == 1

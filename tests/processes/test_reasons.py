@@ -105,7 +105,7 @@ def test_a_full_run_directory(on_a_small_run):
     assert node("start") == 0 and node("stop") == 0
     fill(node)
     node.up()  # the lock files have kept their blocks
-    eventually("the log says it", lambda: "noting the node attributes failed" in node.log)
+    eventually("the log says it", lambda: "recording the node attribute names failed" in node.log)
     node.kill(locks.DAEMON_LOCK)
     moving = node.run_dir / "moving"
     eventually("the time of its death", lambda: moving.exists() and moving.stat().st_mtime < time.monotonic())

@@ -439,7 +439,7 @@ def test_what_the_daemon_orders_after_the_stop_began_is_refused() -> None:
     reconciler.request_score(7, None, "isolated", True, 6.0)
     reconciler.request_attributes(8, {"food-state": "in sync"})
     reconciler.request_failure_report(9, "its disk", 6.0)
-    assert answers(reconciler) == [(order, "a stop or a release is under way") for order in (6, 7, 8, 9)]
+    assert answers(reconciler) == [(order, "a stop or a release is in progress") for order in (6, 7, 8, 9)]
     reconciler.daemon_died("exit status 0", 6.1)
     assert run(reconciler, 6.1) == ["delete_score in sync"]
     assert reconciler.stopped(6.1)

@@ -274,7 +274,7 @@ def test_nobody_looks_during_a_stop() -> None:
     reconciler.stop(1.0)
     assert all("delete" in job.kind for job in iter(lambda: reconciler.next_job(1.0), None))
     reconciler.request_peer_check(2, "n2")
-    assert reconciler.outbox.replies[-1] == (2, "a stop or a release is under way")
+    assert reconciler.outbox.replies[-1] == (2, "a stop or a release is in progress")
 
 
 def test_a_nodes_name_is_quoted() -> None:
