@@ -1,9 +1,9 @@
-"""The node's disk. Begin with store.py, which saves what the core wants saved.
+"""The node's on-disk storage. Start with store.py, which persists the core's `Save` requests.
 
 database.py       the SQLite file: opening, checks (also sqlite_wal.py), checkpoints
 segments.py       the state's keys
 staging.py        snapshots that are being received
 history_files.py  the history, beside the database
-defragmenter.py   gives unused space back
-errors.py         what an operator reads when the disk fails
+defragmenter.py   returns unused space to the file system
+errors.py         storage exceptions and their messages
 """

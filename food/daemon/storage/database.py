@@ -1,7 +1,7 @@
-"""The store's SQLite file: exclusive, durable at every commit, and checked for damage before it is used.
+"""The store's SQLite file: locked exclusively, durable at every commit, and checked for damage before use.
 
-Knows SQLite, and nothing of what the tables mean (food/daemon/storage/store.py). SQLite's pages have no checksums, so
-every row has one of its own, in the column `sum`.
+This module handles SQLite only; food/daemon/storage/store.py defines the tables. SQLite's pages have no checksums, so
+every row has its own, in the column `sum`.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from food.daemon.storage import sqlite_wal
 from food.daemon.storage.errors import StoreBroken, StoreCorrupt, describe, is_damage
 
 FILES = ("food.db", "food.db-wal", "food.db-shm", "food.db-journal")
-READ_BYTES = 1024 * 1024  # read from a file between two heartbeats
-# A checkpoint copies the write-ahead log into the database. It runs between saves: its two fsyncs delay no answer.
+READ_BYTES = 1024 * 1024  # bytes read from a file between two watchdog heartbeats
+# A checkpoint copies the write-ahead log into the database. It runs between saves, so its two fsyncs delay no reply.
 CHECKPOINT_BYTES = 8 * 1024 * 1024
 CHECKPOINT_LOW_SPACE_BYTES = 1024 * 1024  # earlier while the disk is nearly full: the log's space is reused sooner
 WAL_KEPT_BYTES_MAX = 2 * CHECKPOINT_BYTES
@@ -40,7 +40,7 @@ class Database:
     # --- Opening ---
 
     def open(self) -> None:
-        """Creates the file if there is none. Raises StoreBroken, StoreCorrupt, sqlite3.Error and OSError."""
+        """Check and open the file, creating it if needed. Raises StoreBroken, StoreCorrupt, sqlite3.Error, OSError."""
         # Both checks come before SQLite opens the file: it would silently drop every transaction after a bad frame.
         self._check_header()
         self._check_wal()
@@ -48,16 +48,19 @@ class Database:
         self._configure()
 
     def open_in_memory(self) -> None:
-        """An empty database without any file."""
+        """Open an empty in-memory database instead of the file."""
         self._connection = sqlite3.connect(":memory:", isolation_level=None)
 
     def _check_header(self) -> None:
-        """SQLite treats a database with a later "write version" as read-only, without an error that says so."""
+        """Raise StoreCorrupt if the file's header has an unknown "write version".
+
+        SQLite would silently treat such a database as read-only.
+        """
         if self.path.exists():
             with self.path.open("rb", buffering=0) as file:
-                head = file.read(20)
-            version = head[18:19]
-            if head.startswith(b"SQLite format 3\0") and version > b"\2":  # SQLite itself reports any other header
+                header = file.read(20)
+            version = header[18:19]
+            if header.startswith(b"SQLite format 3\0") and version > b"\2":  # SQLite itself reports any other header
                 raise StoreCorrupt(f"{self.path}: its header names write version {version.hex()}")
 
     def _check_wal(self) -> None:
@@ -70,7 +73,8 @@ class Database:
 
     def _configure(self) -> None:
         self.execute("PRAGMA locking_mode=EXCLUSIVE")
-        if not self.execute("PRAGMA page_count").fetchone()[0]:  # only a new file can get the map for defragmenter.py
+        # Only a new file can get the pointer map that defragmenter.py needs.
+        if not self.execute("PRAGMA page_count").fetchone()[0]:
             self.execute("PRAGMA auto_vacuum=INCREMENTAL")
         mode = self.execute("PRAGMA journal_mode=WAL").fetchone()[0]
         self.execute("PRAGMA synchronous=FULL")
@@ -86,7 +90,7 @@ class Database:
             sqlite_wal.rewrite(self._wal_path)  # now that SQLite holds the lock
         except OSError as error:
             raise StoreBroken(describe(self._wal_path, error)) from error
-        # Begin with an empty log, so that no frame of an interrupted transaction can be taken for one of ours.
+        # Start with an empty write-ahead log, so that no frame of an interrupted transaction is mistaken for a new one.
         self.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
 
     def close(self) -> None:
@@ -100,7 +104,7 @@ class Database:
         return self._connection.execute(statement, values)
 
     def run_script(self, statements: str) -> None:
-        """Outside a transaction. Unlike `execute`, it runs each statement to its end."""
+        """Run SQL statements outside a transaction. Unlike `execute`, this steps each one to completion."""
         assert self._connection is not None and not self._connection.in_transaction
         self._connection.executescript(statements)
 
@@ -115,7 +119,7 @@ class Database:
         return [name for (name,) in self.rows("SELECT name FROM sqlite_master WHERE type = 'table'")]
 
     def replace_rows(self, table: str, rows: Iterable[tuple[int, bytes]]) -> None:
-        """Writes rows of a table whose columns are a number, data and checksum."""
+        """Insert or replace (number, data) rows in a table, adding each row's checksum."""
         complete = [(number, data, checksum(number, data)) for number, data in rows]
         self.execute_many(f"INSERT OR REPLACE INTO {table} VALUES (?, ?, ?)", complete)
         self.uncheckpointed_bytes += sum(len(data) for _, data, _ in complete)
@@ -123,7 +127,7 @@ class Database:
     # --- The write-ahead log ---
 
     def checkpoint_if_due(self) -> None:
-        """Copies the write-ahead log into the database once it has grown. Raises StoreBroken."""
+        """Checkpoint the write-ahead log if it has grown beyond the threshold. Raises StoreBroken."""
         if self.uncheckpointed_bytes < (CHECKPOINT_LOW_SPACE_BYTES if self.low_on_space else CHECKPOINT_BYTES):
             return
         try:
@@ -135,13 +139,13 @@ class Database:
     # --- Failures ---
 
     def record_file_identities(self) -> None:
-        """To be called after the first commit, for `check_files`. Raises OSError."""
+        """Record the inodes of the database files for `check_files`. Call after the first commit. Raises OSError."""
         self._opened = {path: path.stat() for path in (self.path, self._wal_path)}
 
     def check_files(self) -> None:
-        """Raises StoreBroken if a file was moved, deleted or replaced, and OSError.
+        """Raise StoreBroken if a database file was moved, deleted or replaced. May also raise OSError.
 
-        SQLite would go on writing to it, and the next start would find none of these writes.
+        SQLite would keep writing to the old file, and the next start would find none of those writes.
         """
         for path, opened in self._opened.items():
             with contextlib.suppress(FileNotFoundError):
@@ -150,9 +154,9 @@ class Database:
             raise StoreBroken(f"{path} was moved, deleted or replaced while food ran: stop it first")
 
     def check_readable(self) -> None:
-        """Reads every file of the store, and raises StoreBroken if that fails.
+        """Read every file of the store, and raise StoreBroken if that fails.
 
-        This gives up the process's locks: closing a file drops all POSIX locks that the process has on it.
+        This releases SQLite's locks, because closing a file drops all of the process's POSIX locks on it.
         """
         for name in FILES:
             path = self.path.with_name(name)
@@ -164,10 +168,10 @@ class Database:
                 raise StoreBroken(describe(path, error)) from error
 
     def failure(self, what: str, error: Exception) -> StoreBroken:
-        """The exception with which this process must end.
+        """Return the fatal exception for a failed operation: StoreCorrupt if damage is confirmed, else StoreBroken.
 
-        Some damage shows only when a save meets it, such as a damaged index. Called corrupt, the store is quarantined;
-        otherwise the next process would start on it and end in the same way.
+        Some damage, such as a broken index, shows only when a save reaches it. StoreCorrupt gets the store quarantined;
+        without that, the next process would open it and fail in the same way.
         """
         text = f"{what} failed: {describe(self.path, error)}"
         if not getattr(error, "sqlite_errorname", "").startswith("SQLITE_CORRUPT"):
@@ -184,11 +188,11 @@ class Database:
 
 
 def checksum(key: int | str, data: bytes) -> bytes:
-    """Covers the row's key as well, so that rows which changed places are noticed."""
+    """Return a row's checksum. It covers the key as well as the data, so that swapped rows are detected."""
     return blake2b(data, digest_size=8, key=str(key).encode()[:64]).digest()
 
 
 def verify(key: int | str, data: bytes, stored: bytes, what: str) -> None:
-    """Raises ValueError if the row's checksum is not that of its key and data."""
+    """Raise ValueError if the `stored` checksum does not match the row's key and data."""
     if stored != checksum(key, data):
-        raise ValueError(f"the checksum of {what} does not fit")
+        raise ValueError(f"the checksum of {what} does not match")

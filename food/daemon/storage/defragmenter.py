@@ -1,8 +1,8 @@
-"""Gives the unused part of the database file back to the file system, as `etcdctl defrag` asks.
+"""Returns the unused part of the database file to the file system, for `etcdctl defrag`.
 
-First the segments are swept and the log is shortened, a little with each flush. Then SQLite moves pages from the file's
-end into the gaps, a few in each turn, so the node goes on serving. A file of food 0.2.0 or older lacks the map for
-that: it is rewritten once, and the node stands still meanwhile.
+First, each flush sweeps some segments and shortens the log. Then SQLite moves pages from the end of the file into the
+gaps, a few per loop iteration, so the node keeps serving. A file created by food 0.2.0 or older lacks the pointer map
+for that. It is rewritten once with VACUUM, which blocks the node.
 """
 
 from __future__ import annotations
@@ -17,17 +17,20 @@ from food.daemon.storage.database import Database
 
 INCREMENTAL = 2  # SQLite's auto_vacuum
 STEP_PAGES = 512
-REWRITE_BYTES_MAX = 256 * MIB  # take a few seconds
-WORTH_PART, WORTH_BYTES = 4, MIB  # of the file must be unused, or it is not rewritten
-BEAT_S, BEATS_MAX = 0.1, 150  # for the watchdog meanwhile
+REWRITE_BYTES_MAX = 256 * MIB  # rewriting this much takes a few seconds
+WORTH_PART, WORTH_BYTES = 4, MIB  # rewrite only if more than a quarter of the file, and 1 MiB, is unused
+BEAT_S, BEATS_MAX = 0.1, 150  # watchdog heartbeats during a rewrite
 
 
 class CannotDefragment(Exception):
-    """The file stays as it is. The text says why, and what helps."""
+    """The file cannot be defragmented and is left unchanged. The message gives the reason and the remedy."""
 
 
 def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
-    """Between two saves. Returns whether that was all. Raises Unfit, StoreBroken."""
+    """Run one step of shrinking the database file, and return whether the job is finished.
+
+    Call this between saves. Raises CannotDefragment or StoreBroken.
+    """
     try:
         page, pages, unused, mode = (
             db.execute(f"PRAGMA {name}").fetchone()[0]
@@ -39,7 +42,7 @@ def vacuum_step(db: Database, disk_free_bytes: int) -> bool:
             return False
         if mode != INCREMENTAL and unused > max(pages // WORTH_PART, WORTH_BYTES // page):
             _rewrite(db, (pages - unused) * page, disk_free_bytes)
-        db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()  # only that shortens the files
+        db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()  # only this shrinks the files
     except sqlite3.Error as error:
         raise db.failure("the defragmentation", error) from error
     return True
@@ -49,14 +52,14 @@ def _rewrite(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
     instead = "`foodctl member replace` gives this node a new store"
     if used_bytes > REWRITE_BYTES_MAX:
         raise CannotDefragment(
-            f"a store of an older food is rewritten only up to {REWRITE_BYTES_MAX // MIB} MiB: {instead}"
+            f"a store created by an older version is rewritten only up to {REWRITE_BYTES_MAX // MIB} MiB: {instead}"
         )
     if 2 * used_bytes > disk_free_bytes:
         raise CannotDefragment(
             f"rewriting this store needs {2 * used_bytes // MIB + 1} MiB of free disk: make room, or {instead}"
         )
     try:
-        with _beating(db):
+        with _feeding_watchdog(db):
             db.run_script("PRAGMA auto_vacuum=INCREMENTAL; VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
     except sqlite3.OperationalError as error:
         if error.sqlite_errorname not in ("SQLITE_FULL", "SQLITE_CANTOPEN"):
@@ -67,7 +70,8 @@ def _rewrite(db: Database, used_bytes: int, disk_free_bytes: int) -> None:
 
 
 @contextmanager
-def _beating(db: Database) -> Iterator[None]:
+def _feeding_watchdog(db: Database) -> Iterator[None]:
+    """Feed the watchdog from a thread while the block runs, at most BEATS_MAX times."""
     ended = threading.Event()
 
     def beat() -> None:

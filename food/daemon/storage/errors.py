@@ -1,4 +1,4 @@
-"""Why a store cannot be used: the error classes, and texts that name the file, what happened and the remedy."""
+"""Storage exceptions, and error messages that name the file, the failure and the remedy."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ DIRECTORY_REMEDY = "the directory must be there, and be writable by the daemon"
 DISK_REMEDY = "the kernel's log (dmesg) says more: make room, or replace the disk"
 MEMORY_REMEDY = "free memory on this node, or raise food's limit: it keeps all keys in memory"
 FILES_REMEDY = "raise the limit of open files"
-# By SQLite's error name (SQLITE_IOERR_READ is found as SQLITE_IOERR) or the system's.
+# Keyed by errno name or SQLite error name. An extended code falls back: SQLITE_IOERR_READ uses SQLITE_IOERR.
 REMEDIES = {
     "SQLITE_BUSY": "another process has it open",
     "SQLITE_CANTOPEN": f"{DIRECTORY_REMEDY}, with free inodes (df -i)",
@@ -32,15 +32,15 @@ REMEDIES = {
     "EROFS": DISK_REMEDY,
 }
 NO_MEMORY = f"out of memory: {MEMORY_REMEDY}; the store is not damaged"
-# The only errors of SQLite that speak of the file's content. SQLITE_ERROR is a mistake in the statement, such as a
-# missing table: then the file is not ours any more.
+# The only SQLite errors that indicate damaged content. SQLITE_ERROR means that a statement does not fit the schema, for
+# example because a table is missing, so the file is no longer food's.
 DAMAGE = ("SQLITE_CONSTRAINT", "SQLITE_CORRUPT", "SQLITE_ERROR", "SQLITE_MISMATCH", "SQLITE_NOTADB", "SQLITE_TOOBIG")
 # SQLite's checks list a page that they could not load among their findings. 7 is SQLITE_NOMEM, 3082 SQLITE_IOERR_NOMEM.
 NOT_LOADED = re.compile(r"error code=(7|3082)\b|failed to get page|out of memory", re.IGNORECASE)
 
 
 class StoreBroken(Exception):
-    """The disk or the machine failed, and the store may well be whole. The text says what happened and the remedy."""
+    """The disk or the machine failed, but the store may be intact. The message gives the cause and the remedy."""
 
 
 class StoreOutOfMemory(StoreBroken):
@@ -52,6 +52,7 @@ class StoreCorrupt(StoreBroken):
 
 
 def describe(path: Path, error: Exception) -> str:
+    """Format an OS or SQLite error as "path: error: remedy"."""
     if isinstance(error, OSError):
         name, path, what = errno.errorcode.get(error.errno or 0, ""), error.filename or path, error.strerror
     else:
@@ -61,7 +62,10 @@ def describe(path: Path, error: Exception) -> str:
 
 
 def classify(path: Path, error: Exception) -> Exception:
-    """Tells a disk or a machine that failed (StoreBroken) from a disk that returned wrong data (StoreCorrupt)."""
+    """Convert an error to StoreBroken (the disk or machine failed) or StoreCorrupt (the disk returned wrong data).
+
+    An error that is neither is returned unchanged.
+    """
     if isinstance(error, StoreBroken):
         return error
     if isinstance(error, MemoryError):  # also SQLITE_NOMEM
@@ -75,7 +79,10 @@ def classify(path: Path, error: Exception) -> Exception:
 
 
 def is_damage(path: Path, finding: str) -> bool:
-    """Whether one of SQLite's checks has found damage. Raises StoreBroken if it could not look at every page."""
+    """Return whether the output of an SQLite integrity check reports damage.
+
+    Raise StoreBroken if the check could not load every page.
+    """
     if NOT_LOADED.search(finding):
         text = " ".join(finding.split())[:200]
         raise StoreBroken(f"{path} could not be checked ({text}): {MEMORY_REMEDY}; else {DISK_REMEDY}")

@@ -1,4 +1,4 @@
-"""The first form of store format 1 had checksums only in the log, and a table of what it knew of other stores."""
+"""Upgrades the earliest variant of store format 1, which had checksums only in the log, and a `remembers` table."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from food.daemon.storage.database import Database, checksum
 
 
 def add_checksums(db: Database, defaults: Mapping[str, Any], seen: str) -> None:
-    """Brings it into the later form of format 1, within the caller's transaction. Raises ValueError.
+    """Convert an early format 1 store to the final format 1, within the caller's transaction. Raises ValueError.
 
-    `defaults` are for the rows of `meta` that it wrote only once they changed. `seen` is the prefix of those that take
-    the table's place.
+    `defaults` supplies the `meta` rows that the early variant wrote only after they changed. `seen` is the prefix of
+    the `meta` rows that replace the `remembers` table (the known starts of other stores).
     """
     for first, data, stored in db.execute("SELECT first, data, sum FROM log").fetchall():
         if stored != blake2b(data, digest_size=8, key=first.to_bytes(8, "big")).digest():
-            raise ValueError(f"the checksum of the log entries from {first} on does not fit")
+            raise ValueError(f"the checksum of the log entries from {first} on does not match")
         db.execute("UPDATE log SET sum = ? WHERE first = ?", checksum(first, data), first)
     remembered = {seen + store: at for store, *at in db.execute("SELECT store, starts, life FROM remembers").fetchall()}
     db.execute("DROP TABLE remembers")

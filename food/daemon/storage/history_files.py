@@ -1,16 +1,16 @@
-"""The history on the disk, so that it outlives a restart: for each change its revision, its key and the row before.
+"""Persists the watch history across restarts: each change's revision, key and previous row.
 
-It lies in files beside the database, not in it. So nothing that happens to it costs the store: whatever cannot be read
-or written is given up, and watches are told "compacted".
+The history is kept in files beside the database, so a failure here never harms the store. Whatever cannot be read
+or written is discarded, and watches get "compacted".
 
-    file     HEAD, then msgpack values, three at a time: a change, a jump or a mark
-    change   revision, key, the row before as `Row` has it, or nil
+    file     HEADER, then msgpack values, three at a time: a change, a jump or a mark
+    change   revision, key, the previous row as encoded by `Row`, or nil
     jump     from, nil, to
-    mark     revision, nil, a sign and the checksum up to here: nothing is missing up to this revision
+    mark     revision, nil, a signature and the checksum so far: the history is complete up to this revision
 
-A mark is durable before the state's tables advance to its revision. So a start finds one for the state's revision,
-unless an older food has run meanwhile. What follows that mark is cut off: the replay of the log makes it again. A
-file's head has the checksum of the whole file before it, so that none can be missing in between.
+A mark is durable before the state's tables advance to its revision. So startup finds one for the state's revision,
+unless an older version ran in between. Anything after that mark is truncated, because the log replay recreates it. Each
+file's header has the checksum of the whole previous file, so that a missing file is detected.
 """
 
 from __future__ import annotations
@@ -40,23 +40,26 @@ HEADER = struct.Struct(
 )  # MAGIC, the store, whether it follows a file, that one's checksum, `since` of `SavedHistory`
 MARK = struct.Struct(">BQ3s8s")  # msgpack of a fixed size; the checksum follows
 CHECKSUM = struct.Struct(">I")
-FILE_BYTES = 2 * 1024 * 1024  # then the next one begins; old changes go a file at a time
-PART_CHANGES, PART_BYTES = 2_000, 1024 * 1024  # that are packed at a time
-READ_BYTES_MAX = 8 * FILE_BYTES  # more than a file with one more part has
+FILE_BYTES = 2 * 1024 * 1024  # a new file starts at this size; old changes are deleted a file at a time
+PART_CHANGES, PART_BYTES = 2_000, 1024 * 1024  # limits on the changes encoded at a time
+READ_BYTES_MAX = 8 * FILE_BYTES  # larger than any full file plus one more part
 SLACK_BYTES = 2 * READ_BYTES_MAX  # the oldest file may be mostly obsolete
 STORED, KEY = itemgetter(0, 1, 3), itemgetter(1)  # of a change
-NO_WAITING = os.O_NOFOLLOW | os.O_NONBLOCK  # whatever else has such a name must not hold up a start
+NO_WAITING = os.O_NOFOLLOW | os.O_NONBLOCK  # a symlink or FIFO with such a name must not block startup
 
 
 @dataclass(slots=True)
 class File:
     path: Path
-    since: int  # it and the later files have all that changed after this revision
+    since: int  # this file and the later ones contain every change after this revision
     size: int
 
 
 class HistoryFiles:
-    """No method fails. `warning` says what was given up, for the log."""
+    """The files that persist a store's watch history.
+
+    No method raises on an I/O error. Instead, history is discarded and `warning` gets a message for the log.
+    """
 
     def __init__(self, directory: Path, store: str):
         self.warning = ""
@@ -64,8 +67,8 @@ class HistoryFiles:
         self._store = store.encode()
         self._files: deque[File] = deque()  # oldest first, without a gap
         self._obsolete: deque[Path] = deque()
-        self._number = 0  # of the newest file that there ever was
-        self._checksum = 0  # of all that the last file has
+        self._number = 0  # the highest file number ever used
+        self._checksum = 0  # CRC of the last file's whole content
         self._revision = 0  # the files have no change after this one
         self._marked = False  # whether they end with a mark
         self._paused = self._failing = False
@@ -77,10 +80,10 @@ class HistoryFiles:
     # --- A start ---
 
     def recover(self, state: State, load: bool = True) -> None:
-        """Gives the state the changes that lead up to it without a gap, and removes all others."""
+        """Load the contiguous history that leads up to the state's revision, and delete all other history files."""
         paths: list[Path] = []
         collects = gc.isenabled()
-        gc.disable()  # it would pass over the state again and again, and there is no cycle
+        gc.disable()  # it would scan the state repeatedly, and there are no cycles
         try:
             paths = sorted(self._directory.glob(f"{PREFIX}{'[0-9]' * 12}"), reverse=True)
             self._number = int(paths[0].name.removeprefix(PREFIX)) if paths else 0
@@ -97,10 +100,11 @@ class HistoryFiles:
             self.warning = f"{lost}: {self.warning}"
         self._revision, self._marked = state.revision, True
         self._obsolete.extend(sorted({*paths} - {file.path for file in self._files}))
-        while self._obsolete:  # now, because a later file would hide the ones that count
+        while self._obsolete:  # delete them now, because a later file would hide the valid ones
             self.prune_step()
 
     def _backwards(self, paths: list[Path], revision: int) -> Iterator[SavedHistory]:
+        """Yield each file's history, newest first, from the mark for `revision` back to the first gap or damage."""
         mark, wanted = self._mark(revision), 0
         for path in paths:
             data = self._read(path)
@@ -126,7 +130,7 @@ class HistoryFiles:
             self.warning = f"the files {PREFIX}* in {self._directory} do not end where the store does"
 
     def _read(self, path: Path) -> bytes:
-        """Nothing, unless it is one of this store's."""
+        """Return a history file's content, or b"" if it is unreadable or does not belong to this store."""
         with contextlib.suppress(OSError), open(os.open(path, os.O_RDONLY | NO_WAITING), "rb") as file:
             found = os.fstat(file.fileno())
             if stat.S_ISREG(found.st_mode) and found.st_size <= READ_BYTES_MAX:
@@ -135,30 +139,33 @@ class HistoryFiles:
         return b""
 
     def _mark(self, revision: int) -> bytes:
-        return MARK.pack(0xCF, revision, b"\xc0\xc4\x0c", self._store)  # no value has this sign by chance
+        return MARK.pack(0xCF, revision, b"\xc0\xc4\x0c", self._store)  # no value contains this signature by chance
 
     # --- Saving ---
 
     def save(self, unsaved: UnsavedHistory, bytes_max: int) -> None:
-        """Durable on return, or given up. `bytes_max` is for marks, which have no share in the history's memory."""
+        """Append new history durably, or discard all history files if that fails. Also retire obsolete files.
+
+        `bytes_max` limits the files' size. It is needed because marks do not count toward the history's memory limit.
+        """
         if not unsaved.follows or self._paused:
-            self._give_up_all()
+            self._discard_all()
         while len(self._files) > 1 and (self._files[1].since <= unsaved.since or self.size > bytes_max + SLACK_BYTES):
             self._obsolete.append(self._files.popleft().path)
         if not self._files:
-            # Of the first revision here, changes may have gone with the files before.
+            # Some changes of the first revision here may have been discarded with the earlier files.
             self._revision = max(unsaved.since, self._revision if unsaved.follows else 0)
             self._marked = False
-        is_news = unsaved.changes or not self._marked or unsaved.revision != self._revision
-        if not self._paused and is_news:
+        has_changes = unsaved.changes or not self._marked or unsaved.revision != self._revision
+        if not self._paused and has_changes:
             try:
                 self._append(unsaved)
                 self._failing = False
             except (OSError, MemoryError) as error:
                 if not self._failing:
-                    self.warning = f"the history will not outlive a restart, as it cannot be written: {error}"
+                    self.warning = f"the history will not survive a restart, as it cannot be written: {error}"
                 self._failing = True
-                self._give_up_all()
+                self._discard_all()
         last = unsaved.changes[-1][0] if unsaved.changes else 0
         self._revision = max(self._revision, last, unsaved.revision or 0)
 
@@ -180,12 +187,12 @@ class HistoryFiles:
     def _begin(self, opened: contextlib.ExitStack) -> int:
         self._number += 1
         path = self._directory / f"{PREFIX}{self._number:012}"
-        head = HEADER.pack(MAGIC, self._store, bool(self._files), self._checksum, self._revision)
+        header = HEADER.pack(MAGIC, self._store, bool(self._files), self._checksum, self._revision)
         _open_to_sync(opened, self._directory, os.O_RDONLY | os.O_DIRECTORY)
         descriptor = _open_to_sync(opened, path, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
         self._files.append(File(path, self._revision, 0))
         self._checksum = 0
-        self._write(descriptor, head)
+        self._write(descriptor, header)
         return descriptor
 
     def _write(self, descriptor: int, data: bytes | memoryview) -> None:
@@ -195,16 +202,19 @@ class HistoryFiles:
         while left:
             left = left[os.write(descriptor, left) :]
 
-    # --- Making room ---
+    # --- Freeing space ---
 
     def prune_step(self) -> None:
-        """To be called in each turn: to remove hundreds of files at once would stall the node."""
+        """Delete one obsolete file. Call this every loop iteration; deleting hundreds at once would stall the node."""
         if self._obsolete:
             with contextlib.suppress(OSError):
                 self._obsolete.popleft().unlink()
 
     def free_space(self, lacking_bytes: int) -> int:
-        """Keys come first: the oldest files go, and without any, no more are written. Returns the bytes freed."""
+        """Delete the oldest history files to free `lacking_bytes`, and return the number of bytes freed.
+
+        Keys take priority over history: if deleting all files is not enough, writing history is paused.
+        """
         freed, had = 0, bool(self._files)
         while self._files and freed < lacking_bytes:
             file = self._files.popleft()
@@ -214,15 +224,16 @@ class HistoryFiles:
             self.prune_step()
         self._paused = freed < lacking_bytes
         if had and self._paused:
-            self.warning = f"the history will not outlive a restart while {self._directory} is nearly full"
+            self.warning = f"the history will not survive a restart while {self._directory} is nearly full"
         return freed
 
-    def _give_up_all(self) -> None:
+    def _discard_all(self) -> None:
         self._obsolete.extend(file.path for file in self._files)
         self._files.clear()
 
 
 def _open_to_sync(opened: contextlib.ExitStack, path: Path, flags: int) -> int:
+    """Open a file or directory, and have the exit stack sync and close it."""
     descriptor = os.open(path, flags | (0 if flags & os.O_DIRECTORY else NO_WAITING), 0o600)
     opened.callback(os.close, descriptor)
     opened.callback(os.fsync if flags & os.O_DIRECTORY else os.fdatasync, descriptor)
@@ -230,7 +241,7 @@ def _open_to_sync(opened: contextlib.ExitStack, path: Path, flags: int) -> int:
 
 
 def _parts(unsaved: UnsavedHistory) -> Iterator[tuple[bytes | memoryview, int]]:
-    """At least one, each with the last revision in it."""
+    """Yield the unsaved history as (encoded bytes, last revision) parts of bounded size, at least one."""
     pending = [unsaved.changes[at : at + PART_CHANGES] for at in range(0, len(unsaved.changes), PART_CHANGES)][::-1]
     while pending:
         changes = pending.pop()
@@ -242,7 +253,7 @@ def _parts(unsaved: UnsavedHistory) -> Iterator[tuple[bytes | memoryview, int]]:
 
 
 def _packed(values: list[object]) -> memoryview:
-    """One after the other, without the head of a list."""
+    """Encode the values as consecutive msgpack objects, without an array header."""
     return memoryview(msgpack.packb(values))[len(msgpack.Packer().pack_array_header(len(values))) :]
 
 

@@ -1,6 +1,7 @@
-"""Tells a start that the one before it may have run out of memory. It then loads only what it cannot do without.
+"""Detects that the previous start may have run out of memory, so that this one loads only what is essential.
 
-A process that the kernel kills cannot say so. So each start leaves a note in the run directory until it has ended.
+A process killed by the kernel cannot report that. So each start keeps a marker file in the run directory until startup
+has finished.
 """
 
 from __future__ import annotations
@@ -16,20 +17,23 @@ MARKER_FILE = "daemon-starting"
 
 @contextlib.contextmanager
 def start_marker(run_dir: Path) -> Iterator[bool]:
-    """Yields whether the last start was killed, or lacked memory. A directory that takes no note stops no start."""
-    note, found = run_dir / MARKER_FILE, False
+    """Keep a marker file during startup, and yield whether the previous start was killed or ran out of memory.
+
+    Failing to write the marker does not prevent the start.
+    """
+    marker, found = run_dir / MARKER_FILE, False
     with contextlib.suppress(OSError):
-        found = note.exists()
-        note.touch()
+        found = marker.exists()
+        marker.touch()
     try:
         yield found
     except Exception as error:
         if not found and not isinstance(error, MemoryError | StoreOutOfMemory):
-            _remove(note)
+            _remove(marker)
         raise
-    _remove(note)
+    _remove(marker)
 
 
-def _remove(note: Path) -> None:
+def _remove(marker: Path) -> None:
     with contextlib.suppress(OSError):
-        note.unlink()
+        marker.unlink()

@@ -1,7 +1,7 @@
-"""Reads a store that does not fit into memory, while no daemon runs. The store's content stays as it is.
+"""Reads a store that does not fit into memory, while no daemon is running. The store's content is not changed.
 
-The keys go into a scratch database, and the log is applied to them there by the core's own `State`. All of the log is
-applied: the saved commit index trails what was acknowledged, and the outcome of the later writes is open anyway.
+The keys are copied to a scratch database, where the core's own `State` applies the log to them. The whole log is
+applied: the saved commit index trails what was acknowledged, and the outcome of later writes is undetermined anyway.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class DiskRows(MutableMapping[bytes, Row]):
             raise ScratchFailed(str(error)) from error
 
     def add_first(self, key: bytes, row: Row | None) -> bool:
-        """Returns False, and changes nothing, if the key was added before."""
+        """Insert a row unless its key was already added, and return whether it was inserted."""
         return bool(self._execute("INSERT OR IGNORE INTO rows VALUES (?, ?)", (key, row)).rowcount)
 
     def drop_deleted(self) -> None:
@@ -86,7 +86,7 @@ class DiskRows(MutableMapping[bytes, Row]):
 
 
 class _DiskKeys:
-    """In place of `State.keys`: the database keeps them in order by itself."""
+    """A replacement for `State.keys` that reads from the scratch database, which keeps the keys sorted itself."""
 
     def __init__(self, rows: DiskRows):
         self._rows = rows
@@ -103,7 +103,10 @@ class _DiskKeys:
 
 
 class _DiskState(State):
-    """Keeps no history and no changes. In memory are sessions, leases, and the names of the leases' keys."""
+    """A `State` whose rows are on disk, and which tracks no history or changes.
+
+    Only sessions, leases and the names of leased keys stay in memory.
+    """
 
     def use(self, rows: DiskRows) -> None:
         self._disk = rows
@@ -123,10 +126,13 @@ class _DiskState(State):
 
 
 class Salvage(Store):
-    """After it is made, `rows` has all keys as they are at `revision`, after the log's `last` entry."""
+    """Reads a store into a scratch database. Afterward, `rows` has all keys at `revision`, after log entry `last`."""
 
     def __init__(self, directory: Path, rows: DiskRows):
-        """Raises StoreBroken, StoreCorrupt, LogTooNew."""
+        """Copy the keys of the store in `directory` to `rows`, and apply its whole log.
+
+        Raises StoreBroken, StoreCorrupt or LogTooNew.
+        """
         self.path, self.rows = directory / "food.db", rows
         if not self.path.is_file():
             raise StoreBroken(f"{self.path} does not exist: name the data directory, such as /var/lib/food/food")
@@ -155,21 +161,21 @@ class Salvage(Store):
         if found not in FORMATS_READ:
             raise StoreBroken(f"{self.path} has format {found}: install the food that wrote it")
         self._check_pages()
-        draft = StateBuilder()
+        builder = StateBuilder()
         stored = Segments(self._db).newest_first() if found >= FORMAT else self._db.rows("SELECT * FROM state")
         for key, value, *numbers in stored:
             row = None if value is None else Row.of(key, value, *numbers)
             if self.rows.add_first(key, row) and row:
-                draft.hash ^= row.hash
-                draft.bytes += len(key) + row.size
+                builder.hash ^= row.hash
+                builder.bytes += len(key) + row.size
                 if row.lease:
-                    draft.leased.setdefault(row.lease, set()).add(key)
+                    builder.leased.setdefault(row.lease, set()).add(key)
         self.rows.drop_deleted()
         for number, data, checksum in self._db.rows("SELECT id, data, sum FROM sessions"):
             verify(number, data, checksum, f"session or lease {number}")
-            draft.records[number] = data
+            builder.records[number] = data
         applied, revision, state_hash, *newer = self._get("state")
-        self._state.restore(applied, StateMetadata(revision, int(state_hash, 16), *newer), draft)
+        self._state.restore(applied, StateMetadata(revision, int(state_hash, 16), *newer), builder)
         self._state.use(self.rows)
         _require_version(self._state.log_version)
 

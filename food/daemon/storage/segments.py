@@ -1,9 +1,8 @@
-"""The state's keys on the disk: a log of segments, in which newer rows replace older ones.
+"""Stores the state's keys on disk as a log of segments, in which newer rows supersede older ones.
 
-Each flush appends the keys that changed, and the oldest segments are swept: their current rows are copied to the end
-and the rest goes. So writing one of a million keys costs as much as writing one of a few; in a table with a row for
-each key it would rewrite a page (Rosenblum and Ousterhout, The Design and Implementation of a Log-Structured File
-System, 1992).
+Each flush appends the changed keys and sweeps the oldest segments: their live rows are copied to the end, and the rest
+is deleted. So writing one key costs the same in a large store as in a small one, whereas a table with one row per key
+would rewrite a page (Rosenblum and Ousterhout, The Design and Implementation of a Log-Structured File System, 1992).
 """
 
 from __future__ import annotations
@@ -20,14 +19,15 @@ from food.daemon.storage.database import Database, checksum, verify
 
 SEGMENT_ROWS_MAX = 1_000
 SEGMENT_BYTES_MAX = 1024 * 1024
-ROW_BYTES = 33  # about what a row with a lease takes in a segment, beside its key and value
+ROW_BYTES = 33  # approximate overhead of a leased row in a segment, besides its key and value
 # Sweeping begins when the segments hold more than this multiple of the current rows, plus the slack. About a fifth of
 # what is swept then is still current.
 STORED_MAX, STORED_LOW_SPACE_MAX = 2.0, 1.1
 SLACK_BYTES, SLACK_LOW_SPACE_BYTES = 1024 * 1024, 64 * 1024
 # One flush sweeps this much, plus twice the size of the log entries that it covers. More would delay writers.
 SWEEP_BYTES_MAX, SWEEP_LOW_SPACE_BYTES_MAX = 256 * 1024, 4 * 1024 * 1024
-DROP_BYTES_MAX = 64 * 1024 * 1024  # and during a defragmentation so much more, of which nothing is current
+# While defragmenting, a flush may also drop this much of segments without live rows.
+DROP_BYTES_MAX = 64 * 1024 * 1024
 
 StateRow = tuple[Any, ...]  # the arguments of `Row.of`, or (key, None, 0) for a deleted key
 
@@ -43,30 +43,33 @@ class Segments:
         self._current_bytes = 0  # what the state itself took at the last flush
 
     def recover(self) -> StateBuilder:
-        """The newest row of each key. Raises ValueError if a segment is damaged."""
-        draft, deleted = StateBuilder(), set[bytes]()
+        """Read all segments and return a builder with each key's newest row. Raise ValueError if one is damaged."""
+        builder, deleted = StateBuilder(), set[bytes]()
         self.stored_bytes = 0
         for number, data, stored in self._db.rows(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC"):
             self._last = max(self._last, number)
             self.stored_bytes += len(data)
             for key, value, *numbers in _unpack(number, data, stored):
-                if key in draft.rows or key in deleted:
+                if key in builder.rows or key in deleted:
                     continue
                 if value is None:
                     deleted.add(key)
                 else:
-                    draft.add(key, value, *numbers)
+                    builder.add(key, value, *numbers)
             self._db.feed_watchdog()
-        self._current_bytes = draft.bytes + ROW_BYTES * len(draft.rows)
-        return draft
+        self._current_bytes = builder.bytes + ROW_BYTES * len(builder.rows)
+        return builder
 
     def newest_first(self) -> Iterator[StateRow]:
-        """All rows, with one segment in memory at a time. A key's first one counts. Raises ValueError."""
+        """Yield all rows, newest segment first, keeping one segment in memory at a time. Raises ValueError.
+
+        The first row yielded for a key is its current one.
+        """
         for number, data, stored in self._db.rows(f"SELECT number, data, sum FROM {self._table} ORDER BY number DESC"):
             yield from _unpack(number, data, stored)
 
     def flush(self, changes: Changes, log_bytes: int, thorough: bool = False) -> None:
-        """Appends the changed keys. `log_bytes`: the size of the log entries that changed them."""
+        """Sweep old segments and append the changed keys. `log_bytes` is the size of the entries that changed them."""
         swept = self._sweep(changes, log_bytes, thorough)
         self.append(chain(swept, stored_rows(changes.rows)))
 
@@ -82,7 +85,7 @@ class Segments:
         self._db.uncheckpointed_bytes += total
 
     def rename(self, table: str) -> None:
-        """A staged snapshot becomes the state: all its rows are current."""
+        """Rename the table when a staged snapshot becomes the state, and count all its rows as live."""
         self._db.execute(f"ALTER TABLE {self._table} RENAME TO {table}")
         self._table, self._current_bytes = table, self.stored_bytes
 
@@ -94,7 +97,7 @@ class Segments:
         return self.stored_bytes > multiple * self._current_bytes + slack
 
     def _sweep(self, changes: Changes, log_bytes: int, thorough: bool) -> list[StateRow]:
-        """Deletes the oldest segments while too much is stored, and returns the rows that were current in them.
+        """Delete the oldest segments while too much is stored, and return their rows that are still current.
 
         A row is current if its revision is that of the key in the state. Then no other segment has it, and the key is
         not among the changes. A deletion in the oldest segment hides nothing older, so it is dropped.
@@ -125,7 +128,7 @@ class Segments:
 
 
 def _pack(rows: Iterable[StateRow]) -> Iterator[bytes]:
-    """Segments of bounded size."""
+    """Encode rows as segments of bounded size."""
     batch: list[StateRow] = []
     size = 0
     for row in rows:

@@ -1,7 +1,7 @@
 """SQLite's write-ahead log, checked before SQLite opens it (https://www.sqlite.org/fileformat2.html#walformat).
 
 SQLite reads the frames up to the first bad one and silently ignores the rest, so damage in the middle would undo every
-transaction after it. This module knows SQLite's format and nothing of what food stores.
+transaction after it. This module depends only on SQLite's format, not on what food stores.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ _PAGE_BYTES = [1 << power for power in range(9, 17)]
 
 
 def find_damage(path: Path) -> int | None:
-    """The offset of damage that no crash can explain; None if SQLite may open the log.
+    """Return the offset of write-ahead log damage that a crash cannot explain, or None if SQLite may open the log.
 
     A crash may tear whatever was not synced: the last transaction, in any order, because the kernel writes pages back
     as it likes. But with synchronous=FULL a frame after a commit was written only once that commit was synced. So
     everything up to the last commit that has a good frame after it must be good. Damage in the last transaction looks
     like a torn write, and that transaction is lost.
     """
-    # Read and not mapped: if the disk fails, that is an OSError and not a SIGBUS.
+    # Read instead of mmap, so that a disk failure raises OSError instead of SIGBUS.
     wal = path.read_bytes() if path.exists() else b""
     return _Wal(wal).find_damage() if len(wal) > _HEADER.size else None
 
 
 def rewrite(path: Path) -> None:
-    """Writes the log again as it is, and syncs it.
+    """Rewrite the write-ahead log with its own content, and sync it.
 
     After a failed sync the kernel still shows the data, but may never write it. If the next process built on that data
     and the power failed, the database would hold a mixture of two transactions.
@@ -47,6 +47,8 @@ def rewrite(path: Path) -> None:
 
 
 class _Wal:
+    """The content of a write-ahead log file, with checks of its header and frames."""
+
     def __init__(self, wal: bytes):
         self._wal = wal
         magic, _, page_bytes, _, *self._salts, checksum1, checksum2 = _HEADER.unpack_from(wal)
@@ -69,11 +71,11 @@ class _Wal:
         return None
 
     def frames(self) -> range:
-        """The offsets of all whole frames."""
+        """Return the offsets of all complete frames."""
         return range(_HEADER.size, len(self._wal) - self._frame_bytes + 1, self._frame_bytes)
 
     def _is_commit(self, at: int) -> bool:
-        """Whether the frame ends a transaction since the log was last restarted.
+        """Return whether the frame at offset `at` commits a transaction written since the log was last restarted.
 
         Its content may be damaged, but its header cannot be torn, because a good frame follows it. The exception
         is a header that crosses a sector boundary: half of it may be left from before the restart.
@@ -82,14 +84,14 @@ class _Wal:
         return bool(pages) and salts == self._salts and ((at + 8) % _SECTOR_BYTES != 0 or self.is_good(at))
 
     def is_good(self, at: int) -> bool:
-        """Whether the frame was written since the log's restart, and its checksum continues that of the one before."""
+        """Return whether the frame at offset `at` has the current salts and a checksum that continues the chain."""
         _, _, *salts, checksum1, checksum2 = _FRAME.unpack_from(self._wal, at)
         if salts != self._salts:
             return False
         return any(self._frame_checksum(at, start) == (checksum1, checksum2) for start in self._starts(at))
 
     def _starts(self, at: int) -> Iterator[tuple[int, int]]:
-        """Values that the frame's checksum may continue: what the frame before says of itself, or what it should say.
+        """Yield the possible seeds of a frame's checksum: the previous frame's stored and recomputed checksums.
 
         With both, damage to one frame's checksum does not make the next frame look bad.
         """

@@ -1,8 +1,8 @@
-"""Snapshots on their way into the store, and the former tables that they leave behind.
+"""Stages incoming snapshots in the store, and gradually deletes the tables that they replace.
 
-The pieces of a snapshot are saved as they arrive, in tables of their own that the state does not see. When all are
-there, the tables are renamed: that takes one short transaction, however many keys there are. Whatever was staged before
-a restart is discarded, because the donor begins anew.
+A snapshot's chunks are saved as they arrive, in separate tables that the state does not see. Once all have arrived, the
+tables are renamed in one short transaction, regardless of the number of keys. Anything staged before a restart is
+discarded, because the donor starts over.
 """
 
 from __future__ import annotations
@@ -13,27 +13,29 @@ from food.daemon.storage.segments import Segments
 
 SEGMENTS = "segments (number INTEGER PRIMARY KEY, data BLOB NOT NULL, sum BLOB NOT NULL)"
 SESSIONS = "sessions (id INTEGER PRIMARY KEY, data BLOB NOT NULL, sum BLOB NOT NULL)"
-DISCARDED = "discarded_"  # prefix of former tables of segments
-# How much of them one save deletes. All at once could take longer than the watchdog waits.
+DISCARDED = "discarded_"  # prefix of segment tables that await deletion
+# How much of a discarded table one save deletes. Deleting it all at once could exceed the watchdog timeout.
 DELETE_ROWS_MAX = 100
 DELETE_BYTES_MAX = 1024 * 1024
 DELETE_WAL_BYTES = 64 * 1024  # about what such a deletion adds to the write-ahead log
 
 
 class Staging:
+    """Manages the tables of a snapshot that is being received, and the discarded tables that await deletion."""
+
     def __init__(self, db: Database):
         self._db = db
         self._segments = Segments(db, "staged_segments")
         self._records = self._keys = 0
         self._discarded: list[str] = []
 
-    def add(self, piece: StagedChunk) -> None:
-        if piece.number == 0:
+    def add(self, chunk: StagedChunk) -> None:
+        if chunk.number == 0:
             self._begin()
-        self._segments.append(piece.rows)
-        self._db.replace_rows("staged_sessions", piece.records)
-        self._records += len(piece.records)
-        self._keys += len(piece.rows)
+        self._segments.append(chunk.rows)
+        self._db.replace_rows("staged_sessions", chunk.records)
+        self._records += len(chunk.records)
+        self._keys += len(chunk.rows)
 
     def _begin(self) -> None:
         self.discard()
@@ -43,7 +45,7 @@ class Staging:
         self._records = self._keys = 0
 
     def install(self, snapshot: SnapshotHeader) -> Segments:
-        """Puts the staged tables in place of the state's, and returns the new segments."""
+        """Replace the state's tables with the staged ones, and return the new segments."""
         staged, announced = (self._records, self._keys), (snapshot.records, snapshot.keys)
         assert staged == announced, f"staged {staged} (sessions and leases, keys), announced {announced}"
         self._discard_table("segments")
@@ -54,15 +56,15 @@ class Staging:
         return installed
 
     def empty_segments(self) -> Segments:
-        """Puts an empty table in place of the state's."""
+        """Replace the state's segment table with an empty one, and return it."""
         self._discard_table("segments")
         self._db.execute(f"CREATE TABLE {SEGMENTS}")
         return Segments(self._db)
 
-    # --- Former tables ---
+    # --- Discarded tables ---
 
     def discard(self) -> None:
-        """Gives up what is staged. At a start this also finds the former tables that are still there."""
+        """Discard any staged snapshot, and find the discarded tables that still await deletion."""
         tables = self._db.tables()
         self._discarded = [name for name in tables if name.startswith(DISCARDED)]
         if "staged_segments" in tables:
@@ -75,7 +77,7 @@ class Staging:
         self._discarded.append(f"{DISCARDED}{number}")
 
     def cleanup_step(self) -> None:
-        """Deletes a part of the first former table, or drops it once it is empty."""
+        """Delete some rows of the first discarded table, or drop it once it is empty."""
         if not self._discarded:
             return
         table, size = self._discarded[0], 0

@@ -1,7 +1,8 @@
-"""The node's store: what the core wants saved, one durable transaction per Save.
+"""The node's persistent store, which writes each of the core's `Save` requests in one durable transaction.
 
-The log is the truth, in rows of many entries. The state's tables trail it by up to a second: a start replays the log on
-top of them. A save that fails must end the process, because the node may have published what the disk now lacks.
+The log is authoritative, and is stored with many entries per row. The state's tables trail it by up to a second, so
+startup replays the log on top of them. A failed save must terminate the process, because the node may already have
+published entries that are not on disk.
 """
 
 from __future__ import annotations
@@ -41,12 +42,11 @@ from food.daemon.storage.staging import SEGMENTS, SESSIONS, Staging
 from food.shared.blake2b_check import blake2b_error
 
 FORMAT = 3
-# Format 1 has no commit index in the log's rows; 1 and 2 have a table with a row for each key instead of segments.
-# Format 4 has a member list that only two members need. A food that does not know such lists must refuse the store, or
-# it would set it aside as damaged. Stores without one keep format 3, so that they can go back to an older food.
-# Format 5 has a log of version 2 or newer (food/core/state/commands.py). A food that does not know the
-# log's version touches nothing.
-# Format 6 has a log of version 4 or newer. An older food would find its state's hash wrong before it saw the version.
+# Format 1 has no commit index in the log's rows. Formats 1 and 2 have one row per key instead of segments. Format 4 has
+# a kind of membership that only two-node clusters need. Older versions must refuse such a store, or they would
+# quarantine it as damaged. Other stores keep format 3, so that they can be downgraded. Format 5 has log version 2 or
+# newer (food/core/state/commands.py); a daemon that does not know the log version changes nothing. Format 6 has log
+# version 4 or newer; older versions would find the state's hash wrong before seeing the version.
 FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS = 4, 5, 6
 FORMATS_READ = (1, 2, FORMAT, FORMAT_AWAY, FORMAT_LOG_VERSION, FORMAT_USERS)
 ROW_ENTRIES_MAX = 1_000  # log entries in one row
@@ -55,10 +55,10 @@ SAVE_BYTES_MIN = 8 * 1024  # even the smallest save adds a page or two to the wr
 # Writes stop when only the reserve is left: deletes, elections, writes in flight and the next flush still need space.
 RESERVE_BYTES = 256 * 1024 * 1024
 RESERVE_PART = 8  # on a small file system the reserve is this part of it
+INODES_MIN = 64  # startup creates a few files, and the history occasionally creates one
 # Writes resume a little above the reserve, so that they do not stop and start all the time.
-INODES_MIN = 64  # a start makes a few files, and the history one now and then
 RESERVE_HYSTERESIS = 17 / 16
-HISTORY_RESERVES = 2  # the history's files give way once less than so many times the reserve is left
+HISTORY_RESERVES = 2  # history files are deleted once free space is below this multiple of the reserve
 
 SCHEMA = (
     "meta (name TEXT PRIMARY KEY, value BLOB NOT NULL, sum BLOB NOT NULL) WITHOUT ROWID",
@@ -68,10 +68,10 @@ SCHEMA = (
 )
 EMPTY = {"starts": 0, "promise": NO_EPOCH, "commit": 0, "base": [START, None], "state": [0, 0, "0"]}  # in `meta`
 KIND = itemgetter(Entry._fields.index("kind"))
-PROMOTIONS = "promotions"  # in `meta`: the last ones, for operators
-SET_ASIDE = "set-aside-"  # how the directories of quarantined stores begin
-WAS_EMPTY = "was-empty"  # a file in such a directory
-SEEN = "seen "  # prefix in `meta`: (starts, incarnation) that this node remembers of another store, by the store's id
+PROMOTIONS = "promotions"  # in `meta`: the most recent promotions, for operators
+QUARANTINE_PREFIX = "set-aside-"  # prefix of the directories of quarantined stores
+WAS_EMPTY = "was-empty"  # marker file in such a directory: the store held no log
+SEEN = "seen "  # prefix in `meta`, followed by another store's ID: its known (starts, incarnation)
 
 
 class Space(NamedTuple):
@@ -79,13 +79,13 @@ class Space(NamedTuple):
 
     left_bytes: int
     reserve_bytes: int
-    low: bool  # only what frees space may be written
-    few_inodes: bool = False  # hardly any more files can be made
-    disk_bytes: int = 0  # that the file system has free
+    low: bool  # only writes that free space are allowed
+    few_inodes: bool = False  # the file system is almost out of inodes
+    disk_bytes: int = 0  # free space of the file system itself
 
 
 class Store:
-    """One open store. `recovered` is what it held. A second process cannot open it."""
+    """The node's log and state on disk, opened exclusively. `recovered` is what it contained when it was opened."""
 
     def __init__(
         self,
@@ -96,27 +96,28 @@ class Store:
         *,
         low_memory: bool = False,
     ):
-        """`feed_watchdog` is called now and then during a long save. Raises StoreBroken, StoreCorrupt.
+        """Open or create the store in `directory`, and recover its content. Raises StoreBroken or StoreCorrupt.
 
-        `low_memory`: memory may be short, so neither the history nor the entries that the state has already are loaded.
+        `feed_watchdog` is called periodically during a long save. With `low_memory`, neither the history nor the log
+        entries that are already applied are loaded.
         """
         if refusal := blake2b_error():
             raise StoreBroken(refusal)
         self.path = directory / "food.db"
         self.budget = budget  # the daemon replaces it at a reload
         self.low_memory = low_memory
-        self.written_bytes = 0  # of log entries, by this process
+        self.written_bytes = 0  # bytes of log entries written by this process
         self.saves = Latency()
-        self.defragmenting = 0  # 0, or how many flushes must come before it may end, and one more
-        self.defragment_error = ""  # why the last time failed
-        self._flushed_bytes = 0  # how much of that the state's tables contain
+        self.defragmenting = 0  # 0 if not defragmenting, otherwise 1 + the number of flushes still required
+        self.defragment_error = ""  # why the last defragmentation failed
+        self._flushed_bytes = 0  # the part of `written_bytes` that the state's tables reflect
         self._format = FORMAT
         self.recovered = self._open(node)
         self.history = HistoryFiles(directory, self.recovered.member.store)
         self.recovered.state.recent.resize(self.budget.history)
         # An import has no history. Files from before it may have outlived a snapshot, and would not fit its rows.
         self.history.recover(self.recovered.state, load=not low_memory and not self.recovered.state.importing)
-        # Not while it opens: the guardian takes the first heartbeat for the end of the start.
+        # Set only after opening, because the guardian treats the first heartbeat as the end of startup.
         self._db.feed_watchdog = feed_watchdog
 
     # --- Opening ---
@@ -153,7 +154,7 @@ class Store:
         if "remembers" in self._db.tables():
             first_format.add_checksums(self._db, EMPTY, SEEN)
         found = self._get("format")
-        if found not in FORMATS_READ:  # written by a newer food: the store is whole, so do not quarantine it
+        if found not in FORMATS_READ:  # written by a newer version: the store is intact, so do not quarantine it
             newest = FORMATS_READ[-1]
             raise StoreBroken(
                 f"{self.path} has format {found}, this food reads 1 to {newest}: install the food that wrote it"
@@ -165,9 +166,9 @@ class Store:
         self._put("starts", starts)
         self._format = FORMAT
         if type(store := self._get("store")) is not str:
-            raise ValueError("the store's id is no text")
+            raise ValueError("the store's ID is not a string")
         recovered = self._recover(Member(node, store), starts)
-        self._put("format", self._format)  # after the lists were read
+        self._put("format", self._format)  # only known after the memberships were read
         return recovered
 
     def _create(self) -> None:
@@ -182,7 +183,7 @@ class Store:
             self._put(name, value)
 
     def _convert(self) -> None:
-        """Moves the keys of an older format into segments."""
+        """Move the keys of a format 1 or 2 store into segments."""
         for name in {*self._db.tables()} - {"meta", "log", "state", "sessions"}:  # staged and discarded tables
             self._db.execute(f"DROP TABLE {name}")
         self._db.execute(f"CREATE TABLE {SEGMENTS}")
@@ -199,38 +200,44 @@ class Store:
         if not base <= applied <= commit <= log.last.index or promise.number < log.last.epoch.number:
             raise ValueError(f"base {base}, applied {applied}, commit {commit}, {log.last}, promise {promise}")
         meta = {name: self._get(name) for (name,) in self._db.rows("SELECT name FROM meta")}  # verifies every row
-        remembers = {name.removeprefix(SEEN): tuple(at) for name, at in meta.items() if name.startswith(SEEN)}
+        known_starts = {name.removeprefix(SEEN): tuple(at) for name, at in meta.items() if name.startswith(SEEN)}
         promotions = tuple(Promotion(*fields) for fields in meta.get(PROMOTIONS, ()))
-        return Recovered(member, starts, promise, log, commit, state, remembers, promotions)
+        return Recovered(member, starts, promise, log, commit, state, known_starts, promotions)
 
     def _check_pages(self) -> None:
-        """Notices rows that their page no longer lists: no checksum is missed then, but SQLite's count of the page's
-        bytes is wrong. Segments need no such check, because the state's hash covers them."""
+        """Run SQLite's quick_check on the tables other than the segments, and raise ValueError on damage.
+
+        This detects rows that their page no longer lists: no checksum fails then, but the page's byte count is wrong.
+        Segments need no such check, because the state's hash covers them.
+        """
         for table in ("meta", "log", "sessions"):
             found = self._db.execute(f"PRAGMA quick_check({table})").fetchone()[0]
             if is_damage(self.path, found):
                 raise ValueError(f"table {table}: {found}")
 
     def _recover_log(self, applied: int) -> tuple[Log, int]:
-        """The log and the commit index. Of the entries up to `applied`, only as many stay as the memory has room for:
-        a food with more of it may have written them."""
+        """Read the log from disk, and return it with the commit index.
+
+        Entries up to `applied` are kept only as far as the memory budget allows, because a daemon with more memory may
+        have written them.
+        """
         kept_bytes = 0 if self.low_memory else self.budget.kept_log
         (base_epoch, base_index), packed = self._get("base")
         base_members = unpack_members(packed) if packed else None
         log = Log(Position(Epoch(*base_epoch), base_index), base_members)
         if base_members:
-            self._note_members_format(base_members)
+            self._raise_format_for_members(base_members)
         commit = self._get("commit")
         for known, entries in self._saved_entries():
             commit = max(commit, known)
-            self._note_formats(entries)
+            self._raise_format_for_entries(entries)
             log.append(entry for entry in entries if entry.index > base_index)
             if (upto := min(applied, log.compaction_index(kept_bytes, log.last.index))) > log.base.index:
                 log.compact(upto)
         return log, commit
 
     def _saved_entries(self) -> Iterator[tuple[int, tuple[Entry, ...]]]:
-        """Each row of the log, after the commit index at the time of its save."""
+        """Verify each row of the log table, and yield (commit index when it was saved, its entries)."""
         for first, last, data, stored in self._db.rows("SELECT first, last, data, sum FROM log ORDER BY first"):
             verify(first, data, stored, f"log entries {first} to {last}")
             known, entries = _unpack_log_row(first, data)
@@ -238,24 +245,26 @@ class Store:
                 raise ValueError(f"log entries {first} to {entries[-1].index} are filed as {first} to {last}")
             yield known, entries
 
-    def _note_formats(self, entries: Sequence[Entry]) -> None:
+    def _raise_format_for_entries(self, entries: Sequence[Entry]) -> None:
         kinds = {*map(KIND, entries)}
         if VERSION in kinds:
-            self._note_version(max(unpack_version(entry.data) for entry in entries if entry.kind == VERSION))
+            self._raise_format_for_version(
+                max(unpack_version(entry.data) for entry in entries if entry.kind == VERSION)
+            )
         if MEMBERS in kinds:
             for entry in entries:
                 if entry.kind == MEMBERS:
-                    self._note_members_format(unpack_members(entry.data))
+                    self._raise_format_for_members(unpack_members(entry.data))
 
-    def _note_version(self, version: int) -> None:
+    def _raise_format_for_version(self, version: int) -> None:
         self._raise_format(FORMAT_USERS if version >= ON_DEMAND_VERSION else FORMAT_LOG_VERSION)
 
-    def _note_members_format(self, members: MemberList) -> None:
+    def _raise_format_for_members(self, members: MemberList) -> None:
         if members.away or members.replaces:
             self._raise_format(FORMAT_AWAY)
 
     def _raise_format(self, needed: int) -> None:
-        """To be called in the transaction that saves what needs this format, or reads it."""
+        """Raise the store's format to at least `needed`, in the transaction that saves or reads data requiring it."""
         if self._format < needed:
             self._format = needed
             self._put("format", needed)
@@ -264,17 +273,17 @@ class Store:
         state = State()
         applied, revision, state_hash, *newer = self._get("state")
         if newer:
-            self._note_version(newer[0])
-        draft = self._segments.recover()
+            self._raise_format_for_version(newer[0])
+        builder = self._segments.recover()
         for number, data, stored in self._db.rows("SELECT id, data, sum FROM sessions"):
             verify(number, data, stored, _record_name(number))
-            draft.records[number] = data
-        state.restore(applied, StateMetadata(revision, int(state_hash, 16), *newer), draft)
+            builder.records[number] = data
+        state.restore(applied, StateMetadata(revision, int(state_hash, 16), *newer), builder)
         return state
 
     def load_state(self, feed_watchdog: Callable[[], None]) -> State:
-        """Reads the state that a save has just installed. Raises StoreBroken, StoreCorrupt."""
-        usual, self._db.feed_watchdog = self._db.feed_watchdog, feed_watchdog
+        """Load the state from the snapshot that a save has just installed. Raises StoreBroken or StoreCorrupt."""
+        previous, self._db.feed_watchdog = self._db.feed_watchdog, feed_watchdog
         try:
             return self._recover_state()
         except (sqlite3.Error, OSError) as error:
@@ -282,12 +291,12 @@ class Store:
         except ValueError as error:
             raise classify(self.path, error) from error
         finally:
-            self._db.feed_watchdog = usual
+            self._db.feed_watchdog = previous
 
     # --- Saving ---
 
     def save(self, save: Save) -> None:
-        """One transaction, durable on return. Raises StoreBroken; then the process must end."""
+        """Write a `Save` in one transaction, durable on return. After StoreBroken, the process must exit."""
         began = time.monotonic()
         if save.history:
             self.history.save(save.history, self.budget.history)
@@ -306,8 +315,8 @@ class Store:
         self.saves.observe(time.monotonic() - began)
 
     def _write(self, save: Save) -> None:
-        for piece in save.staged:
-            self._staging.add(piece)
+        for chunk in save.staged:
+            self._staging.add(chunk)
         if save.snapshot:
             self._install(save.snapshot)
         if save.truncate_from is not None:
@@ -324,30 +333,33 @@ class Store:
             self._flush(changes)
         if save.compact:
             position, members = save.compact
-            # `last` alone would say it, but only `first` has an index; rows do not overlap.
+            # The condition on `last` would suffice, but only `first` is indexed. Rows do not overlap.
             self._db.execute("DELETE FROM log WHERE first <= ?1 AND last <= ?1", position.index)
             self._put_base(position, members)
-        if save.changes or not save.entries:  # else the log's row has the commit index, which saves writing a page
+        if save.changes or not save.entries:  # otherwise the log row has the commit index, which saves a page write
             self._put("commit", save.commit)
         self._staging.cleanup_step()
 
     def _append(self, entries: list[Entry], commit: int) -> None:
-        self._note_formats(entries)
+        self._raise_format_for_entries(entries)
         first, data = entries[0].index, msgpack.packb([commit, pack_runs(entries)])
         self.written_bytes += len(data)
         self._db.execute("INSERT INTO log VALUES (?, ?, ?, ?)", first, entries[-1].index, data, checksum(first, data))
         self._db.uncheckpointed_bytes += len(data)
 
     def _truncate(self, index: int, commit: int) -> None:
-        """Drops the entries from `index` on. A row that also holds earlier ones is rewritten with those."""
+        """Delete the log entries from `index` on.
+
+        A row that also holds earlier entries is rewritten with only those.
+        """
         self._db.execute("DELETE FROM log WHERE first >= ?", index)
         for first, data in self._db.execute("SELECT first, data FROM log WHERE last >= ?", index).fetchall():
             self._db.execute("DELETE FROM log WHERE first = ?", first)
             self._append([entry for entry in _unpack_log_row(first, data)[1] if entry.index < index], commit)
 
     def _flush(self, changes: Changes) -> None:
-        """The state's tables catch up with the log."""
-        if changes.emptied:  # an import brings old revisions, by which a sweep would take a former row for current
+        """Write the changed keys, sessions and leases to the state's tables, so that they catch up with the log."""
+        if changes.emptied:  # an import reuses old revisions, so a sweep could mistake an old row for a live one
             self._segments = self._staging.empty_segments()
         self._segments.flush(changes, self.written_bytes - self._flushed_bytes, thorough=self.defragmenting > 0)
         self.defragmenting -= self.defragmenting > 1
@@ -359,7 +371,7 @@ class Store:
         self._put_state(changes.applied, changes.numbers)
 
     def _install(self, snapshot: SnapshotHeader) -> None:
-        """The staged snapshot becomes the state; the log begins after it."""
+        """Make the staged snapshot the state, and restart the log after its position."""
         self._db.execute("DELETE FROM log")
         self._segments = self._staging.install(snapshot)
         self._put_state(snapshot.at.index, snapshot.numbers)
@@ -368,11 +380,11 @@ class Store:
     def _put_state(self, applied: int, numbers: StateMetadata) -> None:
         revision, state_hash, *newer = numbers
         if numbers.log_version > 1:
-            self._note_version(numbers.log_version)
+            self._raise_format_for_version(numbers.log_version)
         self._put("state", [applied, revision, f"{state_hash:x}", *(newer if numbers.log_version > 1 else ())])
 
     def _put_base(self, position: Position, members: MemberList) -> None:
-        self._note_members_format(members)
+        self._raise_format_for_members(members)
         self._put("base", [position, pack_members(members)])
 
     def _get(self, name: str) -> Any:
@@ -389,7 +401,10 @@ class Store:
     # --- Between saves ---
 
     def checkpoint_if_due(self) -> None:
-        """To be called after a turn's saves, when nobody waits for the disk. Raises StoreBroken."""
+        """Checkpoint the write-ahead log if it is due, and delete one obsolete history file. Raises StoreBroken.
+
+        Call this after a loop iteration's saves, when nothing is waiting for the disk.
+        """
         self._db.checkpoint_if_due()
         self.history.prune_step()
 
@@ -399,11 +414,14 @@ class Store:
         return self.defragmenting > 1 or self._segments.needs_sweep(thorough=self.defragmenting > 0)
 
     def begin_defragmenting(self) -> None:
-        """The first flush tells the segments what is current, and the second shortens the log."""
+        """Start a defragmentation, which `defragment_step` continues after two flushes.
+
+        The first flush tells the segments which rows are live, and the second shortens the log.
+        """
         self.defragmenting, self.defragment_error = 3, ""
 
     def defragment_step(self) -> None:
-        """Raises StoreBroken."""
+        """Shrink the database file by one step, once the segments have been swept. Raises StoreBroken."""
         if not self.sweep_due:
             try:
                 self.defragmenting = int(not defragmenter.vacuum_step(self._db, self.measure_space().disk_bytes))
@@ -411,7 +429,7 @@ class Store:
                 self.defragmenting, self.defragment_error = 0, str(why)
 
     def measure_space(self) -> Space:
-        """What is left once the write-ahead log is checkpointed and the state's tables have caught up with the log.
+        """Return the disk space left after pending checkpoints and flushes, deleting history files if it is low.
 
         SQLite keeps the database's unused pages and writes to them again, so they count as free. But they do not help
         the write-ahead log, which grows outside: so they count for no more than the file system's own free space.
@@ -423,7 +441,7 @@ class Store:
             unused_pages = self._db.execute("PRAGMA freelist_count").fetchone()[0]
             unused = unused_pages * self._db.execute("PRAGMA page_size").fetchone()[0]
         except (OSError, sqlite3.Error) as error:
-            raise StoreBroken(f"looking for free space failed: {describe(self.path, error)}") from error
+            raise StoreBroken(f"measuring free space failed: {describe(self.path, error)}") from error
         free = found.f_bavail * found.f_frsize
         owed = self._db.uncheckpointed_bytes + 2 * (self.written_bytes - self._flushed_bytes)
         left = max(0, free + min(free, unused) - owed)
@@ -438,7 +456,7 @@ class Store:
 
 
 class _Sample(Store):
-    """A small store in memory, which no disk can have damaged. If that cannot be read, the fault is the machine's."""
+    """A small in-memory store for a self-test. No disk can damage it, so a read failure is the machine's fault."""
 
     def __init__(self) -> None:
         self.path, self._format, self.budget, self.low_memory = Path("sample"), FORMAT, LARGE, False
@@ -464,8 +482,11 @@ class _Sample(Store):
 
 
 def _require_sound_machine(directory: Path) -> None:
-    """Raises StoreBroken if this machine would find fault with any store. Its libraries fail with the same exceptions
-    as damaged data does, and they fail on all nodes alike."""
+    """Raise StoreBroken if this machine cannot read back even an in-memory sample store.
+
+    Broken libraries raise the same exceptions as damaged data, and fail on all nodes alike, so they must not cause a
+    quarantine.
+    """
     untouched = f"the store in {directory} was left as it is"
     if refusal := blake2b_error():
         raise StoreBroken(f"{refusal}; {untouched}")
@@ -481,14 +502,16 @@ def _require_sound_machine(directory: Path) -> None:
 
 
 def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) -> Path:
-    """Moves a store that must not vote any more out of the way, for an operator to look at. Returns where it is now.
+    """Move a store that must no longer vote into a subdirectory for inspection, and return that directory.
 
-    The next start creates an empty store with a new id, which is a learner until the member list names it.
-    `empty`: the store is known to hold no log. Raises StoreBroken.
+    The next start creates an empty store with a new ID, which is a learner until it is added to the membership. `empty`
+    says that the store is known to hold no log. Raises StoreBroken.
     """
     _require_sound_machine(directory)
     try:
-        target = next(place for n in range(100) if not (place := directory / f"{SET_ASIDE}{stamp}-{n}").exists())
+        target = next(
+            place for n in range(100) if not (place := directory / f"{QUARANTINE_PREFIX}{stamp}-{n}").exists()
+        )
         target.mkdir(mode=0o700)
         # The database goes first, and each move is synced. A database left behind without its write-ahead log would
         # open as an older version of this store, and vote; a new database must not find the old one's journals.
@@ -500,13 +523,13 @@ def quarantine(directory: Path, why: str, stamp: str, *, empty: bool = False) ->
         if empty:
             (target / WAS_EMPTY).touch()
     except (OSError, StopIteration) as error:
-        raise StoreBroken(f"{why}; and it cannot be set aside: {describe(directory, error)}") from error
+        raise StoreBroken(f"{why}; and it cannot be quarantined: {describe(directory, error)}") from error
     return target
 
 
 def latest_quarantined(directory: Path) -> Path | None:
-    """The newest of the stores that were set aside, of those that may hold data."""
-    places = (place for place in directory.glob(f"{SET_ASIDE}*") if not os.path.exists(place / WAS_EMPTY))
+    """Return the directory of the newest quarantined store that may hold data, or None."""
+    places = (place for place in directory.glob(f"{QUARANTINE_PREFIX}*") if not os.path.exists(place / WAS_EMPTY))
     return max(places, default=None)
 
 
@@ -517,7 +540,7 @@ def _record_name(number: int) -> str:
 
 
 def _log_rows(entries: list[Entry]) -> Iterator[list[Entry]]:
-    """Groups entries into rows of bounded size: SQLite limits a value, and a truncation may rewrite a row."""
+    """Group entries into rows of bounded size, because SQLite limits values and a truncation may rewrite a row."""
     row: list[Entry] = []
     size = 0
     for entry in entries:
@@ -531,7 +554,7 @@ def _log_rows(entries: list[Entry]) -> Iterator[list[Entry]]:
 
 
 def _unpack_log_row(first: int, data: bytes) -> tuple[int, tuple[Entry, ...]]:
-    """The commit index at the time of the save, and the entries."""
+    """Decode a row of the log table into the commit index when it was saved, and its entries."""
     found = msgpack.unpackb(data)
     commit, runs = found if type(found[0]) is int else (0, found)
     return commit, unpack_runs(first - 1, runs)
